@@ -76,9 +76,9 @@ const PARTS: [Part; 5] = [
 /// # Errors
 /// If a name is unknown or a measurement fails.
 pub fn run(names: &[&str]) -> Result<()> {
-    let known: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
+    let part_names: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
     for name in names {
-        ensure!(known.contains(name), "unknown benchmark {name:?}; expected one of {known:?}");
+        ensure!(part_names.contains(name), "unknown benchmark {name:?}; expected one of {part_names:?}");
     }
 
     check_tools()?;
@@ -87,16 +87,16 @@ pub fn run(names: &[&str]) -> Result<()> {
     measure_sizes(&mut results)?;
 
     let mut site = Site::build()?;
-    let mut selected: Vec<&Part> = PARTS.iter().collect();
+    let mut selected_parts: Vec<&Part> = PARTS.iter().collect();
     if !names.is_empty() {
-        selected.retain(|part| names.contains(&part.name));
+        selected_parts.retain(|part| names.contains(&part.name));
     }
-    measure_site_parts(&mut site, &selected, &mut results)?;
+    measure_site_parts(&mut site, &selected_parts, &mut results)?;
 
     // Kubernetes starts last, and only if a part needs it.
-    if selected.iter().any(|part| matches!(part.measure, Measure::Cluster(_))) {
+    if selected_parts.iter().any(|part| matches!(part.measure, Measure::Cluster(_))) {
         let mut cluster = Cluster::start(site)?;
-        measure_cluster_parts(&mut cluster, &selected, &mut results)?;
+        measure_cluster_parts(&mut cluster, &selected_parts, &mut results)?;
     }
 
     println!("\n{}\nRatio of medians, vipcast to gobgpd:\n{}\n{}", results.table(), results.ratios(), results.csv());
@@ -166,6 +166,7 @@ pub(crate) fn description() -> Result<String> {
     ))
 }
 
+/// Records the sizes of the vipcast and gobgpd binaries.
 fn measure_sizes(results: &mut Measurements) -> Result<()> {
     let binaries = [(Program::Vipcast, paths::vipcast()?), (Program::Gobgpd, paths::cached("gobgpd")?)];
     for (program, path) in binaries {

@@ -1,6 +1,6 @@
 //! A three-node Kubernetes control plane: etcd, one API server per node and kube-vip's RBAC role.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::host::Host;
-use crate::lab::{Lab, Net, VIP};
+use crate::lab::{Lab, Net, VIP, node_host_number};
 use crate::parts::api::{Api, LEASE_EVENTS, LEASES, Lease, NODES, VIPCAST_USER};
 use crate::parts::apiserver::{self, ApiServer};
 use crate::parts::etcd::Etcd;
@@ -20,10 +20,12 @@ use crate::site::{Site, step};
 use crate::wait;
 
 /// Timeout for starting three API servers on a slow machine.
-const API_START: Duration = Duration::from_secs(240);
+const API_START_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The number of API servers.
 const SERVERS: u8 = 3;
+/// The host number of the external etcd on the management network.
+const ETCD_HOST: u8 = 5;
 
 /// A site with etcd and one API server per node.
 #[derive(Debug)]
@@ -37,7 +39,9 @@ pub struct Cluster {
     pub stacked: Option<Etcd>,
     /// Certificates and kubeconfigs.
     pub pki: Pki,
+    /// The client certificate of the testbed's own requests.
     admin: KeyPairFiles,
+    /// vipcast's client certificate, for [`VIPCAST_USER`].
     user: KeyPairFiles,
     /// The hosts, routers and vipcast instances. Dropped last.
     pub site: Site,
@@ -56,14 +60,14 @@ impl Cluster {
         Self::start_with(site, &[])
     }
 
-    /// The same with additional flags for the API servers, which last until [`Cluster::reset`].
+    /// Like [`Cluster::start`], with additional flags for the API servers, which last until [`Cluster::reset`].
     pub(crate) fn start_with(site: Site, flags: &[&str]) -> Result<Self> {
         let lab = &site.lab;
         let pki = Pki::create(&lab.run.dir().join("pki"))?;
-        let etcd_host = lab.host("etcd", &[(Net::Management, 5)])?;
+        let etcd_host = lab.host("etcd", &[(Net::Management, ETCD_HOST)])?;
 
         let etcd = step("etcd", || {
-            let etcd = Etcd::start(vec![(etcd_host.clone(), Net::Management.v4(5))])?;
+            let etcd = Etcd::start(vec![(etcd_host.clone(), Net::Management.v4(ETCD_HOST))])?;
             etcd.wait_healthy(Duration::from_secs(30))?;
             Ok(etcd)
         })?;
@@ -84,10 +88,10 @@ impl Cluster {
     /// If the wait times out.
     pub fn wait_all_servers_listed(&self) -> Result<()> {
         let api = self.api(1)?;
-        wait::until("all API servers in their EndpointSlice", API_START, || {
+        wait::until("all API servers in their EndpointSlice", API_START_TIMEOUT, || {
             let (_, slice) = api.request("GET", &format!("{SLICES}/kubernetes"), None)?;
-            let listed = slice.get("endpoints").and_then(Value::as_array).map_or(0, Vec::len);
-            ensure!(listed == usize::from(SERVERS), "it lists {listed}");
+            let server_count = slice.get("endpoints").and_then(Value::as_array).map_or(0, Vec::len);
+            ensure!(server_count == usize::from(SERVERS), "it lists {server_count}");
             Ok(())
         })
     }
@@ -116,7 +120,7 @@ impl Cluster {
         self.site.node(number)?;
         Ok(Api {
             host: self.site.lab.ops.clone(),
-            server: server(number),
+            server: server_url(number),
             ca: self.pki.ca.clone(),
             client: self.admin.clone(),
         })
@@ -127,17 +131,17 @@ impl Cluster {
     /// # Errors
     /// If no server responds.
     pub fn lease(&self) -> Result<Option<Lease>> {
-        let mut last = Err(anyhow::anyhow!("there is no API server"));
+        let mut result = Err(anyhow::anyhow!("there is no API server"));
         for number in 1..=3 {
-            last = self.api(number)?.lease();
-            if last.is_ok() {
+            result = self.api(number)?.lease();
+            if result.is_ok() {
                 break;
             }
         }
-        last
+        result
     }
 
-    /// Waits until the Lease has this holder. An empty name matches a released or missing Lease.
+    /// Waits until the Lease exists and has this holder. An empty name matches a released Lease.
     ///
     /// # Errors
     /// If the wait times out. The error includes the Lease.
@@ -179,7 +183,7 @@ impl Cluster {
     /// If it cannot be written.
     pub fn kubeconfig(&self, number: u8) -> Result<PathBuf> {
         let file = self.site.node(number)?.file("vipcast.conf");
-        self.pki.kubeconfig(&file, &server(number.min(SERVERS)), &self.user)?;
+        self.pki.kubeconfig(&file, &server_url(number.min(SERVERS)), &self.user)?;
         Ok(file)
     }
 
@@ -189,7 +193,7 @@ impl Cluster {
     /// If it cannot be written.
     pub fn admin_kubeconfig(&self, number: u8) -> Result<PathBuf> {
         let file = self.site.node(number)?.file("admin.conf");
-        self.pki.kubeconfig(&file, &server(number), &self.admin)?;
+        self.pki.kubeconfig(&file, &server_url(number), &self.admin)?;
         Ok(file)
     }
 
@@ -234,11 +238,9 @@ impl Cluster {
         let url = format!("https://{address}/version");
         let ca = self.pki.ca.display().to_string();
 
-        let output = self
-            .site
-            .lab
-            .client
-            .exec("curl", &["-sS", "--max-time", "3", "--cacert", &ca, "-w", "%{http_code} %{certs}", &url])?;
+        // curl appends the status and the server's certificate, whose DNS names include that of the node.
+        let args = ["-sS", "--max-time", "3", "--cacert", &ca, "-w", "%{http_code} %{certs}", &url];
+        let output = self.site.lab.client.exec("curl", &args)?;
         ensure!(
             output.contains("gitVersion") && output.contains("200 "),
             "unexpected response from the API server: {output:?}"
@@ -261,7 +263,7 @@ impl Cluster {
             server.process()?.thaw()?;
         }
         for server in &self.servers {
-            server.wait_ready(API_START)?;
+            server.wait_ready(API_START_TIMEOUT)?;
         }
 
         self.reset_endpoint_port()?;
@@ -271,14 +273,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// API servers do not always correct the port in their endpoints, so the previous scenario's port could remain.
-    /// They recreate deleted endpoints.
+    /// Deletes the API servers' own endpoints if they have a port other than the default, so that they are recreated.
+    ///
+    /// API servers do not always correct that port, so the previous scenario's port could remain.
     fn reset_endpoint_port(&self) -> Result<()> {
         let api = self.api(1)?;
         let slice = format!("{SLICES}/kubernetes");
-        wait::until("the API servers' own EndpointSlice", API_START, || {
-            let (_, found) = api.request("GET", &slice, None)?;
-            let port = found.pointer("/ports/0/port").and_then(Value::as_u64);
+        wait::until("the API servers' own EndpointSlice", API_START_TIMEOUT, || {
+            let (_, object) = api.request("GET", &slice, None)?;
+            let port = object.pointer("/ports/0/port").and_then(Value::as_u64);
             if port.is_some_and(|port| port != u64::from(apiserver::PORT)) {
                 api.delete("/api/v1/namespaces/default/endpoints/kubernetes")?;
                 api.delete(&slice)?;
@@ -293,16 +296,15 @@ impl Cluster {
     /// # Errors
     /// If a component fails to start.
     pub fn stack_etcd(&mut self) -> Result<()> {
-        let address = |number: u8| Net::Management.v4(10 + number);
-        let member_hosts = self.site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
+        let member_hosts = self.site.lab.nodes.iter().cloned().zip((1..=3).map(management_address)).collect();
         let etcd = self.stacked.insert(Etcd::start(member_hosts)?);
         etcd.wait_healthy(Duration::from_secs(30))?;
 
         for (server, number) in self.servers.iter_mut().zip(1..) {
-            server.move_to(&Etcd::endpoint(address(number)))?;
+            server.move_to(&Etcd::endpoint(management_address(number)))?;
         }
         for server in &self.servers {
-            server.wait_ready(API_START)?;
+            server.wait_ready(API_START_TIMEOUT)?;
         }
 
         self.api(1)?.grant_kube_vip_role()
@@ -316,10 +318,11 @@ impl Cluster {
         stacked.remove()
     }
 
+    /// Deletes all objects of the collection at `path`, except for the API servers' own.
     pub(crate) fn delete_all(&self, path: &str) -> Result<()> {
         let api = self.api(1)?;
         // Retry, because the API server may still be reconnecting to etcd.
-        let list = wait::until(&format!("GET {path}"), API_START, || {
+        let list = wait::until(&format!("GET {path}"), API_START_TIMEOUT, || {
             let (code, list) = api.request("GET", path, None)?;
             ensure!(code == 200, "{code} {list}");
             Ok(list)
@@ -345,14 +348,19 @@ impl Cluster {
     }
 }
 
-fn server(number: u8) -> String {
-    format!("https://{}:{}", Net::Management.v4(10 + number), apiserver::PORT)
+/// The address of a node on the management network, which its API server and its etcd member use.
+fn management_address(number: u8) -> Ipv4Addr {
+    Net::Management.v4(node_host_number(number))
+}
+
+fn server_url(number: u8) -> String {
+    format!("https://{}:{}", management_address(number), apiserver::PORT)
 }
 
 fn start_servers(lab: &Lab, pki: &Pki, etcd: &str, flags: &[&str]) -> Result<Vec<ApiServer>> {
     let mut servers = Vec::new();
-    for (node, number) in lab.nodes.iter().zip(11..) {
-        let mut server = ApiServer::start(node, Net::Management.v4(number), VIP, pki, etcd)?;
+    for (node, number) in lab.nodes.iter().zip(1..) {
+        let mut server = ApiServer::start(node, management_address(number), VIP, pki, etcd)?;
         if !flags.is_empty() {
             server.run_with(flags)?;
         }
@@ -360,7 +368,7 @@ fn start_servers(lab: &Lab, pki: &Pki, etcd: &str, flags: &[&str]) -> Result<Vec
     }
 
     for server in &servers {
-        server.wait_ready(API_START)?;
+        server.wait_ready(API_START_TIMEOUT)?;
     }
 
     Ok(servers)

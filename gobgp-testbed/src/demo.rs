@@ -85,7 +85,7 @@ impl Network {
     }
 
     /// Adds a node's peer.
-    fn peered(&self, spec: VipcastSpec, node: u8) -> VipcastSpec {
+    fn add_peer(&self, spec: VipcastSpec, node: u8) -> VipcastSpec {
         match self {
             Self::OneRouter(router) => spec.plain_peer(router.kind().address(), router.asn()),
             Self::ThreeRacks(fabric) => fabric.peered(spec, node),
@@ -97,6 +97,7 @@ impl Network {
 enum Backend {
     /// The member election.
     Members(Box<Site>),
+    /// A Lease in a Kubernetes cluster.
     Kubernetes(Box<Cluster>),
 }
 
@@ -127,7 +128,7 @@ impl Backend {
     /// The lease holder, or an empty string if there is none or it is unknown.
     fn holder(&self) -> Result<String> {
         match self {
-            Self::Members(site) => Ok(site.lab.nodes.iter().find_map(reported_holder).unwrap_or_default()),
+            Self::Members(site) => Ok(site.lab.nodes.iter().find_map(query_holder).unwrap_or_default()),
             Self::Kubernetes(cluster) => {
                 Ok(cluster.lease()?.map_or_else(String::new, |lease| lease.holder().to_owned()))
             }
@@ -136,7 +137,7 @@ impl Backend {
 }
 
 /// The lease holder according to `vipcast status` on this node, if that responds.
-fn reported_holder(node: &Host) -> Option<String> {
+fn query_holder(node: &Host) -> Option<String> {
     let socket = socket("vipcast", node).display().to_string();
     let output = node.exec(paths::vipcast().ok()?, &["status", "--json", "--controlSocket", &socket]).ok()?;
     let status: Value = serde_json::from_str(&output).ok()?;
@@ -162,14 +163,14 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     let mut timeline = Timeline::new(network, probe);
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = timeline.network.peered(backend.spec(number)?, number);
+        let spec = timeline.network.add_peer(backend.spec(number)?, number);
         vipcasts.push(backend.site().vipcast(number, &spec)?);
         timeline.print("start", &format!("vipcast on n{number}"));
     }
 
-    let next = show_failover(&mut timeline, &backend, &vipcasts)?;
+    let new_leader = show_failover(&mut timeline, &backend, &vipcasts)?;
     if options.keep {
-        leave_running(backend, timeline, vipcasts, next);
+        leave_running(backend, timeline, vipcasts, new_leader);
     } else {
         println!("cleaning up");
     }
@@ -186,19 +187,19 @@ fn show_failover(timeline: &mut Timeline, backend: &Backend, vipcasts: &[Rc<Proc
     timeline.watch(backend, OBSERVATION)?;
 
     timeline.print("kill -9", &format!("vipcast on the leader, n{leader}"));
-    let killed = clock::now();
+    let killed_at = clock::now();
     process.kill();
-    let next = timeline.watch_until_served(backend, Some(leader))?;
+    let new_leader = timeline.watch_until_served(backend, Some(leader))?;
     timeline.watch(backend, OBSERVATION)?;
 
-    let outage = timeline.probe.longest_gap(killed, clock::now())?;
-    let failover = timeline.probe.wait_reply(next, killed, TIMEOUT)?.saturating_sub(killed);
+    let outage = timeline.probe.longest_gap(killed_at, clock::now())?;
+    let failover = timeline.probe.wait_reply(new_leader, killed_at, TIMEOUT)?.saturating_sub(killed_at);
     println!(
-        "\nVIP {VIP} failed over from n{leader} to n{next} in {:.2} s; the longest outage was {:.2} s",
+        "\nVIP {VIP} failed over from n{leader} to n{new_leader} in {:.2} s; the longest outage was {:.2} s",
         failover.as_secs_f64(),
         outage.as_secs_f64()
     );
-    Ok(next)
+    Ok(new_leader)
 }
 
 /// Prints commands for inspecting the demo, and leaves it running.

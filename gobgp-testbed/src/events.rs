@@ -39,9 +39,13 @@ pub struct Pattern {
 /// A condition of a [`Pattern`]. Where a variant has two values, the first is the key of a field.
 #[derive(Debug, Clone)]
 enum Condition {
+    /// The field has exactly this value.
     Equals(&'static str, String),
+    /// The field's value contains this text.
     Contains(&'static str, String),
+    /// The line contains this text anywhere.
     Mentions(String),
+    /// The `vip` field is this address, with or without a prefix length.
     Vip(String),
 }
 
@@ -136,8 +140,8 @@ impl Process {
     #[must_use]
     pub fn logged_since(&self, mark: u64, pattern: &Pattern) -> Vec<String> {
         let text = self.log().since(mark);
-        let complete = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
-        complete.filter(|line| pattern.matches(line)).map(str::to_owned).collect()
+        let complete_lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+        complete_lines.filter(|line| pattern.matches(line)).map(str::to_owned).collect()
     }
 
     /// Waits for the first matching line of this process and returns it.
@@ -158,8 +162,8 @@ impl Process {
                 return Ok(first);
             }
             // The latest line with the same event shows which field differs.
-            let similar = self.logged_since(mark, &event(pattern.name)).pop();
-            anyhow::bail!("{}", similar.as_deref().unwrap_or("no such event"))
+            let latest_same_event = self.logged_since(mark, &event(pattern.name)).pop();
+            anyhow::bail!("{}", latest_same_event.as_deref().unwrap_or("no such event"))
         })
     }
 
@@ -184,7 +188,8 @@ impl Process {
     /// Returns the healthy candidates that this process logged most recently, best first.
     #[must_use]
     pub fn candidates(&self) -> Vec<String> {
-        let nodes = self.logged(&event("candidates_changed")).last().and_then(|line| field(line, "nodes"));
+        let reports = self.logged(&event("candidates_changed"));
+        let nodes = reports.last().and_then(|line| field(line, "nodes"));
         nodes.unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
     }
 }

@@ -32,7 +32,7 @@ use crate::wait;
 pub use layout::{Attachment, HostRouter, Layout, Leaf, Links, NodeAs, Side};
 
 /// Timeout for the sessions between the fabric's routers.
-const CONVERGENCE: Duration = Duration::from_secs(20);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether a router prefers a path to its other paths for the prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,11 +46,13 @@ pub enum PathRank {
 /// The routers of a fabric. [`Site::reset`] stops them and reconnects the nodes; drop this first.
 #[derive(Debug)]
 pub struct Fabric {
-    /// Connects the leaves to the client.
+    /// The router that connects the leaves to the client.
     pub spine: Rc<Router>,
     /// The topology.
     pub layout: Layout,
+    /// Each leaf with its router, in the order of their racks.
     leaves: Vec<(Leaf, Rc<Router>)>,
+    /// The nodes, from n1 on, whose routes are restored when the fabric is dropped.
     nodes: Vec<Host>,
 }
 
@@ -92,7 +94,7 @@ impl Fabric {
         fabric.wait_uplinks().context(SetupFailed)?;
         if layout.host_router.is_some() {
             for node in layout.nodes() {
-                wait::until("the pod routes", CONVERGENCE, || Self::expect_pods(&site.lab, node))
+                wait::until("the pod routes", CONVERGENCE_TIMEOUT, || Self::expect_pods(&site.lab, node))
                     .context(SetupFailed)?;
             }
         }
@@ -105,7 +107,7 @@ impl Fabric {
     /// If the wait times out.
     pub fn wait_uplinks(&self) -> Result<()> {
         for (leaf, _) in &self.leaves {
-            self.spine.wait_established(leaf.uplink_address().into(), CONVERGENCE)?;
+            self.spine.wait_established(leaf.uplink_address().into(), CONVERGENCE_TIMEOUT)?;
         }
         Ok(())
     }
@@ -132,10 +134,17 @@ impl Fabric {
     pub fn peers(&self, node: u8) -> Vec<String> {
         let layout = &self.layout;
         // The fields are address, AS, password and multihop. BFD follows after two more, which stay empty.
-        let bfd = layout.bfd.map(|Bfd { tx, rx, multiplier }| format!(":::true;{rx};{tx};{multiplier}"));
-        let bfd = bfd.unwrap_or_default();
-        let peer = |leaf: Leaf| format!("{}:{}::false{bfd}", layout.link(node, leaf).gateway, leaf.asn());
-        layout.leaves_in(layout.rack_of(node)).into_iter().map(peer).collect()
+        let bfd_fields = match layout.bfd {
+            Some(Bfd { tx, rx, multiplier }) => format!(":::true;{rx};{tx};{multiplier}"),
+            None => String::new(),
+        };
+
+        let mut peers = Vec::new();
+        for leaf in layout.leaves_in(layout.rack_of(node)) {
+            let address = layout.link(node, leaf).gateway;
+            peers.push(format!("{address}:{}::false{bfd_fields}", leaf.asn()));
+        }
+        peers
     }
 
     /// The spine and all leaves.
@@ -154,8 +163,8 @@ impl Fabric {
     }
 
     fn router(&self, leaf: Leaf) -> Result<&Rc<Router>> {
-        let found = self.leaves.iter().find(|(known, _)| *known == leaf);
-        found.map(|(_, router)| router).with_context(|| format!("the fabric has no {leaf:?}"))
+        let entry = self.leaves.iter().find(|(candidate, _)| *candidate == leaf);
+        entry.map(|(_, router)| router).with_context(|| format!("the fabric has no {leaf:?}"))
     }
 
     /// The address from which a node peers with [`Fabric::leaf_of`].
@@ -229,14 +238,14 @@ impl Fabric {
     /// # Errors
     /// If a router has another best path. The error names the router and the path.
     pub fn expect_all_toward(&self, node: u8) -> Result<[BgpPath; 3]> {
-        let local = Leaf::first(self.layout.rack_of(node));
-        let remote = self.leaves.iter().find(|(leaf, _)| leaf.rack != local.rack);
-        let (remote, remote_router) = remote.context("the fabric has only one rack")?;
+        let local_leaf = Leaf::first(self.layout.rack_of(node));
+        let other_rack = self.leaves.iter().find(|(leaf, _)| leaf.rack != local_leaf.rack);
+        let (remote_leaf, remote_router) = other_rack.context("the fabric has only one rack")?;
 
         Ok([
-            best_path_via(self.router(local)?, self.session_address(node))?,
+            best_path_via(self.router(local_leaf)?, self.session_address(node))?,
             best_path_via(&self.spine, self.spine_next_hop(node))?,
-            best_path_via(remote_router, remote.spine_address().into())?,
+            best_path_via(remote_router, remote_leaf.spine_address().into())?,
         ])
     }
 

@@ -29,9 +29,9 @@ const KINDS: [RouterKind; 5] =
 pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
     check_tools()?;
     ensure!(directory.join("README.md").exists(), "{} is not bgp-fixtures/", directory.display());
-    let known = KINDS.map(|kind| kind.to_string());
-    let unknown = routers.iter().find(|name| !known.iter().any(|kind| kind == **name));
-    ensure!(unknown.is_none(), "unknown router {unknown:?}; expected one of {KINDS:?}");
+    let router_names = KINDS.map(|kind| kind.to_string());
+    let unknown_name = routers.iter().find(|name| !router_names.iter().any(|kind| kind == **name));
+    ensure!(unknown_name.is_none(), "unknown router {unknown_name:?}; expected one of {KINDS:?}");
 
     let mut site = Site::build()?;
     for kind in KINDS {
@@ -46,7 +46,7 @@ pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
 /// Records all fixtures of one router, and replaces the content of its directory with them.
 fn refresh_router(site: &mut Site, kind: RouterKind, directory: &Path) -> Result<()> {
     println!("{kind} ...");
-    let version = version(kind)?;
+    let version = router_version(kind)?;
     let fixtures = sessions::record_all(site, kind)?;
 
     if directory.exists() {
@@ -63,7 +63,7 @@ fn refresh_router(site: &mut Site, kind: RouterKind, directory: &Path) -> Result
     Ok(())
 }
 
-fn version(kind: RouterKind) -> Result<String> {
+fn router_version(kind: RouterKind) -> Result<String> {
     match kind {
         RouterKind::Gobgpd => {
             let output = capture(Command::new(cached("gobgpd")?).arg("--version"))?;

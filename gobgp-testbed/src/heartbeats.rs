@@ -43,7 +43,7 @@ impl Role {
 pub fn wait_ready(vipcast: &Process, role: Role, count: usize, within: Duration) -> Result<Vec<String>> {
     wait::until(&format!("fast failover with {count} successors for {role:?}"), within, || {
         vipcast.alive()?;
-        let successors = successors(&vipcast.output(), role)?;
+        let successors = parse_successors(&vipcast.output(), role)?;
         ensure!(successors.len() == count, "the successors are {successors:?}");
         Ok(successors)
     })
@@ -52,18 +52,20 @@ pub fn wait_ready(vipcast: &Process, role: Role, count: usize, within: Duration)
 /// Whether the process's latest report for this role names a successor.
 #[must_use]
 pub fn has_successor(vipcast: &Process, role: Role) -> bool {
-    successors(&vipcast.output(), role).is_ok_and(|all| !all.is_empty())
+    parse_successors(&vipcast.output(), role).is_ok_and(|successors| !successors.is_empty())
 }
 
-/// The current successors. A fallback or the loss of the lease cancels an earlier report.
-fn successors(log: &str, role: Role) -> Result<Vec<String>> {
-    let reports = [event("fast_failover_ready"), event("fast_failover_unavailable"), event("lease_lost")];
-    let latest = log.lines().rfind(|line| {
-        let is_report = reports.iter().any(|report| report.matches(line));
+/// The successors that the latest report for this role names.
+///
+/// Fails if there is no report, or if fast failover has since become unavailable or the lease was lost.
+fn parse_successors(log: &str, role: Role) -> Result<Vec<String>> {
+    let ready = event("fast_failover_ready");
+    let cancellations = [event("fast_failover_unavailable"), event("lease_lost")];
+    let latest_report = log.lines().rfind(|line| {
+        let is_report = ready.matches(line) || cancellations.iter().any(|pattern| pattern.matches(line));
         is_report && field(line, "lease").is_some_and(|name| role.uses_lease(&name))
     });
-    let line = latest.context("nothing was reported")?;
-    let [ready, ..] = &reports;
+    let line = latest_report.context("nothing was reported")?;
     ensure!(ready.matches(line), "the latest report is {line}");
 
     let successors = field(line, "successors").unwrap_or_default();
@@ -82,7 +84,8 @@ mod tests {
             r#"{"event":"lease_lost","lease":"kube-system/plndr-svcs-lock"}"#,
             r#"{"event":"lease_lost","lease":"kube-system/plndr-cp-lock"}"#,
         ];
-        let after = |count: usize, role| successors(&lines[..count].join("\n"), role).ok().map(|all| all.join(" "));
+        let after =
+            |count: usize, role| parse_successors(&lines[..count].join("\n"), role).ok().map(|all| all.join(" "));
         assert_eq!([after(0, Role::Leader), after(1, Role::ServiceOwner), after(4, Role::Leader)], [None, None, None]);
         assert_eq!(after(3, Role::Leader).as_deref(), Some("n2 n3"));
         assert_eq!(after(4, Role::ServiceOwner).as_deref(), Some("n3"));

@@ -13,17 +13,20 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
+use crate::json::Lookup as _;
 use crate::process::Process;
 use crate::run::{self, Run};
 
 /// A network namespace with `lo` up. Dropping the last clone deletes the namespace and kills its processes.
 #[derive(Debug, Clone)]
-pub struct Host(Rc<Inner>);
+pub struct Host(Rc<Namespace>);
 
+/// The state that the clones of a [`Host`] share. Dropping it deletes the network namespace.
 #[derive(Debug)]
-struct Inner {
+struct Namespace {
     name: String,
     namespace: String,
+    /// The run's directory, which contains the host's files.
     dir: PathBuf,
 }
 
@@ -35,7 +38,7 @@ impl Host {
     pub fn create(run: &Run, name: &str) -> Result<Self> {
         let namespace = run.namespace(name);
         capture(Command::new("ip").args(["netns", "add", &namespace]))?;
-        let host = Self(Rc::new(Inner { name: name.to_owned(), namespace, dir: run.dir().to_owned() }));
+        let host = Self(Rc::new(Namespace { name: name.to_owned(), namespace, dir: run.dir().to_owned() }));
         host.ip("link set lo up")?;
         // Keep DNS lookups inside the namespace, regardless of the machine's name servers.
         host.write_etc("resolv.conf", "nameserver 127.0.0.1\n")?;
@@ -151,12 +154,15 @@ impl Host {
     /// # Errors
     /// If there is no such device.
     pub fn addresses(&self, device: &str) -> Result<Vec<IpAddr>> {
-        let json: Value = serde_json::from_str(&self.ip(&format!("-j address show dev {device}"))?)?;
-        let infos = json.pointer("/0/addr_info").and_then(Value::as_array).cloned().unwrap_or_default();
-        let addresses = infos.iter().filter_map(|info| info.get("local").and_then(Value::as_str));
-        addresses
-            .map(|address| address.parse().with_context(|| format!("ip printed an invalid address {address:?}")))
-            .collect()
+        let output = self.ip(&format!("-j address show dev {device}"))?;
+        let links: Value = serde_json::from_str(&output)?;
+
+        let mut addresses = Vec::new();
+        for info in links.items_at("/0/addr_info") {
+            let Some(text) = info.get("local").and_then(Value::as_str) else { continue };
+            addresses.push(text.parse().with_context(|| format!("ip printed an invalid address {text:?}"))?);
+        }
+        Ok(addresses)
     }
 
     /// Checks that the device has the address.
@@ -164,8 +170,8 @@ impl Host {
     /// # Errors
     /// If it does not.
     pub fn expect_bound(&self, device: &str, address: IpAddr) -> Result<()> {
-        let all = self.addresses(device)?;
-        ensure!(all.contains(&address), "{device} of {} has {all:?}", self.name());
+        let addresses = self.addresses(device)?;
+        ensure!(addresses.contains(&address), "{device} of {} has {addresses:?}", self.name());
         Ok(())
     }
 
@@ -174,13 +180,13 @@ impl Host {
     /// # Errors
     /// If it does.
     pub fn expect_unbound(&self, device: &str, address: IpAddr) -> Result<()> {
-        let all = self.addresses(device)?;
-        ensure!(!all.contains(&address), "{device} of {} has {all:?}", self.name());
+        let addresses = self.addresses(device)?;
+        ensure!(!addresses.contains(&address), "{device} of {} has {addresses:?}", self.name());
         Ok(())
     }
 }
 
-impl Drop for Inner {
+impl Drop for Namespace {
     fn drop(&mut self) {
         // `testbed clean` removes whatever this leaves behind.
         let _ = run::remove_namespace(&self.namespace);

@@ -36,7 +36,7 @@ const ROUTER_HOLD: u16 = 90;
 const SHUTDOWN_BATCH: usize = 8;
 /// Timeout for establishing all sessions of one router.
 const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long they must stay up: more than twice the hold time of 9 s.
+/// How long the sessions must stay up: more than twice the hold time of 9 s.
 const STABLE_FOR: Duration = Duration::from_secs(20);
 /// vipcast's message for a password mismatch.
 const MD5_TIMEOUT_MESSAGE: &str = "connection timed out after 5 s; MD5: ";
@@ -49,28 +49,34 @@ const GRACEFUL_SHUTDOWN_DELAY: Duration = Duration::from_secs(6);
 /// If a program does not start or a session has an unexpected result.
 pub fn run(names: &[&str]) -> Result<()> {
     check_tools()?;
-    let mut selected = KINDS.to_vec();
+    let mut selected_kinds = KINDS.to_vec();
     if !names.is_empty() {
-        selected.retain(|kind| names.contains(&kind.to_string().as_str()));
+        selected_kinds.retain(|kind| names.contains(&kind.to_string().as_str()));
     }
     ensure!(
-        !selected.is_empty(),
+        !selected_kinds.is_empty(),
         "unknown routers {names:?}; expected one of {:?}",
         KINDS.map(|kind| kind.to_string())
     );
 
     let mut lab = Lab::build()?;
     let mut tables = Vec::new();
-    let mut failed = 0;
-    for kind in selected {
+    let mut failure_count = 0;
+    for kind in selected_kinds {
         println!("{kind}: {} sessions", cells().len());
-        let results = test_router(&lab, kind).inspect_err(|_| lab.run.keep_logs())?;
+        let results = match test_router(&lab, kind) {
+            Ok(results) => results,
+            Err(error) => {
+                lab.run.keep_logs();
+                return Err(error);
+            }
+        };
         let table = document::table(kind, &document::version(kind)?, &results);
         println!("{table}");
         tables.push(table);
 
-        failed += results.iter().filter(|(_, result)| result.is_failure()).count();
-        if failed > 0 {
+        failure_count += results.iter().filter(|(_, result)| result.is_failure()).count();
+        if failure_count > 0 {
             lab.run.keep_logs();
         }
     }
@@ -78,7 +84,7 @@ pub fn run(names: &[&str]) -> Result<()> {
     if names.is_empty() {
         document::write(tables.iter().map(String::as_str))?;
     }
-    ensure!(failed == 0, "{failed} cells had an unexpected result; logs in {}", lab.run.dir().display());
+    ensure!(failure_count == 0, "{failure_count} cells had an unexpected result; logs in {}", lab.run.dir().display());
     Ok(())
 }
 
@@ -86,7 +92,7 @@ pub fn run(names: &[&str]) -> Result<()> {
 struct Trial {
     cell: Cell,
     process: Process,
-    /// The first failure.
+    /// The step that failed first, with its error.
     failure: Option<String>,
 }
 
@@ -104,10 +110,10 @@ fn test_router(lab: &Lab, kind: RouterKind) -> Result<Vec<(Cell, CellResult)>> {
     let _middle = lab.forwarding_host("middle", &[(Net::Data, MIDDLE), (Net::Far, MIDDLE)])?;
     let near = lab.host("near", &[(Net::Data, VIPCAST_HOST)])?;
     let distant = lab.host("distant", &[(Net::Far, VIPCAST_HOST)])?;
-    default_via(&distant, Net::Far)?;
-    default_via(&near, Net::Data)?;
+    route_via_middle(&distant, Net::Far)?;
+    route_via_middle(&near, Net::Data)?;
     let host = lab.host(&kind.to_string(), &[(Net::Data, kind.number())])?;
-    default_via(&host, Net::Data)?;
+    route_via_middle(&host, Net::Data)?;
 
     let cells = cells();
     let neighbors = cells.iter().map(|cell| cell.neighbor(kind)).collect();
@@ -130,12 +136,13 @@ fn test_router(lab: &Lab, kind: RouterKind) -> Result<Vec<(Cell, CellResult)>> {
 }
 
 /// Routes a host on this network through `middle`.
-fn default_via(host: &Host, net: Net) -> Result<()> {
+fn route_via_middle(host: &Host, net: Net) -> Result<()> {
     host.ip(&format!("route replace default via {}", net.v4(MIDDLE)))?;
     host.ip(&format!("-6 route replace default via {}", net.v6(MIDDLE))).map(drop)
 }
 
-/// The router has the routes of every session that must be established, with the advertised attributes.
+/// Checks that the router learns the routes of every session that must be established, with the advertised attributes.
+/// Like the other checks, it records a failure in the session's [`Trial`].
 fn expect_routes(router: &Router, trials: &mut [Trial]) {
     let start = clock::now();
     for trial in trials.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
@@ -147,7 +154,7 @@ fn expect_routes(router: &Router, trials: &mut [Trial]) {
     }
 }
 
-/// No session drops, and no session that must fail is established.
+/// Checks that no session drops during [`STABLE_FOR`], and that no session with mismatched keys is established.
 fn expect_stable(trials: &mut [Trial]) -> Result<()> {
     std::thread::sleep(STABLE_FOR);
     for trial in trials {
@@ -155,9 +162,9 @@ fn expect_stable(trials: &mut [Trial]) -> Result<()> {
         let output = trial.process.output();
         let can_establish = trial.cell.md5.can_establish();
 
-        let established = trial.process.logged(&event("session_state").field("to", "Established")).len();
-        if established != usize::from(can_establish) {
-            trial.record("session stable", Err(anyhow!("the session was established {established} times")));
+        let established_count = trial.process.logged(&event("session_state").field("to", "Established")).len();
+        if established_count != usize::from(can_establish) {
+            trial.record("session stable", Err(anyhow!("the session was established {established_count} times")));
         }
         if !can_establish && !output.contains(MD5_TIMEOUT_MESSAGE) {
             trial.record("timeout logged", Err(anyhow!("the expected log line is missing")));
@@ -166,17 +173,17 @@ fn expect_stable(trials: &mut [Trial]) -> Result<()> {
     Ok(())
 }
 
-/// After SIGTERM, each instance updates its routes, withdraws them and exits.
+/// Checks that after SIGTERM each instance adds GRACEFUL_SHUTDOWN to its routes, withdraws them and exits.
 fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()> {
     for batch in trials.chunks_mut(SHUTDOWN_BATCH) {
         for trial in batch.iter() {
             trial.process.term()?;
         }
 
-        let signalled = clock::now();
+        let signalled_at = clock::now();
         for trial in batch.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
             for prefix in trial.cell.prefixes() {
-                let remaining = GRACEFUL_SHUTDOWN_DELAY.saturating_sub(clock::since(signalled));
+                let remaining = GRACEFUL_SHUTDOWN_DELAY.saturating_sub(clock::since(signalled_at));
                 let updated =
                     wait::until("the updated route", remaining, || trial.cell.expect_updated_route(router, &prefix));
                 trial.record("route updated", updated);

@@ -77,6 +77,7 @@ pub enum Net {
 impl Net {
     const ALL: [Self; 4] = [Self::Data, Self::Management, Self::Client, Self::Far];
 
+    /// The second octet of the network's IPv4 addresses, which also appears in its IPv6 prefix and device names.
     fn octet(self) -> u8 {
         match self {
             Self::Data => 77,
@@ -135,7 +136,7 @@ fn binary_coded_decimal(number: u8) -> u16 {
 /// The hosts and links of a run.
 #[derive(Debug)]
 pub struct Lab {
-    /// Bridges only; no addresses.
+    /// The host that contains all bridges and their packet filter. It has no addresses.
     fabric: Host,
     /// The source of the testbed's own API requests.
     pub ops: Host,
@@ -143,8 +144,9 @@ pub struct Lab {
     pub client: Host,
     /// `n1`, `n2`, `n3`, and `n4` after [`Lab::add_node`].
     pub nodes: Vec<Host>,
+    /// The segments and rewired nodes that the next reset must undo.
     changes: RefCell<wiring::Changes>,
-    /// Last, so that it is dropped after its hosts.
+    /// The run's directory and cleanup. It is the last field, so that it is dropped after its hosts.
     pub run: Run,
 }
 
@@ -279,6 +281,7 @@ impl Lab {
         Ok(())
     }
 
+    /// Whether a node is powered on, which shows in its data link: [`Lab::power_off`] deletes it.
     fn has_power(node: &Host) -> bool {
         node.ip(&format!("link show {}", Net::Data.device())).is_ok()
     }
@@ -397,7 +400,7 @@ fn is_own_address(address: IpAddr, number: u8) -> bool {
 pub fn node_by_ttl(ttl: u8) -> Option<u8> {
     // Each router has decremented the TTL, so round up.
     let number = ttl.checked_sub(NODE_TTL_BASE)?.div_ceil(NODE_TTL_STEP);
-    (1..=MAX_NODES).contains(&number).then_some(number)
+    if (1..=MAX_NODES).contains(&number) { Some(number) } else { None }
 }
 
 /// The host number of node `number` on the data and management networks.

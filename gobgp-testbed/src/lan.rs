@@ -56,10 +56,12 @@ pub fn vip6() -> IpAddr {
 #[derive(Debug)]
 pub struct Lan<'a> {
     cluster: &'a mut Cluster,
+    /// The program that all nodes run.
     speaker: Speaker,
+    /// Environment variables that are added to, or override, the defaults of every node.
     extra_env: Environment,
     /// The speaker's process on each node.
-    speakers: BTreeMap<u8, Process>,
+    processes: BTreeMap<u8, Process>,
     /// The client on the nodes' own network.
     neighbor: Host,
     monitor: AddressMonitor,
@@ -84,7 +86,7 @@ impl<'a> Lan<'a> {
         };
 
         let monitor = AddressMonitor::watch(&cluster.site.lab)?;
-        let mut lan = Self { cluster, speaker, extra_env, speakers: BTreeMap::new(), neighbor, monitor, _arp_flusher };
+        let mut lan = Self { cluster, speaker, extra_env, processes: BTreeMap::new(), neighbor, monitor, _arp_flusher };
         for number in 1..=3 {
             lan.start_speaker(number)?;
             if lan.speaker.has_lease() {
@@ -132,7 +134,7 @@ impl<'a> Lan<'a> {
         };
         // Real-time scheduling is best effort.
         let _ = process.set_realtime();
-        self.speakers.insert(number, process);
+        self.processes.insert(number, process);
         Ok(())
     }
 
@@ -141,7 +143,7 @@ impl<'a> Lan<'a> {
     /// # Errors
     /// If it is not running on that node.
     pub fn speaker(&self, number: u8) -> Result<&Process> {
-        self.speakers.get(&number).with_context(|| format!("nothing runs on n{number}"))
+        self.processes.get(&number).with_context(|| format!("nothing runs on n{number}"))
     }
 
     /// Starts a ping from the LAN.
@@ -158,11 +160,11 @@ impl<'a> Lan<'a> {
     /// If a program fails to stop or start.
     pub fn cold_start(&mut self) -> Result<Duration> {
         let probe = self.start_probe(vip())?;
-        for process in self.speakers.values() {
+        for process in self.processes.values() {
             process.term()?;
             process.wait_exit(TIMEOUT)?;
         }
-        self.speakers.clear();
+        self.processes.clear();
 
         let from = clock::now();
         self.start_speaker(1)?;
@@ -220,11 +222,11 @@ impl<'a> Lan<'a> {
         const STABLE_FOR: Duration = Duration::from_secs(10);
         let probe = self.start_probe(vip())?;
         wait::until("replies from exactly one node", TIMEOUT, || {
-            let since = clock::now().saturating_sub(STABLE_FOR);
-            let first = probe.replies()?.first().context("no reply")?.sent;
-            let nodes = probe.replies_by_node(since)?;
+            let window_start = clock::now().saturating_sub(STABLE_FOR);
+            let first_sent_at = probe.replies()?.first().context("no reply")?.sent;
+            let nodes = probe.replies_by_node(window_start)?;
             let responders: Vec<Option<u8>> = nodes.keys().copied().collect();
-            let covers_window = first < since;
+            let covers_window = first_sent_at < window_start;
             match responders[..] {
                 [Some(node)] if covers_window => Ok(node),
                 _ => bail!("replies by node: {nodes:?}"),

@@ -31,6 +31,7 @@ macro_rules! timing {
 }
 pub(crate) use timing;
 
+/// Logs a missed timing bound and marks the current scenario. Only `timing!` calls this.
 pub(crate) fn record_missed_bound(message: fmt::Arguments<'_>) {
     println!("    {TIMING_PREFIX}{message}");
     MISSED_BOUND.store(true, Ordering::Relaxed);
@@ -46,6 +47,7 @@ impl fmt::Display for SetupFailed {
     }
 }
 
+/// The error of [`skip`], with its reason.
 #[derive(Debug)]
 struct Skip(String);
 
@@ -86,6 +88,7 @@ impl Outcome {
         match result {
             Err(error) if error.is::<SetupFailed>() => Self::SetupFailed,
             Err(error) if !error.is::<Skip>() => Self::Failed,
+            // A later skip must not hide a missed bound.
             _ if missed_bound => Self::TimingFailed,
             Err(_) => Self::Skipped,
             Ok(()) => Self::Passed,

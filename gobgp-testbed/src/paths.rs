@@ -9,11 +9,11 @@ use anyhow::{Context, Result, ensure};
 pub const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[expect(clippy::disallowed_methods, reason = "the testbed's own environment, read here and nowhere else")]
-fn variable(name: &str) -> Option<PathBuf> {
+fn path_from_environment(name: &str) -> Option<PathBuf> {
     env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
-fn require(path: PathBuf, hint: &str) -> Result<PathBuf> {
+fn require_existing(path: PathBuf, hint: &str) -> Result<PathBuf> {
     ensure!(path.exists(), "{} is missing: {hint}", path.display());
     Ok(path)
 }
@@ -23,14 +23,18 @@ fn require(path: PathBuf, hint: &str) -> Result<PathBuf> {
 /// # Errors
 /// If it is not installed. The error names the package.
 pub fn debian(path: &str, package: &str) -> Result<PathBuf> {
-    require(PathBuf::from(path), &format!("apt-get install {package}, or use gobgp-testbed/run, which installs it"))
+    require_existing(
+        PathBuf::from(path),
+        &format!("apt-get install {package}, or use gobgp-testbed/run, which installs it"),
+    )
 }
 
-fn cache() -> Result<PathBuf> {
-    match variable("TESTBED_CACHE") {
-        Some(cache) => Ok(cache),
-        None => Ok(variable("HOME").context("neither TESTBED_CACHE nor HOME is set")?.join(".cache/vipcast-testbed")),
+fn cache_dir() -> Result<PathBuf> {
+    if let Some(cache) = path_from_environment("TESTBED_CACHE") {
+        return Ok(cache);
     }
+    let home = path_from_environment("HOME").context("neither TESTBED_CACHE nor HOME is set")?;
+    Ok(home.join(".cache/vipcast-testbed"))
 }
 
 /// A program built from Go and cached: `$TESTBED_CACHE/bin/<name>`.
@@ -38,7 +42,7 @@ fn cache() -> Result<PathBuf> {
 /// # Errors
 /// If it has not been built.
 pub fn cached(name: &str) -> Result<PathBuf> {
-    require(cache()?.join("bin").join(name), "gobgp-testbed/run setup builds it")
+    require_existing(cache_dir()?.join("bin").join(name), "gobgp-testbed/run setup builds it")
 }
 
 /// The file that records the duration of each scenario.
@@ -46,24 +50,24 @@ pub fn cached(name: &str) -> Result<PathBuf> {
 /// # Errors
 /// If there is no cache.
 pub fn durations() -> Result<PathBuf> {
-    Ok(cache()?.join("durations"))
+    Ok(cache_dir()?.join("durations"))
 }
 
 /// The file for a screenshot of the status page, from `TESTBED_PICTURE`.
 #[must_use]
 pub fn screenshot() -> Option<PathBuf> {
-    variable("TESTBED_PICTURE")
+    path_from_environment("TESTBED_PICTURE")
 }
 
 /// The seeds for the differential test with MetalLB, from `TESTBED_SEEDS`.
 #[must_use]
 pub fn seeds() -> Option<String> {
-    variable("TESTBED_SEEDS").map(|seeds| seeds.display().to_string())
+    path_from_environment("TESTBED_SEEDS").map(|seeds| seeds.display().to_string())
 }
 
 /// `etcd` or `kube-apiserver` from `KUBEBUILDER_ASSETS` (the envtest convention), if that is set.
-fn asset(name: &str) -> Option<PathBuf> {
-    variable("KUBEBUILDER_ASSETS").map(|dir| dir.join(name)).filter(|path| path.exists())
+fn envtest_asset(name: &str) -> Option<PathBuf> {
+    path_from_environment("KUBEBUILDER_ASSETS").map(|dir| dir.join(name)).filter(|path| path.exists())
 }
 
 /// The kube-apiserver.
@@ -71,7 +75,7 @@ fn asset(name: &str) -> Option<PathBuf> {
 /// # Errors
 /// If it is missing.
 pub fn kube_apiserver() -> Result<PathBuf> {
-    asset("kube-apiserver").map_or_else(|| cached("kube-apiserver"), Ok)
+    envtest_asset("kube-apiserver").map_or_else(|| cached("kube-apiserver"), Ok)
 }
 
 /// The etcd server.
@@ -79,7 +83,7 @@ pub fn kube_apiserver() -> Result<PathBuf> {
 /// # Errors
 /// If it is missing.
 pub fn etcd() -> Result<PathBuf> {
-    asset("etcd").map_or_else(|| debian("/usr/bin/etcd", "etcd-server"), Ok)
+    envtest_asset("etcd").map_or_else(|| debian("/usr/bin/etcd", "etcd-server"), Ok)
 }
 
 /// The vipcast under test: `VIPCAST_BIN`, or the binary next to this program.
@@ -87,11 +91,11 @@ pub fn etcd() -> Result<PathBuf> {
 /// # Errors
 /// If it is missing.
 pub fn vipcast() -> Result<PathBuf> {
-    let path = match variable("VIPCAST_BIN") {
+    let path = match path_from_environment("VIPCAST_BIN") {
         Some(path) => path,
         None => current_exe()?.parent().unwrap_or(Path::new(".")).join("vipcast"),
     };
-    require(path.canonicalize().unwrap_or(path), "cargo build, or set VIPCAST_BIN")
+    require_existing(path.canonicalize().unwrap_or(path), "cargo build, or set VIPCAST_BIN")
 }
 
 /// This program, to run its own subcommands inside a namespace.

@@ -21,6 +21,7 @@ const REALTIME_PRIORITY: &str = "10";
 /// A running program in its own process group, killed when dropped.
 #[derive(Debug)]
 pub struct Process {
+    /// The program and its host, for error messages.
     name: String,
     pid: Pid,
     child: Mutex<Child>,
@@ -35,14 +36,14 @@ impl Process {
     /// # Errors
     /// If the log cannot be opened or the program not started.
     pub fn spawn(name: &str, mut command: Command, log: PathBuf) -> Result<Self> {
-        let mut out = OpenOptions::new().create(true).append(true).open(&log)?;
-        writeln!(out, "# {name}: {command:?}")?;
-        let start_offset = out.metadata()?.len();
+        let mut log_file = OpenOptions::new().create(true).append(true).open(&log)?;
+        writeln!(log_file, "# {name}: {command:?}")?;
+        let start_offset = log_file.metadata()?.len();
 
         let child = command
             .stdin(Stdio::null())
-            .stderr(out.try_clone()?)
-            .stdout(out)
+            .stderr(log_file.try_clone()?)
+            .stdout(log_file)
             .process_group(0)
             .spawn()
             .with_context(|| format!("failed to start {name}"))?;
@@ -189,7 +190,8 @@ impl Process {
     pub fn memory_kib(&self, name: &str) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
         let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        Ok(line.with_context(|| format!("no {name}"))?.trim().trim_end_matches(" kB").parse()?)
+        let value = line.with_context(|| format!("no {name}"))?;
+        Ok(value.trim().trim_end_matches(" kB").parse()?)
     }
 
     /// The CPU time of each live thread, by thread ID, from the scheduler's statistics.
@@ -246,15 +248,19 @@ impl Log {
         self.since(0)
     }
 
-    /// The text written after `mark`.
+    /// The text written after `mark`. It is empty if the file cannot be read.
     #[must_use]
     pub fn since(&self, mark: u64) -> String {
+        let bytes = self.read_from(mark).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    fn read_from(&self, offset: u64) -> std::io::Result<Vec<u8>> {
+        let mut file = File::open(&self.path)?;
+        file.seek(SeekFrom::Start(offset))?;
         let mut bytes = Vec::new();
-        let read = File::open(&self.path).and_then(|mut file| {
-            file.seek(SeekFrom::Start(mark))?;
-            file.read_to_end(&mut bytes)
-        });
-        read.map_or_else(|_| String::new(), |_| String::from_utf8_lossy(&bytes).into_owned())
+        file.read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     /// The text written since the program was last started under this name.

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::host::capture;
 use crate::{paths, wait};
 
-const PREFIX: &str = "vc-";
+const NAMESPACE_PREFIX: &str = "vc-";
 /// Per-namespace files that `ip netns exec` mounts over those in /etc.
 pub(crate) const NETNS_FILES: &str = "/etc/netns";
 /// Sent to the reaper before a clean exit. Anything else indicates a crash.
@@ -28,8 +28,9 @@ const CLEAN_EXIT: &[u8] = b"end";
 pub struct Run {
     id: String,
     dir: PathBuf,
-    /// Locked while this process runs, so that `clean` skips the run.
+    /// A file that is locked while this process runs, so that `clean` skips the run.
     _lock: File,
+    /// The reaper. Its standard input is the pipe that closes when this process dies.
     reaper: Child,
     logs: Logs,
 }
@@ -83,7 +84,7 @@ impl Run {
     /// The namespace of a host of this run.
     #[must_use]
     pub fn namespace(&self, host: &str) -> String {
-        format!("{PREFIX}{}-{host}", self.id)
+        format!("{NAMESPACE_PREFIX}{}-{host}", self.id)
     }
 
     /// Keeps the directory and its logs after the run.
@@ -130,7 +131,7 @@ pub fn reap(id: &str) -> Result<()> {
 /// # Errors
 /// If something cannot be removed.
 pub fn clean() -> Result<()> {
-    let mut ids: Vec<String> = namespaces()?.iter().filter_map(|namespace| run_id(namespace)).collect();
+    let mut ids: Vec<String> = list_namespaces()?.iter().filter_map(|namespace| run_id(namespace)).collect();
     if let Ok(entries) = fs::read_dir(base_dir()) {
         ids.extend(entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()));
     }
@@ -138,7 +139,7 @@ pub fn clean() -> Result<()> {
     ids.dedup();
 
     for id in &ids {
-        if in_progress(id) {
+        if is_in_progress(id) {
             println!("run {id} is still in progress; skipped");
         } else {
             tear_down(id, Logs::Remove)?;
@@ -153,7 +154,7 @@ pub fn clean() -> Result<()> {
 
 /// The ID of the run that a namespace belongs to.
 fn run_id(namespace: &str) -> Option<String> {
-    let (id, _host) = namespace.strip_prefix(PREFIX)?.split_once('-')?;
+    let (id, _host) = namespace.strip_prefix(NAMESPACE_PREFIX)?.split_once('-')?;
     Some(id.to_owned())
 }
 
@@ -161,23 +162,25 @@ fn base_dir() -> PathBuf {
     std::env::temp_dir().join("vipcast-testbed")
 }
 
-fn in_progress(id: &str) -> bool {
+/// Whether the process of this run still holds the lock on its directory.
+fn is_in_progress(id: &str) -> bool {
     let lock = File::open(base_dir().join(id).join("lock"));
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
-fn namespaces() -> Result<Vec<String>> {
+fn list_namespaces() -> Result<Vec<String>> {
     let list = capture(Command::new("ip").args(["netns", "list"]))?;
     let names = list.lines().filter_map(|line| line.split_whitespace().next());
     Ok(names.map(str::to_owned).collect())
 }
 
+/// Removes a run's namespaces with their processes, its control groups and, unless the logs are kept, its directory.
 fn tear_down(id: &str, logs: Logs) -> Result<()> {
-    let prefix = format!("{PREFIX}{id}-");
-    let owned = namespaces()?.into_iter().filter(|name| name.starts_with(&prefix));
+    let prefix = format!("{NAMESPACE_PREFIX}{id}-");
+    let run_namespaces = list_namespaces()?.into_iter().filter(|name| name.starts_with(&prefix));
     // A namespace that cannot be removed must not block the others.
     let mut errors = Vec::new();
-    for namespace in owned {
+    for namespace in run_namespaces {
         if let Err(error) = remove_namespace(&namespace) {
             errors.push(format!("{error:#}"));
         }
@@ -185,13 +188,13 @@ fn tear_down(id: &str, logs: Logs) -> Result<()> {
     ensure!(errors.is_empty(), "{}", errors.join("; "));
 
     remove_control_groups(&prefix)?;
-    if logs == Logs::Remove {
-        match fs::remove_dir_all(base_dir().join(id)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
-            _ => {}
-        }
+    if logs == Logs::Keep {
+        return Ok(());
     }
-    Ok(())
+    match fs::remove_dir_all(base_dir().join(id)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        result => Ok(result?),
+    }
 }
 
 /// Removes the cgroups that kubelets created. The kernel can be slow to report them as empty.
@@ -208,7 +211,7 @@ fn remove_control_groups(prefix: &str) -> Result<()> {
 /// # Errors
 /// If the namespace does not belong to the testbed, a process does not exit, or `ip` fails.
 pub fn remove_namespace(namespace: &str) -> Result<()> {
-    if !namespace.starts_with(PREFIX) {
+    if !namespace.starts_with(NAMESPACE_PREFIX) {
         bail!("namespace {namespace} does not belong to the testbed");
     }
     wait::until(&format!("an empty namespace {namespace}"), Duration::from_secs(5), || {

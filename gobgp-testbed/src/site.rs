@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::clock;
 use crate::host::{Host, capture};
-use crate::lab::{Lab, NODE_AS, Net, VIP};
+use crate::lab::{Lab, NODE_AS, Net, VIP, node_host_number, node_ipv4};
 use crate::parts::node::{self, Node};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::{self, VipcastSpec};
@@ -20,10 +20,14 @@ pub const PREFIX: &str = "10.88.0.40/32";
 /// The hosts, and the processes that scenarios start on them.
 #[derive(Debug)]
 pub struct Site {
+    /// Every vipcast that the current scenario has started, including those that have exited.
     vipcasts: Vec<Rc<Process>>,
+    /// The routers of the current scenario.
     routers: Vec<Rc<Router>>,
+    /// The default host of each kind of router. Later scenarios reuse it.
     router_hosts: BTreeMap<RouterKind, Host>,
-    other_hosts: BTreeMap<u8, Host>,
+    /// The hosts of [`Site::host`], by host number.
+    additional_hosts: BTreeMap<u8, Host>,
     /// The hosts on which the current scenario started a kubeadm node.
     full_nodes: Vec<Host>,
     /// The hosts. Dropped last.
@@ -40,7 +44,7 @@ impl Site {
             vipcasts: Vec::new(),
             routers: Vec::new(),
             router_hosts: BTreeMap::new(),
-            other_hosts: BTreeMap::new(),
+            additional_hosts: BTreeMap::new(),
             full_nodes: Vec::new(),
             lab: step("network namespaces", Lab::build)?,
         })
@@ -68,7 +72,7 @@ impl Site {
             .flag("address", VIP)
             .flag("interface", "lo")
             .flag("localAS", NODE_AS)
-            .flag("bgpRouterID", Net::Data.v4(10 + number))
+            .flag("bgpRouterID", node_ipv4(number))
             .flag("bgpHoldTimer", 9)
             .flag("bgpKeepAliveInterval", 3)
             .flag("nodeName", format!("n{number}"));
@@ -120,17 +124,17 @@ impl Site {
     /// # Errors
     /// If a network command fails.
     pub fn host(&mut self, name: &str, number: u8) -> Result<Host> {
-        if let Some(host) = self.other_hosts.get(&number) {
+        if let Some(host) = self.additional_hosts.get(&number) {
             return Ok(host.clone());
         }
         let host = self.lab.host(name, &[(Net::Data, number)])?;
-        self.other_hosts.insert(number, host.clone());
+        self.additional_hosts.insert(number, host.clone());
         Ok(host)
     }
 
     /// Removes the hosts of [`Site::host`], so that the next scenario can use their names and addresses.
     pub(crate) fn remove_additional_hosts(&mut self) {
-        for host in std::mem::take(&mut self.other_hosts).into_values() {
+        for host in std::mem::take(&mut self.additional_hosts).into_values() {
             // The kernel deletes a namespace's links later, and the host would answer until then. This fails only if
             // the scenario has removed the link.
             let _ = host.ip(&format!("link del {}", Net::Data.device()));
@@ -143,7 +147,7 @@ impl Site {
     /// If the lab is full or a network command fails.
     pub fn add_node(&mut self) -> Result<()> {
         let number = u8::try_from(self.lab.nodes.len())? + 1;
-        self.other_hosts.remove(&(10 + number));
+        self.additional_hosts.remove(&node_host_number(number));
         self.lab.add_node()
     }
 
@@ -204,7 +208,7 @@ impl Site {
             let _ = std::fs::remove_file(vipcast::socket("vipcast", node).with_extension("drained"));
         }
 
-        for host in self.other_hosts.values() {
+        for host in self.additional_hosts.values() {
             host.ip("route flush proto boot")?;
         }
         Ok(())

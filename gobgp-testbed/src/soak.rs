@@ -71,25 +71,25 @@ fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Sum
         println!("{heading}");
         summary.count_faults(&round);
 
-        let injected = fixture.inject(&round)?;
-        let healed = clock::now();
-        let served = fixture.wait_served(healed);
+        let injected_faults = fixture.inject(&round)?;
+        let healed_at = clock::now();
+        let recovery = fixture.wait_served(healed_at);
         let samples = fixture.network.samples(unchecked_since)?;
         unchecked_since = clock::now();
 
-        let result = dual_ownership::check_round(&round, &samples, healed, &addresses);
+        let result = dual_ownership::check_round(&round, &samples, healed_at, &addresses);
         let moves = cause::moves(&samples, &addresses, &owners);
         println!("    {}, {} moves", result.impact, moves.len());
 
         for finding in &result.findings {
             summary.report_finding(&heading, finding);
         }
-        for moved in moves.iter().filter(|moved| !moved.has_cause(&injected)) {
-            summary.report_finding(&heading, &format!("{moved} without a cause"));
+        for address_move in moves.iter().filter(|address_move| !address_move.has_cause(&injected_faults)) {
+            summary.report_finding(&heading, &format!("{address_move} without a cause"));
         }
 
         // The findings are recorded even if the cluster did not recover.
-        owners = served?;
+        owners = recovery?;
         summary.impacts.push(result.impact);
         fixture.network.restart_probes(&fixture.cluster.site)?;
     }

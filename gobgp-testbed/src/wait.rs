@@ -39,15 +39,18 @@ impl Error for Fatal {}
 ///
 /// # Errors
 /// If the wait times out or `check` returns [`Fatal`].
-pub fn until<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn until<T>(description: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> Result<T> {
     let start = clock::now();
     loop {
         match check() {
             Ok(value) => return Ok(value),
             Err(state) if clock::since(start) > timeout || state.is::<Fatal>() => {
-                return Err(anyhow!("waited {:.1?} for {what}; last state: {state:#}", clock::since(start)));
+                return Err(anyhow!("waited {:.1?} for {description}; last state: {state:#}", clock::since(start)));
             }
-            Err(_) => sleep((clock::since(start) / INTERVAL_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL)),
+            Err(_) => {
+                let interval = clock::since(start) / INTERVAL_DIVISOR;
+                sleep(interval.clamp(MIN_INTERVAL, MAX_INTERVAL));
+            }
         }
     }
 }
@@ -56,11 +59,11 @@ pub fn until<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result
 ///
 /// # Errors
 /// If the condition is still not met 30 s after the bound.
-pub fn promptly<T>(what: &str, bound: Duration, check: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn promptly<T>(description: &str, bound: Duration, check: impl FnMut() -> Result<T>) -> Result<T> {
     let start = clock::now();
-    let value = until(what, bound + GRACE_PERIOD, check)?;
+    let value = until(description, bound + GRACE_PERIOD, check)?;
     let elapsed = clock::since(start);
-    timing!(elapsed < bound, "waited {elapsed:.1?} for {what}; the bound is {bound:?}");
+    timing!(elapsed < bound, "waited {elapsed:.1?} for {description}; the bound is {bound:?}");
     Ok(value)
 }
 
@@ -68,10 +71,10 @@ pub fn promptly<T>(what: &str, bound: Duration, check: impl FnMut() -> Result<T>
 ///
 /// # Errors
 /// As soon as `check` fails.
-pub fn holds(what: &str, duration: Duration, mut check: impl FnMut() -> Result<()>) -> Result<()> {
+pub fn holds(description: &str, duration: Duration, mut check: impl FnMut() -> Result<()>) -> Result<()> {
     let start = clock::now();
     while clock::since(start) < duration {
-        check().map_err(|state| anyhow!("{what} did not hold after {:?}: {state:#}", clock::since(start)))?;
+        check().map_err(|state| anyhow!("{description} did not hold after {:?}: {state:#}", clock::since(start)))?;
         sleep(INVARIANT_INTERVAL);
     }
     Ok(())

@@ -16,7 +16,7 @@ use crate::{paths, wait};
 /// Number of rounds per workload.
 const ROUNDS: usize = 5;
 /// The duration of one measurement.
-const SECONDS: f64 = 3.0;
+const MEASUREMENT_SECONDS: f64 = 3.0;
 const SERVER_PORT: u16 = 9000;
 const VIPCAST_PORT: u16 = 8443;
 const HAPROXY_PORT: u16 = 8444;
@@ -40,6 +40,7 @@ struct Subject<'a> {
     rates: BTreeMap<Workload, Vec<f64>>,
     /// CPU seconds per gigabyte, in each round.
     cpu_costs: Vec<f64>,
+    /// `None` for the direct connection, and until the rounds have ended.
     memory: Option<Memory>,
 }
 
@@ -50,15 +51,16 @@ impl<'a> Subject<'a> {
 
     /// Measures one round of a workload.
     fn measure(&mut self, node: &Host, workload: Workload) -> Result<()> {
+        // The number of concurrent clients.
         let clients = match workload {
             Workload::Connections | Workload::Requests => 16,
             Workload::Bytes => 4,
         };
         let cpu_before = cpu_time(self.process)?;
-        let rate = Load { workload, clients, seconds: SECONDS }.generate(node, self.port)?;
+        let rate = Load { workload, clients, seconds: MEASUREMENT_SECONDS }.generate(node, self.port)?;
         if workload == Workload::Bytes {
             let cpu_seconds = cpu_time(self.process)?.saturating_sub(cpu_before).as_secs_f64();
-            let gigabytes = rate * SECONDS / 1e9;
+            let gigabytes = rate * MEASUREMENT_SECONDS / 1e9;
             self.cpu_costs.push(cpu_seconds / gigabytes);
         }
         self.rates.entry(workload).or_default().push(rate);
@@ -126,14 +128,14 @@ pub fn run() -> Result<()> {
     })?;
     let spec = site.spec(1, &[&bird]).flag("loadBalancers", format!("{VIPCAST_PORT};backends=127.0.0.1:{SERVER_PORT}"));
     let vipcast = site.vipcast(1, &spec)?;
-    let plain = start_haproxy(&node, HAPROXY_PORT, "")?;
-    let spliced = start_haproxy(&node, SPLICE_PORT, "option splice-auto")?;
+    let haproxy = start_haproxy(&node, HAPROXY_PORT, "")?;
+    let splicing_haproxy = start_haproxy(&node, SPLICE_PORT, "option splice-auto")?;
 
     let mut subjects = [
         Subject::new("direct", SERVER_PORT, &server),
         Subject::new("vipcast", VIPCAST_PORT, &vipcast),
-        Subject::new("HAProxy", HAPROXY_PORT, &plain),
-        Subject::new("HAProxy, splice", SPLICE_PORT, &spliced),
+        Subject::new("HAProxy", HAPROXY_PORT, &haproxy),
+        Subject::new("HAProxy, splice", SPLICE_PORT, &splicing_haproxy),
     ];
     measure_all(&node, &mut subjects)?;
 

@@ -21,25 +21,26 @@ pub use false_positives::soak;
 
 const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
 /// The number of injected link failures.
-const CUTS: u32 = 20;
+const FAILURE_COUNT: u32 = 20;
 /// Allowed delay beyond the detection time. It applies to the median, because samples include the time taken to
 /// inject the fault.
-const GRACE: Duration = Duration::from_millis(20);
+const DETECTION_MARGIN: Duration = Duration::from_millis(20);
 /// How long CPU use is measured.
-const WINDOW: Duration = Duration::from_secs(10);
+const CPU_WINDOW: Duration = Duration::from_secs(10);
 
 /// Measures the time to detect a link failure, and the CPU use of sessions at several intervals.
 ///
 /// # Errors
-/// If a session does not come up, a failure is not detected, or the median exceeds the detection time plus [`GRACE`].
+/// If a session does not come up, a failure is not detected, or the median exceeds the detection time plus
+/// [`DETECTION_MARGIN`].
 pub fn detection() -> Result<()> {
     super::print_description()?;
     let mut site = Site::build()?;
     measure_detection(&mut site)?;
     site.reset()?;
-    println!("CPU use of the BFD thread, two sessions, {} s:", WINDOW.as_secs());
-    for ms in [300, 50, 10] {
-        measure_cpu(&mut site, ms)?;
+    println!("CPU use of the BFD thread, two sessions, {} s:", CPU_WINDOW.as_secs());
+    for interval_ms in [300, 50, 10] {
+        measure_cpu(&mut site, interval_ms)?;
         site.reset()?;
     }
     Ok(())
@@ -49,13 +50,13 @@ pub fn detection() -> Result<()> {
 fn measure_detection(site: &mut Site) -> Result<()> {
     let peerings = BfdPeering::start(site, &KINDS, FAST)?;
     let node = site.node(NODE)?.clone();
-    let mut times: Vec<Vec<Duration>> = vec![Vec::new(); peerings.len()];
-    for _ in 0..CUTS {
+    let mut times_by_peering: Vec<Vec<Duration>> = vec![Vec::new(); peerings.len()];
+    for _ in 0..FAILURE_COUNT {
         let mark = peerings.first().context("no BFD session")?.vipcast.log().mark();
         // The measurement includes the time that `nft` takes.
         let start = clock::now();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
-        for (peering, times) in peerings.iter().zip(&mut times) {
+        for (peering, times) in peerings.iter().zip(&mut times_by_peering) {
             let line = peering.wait_log(mark, event("bfd_down"))?;
             times.push(log_time(&line)?.saturating_sub(start));
         }
@@ -65,12 +66,13 @@ fn measure_detection(site: &mut Site) -> Result<()> {
         }
     }
 
-    let detection = u32::from(FAST.rx.max(FAST.tx)) * u32::from(FAST.multiplier);
+    let detection_ms = u32::from(FAST.rx.max(FAST.tx)) * u32::from(FAST.multiplier);
     println!(
-        "time to detect a link failure without carrier loss, {CUTS} runs, configured detection time {detection} ms:"
+        "time to detect a link failure without carrier loss, {FAILURE_COUNT} runs, \
+         configured detection time {detection_ms} ms:"
     );
-    for (peering, times) in peerings.iter().zip(times) {
-        report_detection(peering.router.kind(), times, detection)?;
+    for (peering, times) in peerings.iter().zip(times_by_peering) {
+        report_detection(peering.router.kind(), times, detection_ms)?;
     }
     Ok(())
 }
@@ -86,21 +88,21 @@ fn report_detection(router: RouterKind, times: Vec<Duration>, detection_ms: u32)
         worst_ms - f64::from(detection_ms)
     );
 
-    let limit = Duration::from_millis(detection_ms.into()) + GRACE;
+    let limit = Duration::from_millis(detection_ms.into()) + DETECTION_MARGIN;
     ensure!(median <= limit, "{router}: the median {median:?} exceeds the limit of {limit:?}");
     Ok(())
 }
 
 /// Prints the CPU use of the BFD thread with two sessions at this interval.
-fn measure_cpu(site: &mut Site, ms: u16) -> Result<()> {
-    let timers = Bfd { tx: ms, rx: ms, multiplier: 10 };
+fn measure_cpu(site: &mut Site, interval_ms: u16) -> Result<()> {
+    let timers = Bfd { tx: interval_ms, rx: interval_ms, multiplier: 10 };
     let peerings = BfdPeering::start(site, &KINDS, timers)?;
     let vipcast = &peerings.first().context("no BFD session")?.vipcast;
     let before = bfd_cpu_time(vipcast)?;
-    sleep(WINDOW);
-    let used = bfd_cpu_time(vipcast)?.saturating_sub(before);
-    let share = used.as_secs_f64() / WINDOW.as_secs_f64() * 100.0;
-    println!("  {ms:3} ms: {share:.2} % of a core for both, {:.2} % per session", share / 2.0);
+    sleep(CPU_WINDOW);
+    let cpu_time = bfd_cpu_time(vipcast)?.saturating_sub(before);
+    let cpu_percent = cpu_time.as_secs_f64() / CPU_WINDOW.as_secs_f64() * 100.0;
+    println!("  {interval_ms:3} ms: {cpu_percent:.2} % of a core for both, {:.2} % per session", cpu_percent / 2.0);
     Ok(())
 }
 

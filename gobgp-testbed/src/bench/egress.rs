@@ -38,23 +38,24 @@ struct Workload<'a> {
     fixture: &'a EgressFixture,
     service: &'a Service,
     /// The pod on n2.
-    local: &'a Pod,
+    local_pod: &'a Pod,
     /// The pod on n3, whose traffic is forwarded to the owner.
-    remote: &'a Pod,
+    remote_pod: &'a Pod,
 }
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     for mode in [AnnounceMode::Arp, AnnounceMode::Bgp] {
         println!("  {mode:?}");
         let fixture = EgressFixture::start(cluster, mode)?;
-        let local = fixture.network.pod(cluster, 2, POD_HOST)?;
-        let remote = fixture.network.pod(cluster, 3, POD_HOST)?;
+        let local_pod = fixture.network.pod(cluster, 2, POD_HOST)?;
+        let remote_pod = fixture.network.pod(cluster, 3, POD_HOST)?;
         let service = fixture.service(cluster, &ANNOTATIONS)?;
-        set_ready_endpoints(&service, PORT, &[&local, &remote])?;
+        set_ready_endpoints(&service, PORT, &[&local_pod, &remote_pod])?;
         fixture.vipcast(cluster, 1)?;
         fixture.vipcast(cluster, 3)?;
 
-        let workload = Workload { fixture: &fixture, service: &service, local: &local, remote: &remote };
+        let workload =
+            Workload { fixture: &fixture, service: &service, local_pod: &local_pod, remote_pod: &remote_pod };
         for run in 1..=RUNS {
             workload.measure_run(cluster, mode, run, results)?;
         }
@@ -75,8 +76,8 @@ impl Workload<'_> {
     ) -> Result<()> {
         let owner = self.fixture.vipcast(cluster, 2)?;
         wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
-        wait_sources(self.local, self.fixture.vips)?;
-        wait_sources(self.remote, self.fixture.vips)?;
+        wait_sources(self.local_pod, self.fixture.vips)?;
+        wait_sources(self.remote_pod, self.fixture.vips)?;
         if mode == AnnounceMode::Arp {
             self.measure_throughput(results)?;
             self.measure_new_pod(results)?;
@@ -101,24 +102,25 @@ impl Workload<'_> {
         owner.freeze()?;
         cluster.site.lab.power_off(cluster.site.node(2)?)?;
         owner.kill();
-        Ok(millis(from, self.wait_remote_translated()?))
+        let recovered_at = self.wait_remote_translated()?;
+        Ok(millis(from, recovered_at))
     }
 
     /// Compares the same pod with egress and without any of its rules.
     fn measure_throughput(&self, results: &mut Measurements) -> Result<()> {
-        let translated = megabits_per_second(self.local)?;
-        let forwarded = megabits_per_second(self.remote)?;
-        results.add(&EGRESS_FORWARDED, Program::Vipcast, forwarded);
+        let translated_rate = measure_megabits_per_second(self.local_pod)?;
+        let forwarded_rate = measure_megabits_per_second(self.remote_pod)?;
+        results.add(&EGRESS_FORWARDED, Program::Vipcast, forwarded_rate);
 
         self.set_egress_annotations(None)?;
-        wait_sources(self.local, [node_address(2), node_address6(2)])?;
-        let masqueraded = megabits_per_second(self.local)?;
-        results.add(&EGRESS_OWNER, Program::Vipcast, translated);
-        results.add(&EGRESS_MASQUERADED, Program::Vipcast, masqueraded);
-        results.add(&EGRESS_RATIO, Program::Vipcast, 100.0 * translated / masqueraded);
+        wait_sources(self.local_pod, [node_address(2), node_address6(2)])?;
+        let masqueraded_rate = measure_megabits_per_second(self.local_pod)?;
+        results.add(&EGRESS_OWNER, Program::Vipcast, translated_rate);
+        results.add(&EGRESS_MASQUERADED, Program::Vipcast, masqueraded_rate);
+        results.add(&EGRESS_RATIO, Program::Vipcast, 100.0 * translated_rate / masqueraded_rate);
 
         self.set_egress_annotations(Some("true"))?;
-        wait_sources(self.remote, self.fixture.vips)
+        wait_sources(self.remote_pod, self.fixture.vips)
     }
 
     /// Sets both annotations that turn egress on, or removes them.
@@ -128,17 +130,17 @@ impl Workload<'_> {
 
     /// Adds a running pod on another node to the endpoints. The time includes the API request.
     fn measure_new_pod(&self, results: &mut Measurements) -> Result<()> {
-        set_ready_endpoints(self.service, PORT, &[self.local])?;
-        wait_sources(self.remote, [node_address(3), node_address6(3)])?;
+        set_ready_endpoints(self.service, PORT, &[self.local_pod])?;
+        wait_sources(self.remote_pod, [node_address(3), node_address6(3)])?;
 
-        let addresses = [self.local, self.remote].map(|pod| pod.ipv4().to_string());
+        let addresses = [self.local_pod, self.remote_pod].map(|pod| pod.ipv4().to_string());
         let from = clock::now();
         let address = |index: usize| addresses.get(index).cloned().unwrap_or_default();
         self.service.set_backends("v4", PORT, address, &[ready_on("n2"), not_ready_on("n3")])?;
-        let translated = self.wait_remote_translated()?;
-        results.add(&EGRESS_RULE, Program::Vipcast, millis(from, translated));
+        let translated_at = self.wait_remote_translated()?;
+        results.add(&EGRESS_RULE, Program::Vipcast, millis(from, translated_at));
 
-        set_ready_endpoints(self.service, PORT, &[self.local, self.remote])
+        set_ready_endpoints(self.service, PORT, &[self.local_pod, self.remote_pod])
     }
 
     /// Returns the time at which a new connection of the remote pod first arrives with the Service's address.
@@ -148,7 +150,7 @@ impl Workload<'_> {
         let [service_ipv4, _] = self.fixture.vips;
         wait::until("a connection from the Service's address", TIMEOUT, || {
             let (_, source) =
-                source_server::connect(&self.remote.host, target, CONNECT_TIMEOUT).context("no response")?;
+                source_server::connect(&self.remote_pod.host, target, CONNECT_TIMEOUT).context("no response")?;
             ensure!(source == service_ipv4, "the source address is {source}");
             Ok(clock::now())
         })
@@ -156,7 +158,7 @@ impl Workload<'_> {
 }
 
 /// The throughput of one upload from a pod.
-fn megabits_per_second(pod: &Pod) -> Result<f64> {
+fn measure_megabits_per_second(pod: &Pod) -> Result<f64> {
     let [server_ipv4, _] = server();
     let from = clock::now();
     source_server::transfer(&pod.host, server_ipv4, MEBIBYTES)?;

@@ -46,11 +46,12 @@ const PHASE: Duration = Duration::from_millis(130);
 struct Plan {
     topology: Topology,
     /// A program to measure in addition to vipcast.
-    speaker: Option<PathBuf>,
+    extra_speaker: Option<PathBuf>,
+    /// The number of runs per case.
     runs: u32,
     cases: Vec<Case>,
     /// The name of the only subject to measure.
-    only: Option<String>,
+    only_subject: Option<String>,
 }
 
 impl Plan {
@@ -59,17 +60,18 @@ impl Plan {
         // All other flags take a value.
         let pairs: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--fabric").collect();
 
-        let mut plan = Self { topology, speaker: None, runs: RUNS, cases: Vec::new(), only: None };
+        let mut plan = Self { topology, extra_speaker: None, runs: RUNS, cases: Vec::new(), only_subject: None };
         for pair in pairs.chunks(2) {
             match pair {
-                ["--speaker", path] => plan.speaker = Some(PathBuf::from(path)),
+                ["--speaker", path] => plan.extra_speaker = Some(PathBuf::from(path)),
                 ["--runs", number] => plan.runs = number.parse().context("--runs requires a number")?,
                 ["--case", name] => {
                     let case = Case::ALL.into_iter().find(|case| case.to_string() == *name);
-                    let known = Case::ALL.map(|case| case.to_string()).join(", ");
-                    plan.cases.push(case.with_context(|| format!("unknown case {name:?}; expected one of {known}"))?);
+                    let case_names = Case::ALL.map(|case| case.to_string()).join(", ");
+                    let case = case.with_context(|| format!("unknown case {name:?}; expected one of {case_names}"))?;
+                    plan.cases.push(case);
                 }
-                ["--only", name] => plan.only = Some((*name).to_owned()),
+                ["--only", name] => plan.only_subject = Some((*name).to_owned()),
                 other => {
                     bail!(
                         "invalid arguments {other:?}; expected --fabric, or --speaker, --runs, --case or --only with a value"
@@ -89,7 +91,7 @@ impl Plan {
     }
 
     fn selects(&self, subject: &str) -> bool {
-        self.only.as_ref().is_none_or(|only| only == subject)
+        self.only_subject.as_ref().is_none_or(|only_subject| only_subject == subject)
     }
 
     /// VRRP needs a shared LAN, and is measured only with [`Case::CutOff`].
@@ -99,15 +101,16 @@ impl Plan {
 
     /// Whether the run is complete enough to write a report.
     fn is_complete(&self) -> bool {
-        let Self { topology, speaker, runs, cases, only } = self;
+        let Self { topology, extra_speaker, runs, cases, only_subject } = self;
         let has_all_cases = *topology == Topology::Lan && *cases == cases_in(Topology::Lan);
-        has_all_cases && speaker.is_none() && *runs >= RUNS && only.is_none()
+        has_all_cases && extra_speaker.is_none() && *runs >= RUNS && only_subject.is_none()
     }
 
     fn subjects(&self) -> Result<Vec<Subject>> {
         let mut subjects = Subject::vipcasts()?;
-        if let Some(speaker) = &self.speaker {
-            let program = speaker.canonicalize().with_context(|| format!("failed to find {}", speaker.display()))?;
+        if let Some(extra_speaker) = &self.extra_speaker {
+            let program =
+                extra_speaker.canonicalize().with_context(|| format!("failed to find {}", extra_speaker.display()))?;
             let name = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
             subjects.push(Subject { name, program, standby: false, heartbeats: false });
         }
@@ -119,7 +122,7 @@ impl Plan {
         ensure!(
             names.iter().any(|name| self.selects(name)),
             "unknown program {:?}; expected one of {names:?}",
-            self.only
+            self.only_subject
         );
         subjects.retain(|subject| self.selects(&subject.name));
         Ok(subjects)
@@ -131,7 +134,7 @@ fn cases_in(topology: Topology) -> Vec<Case> {
 }
 
 /// The predicted outages for each program.
-fn predicted() -> Result<Vec<Prediction>> {
+fn predict_outages() -> Result<Vec<Prediction>> {
     let mut predictions = Vec::new();
     for subject in Subject::vipcasts()? {
         let outages = subject.outages()?;
@@ -147,7 +150,7 @@ fn predicted() -> Result<Vec<Prediction>> {
 /// If the arguments are invalid or the cluster does not converge.
 pub fn run(args: &[&str]) -> Result<()> {
     if args == ["--redraw"] {
-        return document::redraw(&predicted()?);
+        return document::redraw(&predict_outages()?);
     }
     let plan = Plan::parse(args)?;
     let subjects = plan.subjects()?;
@@ -157,7 +160,7 @@ pub fn run(args: &[&str]) -> Result<()> {
 
     let mut cluster = Cluster::start(Site::build()?)?;
     let mut samples = Vec::new();
-    let predicted = predicted()?;
+    let predictions = predict_outages()?;
     if plan.includes_keepalived() {
         println!("{}:", keepalived::NAME);
         samples.extend(keepalived::measure(&mut cluster.site, plan.runs).context("failed to measure keepalived")?);
@@ -173,12 +176,12 @@ pub fn run(args: &[&str]) -> Result<()> {
                 samples.extend(measure_case(&mut fixture, *case, run)?);
             }
             if plan.is_complete() {
-                document::write(&description, &samples, &predicted)?;
+                document::write(&description, &samples, &predictions)?;
             }
         }
     }
 
-    println!("\n{}\n{}", document::tables(&samples, &predicted), samples::csv(&samples));
+    println!("\n{}\n{}", document::tables(&samples, &predictions), samples::csv(&samples));
     Ok(())
 }
 
@@ -197,18 +200,23 @@ mod tests {
 
     #[test]
     fn arguments_select_cases() {
-        let complete =
-            Plan { topology: Topology::Lan, speaker: None, runs: RUNS, cases: cases_in(Topology::Lan), only: None };
+        let complete = Plan {
+            topology: Topology::Lan,
+            extra_speaker: None,
+            runs: RUNS,
+            cases: cases_in(Topology::Lan),
+            only_subject: None,
+        };
         assert!(complete.is_complete());
         assert_eq!(Plan::parse(&[]).unwrap(), complete);
 
         let args = ["--speaker", "/x", "--runs", "3", "--case", "killed", "--case", "cut-off", "--only", "x"];
         let partial = Plan {
             topology: Topology::Lan,
-            speaker: Some(PathBuf::from("/x")),
+            extra_speaker: Some(PathBuf::from("/x")),
             runs: 3,
             cases: vec![Case::Killed, Case::CutOff],
-            only: Some("x".to_owned()),
+            only_subject: Some("x".to_owned()),
         };
         assert_eq!(Plan::parse(&args).unwrap(), partial);
         assert!(!partial.is_complete());

@@ -35,7 +35,7 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
     println!("  n{leader} leads and exchanges heartbeats with {}", successors.join(" and "));
 
-    let before = RequestCounts::now(cluster)?;
+    let requests_before = RequestCounts::now(cluster)?;
     for run in 1..=RUNS {
         println!("  three nodes, run {run} of {RUNS}: {} s", CPU_WINDOW.as_secs());
         let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
@@ -47,7 +47,8 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     }
 
     // Average over all windows, because the API servers' own requests come in bursts.
-    results.add(&API_CALLS, Program::Vipcast, before.per_second(cluster)? - background_rate);
+    let request_rate = requests_before.per_second(cluster)?;
+    results.add(&API_CALLS, Program::Vipcast, request_rate - background_rate);
     ensure!(cluster.wait_leader(TIMEOUT)? == leader, "the leader changed during the measurement");
     Ok(())
 }
@@ -74,13 +75,13 @@ fn measure_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements
 
     let processes = speaker.processes();
     let process = processes.first().context("gobgpd is not running")?;
-    let before = RequestCounts::now(cluster)?;
+    let requests_before = RequestCounts::now(cluster)?;
     for run in 1..=RUNS {
         println!("  gobgpd alone, run {run} of {RUNS}: {} s", CPU_WINDOW.as_secs());
         let cpu_percent = usage::cpu_percent(process, CPU_WINDOW)?;
         record_cost(results, Program::Gobgpd, LEADER, process, cpu_percent)?;
     }
-    before.per_second(cluster)
+    requests_before.per_second(cluster)
 }
 
 /// Records the current memory of a process, and its CPU use during the last window.

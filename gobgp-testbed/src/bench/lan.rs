@@ -20,7 +20,7 @@ use document::{INTRODUCTION, IdleCost, Measurements};
 const RUNS: usize = 10;
 const REPORT: &str = "lan.md";
 
-/// Something to measure.
+/// One measurement of a program: its idle cost, or the impact of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Case {
     Idle,
@@ -32,38 +32,39 @@ enum Case {
 struct Subject {
     name: String,
     speaker: Speaker,
+    /// Environment variables in addition to the defaults of [`Lan`].
     environment: Environment,
-    /// Whether it has a shorter detection interval than the default. That affects only [`DETECTED`].
+    /// Whether it has a shorter detection interval than the default. That affects only [`INTERVAL_DEPENDENT_FAILURES`].
     is_tuned: bool,
 }
 
 /// The failures that heartbeats or VRRP advertisements detect.
-const DETECTED: [Failure; 3] = [Failure::SilentLink, Failure::AddressLost, Failure::PowerLoss];
+const INTERVAL_DEPENDENT_FAILURES: [Failure; 3] = [Failure::SilentLink, Failure::AddressLost, Failure::PowerLoss];
 const DEFAULT_SPEAKERS: [&str; 6] =
     ["vipcast", "vipcast-40ms", "keepalived", "keepalived-100ms", "kube-vip", "metallb"];
 
 impl Subject {
-    fn named(name: &str) -> Result<Self> {
+    fn from_name(name: &str) -> Result<Self> {
         match name {
-            "vipcast" => Ok(Self::plain(Speaker::Vipcast(paths::vipcast()?))),
+            "vipcast" => Ok(Self::with_defaults(Speaker::Vipcast(paths::vipcast()?))),
             "vipcast-40ms" => {
                 let environment = vec![(heartbeats::INTERVAL, "40".to_owned())];
                 Ok(Self::tuned(name, Speaker::Vipcast(paths::vipcast()?), environment))
             }
-            "keepalived" => Ok(Self::plain(Speaker::Keepalived("1"))),
+            "keepalived" => Ok(Self::with_defaults(Speaker::Keepalived("1"))),
             "keepalived-100ms" => Ok(Self::tuned(name, Speaker::Keepalived("0.1"), Vec::new())),
-            "kube-vip" => Ok(Self::plain(Speaker::Other(paths::cached("kube-vip")?))),
-            "metallb" => Ok(Self::plain(Speaker::Metallb)),
+            "kube-vip" => Ok(Self::with_defaults(Speaker::Other(paths::cached("kube-vip")?))),
+            "metallb" => Ok(Self::with_defaults(Speaker::Metallb)),
             path => {
                 let program = PathBuf::from(path)
                     .canonicalize()
                     .with_context(|| format!("{path:?} is neither a program nor one of {DEFAULT_SPEAKERS:?}"))?;
-                Ok(Self::plain(Speaker::Other(program)))
+                Ok(Self::with_defaults(Speaker::Other(program)))
             }
         }
     }
 
-    fn plain(speaker: Speaker) -> Self {
+    fn with_defaults(speaker: Speaker) -> Self {
         Self { name: speaker.to_string(), speaker, environment: Vec::new(), is_tuned: false }
     }
 
@@ -72,7 +73,7 @@ impl Subject {
     }
 
     fn is_measured_with(&self, failure: Failure) -> bool {
-        self.speaker.fails_over_on(failure) && (!self.is_tuned || DETECTED.contains(&failure))
+        self.speaker.fails_over_on(failure) && (!self.is_tuned || INTERVAL_DEPENDENT_FAILURES.contains(&failure))
     }
 }
 
@@ -80,7 +81,7 @@ impl Subject {
 struct Options {
     runs: usize,
     subjects: Vec<Subject>,
-    /// Without any, all cases are measured, and the start-up time too.
+    /// The cases from `--case`. Without any, all cases are measured, and the start-up time too.
     cases: Vec<Case>,
 }
 
@@ -89,7 +90,7 @@ impl Options {
         let mut options = Self { runs: RUNS, subjects: Vec::new(), cases: Vec::new() };
         for pair in args.chunks(2) {
             match pair {
-                ["--speaker", name] => options.subjects.push(Subject::named(name)?),
+                ["--speaker", name] => options.subjects.push(Subject::from_name(name)?),
                 ["--case", name] => options.cases.push(parse_case(name)?),
                 ["--runs", number] => options.runs = number.parse().context("--runs requires a number")?,
                 other => bail!("invalid arguments {other:?}; expected --speaker, --case or --runs, each with a value"),
@@ -98,7 +99,7 @@ impl Options {
 
         ensure!(options.runs > 0, "--runs must be at least 1");
         if options.subjects.is_empty() {
-            options.subjects = DEFAULT_SPEAKERS.into_iter().map(Subject::named).collect::<Result<_>>()?;
+            options.subjects = DEFAULT_SPEAKERS.into_iter().map(Subject::from_name).collect::<Result<_>>()?;
         }
         Ok(options)
     }
@@ -144,9 +145,9 @@ fn parse_case(name: &str) -> Result<Case> {
     if name == "idle" {
         return Ok(Case::Idle);
     }
-    let known = Failure::ALL.map(|failure| failure.to_string()).join(", ");
+    let case_names = Failure::ALL.map(|failure| failure.to_string()).join(", ");
     let case = Failure::ALL.into_iter().find(|failure| failure.to_string() == name);
-    case.map(Case::Failure).with_context(|| format!("unknown case {name:?}; expected idle or one of {known}"))
+    case.map(Case::Failure).with_context(|| format!("unknown case {name:?}; expected idle or one of {case_names}"))
 }
 
 /// Measures the selected cases for one program.
@@ -155,17 +156,17 @@ fn measure(cluster: &mut Cluster, subject: &Subject, options: &Options, results:
     let mut failures = Failure::ALL.to_vec();
     failures.retain(|failure| subject.is_measured_with(*failure) && options.includes(Case::Failure(*failure)));
     // Only a stacked etcd can lose its leader together with a node.
-    let (stacked, external): (Vec<Failure>, Vec<Failure>) =
+    let (stacked_etcd_failures, external_etcd_failures): (Vec<Failure>, Vec<Failure>) =
         failures.into_iter().partition(|failure| *failure == Failure::EtcdLeaderLost);
 
     let Subject { speaker, environment, .. } = subject;
-    if !external.is_empty() || options.includes(Case::Idle) {
+    if !external_etcd_failures.is_empty() || options.includes(Case::Idle) {
         cluster.reset()?;
         let mut lan = Lan::start(cluster, speaker.clone(), environment.clone())?;
         if options.includes(Case::Idle) {
             results.idle = measure_idle(&lan)?;
         }
-        inject_failures(&mut lan, speaker, &external, runs, results)?;
+        inject_failures(&mut lan, speaker, &external_etcd_failures, runs, results)?;
         if options.cases.is_empty() && !subject.is_tuned {
             for run in 1..=runs {
                 let elapsed = lan.cold_start()?;
@@ -175,11 +176,11 @@ fn measure(cluster: &mut Cluster, subject: &Subject, options: &Options, results:
         }
     }
 
-    if !stacked.is_empty() {
+    if !stacked_etcd_failures.is_empty() {
         cluster.reset()?;
         cluster.stack_etcd()?;
         let mut lan = Lan::start(cluster, speaker.clone(), environment.clone())?;
-        inject_failures(&mut lan, speaker, &stacked, runs, results)?;
+        inject_failures(&mut lan, speaker, &stacked_etcd_failures, runs, results)?;
     }
     Ok(())
 }
@@ -198,6 +199,7 @@ fn measure_idle(lan: &Lan<'_>) -> Result<Vec<IdleCost>> {
     Ok(costs)
 }
 
+/// Injects each failure `runs` times, and prints and records its impact.
 fn inject_failures(
     lan: &mut Lan<'_>,
     speaker: &Speaker,

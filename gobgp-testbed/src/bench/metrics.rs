@@ -9,7 +9,7 @@ pub(super) struct Metric {
     pub unit: &'static str,
     /// The upper limit for the median.
     pub target: Option<u32>,
-    /// The value for kube-vip v1.2.3, measured separately in a similar testbed.
+    /// The value for kube-vip v1.2.3, measured separately in a similar testbed. Empty if it was not measured.
     pub kube_vip: &'static str,
 }
 
@@ -94,7 +94,7 @@ pub(super) const EGRESS_FAILOVER_BGP: Metric =
 pub(super) const SIZE: Metric = Metric::new("size of the binary", "kB").with_target(20_000).with_kube_vip("61000");
 
 /// All metrics, in the order in which they are printed.
-const ALL: [&Metric; 36] = [
+const METRICS: [&Metric; 36] = [
     &ESTABLISHED,
     &FIRST_UPDATE,
     &ROUTE_ALONE,
@@ -133,6 +133,7 @@ const ALL: [&Metric; 36] = [
     &SIZE,
 ];
 
+/// One measured value, in the unit of its metric.
 #[derive(Debug)]
 struct Sample {
     metric: &'static Metric,
@@ -153,7 +154,7 @@ impl Measurements {
 
     fn summarize(&self, metric: &Metric, program: Program) -> Option<Summary> {
         let samples = self.samples.iter().filter(|sample| sample.metric == metric && sample.program == program);
-        summary(samples.map(|sample| sample.value).collect())
+        summarize_values(samples.map(|sample| sample.value).collect())
     }
 
     /// One row per metric: median (worst) for both programs, the target, and kube-vip's value.
@@ -162,7 +163,7 @@ impl Measurements {
             "{:58} {:4} {:>20} {:>20} {:>14} {:>10}\n",
             "median (worst)", "", "vipcast", "gobgpd as client", "target", "kube-vip"
         );
-        for metric in ALL {
+        for metric in METRICS {
             let vipcast = self.summarize(metric, Program::Vipcast);
             let gobgpd = self.summarize(metric, Program::Gobgpd);
             if vipcast.is_none() && gobgpd.is_none() {
@@ -170,15 +171,15 @@ impl Measurements {
             }
 
             let target = metric.target.map_or_else(String::new, |target| {
-                let missed = vipcast.is_some_and(|vipcast| vipcast.median > f64::from(target));
-                format!("<= {target}{}", if missed { " MISSED" } else { "" })
+                let is_missed = vipcast.is_some_and(|vipcast| vipcast.median > f64::from(target));
+                format!("<= {target}{}", if is_missed { " MISSED" } else { "" })
             });
             let Metric { name, unit, kube_vip, .. } = metric;
             let _ = writeln!(
                 text,
                 "{name:58} {unit:4} {:>20} {:>20} {target:>14} {kube_vip:>10}",
-                cell(vipcast),
-                cell(gobgpd)
+                format_cell(vipcast),
+                format_cell(gobgpd)
             );
         }
         text
@@ -187,7 +188,7 @@ impl Measurements {
     /// The ratio of vipcast's median to gobgpd's, per metric.
     pub(super) fn ratios(&self) -> String {
         let mut text = String::new();
-        for metric in ALL {
+        for metric in METRICS {
             if let Some(vipcast) = self.summarize(metric, Program::Vipcast)
                 && let Some(gobgpd) = self.summarize(metric, Program::Gobgpd)
             {
@@ -200,7 +201,7 @@ impl Measurements {
     /// One line per metric and program.
     pub(super) fn csv(&self) -> String {
         let mut text = "figure,unit,program,runs,median,best,worst\n".to_owned();
-        for metric in ALL {
+        for metric in METRICS {
             for (program, program_name) in [(Program::Vipcast, "vipcast"), (Program::Gobgpd, "gobgpd")] {
                 let Some(Summary { runs, median, best, worst }) = self.summarize(metric, program) else { continue };
                 let Metric { name, unit, .. } = metric;
@@ -212,15 +213,17 @@ impl Measurements {
 }
 
 /// "median (worst)", or nothing if there are no samples.
-fn cell(summary: Option<Summary>) -> String {
+fn format_cell(summary: Option<Summary>) -> String {
     match summary {
-        Some(Summary { median, worst, .. }) => format!("{} ({})", digits(median), digits(worst)),
+        Some(Summary { median, worst, .. }) => {
+            format!("{} ({})", format_significant(median), format_significant(worst))
+        }
         None => String::new(),
     }
 }
 
 /// Formats a value with three significant digits.
-fn digits(value: f64) -> String {
+fn format_significant(value: f64) -> String {
     match value {
         value if value >= 100.0 => format!("{value:.0}"),
         value if value >= 10.0 => format!("{value:.1}"),
@@ -230,6 +233,7 @@ fn digits(value: f64) -> String {
     }
 }
 
+/// The statistics of one metric for one program. `best` is the smallest value and `worst` the largest.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Summary {
     runs: usize,
@@ -239,7 +243,7 @@ struct Summary {
 }
 
 /// Summarizes the samples, using the upper median.
-fn summary(mut samples: Vec<f64>) -> Option<Summary> {
+fn summarize_values(mut samples: Vec<f64>) -> Option<Summary> {
     samples.sort_by(f64::total_cmp);
     let median = *samples.get(samples.len() / 2)?;
     Some(Summary { runs: samples.len(), median, best: *samples.first()?, worst: *samples.last()? })
@@ -282,7 +286,7 @@ figure,unit,program,runs,median,best,worst
 
     #[test]
     fn even_count_median_is_upper_value() {
-        let summary = summary(vec![4.0, 1.0, 3.0, 2.0]);
+        let summary = summarize_values(vec![4.0, 1.0, 3.0, 2.0]);
         assert_eq!(summary, Some(Summary { runs: 4, median: 3.0, best: 1.0, worst: 4.0 }));
     }
 }

@@ -19,7 +19,8 @@ use crate::site::{Site, check_tools};
 
 /// How long a program may take to announce all addresses and finish its API requests.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// A streaming list needs a later etcd than Debian's. With that feature on, kube-vip's watches deliver nothing.
+/// The API servers' flags, which turn streaming lists off. These need a later etcd than Debian's, with which kube-vip's
+/// watches would deliver nothing.
 const API_FLAGS: [&str; 1] = ["--feature-gates=WatchList=false"];
 
 /// One part of `bench scale`.
@@ -59,7 +60,7 @@ impl fmt::Display for Program {
 struct Options {
     /// The names of the parts to run. Without any, all run.
     parts: Vec<String>,
-    /// In ascending order. They replace the default sizes of each part.
+    /// The numbers of Services from `--size`, in ascending order. They replace the default sizes of each part.
     sizes: Vec<u32>,
     /// The programs to compare with, from `--peer`. `None` stands for all.
     peers: Option<Vec<Program>>,
@@ -67,15 +68,15 @@ struct Options {
 
 impl Options {
     fn parse(args: &[&str]) -> Result<Self> {
-        let known = PARTS.map(|part| part.name);
+        let part_names = PARTS.map(|part| part.name);
         let mut options = Self::default();
         let mut args = args.iter().copied();
         while let Some(arg) = args.next() {
             match arg {
                 "--size" => options.add_size(args.next().unwrap_or_default())?,
                 "--peer" => options.add_peer(args.next().unwrap_or_default())?,
-                part if known.contains(&part) => options.parts.push(part.to_owned()),
-                other => bail!("invalid argument {other:?}; expected --size, --peer or one of {known:?}"),
+                part if part_names.contains(&part) => options.parts.push(part.to_owned()),
+                other => bail!("invalid argument {other:?}; expected --size, --peer or one of {part_names:?}"),
             }
         }
         options.sizes.sort_unstable();
@@ -123,7 +124,10 @@ pub fn run(args: &[&str]) -> Result<()> {
         if options.parts.is_empty() || options.parts.iter().any(|part| part == name) {
             // A new cluster starts faster than thousands of Services can be deleted.
             let mut cluster = Cluster::start_with(Site::build()?, &API_FLAGS)?;
-            measure(&mut cluster, &options).inspect_err(|_| cluster.site.lab.run.keep_logs())?;
+            if let Err(error) = measure(&mut cluster, &options) {
+                cluster.site.lab.run.keep_logs();
+                return Err(error);
+            }
         }
     }
     Ok(())

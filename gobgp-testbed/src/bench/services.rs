@@ -24,13 +24,13 @@ use crate::process::Process;
 use crate::{clock, wait};
 
 /// Number of Services.
-const SERVICES: usize = 1000;
+const SERVICE_COUNT: usize = 1000;
 /// The number of Services that are measured with `--servicesElection`.
 const ELECTED_SERVICES: usize = 100;
 /// The number of nodes that announce them.
-const NODES: usize = 3;
+const NODE_COUNT: usize = 3;
 /// The number of routers.
-const ROUTERS: u8 = 4;
+const ROUTER_COUNT: u8 = 4;
 /// Window for counting API requests.
 const IDLE_WINDOW: Duration = Duration::from_secs(30);
 
@@ -45,20 +45,21 @@ enum Advertisers {
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let routers = start_routers(cluster)?;
     let api = cluster.api(1)?;
+    // The API servers' own requests are subtracted from the later rates.
     let background_rate = measure_request_rate(cluster)?;
     let mut vipcasts = start_vipcasts(cluster, Advertisers::AllNodes)?;
 
-    println!("  {SERVICES} Services");
-    let services = (0..SERVICES).map(|number| create_service(&api, number)).collect::<Result<Vec<_>>>()?;
-    let created = clock::now();
-    let converged = wait_route_count(&routers, SERVICES * NODES)?;
-    results.add(&SERVICES_ROUTES, Program::Vipcast, millis(created, converged));
+    println!("  {SERVICE_COUNT} Services");
+    let services = (0..SERVICE_COUNT).map(|number| create_service(&api, number)).collect::<Result<Vec<_>>>()?;
+    let created_at = clock::now();
+    let converged_at = wait_route_count(&routers, SERVICE_COUNT * NODE_COUNT)?;
+    results.add(&SERVICES_ROUTES, Program::Vipcast, millis(created_at, converged_at));
 
     for run in 1..=RUNS {
         println!("  one more Service and a restart: run {run} of {RUNS}");
         measure_new_service(&api, &routers, results)?;
-        let on_n1 = vipcasts.first_mut().context("vipcast is not running")?;
-        measure_restart(cluster, on_n1, &routers, results)?;
+        let n1_vipcast = vipcasts.first_mut().context("vipcast is not running")?;
+        measure_restart(cluster, n1_vipcast, &routers, results)?;
     }
 
     let request_rate = measure_request_rate(cluster)?;
@@ -86,13 +87,13 @@ fn measure_restart(
 ) -> Result<()> {
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    wait_route_count(routers, SERVICES * (NODES - 1))?;
+    wait_route_count(routers, SERVICE_COUNT * (NODE_COUNT - 1))?;
 
     let from = clock::now();
-    let spec = spec(cluster, 1, Advertisers::AllNodes)?;
+    let spec = services_spec(cluster, 1, Advertisers::AllNodes)?;
     *vipcast = cluster.site.vipcast(1, &spec)?;
-    let converged = wait_route_count(routers, SERVICES * NODES)?;
-    results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, converged));
+    let converged_at = wait_route_count(routers, SERVICE_COUNT * NODE_COUNT)?;
+    results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, converged_at));
     Ok(())
 }
 
@@ -108,13 +109,13 @@ fn measure_elected(cluster: &mut Cluster, routers: &[Router]) -> Result<f64> {
 
 /// Measures the time until all routers have the routes of one more Service, and deletes it again.
 fn measure_new_service(api: &Api, routers: &[Router], results: &mut Measurements) -> Result<()> {
-    let extra = create_service(api, SERVICES)?;
-    let created = clock::now();
-    let converged = wait_route_count(routers, (SERVICES + 1) * NODES)?;
-    results.add(&SERVICE_ROUTE, Program::Vipcast, millis(created, converged));
+    let extra_service = create_service(api, SERVICE_COUNT)?;
+    let created_at = clock::now();
+    let converged_at = wait_route_count(routers, (SERVICE_COUNT + 1) * NODE_COUNT)?;
+    results.add(&SERVICE_ROUTE, Program::Vipcast, millis(created_at, converged_at));
 
-    extra.delete()?;
-    wait_route_count(routers, SERVICES * NODES)?;
+    extra_service.delete()?;
+    wait_route_count(routers, SERVICE_COUNT * NODE_COUNT)?;
     Ok(())
 }
 
@@ -132,7 +133,7 @@ fn measure_resources(vipcasts: &[Rc<Process>], results: &mut Measurements) -> Re
 fn start_routers(cluster: &Cluster) -> Result<Vec<Router>> {
     let nodes = [1, 2, 3].map(node_address);
     let mut routers = Vec::new();
-    for collector in Collector::first(ROUTERS) {
+    for collector in Collector::first(ROUTER_COUNT) {
         let host = collector.create_host(&cluster.site.lab, "s")?;
         routers.push(collector.start(&host, &nodes)?);
     }
@@ -146,7 +147,7 @@ fn create_service(api: &Api, number: usize) -> Result<Service> {
 }
 
 /// The flags of a node that advertises only Services.
-fn spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Result<VipcastSpec> {
+fn services_spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Result<VipcastSpec> {
     let mut spec = cluster
         .site
         .spec(number, &[])
@@ -159,13 +160,13 @@ fn spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Result<Vipca
     if advertisers == Advertisers::Elected {
         spec = spec.switch("servicesElection");
     }
-    Ok(collector::add_peers(spec, ROUTERS))
+    Ok(collector::add_peers(spec, ROUTER_COUNT))
 }
 
 fn start_vipcasts(cluster: &mut Cluster, advertisers: Advertisers) -> Result<Vec<Rc<Process>>> {
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = spec(cluster, number, advertisers)?;
+        let spec = services_spec(cluster, number, advertisers)?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
     Ok(vipcasts)

@@ -12,7 +12,7 @@ use super::metrics::{
 };
 use super::{RUNS, TIMEOUT, baseline, millis};
 use crate::cluster::Cluster;
-use crate::events::event;
+use crate::events::{event, log_time};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::capture::{Capture, CapturedEvent, EventKind};
@@ -67,22 +67,21 @@ impl Fixture {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
-        let route = self.wait_route(start)?;
-        let announced = self.wait_announced(start)?;
+        let route_added_at = self.wait_route(start)?;
+        let announced_at = self.wait_announced(start)?;
 
         let line = vipcast.wait_log(&event("lease_acquired"), TIMEOUT)?;
-        let acquired = line.split_whitespace().next().and_then(|text| clock::from_text(text).ok());
-        let acquired = acquired.with_context(|| format!("no timestamp in {line:?}"))?;
-        results.add(&ROUTE_LEASE, Program::Vipcast, millis(start, route));
-        results.add(&LEASE_WIRE, Program::Vipcast, millis(acquired, announced));
-        results.add(&LEASE_ROUTE, Program::Vipcast, millis(acquired, route));
+        let acquired_at = log_time(&line).ok().with_context(|| format!("no timestamp in {line:?}"))?;
+        results.add(&ROUTE_LEASE, Program::Vipcast, millis(start, route_added_at));
+        results.add(&LEASE_WIRE, Program::Vipcast, millis(acquired_at, announced_at));
+        results.add(&LEASE_ROUTE, Program::Vipcast, millis(acquired_at, route_added_at));
 
-        let signalled = clock::now();
+        let signalled_at = clock::now();
         vipcast.term()?;
-        let withdrawn = self.wait_sent("the withdrawal", signalled, |kind| kind == EventKind::Withdraw)?;
-        results.add(&TERM_WIRE, Program::Vipcast, millis(signalled, withdrawn));
-        let removed = self.wait_removed(signalled)?;
-        results.add(&TERM_GONE, Program::Vipcast, millis(signalled, removed));
+        let withdrawn_at = self.wait_sent("the withdrawal", signalled_at, |kind| kind == EventKind::Withdraw)?;
+        results.add(&TERM_WIRE, Program::Vipcast, millis(signalled_at, withdrawn_at));
+        let removed_at = self.wait_removed(signalled_at)?;
+        results.add(&TERM_GONE, Program::Vipcast, millis(signalled_at, removed_at));
 
         let status = vipcast.wait_exit(TIMEOUT)?;
         ensure!(status.success(), "vipcast exited with {status}");
@@ -100,26 +99,26 @@ impl Fixture {
         speaker.originate(PREFIX, self.address, baseline::MED)?;
         self.measure_session(start, Program::Gobgpd, results)?;
 
-        let signalled = clock::now();
+        let signalled_at = clock::now();
         speaker.stop()?;
         let is_withdrawal = |kind| {
             matches!(kind, EventKind::Withdraw | EventKind::Notification(..) | EventKind::Fin | EventKind::Reset)
         };
-        let withdrawn = self.wait_sent("the process to exit", signalled, is_withdrawal)?;
-        results.add(&TERM_WIRE, Program::Gobgpd, millis(signalled, withdrawn));
-        let removed = self.wait_removed(signalled)?;
-        results.add(&TERM_GONE, Program::Gobgpd, millis(signalled, removed));
+        let withdrawn_at = self.wait_sent("the process to exit", signalled_at, is_withdrawal)?;
+        results.add(&TERM_WIRE, Program::Gobgpd, millis(signalled_at, withdrawn_at));
+        let removed_at = self.wait_removed(signalled_at)?;
+        results.add(&TERM_GONE, Program::Gobgpd, millis(signalled_at, removed_at));
         Ok(())
     }
 
     /// Records the times from `start` to the established session, the first UPDATE and the route in the router.
     fn measure_session(&self, start: Duration, program: Program, results: &mut Measurements) -> Result<()> {
-        let route = self.wait_route(start)?;
-        let announced = self.wait_announced(start)?;
-        let established = established_at(&self.capture.events()?, start, self.address)?;
-        results.add(&ESTABLISHED, program, millis(start, established));
-        results.add(&FIRST_UPDATE, program, millis(established, announced));
-        results.add(&ROUTE_ALONE, program, millis(start, route));
+        let route_added_at = self.wait_route(start)?;
+        let announced_at = self.wait_announced(start)?;
+        let established_at = find_established_time(&self.capture.events()?, start, self.address)?;
+        results.add(&ESTABLISHED, program, millis(start, established_at));
+        results.add(&FIRST_UPDATE, program, millis(established_at, announced_at));
+        results.add(&ROUTE_ALONE, program, millis(start, route_added_at));
         Ok(())
     }
 
@@ -156,7 +155,7 @@ impl Fixture {
 }
 
 /// The time at which both ends had sent their first KEEPALIVE after `from`.
-fn established_at(events: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
+fn find_established_time(events: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
     let keepalives = events.iter().filter(|event| event.at >= from && event.kind == EventKind::Keepalive);
     let sent = keepalives.clone().find(|event| event.from == node);
     let received = keepalives.clone().find(|event| event.from != node);

@@ -31,7 +31,7 @@ const NODE: u8 = 110;
 /// Captures only SYNs, because capturing everything would cost the node more CPU than advertising the routes.
 const SYN_FILTER: &str = "tcp port 179 and tcp[tcpflags] & tcp-syn != 0";
 /// The nftables table that rejects the node's BGP connections.
-const GATE: &str =
+const REJECT_BGP_TABLE: &str =
     "table inet gate { chain output { type filter hook output priority 0; tcp dport 179 reject with tcp reset; }; }";
 
 /// A number of routers, and the metrics under which its results are recorded.
@@ -105,8 +105,8 @@ impl<'a> Fixture<'a> {
         let vipcast = spec.start(&self.node)?;
         // Poll the log, because polling the kernel would slow down the binding.
         wait::until("all addresses to be bound", TIMEOUT, || {
-            let bound = count_logged_bindings(&vipcast)?;
-            ensure!(bound >= VIPS, "{bound} are bound");
+            let bound_count = count_logged_bindings(&vipcast)?;
+            ensure!(bound_count >= VIPS, "{bound_count} are bound");
             Ok(())
         })?;
         results.add(&BIND, Program::Vipcast, millis(start, clock::now()));
@@ -115,12 +115,12 @@ impl<'a> Fixture<'a> {
         results.add(self.case.advertisement, Program::Vipcast, self.millis_until_full(&routers)?);
         results.add(self.case.memory, Program::Vipcast, resident_kib(&vipcast)?);
 
-        let signalled = clock::now();
+        let signalled_at = clock::now();
         vipcast.term()?;
-        results.add(self.case.withdrawal, Program::Vipcast, millis_until_empty(&routers, signalled)?);
+        results.add(self.case.withdrawal, Program::Vipcast, millis_until_empty(&routers, signalled_at)?);
 
         let status = vipcast.wait_exit(TIMEOUT)?;
-        results.add(&UNBIND, Program::Vipcast, millis(signalled, clock::now()));
+        results.add(&UNBIND, Program::Vipcast, millis(signalled_at, clock::now()));
         ensure!(status.success(), "vipcast exited with {status}");
         self.wait_unbound()
     }
@@ -145,7 +145,7 @@ impl<'a> Fixture<'a> {
 
     fn start_routers(&self) -> Result<Vec<Router>> {
         // Block connections until all routers run, so that no measurement includes another router's startup.
-        self.node.nft(GATE)?;
+        self.node.nft(REJECT_BGP_TABLE)?;
         let mut routers = Vec::new();
         for (collector, host) in self.collectors().zip(&self.router_hosts) {
             routers.push(collector.start(host, &[node_address(NODE)])?);
@@ -173,8 +173,8 @@ impl<'a> Fixture<'a> {
     fn wait_unbound(&self) -> Result<()> {
         wait::until("0 addresses on the node", TIMEOUT, || {
             let addresses = self.node.addresses("lo")?;
-            let bound = addresses.iter().filter(|address| !address.is_loopback()).count();
-            ensure!(bound == 0, "{bound} are bound");
+            let bound_count = addresses.iter().filter(|address| !address.is_loopback()).count();
+            ensure!(bound_count == 0, "{bound_count} are bound");
             Ok(())
         })
     }
@@ -182,34 +182,34 @@ impl<'a> Fixture<'a> {
 
 /// The number of addresses that vipcast has logged as bound. One line can report a batch.
 fn count_logged_bindings(vipcast: &Process) -> Result<usize> {
-    let mut bound = 0;
+    let mut bound_count = 0;
     for line in vipcast.logged(&event("address_bound")) {
         match field(&line, "count") {
-            Some(count) => bound += count.parse::<usize>()?,
-            None => bound += 1,
+            Some(count) => bound_count += count.parse::<usize>()?,
+            None => bound_count += 1,
         }
     }
-    Ok(bound)
+    Ok(bound_count)
 }
 
 /// Waits until no router has a route, and returns the time from `from` until the last table was empty.
 fn millis_until_empty(routers: &[Router], from: Duration) -> Result<f64> {
     let empty_times = wait_route_count(routers, 0)?;
-    let last = empty_times.into_iter().max().unwrap_or(from);
-    Ok(millis(from, last))
+    let last_empty_at = empty_times.into_iter().max().unwrap_or(from);
+    Ok(millis(from, last_empty_at))
 }
 
 /// Waits until every router has this many routes, and returns the time at which each reached that number.
 fn wait_route_count(routers: &[Router], count: usize) -> Result<Vec<Duration>> {
-    let mut reached: Vec<Option<Duration>> = vec![None; routers.len()];
+    let mut reached_times: Vec<Option<Duration>> = vec![None; routers.len()];
     wait::until(&format!("{count} routes"), TIMEOUT, || {
-        for (router, reached) in routers.iter().zip(&mut reached) {
-            if reached.is_none() && router.count()? == count {
-                *reached = Some(clock::now());
+        for (router, reached_at) in routers.iter().zip(&mut reached_times) {
+            if reached_at.is_none() && router.count()? == count {
+                *reached_at = Some(clock::now());
             }
         }
-        ensure!(reached.iter().all(Option::is_some), "reached at {reached:?}");
+        ensure!(reached_times.iter().all(Option::is_some), "reached at {reached_times:?}");
         Ok(())
     })?;
-    Ok(reached.into_iter().flatten().collect())
+    Ok(reached_times.into_iter().flatten().collect())
 }

@@ -13,7 +13,7 @@ use crate::{clock, wait};
 
 /// The usual window for the CPU use of an idle process.
 pub(super) const CPU_WINDOW: Duration = Duration::from_secs(20);
-/// Short enough to sample idle threads, which exit after 10 s.
+/// The interval between samples. It is short enough to see idle threads, which exit after 10 s.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits for `window`, and returns the CPU use of each process during it, in percent of one core.
@@ -50,19 +50,19 @@ pub(super) fn resident_megabytes(process: &Process) -> Result<f64> {
 pub(super) struct CpuMeter<'a> {
     process: &'a Process,
     /// The CPU time of each thread at the start.
-    before: BTreeMap<String, Duration>,
+    initial_cpu_times: BTreeMap<String, Duration>,
     /// The latest CPU time of each thread that any sample has seen.
-    last: BTreeMap<String, Duration>,
+    latest_cpu_times: BTreeMap<String, Duration>,
 }
 
 impl<'a> CpuMeter<'a> {
     pub(super) fn new(process: &'a Process) -> Result<Self> {
-        let before = process.cpu_by_thread()?;
-        Ok(Self { process, last: before.clone(), before })
+        let initial_cpu_times = process.cpu_by_thread()?;
+        Ok(Self { process, latest_cpu_times: initial_cpu_times.clone(), initial_cpu_times })
     }
 
     fn sample(&mut self) -> Result<()> {
-        self.last.extend(self.process.cpu_by_thread()?);
+        self.latest_cpu_times.extend(self.process.cpu_by_thread()?);
         Ok(())
     }
 
@@ -72,9 +72,11 @@ impl<'a> CpuMeter<'a> {
         Ok(self.total())
     }
 
+    /// The CPU time from the start to the latest sample.
     fn total(&self) -> Duration {
-        let sum = |threads: &BTreeMap<String, Duration>| threads.values().sum::<Duration>();
-        sum(&self.last).saturating_sub(sum(&self.before))
+        let initial: Duration = self.initial_cpu_times.values().sum();
+        let latest: Duration = self.latest_cpu_times.values().sum();
+        latest.saturating_sub(initial)
     }
 }
 

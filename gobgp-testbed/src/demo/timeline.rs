@@ -18,6 +18,7 @@ const MIN_OUTAGE: Duration = Duration::from_millis(100);
 
 /// Prints state changes as they occur.
 pub(super) struct Timeline {
+    /// The time from which the printed timestamps count.
     start: Duration,
     pub network: Network,
     /// The client's ping.
@@ -29,7 +30,7 @@ pub(super) struct Timeline {
     /// The next hop of that path.
     next_hop: Option<IpAddr>,
     /// The node that last answered the client.
-    server: Option<u8>,
+    responder: Option<u8>,
     /// The number of replies processed so far.
     replies_seen: usize,
 }
@@ -43,7 +44,7 @@ impl Timeline {
             lease: String::new(),
             route: String::new(),
             next_hop: None,
-            server: None,
+            responder: None,
             replies_seen: 0,
         }
     }
@@ -93,23 +94,23 @@ impl Timeline {
         let replies = self.probe.replies()?;
         // Start with the pair that ends at the first new reply.
         for pair in replies.windows(2).skip(self.replies_seen.saturating_sub(1)) {
-            let [before, after] = pair else { continue };
-            let gap = after.received.saturating_sub(before.received);
+            let [earlier, later] = pair else { continue };
+            let gap = later.received.saturating_sub(earlier.received);
             if gap >= MIN_OUTAGE {
-                self.print_at(after.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
+                self.print_at(later.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
             }
         }
         self.replies_seen = replies.len();
 
         let Some(last) = replies.last() else { return Ok(()) };
         if let Some(node) = last.node
-            && last.node != self.server
+            && last.node != self.responder
         {
             // Report the time of the new node's first reply, not the time of this poll.
-            let first = replies.iter().rposition(|reply| reply.node != last.node).map_or(0, |before| before + 1);
-            let first = replies.get(first).unwrap_or(last);
+            let replies_of_node = replies.iter().rev().take_while(|reply| reply.node == last.node);
+            let first = replies_of_node.last().unwrap_or(last);
             self.print_at(first.received, "client", &format!("ping {VIP}: reply from n{node}"));
-            self.server = last.node;
+            self.responder = last.node;
         }
         Ok(())
     }
@@ -124,16 +125,16 @@ impl Timeline {
         Ok(())
     }
 
-    /// Polls until the lease, the router and the client agree on a node other than `before`.
-    pub(super) fn watch_until_served(&mut self, backend: &Backend, before: Option<u8>) -> Result<u8> {
+    /// Polls until the lease, the router and the client agree on a node other than `previous_owner`.
+    pub(super) fn watch_until_served(&mut self, backend: &Backend, previous_owner: Option<u8>) -> Result<u8> {
         let start = clock::now();
         loop {
             self.poll(backend)?;
-            if let Some(node) = self.server
-                && Some(node) != before
+            if let Some(node) = self.responder
+                && Some(node) != previous_owner
             {
-                let routed = self.next_hop == Some(self.network.next_hop(node));
-                if routed && self.lease == format!("n{node}") {
+                let is_routed = self.next_hop == Some(self.network.next_hop(node));
+                if is_routed && self.lease == format!("n{node}") {
                     return Ok(node);
                 }
             }
@@ -143,7 +144,7 @@ impl Timeline {
                 "the VIP is not served after {TIMEOUT:?}; lease {:?}, route {:?}, ping {:?}",
                 self.lease,
                 self.route,
-                self.server
+                self.responder
             );
             sleep(POLL_INTERVAL);
         }

@@ -14,12 +14,12 @@ pub fn field(line: &str, key: &str) -> Option<String> {
     }
 
     // Search from the end: the message comes first and may contain something that looks like a field.
-    let (_, value) = text_fields(line)?.into_iter().rfind(|(name, _)| *name == key)?;
+    let (_, value) = parse_text_fields(line)?.into_iter().rfind(|(name, _)| *name == key)?;
     Some(value)
 }
 
 /// Parses `TIMESTAMP LEVEL TARGET: MESSAGE key=value key="value"`.
-fn text_fields(line: &str) -> Option<Vec<(&str, String)>> {
+fn parse_text_fields(line: &str) -> Option<Vec<(&str, String)>> {
     let (timestamp, rest) = line.split_once(' ')?;
     let (level, rest) = rest.trim_start().split_once(' ')?;
     let (_target, rest) = rest.split_once(": ")?;
@@ -38,7 +38,7 @@ fn text_fields(line: &str) -> Option<Vec<(&str, String)>> {
 fn split_key(text: &str) -> Option<(&str, &str)> {
     let (key, rest) = text.strip_prefix(' ')?.split_once('=')?;
     let is_key = !key.is_empty() && key.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    is_key.then_some((key, rest))
+    if is_key { Some((key, rest)) } else { None }
 }
 
 /// Splits off a value that extends to the next key. It may contain spaces.
@@ -53,5 +53,7 @@ fn split_quoted(text: &str) -> Option<(String, &str)> {
     let mut strings = serde_json::Deserializer::from_str(text).into_iter::<String>();
     let value = strings.next()?.ok()?;
     let rest = text.get(strings.byte_offset()..)?;
-    (rest.is_empty() || split_key(rest).is_some()).then_some((value, rest))
+    // Otherwise the quotes enclose only the start of an unquoted value.
+    let is_whole_value = rest.is_empty() || split_key(rest).is_some();
+    if is_whole_value { Some((value, rest)) } else { None }
 }

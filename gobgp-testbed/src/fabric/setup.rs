@@ -14,14 +14,14 @@ use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::site::Site;
 
 /// The spine's host number on the client network.
-const SPINE: u8 = 9;
+const SPINE_HOST: u8 = 9;
 /// The longest keepalive interval of the fabric's routers, in seconds. A router detects a half-open session when it
 /// sends its next KEEPALIVE.
-const KEEPALIVE: u16 = 2;
+const MAX_KEEPALIVE: u16 = 2;
 
 /// Starts the spine, with a link for each leaf, and routes the client through it.
 pub(super) fn start_spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>> {
-    let host = site.lab.forwarding_host("spine", &[(Net::Client, SPINE)])?;
+    let host = site.lab.forwarding_host("spine", &[(Net::Client, SPINE_HOST)])?;
     let mut neighbors = Vec::new();
     for leaf in layout.leaves() {
         let device = leaf.name();
@@ -30,7 +30,7 @@ pub(super) fn start_spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>
         if let Some(network) = layout.routed_links(leaf) {
             host.ip(&format!("route add {network} via {}", leaf.uplink_address()))?;
         }
-        neighbors.push(transit(leaf.uplink_address(), leaf.asn()));
+        neighbors.push(transit_neighbor(leaf.uplink_address(), leaf.asn()));
     }
 
     // A dual-homed node's address is reachable through both leaves of its rack.
@@ -42,8 +42,8 @@ pub(super) fn start_spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>
         host.ip(&format!("route add {address} {}", next_hops.join(" ")))?;
     }
 
-    site.lab.client_via(SPINE)?;
-    site.router_on(&host, layout.kind, conf(layout, SPINE_AS, Net::Client.v4(SPINE), neighbors))
+    site.lab.client_via(SPINE_HOST)?;
+    site.router_on(&host, layout.kind, router_config(layout, SPINE_AS, Net::Client.v4(SPINE_HOST), neighbors))
 }
 
 /// Starts a leaf, with links to the spine and for its nodes.
@@ -60,7 +60,7 @@ pub(super) fn start_leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result
     host.ip(&format!("address add {}/24 dev spine", leaf.uplink_address()))?;
     host.ip(&format!("route add default via {}", leaf.spine_address()))?;
 
-    let mut neighbors = vec![Neighbor { dial: true, ..transit(leaf.spine_address(), SPINE_AS) }];
+    let mut neighbors = vec![Neighbor { dial: true, ..transit_neighbor(leaf.spine_address(), SPINE_AS) }];
     for node in layout.nodes_in(leaf.rack) {
         let address = layout.link(node, leaf).address;
         let asn = layout.external_as(node);
@@ -70,15 +70,15 @@ pub(super) fn start_leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result
             neighbors.push(Neighbor { asn, multihop: Some(2), ..Neighbor::new(layout.node_address(node).into()) });
         }
     }
-    site.router_on(&host, layout.kind, conf(layout, leaf.asn(), Net::Data.v4(leaf.host_number()), neighbors))
+    site.router_on(&host, layout.kind, router_config(layout, leaf.asn(), Net::Data.v4(leaf.host_number()), neighbors))
 }
 
 /// Connects a leaf to the links of its nodes. Nodes that share a subnet share one link.
 fn add_downlinks(site: &Site, layout: &Layout, leaf: Leaf, host: &Host) -> Result<()> {
-    let mut connected = BTreeSet::new();
+    let mut connected_segments = BTreeSet::new();
     for node in layout.nodes_in(leaf.rack) {
         let link = layout.link(node, leaf);
-        let is_new_segment = connected.insert(link.segment.clone());
+        let is_new_segment = connected_segments.insert(link.segment.clone());
         if is_new_segment {
             site.lab.connect(host, &link.segment, &link.segment)?;
             host.ip(&format!("address add {}/{} dev {}", link.gateway, link.prefix, link.segment))?;
@@ -109,12 +109,12 @@ pub(super) fn attach_node(site: &mut Site, layout: &Layout, number: u8) -> Resul
     Ok(())
 }
 
-fn conf(layout: &Layout, asn: u32, router_id: Ipv4Addr, neighbors: Vec<Neighbor>) -> RouterConfig {
-    let keepalive = Some(KEEPALIVE.min(layout.hold / 3));
+fn router_config(layout: &Layout, asn: u32, router_id: Ipv4Addr, neighbors: Vec<Neighbor>) -> RouterConfig {
+    let keepalive = Some(MAX_KEEPALIVE.min(layout.hold / 3));
     RouterConfig { asn, router_id, hold: layout.hold, keepalive, neighbors, ..RouterConfig::new(layout.kind) }
 }
 
 /// A neighbor entry for another router, to which the nodes' routes are exported.
-fn transit(address: Ipv4Addr, asn: u32) -> Neighbor {
+fn transit_neighbor(address: Ipv4Addr, asn: u32) -> Neighbor {
     Neighbor { asn, transit: true, ..Neighbor::new(address.into()) }
 }

@@ -59,9 +59,9 @@ pub(super) struct Cell {
     /// Unique among the sessions of one router.
     pub(super) index: u8,
     /// Whether the session runs over IPv6. It carries routes of both families either way.
-    pub(super) v6: bool,
+    pub(super) is_ipv6: bool,
     /// Whether the session is iBGP.
-    pub(super) internal: bool,
+    pub(super) is_ibgp: bool,
     /// Whether vipcast is two hops from the router.
     pub(super) multihop: bool,
     pub(super) md5: Md5,
@@ -76,17 +76,17 @@ const MISMATCH_HOLD: u16 = 9;
 
 /// All sessions of one router, row by row. Matching keys are tested with every hold time, mismatched keys with one.
 pub(super) fn cells() -> Vec<Cell> {
-    let matching = [Md5::None, Md5::Matching].into_iter().flat_map(|md5| HOLD_TIMES.map(|hold| (md5, hold)));
-    let mismatched = [Md5::Wrong, Md5::VipcastOnly, Md5::RouterOnly].map(|md5| (md5, MISMATCH_HOLD));
-    let columns: Vec<(Md5, u16)> = matching.chain(mismatched).collect();
+    let matching_columns = [Md5::None, Md5::Matching].into_iter().flat_map(|md5| HOLD_TIMES.map(|hold| (md5, hold)));
+    let mismatched_columns = [Md5::Wrong, Md5::VipcastOnly, Md5::RouterOnly].map(|md5| (md5, MISMATCH_HOLD));
+    let columns: Vec<(Md5, u16)> = matching_columns.chain(mismatched_columns).collect();
 
     let mut cells = Vec::new();
     let mut index = 0;
-    for v6 in [false, true] {
-        for internal in [false, true] {
+    for is_ipv6 in [false, true] {
+        for is_ibgp in [false, true] {
             for multihop in [false, true] {
                 for &(md5, hold) in &columns {
-                    cells.push(Cell { index, v6, internal, multihop, md5, hold });
+                    cells.push(Cell { index, is_ipv6, is_ibgp, multihop, md5, hold });
                     index += 1;
                 }
             }
@@ -110,7 +110,7 @@ impl Cell {
 
     /// vipcast's address in the session.
     pub(super) fn address(self) -> IpAddr {
-        if self.v6 { self.ipv6_address().into() } else { self.ipv4_address().into() }
+        if self.is_ipv6 { self.ipv6_address().into() } else { self.ipv4_address().into() }
     }
 
     fn vips(self) -> [IpAddr; 2] {
@@ -124,7 +124,7 @@ impl Cell {
 
     /// vipcast's AS.
     fn asn(self, kind: RouterKind) -> u32 {
-        if self.internal { kind.asn() } else { NODE_AS }
+        if self.is_ibgp { kind.asn() } else { NODE_AS }
     }
 
     /// The router's neighbor entry for the session.
@@ -132,7 +132,7 @@ impl Cell {
         Neighbor {
             asn: self.asn(kind),
             password: self.md5.router_password(),
-            multihop: self.multihop.then_some(MULTIHOP_TTL),
+            multihop: if self.multihop { Some(MULTIHOP_TTL) } else { None },
             ..Neighbor::new(self.address())
         }
     }
@@ -146,10 +146,10 @@ impl Cell {
 
     /// vipcast's command line.
     pub(super) fn spec(self, kind: RouterKind) -> VipcastSpec {
-        let router = if self.v6 { kind.address6() } else { kind.address() };
+        let router = if self.is_ipv6 { kind.address6() } else { kind.address() };
         let [v4, v6] = self.vips();
         // Only eBGP sessions are limited to one hop by default.
-        let distance = if self.multihop && !self.internal { PeerDistance::Multihop } else { PeerDistance::Direct };
+        let distance = if self.multihop && !self.is_ibgp { PeerDistance::Multihop } else { PeerDistance::Direct };
         VipcastSpec::manager()
             .switch("bgp")
             .switch("controlplane")
@@ -169,9 +169,10 @@ impl Cell {
     pub(super) fn expect_route(self, router: &Router, prefix: &str) -> Result<()> {
         let paths = router.paths(prefix)?;
         let [path] = paths.as_slice() else { anyhow::bail!("{paths:?}") };
-        let expected = if self.internal { Vec::new() } else { vec![NODE_AS] };
+        let expected = if self.is_ibgp { Vec::new() } else { vec![NODE_AS] };
         ensure!(path.as_path == expected, "AS path {:?}", path.as_path);
-        let same_family = prefix.contains(':') == self.v6;
+        // The next hop of the other family's route is not the session's address.
+        let same_family = prefix.contains(':') == self.is_ipv6;
         ensure!(!same_family || path.next_hop == self.address(), "next hop {}", path.next_hop);
         Ok(())
     }

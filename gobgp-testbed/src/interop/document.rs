@@ -47,9 +47,15 @@ impl CellResult {
 /// Renders the table of one router, followed by the reasons for any failures.
 pub(super) fn table(kind: RouterKind, version: &str, results: &[(Cell, CellResult)]) -> String {
     let mut text = format!("## {kind}\n\n{version}\n\n| session |");
-    let holds = |key: &str| HOLD_TIMES.map(|hold| format!(" {key}hold {hold} |")).concat();
-    let _ = writeln!(text, "{}{} wrong key | key on vipcast only | key on router only |", holds(""), holds("MD5, "));
-    let _ = writeln!(text, "|---|{}", "---|".repeat(HOLD_TIMES.len() * 2 + 3));
+    let _ = writeln!(
+        text,
+        "{}{} wrong key | key on vipcast only | key on router only |",
+        hold_time_headings(""),
+        hold_time_headings("MD5, ")
+    );
+    // Each hold time has a column with and without a key, and the three kinds of mismatch have one each.
+    let column_count = HOLD_TIMES.len() * 2 + 3;
+    let _ = writeln!(text, "|---|{}", "---|".repeat(column_count));
 
     for row in results.chunk_by(|(a, _), (b, _)| is_same_row(*a, *b)) {
         let Some((cell, _)) = row.first() else { continue };
@@ -67,13 +73,18 @@ pub(super) fn table(kind: RouterKind, version: &str, results: &[(Cell, CellResul
     text
 }
 
+/// One column heading per hold time, each with this prefix.
+fn hold_time_headings(prefix: &str) -> String {
+    HOLD_TIMES.map(|hold| format!(" {prefix}hold {hold} |")).concat()
+}
+
 fn is_same_row(a: Cell, b: Cell) -> bool {
-    a.v6 == b.v6 && a.internal == b.internal && a.multihop == b.multihop
+    a.is_ipv6 == b.is_ipv6 && a.is_ibgp == b.is_ibgp && a.multihop == b.multihop
 }
 
 fn row_name(cell: Cell) -> String {
-    let family = if cell.v6 { "IPv6" } else { "IPv4" };
-    let kind = if cell.internal { "iBGP" } else { "eBGP" };
+    let family = if cell.is_ipv6 { "IPv6" } else { "IPv4" };
+    let kind = if cell.is_ibgp { "iBGP" } else { "eBGP" };
     let hops = if cell.multihop { "two hops" } else { "one hop" };
     format!("{family} {kind}, {hops}")
 }

@@ -54,13 +54,15 @@ impl Lab {
     /// If `nft` fails.
     pub fn partition(&self, one: &Host, other: &Host, net: Net) -> Result<()> {
         if net == Net::Data
-            && let Some(one) = self.wiring(one)
-            && let Some(other) = self.wiring(other)
+            && let Some(first_wiring) = self.wiring(one)
+            && let Some(second_wiring) = self.wiring(other)
         {
             // Routers lie between the two, so only the addresses identify their packets.
-            let addresses: Vec<String> = one.addresses().chain(other.addresses()).map(|ip| ip.to_string()).collect();
-            let both = format!("{{ {} }}", addresses.join(", "));
-            return self.fabric.nft(&format!("add rule bridge lab rules ip saddr {both} ip daddr {both} drop"));
+            let addresses: Vec<String> =
+                first_wiring.addresses().chain(second_wiring.addresses()).map(|ip| ip.to_string()).collect();
+            let address_set = format!("{{ {} }}", addresses.join(", "));
+            let rule = format!("add rule bridge lab rules ip saddr {address_set} ip daddr {address_set} drop");
+            return self.fabric.nft(&rule);
         }
 
         let ports = nft_set(&[net.port(one), net.port(other)]);
@@ -74,11 +76,11 @@ impl Lab {
     pub fn drop_packets(&self, net: Net, percent: u8) -> Result<()> {
         let ports: Vec<String> = self.nodes.iter().flat_map(|node| self.ports(node, net)).collect();
         let ports = nft_set(&ports);
-        let chance = format!("numgen random mod 100 < {percent} drop");
+        let random_drop = format!("numgen random mod 100 < {percent} drop");
         // A frame between two nodes must match only one of the rules.
         self.fabric.nft(&format!(
-            "add rule bridge lab rules iifname {ports} {chance}; \
-             add rule bridge lab rules iifname != {ports} oifname {ports} {chance}"
+            "add rule bridge lab rules iifname {ports} {random_drop}; \
+             add rule bridge lab rules iifname != {ports} oifname {ports} {random_drop}"
         ))
     }
 

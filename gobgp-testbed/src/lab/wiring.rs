@@ -72,8 +72,9 @@ impl Wiring {
 /// What [`Lab::restore_wiring`] must undo.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
+    /// The names of the bridges that [`Lab::connect`] has created.
     segments: BTreeSet<String>,
-    /// By node name.
+    /// The data path of each rewired node, by node name.
     nodes: BTreeMap<String, Wiring>,
 }
 
@@ -83,7 +84,8 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn connect(&self, host: &Host, device: &str, segment: &str) -> Result<()> {
-        if self.changes.borrow_mut().segments.insert(segment.to_owned()) {
+        let is_new_segment = self.changes.borrow_mut().segments.insert(segment.to_owned());
+        if is_new_segment {
             self.fabric.ip(&format!("link add {segment} up type bridge"))?;
         }
 
@@ -134,9 +136,15 @@ impl Lab {
     }
 
     fn segment_ports(&self, segment: &str) -> Result<Vec<String>> {
-        let links: Vec<Value> = serde_json::from_str(&self.fabric.ip(&format!("-j link show master {segment}"))?)?;
-        let name = |link: &Value| link.get("ifname").and_then(Value::as_str).map(str::to_owned);
-        links.iter().map(|link| name(link).context("ip printed a link without a name")).collect()
+        let output = self.fabric.ip(&format!("-j link show master {segment}"))?;
+        let links: Vec<Value> = serde_json::from_str(&output)?;
+
+        let mut ports = Vec::new();
+        for link in &links {
+            let name = link.get("ifname").and_then(Value::as_str).context("ip printed a link without a name")?;
+            ports.push(name.to_owned());
+        }
+        Ok(ports)
     }
 
     /// A node's data path, if it was rewired.

@@ -46,7 +46,7 @@ impl AddressMonitor {
             monitor.alive()?;
             spans_by_node.push(parse_spans(&monitor.output(), &address.to_string())?);
         }
-        Ok(overlap(&spans_by_node, from))
+        Ok(total_overlap(&spans_by_node, from))
     }
 }
 
@@ -68,14 +68,14 @@ fn start_monitor(node: &Host) -> Result<Process> {
 fn parse_spans(output: &str, address: &str) -> Result<Vec<Span>> {
     let mut spans: Vec<Span> = Vec::new();
     for line in output.lines().filter(|line| line.contains(&format!(" {address}/"))) {
-        let (time, change) =
-            line.strip_prefix('[').and_then(|line| line.split_once(']')).context("a line has no timestamp")?;
+        let parts = line.strip_prefix('[').and_then(|line| line.split_once(']'));
+        let (time, change) = parts.context("a line has no timestamp")?;
         let at = clock::from_text(&format!("{time}Z"))?;
         let is_deleted = change.trim_start().starts_with("Deleted");
 
         // The kernel also reports each refresh of the address's lifetime, which does not start a new span.
         match spans.last_mut().filter(|span| span.end.is_none()) {
-            Some(open) if is_deleted => open.end = Some(at),
+            Some(open_span) if is_deleted => open_span.end = Some(at),
             None if !is_deleted => spans.push(Span { start: at, end: None }),
             Some(_) | None => {}
         }
@@ -84,14 +84,16 @@ fn parse_spans(output: &str, address: &str) -> Result<Vec<Span>> {
 }
 
 /// The total overlap between the spans of every pair of nodes, after `from`.
-fn overlap(spans_by_node: &[Vec<Span>], from: Duration) -> Duration {
+fn total_overlap(spans_by_node: &[Vec<Span>], from: Duration) -> Duration {
     let mut total = Duration::ZERO;
     for (index, spans) in spans_by_node.iter().enumerate() {
         for other in spans_by_node.iter().skip(index + 1).flatten() {
             for span in spans {
                 let start = span.start.max(other.start).max(from);
-                let end = span.end.unwrap_or(Duration::MAX).min(other.end.unwrap_or(Duration::MAX));
-                total += end.min(clock::now()).saturating_sub(start);
+                // A span that is still open lasts until now.
+                let now = clock::now();
+                let end = span.end.unwrap_or(now).min(other.end.unwrap_or(now)).min(now);
+                total += end.saturating_sub(start);
             }
         }
     }
@@ -114,7 +116,7 @@ mod tests {
 
         let at = Duration::from_secs;
         let all = [(1, 4), (3, 5), (5, 6)].map(|(start, end)| vec![Span { start: at(start), end: Some(at(end)) }]);
-        assert_eq!([0, 2].map(|from| overlap(&all, at(from))), [at(1), at(1)]);
-        assert_eq!(overlap(&all, Duration::from_millis(3500)), Duration::from_millis(500));
+        assert_eq!([0, 2].map(|from| total_overlap(&all, at(from))), [at(1), at(1)]);
+        assert_eq!(total_overlap(&all, Duration::from_millis(3500)), Duration::from_millis(500));
     }
 }

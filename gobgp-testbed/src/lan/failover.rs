@@ -14,7 +14,8 @@ use crate::{clock, wait};
 
 /// How long the probes continue after a failover.
 const OBSERVATION: Duration = Duration::from_secs(1);
-/// After repeated moves, an unhealthy leader hands over only when it has led for 10 s.
+/// How long a leader must have led to count as stable. After repeated moves, an unhealthy leader hands over only when
+/// it has led for 10 s, the dwell time.
 const DWELL_MARGIN: Duration = Duration::from_secs(11);
 /// How long a frozen leader stays frozen, at least.
 const FREEZE_DURATION: Duration = Duration::from_secs(12);
@@ -58,16 +59,16 @@ impl Lan<'_> {
         }
         self.wait_others(holder)?;
 
-        let near = self.start_probe(vip())?;
-        let far = Probe::start(&self.cluster.site.lab.client, vip(), PING_INTERVAL)?;
-        for probe in [&near, &far] {
+        let lan_probe = self.start_probe(vip())?;
+        let routed_probe = Probe::start(&self.cluster.site.lab.client, vip(), PING_INTERVAL)?;
+        for probe in [&lan_probe, &routed_probe] {
             probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
         }
 
         let from = clock::now();
         self.inject(failure, holder)?;
         let takeover = wait::until("a reply from another node", TIMEOUT, || {
-            near.first_takeover_reply(holder, from)?.context("no other node replied")
+            lan_probe.first_takeover_reply(holder, from)?.context("no other node replied")
         })?;
         if failure == Failure::Frozen {
             sleep(FREEZE_DURATION.saturating_sub(clock::since(from)));
@@ -83,11 +84,12 @@ impl Lan<'_> {
 
         let end = clock::now();
         Ok(Impact {
-            near: near.longest_gap(from, end)?,
-            far: far.longest_gap(from, end)?,
-            lost: near.lost(from)? + far.lost(from)?,
+            near: lan_probe.longest_gap(from, end)?,
+            far: routed_probe.longest_gap(from, end)?,
+            lost: lan_probe.lost(from)? + routed_probe.lost(from)?,
             dual_owned: self.monitor.dual_owned(from.min(takeover.received))?,
-            stale_replies: count_stale_replies(&near, holder, from)? + count_stale_replies(&far, holder, from)?,
+            stale_replies: count_stale_replies(&lan_probe, holder, from)?
+                + count_stale_replies(&routed_probe, holder, from)?,
         })
     }
 

@@ -45,7 +45,8 @@ impl Failure {
         Self::EtcdLeaderLost,
     ];
 
-    /// Whether the handover requires the leader's dwell time to have elapsed.
+    /// Whether the handover requires the leader's dwell time to have elapsed: after repeated moves, a leader keeps the
+    /// lease for 10 s (docs/design/election.md).
     pub(super) fn needs_stable_holder(self) -> bool {
         matches!(self, Self::NoCarrier | Self::ServerDead | Self::ServerKilled)
     }

@@ -20,7 +20,7 @@ pub use lease::Lease;
 
 /// The API path of Leases.
 pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-/// The API path of their Events.
+/// The API path of the Events in the namespace of the Leases.
 pub const LEASE_EVENTS: &str = "/api/v1/namespaces/kube-system/events";
 /// The API path of Nodes.
 pub const NODES: &str = "/api/v1/nodes";
@@ -28,7 +28,7 @@ pub const NODES: &str = "/api/v1/nodes";
 pub const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/plndr-cp-lock";
 const NOT_FOUND: u16 = 404;
 const CONFLICT: u16 = 409;
-/// The request timeout.
+/// The timeout of each step of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The user in vipcast's client certificate.
 pub const VIPCAST_USER: &str = "vipcast";
@@ -38,11 +38,11 @@ pub const VIPCAST_USER: &str = "vipcast";
 pub struct Api {
     /// The host that sends the requests.
     pub host: Host,
-    /// `https://<address>:6443`
+    /// The server's URL, in the form `https://<address>:<port>`.
     pub server: String,
     /// The CA certificate.
     pub ca: PathBuf,
-    /// The user.
+    /// The client certificate, which identifies the user.
     pub client: KeyPairFiles,
 }
 
@@ -63,10 +63,16 @@ impl Api {
     fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
         // A merge patch keeps omitted fields and deletes null ones.
         let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        self.send_as(content_type, method, path, body)
+        self.send_with_content_type(content_type, method, path, body)
     }
 
-    fn send_as(&self, content_type: &str, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
+    fn send_with_content_type(
+        &self,
+        content_type: &str,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<(u16, String)> {
         let server = self.server.strip_prefix("https://").unwrap_or(&self.server);
         let server = server.parse().with_context(|| format!("{server} is not an address with a port"))?;
         let https = HttpsClient { host: &self.host, server, ca: &self.ca, client: Some(&self.client) };
@@ -101,6 +107,7 @@ impl Api {
             }
 
             let summary = format!("{code} {response}");
+            // The API server passes etcd's gRPC status on only as text in its message.
             let is_etcd_unavailable = code == 500 && summary.contains("code = Unavailable");
             if is_etcd_unavailable {
                 bail!(summary);
@@ -142,7 +149,10 @@ impl Api {
     pub fn lease_at(&self, path: &str) -> Result<Option<Lease>> {
         let (code, response) = self.request("GET", path, None)?;
         ensure!(matches!(code, 200 | NOT_FOUND), "GET {path}: {code} {response}");
-        Ok((code == 200).then_some(Lease(response)))
+        if code == NOT_FOUND {
+            return Ok(None);
+        }
+        Ok(Some(Lease(response)))
     }
 
     /// Applies a JSON patch.
@@ -150,7 +160,8 @@ impl Api {
     /// # Errors
     /// If the server rejects the request.
     pub fn patch(&self, path: &str, patch: &Value) -> Result<()> {
-        let (code, response) = self.send_as("application/json-patch+json", "PATCH", path, Some(patch))?;
+        let (code, response) =
+            self.send_with_content_type("application/json-patch+json", "PATCH", path, Some(patch))?;
         ensure!(code == 200, "PATCH {path}: {code} {response}");
         Ok(())
     }
@@ -171,7 +182,8 @@ impl Api {
     /// If the server rejects the request.
     pub fn apply(&self, object: &Value) -> Result<()> {
         let path = format!("{}?fieldManager=testbed&force=true", object_path(object)?);
-        let (code, response) = self.send_as("application/apply-patch+yaml", "PATCH", &path, Some(object))?;
+        let (code, response) =
+            self.send_with_content_type("application/apply-patch+yaml", "PATCH", &path, Some(object))?;
         ensure!(matches!(code, 200 | 201), "PATCH {path}: {code} {response}");
         Ok(())
     }
@@ -192,16 +204,23 @@ impl Api {
 /// # Errors
 /// If it has no `apiVersion`, `kind` or name.
 pub fn object_path(object: &Value) -> Result<String> {
-    let text = |pointer| object.pointer(pointer).and_then(Value::as_str);
-    let required = |pointer| text(pointer).with_context(|| format!("no {pointer} in {object}"));
-    let group = match required("/apiVersion")? {
+    let group = match required_text(object, "/apiVersion")? {
         "v1" => "/api/v1".to_owned(),
         group => format!("/apis/{group}"),
     };
-    let plural = match required("/kind")?.to_lowercase() {
+    let plural = match required_text(object, "/kind")?.to_lowercase() {
         kind if kind == "community" => "communities".to_owned(),
         kind => kind + "s",
     };
-    let namespace = text("/metadata/namespace").map(|name| format!("/namespaces/{name}")).unwrap_or_default();
-    Ok(format!("{group}{namespace}/{plural}/{}", required("/metadata/name")?))
+    let namespace = match object.pointer("/metadata/namespace").and_then(Value::as_str) {
+        Some(namespace) => format!("/namespaces/{namespace}"),
+        None => String::new(),
+    };
+    let name = required_text(object, "/metadata/name")?;
+    Ok(format!("{group}{namespace}/{plural}/{name}"))
+}
+
+fn required_text<'a>(object: &'a Value, pointer: &str) -> Result<&'a str> {
+    let text = object.pointer(pointer).and_then(Value::as_str);
+    text.with_context(|| format!("no {pointer} in {object}"))
 }

@@ -27,23 +27,29 @@ impl ReadyWatch {
     #[must_use]
     pub fn ready_at(&self) -> Option<Duration> {
         let output = self.process.log().since_last_start();
-        output.lines().find_map(|line| Some(Duration::from_secs_f64(line.parse().ok()?)))
+        let uptime_seconds = output.lines().find_map(|line| line.parse().ok())?;
+        Some(Duration::from_secs_f64(uptime_seconds))
     }
 }
 
-/// A running API server.
+/// An API server and its settings, which it keeps when it is killed and restarted.
 #[derive(Debug)]
 pub struct ApiServer {
     host: Host,
+    /// The address that the server advertises in the `kubernetes` Service.
     address: Ipv4Addr,
     certificate: KeyPairFiles,
+    /// The value of `--etcd-servers`.
     etcd: String,
+    /// The path of the CA certificate. The next two fields are the paths of the key pair for service account tokens.
     ca: String,
     service_account_key: String,
     service_account_public: String,
+    /// [`PORT`], unless [`ApiServer::listen_at`] has changed it.
     port: u16,
     /// `None` after [`ApiServer::kill`].
     process: Option<Process>,
+    /// The flags from the last call of [`ApiServer::run_with`].
     extra_flags: Vec<String>,
 }
 
@@ -116,6 +122,7 @@ impl ApiServer {
     /// # Errors
     /// If the shell cannot be started.
     pub fn watch_ready(&self) -> Result<ReadyWatch> {
+        // After the first success, the script prints the seconds since boot, which is the testbed's clock.
         let script = format!(
             "until curl -s --max-time 0.5 --cacert {} https://{}:{PORT}/readyz | grep -qx ok; do sleep 0.01; done; \
              cut -d' ' -f1 /proc/uptime",

@@ -15,7 +15,7 @@ use crate::host::{Host, capture};
 use crate::paths::debian;
 use crate::process::Process;
 
-fn socket(host: &Host) -> PathBuf {
+fn control_socket(host: &Host) -> PathBuf {
     host.file("bird.ctl")
 }
 
@@ -23,22 +23,23 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     let file = host.file("bird.conf");
     std::fs::write(&file, config::render(conf))?;
     // A killed BIRD leaves its socket behind.
-    let _ = std::fs::remove_file(socket(host));
+    let _ = std::fs::remove_file(control_socket(host));
     host.spawn("bird", &debian("/usr/sbin/bird", "bird2")?, |command| {
-        command.arg("-f").arg("-c").arg(file).arg("-s").arg(socket(host));
+        command.arg("-f").arg("-c").arg(file).arg("-s").arg(control_socket(host));
     })
 }
 
 /// Runs `birdc` and returns its output.
 pub(crate) fn query(host: &Host, args: &[&str]) -> Result<String> {
     let mut command = Command::new(debian("/usr/sbin/birdc", "bird2")?);
-    capture(command.arg("-s").arg(socket(host)).args(args))
+    capture(command.arg("-s").arg(control_socket(host)).args(args))
 }
 
 /// Rewrites the configuration and reloads it.
 pub(super) fn reload(host: &Host, conf: &RouterConfig) -> Result<()> {
     std::fs::write(host.file("bird.conf"), config::render(conf))?;
     let output = query(host, &["configure"])?;
+    // This prefix matches both "Reconfigured" and "Reconfiguration in progress".
     ensure!(output.contains("Reconfigur"), "unexpected birdc output: {output:?}");
     Ok(())
 }
@@ -57,7 +58,7 @@ pub(super) fn count(host: &Host) -> Result<usize> {
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     match query(host, &["show", "route", "all", "for", prefix]) {
-        // birdc treats an empty result as an error.
+        // birdc treats an empty result as an error, which only its output distinguishes from other errors.
         Err(error) if error.to_string().contains("Network not found") => Ok(Vec::new()),
         result => output::parse_paths(&result?, prefix),
     }

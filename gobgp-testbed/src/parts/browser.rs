@@ -30,6 +30,7 @@ const WIDTH_MARKER: &str = "drawn in ";
 /// If Chromium is missing or fails.
 pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
     let file = host.file("page.html");
+    // Chromium can only print the DOM, so a wrapper page loads the page in a frame and appends its width as text.
     let page = page.replace('&', "&amp;").replace('"', "&quot;");
     let report_width =
         format!("document.body.append('{WIDTH_MARKER}' + this.contentDocument.documentElement.scrollWidth)");
@@ -38,7 +39,7 @@ pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
         format!("<!doctype html><iframe width={window} onload=\"{report_width}\" srcdoc=\"{page}\"></iframe>"),
     )?;
 
-    let dom = run(host, &["--dump-dom", &format!("file://{}", file.display())])?;
+    let dom = run_chromium(host, &["--dump-dom", &format!("file://{}", file.display())])?;
     let after_marker = dom.rsplit(WIDTH_MARKER).next().unwrap_or_default();
     let digits = after_marker.split('<').next().unwrap_or_default();
     let width = digits.trim().parse().ok();
@@ -50,10 +51,10 @@ pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
 /// # Errors
 /// If Chromium is missing or fails.
 pub fn screenshot(host: &Host, url: &str, file: &Path) -> Result<()> {
-    run(host, &["--window-size=900,900", &format!("--screenshot={}", file.display()), url]).map(drop)
+    run_chromium(host, &["--window-size=900,900", &format!("--screenshot={}", file.display()), url]).map(drop)
 }
 
-fn run(host: &Host, args: &[&str]) -> Result<String> {
+fn run_chromium(host: &Host, args: &[&str]) -> Result<String> {
     let profile = format!("--user-data-dir={}", host.file("chromium").display());
     host.exec("chromium", &[FLAGS, &[&profile], args].concat())
 }

@@ -86,7 +86,7 @@ pub struct Packet {
 }
 
 impl Packet {
-    fn of(segment: &Segment<'_>) -> Self {
+    fn from_segment(segment: &Segment<'_>) -> Self {
         Self { from: segment.from.ip(), to: segment.to.ip(), bytes: segment.bytes.to_vec() }
     }
 
@@ -112,6 +112,7 @@ impl Packet {
 /// A capture in progress.
 #[derive(Debug)]
 pub struct Capture {
+    /// tcpdump, which stops when the capture is dropped.
     _process: Process,
     file: PathBuf,
 }
@@ -131,7 +132,7 @@ impl Capture {
     /// # Errors
     /// If tcpdump is missing, does not start or rejects the filter.
     pub fn with_filter(host: &Host, net: Net, filter: &str) -> Result<Self> {
-        Self::on(host, net.device(), filter)
+        Self::on_device(host, net.device(), filter)
     }
 
     /// Captures on all current and future devices of a host. The frames have no Ethernet header, so only
@@ -140,12 +141,14 @@ impl Capture {
     /// # Errors
     /// As [`Capture::with_filter`].
     pub fn on_all_devices(host: &Host, filter: &str) -> Result<Self> {
-        Self::on(host, "any", filter)
+        Self::on_device(host, "any", filter)
     }
 
-    fn on(host: &Host, device: &str, filter: &str) -> Result<Self> {
+    /// Starts tcpdump on a device, and waits until it is listening.
+    fn on_device(host: &Host, device: &str, filter: &str) -> Result<Self> {
         let file = host.file("bgp.pcap");
         let process = host.spawn("tcpdump", Path::new("tcpdump"), |command| {
+            // The file is read while it grows, so tcpdump must write each packet at once. It stays root to write there.
             command.args(["-i", device, "-U", "--immediate-mode", "--time-stamp-precision=nano", "-Z", "root"]);
             command.arg("-w").arg(&file).arg(filter);
         })?;
@@ -177,9 +180,9 @@ impl Capture {
     /// # Errors
     /// As [`Capture::events`].
     pub fn packets(&self) -> Result<Vec<Packet>> {
-        let file = self.bytes()?;
+        let file = self.read_file()?;
         let segments = frames(&file)?.into_iter().filter_map(|(_, frame)| Segment::parse(frame));
-        Ok(segments.map(|segment| Packet::of(&segment)).collect())
+        Ok(segments.map(|segment| Packet::from_segment(&segment)).collect())
     }
 
     /// The file that tcpdump writes.
@@ -188,13 +191,13 @@ impl Capture {
         &self.file
     }
 
-    fn bytes(&self) -> Result<Vec<u8>> {
+    fn read_file(&self) -> Result<Vec<u8>> {
         std::fs::read(&self.file).with_context(|| format!("failed to read {}", self.file.display()))
     }
 
     fn reassemble(&self) -> Result<Reassembler> {
         let mut reassembler = Reassembler::default();
-        for (timestamp, frame) in frames(&self.bytes()?)? {
+        for (timestamp, frame) in frames(&self.read_file()?)? {
             reassembler.add_frame(clock::from_wall(timestamp), frame);
         }
         Ok(reassembler)
@@ -213,8 +216,8 @@ impl Capture {
     ) -> Result<CapturedEvent> {
         wait::until(&format!("{description} on the wire"), within, || {
             let events = self.events()?;
-            let found = events.iter().find(|event| event.at >= from && matches(event));
-            found.copied().with_context(|| format!("{events:?}"))
+            let first_match = events.iter().find(|event| event.at >= from && matches(event));
+            first_match.copied().with_context(|| format!("{events:?}"))
         })
     }
 }

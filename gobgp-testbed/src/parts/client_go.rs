@@ -100,13 +100,7 @@ impl Candidate {
     /// The events logged so far, with their Unix time in whole milliseconds.
     #[must_use]
     pub fn events(&self) -> Vec<(Duration, String)> {
-        let text = self.process.output();
-        let events = text.lines().filter_map(|line| {
-            let (time, message) = line.split_once(' ')?;
-            let time = Duration::from_millis(time.parse().ok()?);
-            Some((time, message.to_owned()))
-        });
-        events.collect()
+        self.process.output().lines().filter_map(parse_event).collect()
     }
 
     /// Waits until the candidate logs `message`, and returns the time of that line.
@@ -117,8 +111,15 @@ impl Candidate {
         wait::until(&format!("client-go to log {message:?}"), within, || {
             self.process.alive()?;
             let events = self.events();
-            let found = events.iter().find(|(_, logged)| logged == message);
-            found.map(|(time, _)| *time).with_context(|| format!("{events:?}"))
+            let event = events.iter().find(|(_, text)| text == message);
+            event.map(|(time, _)| *time).with_context(|| format!("{events:?}"))
         })
     }
+}
+
+/// Parses a line of the form `<Unix time in milliseconds> <message>`.
+fn parse_event(line: &str) -> Option<(Duration, String)> {
+    let (time, message) = line.split_once(' ')?;
+    let time = Duration::from_millis(time.parse().ok()?);
+    Some((time, message.to_owned()))
 }

@@ -31,10 +31,10 @@ const WELL_KNOWN: &[(u16, &[&str])] = &[
 ];
 
 /// Normalizes a standard community from FRR or `OpenBGPD`, which print well-known ones by name.
-fn standard(community: &str) -> String {
+fn normalize_standard(community: &str) -> String {
     let name = community.to_ascii_lowercase().replace('_', "-");
-    let known = WELL_KNOWN.iter().find(|(_, names)| names.contains(&name.as_str()));
-    match known {
+    let well_known = WELL_KNOWN.iter().find(|(_, names)| names.contains(&name.as_str()));
+    match well_known {
         Some((low, _)) => format!("65535:{low}"),
         None => community.to_owned(),
     }
@@ -53,24 +53,24 @@ pub(super) fn from_gobgp(attribute: impl Fn(u64, &str) -> Option<Value>) -> Resu
         communities.insert(format!("{}:{}", value >> 16, value & 0xffff));
     }
     for entry in list(EXTENDED_COMMUNITIES, "value") {
-        communities.insert(gobgp_extended(&entry)?);
+        communities.insert(normalize_gobgp_extended(&entry)?);
     }
     for entry in list(LARGE_COMMUNITIES, "value") {
-        let global = number(&entry, "ASN")?;
-        let local1 = number(&entry, "LocalData1")?;
-        let local2 = number(&entry, "LocalData2")?;
+        let global = gobgp_number(&entry, "ASN")?;
+        let local1 = gobgp_number(&entry, "LocalData1")?;
+        let local2 = gobgp_number(&entry, "LocalData2")?;
         communities.insert(format!("{global}:{local1}:{local2}"));
     }
     Ok(communities)
 }
 
-fn number(entry: &Value, field: &str) -> Result<u64> {
+fn gobgp_number(entry: &Value, field: &str) -> Result<u64> {
     let number = entry.get(field).and_then(Value::as_u64);
     number.with_context(|| format!("no {field} in the community {entry}"))
 }
 
 /// Normalizes an extended community from GoBGP, which prints a four-octet AS in asdot notation.
-fn gobgp_extended(entry: &Value) -> Result<String> {
+fn normalize_gobgp_extended(entry: &Value) -> Result<String> {
     let value = entry.get("value").and_then(Value::as_str);
     let kind = match entry.get("subtype").and_then(Value::as_u64) {
         Some(ROUTE_TARGET) => "rt",
@@ -80,12 +80,12 @@ fn gobgp_extended(entry: &Value) -> Result<String> {
 
     let value = value.with_context(|| format!("no value in the community {entry}"))?;
     let (administrator, number) = value.rsplit_once(':').with_context(|| format!("invalid community {value:?}"))?;
-    let administrator = as_plain(administrator)?;
+    let administrator = asdot_to_decimal(administrator)?;
     Ok(format!("{kind}:{administrator}:{number}"))
 }
 
 /// Converts an AS number in asdot notation (RFC 5396) to decimal. Other text, such as an IPv4 address, is unchanged.
-fn as_plain(administrator: &str) -> Result<String> {
+fn asdot_to_decimal(administrator: &str) -> Result<String> {
     match administrator.split_once('.') {
         Some((high, low)) if !low.contains('.') => {
             let asn = high.parse::<u32>()? * 65536 + low.parse::<u32>()?;
@@ -115,25 +115,26 @@ pub(super) fn from_bird(value: &str) -> Result<BTreeSet<String>> {
 /// Parses the communities of an FRR path.
 pub(super) fn from_frr(entry: &Value) -> Result<BTreeSet<String>> {
     let mut communities = BTreeSet::new();
-    for community in frr_list(entry, "community")? {
-        communities.insert(standard(community));
+    for community in split_frr_attribute(entry, "community")? {
+        communities.insert(normalize_standard(community));
     }
-    for community in frr_list(entry, "extendedCommunity")? {
+    for community in split_frr_attribute(entry, "extendedCommunity")? {
         communities.insert(match community.split_once(':') {
             Some(("RT", rest)) => format!("rt:{rest}"),
             Some(("SoO", rest)) => format!("soo:{rest}"),
             _ => community.to_owned(),
         });
     }
-    for community in frr_list(entry, "largeCommunity")? {
+    for community in split_frr_attribute(entry, "largeCommunity")? {
         communities.insert(community.to_owned());
     }
     Ok(communities)
 }
 
-fn frr_list<'a>(entry: &'a Value, attribute: &str) -> Result<Vec<&'a str>> {
-    let Some(found) = entry.get(attribute) else { return Ok(Vec::new()) };
-    let text = found.get("string").and_then(Value::as_str).with_context(|| format!("FRR printed {found}"))?;
+/// The communities in one attribute of an FRR path, which FRR prints as one space-separated string.
+fn split_frr_attribute<'a>(entry: &'a Value, attribute: &str) -> Result<Vec<&'a str>> {
+    let Some(object) = entry.get(attribute) else { return Ok(Vec::new()) };
+    let text = object.get("string").and_then(Value::as_str).with_context(|| format!("FRR printed {object}"))?;
     Ok(text.split_whitespace().collect())
 }
 
@@ -141,7 +142,7 @@ fn frr_list<'a>(entry: &'a Value, attribute: &str) -> Result<Vec<&'a str>> {
 pub(super) fn from_openbgpd(entry: &Value) -> Result<BTreeSet<String>> {
     let mut communities = BTreeSet::new();
     for value in entry.items_at("/communities") {
-        communities.insert(standard(bgpctl_text(value)?));
+        communities.insert(normalize_standard(bgpctl_text(value)?));
     }
     for value in entry.items_at("/extended_communities") {
         communities.insert(bgpctl_text(value)?.replace(' ', ":"));
@@ -158,15 +159,14 @@ fn bgpctl_text(value: &Value) -> Result<&str> {
 
 /// Parses the communities from the attributes of an UPDATE that `ExaBGP` logged.
 pub(super) fn from_exabgp(attributes: &Value) -> Result<BTreeSet<String>> {
-    let list = |attribute: &str| attributes.get(attribute).and_then(Value::as_array).cloned().unwrap_or_default();
     let mut communities = BTreeSet::new();
-    for entry in list("community").iter().chain(&list("large-community")) {
+    for entry in attributes.items_at("/community").iter().chain(attributes.items_at("/large-community")) {
         let numbers = entry.as_array().with_context(|| format!("exabgp wrote the community {entry}"))?;
         let numbers: Vec<String> = numbers.iter().map(Value::to_string).collect();
         communities.insert(numbers.join(":"));
     }
 
-    for entry in list("extended-community") {
+    for entry in attributes.items_at("/extended-community") {
         let text = entry.get("string").and_then(Value::as_str);
         let text = text.with_context(|| format!("exabgp wrote the community {entry}"))?;
         // ExaBGP appends an L to a four-octet AS.

@@ -30,7 +30,7 @@ const BUFFER_SIZE: usize = 64 * 1024;
 #[derive(Debug)]
 pub struct DelayProxy {
     _process: Process,
-    /// Holds the delay in milliseconds.
+    /// The file from which the helper reads the delay in milliseconds, for each request.
     control_file: PathBuf,
 }
 
@@ -46,6 +46,7 @@ impl DelayProxy {
             command.arg(&control_file);
         })?;
 
+        // Redirect the first SYN of each connection to the API, except for the proxy's own connections.
         node.nft(&format!(
             "table ip delay_proxy {{ chain out {{ type nat hook output priority -100; tcp dport {} \
              tcp flags & (syn|ack) == syn meta mark != {MARK} redirect to :{PORT}; }}; }}",
@@ -90,12 +91,12 @@ fn forward(mut client: TcpStream, control_file: &Path) -> Result<()> {
     server.set_nodelay(true)?;
 
     // When the response to the pending request may be forwarded. `None` while no request is pending.
-    let due = Arc::new(Mutex::new(None));
+    let release_at = Arc::new(Mutex::new(None));
     let from_server = server.try_clone()?;
     let to_client = client.try_clone()?;
-    let response_due = Arc::clone(&due);
+    let shared_release_at = Arc::clone(&release_at);
     // This thread ends when the connection closes.
-    thread::spawn(move || drop(forward_responses(from_server, to_client, &response_due)));
+    thread::spawn(move || drop(forward_responses(from_server, to_client, &shared_release_at)));
 
     let mut buffer = vec![0; BUFFER_SIZE];
     loop {
@@ -105,21 +106,24 @@ fn forward(mut client: TcpStream, control_file: &Path) -> Result<()> {
         }
         let delay = Duration::from_millis(fs::read_to_string(control_file)?.parse()?);
         // A request may arrive in several segments. The delay starts at the first.
-        due.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| clock::now() + delay);
+        release_at.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| clock::now() + delay);
         server.write_all(buffer.get(..length).unwrap_or_default())?;
     }
 }
 
 /// Forwards the server's data, delaying the start of each response until it is due.
-fn forward_responses(mut server: TcpStream, mut client: TcpStream, due: &Mutex<Option<Duration>>) -> Result<()> {
+fn forward_responses(mut server: TcpStream, mut client: TcpStream, release_at: &Mutex<Option<Duration>>) -> Result<()> {
     let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let length = server.read(&mut buffer)?;
         if length == 0 {
             return Ok(client.shutdown(Shutdown::Both)?);
         }
-        let due = due.lock().unwrap_or_else(PoisonError::into_inner).take();
-        sleep(due.unwrap_or_default().saturating_sub(clock::now()));
+        // Data that answers no pending request, such as the rest of a response, is not delayed.
+        let deadline = release_at.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(deadline) = deadline {
+            sleep(deadline.saturating_sub(clock::now()));
+        }
         client.write_all(buffer.get(..length).unwrap_or_default())?;
     }
 }

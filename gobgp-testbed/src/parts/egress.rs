@@ -19,7 +19,7 @@ use crate::wait;
 
 /// The annotation that turns egress on.
 pub const EGRESS: &str = "kube-vip.io/egress";
-/// The annotation that forwards pods on other nodes.
+/// The annotation that also forwards the traffic of pods on other nodes through the owner of the address.
 pub const ALL_NODES: &str = "vipcast.io/egress-all-nodes";
 /// The host number of the Service's addresses on the data network, in ARP mode.
 const ARP_VIP_HOST: u8 = 76;
@@ -44,6 +44,7 @@ pub struct EgressFixture {
     /// The IPv4 and IPv6 address of the Service.
     pub vips: [IpAddr; 2],
     mode: AnnounceMode,
+    /// BIRD, which routes between the nodes and the server, and is the nodes' peer in BGP mode.
     router: Rc<Router>,
 }
 

@@ -17,8 +17,9 @@ const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The port of the health endpoint, which needs no client certificate.
 const METRICS_PORT: u16 = 2381;
-/// The ports of `--listen-client-http-urls`.
+/// The TLS port of `--listen-client-http-urls`, which serves no gRPC.
 const HTTPS_PORT: u16 = 2382;
+/// The plain-text port of `--listen-client-http-urls`.
 const HTTP_PORT: u16 = 2383;
 
 // The columns of `etcdctl endpoint status`.
@@ -31,6 +32,7 @@ pub type MemberHost = (Host, Ipv4Addr);
 /// An etcd cluster with one or more members.
 #[derive(Debug)]
 pub struct Etcd {
+    /// The host and address of each member.
     member_hosts: Vec<MemberHost>,
     /// The CA and a client certificate, if etcd requires one.
     pub client: Option<(PathBuf, KeyPairFiles)>,
@@ -69,9 +71,9 @@ impl Etcd {
             std::os::unix::fs::symlink(paths::cached("kubernetes")?, &program)?;
         }
 
-        let initial_cluster = initial_cluster(std::slice::from_ref(&member_host));
-        let http = format!("--listen-client-http-urls={}", Self::http_only_endpoints(address).join(","));
-        let members = vec![spawn(&program, &[&http], &member_host, &initial_cluster, Some(pki))?];
+        let initial_cluster = format_initial_cluster(std::slice::from_ref(&member_host));
+        let http_flag = format!("--listen-client-http-urls={}", Self::http_only_endpoints(address).join(","));
+        let members = vec![spawn(&program, &[&http_flag], &member_host, &initial_cluster, Some(pki))?];
         let client = Some((pki.ca.clone(), pki.client("etcd-client", None)?));
         let etcd = Self { member_hosts: vec![member_host], client, members };
         etcd.wait_healthy(Duration::from_secs(30))?;
@@ -103,7 +105,9 @@ impl Etcd {
         let root = pki.client("root", None)?;
         let mut command = host.command(ETCDCTL);
         command.arg("--endpoints").arg(self.endpoints()).arg("--cacert").arg(&pki.ca);
-        capture(command.arg("--cert").arg(root.certificate).arg("--key").arg(root.key).args(arguments.split(' ')))
+        command.arg("--cert").arg(root.certificate).arg("--key").arg(root.key);
+        command.args(arguments.split(' '));
+        capture(&mut command)
     }
 
     fn first_member(&self) -> Result<&MemberHost> {
@@ -111,7 +115,7 @@ impl Etcd {
     }
 
     fn start_members(member_hosts: Vec<MemberHost>, pki: Option<&Pki>) -> Result<Self> {
-        let initial_cluster = initial_cluster(&member_hosts);
+        let initial_cluster = format_initial_cluster(&member_hosts);
         let mut members = Vec::new();
         for member_host in &member_hosts {
             members.push(spawn_member(member_host, &initial_cluster, pki)?);
@@ -154,6 +158,7 @@ impl Etcd {
     /// # Errors
     /// If the wait times out.
     pub fn wait_healthy(&self, within: Duration) -> Result<()> {
+        // curl has no client certificate, so with TLS it must use the metrics port.
         let port = if self.client.is_some() { METRICS_PORT } else { CLIENT_PORT };
         for ((host, address), member) in self.member_hosts.iter().zip(&self.members) {
             wait::until(&format!("etcd on {} to be healthy", host.name()), within, || {
@@ -190,6 +195,7 @@ impl Etcd {
     pub fn snapshot(&self, file: &Path) -> Result<()> {
         let (host, address) = self.first_member()?;
         let endpoint = Self::endpoint(*address);
+        // Discard an earlier snapshot, if there is one.
         let _ = std::fs::remove_file(file);
         host.exec(ETCDCTL, &["--endpoints", &endpoint, "snapshot", "save", &file.display().to_string()]).map(drop)
     }
@@ -219,7 +225,7 @@ impl Etcd {
         let file = file.display().to_string();
         let dir = data_dir(host).display().to_string();
         let peer = peer_url(*address);
-        let initial_cluster = initial_cluster(&self.member_hosts);
+        let initial_cluster = format_initial_cluster(&self.member_hosts);
         let mut args = vec!["snapshot", "restore", &file, "--data-dir", &dir, "--name", host.name()];
         args.extend(["--initial-cluster", &initial_cluster, "--initial-advertise-peer-urls", &peer]);
         host.exec(ETCDCTL, &args)?;
@@ -272,7 +278,7 @@ fn peer_url(address: Ipv4Addr) -> String {
 }
 
 /// The value of `--initial-cluster`. Each member is named after its host.
-fn initial_cluster(member_hosts: &[MemberHost]) -> String {
+fn format_initial_cluster(member_hosts: &[MemberHost]) -> String {
     let members: Vec<String> =
         member_hosts.iter().map(|(host, address)| format!("{}={}", host.name(), peer_url(*address))).collect();
     members.join(",")
@@ -293,7 +299,7 @@ fn spawn(
 ) -> Result<Process> {
     let (host, address) = member_host;
     let scheme = if pki.is_some() { "https" } else { "http" };
-    let server = match pki {
+    let key_pair = match pki {
         Some(pki) => Some(pki.web_server(&format!("etcd-{}", host.name()), (*address).into())?),
         None => None,
     };
@@ -307,9 +313,9 @@ fn spawn(
         command.arg("--initial-cluster").arg(initial_cluster);
         // Keep disk latency out of the measurements.
         command.arg("--unsafe-no-fsync");
-        if let (Some(pki), Some(server)) = (pki, &server) {
+        if let (Some(pki), Some(key_pair)) = (pki, &key_pair) {
             command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(&pki.ca);
-            command.arg("--cert-file").arg(&server.certificate).arg("--key-file").arg(&server.key);
+            command.arg("--cert-file").arg(&key_pair.certificate).arg("--key-file").arg(&key_pair.key);
             command.arg(format!("--listen-metrics-urls=http://{address}:{METRICS_PORT}"));
         }
     })

@@ -33,15 +33,15 @@ fn event_log(host: &Host) -> PathBuf {
     host.file("exabgp.json")
 }
 
-fn commands(host: &Host) -> PathBuf {
+fn command_file(host: &Host) -> PathBuf {
     host.file("exabgp.commands")
 }
 
 pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     let program = debian("/usr/sbin/exabgp", "exabgp")?;
     let file = host.file("exabgp.conf");
-    std::fs::write(&file, config(host, conf)?)?;
-    std::fs::write(commands(host), "")?;
+    std::fs::write(&file, render_config(host, conf)?)?;
+    std::fs::write(command_file(host), "")?;
 
     // The helper recreates the file, which shows that ExaBGP is listening.
     let _ = std::fs::remove_file(event_log(host));
@@ -57,29 +57,30 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     Ok(process)
 }
 
-fn config(host: &Host, conf: &RouterConfig) -> Result<String> {
+fn render_config(host: &Host, conf: &RouterConfig) -> Result<String> {
     let mut text = format!(
         "process events {{ run {current_exe} exabgp-log {event_log}; encoder json; }}\n\
          process commands {{ run /usr/bin/tail -n +1 -f {commands}; encoder text; }}\n",
         current_exe = current_exe()?.display(),
         event_log = event_log(host).display(),
-        commands = commands(host).display(),
+        commands = command_file(host).display(),
     );
     for neighbor in &conf.neighbors {
         // ExaBGP requires the local address of each session.
         let route: Value = serde_json::from_str(&host.ip(&format!("-j route get {}", neighbor.address))?)?;
-        let local = route.pointer("/0/prefsrc").and_then(Value::as_str);
-        let local = local.with_context(|| format!("no route from {} to {}", host.name(), neighbor.address))?;
-        text.push_str(&neighbor_section(conf, neighbor, local));
+        let local_address = route.pointer("/0/prefsrc").and_then(Value::as_str);
+        let local_address =
+            local_address.with_context(|| format!("no route from {} to {}", host.name(), neighbor.address))?;
+        text.push_str(&render_neighbor(conf, neighbor, local_address));
     }
     Ok(text)
 }
 
-fn neighbor_section(conf: &RouterConfig, neighbor: &Neighbor, local: &str) -> String {
+fn render_neighbor(conf: &RouterConfig, neighbor: &Neighbor, local_address: &str) -> String {
     let extended = if neighbor.extended_next_hop { "nexthop enable;" } else { "" };
     let name = neighbor.address.to_string().replace(['.', ':'], "-");
     let mut text = format!(
-        "neighbor {} {{\n router-id {}; local-address {local}; local-as {}; peer-as {}; hold-time {};\n\
+        "neighbor {} {{\n router-id {}; local-address {local_address}; local-as {}; peer-as {}; hold-time {};\n\
          \x20capability {{ route-refresh enable; {extended} }}\n\
          \x20api events-{name} {{ processes [ events ]; neighbor-changes; receive {{ parsed; open; update; }} }}\n\
          \x20api commands-{name} {{ processes [ commands ]; }}\n",
@@ -113,7 +114,7 @@ fn neighbor_section(conf: &RouterConfig, neighbor: &Neighbor, local: &str) -> St
 
 /// Sends an API command, such as `announce route ...`.
 pub(super) fn send_command(host: &Host, command: &str) -> Result<()> {
-    let mut file = OpenOptions::new().append(true).open(commands(host))?;
+    let mut file = OpenOptions::new().append(true).open(command_file(host))?;
     Ok(writeln!(file, "{command}")?)
 }
 
@@ -133,46 +134,47 @@ pub fn helper(file: &str) -> Result<()> {
 }
 
 /// All events so far, except for an incomplete last line.
-fn events(host: &Host) -> Result<Vec<Value>> {
+fn read_events(host: &Host) -> Result<Vec<Value>> {
     let text = std::fs::read_to_string(event_log(host))?;
-    let complete = text.rfind('\n').and_then(|end| text.get(..end)).unwrap_or_default();
+    let complete_lines = text.rfind('\n').and_then(|end| text.get(..end)).unwrap_or_default();
     let mut events = Vec::new();
-    for line in complete.lines() {
+    for line in complete_lines.lines() {
         events.push(serde_json::from_str(line).with_context(|| format!("exabgp wrote {line:?}"))?);
     }
     Ok(events)
 }
 
-fn peer(event: &Value) -> Option<IpAddr> {
+fn event_peer(event: &Value) -> Option<IpAddr> {
     event.pointer("/neighbor/address/peer")?.as_str()?.parse().ok()
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
-    replay(&events(host)?, prefix)
+    replay_paths(&read_events(host)?, prefix)
 }
 
 /// Returns the latest path from each peer that is not withdrawn. `ExaBGP` selects no best path, so all count as best.
-fn replay(events: &[Value], prefix: &str) -> Result<Vec<BgpPath>> {
+fn replay_paths(events: &[Value], prefix: &str) -> Result<Vec<BgpPath>> {
     let family = format!("{} unicast", Family::of_prefix(prefix).keyword());
     let mut table: Vec<(IpAddr, BgpPath)> = Vec::new();
     for event in events {
-        let Some(peer) = peer(event) else { continue };
+        let Some(peer) = event_peer(event) else { continue };
         let update = event.pointer("/neighbor/message/update").unwrap_or(&Value::Null);
         let withdrawals = update.pointer(&format!("/withdraw/{family}"));
-        let withdrawn = withdrawals.is_some_and(|list| contains_prefix(list, prefix));
-        let down = event.text_at("/neighbor/state") == "down";
+        let is_withdrawn = withdrawals.is_some_and(|list| contains_prefix(list, prefix));
+        let is_down = event.text_at("/neighbor/state") == "down";
 
         // The announced prefixes are grouped by their next hop.
         let announcements = update.pointer(&format!("/announce/{family}")).and_then(Value::as_object);
         let announcement = announcements.into_iter().flatten().find(|(_, list)| contains_prefix(list, prefix));
         let next_hop = announcement.map(|(next_hop, _)| next_hop);
 
-        if withdrawn || down || next_hop.is_some() {
+        // A new announcement replaces the peer's earlier path, too.
+        if is_withdrawn || is_down || next_hop.is_some() {
             table.retain(|(from, _)| *from != peer);
         }
         if let Some(next_hop) = next_hop {
             let attributes = update.get("attribute").unwrap_or(&Value::Null);
-            table.push((peer, path(prefix, next_hop, attributes)?));
+            table.push((peer, parse_path(prefix, next_hop, attributes)?));
         }
     }
     Ok(table.into_iter().map(|(_, path)| path).collect())
@@ -182,7 +184,7 @@ fn contains_prefix(list: &Value, prefix: &str) -> bool {
     list.items_at("").iter().any(|entry| entry.text_at("/nlri") == prefix)
 }
 
-fn path(prefix: &str, next_hop: &str, attributes: &Value) -> Result<BgpPath> {
+fn parse_path(prefix: &str, next_hop: &str, attributes: &Value) -> Result<BgpPath> {
     let asns = attributes.items_at("/as-path").iter();
     Ok(BgpPath {
         prefix: prefix.to_owned(),
@@ -197,16 +199,16 @@ fn path(prefix: &str, next_hop: &str, attributes: &Value) -> Result<BgpPath> {
 }
 
 pub(super) fn sessions(host: &Host, neighbors: &[Neighbor]) -> Result<Vec<Session>> {
-    let events = events(host)?;
-    Ok(neighbors.iter().map(|neighbor| session(&events, neighbor.address)).collect())
+    let events = read_events(host)?;
+    Ok(neighbors.iter().map(|neighbor| replay_session(&events, neighbor.address)).collect())
 }
 
 /// The session's state and last error after these events.
-fn session(events: &[Value], address: IpAddr) -> Session {
+fn replay_session(events: &[Value], address: IpAddr) -> Session {
     let mut state = "";
     let mut last_error = "";
     for event in events {
-        if peer(event) != Some(address) || event.text_at("/type") != "state" {
+        if event_peer(event) != Some(address) || event.text_at("/type") != "state" {
             continue;
         }
         state = event.text_at("/neighbor/state");
@@ -252,10 +254,10 @@ mod tests {
             communities: ["65000:1".to_owned()].into(),
             best: true,
         };
-        assert_eq!(replay(&[announced(), announced()], "10.88.0.40/32").unwrap(), [expected]);
-        assert_eq!(replay(&[announced()], "10.88.0.41/32").unwrap(), []);
-        assert_eq!(replay(&[announced(), withdrawn], "10.88.0.40/32").unwrap(), []);
-        assert_eq!(replay(&[announced(), down], "10.88.0.40/32").unwrap(), []);
+        assert_eq!(replay_paths(&[announced(), announced()], "10.88.0.40/32").unwrap(), [expected]);
+        assert_eq!(replay_paths(&[announced()], "10.88.0.41/32").unwrap(), []);
+        assert_eq!(replay_paths(&[announced(), withdrawn], "10.88.0.40/32").unwrap(), []);
+        assert_eq!(replay_paths(&[announced(), down], "10.88.0.40/32").unwrap(), []);
     }
 
     #[test]
@@ -263,7 +265,7 @@ mod tests {
         let up = event("state", r#""state":"up""#);
         let down = event("state", r#""state":"down","reason":"peer reset""#);
         let peer = IpAddr::from([10, 77, 0, 11]);
-        let session_of = |events: &[Value]| session(events, peer);
+        let session_of = |events: &[Value]| replay_session(events, peer);
         let expected = Session { peer, established: true, state: "up".to_owned(), last_error: "peer reset".to_owned() };
         assert_eq!(session_of(&[down.clone(), up, announced()]), expected);
         let expected = Session { established: false, state: "down".to_owned(), ..expected };

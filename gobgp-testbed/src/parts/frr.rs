@@ -70,6 +70,7 @@ fn spawn_daemon(host: &Host, name: &str, extra_args: &[&str]) -> Result<Process>
         command.arg("-f").arg(dir.join(format!("{name}.conf")));
         command.arg("-i").arg(dir.join(format!("{name}.pid")));
         command.arg("-z").arg(dir.join("zebra.sock"));
+        // Port 0 turns the vty's TCP listener off, which leaves its Unix socket.
         command.arg("--vty_socket").arg(&dir).args(["-P", "0"]);
         command.args(extra_args);
     })
@@ -92,10 +93,10 @@ pub(super) fn set_password(host: &Host, conf: &RouterConfig, neighbor: IpAddr, p
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     let family = Family::of_prefix(prefix).keyword();
     let output = vty::query(host, "bgpd", &format!("show bgp {family} unicast {prefix} json"))?;
-    output.items_at("/paths").iter().map(|entry| path(prefix, entry)).collect()
+    output.items_at("/paths").iter().map(|entry| parse_path(prefix, entry)).collect()
 }
 
-fn path(prefix: &str, entry: &Value) -> Result<BgpPath> {
+fn parse_path(prefix: &str, entry: &Value) -> Result<BgpPath> {
     let next_hop = entry.text_at("/nexthops/0/ip");
     let asns = entry.text_at("/aspath/string").split_whitespace();
     Ok(BgpPath {
@@ -113,7 +114,7 @@ fn path(prefix: &str, entry: &Value) -> Result<BgpPath> {
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     let output = vty::query(host, "bgpd", "show bgp neighbors json")?;
     let peers = output.as_object().into_iter().flatten().filter(|(_, peer)| peer.is_object());
-    peers.map(|(address, peer)| session(address, peer)).collect()
+    peers.map(|(address, peer)| parse_session(address, peer)).collect()
 }
 
 /// The number of times that the session was established and dropped.
@@ -125,8 +126,11 @@ pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     Ok(format!("up {up} times, down {down}"))
 }
 
-/// An unnumbered neighbor is named after its interface. It has no address until FRR discovers one.
-fn peer_address(name: &str, discovered: &str) -> Result<IpAddr> {
+/// The address of the neighbor that FRR lists under `name`.
+///
+/// An unnumbered neighbor is named after its interface, and `discovered` is its address. Until FRR has discovered one,
+/// this returns the unspecified address, which matches no peer.
+fn parse_peer_address(name: &str, discovered: &str) -> Result<IpAddr> {
     if let Ok(address) = name.parse() {
         return Ok(address);
     }
@@ -136,8 +140,8 @@ fn peer_address(name: &str, discovered: &str) -> Result<IpAddr> {
     Ok(discovered.parse()?)
 }
 
-fn session(address: &str, peer: &Value) -> Result<Session> {
-    let parsed = peer_address(address, peer.text_at("/bgpNeighborAddr"));
+fn parse_session(address: &str, peer: &Value) -> Result<Session> {
+    let peer_address = parse_peer_address(address, peer.text_at("/bgpNeighborAddr"));
     let state = peer.text_at("/bgpState");
     let mut reasons = vec![
         peer.text_at("/lastResetDueTo"),
@@ -146,7 +150,7 @@ fn session(address: &str, peer: &Value) -> Result<Session> {
     ];
     reasons.retain(|reason| !reason.is_empty());
     Ok(Session {
-        peer: parsed.with_context(|| format!("vtysh printed the peer {address:?}"))?,
+        peer: peer_address.with_context(|| format!("vtysh printed the peer {address:?}"))?,
         established: state == "Established",
         state: state.to_owned(),
         last_error: reasons.join(", "),
@@ -155,24 +159,24 @@ fn session(address: &str, peer: &Value) -> Result<Session> {
 
 pub(super) fn bfd_sessions(host: &Host) -> Result<Vec<bfd::Session>> {
     let output = vty::query(host, "bfdd", "show bfd peers json")?;
-    output.as_array().into_iter().flatten().map(bfd_session).collect()
+    output.as_array().into_iter().flatten().map(parse_bfd_session).collect()
 }
 
-fn bfd_session(entry: &Value) -> Result<bfd::Session> {
-    let number = |field: &str| {
-        let number = entry.get(field).and_then(Value::as_u64);
-        number.with_context(|| format!("a BFD session without {field}: {entry}"))
-    };
-
+fn parse_bfd_session(entry: &Value) -> Result<bfd::Session> {
     // RFC 5880 §6.8.4 and §6.8.7: the slower side determines each interval.
-    let interval = number("transmit-interval")?.max(number("remote-receive-interval")?);
-    let receive_interval = number("receive-interval")?.max(number("remote-transmit-interval")?);
+    let interval = bfd_field(entry, "transmit-interval")?.max(bfd_field(entry, "remote-receive-interval")?);
+    let receive_interval = bfd_field(entry, "receive-interval")?.max(bfd_field(entry, "remote-transmit-interval")?);
     Ok(bfd::Session {
         peer: entry.text_at("/peer").parse().with_context(|| format!("a BFD session without peer: {entry}"))?,
         state: entry.text_at("/status").to_owned(),
         interval: Duration::from_millis(interval),
-        detection_time: Duration::from_millis(receive_interval * number("remote-detect-multiplier")?),
+        detection_time: Duration::from_millis(receive_interval * bfd_field(entry, "remote-detect-multiplier")?),
     })
+}
+
+fn bfd_field(entry: &Value, field: &str) -> Result<u64> {
+    let number = entry.get(field).and_then(Value::as_u64);
+    number.with_context(|| format!("a BFD session without {field}: {entry}"))
 }
 
 #[cfg(test)]
@@ -195,7 +199,7 @@ mod tests {
             communities: ["65000:1", "65000:1:2", "65535:65281", "rt:65000:1"].map(str::to_owned).into(),
             best: true,
         };
-        assert_eq!(path("10.88.0.40/32", &entry).unwrap(), expected);
+        assert_eq!(parse_path("10.88.0.40/32", &entry).unwrap(), expected);
     }
 
     #[test]
@@ -209,6 +213,6 @@ mod tests {
             interval: Duration::from_millis(100),
             detection_time: Duration::from_millis(240),
         };
-        assert_eq!(bfd_session(&entry).unwrap(), expected);
+        assert_eq!(parse_bfd_session(&entry).unwrap(), expected);
     }
 }

@@ -26,7 +26,7 @@ const MP_REACH_NLRI: u64 = 14;
 
 pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     let file = host.file("gobgpd.toml");
-    std::fs::write(&file, config(conf))?;
+    std::fs::write(&file, render_config(conf))?;
     host.spawn("gobgpd", &cached("gobgpd")?, |command| {
         command
             .args(["-t", "toml", "--log-level", "debug", "--api-hosts", &format!("127.0.0.1:{API_PORT}"), "-f"])
@@ -34,7 +34,7 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     })
 }
 
-fn config(conf: &RouterConfig) -> String {
+fn render_config(conf: &RouterConfig) -> String {
     if let Some(text) = &conf.text {
         return text.clone();
     }
@@ -77,6 +77,7 @@ fn config(conf: &RouterConfig) -> String {
     text
 }
 
+/// Runs `gobgp` and parses its JSON output.
 fn query(host: &Host, args: &[&str]) -> Result<Value> {
     let text = host.exec(cached("gobgp")?, &[&["-j"], args].concat())?;
     serde_json::from_str(&text).with_context(|| format!("gobgp printed {text:?}"))
@@ -111,12 +112,14 @@ pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
 
 fn parse_paths(table: &Value, prefix: &str) -> Result<Vec<BgpPath>> {
     let entries = table.get(prefix).and_then(Value::as_array);
-    entries.into_iter().flatten().map(|entry| path(prefix, entry)).collect()
+    entries.into_iter().flatten().map(|entry| parse_path(prefix, entry)).collect()
 }
 
-fn path(prefix: &str, entry: &Value) -> Result<BgpPath> {
-    let next_hop = attribute(entry, NEXT_HOP).get("nexthop");
-    let next_hop = next_hop.or(attribute(entry, MP_REACH_NLRI).get("nexthop")).and_then(Value::as_str);
+fn parse_path(prefix: &str, entry: &Value) -> Result<BgpPath> {
+    // A multiprotocol route has its next hop in MP_REACH_NLRI instead of NEXT_HOP (RFC 4760 §3).
+    let plain_next_hop = attribute(entry, NEXT_HOP).get("nexthop");
+    let multiprotocol_next_hop = attribute(entry, MP_REACH_NLRI).get("nexthop");
+    let next_hop = plain_next_hop.or(multiprotocol_next_hop).and_then(Value::as_str);
     let segments = attribute(entry, AS_PATH).items_at("/as_paths");
     let asns = segments.iter().flat_map(|segment| segment.items_at("/asns"));
     let origin = match attribute(entry, ORIGIN).u32_at("/value") {
@@ -140,26 +143,26 @@ fn path(prefix: &str, entry: &Value) -> Result<BgpPath> {
 /// The path attribute with this type code, or `null`.
 pub(super) fn attribute(entry: &Value, code: u64) -> &Value {
     let mut attributes = entry.items_at("/attrs").iter();
-    let found = attributes.find(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(code));
-    found.unwrap_or(&Value::Null)
+    let attribute = attributes.find(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(code));
+    attribute.unwrap_or(&Value::Null)
 }
 
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     let peers = query(host, &["neighbor"])?;
-    peers.as_array().into_iter().flatten().map(session).collect()
+    peers.as_array().into_iter().flatten().map(parse_session).collect()
 }
 
 /// The time at which the session was established.
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     let peers = query(host, &["neighbor"])?;
     let address = peer.to_string();
-    let found = peers.items_at("").iter().find(|entry| entry.text_at("/conf/neighbor_address") == address);
-    let found = found.with_context(|| format!("gobgpd has no neighbor {peer}"))?;
-    let uptime = found.pointer("/timers/state/uptime").with_context(|| format!("no uptime in {found:#}"))?;
+    let neighbor = peers.items_at("").iter().find(|entry| entry.text_at("/conf/neighbor_address") == address);
+    let neighbor = neighbor.with_context(|| format!("gobgpd has no neighbor {peer}"))?;
+    let uptime = neighbor.pointer("/timers/state/uptime").with_context(|| format!("no uptime in {neighbor:#}"))?;
     Ok(uptime.to_string())
 }
 
-fn session(peer: &Value) -> Result<Session> {
+fn parse_session(peer: &Value) -> Result<Session> {
     /// `SessionState` of gobgp's API: unknown, idle, connect, active, opensent, openconfirm, established.
     const ESTABLISHED: u64 = 6;
     let address: IpAddr = peer.text_at("/conf/neighbor_address").parse()?;

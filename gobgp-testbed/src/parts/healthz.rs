@@ -23,13 +23,13 @@ pub const PORT: u16 = 8080;
 /// The response to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Response {
-    /// 200.
+    /// Status 200.
     Healthy,
-    /// 500, with an API server's body.
+    /// Status 500, with the body of an API server whose etcd has failed.
     Unhealthy,
-    /// 302, to a healthy URL.
+    /// Status 302, which redirects to the root of the same server.
     Redirect,
-    /// 200 or 500, pseudo-randomly and equally often.
+    /// Status 200 or 500, pseudo-randomly and equally often.
     Flapping,
     /// No response, until the setting changes.
     Hang,
@@ -53,6 +53,7 @@ impl Response {
 #[derive(Debug)]
 pub struct Healthz {
     process: Process,
+    /// The file from which the helper reads the name of the [`Response`], for each request.
     control_file: PathBuf,
 }
 
@@ -161,7 +162,7 @@ fn wait_reply(control_file: &Path) -> Result<Reply> {
 
 /// Healthy or unhealthy, equally often.
 fn random_reply() -> Reply {
-    static COUNT: AtomicU64 = AtomicU64::new(0);
-    let seed = COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
+    static REPLY_COUNT: AtomicU64 = AtomicU64::new(0);
+    let seed = REPLY_COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
     if Random::new(seed).below(2) == 0 { Reply::HEALTHY } else { Reply::UNHEALTHY }
 }

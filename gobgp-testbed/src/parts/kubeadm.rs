@@ -34,6 +34,7 @@ pub struct Kubeadm {
     pub control_plane: Node,
     /// `n2`.
     pub worker: Node,
+    /// The network namespaces of the control-plane node and the worker, which outlive the cluster.
     hosts: [Host; 2],
 }
 
@@ -70,8 +71,8 @@ impl Kubeadm {
     }
 
     fn boot_node(site: &mut Site, number: u8, firewall: &str) -> Result<Node> {
-        let ipv6 = "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
-        let node = site.full_node(number, &format!("127.0.1.1 n{number}\n{ipv6}"))?;
+        let ipv6_hosts = "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
+        let node = site.full_node(number, &format!("127.0.1.1 n{number}\n{ipv6_hosts}"))?;
         node.run("mkdir -p /etc/kubernetes/manifests /etc/cni/net.d /opt/cni/bin")?;
         node.run(&format!("ln -sf {CNI_PLUGINS}/* /opt/cni/bin"))?;
         node.write("/etc/nftables.conf", firewall)?;
@@ -79,6 +80,7 @@ impl Kubeadm {
         Ok(node)
     }
 
+    /// Runs `kubeadm init` with `vip` as the control-plane endpoint.
     fn init(&self, vip: IpAddr) -> Result<()> {
         let node = &self.control_plane;
         let cluster = json!({
@@ -101,6 +103,7 @@ impl Kubeadm {
     fn record_node_addresses(&self) -> Result<()> {
         // The watch bypasses the VIP, so it continues while vipcast restarts.
         let watch = format!("kubectl --server https://{}:6443 get nodes --watch -o {ADDRESS_FORMAT}", node_address(1));
+        // The watch runs in the background. If it ends early, the extra line makes the later comparison fail.
         self.control_plane.run(&format!("({watch} || true; echo the watch ended) >node-addresses 2>&1 &")).map(drop)
     }
 
@@ -113,7 +116,8 @@ impl Kubeadm {
         self.wait("-n kube-system rollout status daemonset kube-proxy")
     }
 
-    fn install_pod_subnet(&self, number: u8, node: &Node, other: &Host) -> Result<()> {
+    /// Configures the CNI plugins on node `number` for its pod subnet, and routes that subnet to it from `other_host`.
+    fn install_pod_subnet(&self, number: u8, node: &Node, other_host: &Host) -> Result<()> {
         self.wait(&format!("wait node/n{number} --for=jsonpath={{.spec.podCIDR}}"))?;
         let subnet = self.kubectl(&format!("get node n{number} -o jsonpath={{.spec.podCIDR}}"))?;
         let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [
@@ -122,7 +126,7 @@ impl Kubeadm {
             {"type": "portmap", "capabilities": {"portMappings": true}},
         ]});
         node.write("/etc/cni/net.d/pods.conflist", &network.to_string())?;
-        other.ip(&format!("route add {subnet} via {}", node_address(number))).map(drop)
+        other_host.ip(&format!("route add {subnet} via {}", node_address(number))).map(drop)
     }
 
     /// The control-plane node and the worker.
@@ -177,9 +181,12 @@ impl Kubeadm {
     /// If a Node had any other address.
     pub fn expect_own_node_addresses(&self) -> Result<()> {
         let history = self.control_plane.run("cat node-addresses")?;
-        let seen: BTreeSet<&str> = history.lines().collect();
+        let recorded_lines: BTreeSet<&str> = history.lines().collect();
         let expected = [1, 2].map(|number| format!("n{number}: {} n{number}", node_address(number)));
-        ensure!(seen.iter().eq(&expected), "expected the Node addresses {expected:?}, saw {seen:?}");
+        ensure!(
+            recorded_lines.iter().eq(&expected),
+            "expected the Node addresses {expected:?}, saw {recorded_lines:?}"
+        );
         Ok(())
     }
 
@@ -189,24 +196,24 @@ impl Kubeadm {
     /// If the number of running containers is not `pods`, or one of them has restarted.
     pub fn vipcast_warnings(&self, pods: usize) -> Result<BTreeSet<String>> {
         // Prints the log file of each running vipcast container. The file is named after its restart count.
-        let list = "for id in $(ctr -n k8s.io tasks list -q); do
+        let list_log_files = "for id in $(ctr -n k8s.io tasks list -q); do
             find /var/log/containers -name \"kube-vip*-$id.log\" -printf '%l\\n'
         done";
 
-        let mut found = 0;
+        let mut container_count = 0;
         let mut warnings = BTreeSet::new();
         for node in self.nodes() {
-            for file in node.run(list)?.lines() {
+            for file in node.run(list_log_files)?.lines() {
                 let log = node.run(&format!("cat {file}"))?;
                 ensure!(file.ends_with("/0.log"), "a vipcast container has restarted: {file}");
                 ensure!(!log.is_empty(), "{file} is empty");
                 for line in log.lines().filter(|line| !line.contains(" INFO ")) {
                     warnings.insert(format!("{file}: {line}"));
                 }
-                found += 1;
+                container_count += 1;
             }
         }
-        ensure!(found == pods, "expected {pods} vipcast containers, found {found}");
+        ensure!(container_count == pods, "expected {pods} vipcast containers, found {container_count}");
         Ok(warnings)
     }
 }

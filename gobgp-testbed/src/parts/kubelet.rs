@@ -26,7 +26,7 @@ const SETPRIV: &str = "/usr/bin/setpriv";
 #[derive(Debug)]
 pub struct Kubelet {
     host: Host,
-    /// Secrets and ConfigMaps: by name, key and value.
+    /// The data of the Secrets and ConfigMaps, by object name and then by key.
     secrets: BTreeMap<String, BTreeMap<String, String>>,
     /// The pod's service account token, CA and API server.
     account: Option<Account>,
@@ -36,7 +36,9 @@ pub struct Kubelet {
 
 /// A bind mount into the container.
 struct Mount {
+    /// The path on the host.
     source: PathBuf,
+    /// The absolute path in the container.
     target: String,
     read_only: bool,
 }
@@ -117,7 +119,7 @@ impl Kubelet {
 
         let root = self.host.file("container");
         fs::create_dir_all(&root)?;
-        let script = self.script(spec, container, &root)?;
+        let script = self.render_start_script(spec, container, &root)?;
         self.host.spawn("vipcast", Path::new("/bin/sh"), |command| {
             command.env_clear().env("PATH", paths::SYSTEM_PATH).arg("-c").arg(script);
             command.envs(&self.environment);
@@ -136,10 +138,10 @@ impl Kubelet {
     }
 
     /// The shell script that builds the container's file system at `root` and then becomes its program.
-    fn script(&self, spec: &Value, container: &Value, root: &Path) -> Result<String> {
+    fn render_start_script(&self, spec: &Value, container: &Value, root: &Path) -> Result<String> {
         let mut lines = vec!["set -eu".to_owned()];
         lines.extend(image_commands(spec, root)?);
-        lines.extend(self.mounts(spec, container)?.iter().map(bind_mount_commands));
+        lines.extend(self.prepare_mounts(spec, container)?.iter().map(bind_mount_commands));
         if container.is_true_at("/securityContext/readOnlyRootFilesystem") {
             lines.push(format!("mount -o remount,ro none {root:?}"));
         }
@@ -148,7 +150,7 @@ impl Kubelet {
         lines.push(format!(
             "exec env -i {} /usr/sbin/chroot {root:?} {} {args}",
             self.env_arguments(container)?,
-            drop_capabilities(container)
+            setpriv_command(container)
         ));
         Ok(lines.join("\n"))
     }
@@ -172,12 +174,12 @@ impl Kubelet {
         }
 
         let assignments: Vec<String> =
-            variables.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect();
+            variables.iter().map(|(name, value)| format!("{name}={}", shell_quote(value))).collect();
         Ok(assignments.join(" "))
     }
 
-    /// The container's volume mounts, including the service account.
-    fn mounts(&self, spec: &Value, container: &Value) -> Result<Vec<Mount>> {
+    /// Writes the files of the container's volumes and service account, and returns their mounts.
+    fn prepare_mounts(&self, spec: &Value, container: &Value) -> Result<Vec<Mount>> {
         let mut mounts = Vec::new();
         let volumes = spec.items_at("/volumes");
         for mount in container.items_at("/volumeMounts") {
@@ -239,7 +241,7 @@ fn image_commands(spec: &Value, root: &Path) -> Result<Vec<String>> {
         lines.push(bind_mount_commands(&Mount { source: PathBuf::from(&file), target: file, read_only: true }));
     }
     lines.push("mkdir -p etc; touch vipcast kube-vip".to_owned());
-    lines.push(format!("printf %s {} > etc/hosts", quoted(&hosts_file(spec))));
+    lines.push(format!("printf %s {} > etc/hosts", shell_quote(&hosts_file(spec))));
     lines.extend(["vipcast", "kube-vip"].map(|name| format!("mount --bind {binary:?} {name}")));
 
     // The testbed's kubeconfigs refer to the certificates in the run directory by path.
@@ -256,8 +258,12 @@ fn command_line(container: &Value) -> Result<String> {
     };
     args.extend_from_slice(container.items_at("/args"));
 
-    let args = args.iter().map(|arg| arg.as_str().map(quoted).context("an argument is not a string"));
-    Ok(args.collect::<Result<Vec<_>>>()?.join(" "))
+    let mut quoted_args = Vec::new();
+    for arg in &args {
+        let text = arg.as_str().context("an argument is not a string")?;
+        quoted_args.push(shell_quote(text));
+    }
+    Ok(quoted_args.join(" "))
 }
 
 /// The pod's `/etc/hosts`, with its host aliases.
@@ -276,14 +282,14 @@ pub(super) fn libraries(program: &Path) -> Vec<String> {
     output.split_whitespace().filter(|token| token.starts_with('/')).map(str::to_owned).collect()
 }
 
-fn quoted(arg: &str) -> String {
+fn shell_quote(arg: &str) -> String {
     format!("'{}'", arg.replace('\'', r"'\''"))
 }
 
 /// The shell commands for one mount in the container.
 fn bind_mount_commands(mount: &Mount) -> String {
     let Mount { source, target, read_only } = mount;
-    let target = quoted(&format!(".{target}"));
+    let target = shell_quote(&format!(".{target}"));
     let create = if source.is_dir() {
         format!("mkdir -p {target}")
     } else {
@@ -293,16 +299,16 @@ fn bind_mount_commands(mount: &Mount) -> String {
     format!("{create}; mount --bind {source:?} {target}{remount}")
 }
 
-/// The arguments that drop all capabilities except those in the manifest.
-fn drop_capabilities(container: &Value) -> String {
+/// The command prefix that drops all capabilities except those in the manifest. It is empty for a privileged container.
+fn setpriv_command(container: &Value) -> String {
     if container.is_true_at("/securityContext/privileged") {
         return String::new();
     }
 
-    let added = container.items_at("/securityContext/capabilities/add");
-    let mut set = "-all".to_owned();
-    for name in added.iter().filter_map(Value::as_str) {
-        set += &format!(",+{}", name.to_lowercase());
+    let added_capabilities = container.items_at("/securityContext/capabilities/add");
+    let mut capability_set = "-all".to_owned();
+    for name in added_capabilities.iter().filter_map(Value::as_str) {
+        capability_set += &format!(",+{}", name.to_lowercase());
     }
-    format!("{SETPRIV} --bounding-set={set} --inh-caps={set} --no-new-privs")
+    format!("{SETPRIV} --bounding-set={capability_set} --inh-caps={capability_set} --no-new-privs")
 }

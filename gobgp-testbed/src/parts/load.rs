@@ -16,7 +16,7 @@ const REQUEST_SIZE: usize = 64;
 const RESPONSE_SIZE: usize = 256;
 /// The size of each write in a bulk transfer.
 const BULK_SIZE: usize = 256 * 1024;
-/// There are many threads, and each needs little stack.
+/// The stack size of a server thread. It is small, because each of thousands of connections has its own thread.
 const STACK_SIZE: usize = 64 * 1024;
 /// The first byte of a request for a bulk transfer.
 const BULK_REQUEST: u8 = b'!';
@@ -91,15 +91,19 @@ pub fn client(kind: &str, port: u16, count: usize, duration: Duration) -> Result
         let mut clients = Vec::new();
         for number in 0..count {
             let builder = thread::Builder::new().stack_size(STACK_SIZE * 8);
-            clients.push(builder.spawn_scoped(scope, move || generate(workload, target(number, port)?, end, total))?);
+            let client =
+                builder.spawn_scoped(scope, move || generate(workload, server_address(number, port)?, end, total))?;
+            clients.push(client);
         }
         for client in clients {
-            client.join().ok().context("a client panicked")??;
+            let result = client.join().ok().context("a client panicked")?;
+            result?;
         }
         Ok(())
     })?;
 
-    println!("{}", u128::from(total.into_inner()) * 1000 / duration.as_millis());
+    let per_second = u128::from(total.into_inner()) * 1000 / duration.as_millis();
+    println!("{per_second}");
     Ok(())
 }
 
@@ -108,14 +112,14 @@ fn generate(workload: Workload, target: SocketAddr, end: Duration, total: &Atomi
     match workload {
         Workload::Connections => {
             while clock::now() < end {
-                request(&mut connect(target)?)?;
+                exchange_request(&mut connect(target)?)?;
                 total.fetch_add(1, Ordering::Relaxed);
             }
         }
         Workload::Requests => {
             let mut stream = connect(target)?;
             while clock::now() < end {
-                request(&mut stream)?;
+                exchange_request(&mut stream)?;
                 total.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -140,8 +144,8 @@ fn generate(workload: Workload, target: SocketAddr, end: Duration, total: &Atomi
 pub fn idle_clients(port: u16, count: usize) -> Result<()> {
     let mut streams = Vec::new();
     for number in 0..count {
-        let mut stream = connect(target(number, port)?)?;
-        request(&mut stream)?;
+        let mut stream = connect(server_address(number, port)?)?;
+        exchange_request(&mut stream)?;
         streams.push(stream);
     }
 
@@ -152,8 +156,11 @@ pub fn idle_clients(port: u16, count: usize) -> Result<()> {
 }
 
 /// The server address for client `number`. Clients use different loopback addresses to avoid running out of ports.
-fn target(number: usize, port: u16) -> Result<SocketAddr> {
-    let address = Ipv4Addr::new(127, 0, 1, u8::try_from(number % 200)? + 1);
+fn server_address(number: usize, port: u16) -> Result<SocketAddr> {
+    const ADDRESS_COUNT: usize = 200;
+
+    let last_octet = u8::try_from(number % ADDRESS_COUNT)? + 1;
+    let address = Ipv4Addr::new(127, 0, 1, last_octet);
     Ok(SocketAddr::new(IpAddr::V4(address), port))
 }
 
@@ -163,7 +170,8 @@ fn connect(target: SocketAddr) -> Result<TcpStream> {
     Ok(stream)
 }
 
-fn request(stream: &mut TcpStream) -> Result<()> {
+/// Sends one request and reads its response.
+fn exchange_request(stream: &mut TcpStream) -> Result<()> {
     stream.write_all(&[0; REQUEST_SIZE])?;
     stream.read_exact(&mut [0; RESPONSE_SIZE])?;
     Ok(())

@@ -23,8 +23,10 @@ pub fn start(host: &Host, script: &str) -> Result<Process> {
     let kernel = paths::cached("machine.kernel")?;
     let initrd = paths::cached("machine.initrd")?;
     host.spawn("machine", &program, |command| {
+        // TCG emulates the CPU, so the host needs no KVM. The serial console is the process's output.
         command.args(["-machine", "q35", "-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "2", "-m", "1024"]);
         command.args(["-nodefaults", "-no-reboot", "-nographic", "-serial", "stdio"]);
+        // `machine/init` mounts the host's root read-only, and runs the script from the kernel command line in it.
         command.args(["-virtfs", "local,path=/,mount_tag=host,security_model=passthrough,readonly=on,multidevs=remap"]);
         command.args(["-netdev", "user,id=net", "-device", "virtio-net-pci,netdev=net,romfile="]);
         command.arg("-kernel").arg(kernel).arg("-initrd").arg(initrd);

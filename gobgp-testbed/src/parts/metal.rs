@@ -45,11 +45,13 @@ pub fn device(node: u8) -> String {
     format!("0c695640-0000-4000-8000-0000000000{node:02}")
 }
 
-/// A running API.
+/// A running mock of the API, which stops when it is dropped.
 #[derive(Debug)]
 pub struct Metal {
     host: Host,
+    /// The helper, whose output lists the requests.
     process: Process,
+    /// The directory of the control files and certificates.
     dir: PathBuf,
     /// The CA certificate.
     pub ca: PathBuf,
@@ -67,13 +69,13 @@ impl Metal {
         let dir = host.file("api");
         let _ = fs::remove_dir_all(&dir);
         let pki = Pki::create(&dir)?;
-        let pair = pki.web_server("api", address.into())?;
+        let key_pair = pki.web_server("api", address.into())?;
 
         fs::write(dir.join(STATE_FILE), state.to_string())?;
         fs::write(dir.join(FAULTS_FILE), "[]")?;
 
         let process = start_server(&host, "metal", |command| {
-            command.arg(&dir).arg(&pair.certificate).arg(&pair.key).arg(PORT.to_string());
+            command.arg(&dir).arg(&key_pair.certificate).arg(&key_pair.key).arg(PORT.to_string());
         })?;
         Ok(Self { host, process, dir, ca: pki.ca, address })
     }
@@ -134,8 +136,8 @@ impl Metal {
         let blocks = list.get("ip_addresses").and_then(Value::as_array).context("the response has no ip_addresses")?;
         let mut assignments = blocks.iter().flat_map(|block| block.items_at("/assignments"));
         let address = address.to_string();
-        let found = assignments.find(|assignment| assignment.text_at("/address") == address);
-        let Some(assignment) = found else { return Ok(None) };
+        let assignment = assignments.find(|assignment| assignment.text_at("/address") == address);
+        let Some(assignment) = assignment else { return Ok(None) };
 
         let id = assignment.get("id").and_then(Value::as_str).context("the assignment has no ID")?;
         let href = assignment.pointer("/assigned_to/href").and_then(Value::as_str);
@@ -154,6 +156,7 @@ impl Metal {
         let token = format!("X-Auth-Token: {TOKEN}");
         let url = format!("{}{path}", self.url());
         let body = body.map(Value::to_string);
+        // `-w` appends the response's status as a last line.
         let mut args = vec!["-sS", "--max-time", "5", "-X", method, "-w", "\n%{http_code}", "--cacert", &ca];
         args.extend(["-H", &token, &url]);
         if let Some(body) = &body {

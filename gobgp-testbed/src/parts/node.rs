@@ -16,10 +16,10 @@ use crate::{paths, wait};
 
 pub use images::{BUSYBOX, busybox_image, import, kubernetes_images, kubernetes_images_with_iptables, vipcast_image};
 
-/// Holds a node's changes to `/etc`, `/opt` and `/var`.
+/// The name of the directory that stores a node's changes to `/etc`, `/opt` and `/var`.
 const DIRECTORY: &str = "machine";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// kubeadm requires cgroup v2, which not every test machine has.
+/// The kubeadm flag that skips its system check, which requires cgroup v2. Not every test machine has that.
 pub const PREFLIGHT: &str = "--ignore-preflight-errors=SystemVerification";
 
 /// A running node. Dropping it stops all of its processes.
@@ -54,6 +54,7 @@ impl Node {
         let vipcast_dir = vipcast.parent().unwrap_or(Path::new("/")).display();
         let path = format!("{}:{kubernetes_dir}:{vipcast_dir}:{}", dir.display(), paths::SYSTEM_PATH);
 
+        // `node.sh` becomes the init process of new mount, PID and UTS namespaces, in the host's network namespace.
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", host.namespace())).arg("unshare");
         command.args(["--mount", "--pid", "--uts", "--fork", "--kill-child", "--mount-proc", "sh"]);
@@ -73,6 +74,7 @@ impl Node {
     /// # Errors
     /// If a command fails. The error includes the output.
     pub fn run(&self, commands: &str) -> Result<String> {
+        // The node's init process is the only child of `unshare`. The command joins its namespaces.
         let pid = self.unshare.pid();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
         let init = children.split_whitespace().next().context("the node has no init process yet")?;

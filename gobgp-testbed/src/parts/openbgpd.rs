@@ -20,7 +20,7 @@ use crate::process::Process;
 /// The chroot of the unprivileged child processes. Debian's systemd unit normally creates it.
 const CHROOT: &str = "/run/openbgpd";
 
-fn socket(host: &Host) -> PathBuf {
+fn control_socket(host: &Host) -> PathBuf {
     host.file("bgpd.sock")
 }
 
@@ -36,7 +36,7 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
 /// Writes the configuration. `OpenBGPD` rejects a world-readable file.
 fn write_config(host: &Host, conf: &RouterConfig) -> Result<PathBuf> {
     let file = host.file("bgpd.conf");
-    std::fs::write(&file, config(conf, &socket(host).display().to_string()))?;
+    std::fs::write(&file, render_config(conf, &control_socket(host).display().to_string()))?;
     std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600))?;
     Ok(file)
 }
@@ -47,7 +47,7 @@ pub(super) fn reload(host: &Host, conf: &RouterConfig) -> Result<()> {
     bgpctl(host, &["reload"]).map(drop)
 }
 
-fn config(conf: &RouterConfig, socket: &str) -> String {
+fn render_config(conf: &RouterConfig, socket: &str) -> String {
     if let Some(text) = &conf.text {
         return format!("socket \"{socket}\"\n{text}");
     }
@@ -87,6 +87,7 @@ fn config(conf: &RouterConfig, socket: &str) -> String {
         text.push_str("}\n");
     }
 
+    // The router accepts every route, and advertises only the prefixes of `router_commands`.
     let _ = writeln!(text, "allow from any\ndeny to any\nallow to any prefix {PREFIX4}\nallow to any prefix {PREFIX6}");
     // The RFC 8326 rule from OpenBGPD's example configuration.
     text.push_str("match from any community GRACEFUL_SHUTDOWN set { localpref 0 }\n");
@@ -94,7 +95,7 @@ fn config(conf: &RouterConfig, socket: &str) -> String {
 }
 
 pub(super) fn bgpctl(host: &Host, args: &[&str]) -> Result<String> {
-    capture(Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?).arg("-s").arg(socket(host)).args(args))
+    capture(Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?).arg("-s").arg(control_socket(host)).args(args))
 }
 
 fn query(host: &Host, args: &[&str]) -> Result<Value> {
@@ -105,10 +106,10 @@ fn query(host: &Host, args: &[&str]) -> Result<Value> {
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     let output = query(host, &["show", "rib", "detail"])?;
     let entries = output.get("rib").and_then(Value::as_array).into_iter().flatten();
-    entries.filter(|entry| entry.text_at("/prefix") == prefix).map(path).collect()
+    entries.filter(|entry| entry.text_at("/prefix") == prefix).map(parse_path).collect()
 }
 
-fn path(entry: &Value) -> Result<BgpPath> {
+fn parse_path(entry: &Value) -> Result<BgpPath> {
     let next_hop = entry.text_at("/exit_nexthop");
     let asns = entry.text_at("/aspath").split_whitespace();
     Ok(BgpPath {
@@ -125,17 +126,17 @@ fn path(entry: &Value) -> Result<BgpPath> {
 
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     let output = query(host, &["show", "neighbor"])?;
-    output.get("neighbors").and_then(Value::as_array).into_iter().flatten().map(session).collect()
+    output.get("neighbors").and_then(Value::as_array).into_iter().flatten().map(parse_session).collect()
 }
 
-fn session(peer: &Value) -> Result<Session> {
-    let text = |field: &str| peer.get(field).and_then(Value::as_str).unwrap_or_default();
-    let address: IpAddr = text("remote_addr").parse().with_context(|| format!("bgpctl printed {peer}"))?;
+fn parse_session(peer: &Value) -> Result<Session> {
+    let state = peer.text_at("/state");
+    let address: IpAddr = peer.text_at("/remote_addr").parse().with_context(|| format!("bgpctl printed {peer}"))?;
     Ok(Session {
         peer: address,
-        established: text("state") == "Established",
-        state: text("state").to_owned(),
-        last_error: [text("last_error_received"), text("last_error_sent")].concat(),
+        established: state == "Established",
+        state: state.to_owned(),
+        last_error: [peer.text_at("/last_error_received"), peer.text_at("/last_error_sent")].concat(),
     })
 }
 
@@ -158,6 +159,6 @@ mod tests {
             communities: ["65000:1", "65000:1:2", "rt:65000:1"].map(str::to_owned).into(),
             best: true,
         };
-        assert_eq!(path(&entry).unwrap(), expected);
+        assert_eq!(parse_path(&entry).unwrap(), expected);
     }
 }

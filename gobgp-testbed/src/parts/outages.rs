@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 /// The heading of the table.
 const HEADING: &str = "failure ";
 /// The width of its first column.
-const WIDTH: usize = 38;
+const NAME_COLUMN_WIDTH: usize = 38;
 
 /// The longest outage for each failure, or `None` if it is unbounded.
 pub type Outages = BTreeMap<String, Option<Duration>>;
@@ -20,18 +20,20 @@ pub type Outages = BTreeMap<String, Option<Duration>>;
 pub fn parse(text: &str) -> Result<Outages> {
     let from_heading = text.lines().skip_while(|line| !line.starts_with(HEADING));
     let rows = from_heading.skip(1).take_while(|line| !line.is_empty());
-    let rows: Outages = rows.map(parse_row).collect::<Result<_>>()?;
-    anyhow::ensure!(!rows.is_empty(), "no table in {text:?}");
-    Ok(rows)
+    let outages: Outages = rows.map(parse_row).collect::<Result<_>>()?;
+    anyhow::ensure!(!outages.is_empty(), "no table in {text:?}");
+    Ok(outages)
 }
 
 fn parse_row(line: &str) -> Result<(String, Option<Duration>)> {
-    let (name, rest) = line.split_at_checked(WIDTH).with_context(|| format!("the row is too short: {line:?}"))?;
+    let (name, rest) =
+        line.split_at_checked(NAME_COLUMN_WIDTH).with_context(|| format!("the row is too short: {line:?}"))?;
     let mut columns = rest.split_whitespace();
     let worst = match columns.next() {
         Some("unbounded") => None,
         Some(number) => {
-            Some(Duration::from_secs_f64(number.parse().with_context(|| format!("invalid duration: {line:?}"))?))
+            let seconds = number.parse().with_context(|| format!("invalid duration: {line:?}"))?;
+            Some(Duration::from_secs_f64(seconds))
         }
         None => anyhow::bail!("the row has no outage: {line:?}"),
     };

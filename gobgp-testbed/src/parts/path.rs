@@ -5,19 +5,19 @@ use std::net::IpAddr;
 
 use anyhow::Result;
 
-/// RFC 4271 §5.1.1.
+/// The value of the ORIGIN attribute (RFC 4271 §5.1.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// `i`
+    /// The route is interior to its AS. Routers print this as `i`.
     Igp,
-    /// `e`
+    /// The route was learned through EGP. Routers print this as `e`.
     Egp,
-    /// `?`
+    /// The route was learned by other means. Routers print this as `?`.
     Incomplete,
 }
 
 impl Origin {
-    /// Parses the notation of any of the four routers.
+    /// Parses the name of an origin, which the routers print in different cases.
     pub(crate) fn from_name(name: &str) -> Result<Self> {
         match name.to_ascii_lowercase().as_str() {
             "igp" => Ok(Self::Igp),
@@ -31,7 +31,7 @@ impl Origin {
 /// A path in the router's table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BgpPath {
-    /// `10.88.0.40/32`
+    /// The prefix in CIDR notation, such as `10.88.0.40/32`.
     pub prefix: String,
     /// The next hop.
     pub next_hop: IpAddr,

@@ -17,22 +17,23 @@ pub const SERVICE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
 /// A certificate and its key, as files.
 #[derive(Debug, Clone)]
 pub struct KeyPairFiles {
-    /// PEM.
+    /// The certificate in PEM format.
     pub certificate: PathBuf,
-    /// PEM, readable by its owner only.
+    /// The private key in PEM format. Only its owner can read the file.
     pub key: PathBuf,
 }
 
 /// The cluster's certificate authority.
 #[derive(Debug)]
 pub struct Pki {
+    /// The directory to which all certificates and keys are written.
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     /// The CA certificate.
     pub ca: PathBuf,
-    /// Signs service account tokens.
+    /// The private key that signs service account tokens.
     pub service_account_key: PathBuf,
-    /// Verifies service account tokens.
+    /// The public key that verifies service account tokens.
     pub service_account_public: PathBuf,
 }
 
@@ -124,6 +125,7 @@ impl Pki {
         self.issue(user, params)
     }
 
+    /// Signs a certificate for a new key, and writes them to `<name>.crt` and `<name>.key`.
     fn issue(&self, name: &str, mut params: CertificateParams) -> Result<KeyPairFiles> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.use_authority_key_identifier_extension = true;

@@ -18,6 +18,8 @@ use crate::process::Process;
 
 const BRIDGE: &str = "cni0";
 const CNI_PLUGINS: &str = "/usr/lib/cni";
+/// The host number of a node's bridge in its pod subnets.
+const GATEWAY_HOST: u8 = 1;
 /// The networks of all nodes' pods.
 const NETWORKS: [&str; 2] = ["10.244.0.0/16", "fd00:244::/32"];
 
@@ -25,6 +27,7 @@ const NETWORKS: [&str; 2] = ["10.244.0.0/16", "fd00:244::/32"];
 #[derive(Debug)]
 pub struct PodNetwork {
     nodes: Vec<Host>,
+    /// kube-proxy on each node.
     _proxies: Vec<Process>,
 }
 
@@ -35,6 +38,7 @@ pub struct Pod {
     pub host: Host,
     /// The pod's IPv4 and IPv6 address.
     pub addresses: [IpAddr; 2],
+    /// The number of the node on which the pod runs.
     node: u8,
 }
 
@@ -53,10 +57,10 @@ fn subnets(node: u8) -> [String; 2] {
     [format!("10.244.{node}.0/24"), format!("fd00:244:{node}::/64")]
 }
 
-/// The addresses in a node's [`subnets`] that end with `last`.
-fn pod_addresses(node: u8, last: u8) -> [IpAddr; 2] {
-    let ipv4 = Ipv4Addr::new(10, 244, node, last);
-    let ipv6 = Ipv6Addr::new(0xfd00, 0x244, node.into(), 0, 0, 0, 0, last.into());
+/// The addresses in a node's [`subnets`] that end with `host_number`.
+fn pod_addresses(node: u8, host_number: u8) -> [IpAddr; 2] {
+    let ipv4 = Ipv4Addr::new(10, 244, node, host_number);
+    let ipv6 = Ipv6Addr::new(0xfd00, 0x244, node.into(), 0, 0, 0, 0, host_number.into());
     [ipv4.into(), ipv6.into()]
 }
 
@@ -98,8 +102,10 @@ impl PodNetwork {
     /// If a network command fails.
     pub fn add_routes(&self) -> Result<()> {
         for (node, number) in self.nodes.iter().zip(1..) {
-            for other in (1..=3).filter(|other| *other != number) {
-                for (subnet, gateway) in subnets(other).iter().zip([node_address(other), node_address6(other)]) {
+            for other_node in (1..=3).filter(|other_node| *other_node != number) {
+                for (subnet, gateway) in
+                    subnets(other_node).iter().zip([node_address(other_node), node_address6(other_node)])
+                {
                     node.ip(&format!("route replace {subnet} via {gateway}"))?;
                 }
             }
@@ -107,14 +113,14 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Starts a pod on a node, with `last` as the last part of its addresses.
+    /// Starts a pod on a node, with `host_number` as the last part of its addresses.
     ///
     /// # Errors
     /// If the CNI plugin is missing or fails.
-    pub fn pod(&self, cluster: &Cluster, node: u8, last: u8) -> Result<Pod> {
-        let host = cluster.site.lab.host(&format!("pod{node}-{last}"), &[])?;
-        let [ipv4, ipv6] = pod_addresses(node, last);
-        let [gateway4, gateway6] = pod_addresses(node, 1);
+    pub fn pod(&self, cluster: &Cluster, node: u8, host_number: u8) -> Result<Pod> {
+        let host = cluster.site.lab.host(&format!("pod{node}-{host_number}"), &[])?;
+        let [ipv4, ipv6] = pod_addresses(node, host_number);
+        let [gateway4, gateway6] = pod_addresses(node, GATEWAY_HOST);
         let config = json!({
             "cniVersion": "1.0.0", "name": "pods", "type": "bridge", "bridge": BRIDGE,
             "isDefaultGateway": true, "ipMasq": true,

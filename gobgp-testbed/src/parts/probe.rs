@@ -95,9 +95,9 @@ impl Probe {
         })?;
 
         let output = self.process.output();
-        let mut answered: Vec<(Duration, u16)> = complete_lines(&output).filter_map(parse_sequence).collect();
-        answered.retain(|(sent, _)| (from..=to).contains(sent));
-        Ok(count_missing(answered))
+        let mut sequence_numbers: Vec<(Duration, u16)> = complete_lines(&output).filter_map(parse_sequence).collect();
+        sequence_numbers.retain(|(sent, _)| (from..=to).contains(sent));
+        Ok(count_missing(sequence_numbers))
     }
 
     /// The number of replies from each node to requests sent after `from`.
@@ -128,8 +128,8 @@ impl Probe {
     pub fn wait_reply(&self, node: u8, from: Duration, within: Duration) -> Result<Duration> {
         wait::until(&format!("a ping reply from n{node}"), within, || {
             let replies = self.replies()?;
-            let first = replies.iter().find(|reply| reply.sent >= from && reply.node == Some(node));
-            first.map(|reply| reply.received).with_context(|| format!("the last reply is {:?}", replies.last()))
+            let first_reply = replies.iter().find(|reply| reply.sent >= from && reply.node == Some(node));
+            first_reply.map(|reply| reply.received).with_context(|| format!("the last reply is {:?}", replies.last()))
         })
     }
 }
@@ -161,21 +161,21 @@ pub(crate) fn count_stale(replies: &[Reply], old_owner: u8, takeover: Duration) 
 
 /// The longest gap between these sorted reply times. Both ends of the interval count as replies.
 pub(super) fn longest_gap(times: impl Iterator<Item = Duration>, from: Duration, to: Duration) -> Duration {
-    let between = times.filter(|time| (from..=to).contains(time));
-    let mut last = from;
+    let times_in_interval = times.filter(|time| (from..=to).contains(time));
+    let mut previous_reply = from;
     let mut longest = Duration::ZERO;
-    for time in between.chain([to]) {
-        longest = longest.max(time.saturating_sub(last));
-        last = time;
+    for time in times_in_interval.chain([to]) {
+        longest = longest.max(time.saturating_sub(previous_reply));
+        previous_reply = time;
     }
     longest
 }
 
 /// Counts missing sequence numbers, given the send time and wrapping sequence number of each reply in any order.
-fn count_missing(mut answered: Vec<(Duration, u16)>) -> usize {
-    answered.sort();
+fn count_missing(mut sequence_numbers: Vec<(Duration, u16)>) -> usize {
+    sequence_numbers.sort();
     let mut missing = 0;
-    for pair in answered.windows(2) {
+    for pair in sequence_numbers.windows(2) {
         let [(_, previous), (_, next)] = pair else { continue };
         let distance = next.wrapping_sub(*previous);
         missing += usize::from(distance.saturating_sub(1));
@@ -213,13 +213,13 @@ mod tests {
 
     #[test]
     fn unanswered_requests_leave_gaps() {
-        let answered = |numbers: &[u16]| {
+        let missing_among = |numbers: &[u16]| {
             let sent = (1..).map(Duration::from_millis);
             let mut all: Vec<_> = sent.zip(numbers.iter().copied()).collect();
             all.reverse();
             count_missing(all)
         };
-        assert_eq!([answered(&[]), answered(&[7]), answered(&[65_534, 65_535, 0, 1])], [0; 3]);
-        assert_eq!([answered(&[1, 3]), answered(&[65_535, 2, 3, 6])], [1, 4]);
+        assert_eq!([missing_among(&[]), missing_among(&[7]), missing_among(&[65_534, 65_535, 0, 1])], [0; 3]);
+        assert_eq!([missing_among(&[1, 3]), missing_among(&[65_535, 2, 3, 6])], [1, 4]);
     }
 }

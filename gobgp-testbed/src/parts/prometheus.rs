@@ -18,8 +18,8 @@ pub use replay::wait_alert;
 
 /// The shipped alert rules.
 pub const RULES: &str = include_str!("../../../docs/alerts.yaml");
-/// Their test cases, for `promtool test rules`.
-const CASES: &str = include_str!("alerts.yaml");
+/// The test cases of the alert rules, for `promtool test rules`.
+const RULE_TEST_CASES: &str = include_str!("alerts.yaml");
 const PORT: u16 = 9090;
 
 /// Writes the alert rules with a `for` duration of one second, and tests them with promtool. Returns their path.
@@ -35,7 +35,7 @@ fn write_fast_rules(host: &Host) -> Result<PathBuf> {
     capture(host.command("promtool").args(["check", "rules"]).arg(&rules))?;
 
     let cases = host.file("alerts-cases.yaml");
-    std::fs::write(&cases, format!("rule_files: [{rules:?}]\n{CASES}"))?;
+    std::fs::write(&cases, format!("rule_files: [{rules:?}]\n{RULE_TEST_CASES}"))?;
     capture(host.command("promtool").args(["test", "rules"]).arg(&cases))?;
     Ok(rules)
 }
@@ -106,8 +106,8 @@ impl Prometheus {
     /// If the request fails.
     pub fn firing(&self) -> Result<BTreeSet<String>> {
         let series = self.query("ALERTS{alertstate=\"firing\"}")?;
-        let name = |alert: &Value| alert.pointer("/metric/alertname").and_then(Value::as_str).map(str::to_owned);
-        Ok(series.iter().filter_map(name).collect())
+        let names = series.iter().filter_map(|alert| alert.pointer("/metric/alertname")?.as_str());
+        Ok(names.map(str::to_owned).collect())
     }
 
     /// Waits until this alert fires.

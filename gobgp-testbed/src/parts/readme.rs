@@ -26,29 +26,31 @@ pub fn repository_file(name: &str) -> Result<String> {
 /// # Errors
 /// If the README has no such command.
 pub fn manifest_command(arguments: &[&str], vip: IpAddr) -> Result<String> {
-    select(&repository_file("README.md")?, arguments, vip)
+    find_and_adapt_command(&repository_file("README.md")?, arguments, vip)
         .with_context(|| format!("README.md has no `vipcast manifest` command with {arguments:?}"))
 }
 
-fn select(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
+/// Finds the first `vipcast manifest` command in `text` that has all `arguments`, and adapts the values of its flags.
+fn find_and_adapt_command(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
     // Join the lines of each command.
     let text = text.replace("\\\n", " ").replace("&&\n", "&& ").replace("|\n", "| ");
     let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let tokens = lines.find(|tokens| {
-        tokens.starts_with(&["vipcast", "manifest"]) && arguments.iter().all(|argument| tokens.contains(argument))
+        let is_manifest_command = tokens.starts_with(&["vipcast", "manifest"]);
+        is_manifest_command && arguments.iter().all(|argument| tokens.contains(argument))
     })?;
 
-    let mut adapted = Vec::new();
+    let mut adapted_tokens = Vec::new();
     let mut previous = "";
     for token in tokens {
-        adapted.push(adapt(previous, token, vip));
+        adapted_tokens.push(adapt_value(previous, token, vip));
         previous = token;
     }
-    Some(adapted.join(" "))
+    Some(adapted_tokens.join(" "))
 }
 
 /// Replaces the value of a flag that depends on the network.
-fn adapt(flag: &str, value: &str, vip: IpAddr) -> String {
+fn adapt_value(flag: &str, value: &str, vip: IpAddr) -> String {
     match flag {
         "--vip" | "--address" => vip.to_string(),
         "--interface" if value != "lo" => Net::Data.device().to_owned(),

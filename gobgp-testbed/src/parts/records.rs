@@ -13,11 +13,12 @@ pub(super) struct Records<T> {
     log: Log,
     /// Returns `None` for a line that is not a record.
     parse: fn(&str) -> Option<T>,
-    parsed: Mutex<Parsed<T>>,
+    state: Mutex<ParseState<T>>,
 }
 
+/// The records of the part of the log that has been read.
 #[derive(Debug)]
-struct Parsed<T> {
+struct ParseState<T> {
     records: Vec<T>,
     /// The log offset of the first line that has not been parsed.
     offset: u64,
@@ -30,19 +31,19 @@ impl<T: Clone> Records<T> {
     }
 
     fn since(log: Log, offset: u64, parse: fn(&str) -> Option<T>) -> Self {
-        Self { log, parse, parsed: Mutex::new(Parsed { records: Vec::new(), offset }) }
+        Self { log, parse, state: Mutex::new(ParseState { records: Vec::new(), offset }) }
     }
 
     /// All records so far, oldest first.
     pub(super) fn all(&self) -> Vec<T> {
-        let mut parsed = self.parsed.lock().unwrap_or_else(PoisonError::into_inner);
-        let text = self.log.since(parsed.offset);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = self.log.since(state.offset);
         // A partly written line would parse as a wrong number, so it waits for the next call.
-        if let Some((complete, _)) = text.rsplit_once('\n') {
-            parsed.records.extend(complete.lines().filter_map(self.parse));
-            parsed.offset += complete.len() as u64 + 1;
+        if let Some((complete_lines, _)) = text.rsplit_once('\n') {
+            state.records.extend(complete_lines.lines().filter_map(self.parse));
+            state.offset += complete_lines.len() as u64 + 1;
         }
-        parsed.records.clone()
+        state.records.clone()
     }
 }
 

@@ -15,7 +15,7 @@ use crate::clock;
 use crate::site::Site;
 
 /// The observer's number on the data network. It has its own host, so that the replies update no client's ARP cache.
-const OBSERVER: u8 = 74;
+const OBSERVER_HOST: u8 = 74;
 /// The interval between two requests for an address.
 const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -33,6 +33,7 @@ pub struct Sample {
 /// A recording in progress. It ends when this is dropped.
 #[derive(Debug)]
 pub struct Responders {
+    /// The samples in the order of their requests. The thread has only a weak reference, and ends when this is dropped.
     samples: Arc<Mutex<Vec<Sample>>>,
     thread: JoinHandle<()>,
 }
@@ -43,7 +44,7 @@ impl Responders {
     /// # Errors
     /// If the packet socket cannot be opened.
     pub fn watch(site: &mut Site, addresses: Vec<Ipv4Addr>) -> Result<Self> {
-        let observer = Observer::start(&site.host("observer", OBSERVER)?, OBSERVER)?;
+        let observer = Observer::start(&site.host("observer", OBSERVER_HOST)?, OBSERVER_HOST)?;
         let samples = Arc::default();
         let shared = Arc::downgrade(&samples);
         let thread = thread::spawn(move || {
@@ -66,12 +67,13 @@ impl Responders {
     }
 }
 
+/// Requests all addresses once per [`INTERVAL`] and appends one sample for each, until `samples` is dropped.
 fn record(observer: &Observer, addresses: &[Ipv4Addr], samples: &Weak<Mutex<Vec<Sample>>>) -> Result<()> {
     while let Some(samples) = samples.upgrade() {
         let at = clock::now();
         observer.request(addresses)?;
         sleep(INTERVAL);
-        let packets = observer.received()?;
+        let packets = observer.take_packets()?;
 
         let mut samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
         for &address in addresses {
@@ -86,10 +88,14 @@ fn record(observer: &Observer, addresses: &[Ipv4Addr], samples: &Weak<Mutex<Vec<
 /// The longest time from the first to the last of consecutive samples of `address` that all meet `condition`.
 #[must_use]
 pub fn longest(samples: &[Sample], address: Ipv4Addr, condition: impl Fn(&Sample) -> bool) -> Duration {
-    let matching: Vec<&Sample> = samples.iter().filter(|sample| sample.address == address).collect();
-    let runs = matching.split(|sample| !condition(sample));
-    let durations = runs.filter_map(|run| Some(run.last()?.at.saturating_sub(run.first()?.at)));
-    durations.max().unwrap_or_default()
+    let address_samples: Vec<&Sample> = samples.iter().filter(|sample| sample.address == address).collect();
+    let mut longest = Duration::ZERO;
+    for run in address_samples.split(|sample| !condition(sample)) {
+        if let [first, .., last] = run {
+            longest = longest.max(last.at.saturating_sub(first.at));
+        }
+    }
+    longest
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ const MARKER: &str = "192.0.2.1/32";
 pub struct Change {
     /// When gobgpd reported it.
     pub at: Duration,
-    /// `10.88.0.40/32`
+    /// The prefix in CIDR notation, such as `10.88.0.40/32`.
     pub prefix: String,
     /// The next hop of the new path, or of the withdrawn one.
     pub next_hop: Option<IpAddr>,
@@ -36,6 +36,7 @@ pub struct Change {
 #[derive(Debug)]
 pub struct Rib {
     child: Child,
+    /// All changes so far, oldest first. A thread appends them as the monitor prints them.
     changes: Arc<Mutex<Vec<Change>>>,
 }
 
@@ -59,13 +60,14 @@ impl Rib {
         Ok(rib)
     }
 
+    /// Adds and deletes [`MARKER`] until the monitor reports it, because changes before its subscription are lost.
     fn wait_ready(&self, host: &Host) -> Result<()> {
         let gobgp = paths::cached("gobgp")?;
         wait::until("gobgp monitor to report changes", Duration::from_secs(10), || {
             host.exec(&gobgp, &["global", "rib", "add", MARKER])?;
             host.exec(&gobgp, &["global", "rib", "del", MARKER])?;
-            let seen = self.changes().iter().any(|change| change.prefix == MARKER && change.is_withdrawal);
-            ensure!(seen, "no update yet");
+            let has_marker = self.changes().iter().any(|change| change.prefix == MARKER && change.is_withdrawal);
+            ensure!(has_marker, "no update yet");
             Ok(())
         })
     }
@@ -80,15 +82,15 @@ impl Rib {
     /// If the wait times out.
     pub fn wait(
         &self,
-        what: &str,
+        description: &str,
         from: Duration,
         within: Duration,
         matches: impl Fn(&Change) -> bool,
     ) -> Result<Change> {
-        wait::until(&format!("{what} in gobgpd's table"), within, || {
+        wait::until(&format!("{description} in gobgpd's table"), within, || {
             let changes = self.changes();
-            let found = changes.iter().find(|change| change.at >= from && matches(change));
-            found.cloned().with_context(|| format!("the last change is {:?}", changes.last()))
+            let first_match = changes.iter().find(|change| change.at >= from && matches(change));
+            first_match.cloned().with_context(|| format!("the last change is {:?}", changes.last()))
         })
     }
 }
@@ -105,12 +107,12 @@ impl Drop for Rib {
 fn record_changes(output: impl Read, changes: &Mutex<Vec<Change>>) {
     for line in BufReader::new(output).lines().map_while(Result::ok) {
         let at = clock::now();
-        changes.lock().unwrap_or_else(PoisonError::into_inner).extend(parse(&line, at));
+        changes.lock().unwrap_or_else(PoisonError::into_inner).extend(parse_line(&line, at));
     }
 }
 
 /// Parses a JSON array of paths. Any other line yields no changes.
-fn parse(line: &str, at: Duration) -> Vec<Change> {
+fn parse_line(line: &str, at: Duration) -> Vec<Change> {
     let paths: Value = serde_json::from_str(line).unwrap_or_default();
     paths.as_array().into_iter().flatten().filter_map(|path| parse_change(path, at)).collect()
 }
@@ -137,8 +139,8 @@ mod tests {
             let next_hop = Some(IpAddr::from([10, 77, 0, 11]));
             vec![Change { at, prefix: "10.88.0.40/32".to_owned(), next_hop, is_withdrawal }]
         };
-        assert_eq!(parse(&line(""), at), change(false));
-        assert_eq!(parse(&line(r#","withdrawal":true"#), at), change(true));
-        assert_eq!(parse("[ROUTE] 10.88.0.40/32", at), []);
+        assert_eq!(parse_line(&line(""), at), change(false));
+        assert_eq!(parse_line(&line(r#","withdrawal":true"#), at), change(true));
+        assert_eq!(parse_line("[ROUTE] 10.88.0.40/32", at), []);
     }
 }

@@ -30,7 +30,9 @@ pub use kind::RouterKind;
 pub struct Router {
     kind: RouterKind,
     host: Host,
+    /// The configuration for the next start or reload, which [`Router::set_password`] can change.
     conf: RefCell<RouterConfig>,
+    /// The router's daemons in the order of their start. Empty while it is stopped.
     processes: RefCell<Vec<Process>>,
 }
 
@@ -45,6 +47,7 @@ impl Router {
         Ok(router)
     }
 
+    /// Starts the daemons, and waits until the router lists all of its configured peers.
     fn launch(&self) -> Result<()> {
         let conf = self.conf.borrow().clone();
         let processes = match self.kind {
@@ -118,6 +121,7 @@ impl Router {
 
     /// Kills the router with SIGKILL.
     pub fn kill(&self) {
+        // Dropping a process kills it.
         self.processes.take();
     }
 
@@ -224,7 +228,8 @@ impl Router {
     pub fn wait_gone(&self, prefix: &str, next_hop: Option<IpAddr>, within: Duration) -> Result<()> {
         wait::until(&format!("{prefix} to be removed from {}", self.kind), within, || {
             let paths = self.paths(prefix)?;
-            ensure!(!paths.iter().any(|path| next_hop.is_none_or(|hop| hop == path.next_hop)), "{paths:?}");
+            let has_path = paths.iter().any(|path| next_hop.is_none_or(|hop| hop == path.next_hop));
+            ensure!(!has_path, "{paths:?}");
             Ok(())
         })
     }

@@ -25,10 +25,14 @@ pub fn hold(host: &Host, duration: Duration) -> Result<Option<Process>> {
     })?;
 
     let is_held = wait::until("the RTNL lock", START_TIMEOUT, || {
+        // `rtnl.py` prints one of these two messages.
         let output = process.output();
         let is_unsupported = output.contains("no userfaultfd");
         ensure!(is_unsupported || output.contains("held"), "the helper does not hold it yet: {output}");
         Ok(!is_unsupported)
     })?;
-    Ok(is_held.then_some(process))
+    if !is_held {
+        return Ok(None);
+    }
+    Ok(Some(process))
 }

@@ -21,6 +21,10 @@ pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a connection and its OPEN. A vipcast with hundreds of peers needs seconds of CPU time to start them.
 pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The receive buffer of [`Listener::with_small_buffer`], in bytes.
+const SMALL_RECEIVE_BUFFER: usize = 1024;
+const LISTEN_BACKLOG: i32 = 64;
+
 /// A listening socket that accepts vipcast's connections.
 #[derive(Debug)]
 pub struct Listener {
@@ -28,7 +32,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens on a host. The address may be one that the host gets later.
+    /// Listens on a host.
     ///
     /// # Errors
     /// If the socket cannot be bound.
@@ -41,7 +45,7 @@ impl Listener {
     /// # Errors
     /// If the socket cannot be bound.
     pub fn with_small_buffer(host: &Host, address: SocketAddr) -> Result<Self> {
-        Self::bind_with(host, address, Some(1024))
+        Self::bind_with(host, address, Some(SMALL_RECEIVE_BUFFER))
     }
 
     fn bind_with(host: &Host, address: SocketAddr, receive_buffer: Option<usize>) -> Result<Self> {
@@ -52,7 +56,7 @@ impl Listener {
                 socket.set_recv_buffer_size(bytes)?;
             }
             socket.bind(&address.into()).with_context(|| format!("failed to bind to {address}"))?;
-            socket.listen(64)?;
+            socket.listen(LISTEN_BACKLOG)?;
             Ok(socket)
         })?;
         Ok(Self { socket })
@@ -130,11 +134,11 @@ impl Session {
     /// If the connection is closed.
     pub fn send_some(&mut self, bytes: &[u8]) -> Result<usize> {
         self.stream.set_nonblocking(true)?;
-        let sent = self.stream.write(bytes);
+        let result = self.stream.write(bytes);
         self.stream.set_nonblocking(false)?;
-        match sent {
+        match result {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(0),
-            sent => sent.context("failed to send"),
+            result => result.context("failed to send"),
         }
     }
 

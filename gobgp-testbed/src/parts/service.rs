@@ -19,7 +19,12 @@ pub const EVENTS: &str = "/api/v1/namespaces/default/events";
 /// The annotation that requests a Service's addresses.
 pub const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 
-/// A handle to a Service.
+/// The HTTP status for creating an object that exists.
+const CONFLICT: u16 = 409;
+/// The port of endpoints at which no server listens.
+const PLACEHOLDER_PORT: u16 = 8080;
+
+/// A Service in the namespace `default`, with the client that changes it. Dropping this does not delete the object.
 #[derive(Debug, Clone)]
 pub struct Service {
     api: Api,
@@ -31,7 +36,9 @@ pub struct Service {
 #[derive(Debug, Clone, Copy)]
 pub struct Endpoint<'a> {
     node: &'a str,
+    /// The `ready` condition: the endpoint should receive new connections.
     ready: bool,
+    /// The `serving` condition: the endpoint responds, even if it is terminating.
     serving: bool,
 }
 
@@ -105,7 +112,7 @@ impl Service {
     /// # Errors
     /// If the API server rejects the request.
     pub fn set_endpoints(&self, slice: &str, endpoints: &[Endpoint<'_>]) -> Result<()> {
-        self.set_backends(slice, 8080, |number| format!("10.244.0.{}", number + 1), endpoints)
+        self.set_backends(slice, PLACEHOLDER_PORT, |number| format!("10.244.0.{}", number + 1), endpoints)
     }
 
     /// Like [`Service::set_endpoints`], for IPv6.
@@ -113,10 +120,11 @@ impl Service {
     /// # Errors
     /// If the API server rejects the request.
     pub fn set_endpoints6(&self, slice: &str, endpoints: &[Endpoint<'_>]) -> Result<()> {
-        self.set_backends(slice, 8080, |number| format!("fd00:244::{}", number + 1), endpoints)
+        self.set_backends(slice, PLACEHOLDER_PORT, |number| format!("fd00:244::{}", number + 1), endpoints)
     }
 
     /// Sets endpoints for real backends on this port. `address` maps an index in `endpoints` to that backend's address.
+    /// The address for index 0 also selects the slice's family, even if there are no endpoints.
     ///
     /// # Errors
     /// If the API server rejects the request.
@@ -143,7 +151,8 @@ impl Service {
         });
 
         let (code, response) = self.api.request("POST", SLICES, Some(&slice))?;
-        if code == 409 {
+        if code == CONFLICT {
+            // The slice exists already.
             let (code, response) = self.api.request("PATCH", &format!("{SLICES}/{name}"), Some(&slice))?;
             ensure!(code == 200, "PATCH {name}: {code} {response}");
             return Ok(());
@@ -185,8 +194,7 @@ impl Service {
     pub fn wait_status(&self, addresses: &[&str], within: Duration) -> Result<()> {
         wait::until(&format!("the status of {} to have {addresses:?}", self.name), within, || {
             let object = self.object()?;
-            let ingress = object.pointer("/status/loadBalancer/ingress").and_then(Value::as_array);
-            let entries = ingress.into_iter().flatten();
+            let entries = object.items_at("/status/loadBalancer/ingress").iter();
             let actual: Vec<IpAddr> = entries.filter_map(|entry| entry.text_at("/ip").parse().ok()).collect();
             let expected: Vec<IpAddr> = addresses.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
             ensure!(actual == expected, "the status has {actual:?}");

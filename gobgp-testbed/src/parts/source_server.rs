@@ -27,18 +27,20 @@ const DOWNLOAD_SIZE: u64 = 256 << 10;
 /// A running server, which stops when dropped.
 #[derive(Debug)]
 pub struct SourceServer {
-    shared: Arc<Shared>,
+    state: Arc<ServerState>,
     threads: Vec<JoinHandle<()>>,
 }
 
+/// The state that the server's threads share with its owner.
 #[derive(Debug, Default)]
-struct Shared {
+struct ServerState {
+    /// The clients' addresses since the last call of [`SourceServer::take_sources`].
     sources: Mutex<BTreeSet<IpAddr>>,
     is_stopped: AtomicBool,
 }
 
-impl Shared {
-    /// Returns the line that reports the source.
+impl ServerState {
+    /// Records a client's address, and returns the line that reports it to that client.
     fn record(&self, peer: SocketAddr) -> String {
         let source = peer.ip().to_canonical();
         self.sources.lock().unwrap_or_else(PoisonError::into_inner).insert(source);
@@ -52,52 +54,53 @@ impl SourceServer {
     /// # Errors
     /// If the port is in use.
     pub fn start(host: &Host) -> Result<Self> {
-        let any = (Ipv6Addr::UNSPECIFIED, PORT);
-        let (tcp, udp) = host.in_namespace(|| Ok((TcpListener::bind(any)?, UdpSocket::bind(any)?)))?;
+        let wildcard_address = (Ipv6Addr::UNSPECIFIED, PORT);
+        let (tcp, udp) =
+            host.in_namespace(|| Ok((TcpListener::bind(wildcard_address)?, UdpSocket::bind(wildcard_address)?)))?;
         SockRef::from(&tcp).set_read_timeout(Some(POLL_INTERVAL))?;
         udp.set_read_timeout(Some(POLL_INTERVAL))?;
 
-        let shared = Arc::new(Shared::default());
-        let tcp_shared = Arc::clone(&shared);
-        let udp_shared = Arc::clone(&shared);
+        let state = Arc::new(ServerState::default());
+        let tcp_state = Arc::clone(&state);
+        let udp_state = Arc::clone(&state);
         let threads = vec![
-            thread::spawn(move || serve_tcp(&tcp, &tcp_shared)),
-            thread::spawn(move || serve_udp(&udp, &udp_shared)),
+            thread::spawn(move || serve_tcp(&tcp, &tcp_state)),
+            thread::spawn(move || serve_udp(&udp, &udp_state)),
         ];
-        Ok(Self { shared, threads })
+        Ok(Self { state, threads })
     }
 
     /// The source addresses since the last call.
     #[must_use]
     pub fn take_sources(&self) -> BTreeSet<IpAddr> {
-        std::mem::take(&mut self.shared.sources.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.state.sources.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Drop for SourceServer {
     fn drop(&mut self) {
-        self.shared.is_stopped.store(true, Ordering::Relaxed);
+        self.state.is_stopped.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
     }
 }
 
-fn serve_tcp(listener: &TcpListener, shared: &Shared) {
-    while !shared.is_stopped.load(Ordering::Relaxed) {
+fn serve_tcp(listener: &TcpListener, state: &ServerState) {
+    while !state.is_stopped.load(Ordering::Relaxed) {
         if let Ok((stream, peer)) = listener.accept() {
-            let line = shared.record(peer);
+            let line = state.record(peer);
             thread::spawn(move || handle_connection(stream, &line));
         }
     }
 }
 
-fn serve_udp(socket: &UdpSocket, shared: &Shared) {
+fn serve_udp(socket: &UdpSocket, state: &ServerState) {
     let mut buffer = [0; 4096];
-    while !shared.is_stopped.load(Ordering::Relaxed) {
+    while !state.is_stopped.load(Ordering::Relaxed) {
         if let Ok((length, peer)) = socket.recv_from(&mut buffer) {
             // The reply is as long as the request. The client notices if it is lost.
-            let reply = format!("{:length$}", shared.record(peer));
+            let reply = format!("{:length$}", state.record(peer));
             let _ = socket.send_to(reply.as_bytes(), peer);
         }
     }

@@ -58,6 +58,7 @@ pub struct TcpProbe {
     process: Process,
     /// When each connection started, including those that have not finished.
     starts: Records<Duration>,
+    /// The connections that have finished, in order of completion.
     attempts: Records<TcpAttempt>,
 }
 
@@ -101,7 +102,8 @@ impl TcpProbe {
         // By then every connection has passed both its connect timeout and its read timeout.
         let deadline = to + 2 * TIMEOUT;
         wait::until("the connections to finish", 3 * TIMEOUT, || {
-            ensure!(self.attempts()?.iter().any(|attempt| attempt.started > to), "no later connection has finished");
+            let has_later_attempt = self.attempts()?.iter().any(|attempt| attempt.started > to);
+            ensure!(has_later_attempt, "no later connection has finished");
 
             let mut attempts = self.attempts()?;
             attempts.retain(|attempt| (from..=to).contains(&attempt.started));
@@ -120,10 +122,10 @@ impl TcpProbe {
         let (served, failed): (Vec<TcpAttempt>, Vec<TcpAttempt>) =
             self.between(from, to)?.into_iter().partition(|attempt| attempt.server.is_ok());
         // A connection that started during the outage may succeed after later ones.
-        let mut times: Vec<Duration> =
+        let mut connect_times: Vec<Duration> =
             served.iter().filter_map(|attempt| Some(attempt.started + attempt.connected?)).collect();
-        times.sort_unstable();
-        Ok((failed.len(), longest_gap(times.into_iter(), from, to)))
+        connect_times.sort_unstable();
+        Ok((failed.len(), longest_gap(connect_times.into_iter(), from, to)))
     }
 
     fn count_started(&self, from: Duration, to: Duration) -> usize {
@@ -137,9 +139,11 @@ impl TcpProbe {
     pub fn wait_server(&self, name: &str, from: Duration, within: Duration) -> Result<Duration> {
         wait::until(&format!("a connection to reach {name}"), within, || {
             let attempts = self.attempts()?;
-            let first =
+            let first_attempt =
                 attempts.iter().find(|attempt| attempt.started >= from && attempt.server.as_deref() == Ok(name));
-            first.map(|attempt| attempt.started).with_context(|| format!("the last attempt was {:?}", attempts.last()))
+            first_attempt
+                .map(|attempt| attempt.started)
+                .with_context(|| format!("the last attempt was {:?}", attempts.last()))
         })
     }
 }

@@ -37,7 +37,7 @@ impl UpdateMonitor {
     /// If the router is not gobgpd or does not respond.
     pub fn start(router: &Router, prefix: &str) -> Result<Self> {
         ensure!(router.kind() == RouterKind::Gobgpd, "only gobgpd can stream received updates");
-        let active = router.paths(prefix)?.len();
+        let initial_path_count = router.paths(prefix)?.len();
         let process = router.host().spawn("update-monitor", &cached("gobgp")?, |command| {
             command.args(["-j", "-p", API_PORT, "monitor", "adj-in", "--current"]);
         })?;
@@ -45,7 +45,7 @@ impl UpdateMonitor {
         let monitor = Self { process, prefix: prefix.to_owned() };
         wait::until("the initial table dump", Duration::from_secs(10), || {
             let updates = monitor.updates()?;
-            ensure!(updates.len() >= active, "{updates:?}");
+            ensure!(updates.len() >= initial_path_count, "{updates:?}");
             Ok(())
         })?;
         Ok(monitor)
@@ -59,11 +59,11 @@ impl UpdateMonitor {
         self.process.alive()?;
         let text = self.process.log().since_last_start();
         // The last line may be incomplete.
-        let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);
+        let complete_lines = text.rsplit_once('\n').map_or("", |(complete_lines, _)| complete_lines);
 
         let mut updates = Vec::new();
-        for line in complete.lines() {
-            updates.extend(parse(line, &self.prefix)?);
+        for line in complete_lines.lines() {
+            updates.extend(parse_line(line, &self.prefix)?);
         }
         Ok(updates)
     }
@@ -77,29 +77,33 @@ impl UpdateMonitor {
     }
 }
 
+/// Checks the rules of [`UpdateMonitor::expect_one_at_a_time`] against these updates, oldest first.
 fn check_exclusive(updates: &[Update]) -> Result<()> {
-    let mut active = BTreeMap::new();
-    let mut last: Option<Update> = None;
+    let mut med_by_peer = BTreeMap::new();
+    let mut last_advertisement: Option<Update> = None;
     for update in updates {
         let Some(med) = update.med else {
-            active.remove(&update.peer);
+            med_by_peer.remove(&update.peer);
             continue;
         };
-        active.insert(update.peer, med);
+        med_by_peer.insert(update.peer, med);
 
         // A new owner must win against the previous owner's route, which a router may still have.
-        let wins = last.is_none_or(|last| {
-            let previous = last.med.unwrap_or(u32::MAX);
-            med < previous || (last.peer == update.peer && med == previous)
-        });
-        ensure!(wins, "{update:?} does not win against {last:?}, in {updates:?}");
-        ensure!(active.len() <= 1, "two peers advertised at the same time: {active:?}, in {updates:?}");
-        last = Some(*update);
+        let wins = match last_advertisement {
+            Some(Update { peer, med: Some(previous_med) }) => {
+                let is_repetition = peer == update.peer && med == previous_med;
+                med < previous_med || is_repetition
+            }
+            Some(Update { med: None, .. }) | None => true,
+        };
+        ensure!(wins, "{update:?} does not win against {last_advertisement:?}, in {updates:?}");
+        ensure!(med_by_peer.len() <= 1, "two peers advertised at the same time: {med_by_peer:?}, in {updates:?}");
+        last_advertisement = Some(*update);
     }
     Ok(())
 }
 
-fn parse(line: &str, prefix: &str) -> Result<Vec<Update>> {
+fn parse_line(line: &str, prefix: &str) -> Result<Vec<Update>> {
     let paths: Vec<Value> = serde_json::from_str(line).with_context(|| format!("gobgp printed {line:?}"))?;
     let matching = paths.iter().filter(|path| path.pointer("/nlri/prefix").and_then(Value::as_str) == Some(prefix));
     matching.map(parse_update).collect()
@@ -131,9 +135,9 @@ mod tests {
             "peer-id":"10.77.0.11","peer-address":"10.77.0.11","RemoteID":0,"LocalID":0}]"#;
         let withdrawn = r#"[{"Family":0,"nlri":{"prefix":"10.88.0.40/32"},"age":1,"best":false,"attrs":[],
             "withdrawal":true,"peer-id":"10.77.0.11","peer-address":"10.77.0.11"}]"#;
-        assert_eq!(parse(announced, "10.88.0.40/32").unwrap(), [update(1, Some(5))]);
-        assert_eq!(parse(withdrawn, "10.88.0.40/32").unwrap(), [update(1, None)]);
-        assert_eq!(parse(withdrawn, "10.88.0.41/32").unwrap(), []);
+        assert_eq!(parse_line(announced, "10.88.0.40/32").unwrap(), [update(1, Some(5))]);
+        assert_eq!(parse_line(withdrawn, "10.88.0.40/32").unwrap(), [update(1, None)]);
+        assert_eq!(parse_line(withdrawn, "10.88.0.41/32").unwrap(), []);
     }
 
     #[test]

@@ -26,14 +26,14 @@ pub enum PeerDistance {
 pub struct VipcastSpec {
     /// The subcommand.
     command: String,
-    /// By name, without dashes. A switch has no value.
+    /// The value of each flag, by its name without dashes. A switch has no value.
     flags: BTreeMap<String, Option<String>>,
     /// The entries of `--bgppeers`.
     peers: Vec<String>,
     environment: BTreeMap<String, String>,
-    /// In the syntax of `setpriv --bounding-set`, such as `-net_raw`.
+    /// The capabilities to drop, in the syntax of `setpriv --bounding-set`, such as `-net_raw`.
     dropped_capabilities: Vec<String>,
-    /// `None` for the build under test.
+    /// The binary to run, or `None` for the build under test.
     program: Option<PathBuf>,
 }
 
@@ -128,10 +128,9 @@ impl VipcastSpec {
     /// Uses the member election with the other two nodes.
     #[must_use]
     pub fn member_election(self, number: u8) -> Self {
-        let member = |number: u8| format!("n{number}:{}:10000", Net::Management.v4(node_host_number(number)));
-        let others: Vec<String> = (1..=3).filter(|other| *other != number).map(member).collect();
+        let remote_peers: Vec<String> = (1..=3).filter(|node| *node != number).map(member_peer).collect();
         let spec = self.without("leaderElection=false").flag("leaderElectionType", "members");
-        spec.flag("localPeer", member(number)).flag("remotePeers", others.join(","))
+        spec.flag("localPeer", member_peer(number)).flag("remotePeers", remote_peers.join(","))
     }
 
     /// Turns heartbeats off, so that a lease changes hands only by handover or expiry.
@@ -212,6 +211,11 @@ impl VipcastSpec {
             command.envs(&self.environment);
         })
     }
+}
+
+/// A node as a member of the member election, in the form `name:address:port`.
+fn member_peer(number: u8) -> String {
+    format!("n{number}:{}:10000", Net::Management.v4(node_host_number(number)))
 }
 
 /// The control socket of the vipcast of this name on a host.

@@ -15,7 +15,8 @@ use crate::parts::responders::Sample;
 /// The shortest fault of the data path that the other nodes can detect.
 /// Successors take over five heartbeat intervals after the last heartbeat, which can precede the fault by one.
 const DETECTION_TIME: Duration = Duration::from_millis(400);
-/// The same for a node that cannot reach the API.
+/// The shortest loss of the API that may cost a node its lease.
+///
 /// A lease outlasts an API latency of 2 s, and TCP backs off for up to twice the duration of a fault.
 const API_DETECTION_TIME: Duration = Duration::from_millis(1400);
 /// A node counts as the owner after it alone has sent this many replies in a row. Fewer can be late ones.
@@ -104,9 +105,9 @@ fn is_isolated(node: u8, faults: &[InjectedFault]) -> bool {
 /// All moves in these samples, given the owners before them. The first address is the control-plane VIP.
 pub(super) fn moves(samples: &[Sample], addresses: &[Ipv4Addr], owners: &[u8]) -> Vec<Move> {
     let mut moves = Vec::new();
-    for (index, (&address, &first)) in addresses.iter().zip(owners).enumerate() {
+    for (index, (&address, &initial_owner)) in addresses.iter().zip(owners).enumerate() {
         let purpose = if index == 0 { Purpose::ControlPlane } else { Purpose::Service };
-        let mut from = first;
+        let mut from = initial_owner;
         for to in sole_responders(samples, address) {
             if to != from {
                 moves.push(Move { address, purpose, from, to });
@@ -120,8 +121,8 @@ pub(super) fn moves(samples: &[Sample], addresses: &[Ipv4Addr], owners: &[u8]) -
 
 /// The node of each run of at least [`MIN_OWNER_REPLIES`] replies from one node alone.
 fn sole_responders(samples: &[Sample], address: Ipv4Addr) -> Vec<u8> {
-    let answered = samples.iter().filter(|sample| sample.address == address && !sample.nodes.is_empty());
-    let replies: Vec<&BTreeSet<u8>> = answered.map(|sample| &sample.nodes).collect();
+    let answered_samples = samples.iter().filter(|sample| sample.address == address && !sample.nodes.is_empty());
+    let replies: Vec<&BTreeSet<u8>> = answered_samples.map(|sample| &sample.nodes).collect();
 
     let mut responders: Vec<u8> = Vec::new();
     for run in replies.chunk_by(|one, next| one == next) {

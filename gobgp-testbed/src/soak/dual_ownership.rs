@@ -11,29 +11,31 @@ use super::plan::{Action, Round, Step};
 use crate::nodes::Fault;
 use crate::parts::responders::{Sample, longest};
 
-/// A handover overlaps by 30 ms. The rest is a margin for a loaded machine.
+/// The limit of dual ownership for a single fault. A handover overlaps by 30 ms, and the rest is a margin for a loaded
+/// machine.
 const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(300);
-/// Linux can keep an expired address for 1 s, and the nodes of a healed partition need as long to find each other.
+/// The limit of dual ownership if a process was killed or frozen, or two faults overlapped. Linux can keep an expired
+/// address for 1 s, and the nodes of a healed partition need as long to find each other.
 const MAX_LATE_OVERLAP: Duration = Duration::from_millis(1300);
 
 /// The longest times of one round, over all addresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Impact {
-    /// No node answered.
+    /// The longest time during which no node answered.
     outage: Duration,
-    /// Two nodes that could reach each other answered.
-    dual: Duration,
+    /// The longest time during which two nodes that could reach each other both answered.
+    dual_ownership: Duration,
 }
 
 impl Impact {
     pub(super) fn worst(self, other: Self) -> Self {
-        Self { outage: self.outage.max(other.outage), dual: self.dual.max(other.dual) }
+        Self { outage: self.outage.max(other.outage), dual_ownership: self.dual_ownership.max(other.dual_ownership) }
     }
 }
 
 impl fmt::Display for Impact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "outage {} ms, dual ownership {} ms", self.outage.as_millis(), self.dual.as_millis())
+        write!(f, "outage {} ms, dual ownership {} ms", self.outage.as_millis(), self.dual_ownership.as_millis())
     }
 }
 
@@ -49,19 +51,26 @@ pub(super) struct RoundResult {
 /// permits.
 ///
 /// A node that answers the observer has a working link, so only a partial partition separates two such nodes.
-pub(super) fn check_round(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> RoundResult {
+pub(super) fn check_round(
+    round: &Round,
+    samples: &[Sample],
+    healed_at: Duration,
+    addresses: &[Ipv4Addr],
+) -> RoundResult {
     let are_partitioned =
-        |sample: &Sample| sample.at < healed && round.steps.iter().any(|step| separates(step, sample));
+        |sample: &Sample| sample.at < healed_at && round.steps.iter().any(|step| separates(step, sample));
     let limit = overlap_limit(round);
 
     let mut result = RoundResult::default();
     for &address in addresses {
-        let dual = longest(samples, address, |sample| sample.nodes.len() > 1 && !are_partitioned(sample));
-        if dual > limit {
-            result.findings.push(format!("two nodes answered for {address} for {dual:.0?}; the limit is {limit:?}"));
+        let dual_ownership = longest(samples, address, |sample| sample.nodes.len() > 1 && !are_partitioned(sample));
+        if dual_ownership > limit {
+            result
+                .findings
+                .push(format!("two nodes answered for {address} for {dual_ownership:.0?}; the limit is {limit:?}"));
         }
         let outage = longest(samples, address, |sample| sample.nodes.is_empty());
-        result.impact = result.impact.worst(Impact { outage, dual });
+        result.impact = result.impact.worst(Impact { outage, dual_ownership });
     }
 
     result
@@ -82,7 +91,7 @@ fn overlap_limit(round: &Round) -> Duration {
     if may_overlap_longer { MAX_LATE_OVERLAP } else { MAX_HANDOVER_OVERLAP }
 }
 
-/// The one node that answered for `address` in these samples, if no other did and it still does.
+/// The node that answered every request for `address` in these samples. Fails if none did, or if another answered too.
 pub(super) fn sole_owner(samples: &[Sample], address: Ipv4Addr) -> Result<u8> {
     let of_address = || samples.iter().filter(|sample| sample.address == address);
     let responders: BTreeSet<u8> = of_address().flat_map(|sample| &sample.nodes).copied().collect();
@@ -113,9 +122,9 @@ mod tests {
     #[test]
     fn dual_ownership_is_permitted_only_within_the_limit_or_across_a_partition() {
         let both = samples(&[&[1_u8, 2][..]; 10]);
-        let passes = |fault, healed| {
+        let passes = |fault, healed_at| {
             let round = Round { steps: vec![Step { action: Action::Node(1, fault), duration: Duration::ZERO }] };
-            check_round(&round, &both, Duration::from_millis(healed), &[ADDRESS]).findings.is_empty()
+            check_round(&round, &both, Duration::from_millis(healed_at), &[ADDRESS]).findings.is_empty()
         };
         assert!(!passes(Fault::CutOff, 1000));
         assert!(passes(Fault::Killed, 1000));

@@ -27,13 +27,13 @@ use crate::site::step;
 use crate::{clock, paths, wait};
 
 /// After the last fault is healed, every address must have one owner within this time.
-const RECOVERY: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A round lasts this much longer than the recovery, so that a delayed move is not blamed on the next one.
 const OBSERVATION: Duration = Duration::from_secs(4);
 /// How long one node must answer for an address to count as its owner.
 const STABLE_FOR: Duration = Duration::from_secs(2);
-/// For this long, a new Service moves to nodes that join.
-const SPREADING: Duration = Duration::from_secs(30);
+/// How long the test waits before the first round. During this time a new Service can still move to a node that joins.
+const SPREADING_TIME: Duration = Duration::from_secs(30);
 
 /// Three nodes with vipcast, an API server and kube-proxy.
 pub(super) struct SoakFixture<'a> {
@@ -81,14 +81,14 @@ impl<'a> SoakFixture<'a> {
     /// Creates the Services, and waits until they have spread over the nodes.
     fn create_services(&self) -> Result<()> {
         for vipcast in self.nodes.all() {
-            vipcast.wait_log(&event("placement_active"), RECOVERY)?;
+            vipcast.wait_log(&event("placement_active"), RECOVERY_TIMEOUT)?;
         }
 
         for (number, address) in self.addresses.iter().enumerate().skip(1) {
             let service = Service::at(&self.cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
             service.set_endpoints("a", &[ready_on("n3")])?;
         }
-        sleep(SPREADING);
+        sleep(SPREADING_TIME);
         Ok(())
     }
 
@@ -100,7 +100,7 @@ impl<'a> SoakFixture<'a> {
     }
 
     fn wait_proxy(&self, node: u8) -> Result<()> {
-        wait::until(&format!("kube-proxy on n{node} to be healthy"), RECOVERY, || {
+        wait::until(&format!("kube-proxy on n{node} to be healthy"), RECOVERY_TIMEOUT, || {
             self.proxies.values().try_for_each(Process::alive)?;
             let host = self.cluster.site.node(node)?;
             host.exec("curl", &["-sSf", "--max-time", "2", "http://127.0.0.1:10256/healthz"]).map(drop)
@@ -109,19 +109,19 @@ impl<'a> SoakFixture<'a> {
 
     /// Injects the round's faults one after the other, then heals them all.
     pub(super) fn inject(&mut self, round: &Round) -> Result<Vec<InjectedFault>> {
-        let mut started = Vec::new();
+        let mut start_times = Vec::new();
         for &Step { action, duration } in &round.steps {
-            started.push((action, clock::now()));
+            start_times.push((action, clock::now()));
             self.inject_action(action, duration)?;
             sleep(duration);
         }
 
-        let mut injected = Vec::new();
-        for (action, start) in started {
+        let mut injected_faults = Vec::new();
+        for (action, start) in start_times {
             self.heal(action)?;
-            injected.push(InjectedFault { action, duration: clock::since(start) });
+            injected_faults.push(InjectedFault { action, duration: clock::since(start) });
         }
-        Ok(injected)
+        Ok(injected_faults)
     }
 
     fn inject_action(&mut self, action: Action, duration: Duration) -> Result<()> {
@@ -159,7 +159,7 @@ impl<'a> SoakFixture<'a> {
     /// Restarts vipcast on one node after the other, with this pause after each.
     fn restart_all(&mut self, pause: Duration) -> Result<()> {
         for number in 1..=3 {
-            self.nodes.vipcast(number)?.terminate(RECOVERY)?;
+            self.nodes.vipcast(number)?.terminate(RECOVERY_TIMEOUT)?;
             self.nodes.restart(&mut self.cluster.site, number)?;
             sleep(pause);
         }
@@ -167,23 +167,23 @@ impl<'a> SoakFixture<'a> {
     }
 
     /// Waits until all programs are back and the addresses have stopped moving. Returns the owners.
-    pub(super) fn wait_served(&self, healed: Duration) -> Result<Vec<u8>> {
+    pub(super) fn wait_served(&self, healed_at: Duration) -> Result<Vec<u8>> {
         for server in &self.cluster.servers {
-            server.wait_ready(RECOVERY * 2)?;
+            server.wait_ready(RECOVERY_TIMEOUT * 2)?;
         }
         for node in 1..=3 {
             self.wait_proxy(node)?;
         }
 
-        sleep(STABLE_FOR.saturating_sub(clock::since(healed)));
+        sleep(STABLE_FOR.saturating_sub(clock::since(healed_at)));
         let start = clock::now();
         loop {
             let owners = self.wait_converged()?;
             sleep(OBSERVATION);
-            if self.owners().is_ok_and(|later| later == owners) {
+            if self.owners().is_ok_and(|later_owners| later_owners == owners) {
                 return Ok(owners);
             }
-            ensure!(clock::since(start) < RECOVERY, "the addresses do not stay with their owners");
+            ensure!(clock::since(start) < RECOVERY_TIMEOUT, "the addresses do not stay with their owners");
         }
     }
 
@@ -191,13 +191,13 @@ impl<'a> SoakFixture<'a> {
     fn wait_converged(&self) -> Result<Vec<u8>> {
         for host in &self.cluster.site.lab.nodes {
             let socket = vipcast::socket("vipcast", host).display().to_string();
-            wait::until(&format!("vipcast on {} to be ready", host.name()), RECOVERY, || {
+            wait::until(&format!("vipcast on {} to be ready", host.name()), RECOVERY_TIMEOUT, || {
                 self.nodes.all().try_for_each(Process::alive)?;
                 host.exec(paths::vipcast()?, &["status", "--ready", "--controlSocket", &socket])
             })?;
         }
 
-        let owners = wait::until("one owner for every address", RECOVERY, || self.owners())?;
+        let owners = wait::until("one owner for every address", RECOVERY_TIMEOUT, || self.owners())?;
         wait::until("the network to lead to the owners", self.network.convergence_timeout(), || {
             self.network.expect_converged(&owners)
         })?;

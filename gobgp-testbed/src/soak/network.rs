@@ -22,7 +22,7 @@ use crate::site::Site;
 const NEIGHBOR_HOST: u8 = 70;
 const PING_INTERVAL: Duration = Duration::from_millis(20);
 /// A longer gap between two replies is an outage.
-const GAP: Duration = Duration::from_millis(100);
+const MAX_REPLY_GAP: Duration = Duration::from_millis(100);
 
 /// The network around the nodes: a LAN in ARP mode, and a routed fabric in BGP mode.
 pub(super) enum Network {
@@ -96,7 +96,7 @@ impl Network {
                 let mut samples = Vec::new();
                 for (probe, address) in probes.iter().zip(Mode::Bgp.addresses()) {
                     let now = clock::now();
-                    samples.extend(to_samples(address, &probe.replies()?, now));
+                    samples.extend(replies_to_samples(address, &probe.replies()?, now));
                 }
                 samples.retain(|sample| sample.at >= from);
                 Ok(samples)
@@ -162,14 +162,14 @@ fn expect_routes(fabric: &Fabric, node: u8, owners: &[u8]) -> Result<()> {
 }
 
 /// One sample for each reply, and one without a node at each end of an outage.
-fn to_samples(address: Ipv4Addr, replies: &[Reply], now: Duration) -> Vec<Sample> {
+fn replies_to_samples(address: Ipv4Addr, replies: &[Reply], now: Duration) -> Vec<Sample> {
     let unanswered = |at| Sample { at, address, nodes: BTreeSet::new() };
     let mut samples = Vec::new();
     let next_times = replies.iter().skip(1).map(|reply| reply.sent).chain([now]);
-    for (reply, next) in replies.iter().zip(next_times) {
+    for (reply, next_sent_at) in replies.iter().zip(next_times) {
         samples.push(Sample { at: reply.sent, address, nodes: reply.node.into_iter().collect() });
-        if next > reply.sent + GAP {
-            samples.extend([unanswered(reply.sent + PING_INTERVAL), unanswered(next)]);
+        if next_sent_at > reply.sent + MAX_REPLY_GAP {
+            samples.extend([unanswered(reply.sent + PING_INTERVAL), unanswered(next_sent_at)]);
         }
     }
 
@@ -186,7 +186,8 @@ mod tests {
     fn missing_replies_become_an_outage() {
         let millis = Duration::from_millis;
         let replies = [0, 20, 540, 560].map(|at| Reply { sent: millis(at), received: millis(at), node: Some(1) });
-        let outage = |now| longest(&to_samples(VIP, &replies, millis(now)), VIP, |sample| sample.nodes.is_empty());
+        let outage =
+            |now| longest(&replies_to_samples(VIP, &replies, millis(now)), VIP, |sample| sample.nodes.is_empty());
         assert_eq!([outage(580), outage(2580)], [millis(500), millis(2000)]);
     }
 }

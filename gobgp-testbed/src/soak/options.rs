@@ -11,9 +11,9 @@ use crate::lab::{Net, VIP};
 /// How the nodes announce their addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// On the data network.
+    /// With ARP, on the data network.
     Arp,
-    /// In three racks.
+    /// With BGP, in a fabric of three racks.
     Bgp,
 }
 
@@ -27,10 +27,13 @@ impl Mode {
     }
 }
 
+/// The settings of one soak test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Options {
+    /// The time after which no new round starts.
     pub(super) duration: Duration,
     pub(super) mode: Mode,
+    /// The seed of the faults. It also decides [`Options::preserves_vip`].
     pub(super) seed: u64,
 }
 

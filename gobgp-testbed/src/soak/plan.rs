@@ -12,7 +12,7 @@ use crate::nodes::Fault;
 use crate::random::Random;
 
 /// How long a fault can last, in milliseconds: around the heartbeat deadlines, the lease and the health check.
-const DURATIONS: [u64; 6] = [200, 400, 1000, 2500, 4500, 9000];
+const BASE_DURATIONS_MS: [u64; 6] = [200, 400, 1000, 2500, 4500, 9000];
 
 /// One fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,28 +114,28 @@ impl Plan {
         // Three in four rounds target the owner of the chosen address.
         let owner = self.pick(owners).unwrap_or(1);
         let node = if self.random.below(4) == 0 { next_node(owner) } else { owner };
-        let first = self.node_fault(node);
-        let second = self.node_fault(next_node(node));
+        let target_fault = self.draw_node_fault(node);
+        let other_node_fault = self.draw_node_fault(next_node(node));
 
-        // The width of each range is the weight of that kind of round.
+        // The width of each range is the weight of that kind of round, out of 18.
         let actions = match self.random.below(18) {
             0 => vec![Action::RollingRestart],
             1 => vec![Action::EtcdStall],
-            2..=4 => vec![first],
-            5 | 6 => vec![Action::EtcdStall, first],
-            7 => vec![first, Action::EtcdStall],
-            8 | 9 => vec![first, second],
+            2..=4 => vec![target_fault],
+            5 | 6 => vec![Action::EtcdStall, target_fault],
+            7 => vec![target_fault, Action::EtcdStall],
+            8 | 9 => vec![target_fault, other_node_fault],
             10 => vec![Action::RouterRestart],
             11 => vec![Action::Blackout],
-            12..=16 => vec![self.infrastructure_fault(node)],
-            _ => vec![second, self.infrastructure_fault(node)],
+            12..=16 => vec![self.draw_infrastructure_fault(node)],
+            _ => vec![other_node_fault, self.draw_infrastructure_fault(node)],
         };
-        let steps = actions.into_iter().map(|action| Step { action, duration: self.duration() }).collect();
+        let steps = actions.into_iter().map(|action| Step { action, duration: self.draw_duration() }).collect();
         Round { steps }
     }
 
     /// A fault of the node itself.
-    fn node_fault(&mut self, node: u8) -> Action {
+    fn draw_node_fault(&mut self, node: u8) -> Action {
         let faults = [
             Fault::Killed,
             Fault::Frozen,
@@ -152,7 +152,7 @@ impl Plan {
     }
 
     /// A fault of a program or router on which a node depends.
-    fn infrastructure_fault(&mut self, node: u8) -> Action {
+    fn draw_infrastructure_fault(&mut self, node: u8) -> Action {
         let mut actions = vec![Action::ApiRestart(node), Action::ProxyRestart(node)];
         if self.mode == Mode::Bgp {
             actions.extend([Action::LeafRestart(node), Action::UplinkLoss(node)]);
@@ -160,12 +160,13 @@ impl Plan {
         self.pick(&actions).unwrap_or(Action::ApiRestart(node))
     }
 
-    /// One of [`DURATIONS`], plus up to half of it.
-    fn duration(&mut self) -> Duration {
-        let base = self.pick(&DURATIONS).unwrap_or_default();
+    /// One of [`BASE_DURATIONS_MS`], plus up to half of it.
+    fn draw_duration(&mut self) -> Duration {
+        let base = self.pick(&BASE_DURATIONS_MS).unwrap_or_default();
         Duration::from_millis(base + self.random.below(base / 2))
     }
 
+    /// Draws one of the choices, or `None` if there are none. Either way it consumes one random number.
     fn pick<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
         choices.get(self.random.index(choices.len())).copied()
     }

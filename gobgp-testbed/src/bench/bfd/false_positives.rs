@@ -22,10 +22,10 @@ use crate::{bench, clock, paths, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The duration of the soak test.
-const SOAK: Duration = Duration::from_secs(600);
+const SOAK_DURATION: Duration = Duration::from_secs(600);
 /// The node whose vipcast has real-time scheduling.
 const REALTIME_NODE: u8 = NODE;
-/// The node whose vipcast has not.
+/// The node whose vipcast has normal scheduling.
 const NORMAL_NODE: u8 = NODE + 1;
 
 /// The scheduling policy that vipcast may use for its BFD thread.
@@ -55,18 +55,22 @@ pub fn soak() -> Result<()> {
     let cores = std::thread::available_parallelism()?.get();
     let realtime_mark = realtime.log().mark();
     let normal_mark = normal.log().mark();
-    let mut loops = Vec::new();
+    let mut busy_loops = Vec::new();
     for number in 0..2 * cores {
-        loops.push(start_busy_loop(site.node(3)?, number)?);
+        busy_loops.push(start_busy_loop(site.node(3)?, number)?);
     }
-    println!("{} s, {} busy loops on {cores} cores, 50 ms x 3, two routers:", SOAK.as_secs(), loops.len());
+    println!(
+        "{} s, {} busy loops on {cores} cores, 50 ms x 3, two routers:",
+        SOAK_DURATION.as_secs(),
+        busy_loops.len()
+    );
     // This takes the whole duration of the test.
-    let stall = longest_stall()?;
+    let stall = measure_longest_stall()?;
     println!("  worst wake-up latency of an idle real-time thread: {} ms", stall.as_millis());
 
-    let count = report(&realtime, realtime_mark, Scheduling::Realtime)?;
-    report(&normal, normal_mark, Scheduling::Normal)?;
-    drop(loops);
+    let count = report_false_positives(&realtime, realtime_mark, Scheduling::Realtime)?;
+    report_false_positives(&normal, normal_mark, Scheduling::Normal)?;
+    drop(busy_loops);
 
     ensure!(count == FalsePositives::default(), "false positives with real-time scheduling: {count:?}");
     Ok(())
@@ -87,7 +91,7 @@ fn start_routers(site: &mut Site) -> Result<Vec<Rc<Router>>> {
 }
 
 /// Prints and returns the false positives that a vipcast has logged since `mark`.
-fn report(vipcast: &Process, mark: u64, scheduling: Scheduling) -> Result<FalsePositives> {
+fn report_false_positives(vipcast: &Process, mark: u64, scheduling: Scheduling) -> Result<FalsePositives> {
     vipcast.alive()?;
     let count = count_false_positives(vipcast.log(), mark);
     for line in vipcast.logged_since(mark, &event("bfd_down")) {
@@ -111,13 +115,13 @@ fn wait_up(router: &Router, node: u8) -> Result<()> {
 }
 
 /// Measures the worst wake-up latency of a top-priority thread, which reveals stalls of the whole machine.
-fn longest_stall() -> Result<Duration> {
+fn measure_longest_stall() -> Result<Duration> {
     // Use a separate thread, so that nothing inherits the priority.
-    std::thread::scope(|scope| scope.spawn(measure_wakeup_latency).join())
-        .unwrap_or_else(|_| bail!("the latency probe thread panicked"))
+    let result = std::thread::scope(|scope| scope.spawn(measure_wakeup_latency).join());
+    result.unwrap_or_else(|_| bail!("the latency probe thread panicked"))
 }
 
-/// Gives the calling thread real-time priority, and returns its worst wake-up latency during [`SOAK`].
+/// Gives the calling thread real-time priority, and returns its worst wake-up latency during [`SOAK_DURATION`].
 fn measure_wakeup_latency() -> Result<Duration> {
     const SLEEP: Duration = Duration::from_millis(5);
 
@@ -125,7 +129,7 @@ fn measure_wakeup_latency() -> Result<Duration> {
     capture(Command::new("chrt").args(["--rr", "--pid", "20", &thread]))?;
     let start = clock::now();
     let mut longest = Duration::ZERO;
-    while clock::since(start) < SOAK {
+    while clock::since(start) < SOAK_DURATION {
         let before = clock::now();
         sleep(SLEEP);
         longest = longest.max(clock::since(before).saturating_sub(SLEEP));
@@ -144,12 +148,16 @@ struct FalsePositives {
 
 fn count_false_positives(log: &Log, mark: u64) -> FalsePositives {
     let text = log.since(mark);
-    let count =
-        |cause: &str| text.lines().filter(|line| event("bfd_down").field_has("reason", cause).matches(line)).count();
+    // Both kinds are the same event, and only the text of its `reason` field tells them apart.
     FalsePositives {
-        detected_by_vipcast: count("no packet received"),
-        detected_by_router: count("the peer signalled Down"),
+        detected_by_vipcast: count_down_events(&text, "no packet received"),
+        detected_by_router: count_down_events(&text, "the peer signalled Down"),
     }
+}
+
+fn count_down_events(log: &str, reason: &str) -> usize {
+    let pattern = event("bfd_down").field_has("reason", reason);
+    log.lines().filter(|line| pattern.matches(line)).count()
 }
 
 /// Starts vipcast, and waits until it has logged that its BFD thread has this scheduling policy.

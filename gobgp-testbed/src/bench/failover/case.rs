@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::routers::Topology;
 
-/// A kind of leader failure.
+/// A kind of leader failure. [`Case::description`] explains each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Case {
     Stopped,
@@ -50,7 +50,8 @@ impl Case {
         }
     }
 
-    /// Whether the handover requires the leader's dwell time to have elapsed.
+    /// Whether the handover requires the leader's dwell time to have elapsed: after repeated moves, a leader keeps the
+    /// lease for 10 s (docs/design/election.md).
     pub(super) fn needs_stable_leader(self) -> bool {
         self == Self::NoCarrier
     }

@@ -38,22 +38,22 @@ impl Prediction {
 }
 
 /// One table for each program that has samples.
-pub(super) fn tables(samples: &[Sample], predicted: &[Prediction]) -> String {
-    let measured = distinct(samples.iter().map(|sample| sample.program.as_str()));
-    let mut vipcasts: Vec<&str> = predicted.iter().map(|prediction| prediction.program.as_str()).collect();
-    vipcasts.retain(|program| measured.contains(program));
+pub(super) fn tables(samples: &[Sample], predictions: &[Prediction]) -> String {
+    let measured_programs = distinct(samples.iter().map(|sample| sample.program.as_str()));
+    let mut vipcast_variants: Vec<&str> = predictions.iter().map(|prediction| prediction.program.as_str()).collect();
+    vipcast_variants.retain(|program| measured_programs.contains(program));
 
     let mut text = String::new();
     // List vipcast's variants first.
-    for program in distinct(vipcasts.into_iter().chain(measured)) {
-        let prediction = predicted.iter().find(|prediction| prediction.program == program);
-        text += &table(samples, program, prediction);
+    for program in distinct(vipcast_variants.into_iter().chain(measured_programs)) {
+        let prediction = predictions.iter().find(|prediction| prediction.program == program);
+        text += &render_table(samples, program, prediction);
     }
     text
 }
 
 /// The table of one program, with a row per case and a column per router.
-fn table(samples: &[Sample], program: &str, prediction: Option<&Prediction>) -> String {
+fn render_table(samples: &[Sample], program: &str, prediction: Option<&Prediction>) -> String {
     let program_samples = || samples.iter().filter(|sample| sample.program == program);
     let routers = distinct(program_samples().map(|sample| sample.router.as_str()));
     let heading: String = routers.iter().map(|router| format!(" {router} |")).collect();
@@ -69,13 +69,13 @@ fn table(samples: &[Sample], program: &str, prediction: Option<&Prediction>) -> 
             let is_in_cell =
                 |sample: &Sample| sample.program == program && sample.case == case && sample.router == *router;
             let summary = summary(samples, is_in_cell);
-            let _ = write!(cells, " {} |", summary.map(cell).unwrap_or_default());
+            let _ = write!(cells, " {} |", summary.map(format_summary).unwrap_or_default());
             runs = runs.max(summary.map_or(0, |summary| summary.runs));
         }
 
         if runs > 0 {
-            let predicted = prediction.map(|prediction| prediction.cell(case)).unwrap_or_default();
-            let _ = writeln!(text, "| {case} |{cells} {runs} | {predicted} |");
+            let predicted_outage = prediction.map(|prediction| prediction.cell(case)).unwrap_or_default();
+            let _ = writeln!(text, "| {case} |{cells} {runs} | {predicted_outage} |");
         }
     }
 
@@ -88,7 +88,8 @@ fn table(samples: &[Sample], program: &str, prediction: Option<&Prediction>) -> 
     text
 }
 
-fn cell(Summary { median, worst, .. }: Summary) -> String {
+/// A table cell in the form "median (worst)".
+fn format_summary(Summary { median, worst, .. }: Summary) -> String {
     format!("{} ({})", format_outage(median), format_outage(worst))
 }
 
@@ -101,11 +102,11 @@ fn format_outage(outage: Option<Duration>) -> String {
 }
 
 /// Renders the report.
-pub(super) fn document(description: &str, samples: &[Sample], predicted: &[Prediction]) -> String {
+pub(super) fn render_report(description: &str, samples: &[Sample], predictions: &[Prediction]) -> String {
     let mut text = INTRODUCTION.to_owned();
-    let _ = writeln!(text, "{MEASURED}{description}. Every run: [failover.csv](failover.csv).\n");
+    let _ = writeln!(text, "{ENVIRONMENT_PREFIX}{description}. Every run: [failover.csv](failover.csv).\n");
     text.push_str("![Client outage by case, program and router](failover.svg)\n\n");
-    text += &tables(samples, predicted);
+    text += &tables(samples, predictions);
     text.push_str("## Cases\n\n");
     for case in Case::ALL.into_iter().filter(|case| samples.iter().any(|sample| sample.case == *case)) {
         let _ = writeln!(text, "- **{case}**: {}", case.description());
@@ -114,21 +115,21 @@ pub(super) fn document(description: &str, samples: &[Sample], predicted: &[Predi
 }
 
 /// Prefix of the line that describes the test environment.
-const MEASURED: &str = "Measured with ";
+const ENVIRONMENT_PREFIX: &str = "Measured with ";
 
 /// Regenerates the report and chart from the stored samples.
-pub(super) fn redraw(predicted: &[Prediction]) -> Result<()> {
+pub(super) fn redraw(predictions: &[Prediction]) -> Result<()> {
     let samples = parse(&report::read("failover.csv")?)?;
     let document = report::read("failover.md")?;
-    let line = document.lines().find_map(|line| line.strip_prefix(MEASURED));
+    let line = document.lines().find_map(|line| line.strip_prefix(ENVIRONMENT_PREFIX));
     let description = line.and_then(|line| line.split_once(". Every run:")).map(|(description, _)| description);
-    write(description.context("failover.md has no line describing the test environment")?, &samples, predicted)
+    write(description.context("failover.md has no line describing the test environment")?, &samples, predictions)
 }
 
 /// Writes the report, the samples and the chart.
-pub(super) fn write(description: &str, samples: &[Sample], predicted: &[Prediction]) -> Result<()> {
+pub(super) fn write(description: &str, samples: &[Sample], predictions: &[Prediction]) -> Result<()> {
     let files = [
-        ("failover.md", document(description, samples, predicted)),
+        ("failover.md", render_report(description, samples, predictions)),
         ("failover.csv", csv(samples)),
         ("failover.svg", plot::svg(samples)),
     ];

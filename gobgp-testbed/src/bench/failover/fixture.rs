@@ -28,7 +28,8 @@ use crate::{clock, wait};
 
 /// Interval for polling the ping results.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Exceeds the 10 s dwell time, during which a leader does not hand over after repeated moves.
+/// How long a leader must have led to count as stable. After repeated moves, it does not hand over during its first 10
+/// s, the dwell time.
 const DWELL_MARGIN: Duration = Duration::from_secs(11);
 
 /// One subject running on three nodes, with its routers.
@@ -118,7 +119,7 @@ impl<'a> FailoverFixture<'a> {
             samples.push(sample);
         }
 
-        println!("  {case}, run {run}: n{leader}; {}", describe(&samples, moves));
+        println!("  {case}, run {run}: n{leader}; {}", describe_samples(&samples, moves));
         Ok(samples)
     }
 
@@ -152,8 +153,8 @@ impl<'a> FailoverFixture<'a> {
         self.routers.wait_sessions(self.subject)?;
         wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
-            let leader: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
-            let leader = leader.with_context(|| format!("the Lease is held by {:?}", lease.holder()))?;
+            let node_number: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
+            let leader = node_number.with_context(|| format!("the Lease is held by {:?}", lease.holder()))?;
             self.routers.expect_toward(leader, self.subject)?;
             let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
             ensure!(tenure >= min_tenure, "n{leader} has held the lease for {tenure:?}");
@@ -162,7 +163,7 @@ impl<'a> FailoverFixture<'a> {
     }
 
     /// Waits up to [`LIMIT`] until another node holds the Lease and has replied to every client. Returns the time of
-    /// that first reply for each client.
+    /// that first reply for each client, or `None` for a client that got none.
     fn wait_successor(&self, clients: &[Client], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
         // The leader's own API server may be unreachable.
         let api = self.cluster.api(next_node(leader))?;
@@ -262,8 +263,8 @@ fn time_to_new_path(rib: &Rib, leader: u8, from: Duration) -> Option<Duration> {
 }
 
 /// The samples of one failure, for the progress output.
-fn describe(samples: &[Sample], moves: u64) -> String {
+fn describe_samples(samples: &[Sample], moves: u64) -> String {
     let outages: Vec<String> = samples.iter().map(|sample| format!("{} {:?}", sample.router, sample.outage)).collect();
-    let stale: usize = samples.iter().map(|sample| sample.stale_replies).sum();
-    format!("{}; moves {moves}, stale replies {stale}", outages.join(", "))
+    let stale_replies: usize = samples.iter().map(|sample| sample.stale_replies).sum();
+    format!("{}; moves {moves}, stale replies {stale_replies}", outages.join(", "))
 }

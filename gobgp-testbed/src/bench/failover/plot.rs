@@ -12,14 +12,14 @@ const SHORTEST_MS: f64 = 1.0;
 const DECADES: u32 = 5;
 const AXIS_LABELS: [&str; DECADES as usize + 1] = ["1 ms", "10 ms", "100 ms", "1 s", "10 s", "100 s"];
 /// The width of the row labels. This and all other lengths are in pixels.
-const LEFT: f64 = 330.0;
+const LABEL_WIDTH: f64 = 330.0;
 /// The length of the axis.
-const WIDTH: f64 = 560.0;
+const AXIS_LENGTH: f64 = 560.0;
 /// The vertical position of the first row.
-const TOP: f64 = 34.0;
+const FIRST_ROW_Y: f64 = 34.0;
 const ROW_HEIGHT: f64 = 17.0;
 /// The vertical space between two cases.
-const GAP: f64 = 12.0;
+const CASE_GAP: f64 = 12.0;
 /// One color per program.
 const COLORS: [&str; 5] = ["#1f6fb2", "#d1701d", "#3a8f4d", "#8450a8", "#666666"];
 
@@ -28,6 +28,7 @@ struct Row<'a> {
     case: Case,
     program: &'a str,
     router: &'a str,
+    /// The vertical position of the row's center.
     y: f64,
 }
 
@@ -38,7 +39,7 @@ pub(super) fn svg(samples: &[Sample]) -> String {
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{:.0}\" height=\"{:.0}\" font-family=\"sans-serif\" \
          font-size=\"11\">\n<rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n",
-        LEFT + WIDTH + 30.0,
+        LABEL_WIDTH + AXIS_LENGTH + 30.0,
         bottom + 14.0,
     );
 
@@ -52,7 +53,7 @@ pub(super) fn svg(samples: &[Sample]) -> String {
 
     let _ = writeln!(
         text,
-        "<text x=\"{LEFT}\" y=\"{bottom}\">Longest client outage. Dots are runs, bars are medians, and empty \
+        "<text x=\"{LABEL_WIDTH}\" y=\"{bottom}\">Longest client outage. Dots are runs, bars are medians, and empty \
          dots did not recover.</text>\n</svg>"
     );
     text
@@ -61,7 +62,7 @@ pub(super) fn svg(samples: &[Sample]) -> String {
 /// Lays out the rows, and returns them with their total height.
 fn lay_out_rows(samples: &[Sample]) -> (Vec<Row<'_>>, f64) {
     let mut rows = Vec::new();
-    let mut y = TOP;
+    let mut y = FIRST_ROW_Y;
     for case in Case::ALL {
         let case_samples = || samples.iter().filter(|sample| sample.case == case);
         let series = distinct(case_samples().map(|sample| (sample.program.as_str(), sample.router.as_str())));
@@ -72,7 +73,7 @@ fn lay_out_rows(samples: &[Sample]) -> (Vec<Row<'_>>, f64) {
             rows.push(Row { case, program, router, y });
             y += ROW_HEIGHT;
         }
-        y += GAP;
+        y += CASE_GAP;
     }
     (rows, y)
 }
@@ -80,23 +81,23 @@ fn lay_out_rows(samples: &[Sample]) -> (Vec<Row<'_>>, f64) {
 /// Draws a labelled grid line for each decade.
 fn draw_axis(text: &mut String, height: f64) {
     for (decade, label) in (0_u32..).zip(AXIS_LABELS) {
-        let x = LEFT + WIDTH * f64::from(decade) / f64::from(DECADES);
+        let x = LABEL_WIDTH + AXIS_LENGTH * f64::from(decade) / f64::from(DECADES);
         let _ = writeln!(
             text,
             "<line x1=\"{x:.1}\" y1=\"{:.1}\" x2=\"{x:.1}\" y2=\"{height:.1}\" stroke=\"#dddddd\"/>\
              <text x=\"{x:.1}\" y=\"14\" text-anchor=\"middle\">{label}</text>",
-            TOP - ROW_HEIGHT,
+            FIRST_ROW_Y - ROW_HEIGHT,
         );
     }
 }
 
 /// The horizontal position of an outage. `None` is a run that never recovered.
-fn position(outage: Option<Duration>) -> f64 {
+fn x_position(outage: Option<Duration>) -> f64 {
     let share = outage.map_or(1.0, |time| {
         let decades = (time.as_secs_f64() * 1000.0).max(SHORTEST_MS).log10();
         (decades / f64::from(DECADES)).min(1.0)
     });
-    LEFT + WIDTH * share
+    LABEL_WIDTH + AXIS_LENGTH * share
 }
 
 /// Draws a row's label, a dot for each run and a bar at the median.
@@ -106,9 +107,9 @@ fn draw_row(text: &mut String, row: &Row<'_>, color: &str, samples: &[Sample]) {
     let _ = writeln!(
         text,
         "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{case}: {}, {router}</text>",
-        LEFT - 10.0,
+        LABEL_WIDTH - 10.0,
         y + 4.0,
-        escaped(program),
+        escape_xml(program),
     );
     for sample in samples.iter().filter(|sample| is_in_row(sample)) {
         let fill = if sample.outage.is_some() { color } else { "none" };
@@ -116,20 +117,20 @@ fn draw_row(text: &mut String, row: &Row<'_>, color: &str, samples: &[Sample]) {
             text,
             "<circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"3.5\" fill=\"{fill}\" fill-opacity=\"0.5\" stroke=\"{color}\" \
              stroke-opacity=\"0.6\"/>",
-            position(sample.outage),
+            x_position(sample.outage),
         );
     }
     if let Some(summary) = summary(samples, is_in_row) {
         let _ = writeln!(
             text,
             "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"2\" height=\"14\" fill=\"{color}\"/>",
-            position(summary.median) - 1.0,
+            x_position(summary.median) - 1.0,
             y - 7.0,
         );
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
@@ -140,7 +141,7 @@ mod tests {
 
     #[test]
     fn sample_position_follows_duration() {
-        let at = |outage: Option<u64>| (position(outage.map(Duration::from_millis)) - LEFT).round();
+        let at = |outage: Option<u64>| (x_position(outage.map(Duration::from_millis)) - LABEL_WIDTH).round();
         assert_eq!(
             [Some(0), Some(1), Some(100), Some(10_000), Some(1_000_000), None].map(at),
             [0.0, 0.0, 224.0, 448.0, 560.0, 560.0]

@@ -42,7 +42,7 @@ pub(super) enum Routers {
 
 impl Routers {
     pub(super) fn start(site: &mut Site, subject: &Subject, topology: Topology) -> Result<Self> {
-        let bfd = subject.standby.then_some(FAST);
+        let bfd = if subject.standby { Some(FAST) } else { None };
         if topology == Topology::Fabric {
             let fabric = Fabric::start(site, Layout { hold: HOLD, bfd, ..Layout::THREE_RACKS })?;
             for router in fabric.routers() {
@@ -62,7 +62,10 @@ impl Routers {
         }
 
         let gobgpd = routers.iter().find(|router| router.kind() == RouterKind::Gobgpd);
-        let rib = gobgpd.map(|router| Rib::watch(router)).transpose()?;
+        let rib = match gobgpd {
+            Some(router) => Some(Rib::watch(router)?),
+            None => None,
+        };
         let frr_client = site.lab.host("client-frr", &[(Net::Client, FRR_CLIENT_HOST)])?;
         frr_client.ip(&format!("route add default via {}", Net::Client.v4(RouterKind::Frr.number())))?;
         Ok(Self::Lan { routers, rib, frr_client })

@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::case::Case;
-use crate::bench::median_and_worst;
 
 /// The impact of one failure on the client behind one router.
 #[derive(Debug, Clone, PartialEq)]
@@ -14,6 +13,7 @@ pub(super) struct Sample {
     /// The program under test.
     pub program: String,
     pub case: Case,
+    /// The name of the router in front of the client, which is a column of the report.
     pub router: String,
     pub run: u32,
     /// The client outage or, for a router that forwards no traffic, the time until its best path changed. `None` if no
@@ -31,19 +31,21 @@ pub(super) struct Summary {
     pub runs: usize,
     /// The upper median; `None` if traffic did not recover.
     pub median: Option<Duration>,
+    /// The longest outage; `None` if traffic did not recover in some run.
     pub worst: Option<Duration>,
 }
 
 /// Summarizes the selected samples, if any.
 pub(super) fn summary(samples: &[Sample], is_selected: impl Fn(&Sample) -> bool) -> Option<Summary> {
+    let selected_samples = samples.iter().filter(|sample| is_selected(sample));
+    let mut outages: Vec<Option<Duration>> = selected_samples.map(|sample| sample.outage).collect();
     // A run that did not recover sorts after all others.
-    let selected = samples.iter().filter(|sample| is_selected(sample));
-    let outages: Vec<Duration> = selected.map(|sample| sample.outage.unwrap_or(Duration::MAX)).collect();
-    let finite = |time: Duration| (time < Duration::MAX).then_some(time);
+    outages.sort_unstable_by_key(|outage| (outage.is_none(), *outage));
 
     let runs = outages.len();
-    let (median, worst) = median_and_worst(outages)?;
-    Some(Summary { runs, median: finite(median), worst: finite(worst) })
+    let median = *outages.get(runs / 2)?;
+    let worst = *outages.last()?;
+    Some(Summary { runs, median, worst })
 }
 
 /// Removes duplicates, preserving order.
@@ -81,14 +83,15 @@ pub(super) fn parse(text: &str) -> Result<Vec<Sample>> {
 fn parse_line(line: &str) -> Option<Sample> {
     // The program's name may have commas in it.
     let (program, rest) = line.strip_prefix('"')?.split_once("\",")?;
-    let [case, router, run, outage, stale_replies, moves] = rest.split(',').collect::<Vec<_>>().try_into().ok()?;
+    let columns: Vec<&str> = rest.split(',').collect();
+    let [case, router, run, outage, stale_replies, moves] = columns.try_into().ok()?;
     let outage = match outage {
         "" => None,
         millis => Some(Duration::from_secs_f64(millis.parse::<f64>().ok()? / 1000.0)),
     };
     Some(Sample {
         program: program.to_owned(),
-        case: Case::ALL.into_iter().find(|known| known.to_string() == case)?,
+        case: Case::ALL.into_iter().find(|candidate| candidate.to_string() == case)?,
         router: router.to_owned(),
         run: run.parse().ok()?,
         outage,

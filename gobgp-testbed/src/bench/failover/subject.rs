@@ -13,9 +13,9 @@ use crate::paths;
 
 /// The hold time on both sides, in seconds.
 pub(super) const HOLD: u16 = 9;
-/// Follows a peer's address and AS in `bgp_peers`: no password, and not multihop.
+/// The fields that follow a peer's address and AS in `bgp_peers`: no password, and not multihop.
 const PLAIN_PEER_OPTIONS: &str = "::false";
-/// The same with port 179 and BFD at 50 ms × 3.
+/// Like [`PLAIN_PEER_OPTIONS`], with port 179 and BFD at 50 ms × 3.
 const BFD_PEER_OPTIONS: &str = ":::179::true;50;50;3";
 
 /// A program under test. It accepts kube-vip's environment variables.
@@ -51,8 +51,8 @@ impl Subject {
     /// The variables for announcing the VIP from this node, in addition to [`kubevip::control_plane_variables`].
     pub(super) fn settings(&self, number: u8) -> Environment {
         let options = if self.standby { BFD_PEER_OPTIONS } else { PLAIN_PEER_OPTIONS };
-        let peer = |router: &RouterKind| format!("{}:{}{options}", router.address(), router.asn());
-        let peers: Vec<String> = self.routers().iter().map(peer).collect();
+        let peers: Vec<String> =
+            self.routers().iter().map(|router| format!("{}:{}{options}", router.address(), router.asn())).collect();
 
         let mut environment = kubevip::bgp_variables(number, &peers.join(","));
         environment.extend(kubevip::lease_variables(Timing::FAST));
@@ -75,6 +75,7 @@ impl Subject {
         let mut command = Command::new(&self.program);
         let output = command.args(["check", "--offline"]).env_clear().envs(environment).output()?;
         let stdout = String::from_utf8(output.stdout)?;
+        // Exit code 1 means that the configuration is invalid. Other findings do not affect the table.
         ensure!(output.status.code() != Some(1), "vipcast check exited with {}:\n{stdout}", output.status);
         outages::parse(&stdout)
     }

@@ -23,6 +23,7 @@ pub(super) struct Measurements {
     pub impacts: Vec<(Failure, Impact)>,
     /// The time from start to the first reply, in each run.
     pub starts: Vec<Duration>,
+    /// The idle cost of the leader and of one follower. Empty if that case was not selected.
     pub idle: Vec<IdleCost>,
 }
 
@@ -44,13 +45,14 @@ pub(super) struct IdleCost {
 /// The report's section for one program.
 pub(super) fn section(subject: &Subject, results: &Measurements) -> String {
     let Subject { name, speaker, .. } = subject;
-    let Some((first, _)) = results.impacts.first() else {
+    let Some((first_failure, _)) = results.impacts.first() else {
         if results.idle.is_empty() {
             return format!("\n## {name}\n\nNone of the selected cases applies.\n");
         }
-        return format!("\n## {name}\n\n{}", idle_lines(&results.idle));
+        return format!("\n## {name}\n\n{}", format_idle_costs(&results.idle));
     };
-    let runs = results.impacts_of(*first).len();
+    // The failures are interleaved, so the first one has been injected in every run.
+    let runs = results.impacts_of(*first_failure).len();
     let mut text = format!(
         "\n## {name}, {runs} runs\n\n| failure | LAN outage | routed outage | dual ownership | pings lost | stale \
          replies |\n|---|---|---|---|---|---|\n"
@@ -58,33 +60,37 @@ pub(super) fn section(subject: &Subject, results: &Measurements) -> String {
     for failure in Failure::ALL {
         let impacts = results.impacts_of(failure);
         if !impacts.is_empty() {
-            let _ = writeln!(text, "| {failure} | {} |", cells(speaker, &impacts));
+            let _ = writeln!(text, "| {failure} | {} |", format_cells(speaker, &impacts));
         }
     }
 
     text.push('\n');
     if !results.starts.is_empty() {
-        let _ = writeln!(text, "Startup to first reply, with no previous owner: {}.", summary(results.starts.clone()));
+        let _ = writeln!(
+            text,
+            "Startup to first reply, with no previous owner: {}.",
+            format_median_and_worst(results.starts.clone())
+        );
     }
-    text + &idle_lines(&results.idle)
+    text + &format_idle_costs(&results.idle)
 }
 
 /// The cells that summarize all runs of one failure.
-fn cells(speaker: &Speaker, impacts: &[Impact]) -> String {
-    let lan_outage = summary(impacts.iter().map(|impact| impact.near).collect());
-    let routed_outage = summary(impacts.iter().map(|impact| impact.far).collect());
+fn format_cells(speaker: &Speaker, impacts: &[Impact]) -> String {
+    let lan_outage = format_median_and_worst(impacts.iter().map(|impact| impact.near).collect());
+    let routed_outage = format_median_and_worst(impacts.iter().map(|impact| impact.far).collect());
     // Dual ownership is read from the bound addresses, so it is unknown for a program that binds none.
     if !speaker.binds() {
         return format!("{lan_outage} | {routed_outage} | – | – | –");
     }
 
-    let dual_owned = summary(impacts.iter().map(|impact| impact.dual_owned).collect());
+    let dual_owned = format_median_and_worst(impacts.iter().map(|impact| impact.dual_owned).collect());
     let lost = impacts.iter().map(|impact| impact.lost).max().unwrap_or_default();
     let stale_replies: usize = impacts.iter().map(|impact| impact.stale_replies).sum();
     format!("{lan_outage} | {routed_outage} | {dual_owned} | at most {lost} | {stale_replies}")
 }
 
-fn idle_lines(costs: &[IdleCost]) -> String {
+fn format_idle_costs(costs: &[IdleCost]) -> String {
     let mut text = String::new();
     for IdleCost { role, resident_kib, cpu_percent } in costs {
         let _ = writeln!(text, "Idle {role}: {resident_kib} KiB resident, {cpu_percent:.2} % of a core.");
@@ -93,7 +99,7 @@ fn idle_lines(costs: &[IdleCost]) -> String {
 }
 
 /// Median and worst, in milliseconds.
-fn summary(times: Vec<Duration>) -> String {
+fn format_median_and_worst(times: Vec<Duration>) -> String {
     let (median, worst) = median_and_worst(times).unwrap_or_default();
     format!("{:.0} ({:.0})", median.as_secs_f64() * 1000.0, worst.as_secs_f64() * 1000.0)
 }
@@ -105,6 +111,6 @@ mod tests {
     #[test]
     fn even_count_median_is_upper_value() {
         let times = [4, 1, 3, 2].map(Duration::from_millis);
-        assert_eq!(summary(times.to_vec()), "3 (4)");
+        assert_eq!(format_median_and_worst(times.to_vec()), "3 (4)");
     }
 }

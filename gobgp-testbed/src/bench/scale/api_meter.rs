@@ -10,7 +10,7 @@ use crate::bench::usage::CpuMeter;
 use crate::clock;
 use crate::parts::apiserver::ApiServer;
 
-/// The CPU time of all API servers, without etcd.
+/// Measures the CPU time of all API servers, without etcd, from the time of its creation.
 pub(super) struct ApiMeter<'a>(Vec<CpuMeter<'a>>);
 
 impl<'a> ApiMeter<'a> {
@@ -19,6 +19,7 @@ impl<'a> ApiMeter<'a> {
         Ok(Self(meters.collect::<Result<_>>()?))
     }
 
+    /// Samples the servers, and returns their CPU time since the meter was created.
     pub(super) fn total(&mut self) -> Result<Duration> {
         self.0.iter_mut().map(CpuMeter::read).sum()
     }
@@ -26,7 +27,8 @@ impl<'a> ApiMeter<'a> {
     /// Waits until the servers are idle, and returns since when. Returns `None` if they are still busy at `deadline`.
     pub(super) fn wait_idle(&mut self, deadline: Duration) -> Result<Option<Duration>> {
         const INTERVAL: Duration = Duration::from_secs(1);
-        /// The most CPU time in one interval that counts as idle: about three times their own load.
+        /// The most CPU time in one interval that counts as idle. It is about three times what the servers use on their
+        /// own.
         const IDLE_CPU: Duration = Duration::from_millis(150);
 
         loop {

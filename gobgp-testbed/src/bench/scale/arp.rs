@@ -46,11 +46,11 @@ pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
     let observer = Observer::start(&host, OBSERVER_HOST)?;
     fleet::prepare_metallb(cluster)?;
 
-    let mut created = 0;
+    let mut created_count = 0;
     for size in options.sizes_or(&SIZES) {
         // vipcast writes the statuses, which MetalLB's speaker needs.
-        fleet::create(cluster, created..size)?;
-        created = size;
+        fleet::create(cluster, created_count..size)?;
+        created_count = size;
 
         let addresses: Vec<Ipv4Addr> = (0..size).map(arp::address).collect();
         for program in options.programs() {
@@ -98,26 +98,28 @@ impl Trial<'_> {
     fn measure_start(&self) -> Result<(Speaker, String)> {
         let mut api_meter = ApiMeter::new(&self.cluster.servers)?;
         // Discard earlier packets.
-        self.observer.received()?;
-        let started = clock::now();
+        self.observer.take_packets()?;
+        let started_at = clock::now();
         let owner = self.start(1)?;
         let mut meter = CpuMeter::new(&owner.process)?;
 
-        let announced = match self.observer.wait_announced(owner.node, self.addresses, START_LIMIT) {
-            Ok((_, last)) => millis(started, last) / 1000.0,
+        let announce_seconds = match self.observer.wait_announced(owner.node, self.addresses, START_LIMIT) {
+            Ok((_, last)) => millis(started_at, last) / 1000.0,
             Err(error) => {
                 owner.process.alive()?;
                 let megabytes = resident_megabytes(&owner.process)?;
                 bail!("did not converge in {} s: {error:#}; {megabytes:.1} MB", START_LIMIT.as_secs());
             }
         };
-        let api_idle = describe_idle(started, api_meter.wait_idle(started + START_LIMIT)?);
+        let idle_at = api_meter.wait_idle(started_at + START_LIMIT)?;
+        let api_idle = describe_idle(started_at, idle_at);
         let api_cpu = api_meter.total()?.as_secs_f64();
         let cpu = meter.read()?.as_secs_f64();
         self.wait_statuses()?;
 
-        let text =
-            format!("announced after {announced:.2} s, {api_idle}, CPU {cpu:.2} s, API servers' CPU {api_cpu:.1} s");
+        let text = format!(
+            "announced after {announce_seconds:.2} s, {api_idle}, CPU {cpu:.2} s, API servers' CPU {api_cpu:.1} s"
+        );
         Ok((owner, text))
     }
 
@@ -138,12 +140,12 @@ impl Trial<'_> {
         let (rate, cpu) = self.observer.rate_during(|| cpu_percent(&owner.process, WINDOW))?;
         let megabytes = resident_megabytes(&owner.process)?;
 
-        let mut unanswered = 0;
+        let mut most_unanswered = 0;
         for _ in 0..SWEEPS {
-            let answered = self.answered_by(owner)?;
-            unanswered = unanswered.max(self.addresses.len() - answered.len());
+            let answered_addresses = self.answered_by(owner)?;
+            most_unanswered = most_unanswered.max(self.addresses.len() - answered_addresses.len());
         }
-        Ok(format!("idle CPU {cpu:.2} %, {megabytes:.1} MB, {rate:.1} packets/s, {unanswered} unanswered"))
+        Ok(format!("idle CPU {cpu:.2} %, {megabytes:.1} MB, {rate:.1} packets/s, {most_unanswered} unanswered"))
     }
 
     /// Waits until the first announcements have been repeated. kube-vip repeats them forever.
@@ -175,14 +177,16 @@ impl Trial<'_> {
     /// addresses, and block address changes on all nodes meanwhile.
     fn measure_failover(&self, owner: &Speaker, successor: &Speaker) -> Result<String> {
         self.wait_joined(owner)?;
-        // MetalLB has moved half of the addresses to the node that has joined.
-        let moved = self.answered_by(owner)?;
+        // Only the addresses that the owner still answers for will move. MetalLB has already given half of them to
+        // the node that has joined.
+        let moved_addresses = self.answered_by(owner)?;
 
         let node = self.cluster.site.node(owner.node)?.clone();
-        let failed = clock::now();
+        let failed_at = clock::now();
         owner.process.freeze()?;
         self.cluster.site.lab.cut_all(&[node], &[Net::Data])?;
-        let (first, last) = self.observer.wait_announced(successor.node, &moved, FAILOVER_LIMIT)?;
+        let (first_announced, last_announced) =
+            self.observer.wait_announced(successor.node, &moved_addresses, FAILOVER_LIMIT)?;
         self.observer.wait_owner(successor.node, self.addresses, FAILOVER_LIMIT)?;
 
         owner.process.kill();
@@ -190,7 +194,9 @@ impl Trial<'_> {
             self.cluster.site.lab.heal_all()?;
             self.observer.wait_owner(successor.node, self.addresses, TIMEOUT)?;
         }
-        Ok(format!("{} moved in {:.0} to {:.0} ms", moved.len(), millis(failed, first), millis(failed, last)))
+        let first_ms = millis(failed_at, first_announced);
+        let last_ms = millis(failed_at, last_announced);
+        Ok(format!("{} moved in {first_ms:.0} to {last_ms:.0} ms", moved_addresses.len()))
     }
 
     /// Waits until the second node is ready to take over, and the cluster is idle.
@@ -232,9 +238,9 @@ impl Trial<'_> {
             self.remove_addresses(2)?;
         }
 
-        let sample = Vec::from_iter(self.addresses.first().copied());
+        let first_address = Vec::from_iter(self.addresses.first().copied());
         wait::until("the addresses to expire", TIMEOUT, || {
-            let replies = self.observer.sweep(&sample)?;
+            let replies = self.observer.sweep(&first_address)?;
             ensure!(replies.is_empty(), "replies by node: {replies:?}");
             Ok(())
         })

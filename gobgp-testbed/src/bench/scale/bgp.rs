@@ -9,8 +9,8 @@ use serde_json::json;
 use super::api_meter::{ApiMeter, describe_idle};
 use super::fleet::EndpointChange;
 use super::{Options, Program, START_LIMIT, fleet, nodes, print_row};
-use crate::bench::TIMEOUT;
 use crate::bench::usage::{CpuMeter, cpu_percent, resident_megabytes};
+use crate::bench::{TIMEOUT, collector};
 use crate::cluster::Cluster;
 use crate::lab::NODE_AS;
 use crate::parts::api::Api;
@@ -27,21 +27,21 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(150);
 /// The number of the Service whose route changes.
 const CHANGING_SERVICE: u32 = 0;
 /// How long a program gets to release the memory of its first lists.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
     let api = cluster.api(1)?;
     let bird = cluster.site.router(
         RouterKind::Bird,
-        RouterConfig { hold: 90, no_kernel_routes: true, ..RouterConfig::new(RouterKind::Bird) },
+        RouterConfig { hold: collector::HOLD, no_kernel_routes: true, ..RouterConfig::new(RouterKind::Bird) },
     )?;
     prepare_metallb(cluster, &bird)?;
 
-    let mut created = 0;
+    let mut created_count = 0;
     for size in options.sizes_or(&SIZES) {
-        fleet::create(cluster, created..size)?;
-        fleet::write_statuses(cluster, created..size)?;
-        created = size;
+        fleet::create(cluster, created_count..size)?;
+        fleet::write_statuses(cluster, created_count..size)?;
+        created_count = size;
 
         for program in options.programs() {
             let result = measure_program(cluster, &bird, program, size);
@@ -70,17 +70,17 @@ fn prepare_metallb(cluster: &Cluster, bird: &Router) -> Result<()> {
 
 /// Measures the start, the idle cost and the cost of a route change, and returns the line to print.
 fn measure_program(cluster: &Cluster, bird: &Router, program: Program, size: u32) -> Result<String> {
-    let started = clock::now();
+    let started_at = clock::now();
     let process = start(cluster, bird, program)?;
     if wait_routes(bird, size, START_LIMIT).is_err() {
         process.alive()?;
         let megabytes = resident_megabytes(&process)?;
         bail!("did not converge in {} s: {} routes, {megabytes:.1} MB", START_LIMIT.as_secs(), bird.count()?);
     }
-    let start_seconds = clock::since(started).as_secs_f64();
-    let idle_at = ApiMeter::new(&cluster.servers)?.wait_idle(started + START_LIMIT)?;
-    let api_idle = describe_idle(started, idle_at);
-    sleep(SETTLE);
+    let start_seconds = clock::since(started_at).as_secs_f64();
+    let idle_at = ApiMeter::new(&cluster.servers)?.wait_idle(started_at + START_LIMIT)?;
+    let api_idle = describe_idle(started_at, idle_at);
+    sleep(SETTLE_TIME);
 
     let idle_percent = cpu_percent(&process, WINDOW)?;
     let changes = change_routes(&cluster.api(1)?, bird, &process, size)?;
@@ -94,13 +94,14 @@ fn measure_program(cluster: &Cluster, bird: &Router, program: Program, size: u32
 }
 
 /// A series of route changes.
-struct Changes {
+struct RouteChanges {
     count: u32,
     elapsed: Duration,
+    /// The program's CPU time during the series.
     cpu: Duration,
 }
 
-impl Changes {
+impl RouteChanges {
     /// The CPU time of one change, without what the process would have used while idle.
     fn cpu_millis_each(&self, idle_percent: f64) -> f64 {
         let idle_seconds = self.elapsed.as_secs_f64() * idle_percent / 100.0;
@@ -109,10 +110,10 @@ impl Changes {
 }
 
 /// Withdraws and advertises one route for a [`WINDOW`]. Each change reaches BIRD before the next.
-fn change_routes(api: &Api, bird: &Router, process: &Process, size: u32) -> Result<Changes> {
+fn change_routes(api: &Api, bird: &Router, process: &Process, size: u32) -> Result<RouteChanges> {
     let start = clock::now();
     let mut meter = CpuMeter::new(process)?;
-    let mut changes = Changes { count: 0, elapsed: Duration::ZERO, cpu: Duration::ZERO };
+    let mut changes = RouteChanges { count: 0, elapsed: Duration::ZERO, cpu: Duration::ZERO };
     while changes.elapsed < WINDOW {
         for (change, routes) in [(EndpointChange::Remove, size - 1), (EndpointChange::Add, size)] {
             let from = clock::now();

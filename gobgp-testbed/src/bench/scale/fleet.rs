@@ -16,24 +16,25 @@ use crate::parts::{arp, metallb};
 /// The number of concurrent requests.
 const CONCURRENCY: &str = "12";
 
+/// One request to an API server.
 struct Request {
     method: &'static str,
     path: String,
     body: Value,
 }
 
-fn name(number: u32) -> String {
+fn service_name(number: u32) -> String {
     format!("web-{number}")
 }
 
 /// Creates the Services with these numbers, each with the address [`arp::address`] and a ready endpoint.
 pub(super) fn create(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
-    send(cluster, numbers.flat_map(|number| [service_request(number), slice_request(number)]))
+    send_all(cluster, numbers.flat_map(|number| [service_request(number), slice_request(number)]))
 }
 
-/// Writes their status, as MetalLB's controller would.
+/// Writes the status of the Services with these numbers, as MetalLB's controller would.
 pub(super) fn write_statuses(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
-    send(cluster, numbers.map(status_request))
+    send_all(cluster, numbers.map(status_request))
 }
 
 /// What [`change_endpoint`] does.
@@ -43,13 +44,14 @@ pub(super) enum EndpointChange {
     Remove,
 }
 
-/// Adds or removes the only endpoint of a Service. kube-vip ignores readiness with the traffic policy `Cluster`.
+/// Adds or removes the only endpoint of a Service. Changing its readiness would not do, because kube-vip ignores
+/// readiness with the traffic policy `Cluster`.
 pub(super) fn change_endpoint(api: &Api, number: u32, change: EndpointChange) -> Result<()> {
     let endpoints = match change {
-        EndpointChange::Add => endpoints(),
+        EndpointChange::Add => ready_endpoints(),
         EndpointChange::Remove => json!([]),
     };
-    api.merge(&format!("{SLICES}/{}", name(number)), &json!({"endpoints": endpoints}))
+    api.merge(&format!("{SLICES}/{}", service_name(number)), &json!({"endpoints": endpoints}))
 }
 
 /// Creates MetalLB's objects for layer 2 mode, with a pool that has all addresses.
@@ -62,7 +64,7 @@ pub(super) fn prepare_metallb(cluster: &Cluster) -> Result<()> {
 }
 
 fn service_request(number: u32) -> Request {
-    let name = name(number);
+    let name = service_name(number);
     let body = json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": name, "annotations": {ADDRESSES: arp::address(number)}},
@@ -75,30 +77,30 @@ fn service_request(number: u32) -> Request {
 }
 
 fn slice_request(number: u32) -> Request {
-    let name = name(number);
+    let name = service_name(number);
     let body = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
         "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
-        "endpoints": endpoints(), "ports": [{"name": "http", "protocol": "TCP", "port": 8080}],
+        "endpoints": ready_endpoints(), "ports": [{"name": "http", "protocol": "TCP", "port": 8080}],
     });
     Request { method: "POST", path: SLICES.to_owned(), body }
 }
 
-fn endpoints() -> Value {
+fn ready_endpoints() -> Value {
     json!([{"addresses": ["10.244.0.1"], "nodeName": "n3", "conditions": {"ready": true, "serving": true}}])
 }
 
 fn status_request(number: u32) -> Request {
     let body = json!({"status": {"loadBalancer": {"ingress": [{"ip": arp::address(number)}]}}});
-    Request { method: "PATCH", path: format!("{SERVICES}/{}/status", name(number)), body }
+    Request { method: "PATCH", path: format!("{SERVICES}/{}/status", service_name(number)), body }
 }
 
 /// Sends all requests, in any order, and fails if one is rejected.
-fn send(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Result<()> {
-    // Each API server uses only one core.
+fn send_all(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Result<()> {
+    // The requests are spread over all API servers, because each uses only one core.
     let apis = [cluster.api(1)?, cluster.api(2)?, cluster.api(3)?];
-    let assigned = requests.zip(apis.iter().cycle());
-    let transfers: Vec<String> = assigned.map(|(request, api)| curl_config(api, &request)).collect();
+    let requests_with_servers = requests.zip(apis.iter().cycle());
+    let transfers: Vec<String> = requests_with_servers.map(|(request, api)| curl_config(api, &request)).collect();
     if transfers.is_empty() {
         return Ok(());
     }

@@ -26,7 +26,7 @@ use crate::{clock, wait};
 /// The window for idle rates: one period of the slowest heartbeat.
 const IDLE_WINDOW: Duration = Duration::from_secs(12);
 /// How long new processes get to form their cells and finish their first requests.
-const SETTLE: Duration = Duration::from_secs(8);
+const SETTLE_TIME: Duration = Duration::from_secs(8);
 /// The numbers of Services on three nodes, in ascending order.
 const LOCAL_SERVICE_COUNTS: [usize; 2] = [10, 100];
 /// The number of Services in the large cluster.
@@ -67,7 +67,7 @@ pub(super) fn with_bgp(spec: VipcastSpec) -> VipcastSpec {
 }
 
 /// The sum of a metric over all API servers, for the series that contain all `parts`.
-fn metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
+fn sum_metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
     (1..=3).map(|number| cluster.api(number)?.metric::<f64>(parts)).sum()
 }
 
@@ -110,15 +110,15 @@ fn wait_owners(services: &[Service]) -> Result<()> {
 }
 
 fn lease_watch_events(cluster: &Cluster) -> Result<f64> {
-    metric(cluster, &["apiserver_watch_events_total{", "\"leases\""])
+    sum_metric(cluster, &["apiserver_watch_events_total{", "\"leases\""])
 }
 
 fn service_status_writes(cluster: &Cluster) -> Result<f64> {
-    metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""])
+    sum_metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""])
 }
 
 fn open_watches(cluster: &Cluster) -> Result<f64> {
-    metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""])
+    sum_metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""])
 }
 
 /// The number of TCP connections that vipcast has on a node.
@@ -192,12 +192,14 @@ pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> 
 
     let processes = start_on_all(&hosts, &spec)?;
     wait_owners(&services)?;
-    sleep(SETTLE);
+    sleep(SETTLE_TIME);
 
     let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
-    let monitored = processes.iter().filter(|process| heartbeats::has_successor(process, Role::ServiceOwner)).count();
+    let successor_count =
+        processes.iter().filter(|process| heartbeats::has_successor(process, Role::ServiceOwner)).count();
     println!(
-        "{} nodes that all serve: {calls:.0} API calls/s, {events:.0} watch events/s, {monitored} with a successor",
+        "{} nodes that all serve: {calls:.0} API calls/s, {events:.0} watch events/s, \
+         {successor_count} with a successor",
         hosts.len()
     );
 
@@ -212,22 +214,22 @@ pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> 
 
 /// Silences the owner of a Service, and returns the time until the Service names the first node instead.
 fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Process) -> Result<Duration> {
-    const SUBSTITUTE: &str = "w0";
+    const SUBSTITUTE_NODE: &str = "w0";
 
-    service.set_endpoints("a", &[ready_on(host.name()), ready_on(SUBSTITUTE)])?;
+    service.set_endpoints("a", &[ready_on(host.name()), ready_on(SUBSTITUTE_NODE)])?;
     // The coordinator has to learn of the second endpoint, and the cells have to recover from the last failure.
     sleep(Duration::from_secs(3));
 
-    let failed = clock::now();
+    let failed_at = clock::now();
     process.freeze()?;
     cluster.site.lab.cut_all(std::slice::from_ref(host), &[Net::Data, Net::Management])?;
-    wait::until(&format!("{SUBSTITUTE} to serve {}", service.name), TIMEOUT, || {
+    wait::until(&format!("{SUBSTITUTE_NODE} to serve {}", service.name), TIMEOUT, || {
         let object = service.object()?;
         let owner = object.pointer(VIP_HOST);
-        ensure!(owner.is_some_and(|owner| owner == SUBSTITUTE), "its owner is {owner:?}");
+        ensure!(owner.is_some_and(|owner| owner == SUBSTITUTE_NODE), "its owner is {owner:?}");
         Ok(())
     })?;
-    Ok(clock::since(failed))
+    Ok(clock::since(failed_at))
 }
 
 /// Measures the idle API load of [`NODE_COUNT`] nodes without an election, and their writes for a new Service.
@@ -240,20 +242,20 @@ pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let api = cluster.api(1)?;
     let spec = with_bgp(services_spec(cluster, 1)?);
     let processes = start_on_all(&hosts, &spec)?;
-    sleep(SETTLE);
+    sleep(SETTLE_TIME);
     let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
 
-    let before = service_status_writes(cluster)?;
+    let writes_before = service_status_writes(cluster)?;
     for number in (FIRST_NEW_SERVICE..).take(usize::from(NEW_SERVICES)) {
-        let created = create_service(&api, number, "Cluster", "w0")?;
-        created.wait_status(&[&service_address(number)], TIMEOUT)?;
+        let service = create_service(&api, number, "Cluster", "w0")?;
+        service.wait_status(&[&service_address(number)], TIMEOUT)?;
         sleep(Duration::from_millis(500));
     }
     for process in &processes {
         process.alive()?;
     }
 
-    let writes = (service_status_writes(cluster)? - before) / f64::from(NEW_SERVICES);
+    let writes = (service_status_writes(cluster)? - writes_before) / f64::from(NEW_SERVICES);
     println!(
         "{NODE_COUNT} nodes with ECMP: {calls:.0} API calls/s, {events:.0} watch events/s, \
          {writes:.2} status writes per new Service"

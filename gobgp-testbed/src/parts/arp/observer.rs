@@ -17,7 +17,7 @@ use crate::host::Host;
 use crate::lab::Net;
 use crate::{clock, wait};
 
-/// Holds all packets of a takeover, however late they are read.
+/// The size of the socket's receive buffer, which has room for all packets of a takeover, however late they are read.
 const RECEIVE_BUFFER: usize = 64 << 20;
 /// Requests are sent in batches of this size, so that a responder in user space can keep up.
 const BATCH_SIZE: usize = 50;
@@ -28,8 +28,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Observer {
     socket: Socket,
+    /// The destination of its requests: the broadcast address of the data link.
     broadcast: SockAddr,
-    /// Determines the sender addresses of its requests.
+    /// The host's number on the data network, from which the sender addresses of its requests are derived.
     host_number: u8,
 }
 
@@ -49,11 +50,11 @@ impl Observer {
         Ok(Self { socket, broadcast, host_number: number })
     }
 
-    /// The packets that arrived since the last call of any method.
+    /// Removes and returns all packets that are queued in the socket. The other methods that receive consume them too.
     ///
     /// # Errors
     /// If the socket fails.
-    pub fn received(&self) -> Result<Vec<Packet>> {
+    pub fn take_packets(&self) -> Result<Vec<Packet>> {
         let mut packets = Vec::new();
         let mut bytes = [0; PACKET_LEN];
         loop {
@@ -83,16 +84,16 @@ impl Observer {
     pub fn sweep(&self, addresses: &[Ipv4Addr]) -> Result<BTreeMap<u8, BTreeSet<Ipv4Addr>>> {
         let mut replies: BTreeMap<u8, BTreeSet<Ipv4Addr>> = BTreeMap::new();
         // Discard earlier packets.
-        self.received()?;
+        self.take_packets()?;
         for batch in addresses.chunks(BATCH_SIZE) {
             self.request(batch)?;
 
-            let sent = clock::now();
-            let mut is_late = false;
-            while !is_late && !are_answered(batch, &replies) {
+            let sent_at = clock::now();
+            let mut has_timed_out = false;
+            while !has_timed_out && !are_answered(batch, &replies) {
                 sleep(Duration::from_millis(1));
-                is_late = clock::since(sent) > REPLY_TIMEOUT;
-                for Packet { node, kind } in self.received()? {
+                has_timed_out = clock::since(sent_at) > REPLY_TIMEOUT;
+                for Packet { node, kind } in self.take_packets()? {
                     if let Kind::Reply(address) = kind {
                         replies.entry(node).or_default().insert(address);
                     }
@@ -109,7 +110,8 @@ impl Observer {
     pub fn wait_owner(&self, node: u8, addresses: &[Ipv4Addr], within: Duration) -> Result<()> {
         wait::until(&format!("only n{node} to answer ARP for {} addresses", addresses.len()), within, || {
             let replies = self.sweep(addresses)?;
-            let counts: Vec<(u8, usize)> = replies.iter().map(|(sender, replied)| (*sender, replied.len())).collect();
+            let counts: Vec<(u8, usize)> =
+                replies.iter().map(|(sender, answered_addresses)| (*sender, answered_addresses.len())).collect();
             ensure!(counts == [(node, addresses.len())], "addresses by node: {counts:?}");
             Ok(())
         })
@@ -121,20 +123,20 @@ impl Observer {
     /// If the wait times out.
     pub fn wait_announced(&self, node: u8, addresses: &[Ipv4Addr], within: Duration) -> Result<(Duration, Duration)> {
         let mut missing = BTreeSet::from_iter(addresses);
-        let mut first = None;
+        let mut first_announced_at = None;
         let start = clock::now();
         while !missing.is_empty() {
             ensure!(clock::since(start) < within, "n{node} did not announce {} addresses", missing.len());
             sleep(Duration::from_millis(1));
-            for packet in self.received()?.into_iter().filter(|packet| packet.node == node) {
+            for packet in self.take_packets()?.into_iter().filter(|packet| packet.node == node) {
                 if let Kind::Announcement(address) = packet.kind
                     && missing.remove(&address)
                 {
-                    first.get_or_insert_with(clock::now);
+                    first_announced_at.get_or_insert_with(clock::now);
                 }
             }
         }
-        Ok((first.context("no address to wait for")?, clock::now()))
+        Ok((first_announced_at.context("no address to wait for")?, clock::now()))
     }
 
     /// The announcements and probes per second during `work`, which must not use this observer.
@@ -144,14 +146,16 @@ impl Observer {
     pub fn rate_during<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<(f64, T)> {
         let start = clock::now();
         // Discard earlier packets.
-        self.received()?;
+        self.take_packets()?;
         let result = work()?;
-        let count = self.received()?.iter().filter(|packet| !matches!(packet.kind, Kind::Reply(_))).count();
-        Ok((f64::from(u32::try_from(count)?) / clock::since(start).as_secs_f64(), result))
+        let mut packets = self.take_packets()?;
+        packets.retain(|packet| !matches!(packet.kind, Kind::Reply(_)));
+        let count = f64::from(u32::try_from(packets.len())?);
+        Ok((count / clock::since(start).as_secs_f64(), result))
     }
 }
 
 /// Whether some node has replied for each of the addresses.
 fn are_answered(addresses: &[Ipv4Addr], replies: &BTreeMap<u8, BTreeSet<Ipv4Addr>>) -> bool {
-    addresses.iter().all(|address| replies.values().any(|replied| replied.contains(address)))
+    addresses.iter().all(|address| replies.values().any(|answered_addresses| answered_addresses.contains(address)))
 }

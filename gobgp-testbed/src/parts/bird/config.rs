@@ -10,33 +10,34 @@ use crate::parts::router_commands::{MED, PREFIX4, PREFIX6};
 const GRACEFUL_SHUTDOWN_FILTER: &str =
     "filter last_choice { if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; }";
 
+/// Renders the whole file, unless the configuration has a literal text.
 pub(super) fn render(conf: &RouterConfig) -> String {
     if let Some(text) = &conf.text {
         return text.clone();
     }
-    let merge = if conf.multipath { "merge paths on;" } else { "" };
-    let kernel = if conf.no_kernel_routes { "none" } else { "where source = RTS_BGP" };
+    let merge_paths = if conf.multipath { "merge paths on;" } else { "" };
+    let kernel_export = if conf.no_kernel_routes { "none" } else { "where source = RTS_BGP" };
     let mut text = format!(
         "log stderr all;\nrouter id {};\nprotocol device {{ scan time 1; }}\nprotocol direct {{ ipv4; ipv6; }}\n\
-         protocol kernel {{ {merge} ipv4 {{ import none; export {kernel}; }}; }}\n\
-         protocol kernel {{ {merge} ipv6 {{ import none; export {kernel}; }}; }}\n\
+         protocol kernel {{ {merge_paths} ipv4 {{ import none; export {kernel_export}; }}; }}\n\
+         protocol kernel {{ {merge_paths} ipv6 {{ import none; export {kernel_export}; }}; }}\n\
          {GRACEFUL_SHUTDOWN_FILTER}\n",
         conf.router_id
     );
-    text += &flood_routes(conf.flood);
-    text += &documentation_routes(conf);
+    text += &render_flood_routes(conf.flood);
+    text += &render_documentation_routes(conf);
     if conf.uses_bfd() {
         text += "protocol bfd bfd1 { }\n";
     }
 
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
-        text += &bgp_protocol(conf, index, neighbor);
+        text += &render_bgp_protocol(conf, index, neighbor);
     }
     text
 }
 
-/// The static protocol `flood`, with this many consecutive /24 routes from 100.0.0.0.
-fn flood_routes(count: u32) -> String {
+/// The static protocol `flood`, with this many consecutive /24 routes from 100.0.0.0; see [`RouterConfig::flood`].
+fn render_flood_routes(count: u32) -> String {
     let mut text = "protocol static flood { ipv4;\n".to_owned();
     for number in 0..count {
         let [_, high, middle, low] = number.to_be_bytes();
@@ -46,11 +47,12 @@ fn flood_routes(count: u32) -> String {
 }
 
 /// The `protocol bgp` block of one neighbor.
-fn bgp_protocol(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> String {
+fn render_bgp_protocol(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> String {
     let error_wait = if conf.default_error_wait { "" } else { "error wait time 1, 2; error forget time 1;" };
     let password = neighbor.password.as_ref().map(|password| format!("password \"{password}\";")).unwrap_or_default();
     // TTL security for more than one hop makes the session multihop.
-    let hops = match neighbor.multihop.or(neighbor.ttl_security.filter(|hops| *hops > 1)) {
+    let ttl_security_hops = neighbor.ttl_security.filter(|hops| *hops > 1);
+    let hops = match neighbor.multihop.or(ttl_security_hops) {
         Some(hops) => format!("multihop {hops};"),
         None => "direct;".to_owned(),
     };
@@ -61,7 +63,7 @@ fn bgp_protocol(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> Strin
          {dial} {hops} {ttl_security}\n\
          hold time {hold}; keepalive time {keepalive}; connect delay time 1; {error_wait} {password} {bfd}\n\
          {channels}}}\n",
-        bfd = bfd_options(neighbor),
+        bfd = render_bfd_options(neighbor),
         port = conf.port,
         asn = conf.asn,
         address = neighbor.address,
@@ -70,12 +72,12 @@ fn bgp_protocol(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> Strin
         dial = if neighbor.dial { "connect retry time 1;" } else { "passive yes;" },
         hold = conf.hold,
         keepalive = conf.keepalive(),
-        channels = channels(neighbor),
+        channels = render_channels(neighbor),
     )
 }
 
 /// A neighbor's BFD settings, and the source address that multihop BFD needs.
-fn bfd_options(neighbor: &Neighbor) -> String {
+fn render_bfd_options(neighbor: &Neighbor) -> String {
     let mut options = String::new();
     if let Some(source) = neighbor.source {
         options += &format!("source address {source}; ");
@@ -87,11 +89,11 @@ fn bfd_options(neighbor: &Neighbor) -> String {
 }
 
 /// The routes of [`crate::parts::router_commands`], which are disabled until a command enables them.
-fn documentation_routes(conf: &RouterConfig) -> String {
-    [documentation_route(conf, 4, PREFIX4), documentation_route(conf, 6, PREFIX6)].concat()
+fn render_documentation_routes(conf: &RouterConfig) -> String {
+    [render_documentation_route(conf, 4, PREFIX4), render_documentation_route(conf, 6, PREFIX6)].concat()
 }
 
-fn documentation_route(conf: &RouterConfig, version: u8, prefix: &str) -> String {
+fn render_documentation_route(conf: &RouterConfig, version: u8, prefix: &str) -> String {
     // A standard community has room for 16 bits.
     let asn = conf.asn & 0xffff;
     format!(
@@ -100,18 +102,18 @@ fn documentation_route(conf: &RouterConfig, version: u8, prefix: &str) -> String
     )
 }
 
-fn channels(neighbor: &Neighbor) -> String {
-    neighbor.families.iter().map(|family| channel(neighbor, *family)).collect()
+fn render_channels(neighbor: &Neighbor) -> String {
+    neighbor.families.iter().map(|family| render_channel(neighbor, *family)).collect()
 }
 
 /// The import and export policy for one address family.
-fn channel(neighbor: &Neighbor, family: Family) -> String {
+fn render_channel(neighbor: &Neighbor, family: Family) -> String {
     match family {
         Family::V4 => {
-            let extended = if neighbor.extended_next_hop { "extended next hop on;" } else { "" };
-            let learned = if neighbor.transit { "source = RTS_BGP || " } else { "" };
-            let exported = format!("{learned}proto = \"flood\" || proto = \"documentation4\"");
-            format!("ipv4 {{ import filter last_choice; export where {exported}; {extended} }};\n")
+            let extended_next_hop = if neighbor.extended_next_hop { "extended next hop on;" } else { "" };
+            let learned_routes = if neighbor.transit { "source = RTS_BGP || " } else { "" };
+            let exported = format!("{learned_routes}proto = \"flood\" || proto = \"documentation4\"");
+            format!("ipv4 {{ import filter last_choice; export where {exported}; {extended_next_hop} }};\n")
         }
         Family::V6 => "ipv6 { import filter last_choice; export where proto = \"documentation6\"; };\n".to_owned(),
     }

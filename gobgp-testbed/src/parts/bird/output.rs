@@ -22,7 +22,7 @@ pub(super) fn parse_count(output: &str) -> Result<usize> {
 /// `BGP.<attribute>: <value>`. Only the first heading has the prefix. Routes from other protocols are skipped.
 pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<BgpPath>> {
     let mut paths: Vec<BgpPath> = Vec::new();
-    let mut best = false;
+    let mut is_best = false;
     let mut current_prefix = "";
     for line in output.lines() {
         if let Some((heading, rest)) = line.split_once(" [")
@@ -30,7 +30,7 @@ pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<BgpPath>> {
         {
             let network = heading.split_whitespace().next().filter(|token| token.contains('/'));
             current_prefix = network.unwrap_or(current_prefix);
-            best = flags.trim_start().starts_with('*');
+            is_best = flags.trim_start().starts_with('*');
         }
 
         let Some((name, value)) = line.trim().split_once(':') else { continue };
@@ -39,14 +39,14 @@ pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<BgpPath>> {
             // The origin is the first attribute of every BGP route.
             paths.push(BgpPath {
                 prefix: prefix.to_owned(),
-                // A later line sets it.
+                // This is a placeholder until the line `BGP.next_hop`, which follows the origin.
                 next_hop: IpAddr::from([0, 0, 0, 0]),
                 as_path: Vec::new(),
                 origin: Origin::from_name(value)?,
                 med: None,
                 local_pref: None,
                 communities: BTreeSet::new(),
-                best,
+                best: is_best,
             });
         }
 

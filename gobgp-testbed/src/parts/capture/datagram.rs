@@ -31,15 +31,17 @@ impl Capture {
     /// # Errors
     /// As [`Capture::events`].
     pub fn datagrams(&self) -> Result<Vec<Datagram>> {
-        let file = self.bytes()?;
-        Ok(frames(&file)?
-            .into_iter()
-            .filter_map(|(timestamp, frame)| datagram(clock::from_wall(timestamp), frame))
-            .collect())
+        let file = self.read_file()?;
+        let mut datagrams = Vec::new();
+        for (timestamp, frame) in frames(&file)? {
+            datagrams.extend(parse_datagram(clock::from_wall(timestamp), frame));
+        }
+        Ok(datagrams)
     }
 }
 
-fn datagram(at: Duration, frame: &[u8]) -> Option<Datagram> {
+/// Returns `None` unless the frame carries UDP over IPv4.
+fn parse_datagram(at: Duration, frame: &[u8]) -> Option<Datagram> {
     const UDP: u8 = 17;
     const DESTINATION_PORT_OFFSET: usize = 2;
 
@@ -71,6 +73,6 @@ mod tests {
         };
         let at = Duration::from_secs(1);
         let expected = Datagram { at, from: [10, 77, 0, 11].into(), to: [10, 78, 0, 1].into(), port: 4784, ttl: 62 };
-        assert_eq!([17, 6].map(|protocol| datagram(at, &frame(protocol))), [Some(expected), None]);
+        assert_eq!([17, 6].map(|protocol| parse_datagram(at, &frame(protocol))), [Some(expected), None]);
     }
 }

@@ -105,6 +105,7 @@ pub(super) struct Segment<'a> {
     pub flags: u8,
     /// The header and the payload.
     pub bytes: &'a [u8],
+    /// The payload alone.
     pub data: &'a [u8],
 }
 

@@ -16,6 +16,7 @@ pub(super) fn start(host: &Host, pool: (u8, u8)) -> Result<Server> {
     let leases = create_empty(host, "dnsmasq.leases")?;
     let process = host.spawn("dnsmasq", &program, |command| {
         command.args(["--keep-in-foreground", "--log-facility=-", "--log-dhcp", "--conf-file=/dev/null", "--port=0"]);
+        // Option T1 makes clients renew after three seconds. `--pid-file` without a path turns that file off.
         command.args(["--user=root", "--dhcp-authoritative", "--dhcp-option-force=option:T1,3", "--pid-file"]);
         command.arg(format!("--interface={}", Net::Data.device()));
         command.arg(format!("--dhcp-range={},{},2m", Net::Data.v4(first), Net::Data.v4(last)));
@@ -25,7 +26,7 @@ pub(super) fn start(host: &Host, pool: (u8, u8)) -> Result<Server> {
     Ok(Server { kind: Kind::Dnsmasq, processes: vec![process], lease_files: vec![leases] })
 }
 
-/// One line per lease: expiry, client, address and host name.
+/// Returns the leased addresses. The file has one line per lease: expiry, client, address and host name.
 pub(super) fn parse_leases(text: &str) -> Vec<IpAddr> {
     let third_columns = text.lines().filter_map(|line| line.split_whitespace().nth(2));
     third_columns.filter_map(|address| address.parse().ok()).collect()

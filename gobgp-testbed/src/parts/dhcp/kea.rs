@@ -36,6 +36,7 @@ struct Subnet {
     /// 4 or 6, as in the names of Kea's programs and settings.
     family: u8,
     network: String,
+    /// The range of addresses to lease, in the form `first - last`.
     pool: String,
     /// A top-level setting that only this family has.
     setting: (&'static str, Value),
@@ -66,13 +67,13 @@ pub(super) fn start(host: &Host, pool: (u8, u8), mode: Mode) -> Result<Server> {
     for subnet in subnets {
         let family = subnet.family;
         let lease_file = create_empty(host, &format!("kea{family}.leases"))?;
-        processes.push(spawn(host, family, &config(subnet, mode, &lease_file))?);
+        processes.push(spawn(host, family, &render_config(subnet, mode, &lease_file))?);
         lease_files.push(lease_file);
     }
     Ok(Server { kind: Kind::Kea, processes, lease_files })
 }
 
-fn config(subnet: Subnet, mode: Mode, lease_file: &Path) -> Value {
+fn render_config(subnet: Subnet, mode: Mode, lease_file: &Path) -> Value {
     let Subnet { family, network, pool, setting: (name, value) } = subnet;
     let settings = json!({
         "interfaces-config": {"interfaces": [Net::Data.device()]},
@@ -105,16 +106,16 @@ pub(super) fn parse_leases(text: &str) -> Vec<IpAddr> {
     let mut lines = text.lines();
     let columns = lines.next().unwrap_or_default().split(',');
 
-    let mut active = BTreeMap::new();
+    let mut is_active_by_address = BTreeMap::new();
     for line in lines {
         let row: BTreeMap<&str, &str> = columns.clone().zip(line.split(',')).collect();
         let Some(Ok(address)) = row.get("address").map(|address| address.parse()) else { continue };
         // State 0 is an assigned lease. A lifetime of 0 records its deletion.
         let is_active = row.get("state") == Some(&"0") && row.get("valid_lifetime") != Some(&"0");
-        active.insert(address, is_active);
+        is_active_by_address.insert(address, is_active);
     }
-    active.retain(|_, is_active| *is_active);
-    active.into_keys().collect()
+    is_active_by_address.retain(|_, is_active| *is_active);
+    is_active_by_address.into_keys().collect()
 }
 
 #[cfg(test)]

@@ -8,12 +8,14 @@ use crate::parts::router::{Family, Neighbor, RouterConfig};
 /// The number of paths for ECMP.
 const MAX_PATHS: u8 = 8;
 
+/// Renders `zebra.conf`, in which next hops may resolve through the default route.
 pub(super) fn zebra(conf: &RouterConfig) -> String {
     let no_batching = if conf.no_zebra_batching { "zebra work-queue 0\n" } else { "" };
     format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{no_batching}")
 }
 
-/// Each neighbor with BFD has its own profile, which is named after its index: `n0`, `n1` and so on.
+/// Renders `bfdd.conf`. Each neighbor with BFD has its own profile, which is named after its index: `n0`, `n1` and so
+/// on.
 pub(super) fn bfdd(conf: &RouterConfig) -> String {
     let mut text = "log stdout\nlog timestamp precision 3\ndebug bfd peer\nbfd\n".to_owned();
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
@@ -27,6 +29,7 @@ pub(super) fn bfdd(conf: &RouterConfig) -> String {
     text + "exit\n"
 }
 
+/// Renders `bgpd.conf`, or adds logging to the configuration's literal text.
 pub(super) fn bgpd(conf: &RouterConfig) -> String {
     if let Some(text) = &conf.text {
         return format!("log stdout\n{text}");
@@ -38,7 +41,7 @@ pub(super) fn bgpd(conf: &RouterConfig) -> String {
     );
 
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
-        text += &neighbor_lines(conf, index, neighbor);
+        text += &render_neighbor(conf, index, neighbor);
     }
 
     let paths = if conf.multipath { MAX_PATHS } else { 1 };
@@ -54,7 +57,7 @@ pub(super) fn bgpd(conf: &RouterConfig) -> String {
 }
 
 /// A neighbor's lines in the `router bgp` section.
-fn neighbor_lines(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> String {
+fn render_neighbor(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> String {
     let peer = format!(" neighbor {}", neighbor_name(neighbor));
     let mut text = String::new();
     if neighbor.interface.is_some() {

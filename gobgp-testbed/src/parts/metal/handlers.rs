@@ -26,7 +26,9 @@ pub(super) struct Request {
     pub(super) method: String,
     /// The path and query, relative to the API's base path.
     pub(super) path: String,
+    /// The value of the `X-Auth-Token` header, or an empty string.
     pub(super) token: String,
+    /// Null if the body is empty or not JSON.
     pub(super) body: Value,
 }
 
@@ -59,20 +61,20 @@ pub(super) fn handle(state: &mut Value, request: &Request) -> Result<Response> {
     let project = state.pointer("/project/id").and_then(Value::as_str).context("the state has no project")?.to_owned();
     Ok(match (request.method.as_str(), parts.as_slice()) {
         ("GET", ["projects"]) => {
-            Response::ok(page("projects", vec![state.get("project").cloned().unwrap_or_default()], query))
+            Response::ok(paginate("projects", vec![state.get("project").cloned().unwrap_or_default()], query))
         }
         ("GET", ["projects", id, "devices"]) if *id == project => {
-            Response::ok(page("devices", list(state, "devices"), query))
+            Response::ok(paginate("devices", copy_list(state, "devices"), query))
         }
         ("GET", ["projects", id, "ips"]) if *id == project => {
-            Response::ok(page("ip_addresses", blocks(state, query), query))
+            Response::ok(paginate("ip_addresses", list_blocks(state, query), query))
         }
-        ("GET", ["devices", id]) => find_by_id(list(state, "devices"), id),
+        ("GET", ["devices", id]) => find_by_id(copy_list(state, "devices"), id),
         ("GET", ["devices", id, "bgp", "neighbors"]) => {
-            let known = state.get("neighbors").and_then(|by_device| by_device.get(id)).cloned();
-            Response::ok(json!({"bgp_neighbors": known.unwrap_or_else(|| json!([]))}))
+            let neighbors = state.get("neighbors").and_then(|by_device| by_device.get(id)).cloned();
+            Response::ok(json!({"bgp_neighbors": neighbors.unwrap_or_else(|| json!([]))}))
         }
-        ("GET", ["ips", id]) => find_by_id(list(state, "assignments"), id),
+        ("GET", ["ips", id]) => find_by_id(copy_list(state, "assignments"), id),
         ("POST", ["devices", id, "ips"]) => assign(state, id, &request.body)?,
         ("DELETE", ["ips", id]) => unassign(state, id),
         _ => not_found(),
@@ -88,7 +90,7 @@ fn not_found() -> Response {
 }
 
 /// A copy of one of the state's lists.
-fn list(state: &Value, key: &str) -> Vec<Value> {
+fn copy_list(state: &Value, key: &str) -> Vec<Value> {
     state.get(key).and_then(Value::as_array).cloned().unwrap_or_default()
 }
 
@@ -101,19 +103,20 @@ fn find_by_id(items: Vec<Value>, id: &str) -> Response {
 }
 
 /// One page of a list, with its pagination metadata.
-fn page(key: &str, items: Vec<Value>, query: &str) -> Value {
-    let page_size = number_in(query, "per_page").unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE);
-    let current = number_in(query, "page").unwrap_or(1).max(1);
+fn paginate(key: &str, items: Vec<Value>, query: &str) -> Value {
+    let page_size = query_number(query, "per_page").unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE);
+    let current_page = query_number(query, "page").unwrap_or(1).max(1);
     let total = items.len();
-    let last = total.div_ceil(page_size).max(1);
+    let last_page = total.div_ceil(page_size).max(1);
 
-    let items: Vec<Value> = items.into_iter().skip((current - 1) * page_size).take(page_size).collect();
-    let next = (current < last).then(|| json!({"href": format!("?page={}", current + 1)}));
-    json!({key: items, "meta": {"current_page": current, "last_page": last, "total": total, "next": next}})
+    let items: Vec<Value> = items.into_iter().skip((current_page - 1) * page_size).take(page_size).collect();
+    let next =
+        if current_page < last_page { json!({"href": format!("?page={}", current_page + 1)}) } else { Value::Null };
+    json!({key: items, "meta": {"current_page": current_page, "last_page": last_page, "total": total, "next": next}})
 }
 
 /// The value of a numeric query parameter.
-fn number_in(query: &str, name: &str) -> Option<usize> {
+fn query_number(query: &str, name: &str) -> Option<usize> {
     query.split('&').find_map(|pair| {
         let value = pair.strip_prefix(name)?.strip_prefix('=')?;
         value.parse().ok()
@@ -121,10 +124,10 @@ fn number_in(query: &str, name: &str) -> Option<usize> {
 }
 
 /// The reserved blocks. Their assignments are only references unless the query includes them.
-fn blocks(state: &Value, query: &str) -> Vec<Value> {
+fn list_blocks(state: &Value, query: &str) -> Vec<Value> {
     let is_expanded = query.contains("include=assignments");
-    let assignments = list(state, "assignments");
-    let mut blocks = list(state, "blocks");
+    let assignments = copy_list(state, "assignments");
+    let mut blocks = copy_list(state, "blocks");
     for block in &mut blocks {
         let id = block.get("id").cloned().unwrap_or_default();
         let in_block = assignments.iter().filter(|assignment| assignment.get("block") == Some(&id));
@@ -145,16 +148,16 @@ fn blocks(state: &Value, query: &str) -> Vec<Value> {
 
 /// Assigns an address to a device, unless it is already assigned.
 fn assign(state: &mut Value, device: &str, body: &Value) -> Result<Response> {
-    if !list(state, "devices").iter().any(|item| field_is(item, "id", device)) {
+    if !copy_list(state, "devices").iter().any(|item| field_is(item, "id", device)) {
         return Ok(not_found());
     }
     let Some(address) = body.get("address").and_then(Value::as_str).map(str::to_owned) else {
         return Ok(unprocessable("address is missing"));
     };
-    let Some(block) = list(state, "blocks").into_iter().find(|block| covers(block, &address)) else {
+    let Some(block) = copy_list(state, "blocks").into_iter().find(|block| block_contains(block, &address)) else {
         return Ok(unprocessable("address is not in a reserved block of this project"));
     };
-    if list(state, "assignments").iter().any(|item| field_is(item, "address", &address)) {
+    if copy_list(state, "assignments").iter().any(|item| field_is(item, "address", &address)) {
         return Ok(unprocessable("address is already assigned"));
     }
 
@@ -177,7 +180,7 @@ fn assign(state: &mut Value, device: &str, body: &Value) -> Result<Response> {
 }
 
 /// Whether a block contains an address. A test block is either a single address or a network that ends with `.0`.
-fn covers(block: &Value, address: &str) -> bool {
+fn block_contains(block: &Value, address: &str) -> bool {
     let network = block.text_at("/network");
     let is_single_address = block.get("cidr").and_then(Value::as_u64).is_none_or(|cidr| cidr == 32 || cidr == 128);
     if is_single_address { network == address } else { address.starts_with(network.trim_end_matches('0')) }
@@ -186,9 +189,9 @@ fn covers(block: &Value, address: &str) -> bool {
 /// Deletes an assignment. The real API also releases reservations at this path, which vipcast must never do.
 fn unassign(state: &mut Value, id: &str) -> Response {
     let Some(items) = state.get_mut("assignments").and_then(Value::as_array_mut) else { return not_found() };
-    let before = items.len();
+    let count_before = items.len();
     items.retain(|item| !field_is(item, "id", id));
-    if items.len() < before { Response { status: 204, body: Value::Null } } else { not_found() }
+    if items.len() < count_before { Response { status: 204, body: Value::Null } } else { not_found() }
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ const BASE_PATH: &str = "/metal/v1";
 
 /// The state that all connections share.
 struct Shared {
+    /// The directory of the state and fault files.
     dir: PathBuf,
     /// How often each fault was injected, by its JSON text. This lock also guards the state file.
     fault_counts: Mutex<BTreeMap<String, u64>>,
@@ -61,17 +62,17 @@ pub fn helper(dir: &str, certificate: &str, key: &str, port: &str) -> Result<()>
 /// Answers the requests on one connection, and prints a line for each.
 fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Result<()> {
     stream.set_nodelay(true)?;
-    let from = stream.peer_addr()?.ip().to_string();
+    let client_address = stream.peer_addr()?.ip().to_string();
     let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(config)?, stream));
     while let Some(request) = read_request(&mut stream)? {
         let request_line = format!("{} {BASE_PATH}{}", request.method, request.path);
-        let fault = shared.next_injection(&from, &request_line)?;
+        let fault = shared.take_injection(&client_address, &request_line)?;
         if let Some(Injection::Delay(delay)) = fault {
-            println!("late {from} {request_line}");
+            println!("late {client_address} {request_line}");
             thread::sleep(delay);
         }
         if fault == Some(Injection::Disconnect) {
-            println!("{from} {request_line} cut");
+            println!("{client_address} {request_line} cut");
             return Ok(());
         }
 
@@ -80,7 +81,7 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Resul
         } else {
             shared.handle(&request)?
         };
-        println!("{from} {request_line} {}", response.status);
+        println!("{client_address} {request_line} {}", response.status);
 
         stream.get_mut().write_all(encode_response(&response, fault.as_ref()).as_bytes())?;
         stream.get_mut().flush()?;
@@ -148,22 +149,22 @@ impl Shared {
         let _guard = self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner);
         let file = self.dir.join(STATE_FILE);
         let mut state = read_json(&file)?;
-        let before = state.clone();
-        let result = handle(&mut state, request)?;
-        if state != before {
-            let new = self.dir.join("new-state");
-            fs::write(&new, state.to_string())?;
-            fs::rename(new, file)?;
+        let state_before = state.clone();
+        let response = handle(&mut state, request)?;
+        if state != state_before {
+            let temporary_file = self.dir.join("new-state");
+            fs::write(&temporary_file, state.to_string())?;
+            fs::rename(temporary_file, file)?;
         }
-        Ok(result)
+        Ok(response)
     }
 
     /// The effect of the first fault that applies to this request, which counts toward that fault's limit.
-    fn next_injection(&self, from: &str, request_line: &str) -> Result<Option<Injection>> {
+    fn take_injection(&self, client_address: &str, request_line: &str) -> Result<Option<Injection>> {
         let mut fault_counts = self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner);
         let faults = read_json(&self.dir.join(FAULTS_FILE))?;
         for fault in faults.as_array().into_iter().flatten() {
-            if !applies_to(fault, from, request_line) {
+            if !applies_to(fault, client_address, request_line) {
                 continue;
             }
             let count = fault_counts.entry(fault.to_string()).or_default();

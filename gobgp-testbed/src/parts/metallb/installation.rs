@@ -33,9 +33,10 @@ pub enum Crds {
 pub struct Installation {
     /// An administrator's client.
     pub api: Api,
+    /// An administrator's kubeconfig, for kubectl and MetalLB's controller.
     kubeconfig: PathBuf,
-    /// The API paths of the roles and bindings of [`USER`].
-    permissions: Vec<String>,
+    /// The API paths of the roles and bindings of [`USER`]. Empty until [`Installation::spec`] first grants them.
+    permission_paths: Vec<String>,
 }
 
 impl Installation {
@@ -54,7 +55,7 @@ impl Installation {
             let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
             api.merge(&format!("{}/status", object_path(&node)?), &json!({"status": status}))?;
         }
-        Ok(Self { api, kubeconfig: cluster.admin_kubeconfig(1)?, permissions: Vec::new() })
+        Ok(Self { api, kubeconfig: cluster.admin_kubeconfig(1)?, permission_paths: Vec::new() })
     }
 
     /// Like [`Installation::without_crds`], and installs these CRDs.
@@ -76,7 +77,7 @@ impl Installation {
             Crds::Metallb => {
                 self.kubectl(&format!("apply --server-side -f {}", paths::cached("metallb-crds")?.display()))?;
             }
-            Crds::Vipcast => self.manifest(&["crds"])?.iter().try_for_each(|crd| self.api.apply(crd))?,
+            Crds::Vipcast => self.generate_manifests(&["crds"])?.iter().try_for_each(|crd| self.api.apply(crd))?,
         }
         self.wait_crds_served()
     }
@@ -127,7 +128,7 @@ impl Installation {
     }
 
     /// The objects that `vipcast manifest` prints with these arguments.
-    fn manifest(&self, args: &[&str]) -> Result<Vec<Value>> {
+    fn generate_manifests(&self, args: &[&str]) -> Result<Vec<Value>> {
         let yaml = self.api.host.exec(paths::vipcast()?, &[&["manifest"], args].concat())?;
         Ok(serde_saphyr::from_multiple(&yaml)?)
     }
@@ -137,13 +138,15 @@ impl Installation {
     /// # Errors
     /// If there is no such node, or the permissions cannot be granted.
     pub fn spec(&mut self, cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
-        if self.permissions.is_empty() {
+        if self.permission_paths.is_empty() {
             self.grant_permissions()?;
         }
 
         let node = cluster.site.node(number)?;
         let kubeconfig = node.file("metallb-mode.conf");
-        cluster.pki.kubeconfig(&kubeconfig, &cluster.api(number)?.server, &cluster.pki.client(USER, None)?)?;
+        let server = cluster.api(number)?.server;
+        let certificate = cluster.pki.client(USER, None)?;
+        cluster.pki.kubeconfig(&kubeconfig, &server, &certificate)?;
         let spec = VipcastSpec::manager().flag("metallbNamespace", NAMESPACE).flag("nodeName", node.name());
         Ok(spec.flag("k8sConfigPath", kubeconfig.display()))
     }
@@ -152,7 +155,7 @@ impl Installation {
     ///
     /// The roles are renamed, because other scenarios rely on kube-vip's role of the same name.
     fn grant_permissions(&mut self) -> Result<()> {
-        let mut objects = self.manifest(&["rbac", "--metallbNamespace", NAMESPACE])?;
+        let mut objects = self.generate_manifests(&["rbac", "--metallbNamespace", NAMESPACE])?;
         objects.retain(|object| object.get("kind").is_some_and(|kind| kind != "ServiceAccount"));
         for mut object in objects {
             for pointer in ["/metadata/name", "/roleRef/name"] {
@@ -164,7 +167,7 @@ impl Installation {
                 *subjects = json!([{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": USER}]);
             }
             self.api.apply(&object)?;
-            self.permissions.push(object_path(&object)?);
+            self.permission_paths.push(object_path(&object)?);
         }
         Ok(())
     }
@@ -192,6 +195,8 @@ impl Installation {
         (1..=3).map(|number| spawn_speaker(cluster, number)).collect()
     }
 
+    /// Creates a Pod with the status of one that runs on node `number`.
+    ///
     /// MetalLB's programs read their own Pod, and the speakers find each other by the label `app`.
     fn create_pod(&self, name: &str, app: &str, number: u8) -> Result<()> {
         let account = json!({"name": "default", "namespace": NAMESPACE});
@@ -209,7 +214,7 @@ impl Installation {
         for resource in ["pods", "secrets", "events"] {
             self.api.delete(&format!("/api/v1/namespaces/{NAMESPACE}/{resource}"))?;
         }
-        self.permissions.iter().try_for_each(|path| self.api.delete(path))?;
+        self.permission_paths.iter().try_for_each(|path| self.api.delete(path))?;
         self.delete_crds().context("failed to delete the CRDs")
     }
 }

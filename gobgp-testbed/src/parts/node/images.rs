@@ -41,8 +41,8 @@ pub fn import(dir: &Path, images: &[fn(&Path) -> Result<PathBuf>], nodes: &[&Nod
 pub fn kubernetes_images_with_iptables(dir: &Path) -> Result<PathBuf> {
     let program = paths::debian("/usr/sbin/xtables-nft-multi", "iptables")?;
     let root = dir.join("kubernetes");
-    let package = capture(Command::new("dpkg").args(["--listfiles", "iptables"]))?;
-    let extensions = package.lines().filter(|file| file.contains("/xtables/"));
+    let package_files = capture(Command::new("dpkg").args(["--listfiles", "iptables"]))?;
+    let extensions = package_files.lines().filter(|file| file.contains("/xtables/"));
     // The `statistic` extension, which balances over several endpoints, also needs libm.
     let statistic = extensions.clone().find(|file| file.contains("statistic")).context("iptables has no extensions")?;
     let libraries = [libraries(&program), libraries(Path::new(statistic))].concat();
@@ -64,7 +64,7 @@ pub fn kubernetes_images_with_iptables(dir: &Path) -> Result<PathBuf> {
 pub fn busybox_image(dir: &Path) -> Result<PathBuf> {
     let root = dir.join("busybox");
     copy_into(&root, &paths::debian("/bin/busybox", "busybox-static")?, "/busybox")?;
-    archive(&root, "/busybox", &[BUSYBOX])
+    pack_image(&root, "/busybox", &[BUSYBOX])
 }
 
 /// One image with all Kubernetes components, tagged with every name that kubeadm requests.
@@ -75,9 +75,9 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
     let kubeadm = paths::cached("kubeadm")?;
     // Without a version, kubeadm would look up the latest release on the internet.
     let version = capture(Command::new(&kubeadm).args(["version", "-o", "short"]))?;
-    let listed =
+    let image_list =
         capture(Command::new(kubeadm).args(["config", "images", "list", "--kubernetes-version", version.trim()]))?;
-    let names: Vec<&str> = listed.lines().chain(["registry.k8s.io/pause:latest"]).collect();
+    let names: Vec<&str> = image_list.lines().chain(["registry.k8s.io/pause:latest"]).collect();
 
     let root = dir.join("kubernetes");
     let programs = root.join("usr/local/bin");
@@ -85,7 +85,7 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
     for applet in ["etcd", "kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "pause"] {
         symlink("kubernetes", programs.join(applet))?;
     }
-    archive(&root, "/usr/local/bin/pause", &names)
+    pack_image(&root, "/usr/local/bin/pause", &names)
 }
 
 /// An image of the vipcast under test, with the name used in the documentation.
@@ -101,7 +101,7 @@ pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
     copy_into(&root, &program, "/vipcast")?;
     capture(Command::new("strip").arg(root.join("vipcast")))?;
     fs::hard_link(root.join("vipcast"), root.join("kube-vip"))?;
-    archive(&root, "/kube-vip", &["docker.io/library/vipcast:0.1.0"])
+    pack_image(&root, "/kube-vip", &["docker.io/library/vipcast:0.1.0"])
 }
 
 fn copy_into(root: &Path, file: &Path, target: &str) -> Result<()> {
@@ -112,7 +112,7 @@ fn copy_into(root: &Path, file: &Path, target: &str) -> Result<()> {
 }
 
 /// Converts a root directory into an image archive in `podman save` format, named after the directory.
-fn archive(root: &Path, entry: &str, names: &[&str]) -> Result<PathBuf> {
+fn pack_image(root: &Path, entrypoint: &str, names: &[&str]) -> Result<PathBuf> {
     let image = root.with_extension("image");
     let archive = root.with_extension("tar");
     fs::create_dir_all(&image)?;
@@ -125,7 +125,7 @@ fn archive(root: &Path, entry: &str, names: &[&str]) -> Result<PathBuf> {
     let architecture = capture(Command::new("dpkg").arg("--print-architecture"))?;
     let config = json!({
         "architecture": architecture.trim(), "os": "linux",
-        "config": {"Entrypoint": [entry], "Env": ["PATH=/usr/local/bin"]},
+        "config": {"Entrypoint": [entrypoint], "Env": ["PATH=/usr/local/bin"]},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
     });
     fs::write(image.join("config.json"), config.to_string())?;

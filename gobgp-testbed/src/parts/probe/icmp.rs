@@ -37,6 +37,7 @@ pub fn helper(target: IpAddr, interval: Duration) -> Result<()> {
     };
     let mut socket = Socket::new(domain, Type::RAW, Some(protocol))?;
     let sender = socket.try_clone()?;
+    // A raw socket also receives the replies to other probes on this host. The identifier tells them apart.
     let id = u16::try_from(std::process::id() & 0xffff)?;
     thread::spawn(move || send_requests(&sender, target, id, interval));
 
@@ -50,9 +51,8 @@ pub fn helper(target: IpAddr, interval: Duration) -> Result<()> {
             other => other?,
         };
         let received = clock::now().as_nanos();
-        if let Some(Echo { sent, ttl, sequence }) =
-            packet.get(..length).and_then(|bytes| parse_reply(bytes, target, id))
-        {
+        let reply = packet.get(..length).and_then(|bytes| parse_reply(bytes, target, id));
+        if let Some(Echo { sent, ttl, sequence }) = reply {
             // Unbuffered, so that readers see each line immediately.
             writeln!(std::io::stdout(), "{sent} {received} {ttl} {sequence}")?;
         }
@@ -60,14 +60,14 @@ pub fn helper(target: IpAddr, interval: Duration) -> Result<()> {
 }
 
 fn send_requests(socket: &Socket, target: IpAddr, id: u16, interval: Duration) {
-    let to = SocketAddr::new(target, 0).into();
-    let mut next = clock::now();
+    let destination = SocketAddr::new(target, 0).into();
+    let mut next_send_at = clock::now();
     for sequence in (0..=u16::MAX).cycle() {
         let sent = u64::try_from(clock::now().as_nanos()).unwrap_or(u64::MAX);
         // A request that cannot be sent counts as lost.
-        let _ = socket.send_to(&echo_request(target, id, sequence, sent), &to);
-        next += interval;
-        sleep(next.saturating_sub(clock::now()));
+        let _ = socket.send_to(&echo_request(target, id, sequence, sent), &destination);
+        next_send_at += interval;
+        sleep(next_send_at.saturating_sub(clock::now()));
     }
 }
 
@@ -101,7 +101,7 @@ fn internet_checksum(bytes: &[u8]) -> [u8; 2] {
 struct Echo {
     /// The send time of the request, in nanoseconds since boot.
     sent: u64,
-    /// Always 0 for IPv6.
+    /// The TTL of an IPv4 reply. It is 0 for IPv6, whose raw sockets do not deliver the IP header.
     ttl: u8,
     sequence: u16,
 }

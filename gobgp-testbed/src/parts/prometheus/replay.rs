@@ -23,11 +23,12 @@ pub fn wait_alert(nodes: &[Host], alert: &str, label: &str, values: &[&str], wit
     let cases = host.file("scraped-case.json");
     std::fs::write(&rules, RULES)?;
 
-    let sample = |value| json!({"labels": format!("{{{label}=\"{value}\"}}"), "value": 1});
+    let expected_samples: Vec<Value> =
+        values.iter().map(|value| json!({"labels": format!("{{{label}=\"{value}\"}}"), "value": 1})).collect();
     let expectation = json!({
         "expr": format!("group by ({label}) (ALERTS{{alertname=\"{alert}\", alertstate=\"firing\"}})"),
         "eval_time": format!("{FAULT_MINUTES}m"),
-        "exp_samples": values.iter().map(sample).collect::<Vec<_>>(),
+        "exp_samples": expected_samples,
     });
     wait::until(&format!("{alert} to fire for {values:?}"), within, || {
         let mut series = Vec::new();
@@ -44,18 +45,18 @@ pub fn wait_alert(nodes: &[Host], alert: &str, label: &str, values: &[&str], wit
 /// A node's metrics as constant series for promtool, with the instance `NAME:2112`.
 fn scrape(node: &Host) -> Result<Vec<Value>> {
     let page = node.exec("curl", &["-sSf", "--max-time", "10", "http://127.0.0.1:2112/metrics"])?;
-    let target = format!("job=\"vipcast\",instance=\"{}:2112\"", node.name());
-    let mut all = Vec::new();
+    let target_labels = format!("job=\"vipcast\",instance=\"{}:2112\"", node.name());
+    let mut input_series = Vec::new();
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     // Prometheus itself adds the `up` series and the target labels to a scrape.
     for line in samples.chain(["up 1"]) {
         let (series, value) = line.rsplit_once(' ').with_context(|| format!("{line:?} is not a sample"))?;
         let series = match series.split_once('{') {
-            Some((name, labels)) => format!("{name}{{{target},{labels}"),
-            None => format!("{series}{{{target}}}"),
+            Some((name, labels)) => format!("{name}{{{target_labels},{labels}"),
+            None => format!("{series}{{{target_labels}}}"),
         };
         let values = [value; FAULT_MINUTES + 1].join(" ");
-        all.push(json!({"series": series, "values": values}));
+        input_series.push(json!({"series": series, "values": values}));
     }
-    Ok(all)
+    Ok(input_series)
 }

@@ -18,11 +18,11 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 /// # Errors
 /// Never; it runs until the process is killed.
 pub fn run_probe(target: IpAddr, interval: Duration) -> Result<()> {
-    let mut next = clock::now();
+    let mut next_start_at = clock::now();
     loop {
         thread::spawn(move || probe_once(target));
-        next += interval;
-        sleep(next.saturating_sub(clock::now()));
+        next_start_at += interval;
+        sleep(next_start_at.saturating_sub(clock::now()));
     }
 }
 
@@ -72,29 +72,31 @@ fn read_until_closed(stream: &mut TcpStream) -> String {
 }
 
 /// The result of [`connect`].
-struct Connection {
-    /// When the TCP handshake completed.
+struct ConnectAttempt {
+    /// When the TCP handshake completed, or `None` if it failed.
     connected: Option<Duration>,
     /// The stream and the server's name.
     result: Result<(TcpStream, String)>,
 }
 
 /// Connects, selects a traffic pattern and reads the server's name.
-fn connect(target: IpAddr, selector: &[u8]) -> Connection {
+fn connect(target: IpAddr, selector: &[u8]) -> ConnectAttempt {
     match TcpStream::connect_timeout(&SocketAddr::new(target, PORT), TIMEOUT) {
         Ok(stream) => {
             let connected = Some(clock::now());
             let result = request_name(stream, selector).map_err(|error| anyhow!(describe_error(&error)));
-            Connection { connected, result }
+            ConnectAttempt { connected, result }
         }
-        Err(error) => Connection { connected: None, result: Err(anyhow!("connect: {}", describe_error(&error))) },
+        Err(error) => ConnectAttempt { connected: None, result: Err(anyhow!("connect: {}", describe_error(&error))) },
     }
 }
 
+/// Sends the byte that selects the traffic pattern, and reads the line with the server's name.
 fn request_name(mut stream: TcpStream, selector: &[u8]) -> std::io::Result<(TcpStream, String)> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(selector)?;
 
+    // Read byte by byte, so that the data after the name stays in the stream.
     let mut name = String::new();
     while !name.ends_with('\n') {
         let mut byte = [0];
