@@ -65,7 +65,7 @@ const PURE: &[&str] = &[
     "src/controller/ipam/pool.rs",
     "src/controller/ipam/pools.rs",
     "src/controller/ipam/record.rs",
-    "src/controller/ipam/usage",
+    "src/controller/ipam/usage/metrics.rs",
     "src/controller/ipam/usage.rs",
     "src/controller/metallb/advertisements.rs",
     "src/controller/metallb/bfd.rs",
