@@ -123,7 +123,7 @@ fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, store: Option<&
     // A backend that leads back to a load balancer would forward connections in a loop.
     for server in servers {
         let Some((host, backend_port)) = split_host_port(server) else { continue };
-        if host.parse::<IpAddr>().is_ok_and(|address| vips::is_configured(reader, address)) {
+        if host.parse::<IpAddr>().is_ok_and(|address| vips::is_forbidden_target(reader, address)) {
             return Some(format!("has the backend {server}, which is a VIP; use the servers' own addresses"));
         }
         if !at_vips && backend_port == *port && is_self_or_member(reader, host, store) {

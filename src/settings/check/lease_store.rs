@@ -96,7 +96,7 @@ fn parse_endpoints(reader: &mut Reader<'_>, scheme: &str) -> Validated<Vec<Strin
     }
 
     let addresses: Vec<IpAddr> = endpoints.iter().filter_map(|endpoint| endpoint_address(endpoint)).collect();
-    if let Some(vip) = addresses.iter().find(|address| vips::is_configured(reader, **address)) {
+    if let Some(vip) = addresses.iter().find(|address| vips::is_forbidden_target(reader, **address)) {
         let text =
             format!("{vip} is the VIP, which is unreachable until a leader is elected; use etcd's own addresses");
         return reader.reject(&ETCD_ENDPOINTS, text);

@@ -93,6 +93,13 @@ pub(super) fn is_configured(reader: &Reader<'_>, address: IpAddr) -> bool {
     lists.into_iter().flat_map(listed).any(|entry| control_plane_vip(entry) == Ok(Vip::new(address)))
 }
 
+/// Whether `address` is a VIP that must not be a backend or an etcd endpoint.
+///
+/// A link-local VIP is exempt: released configurations may use it there, and they must still start.
+pub(super) fn is_forbidden_target(reader: &Reader<'_>, address: IpAddr) -> bool {
+    is_configured(reader, address) && !is_ipv4_link_local(address)
+}
+
 /// The control-plane VIPs that another process manages. Services must not use them.
 pub(super) fn externally_managed(reader: &mut Reader<'_>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();

@@ -106,7 +106,7 @@ fn offline_checks_accept_a_provider_file() {
 }
 
 #[test]
-fn a_link_local_vip_is_a_vip_for_every_rule() {
+fn a_link_local_vip_is_accepted_in_every_form() {
     const ADDRESS: (&str, &str) = ("address", "169.254.7.7");
     let expected = vec![std::net::IpAddr::from([169, 254, 7, 7])];
 
@@ -115,19 +115,18 @@ fn a_link_local_vip_is_a_vip_for_every_rule() {
     let from_file = raw(&[], &[]).with_file(File::parse("c.yaml", text).unwrap().options_for("node-1", None));
     assert_eq!(check(&from_file, Command::Manager, &facts()).unwrap().config.vip_addresses(), expected);
 
-    assert_eq!(
-        errors(&[ADDRESS, ("loadBalancers", "8443;backends=169.254.7.7:6443")], &[]),
-        ["--loadBalancers (load_balancers): port 8443 has the backend 169.254.7.7:6443, which is a VIP; use the \
-          servers' own addresses"]
-    );
-    let etcd =
-        [ADDRESS, ("leaderElection", "true"), ("leaderElectionType", "etcd"), ("etcdEndpoints", "169.254.7.7:2379")];
-    assert_eq!(
-        errors(&etcd, &[]),
-        ["--etcdEndpoints: 169.254.7.7 is the VIP, which is unreachable until a leader is elected; use etcd's own \
-          addresses"]
-    );
-
     let services_only = config(&[ADDRESS, ("controlplane", "false"), ("services", "true")], &[]);
     assert_eq!(services_only.services.unwrap().reserved, expected);
+}
+
+#[test]
+fn a_link_local_vip_is_still_accepted_as_a_backend_and_as_an_etcd_endpoint() {
+    const ADDRESS: (&str, &str) = ("address", "169.254.7.7");
+    let backend = [ADDRESS, ("loadBalancers", "8443;backends=169.254.7.7:6443")];
+    let etcd =
+        [ADDRESS, ("leaderElection", "true"), ("leaderElectionType", "etcd"), ("etcdEndpoints", "169.254.7.7:2379")];
+
+    for options in [&backend[..], &etcd[..]] {
+        assert_eq!(config(options, &[]).vip_addresses(), [std::net::IpAddr::from([169, 254, 7, 7])]);
+    }
 }
