@@ -23,7 +23,11 @@ impl EndpointUpdater {
         let (regular, super_admin) = task.await?;
         // Without the fallback, or without a usable super-admin.conf, there is nothing to choose.
         let Some(namespace) = namespace else { return Ok(regular?) };
-        let Some(Ok(super_admin)) = super_admin else { return Ok(regular?) };
+        let Some(Ok(super_admin)) = super_admin else {
+            // The operator may have deleted the file while it was in use.
+            self.uses_super_admin = false;
+            return Ok(regular?);
+        };
 
         let can_write = match &regular {
             Ok(regular) => self.can_write_leases(regular, &namespace).await,
@@ -70,5 +74,33 @@ impl EndpointUpdater {
         let task = spawn_blocking(move || build_endpoint(&credentials, &preferred_server, vips));
         let Ok(Ok(endpoint)) = task.await else { return None };
         rbac::is_allowed(endpoint.client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::base::publish;
+    use crate::integrations::kube::client::tests::Dir;
+    use crate::integrations::kube::endpoints::EndpointSettings;
+
+    #[tokio::test]
+    async fn a_deleted_super_admin_file_is_no_longer_in_use() {
+        let dir = Dir::new("super-admin-deleted");
+        let kubeconfig = dir.file("");
+        let (_, mut updater) = EndpointUpdater::new(EndpointSettings {
+            kubeconfig,
+            api_port: 6443,
+            kubernetes_addr: None,
+            vips: publish::Sender::new(Vec::new()).subscribe(),
+            call_limit: Duration::from_secs(1),
+            leases_in: Some("kube-system".to_owned()),
+        });
+        updater.uses_super_admin = true;
+
+        assert!(matches!(updater.credentials().await, Err(UpdateError::Credentials(_))));
+        assert!(!updater.uses_super_admin);
     }
 }
