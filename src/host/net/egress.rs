@@ -140,7 +140,7 @@ impl Egress {
 
     /// Removes the tunnel and the guard of an earlier process, unless a running process uses them.
     pub(crate) fn remove_leftovers() -> Result<(), StepError> {
-        let Ok(forwarding) = Forwarding::claim() else { return Ok(()) };
+        let Ok(mut forwarding) = Forwarding::claim() else { return Ok(()) };
         forwarding.remove()
     }
 
@@ -154,9 +154,11 @@ impl Egress {
     /// the translating table admits packets.
     fn apply_forwarding(&mut self, plan: &Plan) -> Result<(), StepError> {
         let Some(port) = plan.tunnel_port else {
-            if let Some(forwarding) = self.forwarding.take() {
+            if let Some(forwarding) = &mut self.forwarding {
                 forwarding.remove()?;
             }
+            // Only now, so that the next attempt repeats a removal that failed.
+            self.forwarding = None;
             return Ok(());
         };
 
@@ -216,7 +218,7 @@ impl Forwarding {
         Ok(Self { _claim: UnixDatagram::bind_addr(&name)?, tunnel: Tunnel::default() })
     }
 
-    fn remove(mut self) -> Result<(), StepError> {
+    fn remove(&mut self) -> Result<(), StepError> {
         self.tunnel.remove()?;
         match Firewall::remove_egress_guard() {
             // A kernel without nftables has no guard.
