@@ -36,7 +36,8 @@ pub(super) fn synchronize(
         keys.into_iter().partition(|key| key.priority == RECORD_PRIORITY);
     restore_unused(sync, &records, &in_use);
 
-    let previously_changed = std::mem::take(changed);
+    // `changed` is replaced at the end, so that an error does not lose it.
+    let mut recorded = BTreeSet::new();
     for (_, Network { name, gateways, .. }) in networks {
         if !gateways.contains_key(&V4) {
             continue;
@@ -47,18 +48,19 @@ pub(super) fn synchronize(
 
         // The record precedes the change, so that a crash in between cannot leave the setting on for good.
         let mut is_recorded = records.contains(&record);
-        if !is_recorded && (is_off || previously_changed.contains(name)) {
+        if !is_recorded && (is_off || changed.contains(name)) {
             let rule = record.with_action(V4, RuleAction::Nop, &[]);
             is_recorded = sync.add_rule(V4, rule.message);
         }
         if is_recorded {
-            changed.insert(name.clone());
+            recorded.insert(name.clone());
         }
         if is_recorded && is_off {
             let result = sync.socket.execute(set_valid_mark(name, ON));
             sync.record(format!("set src_valid_mark on {name}"), result);
         }
     }
+    *changed = recorded;
     Ok(())
 }
 
