@@ -200,7 +200,7 @@ impl World {
         }
         if self.is_handing_over(node) {
             self.nodes[node].arp.has_yielded = true;
-            self.reconcile(node, incarnation);
+            self.reconcile_soon(node);
             return;
         }
 
