@@ -45,8 +45,8 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
 
     // The leader rebinds the VIP with host scope, so that it is never chosen as a source. The follower removes it.
     wait::until("n1's VIP to have scope host", TIMEOUT, || {
-        let scopes = scopes(cluster.site.node(1)?, "lo")?;
-        ensure!(scopes.contains(&ScopedAddress::new(PREFIX, "host")), "n1 has {scopes:?}");
+        let addresses = scoped_addresses(cluster.site.node(1)?, "lo")?;
+        ensure!(addresses.contains(&ScopedAddress::new(PREFIX, "host")), "n1 has {addresses:?}");
         Ok(())
     })?;
     wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP)))?;
@@ -54,8 +54,12 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
     // Neither node has touched the operator's address.
     for number in [1, 2] {
         let node = cluster.site.node(number)?;
-        let scopes = scopes(node, "lo")?;
-        ensure!(scopes.contains(&ScopedAddress::new(OPERATOR_ADDRESS, "global")), "{} has {scopes:?}", node.name());
+        let addresses = scoped_addresses(node, "lo")?;
+        ensure!(
+            addresses.contains(&ScopedAddress::new(OPERATOR_ADDRESS, "global")),
+            "{} has {addresses:?}",
+            node.name()
+        );
         node.ip(&format!("address del {OPERATOR_ADDRESS} dev lo"))?;
     }
     Ok(())
@@ -65,7 +69,7 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node_ip = node_ipv4(3);
-    let before = scopes(cluster.site.node(3)?, Net::Data.device())?;
+    let before = scoped_addresses(cluster.site.node(3)?, Net::Data.device())?;
     let spec = cluster.spec(3, &[&gobgpd])?.flag("address", node_ip).flag("interface", Net::Data.device());
 
     let vipcast = cluster.site.vipcast(3, &spec)?;
@@ -78,19 +82,19 @@ pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
         output.lines().any(|line| expected.iter().all(|value| line.contains(value))),
         "unexpected output: {output:?}"
     );
-    ensure!(scopes(cluster.site.node(3)?, Net::Data.device())? == before, "the node's addresses changed");
+    ensure!(scoped_addresses(cluster.site.node(3)?, Net::Data.device())? == before, "the node's addresses changed");
     Ok(())
 }
 
 /// The addresses of a device with their scopes.
-fn scopes(host: &Host, device: &str) -> Result<Vec<ScopedAddress>> {
+fn scoped_addresses(host: &Host, device: &str) -> Result<Vec<ScopedAddress>> {
     let output: Value = serde_json::from_str(&host.ip(&format!("-j address show dev {device}"))?)?;
-    let infos = output.pointer("/0/addr_info").and_then(Value::as_array).context("ip shows no addresses")?;
-    let mut scopes = Vec::new();
-    for info in infos {
-        let address = info.text_at("/local");
-        let length = info.u32_at("/prefixlen").unwrap_or_default();
-        scopes.push(ScopedAddress::new(&format!("{address}/{length}"), info.text_at("/scope")));
+    let entries = output.pointer("/0/addr_info").and_then(Value::as_array).context("ip shows no addresses")?;
+    let mut addresses = Vec::new();
+    for entry in entries {
+        let address = entry.text_at("/local");
+        let length = entry.u32_at("/prefixlen").unwrap_or_default();
+        addresses.push(ScopedAddress::new(&format!("{address}/{length}"), entry.text_at("/scope")));
     }
-    Ok(scopes)
+    Ok(addresses)
 }

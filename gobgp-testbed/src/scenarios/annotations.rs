@@ -56,7 +56,7 @@ const OTHER_SECRET: &str = "battery-staple";
 const OTHER_SECRET_BASE64: &str = "YmF0dGVyeS1zdGFwbGU=";
 
 /// Builds a merge patch from annotation names without the domain. A null value removes the annotation.
-fn annotations(pairs: &[(&str, Value)]) -> Value {
+fn annotation_patch(pairs: &[(&str, Value)]) -> Value {
     let pairs = pairs.iter().map(|(name, value)| (format!("{DOMAIN}/{name}"), value.clone()));
     json!({"metadata": {"annotations": pairs.collect::<Map<_, _>>()}})
 }
@@ -73,7 +73,7 @@ fn create_node(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
 /// Sets or removes annotations of the Node `name`.
 fn annotate(cluster: &Cluster, name: &str, pairs: &[(&str, Value)]) -> Result<()> {
     let path = format!("{NODES}/{name}");
-    let (code, body) = cluster.api(2)?.request("PATCH", &path, Some(&annotations(pairs)))?;
+    let (code, body) = cluster.api(2)?.request("PATCH", &path, Some(&annotation_patch(pairs)))?;
     ensure!(code == 200, "PATCH {path}: {code} {body}");
     Ok(())
 }
@@ -142,13 +142,13 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
 
     // The Node exists, but has no annotations.
     create_node(cluster, "n1", "n1")?;
-    let all = [
+    let missing_errors = [
         missing_error("node-asn", "0"),
         missing_error("src-ip", "0"),
         missing_error("peer-ip", "N"),
         missing_error("peer-asn", "0"),
     ];
-    wait_startup_blocked(&vipcast, &all.join("; "))?;
+    wait_startup_blocked(&vipcast, &missing_errors.join("; "))?;
 
     // Some annotations are missing, and others are invalid.
     let partial = [
@@ -296,13 +296,13 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
     let bird = start_router(cluster, RouterKind::Bird, node_address6(1), None)?;
     create_node(cluster, "rack-7", "N1")?;
     create_node(cluster, "rack-8", "n2")?;
-    let all = [
+    let peer_annotations = [
         ("bgp-peers-0-node-asn", json!(NODE_AS.to_string())),
         ("bgp-peers-0-src-ip", json!(node_address6(1).to_string())),
         ("bgp-peers-0-peer-asn", json!(bird.asn().to_string())),
         ("bgp-peers-0-peer-ip", json!(bird.kind().address6().to_string())),
     ];
-    annotate(cluster, "rack-7", &all)?;
+    annotate(cluster, "rack-7", &peer_annotations)?;
 
     let spec = anycast_spec(cluster)?.flag("address", "10.88.0.40,fd88::40");
     let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -320,13 +320,13 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
 fn api_late(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(1), None)?;
     create_node(cluster, "n1", "n1")?;
-    let all = [
+    let peer_annotations = [
         ("node-asn", json!(NODE_AS.to_string())),
         ("src-ip", json!(node_address(1).to_string())),
         ("peer-asn", json!(gobgpd.asn().to_string())),
         ("peer-ip", json!(gobgpd.kind().address().to_string())),
     ];
-    annotate(cluster, "n1", &all)?;
+    annotate(cluster, "n1", &peer_annotations)?;
 
     cluster.server(1)?.kill();
     let spec = anycast_spec(cluster)?.flag("controlPlaneHealthCheckAddress", "off");

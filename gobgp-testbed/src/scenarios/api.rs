@@ -74,12 +74,14 @@ struct Fixture {
     bird: Rc<Router>,
     /// In node order.
     vipcasts: Vec<Rc<Process>>,
+    /// Pings the VIP from the client.
     probe: Probe,
+    /// Records the advertisements and withdrawals of the VIP that gobgpd receives.
     monitor: UpdateMonitor,
     /// The initial leader.
     leader: u8,
     /// The offset of each vipcast's log at the end of the setup.
-    marks: Vec<u64>,
+    log_marks: Vec<u64>,
     /// When the VIP first replied.
     serving_since: Duration,
 }
@@ -120,14 +122,14 @@ fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(VipcastSpec) ->
         vipcast.wait_log(&knows_all_servers, TIMEOUT)?;
     }
 
-    let marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
-    Ok(Fixture { gobgpd, bird, vipcasts, probe, monitor, leader, marks, serving_since })
+    let log_marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
+    Ok(Fixture { gobgpd, bird, vipcasts, probe, monitor, leader, log_marks, serving_since })
 }
 
 impl Fixture {
     /// Fails if a process has exited or a session has changed state since the setup.
     fn expect_same_sessions(&self) -> Result<()> {
-        for (vipcast, mark) in self.vipcasts.iter().zip(&self.marks) {
+        for (vipcast, mark) in self.vipcasts.iter().zip(&self.log_marks) {
             vipcast.alive()?;
             vipcast.never_logged_since(*mark, &event("session_state"))?;
         }
@@ -145,7 +147,7 @@ impl Fixture {
             router.wait_established(node_address(number), TIMEOUT)?;
         }
         let index = usize::from(number).checked_sub(1).context("nodes count from 1")?;
-        *self.marks.get_mut(index).context("no such node")? = vipcast.log().mark();
+        *self.log_marks.get_mut(index).context("no such node")? = vipcast.log().mark();
         *self.vipcasts.get_mut(index).context("no such node")? = vipcast;
         Ok(())
     }

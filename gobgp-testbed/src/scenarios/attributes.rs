@@ -18,14 +18,14 @@ const PLAIN_VIP: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 41);
 const PLAIN_PREFIX: &str = "10.88.0.41/32";
 
 /// Starts all four routers with node 1 as their peer. `asn` gives each router's AS number.
-fn routers(site: &mut Site, asn: impl Fn(RouterKind) -> u32) -> Result<Vec<Rc<Router>>> {
+fn start_routers(site: &mut Site, asn: impl Fn(RouterKind) -> u32) -> Result<Vec<Rc<Router>>> {
     let neighbors = vec![Neighbor::new(node_address(1))];
     let conf = |kind| RouterConfig { asn: asn(kind), neighbors: neighbors.clone(), ..RouterConfig::new(kind) };
     RouterKind::ALL.into_iter().map(|kind| site.router(kind, conf(kind))).collect()
 }
 
 /// Starts node 1 with these per-peer and per-VIP options.
-fn start(site: &mut Site, asn: impl Fn(RouterKind) -> u32, peers: &[String], vips: &[String]) -> Result<()> {
+fn start_vipcast(site: &mut Site, asn: impl Fn(RouterKind) -> u32, peers: &[String], vips: &[String]) -> Result<()> {
     let mut spec = site
         .spec(1, &[])
         .flag("address", format!("{VIP},{PLAIN_VIP},{VIP6}"))
@@ -48,14 +48,14 @@ fn with_communities(path: BgpPath, vip_communities: &[&str], asn: u32) -> BgpPat
 pub(super) fn communities(site: &mut Site) -> Result<()> {
     const IPV4_COMMUNITIES: &str =
         "no-export no-peer 65000:40 65002:1 4200000001:40:1 rt:4200000001:40 rt:10.0.0.1:40 soo:65000:40";
-    let routers = routers(site, RouterKind::asn)?;
+    let routers = start_routers(site, RouterKind::asn)?;
     let peer_options = RouterKind::ALL.map(|kind| {
         let address = kind.address();
         let asn = kind.asn();
         format!("{address};community={asn}:1 {asn}:1:2 rt:{asn}:3")
     });
     let vips = [format!("{VIP};community={IPV4_COMMUNITIES}"), format!("{VIP6};community=65535:65282")];
-    start(site, RouterKind::asn, &peer_options, &vips)?;
+    start_vipcast(site, RouterKind::asn, &peer_options, &vips)?;
 
     // Routers show the well-known communities by number: `no-export` is 65535:65281, and `no-peer` 65535:65284.
     let ipv4_communities = [
@@ -90,37 +90,37 @@ fn router_number(kind: RouterKind) -> u32 {
 
 /// On eBGP, a VIP's MED and prepends take precedence over the peer's, and LOCAL_PREF is not sent.
 pub(super) fn metrics(site: &mut Site) -> Result<()> {
-    let routers = routers(site, RouterKind::asn)?;
+    let routers = start_routers(site, RouterKind::asn)?;
     let peer_options = RouterKind::ALL.map(|kind| {
         let address = kind.address();
         let number = router_number(kind);
         format!("{address};med={};prepend={number};local-pref=500", 50 + number)
     });
     let vips = [format!("{VIP};med=7;prepend=2"), format!("{VIP6};med=0;prepend=0")];
-    start(site, RouterKind::asn, &peer_options, &vips)?;
+    start_vipcast(site, RouterKind::asn, &peer_options, &vips)?;
 
     for router in &routers {
         let number = router_number(router.kind());
-        wait_paths(router, PREFIX, &[prepended(PREFIX, node_address(1), 7, 2)])?;
-        wait_paths(router, PLAIN_PREFIX, &[prepended(PLAIN_PREFIX, node_address(1), 50 + number, number)])?;
-        wait_paths(router, PREFIX6, &[prepended(PREFIX6, node_address6(1), 0, 0)])?;
+        wait_paths(router, PREFIX, &[prepended_path(PREFIX, node_address(1), 7, 2)])?;
+        wait_paths(router, PLAIN_PREFIX, &[prepended_path(PLAIN_PREFIX, node_address(1), 50 + number, number)])?;
+        wait_paths(router, PREFIX6, &[prepended_path(PREFIX6, node_address6(1), 0, 0)])?;
     }
     Ok(())
 }
 
 /// An eBGP path with the node's AS prepended `prepends` times.
-fn prepended(prefix: &str, next_hop: IpAddr, med: u32, prepends: u32) -> BgpPath {
+fn prepended_path(prefix: &str, next_hop: IpAddr, med: u32, prepends: u32) -> BgpPath {
     let as_path = (0..=prepends).map(|_| NODE_AS).collect();
     BgpPath { prefix: prefix.to_owned(), as_path, ..external(next_hop, Some(med)) }
 }
 
 /// On iBGP, LOCAL_PREF is sent and prepends are ignored.
 pub(super) fn inside_the_as(site: &mut Site) -> Result<()> {
-    let routers = routers(site, |_| NODE_AS)?;
+    let routers = start_routers(site, |_| NODE_AS)?;
     let peer_options =
         RouterKind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), 200 + router_number(kind)));
     let vips = [format!("{VIP};local-pref=7;med=9")];
-    start(site, |_| NODE_AS, &peer_options, &vips)?;
+    start_vipcast(site, |_| NODE_AS, &peer_options, &vips)?;
 
     for router in &routers {
         let with_options = external(node_address(1), Some(9));

@@ -67,7 +67,7 @@ const MIN_UPDATE_LENGTH: usize = 23;
 const MIN_ROUTE_REFRESH_LENGTH: usize = 23;
 
 /// One valid message of each type, with the session state in which it is allowed.
-fn messages() -> [(SessionState, Vec<u8>); 6] {
+fn valid_messages() -> [(SessionState, Vec<u8>); 6] {
     [
         (SessionState::OpenSent, good_open(AS)),
         (SessionState::Established, route(&[])),
@@ -81,7 +81,7 @@ fn messages() -> [(SessionState, Vec<u8>); 6] {
 /// The peer sends the start of a message and closes its side. vipcast must close too, without a NOTIFICATION.
 fn cut_off(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
-    for (state, message) in messages() {
+    for (state, message) in valid_messages() {
         for length in 1..message.len() {
             let truncated = message.get(..length).unwrap_or_default().to_vec();
             cases.push(Case::new("cut off", state, truncated, Expected::ClosedSilently).then_half_close());
@@ -93,7 +93,7 @@ fn cut_off(site: &mut Site) -> Result<()> {
 /// Each message is truncated, and its header gives the truncated length.
 fn shortened(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
-    for (state, message) in messages() {
+    for (state, message) in valid_messages() {
         let kind = message.get(TYPE_OFFSET).copied().unwrap_or_default();
         for length in 0..message.len() {
             let bytes = header(length, kind, message.get(HEADER_LENGTH..length).unwrap_or_default());
@@ -123,13 +123,15 @@ fn reaction_to_shortened(message: &[u8], kind: u8, length: usize) -> Result<Expe
 
     // In an UPDATE without withdrawals, the fixed fields end with the length of the attributes. The attributes and then
     // the IPv4 prefixes follow.
-    let attributes_length = message.get(..MIN_UPDATE_LENGTH).and_then(<[u8]>::last_chunk).copied();
-    let prefixes_offset = MIN_UPDATE_LENGTH + usize::from(attributes_length.map_or(0, u16::from_be_bytes));
+    let length_field = message.get(..MIN_UPDATE_LENGTH).and_then(<[u8]>::last_chunk).copied();
+    let attributes_length = length_field.map_or(0, u16::from_be_bytes);
+    let prefixes_offset = MIN_UPDATE_LENGTH + usize::from(attributes_length);
     let error = match kind {
         wire::OPEN => UNSPECIFIC,
         wire::UPDATE if length < prefixes_offset => MALFORMED_LIST,
         // An UPDATE with all mandatory attributes and no prefixes is valid.
         wire::UPDATE if length == prefixes_offset => return Ok(Expected::StaysUp),
+        // Only an UPDATE that ends within a prefix is left.
         _ => INVALID_NETWORK,
     };
     Ok(Expected::Refused { error, data: Vec::new() })

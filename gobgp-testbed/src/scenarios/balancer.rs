@@ -76,7 +76,7 @@ fn start_balancer(cluster: &mut Cluster, bird: &Router) -> Result<()> {
     let backends = [1, 2, 3].map(|number| SocketAddr::new(node_address(number), apiserver::PORT).to_string()).join(" ");
     let spec = cluster.spec(1, &[bird])?.switch("enableLoadBalancer").flag("controlPlaneHealthCheckAddress", "off");
     let spec = spec.flag("loadBalancers", format!("{STATIC_PORT};backends={backends}"));
-    default_deny(cluster.site.node(1)?, &[apiserver::PORT, STATIC_PORT])?;
+    install_firewall(cluster.site.node(1)?, &[apiserver::PORT, STATIC_PORT])?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     vipcast.wait_log(&event("balancer_listening"), TIMEOUT).map(drop)
@@ -114,7 +114,7 @@ fn wait_responders(cluster: &Cluster, expected: &[u8]) -> Result<()> {
 }
 
 /// Installs a host firewall that admits new connections only to these TCP ports, even over the loopback interface.
-fn default_deny(host: &Host, ports: &[u16]) -> Result<()> {
+fn install_firewall(host: &Host, ports: &[u16]) -> Result<()> {
     let rules: String = ports.iter().map(|port| format!("tcp dport {port} accept; ")).collect();
     host.nft(&format!(
         "table inet host; delete table inet host; table inet host {{ chain input {{ \

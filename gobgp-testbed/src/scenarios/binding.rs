@@ -153,6 +153,7 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
 
 /// A way to prevent a node from serving an IPv6 address.
 struct Misconfiguration {
+    /// Breaks the configuration of a node.
     apply: fn(VipcastSpec) -> VipcastSpec,
     /// Part of the reason that the node must report in its candidate Lease.
     reason: &'static str,

@@ -196,11 +196,11 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
 
 /// vipcast immediately takes a Lease that was released in any of the forms that other clients write.
 pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
-    let nulls = json!({"holderIdentity": "", "leaseDurationSeconds": 15, "acquireTime": null, "renewTime": null,
+    let null_times = json!({"holderIdentity": "", "leaseDurationSeconds": 15, "acquireTime": null, "renewTime": null,
         "leaseTransitions": 3});
-    let absent = json!({"leaseDurationSeconds": 15, "leaseTransitions": 3});
-    expect_takeover_after_release(cluster, "an empty holder, null times", nulls)?;
-    expect_takeover_after_release(cluster, "no holder at all", absent)
+    let without_holder = json!({"leaseDurationSeconds": 15, "leaseTransitions": 3});
+    expect_takeover_after_release(cluster, "an empty holder, null times", null_times)?;
+    expect_takeover_after_release(cluster, "no holder at all", without_holder)
 }
 
 /// Another client holds the Lease and then replaces its spec with `released_spec`.
@@ -208,9 +208,9 @@ fn expect_takeover_after_release(cluster: &mut Cluster, release_form: &str, rele
     cluster.reset()?;
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let now = "2026-01-01T00:00:00.000000Z";
-    let held = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": now, "renewTime": now,
+    let held_spec = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": now, "renewTime": now,
         "leaseTransitions": 3});
-    put_lease(cluster, held)?;
+    put_lease(cluster, held_spec)?;
 
     let spec = cluster.spec(1, &[&gobgpd])?;
     let vipcast = cluster.site.vipcast(1, &spec)?;

@@ -49,7 +49,7 @@ const OCCUPIED_POOL: (u8, u8) = (OCCUPANT, 229);
 /// The host number of a host that uses an address of the pool.
 const OCCUPANT: u8 = 220;
 
-fn prefix(address: IpAddr) -> String {
+fn host_prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
 }
 
@@ -79,16 +79,18 @@ fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> 
     }
 
     // The new server has no leases, and assigns addresses from another pool.
-    let before = server.leases()?;
+    let old_leases = server.leases()?;
     drop(server);
     let server = Server::start(program, host, SECOND_POOL)?;
     wait::until("both nodes to announce another address", TIMEOUT * 2, || {
-        let new = server.leases()?.into_iter().find(IpAddr::is_ipv4).context("no IPv4 lease from the new server")?;
+        let new_address =
+            server.leases()?.into_iter().find(IpAddr::is_ipv4).context("no IPv4 lease from the new server")?;
         for number in [1, 2] {
-            expect_route(&bird, new, number)?;
+            expect_route(&bird, new_address, number)?;
         }
-        let old = before.iter().find(|address| address.is_ipv4()).context("no IPv4 lease from the old server")?;
-        ensure!(bird.paths(&prefix(*old))?.is_empty(), "{old} is still advertised");
+        let old_address =
+            old_leases.iter().find(|address| address.is_ipv4()).context("no IPv4 lease from the old server")?;
+        ensure!(bird.paths(&host_prefix(*old_address))?.is_empty(), "{old_address} is still advertised");
         Ok(())
     })?;
 
@@ -122,8 +124,8 @@ fn simultaneous_start(site: &mut Site, host: &Host) -> Result<()> {
     let (lowest, highest) = FIRST_POOL;
     let pool = (lowest..=highest).map(|number| Net::Data.v4(number).to_string());
     let logs: Vec<String> = vipcasts.iter().map(|vipcast| vipcast.output()).collect();
-    let used: Vec<String> = pool.filter(|address| logs.iter().any(|log| log.contains(address))).collect();
-    ensure!(used.len() == 1, "expected one address, but the nodes used {used:?}");
+    let used_addresses: Vec<String> = pool.filter(|address| logs.iter().any(|log| log.contains(address))).collect();
+    ensure!(used_addresses.len() == 1, "expected one address, but the nodes used {used_addresses:?}");
     Ok(())
 }
 
@@ -193,11 +195,11 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
         vipcast.terminate(TIMEOUT)?;
     }
     drop(server);
-    keeps_registered_addresses(site, &host, &bird, occupied)
+    expect_registered_addresses_kept(site, &host, &bird, occupied)
 }
 
 /// A node starts after Kea lost its leases. DNS identifies the host that uses the offered addresses as the VIP's owner.
-fn keeps_registered_addresses(site: &mut Site, host: &Host, bird: &Router, [v4, v6]: [IpAddr; 2]) -> Result<()> {
+fn expect_registered_addresses_kept(site: &mut Site, host: &Host, bird: &Router, [v4, v6]: [IpAddr; 2]) -> Result<()> {
     let server = Server::start_non_authoritative_kea(host, OCCUPIED_POOL)?;
     let node = site.node(3)?.clone();
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
@@ -244,7 +246,7 @@ pub(super) fn on_data_network(spec: VipcastSpec) -> VipcastSpec {
 /// Fails unless the router has a route to `address` whose next hop is the node's own address of that family.
 fn expect_route(router: &Router, address: IpAddr, node: u8) -> Result<()> {
     let next_hop = if address.is_ipv4() { node_address(node) } else { node_address6(node) };
-    let paths = router.paths(&prefix(address))?;
+    let paths = router.paths(&host_prefix(address))?;
     ensure!(paths.iter().any(|path| path.next_hop == next_hop), "no path to {address} via {next_hop}: {paths:?}");
     Ok(())
 }

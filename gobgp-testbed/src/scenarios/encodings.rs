@@ -48,9 +48,9 @@ const MALFORMED: &str = "sll.pkttype == 4 && (bgp || bfd || icmpv6) && \
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let capture = Capture::on_all_devices(&node, CAPTURE_FILTER)?;
-    let node_link_local = routers(site, &node)?;
+    let node_link_local = start_routers(site, &node)?;
     let (_middle, far) = site.lab.far_host()?;
-    multihop_router(site, &far)?;
+    start_multihop_router(site, &far)?;
     let host = site.host("scripted", SPEAKER_HOST)?;
     let listener = Listener::open(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), 179)))?;
 
@@ -84,7 +84,7 @@ fn wait_sent(capture: &Capture, name: &str, filter: &str) -> Result<()> {
 }
 
 /// Starts gobgpd (iBGP), FRR (IPv6 with BFD) and BIRD (unnumbered). Returns the node's address on BIRD's link.
-fn routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
+fn start_routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
     let neighbor = |address| Neighbor { asn: LOCAL_AS, ..Neighbor::new(address) };
     let ibgp = RouterConfig {
         asn: LOCAL_AS,
@@ -109,7 +109,7 @@ fn routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
 }
 
 /// Starts BIRD two hops away, with BFD.
-fn multihop_router(site: &mut Site, host: &Host) -> Result<()> {
+fn start_multihop_router(site: &mut Site, host: &Host) -> Result<()> {
     let source = Some(IpAddr::V4(Net::Far.v4(1)));
     let neighbor =
         Neighbor { asn: LOCAL_AS, bfd: Some(SLOW_BFD), multihop: Some(3), source, ..Neighbor::new(node_address(1)) };
@@ -129,6 +129,7 @@ fn vips() -> Vec<Ipv4Addr> {
     (first..first + VIP_COUNT).map(Ipv4Addr::from).collect()
 }
 
+/// Configures n1 with all VIPs and the five peers.
 fn spec(site: &Site) -> VipcastSpec {
     let communities: Vec<String> = (1..=COMMUNITY_COUNT).map(|number| format!("65000:{number}")).collect();
     let options = [
@@ -150,6 +151,7 @@ fn spec(site: &Site) -> VipcastSpec {
 
 /// Establishes a session without four-octet AS numbers and without keepalives.
 fn establish(session: &mut Session) -> Result<()> {
+    // The multiprotocol capability (1) for IPv4 unicast and for IPv6 unicast.
     let families = [wire::capability(1, &[0, 1, 0, 1]), wire::capability(1, &[0, 2, 0, 1])].concat();
     session.establish(&open_with(AS, 0, &families))
 }

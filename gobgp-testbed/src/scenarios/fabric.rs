@@ -24,12 +24,12 @@ pub(super) const FABRIC: &[Scenario] = &[
     Scenario {
         name: "45-fabric-bird",
         description: "leaf-spine: a lower MED does not displace a dead node's route, but an AS path shorter by 3 does",
-        run: Run::Site(|site| paths(site, RouterKind::Bird)),
+        run: Run::Site(|site| compare_paths(site, RouterKind::Bird)),
     },
     Scenario {
         name: "45-fabric-frr",
         description: "as above, with FRR",
-        run: Run::Site(|site| paths(site, RouterKind::Frr)),
+        run: Run::Site(|site| compare_paths(site, RouterKind::Frr)),
     },
     Scenario {
         name: "45-reach",
@@ -67,16 +67,16 @@ const LONG_HOLD: u16 = 60;
 const CONVERGENCE: Duration = Duration::from_secs(2);
 
 /// Shows the effect of the fence on routers without an election. Configured metrics stand in for those of lease terms.
-fn paths(site: &mut Site, kind: RouterKind) -> Result<()> {
+fn compare_paths(site: &mut Site, kind: RouterKind) -> Result<()> {
     let fabric = Fabric::build(site, kind, LONG_HOLD, None)?;
 
-    announce(site, &fabric, 1, "med=20;prepend=12")?;
+    start_advertising(site, &fabric, 1, "med=20;prepend=12")?;
     fabric.wait_all_toward(1, TIMEOUT)?;
     let node = site.node(1)?.clone();
     site.lab.cut(&node, Net::Data, Cut::Both)?;
 
     // With an AS path of equal length and a lower MED, only the new node's own leaf switches.
-    let second = announce(site, &fabric, 2, "med=10;prepend=12")?;
+    let second = start_advertising(site, &fabric, 2, "med=10;prepend=12")?;
     fabric.leaf_of(2).wait_best(PREFIX, node_address(2), TIMEOUT)?;
     wait::holds("the spine on the dead path", CONVERGENCE, || {
         fabric.expect_leaf_route(1, PathRank::Best)?;
@@ -90,19 +90,19 @@ fn paths(site: &mut Site, kind: RouterKind) -> Result<()> {
 
     // With a shorter AS path, all routers switch.
     let started = clock::now();
-    announce(site, &fabric, 2, "med=10;prepend=9")?;
-    let toward = fabric.wait_all_toward(2, TIMEOUT)?;
+    start_advertising(site, &fabric, 2, "med=10;prepend=9")?;
+    let best_paths = fabric.wait_all_toward(2, TIMEOUT)?;
     println!("    figure: from start to the last router: {} ms", clock::since(started).as_millis());
 
     // The dead node's route is still present, but no longer the best.
     fabric.expect_leaf_route(1, PathRank::Backup)?;
-    let lengths = toward.map(|path| path.as_path.len());
+    let lengths = best_paths.map(|path| path.as_path.len());
     ensure!(lengths == [10, 11, 12], "the paths at leaf, spine and other leaf have {lengths:?} ASes");
     Ok(())
 }
 
 /// Starts a node that advertises the VIP with these metrics.
-fn announce(site: &mut Site, fabric: &Fabric, node: u8, metrics: &str) -> Result<Rc<Process>> {
+fn start_advertising(site: &mut Site, fabric: &Fabric, node: u8, metrics: &str) -> Result<Rc<Process>> {
     let spec = fabric.peered(site.spec(node, &[]), node).flag("bgpHoldTimer", LONG_HOLD);
     site.vipcast(node, &spec.flag("vipOptions", format!("*;{metrics}")))
 }

@@ -59,10 +59,10 @@ const RACK_LABEL: &str = "topology.kubernetes.io/rack";
 const OTHER_VIP: &str = "10.88.0.41";
 
 /// The well-known community `no-peer` as routers show it.
-const NO_PEER: &str = "65535:65284";
+const NO_PEER_COMMUNITY: &str = "65535:65284";
 
 /// Starts gobgpd and BIRD, which expect this password from the nodes.
-fn routers(site: &mut Site, password: &str) -> Result<Vec<Rc<Router>>> {
+fn start_routers(site: &mut Site, password: &str) -> Result<Vec<Rc<Router>>> {
     let mut routers = Vec::new();
     for kind in [RouterKind::Gobgpd, RouterKind::Bird] {
         let mut conf = RouterConfig::new(kind);
@@ -110,7 +110,7 @@ overrides:
 
 /// n1 and n2 advertise the default VIP, and n3 the one from its override.
 fn native_format(site: &mut Site) -> Result<()> {
-    let routers = routers(site, PASSWORD)?;
+    let routers = start_routers(site, PASSWORD)?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let path = write(site.node(number)?, "vipcast.conf", &native_config())?;
@@ -120,7 +120,7 @@ fn native_format(site: &mut Site) -> Result<()> {
 
     for router in &routers {
         wait_equal(router, &[1, 2])?;
-        let communities = ["65000:3", NO_PEER].map(str::to_owned).into_iter().collect();
+        let communities = ["65000:3", NO_PEER_COMMUNITY].map(str::to_owned).into_iter().collect();
         let route = BgpPath { prefix: format!("{OTHER_VIP}/32"), communities, ..external(node_address(3), None) };
         wait_paths(router, &format!("{OTHER_VIP}/32"), &[route])?;
     }

@@ -102,7 +102,7 @@ fn option_warnings(log: &str) -> Result<Vec<String>> {
 }
 
 /// Returns the body and the status code of the response from the health port.
-fn query(node: &Host, address: &str, path: &str) -> Result<String> {
+fn get_health_page(node: &Host, address: &str, path: &str) -> Result<String> {
     let url = format!("http://{address}:{HEALTH_PORT}{path}");
     node.exec("curl", &["-sS", "--max-time", "1", "-w", " %{http_code}", &url])
 }
@@ -123,20 +123,20 @@ fn healthz(site: &mut Site) -> Result<()> {
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
     for address in ["127.0.0.1", "[::1]", "10.77.0.11"] {
-        let output = query(&node, address, "/healthz")?;
+        let output = get_health_page(&node, address, "/healthz")?;
         ensure!(output == "OK\n 200", "/healthz at {address} returned {output:?}");
     }
-    let output = query(&node, "127.0.0.1", "/metrics")?;
+    let output = get_health_page(&node, "127.0.0.1", "/metrics")?;
     ensure!(output.ends_with(" 404"), "the output is {output:?}");
 
     // A frozen process fails the probe.
     vipcast.freeze()?;
-    ensure!(query(&node, "127.0.0.1", "/healthz").is_err(), "a frozen process answered");
+    ensure!(get_health_page(&node, "127.0.0.1", "/healthz").is_err(), "a frozen process answered");
     vipcast.thaw()?;
 
     // Idle connections block neither the probe nor the shutdown.
     let idle = node.in_namespace(|| open_idle_connections(100))?;
-    let output = query(&node, "127.0.0.1", "/healthz")?;
+    let output = get_health_page(&node, "127.0.0.1", "/healthz")?;
     ensure!(output == "OK\n 200", "with 100 idle connections: {output:?}");
 
     vipcast.terminate(TIMEOUT)?;

@@ -32,7 +32,7 @@ pub(super) const GRACEFUL_RESTART: Scenario = Scenario {
 /// The routers' AS in docs/routers.md.
 const ROUTERS_AS: u32 = 65001;
 /// The address of a Service that is deleted while vipcast is down.
-const DELETED: &str = "10.88.0.41";
+const DELETED_ADDRESS: &str = "10.88.0.41";
 /// How long vipcast stays down, or without the API. Routers remove unprotected routes well within this time.
 const PAUSE: Duration = Duration::from_secs(1);
 /// A restart time in seconds that does not expire during the scenario.
@@ -60,33 +60,33 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{VIP},{VIP6}"))], &dual_stack())?;
     web.set_endpoints("four", &[ready_on("n1")])?;
     web.set_endpoints6("six", &[ready_on("n1")])?;
-    let obsolete = Service::at(&api, "old", DELETED)?;
+    let obsolete = Service::at(&api, "old", DELETED_ADDRESS)?;
     obsolete.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
     let mut fixture = Fixture::new(cluster)?;
-    let served = [IpAddr::V4(VIP), IpAddr::V6(VIP6)];
-    let deleted = [DELETED.parse()?];
-    let all = [&served[..], &deleted].concat();
+    let web_addresses = [IpAddr::V4(VIP), IpAddr::V6(VIP6)];
+    let deleted_addresses = [DELETED_ADDRESS.parse()?];
+    let all_addresses = [&web_addresses[..], &deleted_addresses].concat();
     let mut vipcast = fixture.start(LONG_RESTART_TIME)?;
-    fixture.wait_routes(&all, Routes::Present)?;
+    fixture.wait_routes(&all_addresses, Routes::Present)?;
 
     // One client forwards through each router.
     let lab = &fixture.cluster.site.lab;
     let behind_frr = client_behind_frr(lab)?;
-    let probes = start_probes([&lab.client, &behind_frr], served)?;
+    let probes = start_probes([&lab.client, &behind_frr], web_addresses)?;
     let from = clock::now();
 
     // The routers keep the routes after a crash and after a shutdown.
     vipcast.kill();
-    fixture.hold_routes("after SIGKILL", &served)?;
+    fixture.expect_routes_kept("after SIGKILL", &web_addresses)?;
     vipcast = fixture.start(LONG_RESTART_TIME)?;
     vipcast.terminate(TIMEOUT)?;
     obsolete.delete()?;
-    fixture.hold_routes("after SIGTERM", &all)?;
+    fixture.expect_routes_kept("after SIGTERM", &all_addresses)?;
 
     // The deleted Service's route stays until End-of-RIB, which has to wait for the API.
-    vipcast = fixture.start_without_api(&all)?;
-    fixture.wait_routes(&deleted, Routes::Absent)?;
+    vipcast = fixture.start_without_api(&all_addresses)?;
+    fixture.wait_routes(&deleted_addresses, Routes::Absent)?;
     for probe in &probes {
         let lost = probe.lost(from)?;
         ensure!(lost == 0, "{lost} pings were lost");
@@ -95,17 +95,17 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
 
     // A drain withdraws the routes despite Graceful Restart.
     Control::of(fixture.cluster.site.node(1)?).drain()?;
-    fixture.wait_routes(&served, Routes::Absent)?;
+    fixture.wait_routes(&web_addresses, Routes::Absent)?;
     vipcast.terminate(TIMEOUT)?;
-    for vip in &served {
+    for vip in &web_addresses {
         fixture.cluster.site.node(1)?.expect_unbound("lo", *vip)?;
     }
 
     // A node that does not return loses its routes after the restart time.
     vipcast = fixture.start(SHORT_RESTART_TIME)?;
-    fixture.wait_routes(&served, Routes::Present)?;
+    fixture.wait_routes(&web_addresses, Routes::Present)?;
     vipcast.terminate(TIMEOUT)?;
-    fixture.wait_routes(&served, Routes::Absent)?;
+    fixture.wait_routes(&web_addresses, Routes::Absent)?;
     web.delete()
 }
 
@@ -139,8 +139,8 @@ impl<'a> Fixture<'a> {
         for kind in [RouterKind::Bird, RouterKind::Frr] {
             spec = spec.plain_peer(kind.address(), ROUTERS_AS);
         }
-        let bird = cluster.site.router(RouterKind::Bird, documented_conf(&page, RouterKind::Bird, "BIRD 2")?)?;
-        let frr = cluster.site.router(RouterKind::Frr, documented_conf(&page, RouterKind::Frr, "FRR")?)?;
+        let bird = cluster.site.router(RouterKind::Bird, documented_config(&page, RouterKind::Bird, "BIRD 2")?)?;
+        let frr = cluster.site.router(RouterKind::Frr, documented_config(&page, RouterKind::Frr, "FRR")?)?;
         Ok(Self { cluster, routers: [bird, frr], spec })
     }
 
@@ -163,7 +163,7 @@ impl<'a> Fixture<'a> {
             let established = event("session_state").field("peer", peer(router)).field("to", "Established");
             vipcast.wait_log(&established, TIMEOUT)?;
         }
-        self.hold_routes("without the API", stale)?;
+        self.expect_routes_kept("without the API", stale)?;
         vipcast.never_logged(&event("end_of_rib"))?;
         Ok(vipcast)
     }
@@ -175,7 +175,7 @@ impl<'a> Fixture<'a> {
     }
 
     /// Checks both routers' kernel routes.
-    fn check_routes(&self, vips: &[IpAddr], expected: Routes) -> Result<()> {
+    fn expect_routes(&self, vips: &[IpAddr], expected: Routes) -> Result<()> {
         for router in &self.routers {
             for vip in vips {
                 let family = if vip.is_ipv4() { 4 } else { 6 };
@@ -192,23 +192,25 @@ impl<'a> Fixture<'a> {
             Routes::Present => "the",
             Routes::Absent => "no",
         };
-        let what = format!("{article} routes to {vips:?} via {}", node_address(1));
-        wait::until(&what, TIMEOUT, || self.check_routes(vips, expected))
+        let condition = format!("{article} routes to {vips:?} via {}", node_address(1));
+        wait::until(&condition, TIMEOUT, || self.expect_routes(vips, expected))
     }
 
     /// Checks that both routers keep the routes for [`PAUSE`].
-    fn hold_routes(&self, when: &str, vips: &[IpAddr]) -> Result<()> {
-        wait::holds(&format!("the routes {when}"), PAUSE, || self.check_routes(vips, Routes::Present))
+    fn expect_routes_kept(&self, when: &str, vips: &[IpAddr]) -> Result<()> {
+        wait::holds(&format!("the routes {when}"), PAUSE, || self.expect_routes(vips, Routes::Present))
     }
 }
 
 /// The first code block in the section with this title.
-fn documented_conf(page: &str, kind: RouterKind, title: &str) -> Result<RouterConfig> {
+fn documented_config(page: &str, kind: RouterKind, title: &str) -> Result<RouterConfig> {
     let section = page.split("\n## ").find(|section| section.starts_with(title));
-    let text = section.and_then(|section| section.split("```").nth(1)).context("no configuration")?;
+    let code_block = section.and_then(|section| section.split("```").nth(1));
+    let text = code_block.context("no configuration")?;
     Ok(RouterConfig { text: Some(text.to_owned()), ..RouterConfig::new(kind) })
 }
 
+/// The router's name in vipcast's log.
 fn peer(router: &Router) -> String {
     format!("{}:179", router.kind().address())
 }

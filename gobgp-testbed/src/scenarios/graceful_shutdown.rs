@@ -49,7 +49,7 @@ pub(super) const SHUTDOWN: &[Scenario] = &[
 const DRAIN_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts all four routers with `nodes` as their peers. `asn` gives each router's AS number.
-fn routers(site: &mut Site, asn: impl Fn(RouterKind) -> u32, nodes: &[u8]) -> Result<Vec<Rc<Router>>> {
+fn start_routers(site: &mut Site, asn: impl Fn(RouterKind) -> u32, nodes: &[u8]) -> Result<Vec<Rc<Router>>> {
     let neighbors: Vec<Neighbor> = nodes.iter().map(|number| Neighbor::new(node_address(*number))).collect();
     let conf = |kind| RouterConfig { asn: asn(kind), neighbors: neighbors.clone(), ..RouterConfig::new(kind) };
     RouterKind::ALL.into_iter().map(|kind| site.router(kind, conf(kind))).collect()
@@ -90,7 +90,7 @@ fn cease_log_line(kind: RouterKind, text: &str) -> String {
 /// vipcast logs each peer's description, and each router logs the shutdown message: the default, a short one or the
 /// longest possible.
 fn shutdown_messages(site: &mut Site) -> Result<()> {
-    let routers = routers(site, RouterKind::asn, &[1])?;
+    let routers = start_routers(site, RouterKind::asn, &[1])?;
     let options = |kind: RouterKind| match kind {
         RouterKind::Gobgpd => format!("description=spine {kind}"),
         other => format!("description=spine {kind};shutdown-text={}", shutdown_text(other)),
@@ -141,7 +141,7 @@ fn with_graceful_shutdown(path: BgpPath) -> BgpPath {
 /// One of two advertising nodes shuts down. Three routers are told to prefer the other node while the first still
 /// serves, so no packet is lost. The fourth has no graceful-shutdown option and gets the withdrawal immediately.
 fn drain(site: &mut Site) -> Result<()> {
-    let routers = routers(site, RouterKind::asn, &[1, 2])?;
+    let routers = start_routers(site, RouterKind::asn, &[1, 2])?;
     let options = |kind: RouterKind| match kind {
         RouterKind::Openbgpd => "shutdown-text=bye".to_owned(),
         _ => format!("graceful-shutdown={};shutdown-text=bye", DRAIN_DELAY.as_millis()),
@@ -150,10 +150,10 @@ fn drain(site: &mut Site) -> Result<()> {
     let n1 = site.vipcast(1, &spec(site, 1, RouterKind::asn, options))?;
     let n1_path = external(node_address(1), None);
     let n2_path = external(node_address(2), None);
-    wait_all(&routers, slice::from_ref(&n1_path))?;
+    wait_paths_on_all(&routers, slice::from_ref(&n1_path))?;
     site.vipcast(2, &spec(site, 2, RouterKind::asn, |_| "shutdown-text=bye".to_owned()))?;
     let backup = BgpPath { best: false, ..n2_path.clone() };
-    wait_all(&routers, &[n1_path.clone(), backup])?;
+    wait_paths_on_all(&routers, &[n1_path.clone(), backup])?;
 
     site.lab.client_via(RouterKind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
@@ -161,23 +161,23 @@ fn drain(site: &mut Site) -> Result<()> {
     let marks = log_marks(&routers)?;
 
     // On SIGTERM, the routers demote the route and the traffic moves while n1 still runs.
-    let terminated = clock::now();
+    let sigterm_at = clock::now();
     n1.term()?;
     for router in &routers {
         wait_draining(router, &n1_path, &n2_path)?;
     }
-    let elapsed = clock::since(terminated);
+    let elapsed = clock::since(sigterm_at);
     timing!(elapsed < DRAIN_DELAY, "the routers were checked only after {elapsed:?}");
     print_timing("SIGTERM to updated attributes on four routers", elapsed);
 
-    let moved = probe.wait_reply(2, terminated, TIMEOUT)?;
-    timing!(moved < terminated + DRAIN_DELAY, "the traffic moved only after the withdrawal");
-    print_timing("SIGTERM to the first answer of the other node", moved.saturating_sub(terminated));
+    let moved_at = probe.wait_reply(2, sigterm_at, TIMEOUT)?;
+    timing!(moved_at < sigterm_at + DRAIN_DELAY, "the traffic moved only after the withdrawal");
+    print_timing("SIGTERM to the first answer of the other node", moved_at.saturating_sub(sigterm_at));
 
     // n1 exits only after the delay, with its shutdown message.
     n1.alive().context("vipcast exited before the drain ended")?;
     wait_clean_exit(&n1)?;
-    let lifetime = clock::since(terminated);
+    let lifetime = clock::since(sigterm_at);
     ensure!(lifetime >= DRAIN_DELAY, "vipcast exited after only {lifetime:?}");
     print_timing("SIGTERM to exit, with a 2000 ms drain delay", lifetime);
 
@@ -186,14 +186,14 @@ fn drain(site: &mut Site) -> Result<()> {
         router.log()?.wait_line(mark, &[&cease_log_line(router.kind(), "bye")], TIMEOUT)?;
     }
 
-    let outage = probe.longest_gap(terminated, clock::now())?;
+    let outage = probe.longest_gap(sigterm_at, clock::now())?;
     print_timing("longest outage", outage);
     timing!(outage < DRAIN_DELAY / 4, "the outage lasted {outage:?}");
     site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))
 }
 
 /// Waits until every router has exactly these paths.
-fn wait_all(routers: &[Rc<Router>], paths: &[BgpPath]) -> Result<()> {
+fn wait_paths_on_all(routers: &[Rc<Router>], paths: &[BgpPath]) -> Result<()> {
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, paths))
 }
 
@@ -202,7 +202,7 @@ fn wait_draining(router: &Router, leaving: &BgpPath, remaining: &BgpPath) -> Res
     match router.kind() {
         RouterKind::Openbgpd => wait_paths(router, PREFIX, slice::from_ref(remaining)),
         // gobgpd has no graceful-shutdown policy, so it may prefer either route.
-        RouterKind::Gobgpd => wait_marked(router, leaving),
+        RouterKind::Gobgpd => wait_graceful_shutdown_community(router, leaving),
         RouterKind::Bird | RouterKind::Frr | RouterKind::Exabgp => {
             let demoted = BgpPath { best: false, ..with_graceful_shutdown(leaving.clone()) };
             wait_paths(router, PREFIX, &[demoted, remaining.clone()])
@@ -211,7 +211,7 @@ fn wait_draining(router: &Router, leaving: &BgpPath, remaining: &BgpPath) -> Res
 }
 
 /// Waits until `route` carries the graceful-shutdown community, whether it is the best path or not.
-fn wait_marked(router: &Router, route: &BgpPath) -> Result<()> {
+fn wait_graceful_shutdown_community(router: &Router, route: &BgpPath) -> Result<()> {
     wait::until("the route to be marked", TIMEOUT, || {
         let paths = router.paths(PREFIX)?;
         let is_marked = |path: &BgpPath| *path == BgpPath { best: path.best, ..with_graceful_shutdown(route.clone()) };
@@ -223,20 +223,20 @@ fn wait_marked(router: &Router, route: &BgpPath) -> Result<()> {
 /// On iBGP the community comes with `LOCAL_PREF` 0, which moves the traffic on every router without a policy.
 fn drain_ibgp(site: &mut Site) -> Result<()> {
     let asn = |_| NODE_AS;
-    let routers = routers(site, asn, &[1, 2])?;
+    let routers = start_routers(site, asn, &[1, 2])?;
     let n1 = site.vipcast(1, &spec(site, 1, asn, |_| format!("graceful-shutdown={}", DRAIN_DELAY.as_millis())))?;
     let n1_path = BgpPath { as_path: Vec::new(), local_pref: Some(100), best: true, ..external(node_address(1), None) };
     let n2_path = BgpPath { next_hop: node_address(2), ..n1_path.clone() };
 
-    wait_all(&routers, slice::from_ref(&n1_path))?;
+    wait_paths_on_all(&routers, slice::from_ref(&n1_path))?;
     site.vipcast(2, &spec(site, 2, asn, |kind| format!("description={kind}")))?;
     let backup = BgpPath { best: false, ..n2_path.clone() };
-    wait_all(&routers, &[n1_path.clone(), backup])?;
+    wait_paths_on_all(&routers, &[n1_path.clone(), backup])?;
 
     let terminated = clock::now();
     n1.term()?;
     let demoted = BgpPath { local_pref: Some(0), best: false, ..with_graceful_shutdown(n1_path) };
-    wait_all(&routers, &[demoted, n2_path.clone()])?;
+    wait_paths_on_all(&routers, &[demoted, n2_path.clone()])?;
     timing!(
         clock::since(terminated) < DRAIN_DELAY,
         "the routers were checked only after {:?}",
@@ -244,7 +244,7 @@ fn drain_ibgp(site: &mut Site) -> Result<()> {
     );
 
     wait_clean_exit(&n1)?;
-    wait_all(&routers, slice::from_ref(&n2_path))
+    wait_paths_on_all(&routers, slice::from_ref(&n2_path))
 }
 
 /// With an election, a follower exits immediately. The leader keeps renewing while it drains. If it cannot renew, the
@@ -271,14 +271,14 @@ fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
     }
 
     // The follower advertises nothing, so it has nothing to drain.
-    let terminated = clock::now();
+    let sigterm_at = clock::now();
     follower.term()?;
     wait_clean_exit(follower)?;
-    print_timing("SIGTERM to follower exit", clock::since(terminated));
-    ensure!(clock::since(terminated) < LONG_DRAIN / 2, "the follower drained although it advertised nothing");
+    print_timing("SIGTERM to follower exit", clock::since(sigterm_at));
+    ensure!(clock::since(sigterm_at) < LONG_DRAIN / 2, "the follower drained although it advertised nothing");
 
     // The leader marks its route and keeps it.
-    let terminated = clock::now();
+    let sigterm_at = clock::now();
     holder.term()?;
     for router in [&gobgpd, &bird] {
         wait_paths(router, PREFIX, &[with_graceful_shutdown(route.clone())])?;
@@ -303,6 +303,6 @@ fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
         router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     print_timing("API partition to withdrawal by a draining leader", clock::since(cut));
-    ensure!(clock::since(terminated) < LONG_DRAIN, "the drain ended by itself");
+    ensure!(clock::since(sigterm_at) < LONG_DRAIN, "the drain ended by itself");
     wait_clean_exit(holder)
 }

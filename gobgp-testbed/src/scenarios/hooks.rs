@@ -34,9 +34,9 @@ const SCRIPT: &str = r#"echo "$VIPCAST_NODE $2 $VIPCAST_VIP$bgp_peerpass $$" >>"
 /// A gap between replies that a busy machine can cause.
 const MAX_GAP: Duration = Duration::from_millis(500);
 
-/// A member in ARP mode whose hooks append to `record`. The priorities rank n1 first and n3 second.
-fn spec(site: &Site, number: u8, record: &Path) -> VipcastSpec {
-    let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record, "{{event}}"]);
+/// A member in ARP mode whose hooks append to `record_file`. The priorities rank n1 first and n3 second.
+fn spec(site: &Site, number: u8, record_file: &Path) -> VipcastSpec {
+    let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record_file, "{{event}}"]);
     // The script records `$bgp_peerpass`, so `hook_pids` finds no line if a hook inherits the password.
     site.spec(number, &[])
         .without("bgp")
@@ -58,12 +58,12 @@ fn run(site: &mut Site) -> Result<()> {
     let vip = lan::vip();
     let api = Metal::start(site, &metal::state(0, &[(&vip.to_string(), 32)]))?;
     api.set_faults(&[metal::Fault::always("POST", Effect::Status(503, TOKEN))])?;
-    let record = site.node(1)?.file("hooks.txt");
+    let record_file = site.node(1)?.file("hooks.txt");
     let headers = site.node(1)?.file("headers");
-    fs::write(&record, "")?;
+    fs::write(&record_file, "")?;
     fs::write(&headers, format!("X-Auth-Token: {TOKEN}\n"))?;
 
-    let n1_spec = spec(site, 1, &record)
+    let n1_spec = spec(site, 1, &record_file)
         .without("gainHookCommand")
         .switch("startAsLeader")
         .flag("failbackDelay", 0)
@@ -74,29 +74,29 @@ fn run(site: &mut Site) -> Result<()> {
     let mut nodes = Nodes::default();
     nodes.start(site, 1, n1_spec)?;
     for number in [2, 3] {
-        let spec = spec(site, number, &record);
+        let spec = spec(site, number, &record_file);
         nodes.start(site, number, spec)?;
     }
 
     let probe = Probe::start(&neighbor_host(site)?, vip, Duration::from_millis(10))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
     expect_retries(site, &nodes, &api)?;
-    expect_handovers(site, &nodes, &probe, &record)?;
-    expect_priority_after_expiry(site, &mut nodes, &record)
+    expect_handovers(site, &nodes, &probe, &record_file)?;
+    expect_priority_after_expiry(site, &mut nodes, &record_file)
 }
 
 /// Moves the VIP from n1 to n3, whose gain hook hangs, and then to n2.
-fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record: &Path) -> Result<()> {
+fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record_file: &Path) -> Result<()> {
     // Shutdown waits for the loss hook, and the successor's hanging gain hook does not delay the handover.
     Control::of(site.node(1)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3", "n2"]))?;
-    fs::write(record, "")?;
+    fs::write(record_file, "")?;
     let stopped = clock::now();
     nodes.vipcast(1)?.terminate(TIMEOUT)?;
-    hook_pids(record, "n1 loss")?;
+    hook_pids(record_file, "n1 loss")?;
     probe.wait_reply(3, stopped, TIMEOUT)?;
     nodes.vipcast(3)?.wait_log(&event("hook_failed").mentions("timed out after 3 s"), TIMEOUT)?;
     wait::until("the retry of the gain hook", TIMEOUT, || {
-        let attempts = hook_pids(record, "n3 gain")?;
+        let attempts = hook_pids(record_file, "n3 gain")?;
         ensure!(attempts.len() > 1, "none yet");
         Ok(())
     })?;
@@ -107,11 +107,11 @@ fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record: &Path) ->
     n3_control.run_ok(&["drain"])?;
     probe.wait_reply(2, drained, TIMEOUT)?;
     wait::until("the loss hook to replace the gain hook", TIMEOUT, || {
-        hook_pids(record, "n3 loss")?;
-        let mut running = hook_pids(record, "n3 gain")?;
+        hook_pids(record_file, "n3 loss")?;
+        let mut running = hook_pids(record_file, "n3 gain")?;
         running.retain(|pid| Path::new("/proc").join(pid).exists());
         ensure!(running.is_empty(), "the processes {running:?} remain");
-        hook_pids(record, "n2 gain")
+        hook_pids(record_file, "n2 gain")
     })?;
 
     let outage = probe.longest_gap(stopped, clock::now())?;
@@ -121,19 +121,21 @@ fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record: &Path) ->
     Ok(())
 }
 
-/// The provider fails until the status reports the failure. Its error message echoes the token.
+/// n1 retries its HTTPS hook while the provider fails, and reports the failure. The provider's error message echoes the
+/// token, which must appear in no output.
 fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
     let node = site.node(1)?;
     let control = Control::of(site.node(1)?);
     control.wait(Duration::ZERO, "/hooks/failing/0/reason", &json!("HTTP 503 Service Unavailable"))?;
-    let page = |path: &str| node.exec("curl", &["-sSf", "--max-time", "10", &format!("http://127.0.0.1:2112{path}")]);
+    let get_page =
+        |path: &str| node.exec("curl", &["-sSf", "--max-time", "10", &format!("http://127.0.0.1:2112{path}")]);
     let metrics = wait::until("the metric", TIMEOUT, || {
-        let text = page("/metrics")?;
+        let text = get_page("/metrics")?;
         ensure!(text.contains("\nvipcast_hooks_failing 1\n"), "vipcast_hooks_failing is not 1");
         Ok(text)
     })?;
     wait_alert(&site.lab.nodes, "VipcastHookFailing", "instance", &["n1:2112"], TIMEOUT)?;
-    let outputs = [metrics, page("/")?, page("/status")?, control.run(&["status"])?.out];
+    let outputs = [metrics, get_page("/")?, get_page("/status")?, control.run(&["status"])?.out];
     // The metrics only count failures. The other outputs show the reason.
     let [_metrics, reports @ ..] = &outputs;
     ensure!(reports.iter().all(|text| text.contains("HTTP 503")), "the outputs are {outputs:#?}");
@@ -152,27 +154,27 @@ fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
 }
 
 /// n1 fails back and is killed. Without heartbeats, n2 and n3 see its lease expire at the same time.
-fn expect_priority_after_expiry(site: &mut Site, nodes: &mut Nodes, record: &Path) -> Result<()> {
-    let n1_spec = spec(site, 1, record).flag("failbackDelay", 0);
+fn expect_priority_after_expiry(site: &mut Site, nodes: &mut Nodes, record_file: &Path) -> Result<()> {
+    let n1_spec = spec(site, 1, record_file).flag("failbackDelay", 0);
     nodes.start(site, 1, n1_spec)?;
     wait::until("n1 to gain the VIP again", TIMEOUT, || {
-        hook_pids(record, "n1 gain")?;
-        hook_pids(record, "n2 loss")
+        hook_pids(record_file, "n1 gain")?;
+        hook_pids(record_file, "n2 loss")
     })?;
     Control::of(site.node(2)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3"]))?;
 
-    fs::write(record, "")?;
+    fs::write(record_file, "")?;
     nodes.inject(site, 1, Fault::Killed)?;
     wait::until("a successor's gain hook", TIMEOUT, || {
-        hook_pids(record, "n3 gain").or_else(|_| hook_pids(record, "n2 gain"))
+        hook_pids(record_file, "n3 gain").or_else(|_| hook_pids(record_file, "n2 gain"))
     })?;
-    timing!(hook_pids(record, "n3 gain").is_ok(), "n2 claimed the lease before n3");
+    timing!(hook_pids(record_file, "n3 gain").is_ok(), "n2 claimed the lease before n3");
     Ok(())
 }
 
 /// The processes that have run the script for `node_and_event`, such as "n1 loss". Fails if there is none.
-fn hook_pids(record: &Path, node_and_event: &str) -> Result<Vec<String>> {
-    let text = fs::read_to_string(record)?;
+fn hook_pids(record_file: &Path, node_and_event: &str) -> Result<Vec<String>> {
+    let text = fs::read_to_string(record_file)?;
     let prefix = format!("{node_and_event} {} ", lan::vip());
     let pids: Vec<String> = text.lines().filter_map(|line| line.strip_prefix(&prefix)).map(str::to_owned).collect();
     ensure!(!pids.is_empty(), "no {prefix:?} in {text:?}");

@@ -56,7 +56,7 @@ fn start_with_health_check(cluster: &Cluster, number: u8, router: &Router) -> Re
     // Use a host name that only the hosts file resolves.
     let url = Healthz::url().replace("127.0.0.1", "localhost");
     let spec = cluster.spec(number, &[router])?.flag(HEALTH_CHECK_FLAG, url);
-    let vipcast = start(cluster, number, spec, ServerTrust::SkipVerification)?;
+    let vipcast = start_pod(cluster, number, spec, ServerTrust::SkipVerification)?;
     Ok((check, vipcast))
 }
 
@@ -82,7 +82,7 @@ fn https(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let local_url = format!("https://{}:6443/readyz", management_address(1));
     let spec = cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, local_url);
-    let vipcast = start(cluster, 1, spec, ServerTrust::ClusterCa)?;
+    let vipcast = start_pod(cluster, 1, spec, ServerTrust::ClusterCa)?;
 
     let line = vipcast.wait_log(&event("health_check_invalid"), TIMEOUT)?;
     ensure!(
@@ -104,14 +104,14 @@ fn name_resolves_to_vip(cluster: &mut Cluster) -> Result<()> {
         .flag(HEALTH_CHECK_FLAG, url)
         .flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display())
         .flag("controlPlaneHealthCheckServerName", "kubernetes");
-    let vipcast = start(cluster, 1, spec, ServerTrust::ClusterCa)?;
+    let vipcast = start_pod(cluster, 1, spec, ServerTrust::ClusterCa)?;
 
     vipcast.wait_log(&event("health_check_invalid").field_has("reason", ENDPOINT).field_has("reason", VIP), TIMEOUT)?;
     vipcast.never_logged(&event("healthy"))
 }
 
 /// Starts a static pod with the arguments of `spec`.
-fn start(cluster: &Cluster, number: u8, spec: VipcastSpec, trust: ServerTrust) -> Result<Process> {
+fn start_pod(cluster: &Cluster, number: u8, spec: VipcastSpec, trust: ServerTrust) -> Result<Process> {
     let mut kubeconfig = fs::read_to_string(cluster.kubeconfig(number)?)?;
     if trust == ServerTrust::SkipVerification {
         let ca_line = format!("certificate-authority: {}", cluster.pki.ca.display());
@@ -123,6 +123,7 @@ fn start(cluster: &Cluster, number: u8, spec: VipcastSpec, trust: ServerTrust) -
     kubelet.start(&pod(&spec.flag("k8sConfigPath", KUBECONFIG)))
 }
 
+/// A static pod that mounts only the kubeconfig, and resolves [`ENDPOINT`] to the VIP.
 fn pod(spec: &VipcastSpec) -> Value {
     json!({"spec": {
         "hostNetwork": true,

@@ -22,13 +22,14 @@ const LONG_HOLD: u16 = 60;
 const DEFAULT_HOLD: u16 = 9;
 /// Timing tolerance for a loaded machine.
 const SLACK: Duration = Duration::from_secs(1);
-/// A renewal whose response is lost extends the stored lease, but not the holder's own deadline.
-const RETRY: Duration = Duration::from_secs(1);
+/// How much earlier than the stored lease the holder's own deadline may be. A renewal whose response is lost extends
+/// only the former.
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// For events whose time is taken from n1's log.
-const LOG_TOLERANCE: Tolerance = Tolerance { early: RETRY, late: SLACK };
+const LOG_TOLERANCE: Tolerance = Tolerance { early: RETRY_PERIOD, late: SLACK };
 /// For withdrawals, which are observed by polling the routers.
-const WITHDRAWAL_TOLERANCE: Tolerance = Tolerance { early: RETRY.saturating_add(SLACK), late: SLACK };
+const WITHDRAWAL_TOLERANCE: Tolerance = Tolerance { early: RETRY_PERIOD.saturating_add(SLACK), late: SLACK };
 
 /// A session was reset at the lease deadline, by its own task or by the watchdog.
 fn session_reset() -> Pattern {

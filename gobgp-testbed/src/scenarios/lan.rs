@@ -80,8 +80,8 @@ fn run(cluster: &mut Cluster, failure: Failure, max_outage: Duration, times: usi
     for _ in 0..times {
         let impact = lan.fail(failure)?;
         println!("    figure: {failure}: {impact}");
-        let Impact { near, far, lost, dual_owned, stale_replies } = impact;
-        timing!(near < max_outage && far < max_outage, "the outage exceeded {max_outage:?}");
+        let Impact { near: lan_outage, far: routed_outage, lost, dual_owned, stale_replies } = impact;
+        timing!(lan_outage < max_outage && routed_outage < max_outage, "the outage exceeded {max_outage:?}");
 
         // A leader that still runs hands over, which overlaps briefly. No ping is lost if it also still has its link.
         let is_lossless = matches!(failure, Failure::Stopped | Failure::ServerDead | Failure::ServerKilled);
@@ -115,14 +115,14 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     expect_serving(&probe, holder, killed)?;
 
     // The VIP has never left the leader.
-    let next = lan.settle(Duration::ZERO)?;
+    let final_holder = lan.settle(Duration::ZERO)?;
     let outage = probe.longest_gap(from, clock::now())?;
     print_timing("longest LAN outage", outage);
     let replies = probe.replies_by_node(from)?;
     let dual_owned = lan.monitor().dual_owned(from)?;
     ensure!(
-        next == holder && replies.keys().eq([&Some(holder)]),
-        "n{next} is the leader; replies came from {replies:?}"
+        final_holder == holder && replies.keys().eq([&Some(holder)]),
+        "n{final_holder} is the leader; replies came from {replies:?}"
     );
     ensure!(dual_owned.is_zero(), "dual ownership for {dual_owned:?}");
     timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");

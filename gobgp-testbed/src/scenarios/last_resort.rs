@@ -1,6 +1,7 @@
 //! Scenario 60: an unhealthy or drained node serves the VIP if there is no better candidate.
 
 use std::fs;
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -67,12 +68,9 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
 
     let check = Healthz::start(&node, Response::Healthy)?;
 
-    let file = cluster.kubeconfig(1)?;
-    let service = fs::read_to_string(&file)?.replace(&local_server, &format!("{SERVICE_ADDRESS}:443"));
-    let file = file.with_extension("service.conf");
-    fs::write(&file, service)?;
+    let kubeconfig = write_service_kubeconfig(cluster, &local_server)?;
     let spec = cluster.spec(1, &[&bird])?.flag("controlPlaneHealthCheckAddress", Healthz::url());
-    let spec = spec.flag("k8sConfigPath", file.display());
+    let spec = spec.flag("k8sConfigPath", kubeconfig.display());
 
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -96,13 +94,22 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
+/// Writes a copy of n1's kubeconfig that names the API's Service instead of `local_server`, and returns its path.
+fn write_service_kubeconfig(cluster: &Cluster, local_server: &str) -> Result<PathBuf> {
+    let original = cluster.kubeconfig(1)?;
+    let text = fs::read_to_string(&original)?.replace(local_server, &format!("{SERVICE_ADDRESS}:443"));
+    let copy = original.with_extension("service.conf");
+    fs::write(&copy, text)?;
+    Ok(copy)
+}
+
 /// Waits until the `kubernetes` Service lists only n1's API server.
 fn wait_single_api_endpoint(cluster: &Cluster) -> Result<()> {
     wait::until("the EndpointSlice to list only the surviving API server", TIMEOUT * 3, || {
         let (_, slice) = cluster.api(1)?.request("GET", &format!("{SLICES}/kubernetes"), None)?;
         let endpoints = slice.items_at("/endpoints").iter();
-        let endpoints: Vec<Value> = endpoints.filter_map(|endpoint| endpoint.get("addresses").cloned()).collect();
-        ensure!(endpoints == [json!([management_address(1).to_string()])], "it lists {endpoints:?}");
+        let addresses: Vec<Value> = endpoints.filter_map(|endpoint| endpoint.get("addresses").cloned()).collect();
+        ensure!(addresses == [json!([management_address(1).to_string()])], "it lists {addresses:?}");
         Ok(())
     })
 }

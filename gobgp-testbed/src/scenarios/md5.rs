@@ -39,7 +39,7 @@ const UNSIGNED_RESETS: &str = " segments without a signature came from this peer
      refused: the port is closed, or a firewall rejects the connection";
 
 /// Configures a password for nodes 1 to 3 over IPv4 and for node 2 over IPv6. Node 1 has none over IPv6.
-fn conf(kind: RouterKind) -> RouterConfig {
+fn router_config(kind: RouterKind) -> RouterConfig {
     let neighbor =
         |password: Option<&str>, address| Neighbor { password: password.map(str::to_owned), ..Neighbor::new(address) };
     let neighbors = vec![
@@ -52,12 +52,12 @@ fn conf(kind: RouterKind) -> RouterConfig {
     RouterConfig { neighbors, ..RouterConfig::new(kind) }
 }
 
-/// Configures all four routers as peers, with `v4` and `v6` as the passwords for each family.
-fn spec(site: &Site, number: u8, v4: &str, v6: Option<&str>) -> VipcastSpec {
+/// Configures all four routers as peers, with `ipv4_password` and `ipv6_password` as the passwords for each family.
+fn spec(site: &Site, number: u8, ipv4_password: &str, ipv6_password: Option<&str>) -> VipcastSpec {
     let mut spec = site.spec(number, &[]);
     for kind in RouterKind::ALL {
-        spec = spec.md5_peer(kind.address(), kind.asn(), v4);
-        if let Some(password) = v6 {
+        spec = spec.md5_peer(kind.address(), kind.asn(), ipv4_password);
+        if let Some(password) = ipv6_password {
             spec = spec.md5_peer(kind.address6(), kind.asn(), password);
         }
     }
@@ -65,8 +65,8 @@ fn spec(site: &Site, number: u8, v4: &str, v6: Option<&str>) -> VipcastSpec {
     spec
 }
 
-fn start(site: &mut Site, number: u8, v4: &str, v6: Option<&str>) -> Result<Rc<Process>> {
-    let spec = spec(site, number, v4, v6);
+fn start(site: &mut Site, number: u8, ipv4_password: &str, ipv6_password: Option<&str>) -> Result<Rc<Process>> {
+    let spec = spec(site, number, ipv4_password, ipv6_password);
     site.vipcast(number, &spec)
 }
 
@@ -75,7 +75,7 @@ fn start(site: &mut Site, number: u8, v4: &str, v6: Option<&str>) -> Result<Rc<P
 pub(super) fn passwords(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
-        routers.push(site.router(kind, conf(kind))?);
+        routers.push(site.router(kind, router_config(kind))?);
     }
 
     let n1 = start(site, 1, PASSWORD, Some(PASSWORD))?;
@@ -168,8 +168,10 @@ fn expect_unsigned_resets_reported(site: &mut Site, vipcast: &Process, kind: Rou
 
     wait::until("the log to report unsigned resets", TIMEOUT, || {
         let logged = session.changes().iter().find_map(|line| diagnosis(line)).context("nothing was logged")?;
+        // The diagnosis starts with the number of segments.
         let suffix = logged.trim_start_matches(|c: char| c.is_ascii_digit());
-        ensure!(suffix.len() < logged.len() && suffix == UNSIGNED_RESETS, "got {logged:?}");
+        let has_count = suffix.len() < logged.len();
+        ensure!(has_count && suffix == UNSIGNED_RESETS, "got {logged:?}");
         Ok(())
     })
 }

@@ -44,6 +44,7 @@ impl Counters<u64> {
         }
     }
 
+    /// Which of the counters are above zero.
     fn nonzero(self) -> Counters<bool> {
         Counters { failure: self.failure > 0, not_found: self.not_found > 0, unexpected: self.unexpected > 0 }
     }
@@ -72,6 +73,7 @@ struct Case {
     counters_increase: Counters<bool>,
 }
 
+/// A port or a host number at which no router listens.
 #[derive(Clone, Copy)]
 enum WrongTarget {
     Port(u16),
@@ -91,7 +93,7 @@ const BASE_CASE: Case = Case {
 
 const NO_ANSWER: &str = "connection timed out after # s; MD5: no SYN was answered, signed or not: password mismatch, \
      or the peer is down or filtered";
-const CLOSED: &str = "connection timed out after # s; MD5: an unsigned SYN was refused: the port is closed, or a \
+const PORT_CLOSED: &str = "connection timed out after # s; MD5: an unsigned SYN was refused: the port is closed, or a \
      firewall rejects the connection";
 
 const CASES: &[Case] = &[
@@ -110,7 +112,7 @@ const CASES: &[Case] = &[
              filtered",
         ..BASE_CASE
     },
-    Case { name: "port closed", wrong_target: Some(WrongTarget::Port(1790)), message: CLOSED, ..BASE_CASE },
+    Case { name: "port closed", wrong_target: Some(WrongTarget::Port(1790)), message: PORT_CLOSED, ..BASE_CASE },
     Case {
         name: "port closed, no passwords",
         local_password: "",
@@ -152,6 +154,7 @@ const CASES: &[Case] = &[
 struct Trial<'a> {
     case: &'a Case,
     vipcast: Process,
+    /// The host's counters before vipcast started.
     before: Counters<u64>,
     host: Host,
 }
@@ -169,11 +172,11 @@ pub(super) fn md5(site: &mut Site) -> Result<()> {
         }
     }
 
-    let mut undo = Vec::new();
+    let mut firewalls = Vec::new();
     for kind in ROUTERS {
         site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
         let chain = format!("chain input {{ type filter hook input priority 0; {} }}", firewall_rules.join(" "));
-        undo.push(NetworkChange::table(&site.router_host(kind)?, &chain)?);
+        firewalls.push(NetworkChange::table(&site.router_host(kind)?, &chain)?);
     }
 
     let mut trials = Vec::new();

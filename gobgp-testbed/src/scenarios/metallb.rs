@@ -75,6 +75,6 @@ fn expect_routes(router: &Router, address: Ipv4Addr, nodes: &[u8]) -> Result<()>
 }
 
 fn wait_routes(router: &Router, address: Ipv4Addr, nodes: &[u8]) -> Result<()> {
-    let what = format!("{} to have {address} from {nodes:?}", router.host().name());
-    wait::until(&what, TIMEOUT, || expect_routes(router, address, nodes))
+    let condition = format!("{} to have {address} from {nodes:?}", router.host().name());
+    wait::until(&condition, TIMEOUT, || expect_routes(router, address, nodes))
 }

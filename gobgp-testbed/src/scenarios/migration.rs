@@ -110,14 +110,14 @@ fn start_vipcast_bgp(cluster: &mut Cluster, number: u8, bird: &Router) -> Result
 fn rolling(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let client = cluster.site.lab.client.clone();
-    roll(cluster, &client, VIP.into(), Mode::Bgp { bird: &bird })
+    migrate_and_roll_back(cluster, &client, VIP.into(), Mode::Bgp { bird: &bird })
 }
 
 fn rolling_arp(cluster: &mut Cluster) -> Result<()> {
     let neighbor = neighbor_host(&mut cluster.site)?;
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
     let start = clock::now();
-    roll(cluster, &neighbor, lan::vip(), Mode::Arp)?;
+    migrate_and_roll_back(cluster, &neighbor, lan::vip(), Mode::Arp)?;
 
     let dual_owned = monitor.dual_owned(start)?;
     print_timing("dual ownership", dual_owned);
@@ -126,7 +126,7 @@ fn rolling_arp(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Replaces kube-vip with vipcast node by node, then rolls back, while `client` pings the VIP.
-fn roll(cluster: &mut Cluster, client: &Host, vip: IpAddr, mode: Mode<'_>) -> Result<()> {
+fn migrate_and_roll_back(cluster: &mut Cluster, client: &Host, vip: IpAddr, mode: Mode<'_>) -> Result<()> {
     let mut processes = Vec::new();
     for number in 1..=3 {
         processes.push(mode.start(cluster, number, Program::KubeVip)?);
@@ -135,16 +135,16 @@ fn roll(cluster: &mut Cluster, client: &Host, vip: IpAddr, mode: Mode<'_>) -> Re
 
     let probe = Probe::start(client, vip, Duration::from_millis(10))?;
     for (direction, program) in [("migration", Program::Vipcast), ("rollback", Program::KubeVip)] {
-        let mut longest = Duration::ZERO;
+        let mut longest_outage = Duration::ZERO;
         for (process, number) in processes.iter_mut().zip(1..) {
             let started = clock::now();
             process.terminate(TIMEOUT)?;
             *process = mode.start(cluster, number, program)?;
             wait_settled(cluster, mode)?;
-            longest = longest.max(probe.longest_gap(started, clock::now())?);
+            longest_outage = longest_outage.max(probe.longest_gap(started, clock::now())?);
         }
-        print_timing(&format!("longest outage during {direction}"), longest);
-        timing!(longest < MAX_OUTAGE, "the outage lasted {longest:?}");
+        print_timing(&format!("longest outage during {direction}"), longest_outage);
+        timing!(longest_outage < MAX_OUTAGE, "the outage lasted {longest_outage:?}");
     }
 
     processes.iter().try_for_each(|process| process.alive())

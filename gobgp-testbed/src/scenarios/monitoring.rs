@@ -66,6 +66,7 @@ pub(super) fn expect_event(cluster: &Cluster, node: &str, prefix: &str) -> Resul
 
 /// The shared set-up of the Prometheus scenarios.
 struct Fixture {
+    /// The host on which Prometheus runs, and from which pages are fetched.
     monitor: Host,
     prometheus: Prometheus,
     bird: Rc<Router>,
@@ -91,8 +92,8 @@ impl Fixture {
 
         // The leader sees two possible successors, and each follower sees one.
         wait::until("Prometheus to see all nodes healthy", TIMEOUT * 2, || {
-            let matches = prometheus.query("sum(vipcast_lease_fit_others) == 4")?.len();
-            ensure!(matches == 1, "some nodes are not reported healthy");
+            let series_count = prometheus.query("sum(vipcast_lease_fit_others) == 4")?.len();
+            ensure!(series_count == 1, "some nodes are not reported healthy");
             Ok(())
         })?;
         Ok(Self { monitor, prometheus, bird, vipcasts })

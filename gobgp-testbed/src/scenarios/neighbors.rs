@@ -175,19 +175,24 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
 
     let from = clock::now();
     Control::of(&node).drain()?;
-    let next = lan.settle(Duration::ZERO)?;
-    ensure!(next != holder, "n{holder} is drained but still has the address");
-    probe.wait_reply(next, clock::now(), TIMEOUT)?;
+    let successor = lan.settle(Duration::ZERO)?;
+    ensure!(successor != holder, "n{holder} is drained but still has the address");
+    probe.wait_reply(successor, clock::now(), TIMEOUT)?;
     ensure!(probe.lost(from)? == 0, "{} pings were lost", probe.lost(from)?);
 
     for number in 1..=3 {
         // Populate the neighbor table, so that the check can report the owner's IP address.
-        let _ = lan.cluster().site.node(number)?.exec("ping", &["-c", "1", "-W", "1", &node_address(next).to_string()]);
+        let _ = lan
+            .cluster()
+            .site
+            .node(number)?
+            .exec("ping", &["-c", "1", "-W", "1", &node_address(successor).to_string()]);
         let finding = conflict_finding(&mut lan, number)?;
-        let expected = if number == next {
+        let expected = if number == successor {
             "no address conflict".to_owned()
         } else {
-            let host = node_host_number(next);
+            // A node's MAC address ends with its host number.
+            let host = node_host_number(successor);
             format!(
                 "02:00:00:00:4d:{host:02x} (10.77.0.{host}) answers: either the leader (see the lease below) or an \
                  unknown host"

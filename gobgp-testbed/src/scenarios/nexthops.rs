@@ -87,7 +87,7 @@ impl NextHops {
 }
 
 /// Starts a router that peers with node 1 and enables only these address families.
-fn router_with(site: &mut Site, kind: RouterKind, families: &[Family]) -> Result<Rc<Router>> {
+fn start_router_with_families(site: &mut Site, kind: RouterKind, families: &[Family]) -> Result<Rc<Router>> {
     let neighbors = vec![Neighbor { families: families.to_vec(), ..Neighbor::new(node_address(1)) }];
     site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })
 }
@@ -99,27 +99,27 @@ fn peer_option(router: &Router, option: &str) -> String {
 
 /// Each peer has a different setting: `self`, a fixed IPv4 next hop, a fixed IPv6 next hop, or both.
 fn fixed(site: &mut Site) -> Result<()> {
-    let gobgpd = router_with(site, RouterKind::Gobgpd, &Family::BOTH)?;
-    let bird = router_with(site, RouterKind::Bird, &Family::BOTH)?;
-    let frr = router_with(site, RouterKind::Frr, &Family::BOTH)?;
-    let openbgpd = router_with(site, RouterKind::Openbgpd, &Family::BOTH)?;
+    let gobgpd = start_router_with_families(site, RouterKind::Gobgpd, &Family::BOTH)?;
+    let bird = start_router_with_families(site, RouterKind::Bird, &Family::BOTH)?;
+    let frr = start_router_with_families(site, RouterKind::Frr, &Family::BOTH)?;
+    let openbgpd = start_router_with_families(site, RouterKind::Openbgpd, &Family::BOTH)?;
 
     // A next hop may be any host of the network (RFC 4271 §5.1.3).
-    let own = NextHops::of_node(1);
-    let other = NextHops::of_node(2);
+    let n1_hops = NextHops::of_node(1);
+    let n2_hops = NextHops::of_node(2);
     let options = [
         peer_option(&gobgpd, "next-hop=self"),
-        peer_option(&bird, &format!("next-hop={}", other.ipv4)),
-        peer_option(&frr, &format!("next-hop={}", other.ipv6)),
-        peer_option(&openbgpd, &format!("next-hop={} {}", other.ipv4, other.ipv6)),
+        peer_option(&bird, &format!("next-hop={}", n2_hops.ipv4)),
+        peer_option(&frr, &format!("next-hop={}", n2_hops.ipv6)),
+        peer_option(&openbgpd, &format!("next-hop={} {}", n2_hops.ipv4, n2_hops.ipv6)),
     ];
     let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
     site.vipcast(1, &spec)?;
 
-    own.wait_at(&gobgpd)?;
-    NextHops { ipv4: other.ipv4, ..own }.wait_at(&bird)?;
-    NextHops { ipv6: other.ipv6, ..own }.wait_at(&frr)?;
-    other.wait_at(&openbgpd)
+    n1_hops.wait_at(&gobgpd)?;
+    NextHops { ipv4: n2_hops.ipv4, ..n1_hops }.wait_at(&bird)?;
+    NextHops { ipv6: n2_hops.ipv6, ..n1_hops }.wait_at(&frr)?;
+    n2_hops.wait_at(&openbgpd)
 }
 
 /// kube-vip's `mpbgp_nexthop` fixes the other family's next hop, or derives it from the source address or interface.
@@ -138,11 +138,11 @@ fn mpbgp(site: &mut Site) -> Result<()> {
     let by_address = spec(site, 1).env("mpbgp_nexthop", "auto_sourceip").flag("sourceIP", SECONDARY);
     let by_interface = spec(site, 1).env("mpbgp_nexthop", "auto_sourceif").flag("sourceIF", device);
 
-    let own = NextHops::of_node(1);
+    let n1_hops = NextHops::of_node(1);
     let cases = [
-        (fixed, NextHops { ipv6: node_address6(2), ..own }),
-        (by_address, NextHops { ipv4: SECONDARY.into(), ..own }),
-        (by_interface, own),
+        (fixed, NextHops { ipv6: node_address6(2), ..n1_hops }),
+        (by_address, NextHops { ipv4: SECONDARY.into(), ..n1_hops }),
+        (by_interface, n1_hops),
     ];
     for (spec, next_hops) in cases {
         let vipcast = site.vipcast(1, &spec)?;
@@ -174,15 +174,15 @@ fn renumbered(site: &mut Site) -> Result<()> {
     // Replace the node's IPv6 address.
     let old_address = format!("{}/64 dev {device}", node_address6(1));
     let new_address = format!("fd77::111/64 dev {device}");
-    let new =
+    let new_address_added =
         NetworkChange::ip(&node, &format!("address add {new_address} nodad"), &format!("address del {new_address}"))?;
-    let removed =
+    let old_address_removed =
         NetworkChange::ip(&node, &format!("address del {old_address}"), &format!("address add {old_address} nodad"))?;
     wait_next_hops(&routers, "fd77::111".parse()?)?;
 
     // Change it back.
-    drop(removed);
-    drop(new);
+    drop(old_address_removed);
+    drop(new_address_added);
     wait_next_hops(&routers, node_address6(1))?;
     sessions.iter().try_for_each(SessionWatch::expect_unchanged)
 }
@@ -198,10 +198,10 @@ fn wait_next_hops(routers: &[Rc<Router>], next_hop6: IpAddr) -> Result<()> {
 
 /// Limits each session to one family, either in vipcast or in the router.
 fn one_family(site: &mut Site) -> Result<()> {
-    let gobgpd = router_with(site, RouterKind::Gobgpd, &Family::BOTH)?;
-    let bird = router_with(site, RouterKind::Bird, &Family::BOTH)?;
-    let frr = router_with(site, RouterKind::Frr, &[Family::V4])?;
-    let openbgpd = router_with(site, RouterKind::Openbgpd, &[Family::V6])?;
+    let gobgpd = start_router_with_families(site, RouterKind::Gobgpd, &Family::BOTH)?;
+    let bird = start_router_with_families(site, RouterKind::Bird, &Family::BOTH)?;
+    let frr = start_router_with_families(site, RouterKind::Frr, &[Family::V4])?;
+    let openbgpd = start_router_with_families(site, RouterKind::Openbgpd, &[Family::V6])?;
 
     let options = [
         peer_option(&gobgpd, "families=ipv4"),
@@ -237,9 +237,9 @@ fn expect_only_family(vipcast: &Process, router: &Router, carried: Family) -> Re
 
 /// A router that lacks a required family receives a NOTIFICATION that names it (RFC 5492 §5). Others are accepted.
 fn required_families(site: &mut Site) -> Result<()> {
-    let bird = router_with(site, RouterKind::Bird, &Family::BOTH)?;
-    let frr = router_with(site, RouterKind::Frr, &[Family::V4])?;
-    let openbgpd = router_with(site, RouterKind::Openbgpd, &[Family::V6])?;
+    let bird = start_router_with_families(site, RouterKind::Bird, &Family::BOTH)?;
+    let frr = start_router_with_families(site, RouterKind::Frr, &[Family::V4])?;
+    let openbgpd = start_router_with_families(site, RouterKind::Openbgpd, &[Family::V6])?;
 
     let options = [&bird, &frr, &openbgpd].map(|router| peer_option(router, "require-families"));
     let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
@@ -264,10 +264,10 @@ fn expect_refused(vipcast: &Process, router: &Router, line: &str) -> Result<()> 
 
 /// Over IPv6-only sessions, the IPv4 VIP has an IPv6 next hop if the router supports it, and traffic reaches the node.
 fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
-    let extended = |kind| kind != RouterKind::Openbgpd;
+    let supports_rfc8950 = |kind| kind != RouterKind::Openbgpd;
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
-        let neighbor = Neighbor { extended_next_hop: extended(kind), ..Neighbor::new(node_address6(1)) };
+        let neighbor = Neighbor { extended_next_hop: supports_rfc8950(kind), ..Neighbor::new(node_address6(1)) };
         routers.push(site.router(kind, RouterConfig { neighbors: vec![neighbor], ..RouterConfig::new(kind) })?);
     }
 
@@ -279,7 +279,7 @@ fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
 
     for router in &routers {
         // OpenBGPD 7.7 lacks RFC 8950, so it gets the interface's IPv4 address, as without the option.
-        let next_hop = if extended(router.kind()) { node_address6(1) } else { node_address(1) };
+        let next_hop = if supports_rfc8950(router.kind()) { node_address6(1) } else { node_address(1) };
         NextHops { ipv4: next_hop, ipv6: node_address6(1) }.wait_at(router)?;
 
         if router.kind().forwards() {

@@ -47,7 +47,7 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let predicted = estimate(&node, &spec, NODE_FAILURE_ROW)?;
+    let predicted = predicted_outage(&node, &spec, NODE_FAILURE_ROW)?;
 
     let failed_at = clock::now();
 
@@ -75,7 +75,7 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let predicted = estimate(&node, &spec, NODE_FAILURE_ROW)?;
+    let predicted = predicted_outage(&node, &spec, NODE_FAILURE_ROW)?;
     let frozen = clock::now();
     pair.n1.freeze()?;
     cluster.server(1)?.process()?.freeze()?;
@@ -103,7 +103,7 @@ pub(super) fn outages(node: &Host, spec: &VipcastSpec) -> Result<Outages> {
 }
 
 /// Returns the predicted outage for one kind of failure.
-fn estimate(node: &Host, spec: &VipcastSpec, failure: &str) -> Result<Duration> {
+fn predicted_outage(node: &Host, spec: &VipcastSpec, failure: &str) -> Result<Duration> {
     let outages = outages(node, spec)?;
     let predicted = outages.get(failure).with_context(|| format!("no {failure:?} in {outages:?}"))?;
     predicted.with_context(|| format!("{failure:?} is unbounded"))
@@ -119,8 +119,9 @@ pub(super) fn expect_outage_within(
 ) -> Result<()> {
     // Keep measuring after the move, so that later losses count too.
     wait::until("answers after the move", TIMEOUT, || {
-        let last = pair.probe.replies()?.last().map(|reply| reply.received);
-        ensure!(last > Some(takeover.first_reply + Duration::from_millis(500)), "the last reply was at {last:?}");
+        let last_reply = pair.probe.replies()?.last().map(|reply| reply.received);
+        let measure_until = takeover.first_reply + Duration::from_millis(500);
+        ensure!(last_reply.is_some_and(|at| at > measure_until), "the last reply was at {last_reply:?}");
         Ok(())
     })?;
     let outage = pair.probe.longest_gap(from, clock::now())?;

@@ -44,30 +44,30 @@ struct Case {
 fn check(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let cases = [
-        Case { spec: valid(), exit_code: 0, fragment: "errors 0, warnings 0" },
+        Case { spec: valid_spec(), exit_code: 0, fragment: "errors 0, warnings 0" },
         Case {
-            spec: valid().flag("leaseDuration", 5).flag("leaseRenewDuration", 5),
+            spec: valid_spec().flag("leaseDuration", 5).flag("leaseRenewDuration", 5),
             exit_code: 1,
             fragment: "5 s is not shorter than the 5 s of --leaseDuration",
         },
         Case {
-            spec: valid().lease_timer_only().flag("bgpHoldTimer", 90),
+            spec: valid_spec().lease_timer_only().flag("bgpHoldTimer", 90),
             exit_code: 2,
             fragment: "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which \
                  exceeds the lease of 5 s and, without heartbeats, causes an outage of up to 91.6 s",
         },
         Case {
-            spec: valid().flag("bgpHoldTimer", 9).flag("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-multiplier=100"),
+            spec: valid_spec().flag("bgpHoldTimer", 9).flag("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-multiplier=100"),
             exit_code: 2,
             fragment: "10.77.0.1:179: the BFD detection time of 100 s (100 x 1 s) is not shorter than the 9 s",
         },
         Case {
-            spec: valid().flag("bgpHoldTimer", 9).flag("bgpKeepAliveInterval", 6),
+            spec: valid_spec().flag("bgpHoldTimer", 9).flag("bgpKeepAliveInterval", 6),
             exit_code: 2,
             fragment: "6 s is more than a third of the 9 s",
         },
         Case {
-            spec: valid().lease_timer_only().switch("bgpStandby"),
+            spec: valid_spec().lease_timer_only().switch("bgpStandby"),
             exit_code: 2,
             fragment: "without BFD, this router switches to a standby route only after",
         },
@@ -91,7 +91,7 @@ fn check(site: &mut Site) -> Result<()> {
 }
 
 /// An offline check of a valid configuration.
-fn valid() -> VipcastSpec {
+fn valid_spec() -> VipcastSpec {
     VipcastSpec::manager()
         .switch("bgp")
         .switch("controlplane")
@@ -109,7 +109,7 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[RouterKind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
     let outages = outages(&node, &pair::node_spec(cluster, 1, &pair.routers, HOLD)?)?;
-    let predicted = |failure: &str| -> Result<Duration> {
+    let predicted_outage = |failure: &str| -> Result<Duration> {
         outages.get(failure).copied().flatten().with_context(|| format!("no {failure:?} in {outages:?}"))
     };
 
@@ -117,7 +117,7 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let takeover = pair.wait_takeover(cluster)?;
-    expect_outage_within("API lost", &pair, cut_at, &takeover, predicted("API unreachable from the leader")?)?;
+    expect_outage_within("API lost", &pair, cut_at, &takeover, predicted_outage("API unreachable from the leader")?)?;
 
     // The leader is killed.
     drop(pair);
@@ -126,6 +126,6 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let killed = clock::now();
     pair.n1.kill();
     let takeover = pair.wait_takeover(cluster)?;
-    expect_outage_within("killed", &pair, killed, &takeover, predicted("vipcast killed")?)?;
+    expect_outage_within("killed", &pair, killed, &takeover, predicted_outage("vipcast killed")?)?;
     pair.expect_no_failback(&takeover)
 }

@@ -174,10 +174,10 @@ fn expect_direct_access(workstation: &Workstation) -> Result<()> {
     expect_https_proxy(workstation)?;
 
     // Without the API, the plugin discovers the other nodes through one seed node.
-    let down = workstation.run(&["--server", &format!("https://{}:1", management_address(1))])?;
+    let without_api = workstation.run(&["--server", &format!("https://{}:1", management_address(1))])?;
     ensure!(
-        String::from_utf8_lossy(&down.stderr).contains("or --node NODE without the API"),
-        "the error does not suggest --node: {down:?}"
+        String::from_utf8_lossy(&without_api.stderr).contains("or --node NODE without the API"),
+        "the error does not suggest --node: {without_api:?}"
     );
     let seed = management_address(2).to_string();
     workstation
@@ -192,8 +192,11 @@ fn expect_watch(workstation: &Workstation) -> Result<()> {
     })?;
     wait::until("the second view", TIMEOUT, || {
         let output = watch.output();
-        let views = serde_json::Deserializer::from_str(&output).into_iter::<Value>().map_while(Result::ok);
-        ensure!(views.filter(|view| view.get("vips").is_some()).count() >= 2, "the output is {output}");
+
+        // The last document may still be incomplete.
+        let documents = serde_json::Deserializer::from_str(&output).into_iter::<Value>().map_while(Result::ok);
+        let view_count = documents.filter(|document| document.get("vips").is_some()).count();
+        ensure!(view_count >= 2, "the output is {output}");
         Ok(())
     })
 }

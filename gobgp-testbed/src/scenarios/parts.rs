@@ -21,6 +21,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 /// An arbitrary MED, which every router must report.
 const MED: u32 = 7;
 
+/// Advertises both VIPs from gobgpd on n1, checks the routers and the client, and withdraws them again.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {

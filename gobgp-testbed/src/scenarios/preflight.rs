@@ -118,11 +118,11 @@ fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
 
     expected.insert("health check", Verdict::Unknown);
     expect_verdicts(&findings, EXIT_WARNINGS, &expected)?;
-    with_pool(cluster, spec)
+    check_with_pool(cluster, spec)
 }
 
 /// Repeats the check with Services, before and after their pool's ConfigMap is created.
-fn with_pool(cluster: &Cluster, spec: VipcastSpec) -> Result<()> {
+fn check_with_pool(cluster: &Cluster, spec: VipcastSpec) -> Result<()> {
     let api = cluster.api(1)?;
     let spec = spec.switch("services").flag("servicesPool", "kubevip");
     api.grant_events()?;
@@ -181,7 +181,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     expect_finding(&findings, "peer 10.80.0.2:179", Verdict::Wrong, too_far)?;
 
     let peer = gobgpd.kind();
-    without_permissions(cluster, spec.clone().without_peers().plain_peer(peer.address(), peer.asn()))?;
+    check_services_without_permissions(cluster, spec.clone().without_peers().plain_peer(peer.address(), peer.asn()))?;
 
     // The text output has the remedies, and no password.
     let node = cluster.site.node(1)?;
@@ -197,7 +197,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Repeats the check with the same account, for Services with a pool.
-fn without_permissions(cluster: &Cluster, spec: VipcastSpec) -> Result<()> {
+fn check_services_without_permissions(cluster: &Cluster, spec: VipcastSpec) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, &spec.switch("services").flag("servicesPool", "kubevip"))?;
     let missing_permissions = format!(
         "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no \

@@ -45,7 +45,7 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
     // No controller manager runs here to create the default service account, which the API server requires.
     make_account(&api, "default")?;
     let mut pods = Vec::new();
-    for args in commands()? {
+    for args in readme_manifest_commands()? {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let (yaml, output) = run(&cluster.site.lab.ops, &args)?;
 
@@ -143,11 +143,13 @@ const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 
 /// Follows the guide for a node whose own address already has a session: vipcast peers from a second address.
 fn beside_calico(cluster: &mut Cluster) -> Result<()> {
-    let commands =
-        blocks("docs/routers.md", "Calico, Cilium", "sh")?.into_iter().next().context("the section has no commands")?;
-    let commands = commands.replace("ens192", Net::Data.device());
+    let shell_blocks = blocks("docs/routers.md", "Calico, Cilium", "sh")?;
+    let documented = shell_blocks.first().context("the section has no commands")?;
+    let commands = documented.replace("ens192", Net::Data.device());
     let (add_address, manifest) = commands.split_once("\nvipcast ").context("the section has no vipcast command")?;
     let node = cluster.site.node(1)?.clone();
+
+    // The lab runs as root, so a shell function stands in for `sudo`.
     node.exec("sh", &["-euc", &format!("sudo() {{ \"$@\"; }}; {add_address}")])?;
 
     let mut conf = RouterConfig::new(RouterKind::Gobgpd);
@@ -186,9 +188,10 @@ pub(super) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<St
 }
 
 /// Returns the arguments of each `vipcast manifest` command in the README.
-fn commands() -> Result<Vec<Vec<String>>> {
+fn readme_manifest_commands() -> Result<Vec<Vec<String>>> {
     let text = repository_file("README.md")?;
-    Ok(text.split("\nvipcast ").skip(1).filter(|rest| rest.starts_with("manifest ")).map(leading_arguments).collect())
+    let invocations = text.split("\nvipcast ").skip(1);
+    Ok(invocations.filter(|rest| rest.starts_with("manifest ")).map(leading_arguments).collect())
 }
 
 /// Splits the command at the start of `text` into arguments, stopping at a pipe or redirection.

@@ -122,31 +122,36 @@ fn wait_route(routers: &[Rc<Router>], path: BgpPath) -> Result<()> {
 fn peers(site: &mut Site) -> Result<()> {
     let address: IpAddr = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
-    let stable = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
+    let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = Node::start(site, &config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD)]))?;
-    stable.wait_best(PREFIX, address, TIMEOUT)?;
+    frr.wait_best(PREFIX, address, TIMEOUT)?;
 
-    let frr = format!("{}:179", RouterKind::Frr.address());
+    let frr_peer = format!("{}:179", RouterKind::Frr.address());
     wait::until("BFD with FRR to be Up", TIMEOUT, || {
-        ensure!(node.peer_status(&frr)?.pointer("/bfd/state") == Some(&json!("Up")), "BFD is not Up");
+        ensure!(node.peer_status(&frr_peer)?.pointer("/bfd/state") == Some(&json!("Up")), "BFD is not Up");
         Ok(())
     })?;
 
-    let before = session_markers(std::slice::from_ref(&stable))?;
-    let bfd_before = node.peer_status(&frr)?;
+    let markers_before = session_markers(std::slice::from_ref(&frr))?;
+    let bfd_before = node.peer_status(&frr_peer)?;
     let watch = node.watch(RouterKind::Frr);
 
     // Add BIRD.
-    let added = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, NO_OPTIONS)]);
-    timed("peer added to route", || node.config.write(&added), || bird.wait_best(PREFIX, address, TIMEOUT).map(drop))?;
+    let with_bird = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, NO_OPTIONS)]);
+    timed(
+        "peer added to route",
+        || node.config.write(&with_bird),
+        || bird.wait_best(PREFIX, address, TIMEOUT).map(drop),
+    )?;
 
     // Its families are negotiated in the OPEN, so changing them needs a new session.
     let bird_watch = node.watch(RouterKind::Bird);
-    let changed = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, ", families: [ipv4]")]);
+    let with_ipv4_only_bird =
+        config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, ", families: [ipv4]")]);
     timed(
         "a changed peer to its new session",
-        || node.write_and_sighup(&changed),
+        || node.write_and_sighup(&with_ipv4_only_bird),
         || {
             bird_watch.wait_change(&["Other Configuration Change"])?;
             bird_watch.wait_change(&["to=Established"])?;
@@ -171,8 +176,8 @@ fn peers(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
-    ensure!(node.peer_status(&frr)? == bfd_before, "{:#} instead of {bfd_before:#}", node.peer_status(&frr)?);
-    ensure!(session_markers(std::slice::from_ref(&stable))? == before, "FRR's session was re-established");
+    ensure!(node.peer_status(&frr_peer)? == bfd_before, "{:#} instead of {bfd_before:#}", node.peer_status(&frr_peer)?);
+    ensure!(session_markers(std::slice::from_ref(&frr))? == markers_before, "FRR's session was re-established");
     watch.expect_unchanged()
 }
 
@@ -180,22 +185,22 @@ fn peers(site: &mut Site) -> Result<()> {
 fn invalid(site: &mut Site) -> Result<()> {
     let address = node_address(NODE);
     let router = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let good = config_file(&[FIRST_VIP], &[(RouterKind::Bird, NO_OPTIONS)]);
-    let node = Node::start(site, &good)?;
+    let valid_config = config_file(&[FIRST_VIP], &[(RouterKind::Bird, NO_OPTIONS)]);
+    let node = Node::start(site, &valid_config)?;
     router.wait_best(PREFIX, address, TIMEOUT)?;
     let watch = node.watch(RouterKind::Bird);
     let mark = node.vipcast.log().mark();
-    let applied = json!({"since": "*", "refused": null, "needs_restart": []});
-    node.wait_status_field("/configuration", &applied)?;
+    let applied_status = json!({"since": "*", "refused": null, "needs_restart": []});
+    node.wait_status_field("/configuration", &applied_status)?;
 
     // Both errors are reported with their locations, and nothing is applied.
-    let wrong = config_file(&["10.88.0.300"], &[(RouterKind::Bird, ", med: many")]);
-    node.config.write(&wrong)?;
+    let invalid_config = config_file(&["10.88.0.300"], &[(RouterKind::Bird, ", med: many")]);
+    node.config.write(&invalid_config)?;
     node.vipcast.wait_log_since(mark, &event("reload_failed").field_has("count", ""), TIMEOUT)?;
-    let refused = node.status_field("/configuration/refused/mistakes")?;
-    let refused = refused.as_array().context("no list")?.clone();
-    ensure!(!refused.is_empty(), "no error is reported");
-    for error in &refused {
+    let errors_field = node.status_field("/configuration/refused/mistakes")?;
+    let errors = errors_field.as_array().context("no list")?;
+    ensure!(!errors.is_empty(), "no error is reported");
+    for error in errors {
         let text = error.as_str().unwrap_or_default();
         println!("    reported: {text}");
         ensure!(text.contains("vipcast.yaml"), "{text:?} does not name the file");
@@ -213,8 +218,8 @@ fn invalid(site: &mut Site) -> Result<()> {
     );
 
     // Restoring the file clears the report. SIGHUP then has nothing to do.
-    node.config.write(&good)?;
-    node.wait_status_field("/configuration", &applied)?;
+    node.config.write(&valid_config)?;
+    node.wait_status_field("/configuration", &applied_status)?;
     let sighup_mark = node.vipcast.log().mark();
     node.sighup()?;
     node.vipcast.wait_log_since(sighup_mark, &event("reload_unchanged"), TIMEOUT)?;
@@ -239,11 +244,11 @@ fn invalid(site: &mut Site) -> Result<()> {
     node.vipcast.wait_log_since(mark, &event("reload_invalid").field_has("mistake", SECOND_VIP), TIMEOUT)?;
     drop(conflict);
     router.wait_best(SECOND_PREFIX, address, TIMEOUT)?;
-    node.wait_status_field("/configuration", &applied)?;
+    node.wait_status_field("/configuration", &applied_status)?;
 
     // This process does not watch its Node's labels, so adding a selector needs a restart.
-    let by_label = "overrides: [{nodeSelector: {rack: a}, bgp: {localAS: 65001}}]\n";
-    node.config.write(format!("{good}{by_label}"))?;
+    let label_override = "overrides: [{nodeSelector: {rack: a}, bgp: {localAS: 65001}}]\n";
+    node.config.write(format!("{valid_config}{label_override}"))?;
     node.vipcast.wait_log_since(mark, &event("reload_invalid").mentions("overrides").mentions("restart"), TIMEOUT)?;
     watch.expect_unchanged()
 }

@@ -25,8 +25,8 @@ pub(super) const RESOLVER: Scenario = Scenario {
 };
 
 /// The host numbers of the name servers.
-const DROPPING: u8 = 232;
-const WORKING: u8 = 233;
+const DROPPING_SERVER_HOST: u8 = 232;
+const WORKING_SERVER_HOST: u8 = 233;
 /// The address at which the node queries the working server.
 const LINK_LOCAL: &str = "fe80::53";
 /// The TTL of its records.
@@ -36,15 +36,15 @@ const TTL: Duration = Duration::from_secs(8);
 /// address.
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    let server = site.host("dns2", WORKING)?;
-    let dropping = site.host("dns1", DROPPING)?;
-    dropping.nft("table ip dns { chain input { type filter hook input priority 0; policy drop; }; }")?;
+    let server = site.host("dns2", WORKING_SERVER_HOST)?;
+    let dropping_server = site.host("dns1", DROPPING_SERVER_HOST)?;
+    dropping_server.nft("table ip dns { chain input { type filter hook input priority 0; policy drop; }; }")?;
 
     node.set_hosts_file("")?;
 
     let device = Net::Data.device();
     server.ip(&format!("address add {LINK_LOCAL}/64 dev {device} nodad"))?;
-    let dropping_address = Net::Data.v4(DROPPING);
+    let dropping_address = Net::Data.v4(DROPPING_SERVER_HOST);
     let working_address = format!("{LINK_LOCAL}%{device}");
     let resolv_conf =
         format!("nameserver {dropping_address}\nnameserver {working_address}\nsearch other.test lab.test\n");
@@ -53,30 +53,30 @@ fn run(site: &mut Site) -> Result<()> {
     let [old_vip, new_vip] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));
     let wait_advertised = |vip: IpAddr| bird.wait_best(&format!("{vip}/32"), node_address(1), TIMEOUT);
 
-    let first_server = dnsmasq(&server, old_vip)?;
+    let first_server = start_dnsmasq(&server, old_vip)?;
     let started = clock::now();
     let file = Path::new(NETNS_FILES).join(node.namespace()).join("resolv.conf");
     fs::write(&file, resolv_conf)?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).flag("address", "api.cp"));
-    let advertised = wait_advertised(old_vip);
+    let advertise_result = wait_advertised(old_vip);
 
     // Later scenarios reuse the node. The running process keeps its bind mount of the file.
     fs::remove_file(file)?;
     node.write_etc("resolv.conf", "nameserver 127.0.0.1\n")?;
     let vipcast = vipcast?;
-    advertised?;
+    advertise_result?;
     print_timing("the VIP is advertised after", clock::since(started));
 
     // The record changes.
     drop(first_server);
-    let _second_server = dnsmasq(&server, new_vip)?;
+    let _second_server = start_dnsmasq(&server, new_vip)?;
     wait_advertised(new_vip)?;
     ensure!(clock::since(started) >= TTL, "the name was queried again before its TTL expired");
     vipcast.terminate(TIMEOUT)
 }
 
 /// Starts a name server on which `api.cp.lab.test` is a CNAME for a name with the address `vip`.
-fn dnsmasq(host: &Host, vip: IpAddr) -> Result<Process> {
+fn start_dnsmasq(host: &Host, vip: IpAddr) -> Result<Process> {
     let program = paths::debian("/usr/sbin/dnsmasq", "dnsmasq-base")?;
     host.spawn("dnsmasq", Path::new(&program), |command| {
         command.args(["--keep-in-foreground", "--log-facility=-", "--log-queries", "--conf-file=/dev/null"]);

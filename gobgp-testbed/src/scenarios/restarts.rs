@@ -64,6 +64,7 @@ enum Stop {
     Graceful,
 }
 
+/// Stops and restarts one router, and checks that only its session is affected.
 fn restart_router(cluster: &Cluster, vipcast: &Process, router: &Router, stop: Stop) -> Result<()> {
     let kind = router.kind();
     let other_kinds = RouterKind::ALL.into_iter().filter(|other| *other != kind);
@@ -104,7 +105,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
 
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), Duration::from_millis(5))?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-    short_flaps(cluster, &vipcast, &probe)?;
+    expect_short_flaps_survived(cluster, &vipcast, &probe)?;
     for router in &routers {
         expect_route_via_n1(cluster, router)?;
     }
@@ -119,20 +120,20 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
     }
 
     // Sessions and routes return with the carrier.
-    let up = clock::now();
+    let carrier_restored_at = clock::now();
     cluster.site.lab.restore_carrier(node, Net::Data)?;
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND)?;
-        print_timing(&format!("carrier back to the route in {}", router.kind()), clock::since(up));
+        print_timing(&format!("carrier back to the route in {}", router.kind()), clock::since(carrier_restored_at));
         expect_route_via_n1(cluster, router)?;
     }
 
-    probe.wait_reply(1, up, TIMEOUT)?;
+    probe.wait_reply(1, carrier_restored_at, TIMEOUT)?;
     vipcast.alive()
 }
 
 /// Flaps that are shorter than the hold time cost packets, never the session.
-fn short_flaps(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()> {
+fn expect_short_flaps_survived(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()> {
     const FLAPS: u32 = 5;
     let node = cluster.site.node(1)?;
     let watches = [RouterKind::Gobgpd, RouterKind::Bird].map(|kind| SessionWatch::new(vipcast, kind.address()));
@@ -198,17 +199,17 @@ fn shut_down_with_dead_peer(cluster: &Cluster, healthy: &Router, vipcast: &Proce
     let start = clock::now();
     vipcast.term()?;
     healthy.wait_gone(PREFIX, None, TIMEOUT)?;
-    let withdrawal = clock::since(start);
-    print_timing("SIGTERM to withdrawal from the healthy peer, four peers dead", withdrawal);
-    timing!(withdrawal < Duration::from_secs(1), "dead peers delayed the withdrawal: {withdrawal:?}");
+    let time_to_withdrawal = clock::since(start);
+    print_timing("SIGTERM to withdrawal from the healthy peer, four peers dead", time_to_withdrawal);
+    timing!(time_to_withdrawal < Duration::from_secs(1), "dead peers delayed the withdrawal: {time_to_withdrawal:?}");
 
     let status = vipcast.wait_exit(TIMEOUT)?;
-    let exit = clock::since(start);
-    print_timing("SIGTERM to exit, four peers dead", exit);
+    let time_to_exit = clock::since(start);
+    print_timing("SIGTERM to exit, four peers dead", time_to_exit);
     ensure!(status.code() == Some(0), "vipcast ended with {status}");
 
     // The drain may take 2.5 s and the release of the Lease 2 s.
-    timing!(exit < Duration::from_secs(6), "the drain took {exit:?}");
+    timing!(time_to_exit < Duration::from_secs(6), "the drain took {time_to_exit:?}");
 
     cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
     cluster.wait_holder("", Duration::ZERO)?;

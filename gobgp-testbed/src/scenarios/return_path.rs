@@ -78,7 +78,7 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     // The control plane and the Services have a process each, as with a static pod and a DaemonSet.
     let control_plane = control_plane.switch("symmetricReturnPath");
     let vipcast = control_plane.start(node)?;
-    let services_process = for_services(&control_plane).start_as("services", node)?;
+    let services_process = services_spec(&control_plane).start_as("services", node)?;
     for (address, family) in addresses(VIP_NET, 1).into_iter().zip(["IPv4", "IPv6"]) {
         vipcast.wait_log(&event("return_path_no_gateway").field("interface", LAN).field("family", family), TIMEOUT)?;
         node.ip(&format!("route add default via {address} dev {LAN} metric 2000"))?;
@@ -111,10 +111,10 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     })?;
 
     wait_servers(remote, &control_plane_vips)?;
-    ignores_foreign_marks(node)?;
-    adopts_a_legacy_connection(fixture, ipv4)?;
-    restores_removed_state(node)?;
-    rate_limits_restoration(node, &vipcast)?;
+    expect_foreign_marks_ignored(node)?;
+    expect_legacy_connection_adopted(fixture, ipv4)?;
+    expect_removed_state_restored(node)?;
+    expect_restoration_rate_limited(node, &vipcast)?;
     wait_servers(remote, &control_plane_vips)?;
 
     // The last process removes everything.
@@ -126,7 +126,7 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
 }
 
 /// The marks of KubeSpan, wg-quick and Cilium's IPsec do not select a route of vipcast.
-fn ignores_foreign_marks(node: &Host) -> Result<()> {
+fn expect_foreign_marks_ignored(node: &Host) -> Result<()> {
     for destination in addresses(REMOTE_NET, 2) {
         for mark in ["0x20", "0x40", "0xca6c", "0x1e00"] {
             let route = node.ip(&format!("route get {destination} mark {mark}"))?;
@@ -137,7 +137,7 @@ fn ignores_foreign_marks(node: &Host) -> Result<()> {
 }
 
 /// The server can send first on a connection that has the mark of a release without `--fwmarkMask`.
-fn adopts_a_legacy_connection(fixture: &Fixture, vip: IpAddr) -> Result<()> {
+fn expect_legacy_connection_adopted(fixture: &Fixture, vip: IpAddr) -> Result<()> {
     let Fixture { node, remote, .. } = fixture;
     let listener = node.in_namespace(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
     let port = listener.local_addr()?.port();
@@ -155,7 +155,7 @@ fn adopts_a_legacy_connection(fixture: &Fixture, vip: IpAddr) -> Result<()> {
 }
 
 /// Removes the rules and routes as systemd-networkd does. They return long before the periodic check.
-fn restores_removed_state(node: &Host) -> Result<()> {
+fn expect_removed_state_restored(node: &Host) -> Result<()> {
     let expected = kernel_state(node)?;
     for removal in ["-4 rule flush protocol 118", "-6 rule flush protocol 118", "-4 route flush table 1180"] {
         let removed_at = clock::now();
@@ -167,7 +167,7 @@ fn restores_removed_state(node: &Host) -> Result<()> {
 }
 
 /// A program that removes a rule whenever it appears gets it back only once a second, after a burst.
-fn rate_limits_restoration(node: &Host, vipcast: &Process) -> Result<()> {
+fn expect_restoration_rate_limited(node: &Host, vipcast: &Process) -> Result<()> {
     /// How often vipcast restores its state without delay.
     const BURST: u64 = 8;
     const DELETE_RULE: &str = "-4 rule delete priority 1182";
@@ -202,7 +202,7 @@ fn wait_state(node: &Host, expected: &str) -> Result<()> {
 }
 
 /// Derives the flags of the Services' process from those of the control plane's.
-fn for_services(control_plane: &VipcastSpec) -> VipcastSpec {
+fn services_spec(control_plane: &VipcastSpec) -> VipcastSpec {
     let spec = control_plane.clone().without("address").without("controlplane").switch("services");
     spec.flag("prometheusHTTPServer", "127.0.0.1:2113")
 }
@@ -244,6 +244,8 @@ fn responding_server(client: &Host, vip: IpAddr) -> Result<String> {
     client.in_namespace(|| {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::new(vip, tcp_traffic::PORT), CONNECT_TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
+
+        // This byte tells the server to send its name and close.
         stream.write_all(b"o")?;
         let mut name = String::new();
         stream.read_to_string(&mut name)?;
@@ -264,7 +266,8 @@ fn wait_servers(client: &Host, targets: &[Target]) -> Result<()> {
     Ok(())
 }
 
-/// Everything that the option may change.
+/// Everything that the option may change: vipcast's nftables tables, the policy rules, its default routes (which have
+/// protocol 118) and one sysctl.
 fn kernel_state(node: &Host) -> Result<String> {
     let tables = node.exec("nft", &["list", "tables"])?;
     let mut state: Vec<String> = tables.lines().filter(|line| line.contains("vipcast")).map(str::to_owned).collect();

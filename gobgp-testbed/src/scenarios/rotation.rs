@@ -75,7 +75,7 @@ struct Reconnect<'a> {
 }
 
 /// Applies `action` to every peering, waits for each to have a new session and its route, and prints the time taken.
-fn expect_reconnect(what: &str, peerings: &[Peering], action: impl Fn(&Peering) -> Result<()>) -> Result<()> {
+fn expect_reconnect(label: &str, peerings: &[Peering], action: impl Fn(&Peering) -> Result<()>) -> Result<()> {
     let watches: Vec<SessionWatch<'_>> = peerings.iter().map(Peering::watch).collect();
     let mut pending = Vec::new();
     for (peering, watch) in peerings.iter().zip(&watches) {
@@ -84,12 +84,12 @@ fn expect_reconnect(what: &str, peerings: &[Peering], action: impl Fn(&Peering) 
         pending.push(Reconnect { peering, watch, started });
     }
 
-    wait::until(&format!("new sessions after: {what}"), RECONNECT_TIMEOUT, || {
+    wait::until(&format!("new sessions after: {label}"), RECONNECT_TIMEOUT, || {
         let is_done = |reconnect: &mut Reconnect<'_>| {
             has_new_session(reconnect.watch) && reconnect.peering.expect_route().is_ok()
         };
         for Reconnect { peering, started, .. } in pending.extract_if(.., is_done) {
-            print_timing(&format!("{what} to the route back in {}", peering.router.kind()), clock::since(started));
+            print_timing(&format!("{label} to the route back in {}", peering.router.kind()), clock::since(started));
         }
 
         let kinds: Vec<RouterKind> = pending.iter().map(|reconnect| reconnect.peering.router.kind()).collect();
@@ -112,14 +112,14 @@ pub(super) fn each_order(site: &mut Site) -> Result<()> {
 
     // OpenBGPD keeps its session when its password changes, and refuses a peer for 30 s after two closed sessions.
     peerings.retain(|peering| peering.router.kind() != RouterKind::Openbgpd);
-    file_first(&peerings)?;
-    router_first(&peerings)?;
-    invalid_content(&peerings)?;
+    rotate_file_first(&peerings)?;
+    rotate_router_first(&peerings)?;
+    expect_invalid_content_ignored(&peerings)?;
     peerings.iter().try_for_each(|peering| expect_not_logged(&peering.vipcast, &PASSWORDS))
 }
 
 /// The session continues with the old password until the router gets the new one.
-fn file_first(peerings: &[Peering]) -> Result<()> {
+fn rotate_file_first(peerings: &[Peering]) -> Result<()> {
     let watches: Vec<SessionWatch<'_>> = peerings.iter().map(Peering::watch).collect();
     let marks: Vec<u64> = peerings.iter().map(|peering| peering.vipcast.log().mark()).collect();
 
@@ -128,7 +128,7 @@ fn file_first(peerings: &[Peering]) -> Result<()> {
         peering.secret.write(format!("{THIRD}\n"))?;
     }
 
-    for (peering, (watch, mark)) in peerings.iter().zip(watches.iter().zip(marks)) {
+    for ((peering, watch), mark) in peerings.iter().zip(&watches).zip(marks) {
         peering.vipcast.wait_log_since(mark, &event("password_file_changed").mentions("line break"), TIMEOUT)?;
         peering.vipcast.wait_log_since(mark, &event("password_pending"), TIMEOUT)?;
         watch.expect_unchanged()?;
@@ -139,13 +139,13 @@ fn file_first(peerings: &[Peering]) -> Result<()> {
 }
 
 /// The router closes the session, and attempts with the old password time out until the file changes.
-fn router_first(peerings: &[Peering]) -> Result<()> {
-    let before: Vec<_> = peerings.iter().map(|peering| (peering, peering.watch())).collect();
+fn rotate_router_first(peerings: &[Peering]) -> Result<()> {
+    let watched_peerings: Vec<_> = peerings.iter().map(|peering| (peering, peering.watch())).collect();
     for peering in peerings {
         peering.set_router_password(FOURTH)?;
     }
 
-    for (peering, watch) in before {
+    for (peering, watch) in watched_peerings {
         wait::until("an attempt with the former password to fail", TIMEOUT, || {
             let failed = watch.changes().into_iter().find(|line| line.contains("to=Idle") && line.contains("MD5"));
             failed.context("no attempt has failed").map(drop)
@@ -157,15 +157,15 @@ fn router_first(peerings: &[Peering]) -> Result<()> {
 }
 
 /// Invalid content is reported and ignored. Restoring the current password does not reset the session.
-fn invalid_content(peerings: &[Peering]) -> Result<()> {
+fn expect_invalid_content_ignored(peerings: &[Peering]) -> Result<()> {
     let peering = peerings.first().context("no peering")?;
 
     let watch = peering.watch();
     let mark = peering.vipcast.log().mark();
     // TCP-MD5 keys have at most 80 bytes.
-    let long = [b'x'; 81];
+    let too_long = [b'x'; 81];
     let cases: [(&[u8], &str); 4] =
-        [(b"\n", "empty"), (b"fourth\0word", "NUL"), (&long, "81 bytes"), (b"\xff", "UTF-8")];
+        [(b"\n", "empty"), (b"fourth\0word", "NUL"), (&too_long, "81 bytes"), (b"\xff", "UTF-8")];
     for (content, reason) in cases {
         peering.secret.write(content)?;
         peering.vipcast.wait_log_since(mark, &event("password_file_invalid").field_has("reason", reason), TIMEOUT)?;
@@ -212,15 +212,16 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     expect_not_logged(&vipcast, &PASSWORDS)
 }
 
-/// Gives one router the new password, and waits for its new session. One of `all` must have the route throughout.
-fn rotate_router(router: &Router, watch: &SessionWatch<'_>, all: &[Rc<Router>]) -> Result<()> {
+/// Gives one router the new password, and waits for its new session. One of `all_routers` must have the route
+/// throughout.
+fn rotate_router(router: &Router, watch: &SessionWatch<'_>, all_routers: &[Rc<Router>]) -> Result<()> {
     let kind = router.kind();
     let start = clock::now();
     let mut lost_at = None;
     router.set_password(node_address(1), SECOND)?;
 
     wait::until(&format!("{kind} to re-establish the session"), TIMEOUT, || {
-        let routes_present: Vec<bool> = all.iter().map(|other| has_route(other)).collect::<Result<_>>()?;
+        let routes_present: Vec<bool> = all_routers.iter().map(|other| has_route(other)).collect::<Result<_>>()?;
         if !routes_present.contains(&true) {
             return Err(wait::Fatal("no router has a route".to_owned()).into());
         }

@@ -36,7 +36,8 @@ pub(super) const RUNTIME: &[Scenario] = &[
     },
 ];
 
-/// Starts vipcast on node 1 after `prelude`, which runs in the process's own mount namespace.
+/// Starts vipcast on node 1 after the shell commands in `prelude`, which run in the process's own mount namespace. The
+/// shell then replaces itself with vipcast, whose path and arguments it has in `$0` and `$@`.
 fn start_after(site: &Site, prelude: &str, spec: &VipcastSpec) -> Result<Process> {
     let vipcast = paths::vipcast()?;
     site.node(1)?.spawn("vipcast", Path::new("/bin/sh"), |command| {
@@ -45,10 +46,10 @@ fn start_after(site: &Site, prelude: &str, spec: &VipcastSpec) -> Result<Process
 }
 
 /// Runs a control command in the daemon's mount namespace, as `kubectl exec` does.
-fn control(site: &Site, daemon: &Process, socket: &Path, command: &str) -> Result<String> {
+fn run_control_command(site: &Site, daemon: &Process, socket: &Path, command: &str) -> Result<String> {
     let pid = daemon.pid().to_string();
-    let vipcast = paths::vipcast()?;
-    let vipcast = vipcast.to_string_lossy();
+    let program = paths::vipcast()?;
+    let vipcast = program.to_string_lossy();
     let socket = socket.to_string_lossy();
     site.node(1)?.exec("nsenter", &["--mount", "--target", &pid, &vipcast, command, "--controlSocket", &socket])
 }
@@ -67,11 +68,11 @@ fn full_pipe(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
     let vipcast = start_after(site, &format!("exec >{0} 2>&1; rm {0}", path.display()), &spec)?;
     wait_equal(&bird, &[1])?;
-    wait::until("the control socket", TIMEOUT, || control(site, &vipcast, &socket, "status"))?;
+    wait::until("the control socket", TIMEOUT, || run_control_command(site, &vipcast, &socket, "status"))?;
 
     // SIGUSR1 prints the status on stdout.
     vipcast.signal(Signal::USR1)?;
-    control(site, &vipcast, &socket, "drain")?;
+    run_control_command(site, &vipcast, &socket, "drain")?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
     vipcast.terminate(TIMEOUT)
 }
@@ -86,11 +87,11 @@ fn read_only(site: &mut Site) -> Result<()> {
         let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
         let vipcast = start_after(site, &prelude, &spec)?;
         wait_equal(&bird, &[1])?;
-        wait::until("the control socket", TIMEOUT, || control(site, &vipcast, &socket, "status"))?;
+        wait::until("the control socket", TIMEOUT, || run_control_command(site, &vipcast, &socket, "status"))?;
 
-        control(site, &vipcast, &socket, "drain")?;
+        run_control_command(site, &vipcast, &socket, "drain")?;
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
-        control(site, &vipcast, &socket, "undrain")?;
+        run_control_command(site, &vipcast, &socket, "undrain")?;
         wait_equal(&bird, &[1])?;
         vipcast.terminate(TIMEOUT)?;
     }

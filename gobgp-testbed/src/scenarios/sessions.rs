@@ -15,7 +15,8 @@ use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 
-fn routers(cluster: &mut Cluster, conf: impl Fn(RouterKind) -> RouterConfig) -> Result<Vec<Rc<Router>>> {
+/// Starts one router of each kind, configured by `conf`.
+fn start_routers(cluster: &mut Cluster, conf: impl Fn(RouterKind) -> RouterConfig) -> Result<Vec<Rc<Router>>> {
     RouterKind::ALL.into_iter().map(|kind| cluster.site.router(kind, conf(kind))).collect()
 }
 
@@ -40,7 +41,7 @@ fn wait_everywhere(routers: &[Rc<Router>], path: &BgpPath) -> Result<()> {
 pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
     let n1_address = node_address6(1);
     let n2_address = node_address(2);
-    let routers = routers(cluster, |kind| RouterConfig {
+    let routers = start_routers(cluster, |kind| RouterConfig {
         neighbors: neighbors(&[n1_address, n2_address]),
         ..RouterConfig::new(kind)
     })?;
@@ -74,8 +75,11 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
     const ROUTER_AS4: u32 = 4_200_000_002;
     let peers = vec![Neighbor { asn: NODE_AS4, ..Neighbor::new(node_address(1)) }, Neighbor::new(node_address(2))];
 
-    let routers =
-        routers(cluster, |kind| RouterConfig { asn: ROUTER_AS4, neighbors: peers.clone(), ..RouterConfig::new(kind) })?;
+    let routers = start_routers(cluster, |kind| RouterConfig {
+        asn: ROUTER_AS4,
+        neighbors: peers.clone(),
+        ..RouterConfig::new(kind)
+    })?;
     for (number, asn) in [(1, NODE_AS4), (2, NODE_AS)] {
         let spec = cluster.spec(number, &[])?.flag("localAS", asn);
         let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), ROUTER_AS4));
@@ -89,7 +93,7 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
 
 /// Over iBGP, the AS path is empty and `LOCAL_PREF` carries the term.
 pub(super) fn ibgp(cluster: &mut Cluster) -> Result<()> {
-    let routers = routers(cluster, |kind| RouterConfig { asn: NODE_AS, ..RouterConfig::new(kind) })?;
+    let routers = start_routers(cluster, |kind| RouterConfig { asn: NODE_AS, ..RouterConfig::new(kind) })?;
     let spec = cluster.spec(1, &[])?;
     let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), NODE_AS));
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
@@ -104,7 +108,7 @@ pub(super) fn ibgp(cluster: &mut Cluster) -> Result<()> {
 /// Sets a non-default router port through both of kube-vip's flags, `--bgppeers` and `--peerAddress`.
 pub(super) fn port(cluster: &mut Cluster) -> Result<()> {
     const PORT: u16 = 1790;
-    let routers = routers(cluster, |kind| RouterConfig { port: PORT, ..RouterConfig::new(kind) })?;
+    let routers = start_routers(cluster, |kind| RouterConfig { port: PORT, ..RouterConfig::new(kind) })?;
     let mut spec = cluster.spec(1, &[])?;
     for kind in [RouterKind::Gobgpd, RouterKind::Frr, RouterKind::Openbgpd] {
         spec = spec.peer_text(format!("{}:{}::false:{PORT}", kind.address(), kind.asn()));
@@ -153,8 +157,10 @@ pub(super) fn source_ip(cluster: &mut Cluster) -> Result<()> {
     let secondary = Ipv4Addr::new(10, 77, 0, 111);
     let node = cluster.site.node(1)?.clone();
     let _address = NetworkChange::address(&node, &format!("{secondary}/24"), Net::Data.device())?;
-    let routers =
-        routers(cluster, |kind| RouterConfig { neighbors: neighbors(&[secondary.into()]), ..RouterConfig::new(kind) })?;
+    let routers = start_routers(cluster, |kind| RouterConfig {
+        neighbors: neighbors(&[secondary.into()]),
+        ..RouterConfig::new(kind)
+    })?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let spec = cluster.spec(1, &peers)?.flag("sourceIP", secondary);
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
@@ -171,7 +177,7 @@ pub(super) fn source_if(cluster: &mut Cluster) -> Result<()> {
         detours.push(NetworkChange::ip(&node, &format!("route add {detour}"), &format!("route del {detour}"))?);
     }
 
-    let routers = routers(cluster, RouterConfig::new)?;
+    let routers = start_routers(cluster, RouterConfig::new)?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let (vipcast, _) = start_leader(cluster, 1, &cluster.spec(1, &peers)?)?;
     for kind in RouterKind::ALL {

@@ -51,14 +51,14 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
 
     wait_until_alone(started);
     let api = cluster.api(2)?;
-    let first_holder = holder(&api)?;
+    let first_holder = read_holder(&api)?;
     ensure!(first_holder == "n1", "{first_holder} holds the lease before any fault");
 
     // n1's health check starts to fail.
     let killed = clock::now();
     cluster.server(1)?.kill();
     wait::until("n1 to release the lease", TIMEOUT, || {
-        let holder = holder(&api)?;
+        let holder = read_holder(&api)?;
         ensure!(holder != "n1", "n1 still holds the lease");
         Ok(())
     })?;
@@ -70,7 +70,7 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     print_timing("local API server killed to lease release", clock::since(killed));
 
     wait::until("client-go to hold the lease", TIMEOUT, || {
-        let holder = holder(&api)?;
+        let holder = read_holder(&api)?;
         ensure!(holder == CONTENDER, "the holder is {holder:?}");
         Ok(())
     })?;
@@ -87,7 +87,7 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     vipcast.alive()
 }
 
-fn holder(api: &Api) -> Result<String> {
+fn read_holder(api: &Api) -> Result<String> {
     let lease = api.lease()?.context("there is no Lease")?;
     Ok(lease.holder().to_owned())
 }

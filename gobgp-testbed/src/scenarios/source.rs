@@ -26,8 +26,8 @@ pub(super) fn only_on_lo(cluster: &mut Cluster) -> Result<()> {
     expect_vip_never_source(cluster, "lo", |_| Ok(()))?;
     let mut on_lo: Vec<IpAddr> = cluster.site.node(1)?.addresses("lo")?;
     on_lo.sort();
-    let expected = ["10.88.0.40", "127.0.0.1", "::1", "fd88::40"].map(|text| text.parse::<IpAddr>());
-    let expected: Vec<IpAddr> = expected.into_iter().collect::<Result<_, _>>()?;
+    let expected_text = ["10.88.0.40", "127.0.0.1", "::1", "fd88::40"];
+    let expected = expected_text.into_iter().map(str::parse).collect::<Result<Vec<IpAddr>, _>>()?;
     ensure!(on_lo == expected, "lo has {on_lo:?}");
     Ok(())
 }
@@ -74,7 +74,7 @@ fn expect_vip_never_source(
     prepare: impl FnOnce(&Host) -> Result<()>,
 ) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
-    count_vip_sources(&node)?;
+    install_vip_source_counter(&node)?;
     prepare(&node)?;
 
     let mut conf = RouterConfig::new(RouterKind::Gobgpd);
@@ -145,7 +145,7 @@ fn connections(node: &Host, process: &Process) -> Result<BTreeSet<(IpAddr, u16)>
 }
 
 /// Installs a counter of packets sent from a VIP to a BGP or API port. Replies from those ports do not count.
-fn count_vip_sources(node: &Host) -> Result<()> {
+fn install_vip_source_counter(node: &Host) -> Result<()> {
     node.nft(&format!(
         "table inet vips {{ counter seen {{ }}; chain out {{ type filter hook output priority 0; \
          ip saddr {VIP} tcp dport {{ {BGP_PORT}, {api} }} counter name seen; \

@@ -1,5 +1,5 @@
-//! Scenario 46: with `--bgpStandby`, every node advertises the VIP, and the followers' routes are the least preferred. A
-//! router with BFD then switches to a standby without waiting for the election. This file has the shared set-up.
+//! Scenario 46: with `--bgpStandby`, every node advertises the VIP, and the followers' routes are the least preferred.
+//! A router with BFD then switches to a standby without waiting for the election. This file has the shared set-up.
 
 mod fabric;
 mod faults;
@@ -129,11 +129,11 @@ impl<'a> Fixture<'a> {
 
     /// Fails fatally if the router forwards to more than one node.
     fn expect_single_next_hop(&self) -> Result<()> {
-        let best = self.router.paths(PREFIX)?.into_iter().filter(|path| path.best).count();
+        let best_paths = self.router.paths(PREFIX)?.into_iter().filter(|path| path.best).count();
         let installed = self.router.host().ip(&format!("route show {VIP}"))?;
         let next_hops = installed.matches("via ").count();
-        if best > 1 || next_hops > 1 {
-            return Err(wait::Fatal(format!("{best} best paths, and in the kernel {installed:?}")).into());
+        if best_paths > 1 || next_hops > 1 {
+            return Err(wait::Fatal(format!("{best_paths} best paths, and in the kernel {installed:?}")).into());
         }
         Ok(())
     }
@@ -145,7 +145,8 @@ fn wait_other_holder(cluster: &Cluster, holder: u8, invariant: impl Fn() -> Resu
     wait::until(&format!("a holder other than n{holder}"), TIMEOUT * 2, || {
         invariant()?;
         let lease = cluster.api(api_node)?.lease()?.context("there is no Lease")?;
-        let next = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
-        next.filter(|next| *next != holder).with_context(|| format!("the Lease is held by {:?}", lease.holder()))
+        let current = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
+        let successor = current.filter(|node| *node != holder);
+        successor.with_context(|| format!("the Lease is held by {:?}", lease.holder()))
     })
 }

@@ -48,7 +48,7 @@ const TABLE: &str = "table 198";
 /// The routing protocol number of kube-vip's routes.
 const KUBE_VIP_PROTOCOL: u8 = 248;
 /// The destinations of a Service route left by kube-vip, and of another program's route.
-const SERVICE: &str = "10.90.0.1";
+const KUBE_VIP_SERVICE_ROUTE: &str = "10.90.0.1";
 const FOREIGN_ROUTE: &str = "10.90.0.2";
 /// Time for three failed health checks.
 const UNHEALTHY_BOUND: Duration = Duration::from_secs(10);
@@ -56,15 +56,15 @@ const UNHEALTHY_BOUND: Duration = Duration::from_secs(10);
 /// Runs the scenario with two unrelated routes in the table, and empties the table afterwards.
 fn run(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
-    node.ip(&format!("route add {SERVICE}/32 dev lo {TABLE} proto {KUBE_VIP_PROTOCOL}"))?;
+    node.ip(&format!("route add {KUBE_VIP_SERVICE_ROUTE}/32 dev lo {TABLE} proto {KUBE_VIP_PROTOCOL}"))?;
     node.ip(&format!("route add {FOREIGN_ROUTE}/32 dev lo {TABLE} proto 99"))?;
-    let outcome = announce(cluster, &node, daemon);
-    let flushed = node.ip(&format!("route flush {TABLE}"));
-    outcome.and(flushed.map(drop))
+    let outcome = expect_daemon_follows_table(cluster, &node, daemon);
+    let flush_result = node.ip(&format!("route flush {TABLE}"));
+    outcome.and(flush_result.map(drop))
 }
 
 /// The daemon advertises the VIP for as long as vipcast keeps its route in the table.
-fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
+fn expect_daemon_follows_table(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let _daemons = daemon(node)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
@@ -74,7 +74,7 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     let vipcast = cluster.site.vipcast(1, &spec)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("from start to the route at the router", clock::since(start));
-    expect_table(node, &[&VIP.to_string(), SERVICE, FOREIGN_ROUTE])?;
+    expect_table(node, &[&VIP.to_string(), KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
     node.expect_bound("lo", IpAddr::V4(VIP))?;
 
     // A periodic check could restore the route once by chance, but not twice.
@@ -105,7 +105,7 @@ fn recover_after_kill(
     spec: &VipcastSpec,
 ) -> Result<()> {
     vipcast.kill();
-    expect_table(node, &[&VIP.to_string(), SERVICE, FOREIGN_ROUTE])?;
+    expect_table(node, &[&VIP.to_string(), KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
 
     // Replace the route with one as kube-vip creates it, which has another scope.
     node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
@@ -113,7 +113,7 @@ fn recover_after_kill(
     let failing_check = spec.clone().flag("controlPlaneHealthCheckAddress", "http://127.0.0.1:9/");
     let unhealthy = cluster.site.vipcast(1, &failing_check)?;
     wait_withdrawn(gobgpd)?;
-    expect_table(node, &[SERVICE, FOREIGN_ROUTE])?;
+    expect_table(node, &[KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
     unhealthy.term()?;
     unhealthy.wait_exit(TIMEOUT)?;
 
@@ -143,9 +143,9 @@ fn local(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_local_routes(&node, &vips)?;
-    for vip in 0..vips.len() {
+    for index in 0..vips.len() {
         let announced = json!([{"peer": "table 99", "since": MASKED}]);
-        control.wait(started, &format!("/vips/{vip}/announced_to"), &announced)?;
+        control.wait(started, &format!("/vips/{index}/announced_to"), &announced)?;
     }
 
     control.drain()?;

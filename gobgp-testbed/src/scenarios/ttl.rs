@@ -27,11 +27,11 @@ const TOO_FAR: &str = "connection timed out after # s; ttl-security is on: # seg
      the peer does not use ttl-security, or is not directly connected, or its port is closed (a reset has the default \
      TTL); the peer is not directly connected, so it is more than # hop away";
 
-fn secured(address: IpAddr, hops: u8) -> Neighbor {
+fn gtsm_neighbor(address: IpAddr, hops: u8) -> Neighbor {
     Neighbor { ttl_security: Some(hops), ..Neighbor::new(address) }
 }
 
-fn with_hops(spec: VipcastSpec, hops: u8) -> VipcastSpec {
+fn with_ttl_security(spec: VipcastSpec, hops: u8) -> VipcastSpec {
     spec.flag("bgpPeerOptions", format!("*;ttl-security={hops}"))
 }
 
@@ -43,9 +43,9 @@ fn ipv6_routers() -> impl Iterator<Item = RouterKind> {
 /// Waits for a failed attempt and returns its reason, with each number replaced by `#`.
 fn wait_diagnosis(session: &SessionWatch<'_>) -> Result<String> {
     let text = wait::until("an attempt to fail", DETECTION_BOUND, || {
-        let failed = session.changes().into_iter().find(|line| line.contains("to=Idle"));
-        let failed = failed.context("no attempt has failed")?;
-        field(&failed, "reason").context(failed)
+        let failure = session.changes().into_iter().find(|line| line.contains("to=Idle"));
+        let line = failure.context("no attempt has failed")?;
+        field(&line, "reason").context(line)
     })?;
 
     let tokens: Vec<&str> = text.split(' ').map(mask_number).collect();
@@ -61,20 +61,20 @@ fn mask_number(token: &str) -> &str {
 /// tested, because rejecting it is up to the router, and BIRD checks only after accepting the connection.
 pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
     let ipv6 = node_address6(1);
-    let neighbors = vec![secured(node_address(1), 1), secured(ipv6, 1), Neighbor::new(node_address(2))];
+    let neighbors = vec![gtsm_neighbor(node_address(1), 1), gtsm_neighbor(ipv6, 1), Neighbor::new(node_address(2))];
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
         routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
     let peers: Vec<_> = routers.iter().map(AsRef::as_ref).collect();
-    let mut n1_spec = with_hops(site.spec(1, &peers), 1);
+    let mut n1_spec = with_ttl_security(site.spec(1, &peers), 1);
     for kind in ipv6_routers() {
         n1_spec = n1_spec.plain_peer(kind.address6(), kind.asn());
     }
 
     site.vipcast(1, &n1_spec)?;
-    let n2 = site.vipcast(2, &with_hops(site.spec(2, &peers), 1))?;
+    let n2 = site.vipcast(2, &with_ttl_security(site.spec(2, &peers), 1))?;
     for router in &routers {
         router.wait_established(node_address(1), TIMEOUT)?;
         if ipv6_routers().any(|kind| kind == router.kind()) {
@@ -94,18 +94,18 @@ pub(super) fn hops(site: &mut Site) -> Result<()> {
     let (_middle, far_router) = site.lab.far_host()?;
     let address = IpAddr::V4(Net::Far.v4(1));
     for kind in [RouterKind::Frr, RouterKind::Bird] {
-        let neighbors = vec![secured(node_address(1), 2)];
+        let neighbors = vec![gtsm_neighbor(node_address(1), 2)];
         let router = site.router_on(&far_router, kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
         let spec = site.spec(1, &[]).plain_peer(address, kind.asn());
-        let one_hop = site.vipcast(1, &with_hops(spec.clone(), 1))?;
+        let one_hop = site.vipcast(1, &with_ttl_security(spec.clone(), 1))?;
         let session = SessionWatch::from_start(&one_hop, address);
         let diagnosis = wait_diagnosis(&session)?;
         ensure!(diagnosis == TOO_FAR, "{kind}: {diagnosis:?}");
         session.never_up()?;
         one_hop.terminate(TIMEOUT)?;
 
-        let two_hops = site.vipcast(1, &with_hops(spec, 2))?;
+        let two_hops = site.vipcast(1, &with_ttl_security(spec, 2))?;
         wait_paths(&router, PREFIX, &[external(node_address(1), None)])?;
         two_hops.terminate(TIMEOUT)?;
         router.stop()?;

@@ -18,35 +18,35 @@ use crate::{clock, wait};
 
 /// The device at both ends of the cable.
 const CABLE: &str = "cable0";
-/// The first router's number in the client's network.
-const NUMBER: u8 = 30;
+/// Added to the number of a router's kind to give its host number in the client's network.
+const ROUTER_HOST_BASE: u8 = 30;
 /// Hold time 3, so that a dead router is noticed soon.
 const HOLD: u16 = 3;
 /// The reason that is logged while the interface is missing.
-const ABSENT: &str = "interface cable0 does not exist; waiting for it";
+const INTERFACE_MISSING: &str = "interface cable0 does not exist; waiting for it";
 
 /// FRR discovers the node through its router advertisements. BIRD is configured with the node's link-local address.
 pub(super) fn interface(site: &mut Site) -> Result<()> {
-    [RouterKind::Frr, RouterKind::Bird].into_iter().try_for_each(|kind| with_router(site, kind))
+    [RouterKind::Frr, RouterKind::Bird].into_iter().try_for_each(|kind| discover_and_replace_router(site, kind))
 }
 
 /// vipcast starts before its interface exists, finds the router on it, and finds its replacement too.
-fn with_router(site: &mut Site, kind: RouterKind) -> Result<()> {
+fn discover_and_replace_router(site: &mut Site, kind: RouterKind) -> Result<()> {
     let spec = site.spec(1, &[]).peer_text(format!("unnumbered:{CABLE}"));
     let spec = spec.flag("bgpHoldTimer", HOLD).flag("bgpKeepAliveInterval", 1).flag("address", format!("{VIP},{VIP6}"));
     let vipcast = site.vipcast(1, &spec)?;
     let session = SessionWatch::on_interface(&vipcast, CABLE);
     let reason = session.wait_failure()?;
-    ensure!(reason == ABSENT, "without the interface: {reason:?}");
+    ensure!(reason == INTERFACE_MISSING, "without the interface: {reason:?}");
 
     // Plug in the router.
     let node = site.node(1)?.clone();
-    let number = NUMBER + kind.number();
+    let number = ROUTER_HOST_BASE + kind.number();
     let host = site.lab.forwarding_host(&format!("un{kind}"), &[(Net::Client, number)])?;
     site.lab.cable(&node, &host, CABLE)?;
     site.lab.client_via(number)?;
     let node_ip = link_local(&node, CABLE)?;
-    let router = start(site, kind, &host, node_ip)?;
+    let router = start_router(site, kind, &host, node_ip)?;
     let started = clock::now();
     expect_routes(site, &router, &node, node_ip)?;
     print_timing(&format!("{kind} start to both routes and pings"), clock::since(started));
@@ -65,12 +65,12 @@ fn with_router(site: &mut Site, kind: RouterKind) -> Result<()> {
     let new_address = link_local(&host, CABLE)?;
     ensure!(old_address != new_address, "the router is still {old_address}");
 
-    let plugged = clock::now();
+    let replaced_at = clock::now();
     router.restart()?;
     expect_routes(site, &router, &node, node_ip)?;
     print_timing(
         &format!("{kind} replacement ({old_address} to {new_address}) to both routes and pings"),
-        clock::since(plugged),
+        clock::since(replaced_at),
     );
     drop(blackhole);
     let discoveries = vipcast.logged(&event("router_discovered")).len();
@@ -84,7 +84,7 @@ fn with_router(site: &mut Site, kind: RouterKind) -> Result<()> {
 }
 
 /// Starts a router that peers with the link-local address `node` over the cable.
-fn start(site: &mut Site, kind: RouterKind, host: &Host, node: Ipv6Addr) -> Result<Rc<Router>> {
+fn start_router(site: &mut Site, kind: RouterKind, host: &Host, node: Ipv6Addr) -> Result<Rc<Router>> {
     let neighbor =
         Neighbor { extended_next_hop: true, interface: Some(CABLE.to_owned()), ..Neighbor::new(IpAddr::V6(node)) };
     site.router_on(host, kind, RouterConfig { neighbors: vec![neighbor], hold: HOLD, ..RouterConfig::new(kind) })

@@ -101,25 +101,27 @@ struct Environment {
 }
 
 impl Environment {
+    /// Returns the site, which belongs to the cluster if there is one, and builds it on first use.
     fn site(&mut self) -> Result<&mut Site> {
         match (&mut self.cluster, &mut self.site) {
             (Some(cluster), _) => Ok(&mut cluster.site),
             (None, Some(site)) => Ok(site),
-            (None, site) => Ok(site.insert(Site::build()?)),
+            (None, empty_slot) => Ok(empty_slot.insert(Site::build()?)),
         }
     }
 
+    /// Returns the cluster, and starts it on first use.
     fn cluster(&mut self) -> Result<&mut Cluster> {
         match &mut self.cluster {
             Some(cluster) => Ok(cluster),
-            cluster => {
+            empty_slot => {
                 let mut site = match self.site.take() {
                     Some(site) => site,
                     None => Site::build()?,
                 };
                 // A process left by the previous scenario may hold the API server's port.
                 site.reset()?;
-                Ok(cluster.insert(Cluster::start(site)?))
+                Ok(empty_slot.insert(Cluster::start(site)?))
             }
         }
     }

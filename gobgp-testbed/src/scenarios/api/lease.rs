@@ -38,7 +38,7 @@ pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
     let med = fixture.wait_only_route_via(1)?;
     cluster.server(1)?.process()?.freeze()?;
-    replace(&cluster.api(2)?, "")?;
+    replace_lease(&cluster.api(2)?, "")?;
     expect_recovery(cluster, &fixture, med)?;
     fixture.expect_same_sessions()
 }
@@ -48,7 +48,7 @@ pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> 
     let fixture = fixture(cluster, 1)?;
     let med = fixture.wait_only_route_via(1)?;
     let start = clock::now();
-    replace(&cluster.api(2)?, "stranger")?;
+    replace_lease(&cluster.api(2)?, "stranger")?;
     fixture.vipcast(1)?.wait_log(&event("lease_lost"), TIMEOUT)?;
     let first_reply = expect_recovery(cluster, &fixture, med)?;
     ensure!(
@@ -60,7 +60,7 @@ pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> 
 }
 
 /// Deletes the Lease and immediately recreates it with `holder`.
-fn replace(api: &Api, holder: &str) -> Result<()> {
+fn replace_lease(api: &Api, holder: &str) -> Result<()> {
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "plndr-cp-lock"},
         "spec": {"holderIdentity": holder, "leaseDurationSeconds": LEASE_DURATION.as_secs()},
@@ -77,7 +77,7 @@ fn replace(api: &Api, holder: &str) -> Result<()> {
 /// etcd is restored to a snapshot in which another node held the Lease.
 pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("earlier-holder.db");
-    restore(cluster, |cluster| {
+    expect_recovery_from_restore(cluster, |cluster| {
         let mut fixture = fixture(cluster, 1)?;
         fixture.wait_only_route_via(1)?;
         cluster.etcd.snapshot(&snapshot)?;
@@ -101,7 +101,7 @@ pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
 /// etcd is restored to a snapshot in which the Lease was released.
 pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("released.db");
-    restore(cluster, |cluster| {
+    expect_recovery_from_restore(cluster, |cluster| {
         // This leader only has to release the Lease, so its peer need not exist.
         let spec = cluster.spec(1, &[])?.plain_peer(node_address(9), 65009);
         let previous = cluster.site.vipcast(1, &spec)?;
@@ -120,7 +120,7 @@ pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Resul
 /// etcd is restored to a snapshot without a Lease.
 pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("nothing.db");
-    restore(cluster, |cluster| {
+    expect_recovery_from_restore(cluster, |cluster| {
         cluster.etcd.snapshot(&snapshot)?;
         let fixture = fixture(cluster, 1)?;
         cluster.etcd.restore(&snapshot)?;
@@ -129,8 +129,11 @@ pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result
 }
 
 /// Calls `run`, which must end by restoring etcd, and checks that the cluster recovers.
-fn restore(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster) -> Result<Fixture>) -> Result<()> {
-    let outcome = run(cluster).and_then(|fixture| {
+fn expect_recovery_from_restore(
+    cluster: &mut Cluster,
+    set_up_and_restore: impl FnOnce(&mut Cluster) -> Result<Fixture>,
+) -> Result<()> {
+    let outcome = set_up_and_restore(cluster).and_then(|fixture| {
         let updates = fixture.monitor.updates()?;
         let med = updates.iter().filter_map(|update| update.med).min().context("no node advertised")?;
         expect_recovery(cluster, &fixture, med)?;
@@ -148,13 +151,14 @@ fn restore(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster) -> Result<Fixtu
 ///
 /// Also checks that no two nodes have advertised at the same time.
 fn expect_recovery(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration> {
-    let newer = wait::until("a newer announcement", RECOVERY_TIMEOUT, || {
+    let update_with_lower_med = wait::until("a newer announcement", RECOVERY_TIMEOUT, || {
         let updates = fixture.monitor.updates()?;
-        let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med)).copied();
-        newer.with_context(|| format!("gobgpd received {updates:?}"))
+        let preferred = updates.iter().find(|update| update.med.is_some_and(|new_med| new_med < med));
+        preferred.copied().with_context(|| format!("gobgpd received {updates:?}"))
     })?;
-    let holder =
-        (1..=3).find(|&number| node_address(number) == newer.peer).context("an unknown host advertises the VIP")?;
+    let holder = (1..=3)
+        .find(|&number| node_address(number) == update_with_lower_med.peer)
+        .context("an unknown host advertises the VIP")?;
 
     let now = clock::now();
     let first_reply = fixture.probe.wait_reply(holder, now.saturating_sub(PING_INTERVAL), TIMEOUT)?;

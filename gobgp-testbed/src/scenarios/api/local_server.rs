@@ -21,6 +21,7 @@ const OBSERVATION: Duration = Duration::from_secs(22);
 /// Longer than the ping jitter on a busy machine, and shorter than any outage caused by a lost route.
 const MAX_GAP: Duration = Duration::from_millis(400);
 
+/// The leader's API server is killed, so connections to it are refused.
 pub(in crate::scenarios) fn own_killed(cluster: &mut Cluster) -> Result<()> {
     fail_local_server(cluster, |server| {
         server.kill();
@@ -28,6 +29,7 @@ pub(in crate::scenarios) fn own_killed(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
+/// The leader's API server is frozen, so it accepts connections and never responds.
 pub(in crate::scenarios) fn own_frozen(cluster: &mut Cluster) -> Result<()> {
     fail_local_server(cluster, |server| server.process()?.freeze())
 }

@@ -30,6 +30,7 @@ type Action = fn(&mut Cluster) -> Result<()>;
 
 /// How to cause an API outage and how to end it.
 struct Outage {
+    /// Makes all API servers unavailable.
     inject: Action,
     /// Ends the outage. If one API server can recover alone, only one does, and not the old leader's.
     heal: Action,
@@ -83,6 +84,7 @@ pub(in crate::scenarios) fn etcd_frozen(cluster: &mut Cluster) -> Result<()> {
 }
 
 impl Outage {
+    /// Causes the outage while n1 leads, and checks both the withdrawal and the recovery.
     fn run(&self, cluster: &mut Cluster) -> Result<()> {
         let fixture = fixture(cluster, 1)?;
         let med = fixture.wait_only_route_via(1)?;
@@ -97,7 +99,7 @@ impl Outage {
         // The VIP returns as soon as one API server works.
         let last_before_outage = fixture.last_reply()?;
         (self.heal)(cluster)?;
-        let ready = first_ready(cluster)?;
+        let ready = wait_first_ready(cluster)?;
         let reply = fixture.first_reply(last_before_outage + PING_INTERVAL)?;
 
         // Negative if the server accepts a lease write before it reports ready.
@@ -120,7 +122,7 @@ impl Outage {
 }
 
 /// Waits until any API server is ready, and returns when it was.
-fn first_ready(cluster: &Cluster) -> Result<Duration> {
+fn wait_first_ready(cluster: &Cluster) -> Result<Duration> {
     let watches: Vec<ReadyWatch> = cluster.servers.iter().map(ApiServer::watch_ready).collect::<Result<_>>()?;
     wait::until("the first API server to be ready", API_START, || {
         watches.iter().filter_map(ReadyWatch::ready_at).min().context("none is ready")

@@ -23,13 +23,13 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
 
     // Make etcd's leader the vipcast leader too.
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
-    let index = etcd.leader()?;
-    let leader = u8::try_from(index)? + 1;
+    let etcd_leader_index = etcd.leader()?;
+    let leader = u8::try_from(etcd_leader_index)? + 1;
 
     let fixture = fixture(cluster, leader)?;
     let med = fixture.wait_only_route_via(leader)?;
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
-    if etcd.leader()? != index {
+    if etcd.leader()? != etcd_leader_index {
         return Err(anyhow!("etcd's leader moved")).context(SetupFailed);
     }
 
@@ -41,8 +41,8 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
         cluster.site.lab.cut(node, net, Cut::Both)?;
     }
     fixture.vipcast(leader)?.kill();
-    etcd.members.get(index).context("no member")?.kill();
-    cluster.servers.get_mut(index).context("no API server")?.kill();
+    etcd.members.get(etcd_leader_index).context("no member")?.kill();
+    cluster.servers.get_mut(etcd_leader_index).context("no API server")?.kill();
 
     let successor = wait_successor(&fixture, leader, med)?;
     let time_to_advertise = clock::since(start);
@@ -57,8 +57,8 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     // The failed node's route remains until its hold timer expires.
     fixture.gobgpd.wait_gone(PREFIX, Some(node_address(leader)), MAX_OUTAGE * 2)?;
     fixture.bird.wait_gone(PREFIX, Some(node_address(leader)), MAX_OUTAGE * 2)?;
-    let newer = fixture.wait_only_route_via(successor)?;
-    ensure!(newer < med, "MED {newer} does not win against {med}");
+    let successor_med = fixture.wait_only_route_via(successor)?;
+    ensure!(successor_med < med, "MED {successor_med} does not win against {med}");
     cluster.wait_holder(cluster.site.node(successor)?.name(), MAX_OUTAGE).map(drop)
 }
 
@@ -66,8 +66,8 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
 fn wait_successor(fixture: &Fixture, leader: u8, med: u32) -> Result<u8> {
     wait::until("another node to announce", TIMEOUT, || {
         let updates = fixture.monitor.updates()?;
-        let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med));
-        let peer = newer.with_context(|| format!("gobgpd received {updates:?}"))?.peer;
+        let preferred = updates.iter().find(|update| update.med.is_some_and(|new_med| new_med < med));
+        let peer = preferred.with_context(|| format!("gobgpd received {updates:?}"))?.peer;
         (1..=3).find(|&number| number != leader && node_address(number) == peer).context("the dead node announces")
     })
 }

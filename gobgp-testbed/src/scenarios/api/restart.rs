@@ -39,6 +39,7 @@ struct Ownership {
     owners: Vec<Vec<u8>>,
 }
 
+/// Three nodes that serve the control-plane VIP and the Services, by ARP or by BGP.
 struct Fixture {
     /// The router in BGP mode.
     router: Option<Rc<Router>>,
@@ -47,11 +48,13 @@ struct Fixture {
     vipcasts: Vec<Rc<Process>>,
 }
 
+/// Restarts the API server while the nodes announce addresses of the LAN by ARP.
 pub(in crate::scenarios) fn restart_arp(cluster: &mut Cluster) -> Result<()> {
     let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::V4(Net::Data.v4(100 + number))).collect();
     run(cluster, addresses, None)
 }
 
+/// Restarts the API server while the nodes advertise their addresses to BIRD.
 pub(in crate::scenarios) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::from([10, 90, 0, 100 + number])).collect();
@@ -79,7 +82,7 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
     }
 
     let fixture = Fixture { router, addresses, vipcasts };
-    let before = fixture.settle(cluster)?;
+    let before = fixture.wait_settled(cluster)?;
     for restart in 1..=RESTARTS {
         fixture.restart(cluster, &before).with_context(|| format!("restart {restart}"))?;
     }
@@ -102,6 +105,7 @@ fn spec(cluster: &Cluster, number: u8, router: Option<&Router>) -> Result<Vipcas
 }
 
 impl Fixture {
+    /// Reads the current lease holders and address owners.
     fn ownership(&self, cluster: &Cluster) -> Result<Ownership> {
         let mut holders = Vec::new();
         for name in ["plndr-cp-lock", "plndr-svcs-lock"] {
@@ -123,7 +127,7 @@ impl Fixture {
     }
 
     /// Waits until each address has one owner and each node has a Service, so that no planned move is left.
-    fn settle(&self, cluster: &Cluster) -> Result<Ownership> {
+    fn wait_settled(&self, cluster: &Cluster) -> Result<Ownership> {
         wait::until("the Services to be spread over the nodes", TIMEOUT * 3, || {
             let ownership = self.ownership(cluster)?;
             ensure!(ownership.owners.iter().all(|nodes| nodes.len() == 1), "the ownership is {ownership:?}");
@@ -142,7 +146,7 @@ impl Fixture {
 
     /// Kills and restarts the API server. Every address must return to its owner in `before`.
     fn restart(&self, cluster: &mut Cluster, before: &Ownership) -> Result<()> {
-        let marks: Vec<u64> = self.vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
+        let log_marks: Vec<u64> = self.vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
         let server = cluster.server(1)?;
         server.kill();
         wait::holds("all nodes to keep running", OUTAGE, || {
@@ -152,15 +156,15 @@ impl Fixture {
         server.wait_ready(API_START)?;
 
         wait::holds("all nodes to leave the addresses to their owners", OBSERVATION, || {
-            self.expect_unchanged(&marks, before)
+            self.expect_no_advice_or_move(&log_marks, before)
         })?;
         wait::until("the owners to serve again", TIMEOUT, || self.expect_ownership(cluster, before))?;
-        self.expect_unchanged(&marks, before)
+        self.expect_no_advice_or_move(&log_marks, before)
     }
 
     /// Fails if a node has logged permission advice or served another node's address since its mark.
-    fn expect_unchanged(&self, marks: &[u64], before: &Ownership) -> Result<()> {
-        for ((vipcast, mark), number) in self.vipcasts.iter().zip(marks).zip(1..) {
+    fn expect_no_advice_or_move(&self, log_marks: &[u64], before: &Ownership) -> Result<()> {
+        for ((vipcast, mark), number) in self.vipcasts.iter().zip(log_marks).zip(1..) {
             let log = vipcast.log().since(*mark);
             let advice = log.lines().find(|line| PERMISSION_ADVICE.iter().any(|text| line.contains(text)));
             ensure!(advice.is_none(), "n{number} logged permission advice: {advice:?}");

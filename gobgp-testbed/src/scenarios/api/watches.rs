@@ -60,6 +60,7 @@ impl Fixture {
         Ok(clock::since(created))
     }
 
+    /// Creates a Service after the fault, and checks that it is advertised within [`MAX_DELAY`].
     fn expect_prompt_route(&self, fault: &str) -> Result<()> {
         let delay = self.add_service(AFTER_FAULT)?;
         print_timing(&format!("new Service to its route after {fault}"), delay);
@@ -88,7 +89,7 @@ pub(in crate::scenarios) fn watch_frozen(cluster: &mut Cluster) -> Result<()> {
 
 /// The API servers keep running, so their watch caches stay ahead of etcd.
 pub(in crate::scenarios) fn watch_restored(cluster: &mut Cluster) -> Result<()> {
-    let outcome = restore(cluster);
+    let outcome = restore_etcd_under_watch(cluster);
 
     // The next scenario needs fresh caches.
     for server in &mut cluster.servers {
@@ -97,7 +98,8 @@ pub(in crate::scenarios) fn watch_restored(cluster: &mut Cluster) -> Result<()> 
     outcome
 }
 
-fn restore(cluster: &mut Cluster) -> Result<()> {
+/// Restores etcd to before a Service was created. vipcast must withdraw that Service and notice a new one.
+fn restore_etcd_under_watch(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, with_election)?;
     let snapshot = cluster.site.lab.run.dir().join("one-service.db");
     cluster.etcd.snapshot(&snapshot)?;

@@ -33,11 +33,17 @@ pub(super) fn opens(site: &mut Site) -> Result<()> {
         bad_length("CVE-2025-43972: the largest possible length", 65535, &[4]),
         confirmed(
             "CVE-2025-43973: software version longer than its capability",
-            open_and(capability(75, &[200, b'x'])),
+            open_with_extra_capability(capability(75, &[200, b'x'])),
         ),
-        confirmed("CVE-2023-41361: software version without a value", open_and(capability(75, &[]))),
-        malformed_open("CVE-2023-41361: software version beyond the OPEN", open_and(vec![75, 200, 9, b'x'])),
-        malformed_open("CVE-2022-37032: a capability beyond its bounds", open_and(vec![64, 255, 0, 1])),
+        confirmed("CVE-2023-41361: software version without a value", open_with_extra_capability(capability(75, &[]))),
+        malformed_open(
+            "CVE-2023-41361: software version beyond the OPEN",
+            open_with_extra_capability(vec![75, 200, 9, b'x']),
+        ),
+        malformed_open(
+            "CVE-2022-37032: a capability beyond its bounds",
+            open_with_extra_capability(vec![64, 255, 0, 1]),
+        ),
         malformed_open(
             "CVE-2022-36440: extended parameters, shorter than their header",
             raw_open(&[255, 255, 0, 1, 2]),
@@ -46,9 +52,12 @@ pub(super) fn opens(site: &mut Site) -> Result<()> {
         malformed_open("CVE-2022-40318: an extended parameter of one octet", extended_open(255, 1, &[2])?),
         malformed_open("CVE-2022-43681: an extended parameter of two octets", extended_open(255, 2, &[2, 0])?),
         malformed_open("CVE-2022-43681: the OPEN ends after the first length", raw_open(&[255])),
-        malformed_open("CVE-2024-31949: a family of no octets", open_and(capability(1, &[]))),
-        confirmed("CVE-2024-31949: graceful restart of odd length", open_and(capability(64, &[0x40, 1, 0]))),
-        confirmed("CVE-2024-31949: dynamic capabilities of no octets", open_and(capability(67, &[]))),
+        malformed_open("CVE-2024-31949: a family of no octets", open_with_extra_capability(capability(1, &[]))),
+        confirmed(
+            "CVE-2024-31949: graceful restart of odd length",
+            open_with_extra_capability(capability(64, &[0x40, 1, 0])),
+        ),
+        confirmed("CVE-2024-31949: dynamic capabilities of no octets", open_with_extra_capability(capability(67, &[]))),
         confirmed("corebgp: hold time 0", open_with(AS, 0, &capabilities(AS.into()))),
         bad_length("bio-rd, holo: lengths of 0", 0, &[]),
         open_refused("rustbgpd: an UPDATE before the OPEN", update(&[], &[0x40], &[33]), UNEXPECTED_IN_OPEN_SENT, &[2]),
@@ -71,13 +80,13 @@ fn bad_length(name: &'static str, length: u16, body: &[u8]) -> Case {
 }
 
 /// A valid OPEN with `extra` after its capabilities.
-fn open_and(extra: Vec<u8>) -> Vec<u8> {
+fn open_with_extra_capability(extra: Vec<u8>) -> Vec<u8> {
     open_with(AS, HOLD, &[capabilities(AS.into()), extra].concat())
 }
 
 /// Advisories about UPDATE and ROUTE-REFRESH messages.
 pub(super) fn updates(site: &mut Site) -> Result<()> {
-    run_cases(site, &[gobgp(), frr_updates(), frr_families(), others()].concat())
+    run_cases(site, &[gobgp_cases(), frr_attribute_cases(), frr_multiprotocol_cases(), bird_and_size_cases()].concat())
 }
 
 /// An UPDATE with `hop` as the value of `NEXT_HOP`.
@@ -86,7 +95,7 @@ fn with_next_hop(hop: &[u8]) -> Vec<u8> {
 }
 
 /// Advisories about GoBGP.
-fn gobgp() -> Vec<Case> {
+fn gobgp_cases() -> Vec<Case> {
     let unknown = attribute(WELL_KNOWN, 99, &[1]);
     let confederation = attribute(WELL_KNOWN, AS_PATH, &[3, 0]);
     let as4_first = [origin(), attribute(OPTIONAL_TRANSITIVE, 17, &[2, 1, 0, 1, 0, 0])].concat();
@@ -125,7 +134,7 @@ fn gobgp() -> Vec<Case> {
 }
 
 /// Advisories about path attributes and ROUTE-REFRESH, mostly in FRR.
-fn frr_updates() -> Vec<Case> {
+fn frr_attribute_cases() -> Vec<Case> {
     let ipv6_eor = attribute(OPTIONAL, MP_UNREACH, &[0, 2, 1]);
     let overrun = [origin(), as_path(), next_hop(), vec![0xc0, 23, 20, 0, 1]].concat();
     vec![
@@ -178,7 +187,7 @@ fn frr_updates() -> Vec<Case> {
 }
 
 /// Advisories about `MP_REACH_NLRI`, mostly in FRR.
-fn frr_families() -> Vec<Case> {
+fn frr_multiprotocol_cases() -> Vec<Case> {
     let martian = reach_value(&[0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     vec![
         stays_up("CVE-2023-38406: flowspec that overflows", mp_reach(&[0, 1, 133, 0, 0, 0xff, 0xff])),
@@ -225,7 +234,7 @@ fn with_long_path(segments: usize) -> Vec<u8> {
 }
 
 /// Bugs in BIRD, and messages near the size limit.
-fn others() -> Vec<Case> {
+fn bird_and_size_cases() -> Vec<Case> {
     vec![
         // RFC 9234 §5 requires treat-as-withdraw here, not attribute discard.
         withdrawn(

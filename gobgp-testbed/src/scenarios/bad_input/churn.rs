@@ -53,7 +53,7 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
 
     // Warm up first, so that one-time allocations do not count as a leak.
     let warm_up = host.in_namespace(|| connect_repeatedly(WARM_UP_CONNECTIONS))?;
-    let fds_before = descriptors(&vipcast)?;
+    let fds_before = count_descriptors(&vipcast)?;
     let memory_before = vipcast.memory_kib("VmRSS")?;
 
     let start = clock::now();
@@ -70,9 +70,9 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
     // Some connections stay open until their peer's error backoff ends.
     let fds_after =
         wait::until("vipcast's descriptors to be no more than before", crate::scenarios::TIMEOUT * 4, || {
-            let now = descriptors(&vipcast)?;
-            ensure!(now <= fds_before, "{now} descriptors, {fds_before} before");
-            Ok(now)
+            let fds = count_descriptors(&vipcast)?;
+            ensure!(fds <= fds_before, "{fds} descriptors, {fds_before} before");
+            Ok(fds)
         })?;
     let memory = vipcast.memory_kib("VmRSS")?;
     println!(
@@ -83,10 +83,11 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
 }
 
 /// Counts the open file descriptors of a process.
-fn descriptors(process: &Process) -> Result<usize> {
+fn count_descriptors(process: &Process) -> Result<usize> {
     Ok(std::fs::read_dir(format!("/proc/{}/fd", process.pid()))?.count())
 }
 
+/// How vipcast responded to a series of connections.
 struct ConnectionCounts {
     /// Connections on which vipcast sent an OPEN.
     opened: u32,
@@ -111,10 +112,11 @@ fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
 
     let mut opened = 0;
     let mut refused = 0;
-    let from = PEER_NUMBERS.map(|number| Net::Data.v4(number)).collect::<Vec<_>>();
-    for (bytes, from) in payloads.iter().cycle().zip(from.iter().cycle()).take(usize::try_from(count)?) {
+    let sources: Vec<_> = PEER_NUMBERS.map(|number| Net::Data.v4(number)).collect();
+    let attempts = payloads.iter().cycle().zip(sources.iter().cycle());
+    for (bytes, source) in attempts.take(usize::try_from(count)?) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-        socket.bind(&SocketAddr::from((*from, 0)).into())?;
+        socket.bind(&SocketAddr::from((*source, 0)).into())?;
         socket.connect(&listen_address().into())?;
         let mut stream = TcpStream::from(socket);
 

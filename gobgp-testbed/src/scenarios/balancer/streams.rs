@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{FROZEN_BOUND, default_deny};
+use super::{FROZEN_BOUND, install_firewall};
 use crate::events::event;
 use crate::host::Host;
 use crate::json::Lookup as _;
@@ -42,8 +42,9 @@ const BULK_VALUES: u32 = 4 << 20;
 /// A minimal HTTP request.
 const REQUEST: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
-/// The first byte from a client tells a backend to echo the rest, or to close after sending its name.
+/// As a client's first byte, tells a backend to send its name and echo the rest.
 const ECHO: u8 = b'e';
+/// As a client's first byte, tells a backend to send its name and close.
 const CLOSE: u8 = b'o';
 
 /// n1 runs three load balancers: TCP on the VIP to n2 and n3, HTTP to a web server that hangs at first, and one without
@@ -82,10 +83,10 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
-    default_deny(&node1, &[PORT, healthz::PORT])?;
-    healthy_backends(&node1, &client, started)?;
-    closed_port_stays_closed(&node1, &client)?;
-    unresponsive_backend(site, &vipcast, started)
+    install_firewall(&node1, &[PORT, healthz::PORT])?;
+    expect_faithful_forwarding(&node1, &client, started)?;
+    expect_firewall_respected(&node1, &client)?;
+    expect_unresponsive_backends_skipped(site, &vipcast, started)
 }
 
 /// `check` and `status` report a port that another process holds, until it is free.
@@ -125,7 +126,7 @@ fn vip_endpoint() -> SocketAddr {
 }
 
 /// Backends are used round-robin, and both data and closes are forwarded unchanged.
-fn healthy_backends(node1: &Host, client: &Host, started: Duration) -> Result<()> {
+fn expect_faithful_forwarding(node1: &Host, client: &Host, started: Duration) -> Result<()> {
     wait::until("a server to answer at the virtual IP", TIMEOUT, || connect(client, vip_endpoint()).map(drop))?;
 
     // This function makes three more connections, so the status must report `CONNECTIONS` in total.
@@ -139,8 +140,8 @@ fn healthy_backends(node1: &Host, client: &Host, started: Duration) -> Result<()
     timing!(fastest < REJECT_BOUND / 10, "forwarding a close took {fastest:?}");
     connect(node1, vip_endpoint()).context("the VIP's owner cannot reach a backend")?;
 
-    // The backend echoes the data, and closes after the client has closed. No four-byte value repeats, so any
-    // reordering shows.
+    // The backend echoes the data, and closes after the client has closed. Multiplying by an odd constant scrambles the
+    // counter without repeating a value, so any reordering shows.
     let mut payload = vec![ECHO];
     payload.extend((0..BULK_VALUES).flat_map(|number| number.wrapping_mul(0x9e37_79b9).to_le_bytes()));
     let received = exchange(client, vip_endpoint(), &payload, AfterSend::HalfClose)?;
@@ -158,8 +159,8 @@ fn backend_status(node: u8) -> Value {
 }
 
 /// The redirect does not bypass a firewall that rejects the configured port.
-fn closed_port_stays_closed(node1: &Host, client: &Host) -> Result<()> {
-    default_deny(node1, &[healthz::PORT])?;
+fn expect_firewall_respected(node1: &Host, client: &Host) -> Result<()> {
+    install_firewall(node1, &[healthz::PORT])?;
     let result = client.in_namespace(|| Ok(TcpStream::connect_timeout(&vip_endpoint(), READ_TIMEOUT)))?;
     let is_refused = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
     ensure!(is_refused, "expected the firewall to reject the client: {result:?}");
@@ -167,7 +168,7 @@ fn closed_port_stays_closed(node1: &Host, client: &Host) -> Result<()> {
 }
 
 /// First one backend becomes unresponsive, then both.
-fn unresponsive_backend(site: &Site, vipcast: &Process, started: Duration) -> Result<()> {
+fn expect_unresponsive_backends_skipped(site: &Site, vipcast: &Process, started: Duration) -> Result<()> {
     let client = &site.lab.client;
     site.lab.cut(site.node(2)?, Net::Data, Cut::Both)?;
     let connections = (0..CONNECTIONS).map(|_| connect(client, vip_endpoint())).collect::<Result<Vec<_>>>()?;
@@ -204,8 +205,9 @@ fn expect_rejected(host: &Host, target: SocketAddr, within: Duration) -> Result<
     let started = clock::now();
     let received = exchange(host, target, REQUEST, AfterSend::StayOpen);
     let took = clock::since(started);
-    let error = received.as_ref().err().and_then(|error| error.downcast_ref::<io::Error>()).map(io::Error::kind);
-    ensure!(error == Some(ErrorKind::ConnectionReset), "a client received {received:?} after {took:?}");
+    let io_error = received.as_ref().err().and_then(|error| error.downcast_ref::<io::Error>());
+    let error_kind = io_error.map(io::Error::kind);
+    ensure!(error_kind == Some(ErrorKind::ConnectionReset), "a client received {received:?} after {took:?}");
     timing!(took < within, "a client was reset after {took:?}");
     Ok(())
 }

@@ -17,8 +17,9 @@ use crate::{clock, wait};
 /// A firewall that drops BFD and nothing else.
 const DROP_BFD: &str = "chain in { type filter hook input priority 0; udp dport { 3784, 4784 } drop; }";
 
-/// FRR replaces a neighbor's BFD session when BGP is first established, and treats that as a failure if the session is
-/// Up. A stalled bgpd gives bfdd the time to bring it up, if vipcast lets it.
+/// Starts a peering with FRR while its bgpd is stalled, and checks that it comes up without a failure. FRR replaces a
+/// neighbor's BFD session when BGP is first established, and treats that as a failure if the session is already Up. The
+/// stall gives bfdd the time to bring it up, so vipcast must not let it.
 fn start_with_slow_bgpd(site: &mut Site) -> Result<BfdPeering> {
     /// Longer than bfdd's transmit interval while a session is not Up.
     const STALL: Duration = Duration::from_millis(1500);
@@ -59,13 +60,14 @@ pub(in crate::scenarios) fn admin_down(site: &mut Site) -> Result<()> {
     let watch = SessionWatch::new(&peering.vipcast, peering.peer);
     let mark = peering.vipcast.log().mark();
 
-    let profile = |command| peering.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", command]);
-    profile("shutdown")?;
+    let configure_profile =
+        |command| peering.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", command]);
+    configure_profile("shutdown")?;
     let admin_down = event("bfd_state").field("to", "Down").field_has("reason", "administratively down on the peer");
     peering.wait_log(mark, admin_down)?;
     wait::holds("the session without BFD", Duration::from_secs(1), || watch.expect_unchanged())?;
 
-    profile("no shutdown")?;
+    configure_profile("no shutdown")?;
     peering.wait_log(mark, event("bfd_state").field("to", "Up"))?;
     peering.wait_up()?;
     watch.expect_unchanged()?;

@@ -77,7 +77,7 @@ pub(in crate::scenarios) fn bounces(site: &mut Site) -> Result<()> {
     let peerings = BfdPeering::start(site, &[RouterKind::Bird], FAST)?;
     let peering = peerings.first().context("no session")?;
     let log = peering.vipcast.log();
-    let before = resources(&peering.vipcast)?;
+    let before = count_resources(&peering.vipcast)?;
     let mark = log.mark();
 
     let start = clock::now();
@@ -100,12 +100,12 @@ pub(in crate::scenarios) fn bounces(site: &mut Site) -> Result<()> {
     ensure!(counts == [BOUNCES, BOUNCES], "{counts:?} failures and recoveries in {BOUNCES} bounces");
 
     wait::until("no more threads and files than before", TIMEOUT, || {
-        let current = resources(&peering.vipcast)?;
+        let current = count_resources(&peering.vipcast)?;
         let has_leak = current.threads > before.threads || current.descriptors > before.descriptors;
         ensure!(!has_leak, "resources: {current:?}, before {before:?}");
         Ok(())
     })?;
-    let after = resources(&peering.vipcast)?;
+    let after = count_resources(&peering.vipcast)?;
     println!("    threads and open files: {before:?} before, {after:?} after");
     Ok(())
 }
@@ -117,7 +117,7 @@ struct Resources {
     descriptors: usize,
 }
 
-fn resources(vipcast: &Process) -> Result<Resources> {
+fn count_resources(vipcast: &Process) -> Result<Resources> {
     let pid = vipcast.pid();
     let threads = fs::read_dir(format!("/proc/{pid}/task"))?.count();
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.count();

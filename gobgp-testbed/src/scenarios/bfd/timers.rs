@@ -28,7 +28,8 @@ impl Endpoint {
         self.timers.tx.max(peer.timers.rx)
     }
 
-    /// The milliseconds without a packet after which this end declares the session down. The sender sets the multiplier.
+    /// The milliseconds without a packet after which this end declares the session down. The sender sets the
+    /// multiplier.
     fn detection_time(self, peer: Self) -> u16 {
         u16::from(peer.timers.multiplier) * peer.interval(self)
     }
@@ -54,40 +55,41 @@ fn expect_negotiated(router: &Router, vipcast: &Process, local: Endpoint, remote
 #[derive(Clone, Copy)]
 struct TimerCase {
     kind: RouterKind,
-    theirs: Bfd,
-    ours: Bfd,
+    router_timers: Bfd,
+    node_timers: Bfd,
 }
 
 const FRR_TIMERS: TimerCase = TimerCase {
     kind: RouterKind::Frr,
-    theirs: Bfd { tx: 60, rx: 150, multiplier: 5 },
-    ours: Bfd { tx: 100, rx: 50, multiplier: 4 },
+    router_timers: Bfd { tx: 60, rx: 150, multiplier: 5 },
+    node_timers: Bfd { tx: 100, rx: 50, multiplier: 4 },
 };
 const BIRD_TIMERS: TimerCase = TimerCase {
     kind: RouterKind::Bird,
-    theirs: Bfd { tx: 300, rx: 200, multiplier: 3 },
-    ours: Bfd { tx: 10, rx: 1000, multiplier: 255 },
+    router_timers: Bfd { tx: 300, rx: 200, multiplier: 3 },
+    node_timers: Bfd { tx: 10, rx: 1000, multiplier: 255 },
 };
 
 /// Two routers with different timers, each over IPv4 and IPv6. FRR then changes its timers while the session is up.
 pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
     let cases = [FRR_TIMERS, BIRD_TIMERS];
-    let node = [node_address(NODE), node_address6(NODE)];
+    let node_addresses = [node_address(NODE), node_address6(NODE)];
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
-    for TimerCase { kind, theirs, ours } in cases {
-        let neighbors = node.map(|node| Neighbor { bfd: Some(theirs), ..Neighbor::new(node) }).to_vec();
+    for TimerCase { kind, router_timers, node_timers } in cases {
+        let neighbors =
+            node_addresses.map(|address| Neighbor { bfd: Some(router_timers), ..Neighbor::new(address) }).to_vec();
         routers.push(site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?);
         for peer in [kind.address(), kind.address6()] {
-            spec = spec.peer_text(direct_peer(peer, kind.asn(), ours));
+            spec = spec.peer_text(direct_peer(peer, kind.asn(), node_timers));
         }
     }
 
     let vipcast = site.vipcast(NODE, &spec)?;
-    for (TimerCase { kind, theirs, ours }, router) in cases.into_iter().zip(&routers) {
-        for (local, remote) in node.into_iter().zip([kind.address(), kind.address6()]) {
-            let local = Endpoint { address: local, timers: ours };
-            let remote = Endpoint { address: remote, timers: theirs };
+    for (TimerCase { kind, router_timers, node_timers }, router) in cases.into_iter().zip(&routers) {
+        for (local, remote) in node_addresses.into_iter().zip([kind.address(), kind.address6()]) {
+            let local = Endpoint { address: local, timers: node_timers };
+            let remote = Endpoint { address: remote, timers: router_timers };
             expect_negotiated(router, &vipcast, local, remote)?;
         }
     }
@@ -98,7 +100,7 @@ pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
 
 /// Both ends adopt FRR's new timers without a session reset.
 fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
-    let TimerCase { kind, ours, .. } = FRR_TIMERS;
+    let TimerCase { kind, node_timers, .. } = FRR_TIMERS;
     let watch = SessionWatch::new(vipcast, kind.address());
     let slower = Bfd { tx: 400, rx: 250, multiplier: 7 };
 
@@ -110,7 +112,7 @@ fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
         "receive-interval 250",
         "detect-multiplier 7",
     ])?;
-    let local = Endpoint { address: node_address(NODE), timers: ours };
+    let local = Endpoint { address: node_address(NODE), timers: node_timers };
     let remote = Endpoint { address: kind.address(), timers: slower };
     expect_negotiated(frr, vipcast, local, remote)?;
     watch.expect_unchanged()

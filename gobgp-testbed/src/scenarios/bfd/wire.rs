@@ -106,8 +106,8 @@ pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, 
             packets.iter().all(|packet| packet.port == MULTIHOP_PORT),
             "not all are for port {MULTIHOP_PORT}: {packets:?}"
         );
-        let has = |from: IpAddr, to: IpAddr| packets.iter().any(|packet| packet.from == from && packet.to == to);
-        ensure!(has(node, peer) && has(peer, node), "{packets:?}");
+        let has_packet = |from: IpAddr, to: IpAddr| packets.iter().any(|packet| packet.from == from && packet.to == to);
+        ensure!(has_packet(node, peer) && has_packet(peer, node), "{packets:?}");
         Ok(())
     })?;
 

@@ -16,7 +16,11 @@ use crate::{clock, wait};
 
 /// 10,000 addresses in 10.90.0.0/16: the hosts 1 to 250 of each of the first 40 /24 networks.
 fn many_vips() -> Vec<String> {
-    (0..40).flat_map(|third| (0..250).map(move |last| format!("10.90.{third}.{}", last + 1))).collect()
+    let mut vips = Vec::new();
+    for network in 0..40 {
+        vips.extend((1..=250).map(|host| format!("10.90.{network}.{host}")));
+    }
+    vips
 }
 
 /// One leader advertises 10,000 VIPs, and withdraws and unbinds all of them when it loses the API.

@@ -83,6 +83,7 @@ fn start_with_etc(cluster: &Cluster, number: u8, etc: &Path, spec: &VipcastSpec)
     let host = cluster.site.node(number)?;
     let program = paths::vipcast()?;
     host.spawn("vipcast", Path::new("/usr/bin/unshare"), |command| {
+        // The bind mount is in a private mount namespace, so only vipcast sees it.
         command.args(["-m", "sh", "-c", "mount --bind \"$1\" /etc && shift && exec \"$@\"", "sh"]);
         command.arg(etc).arg(program).args(spec.args());
         command.env("control_socket", socket("vipcast", host));

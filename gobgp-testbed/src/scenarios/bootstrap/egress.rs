@@ -16,7 +16,8 @@ use crate::scenarios::expect::print_timing;
 use crate::site::Site;
 use crate::{clock, wait};
 
-/// The pod never becomes ready, and connects to the server every 20 ms.
+/// Starts a pod behind an egress Service, and checks that its connections leave with the Service's address. The pod
+/// never becomes ready, and connects to the server every 20 ms.
 pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
     let source_server = SourceServer::start(&site.lab.client)?;
     let vip = IpAddr::V4(Net::Data.v4(81));
@@ -35,7 +36,7 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
         "spec": {"terminationGracePeriodSeconds": 0, "containers": [container]},
     }))?;
 
-    let delay = wait_translated(&source_server, vip)?;
+    let delay = wait_source_translated(&source_server, vip)?;
     print_timing("a new pod's first connection to its first with the Service's address", delay);
 
     cluster.wait("delete pod/mail service/mail")
@@ -43,7 +44,7 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
 
 /// Waits for a connection from `vip`, and returns for how long earlier ones had another source. The first connections
 /// may still use the pod's address, until vipcast has installed its rules.
-fn wait_translated(source_server: &SourceServer, vip: IpAddr) -> Result<Duration> {
+fn wait_source_translated(source_server: &SourceServer, vip: IpAddr) -> Result<Duration> {
     let mut first_untranslated = None;
     loop {
         let sources = wait::until("a connection from the pod", POD_TIMEOUT, || {

@@ -12,7 +12,7 @@ use crate::wait;
 pub(super) const HELM: &str = "docs/helm.md";
 pub(super) const UPGRADE: &str = "docs/upgrading.md";
 pub(super) const UNINSTALL: &str = "docs/uninstalling.md";
-/// The guides' placeholder for the next version is a valid tag.
+/// The image to upgrade to. The guides write `NEW` for the next version, which happens to be a valid tag.
 const NEW_IMAGE: &str = "docker.io/library/vipcast:NEW";
 
 /// Gives the node the repository's `docs/` and the image to upgrade to.
@@ -25,10 +25,10 @@ pub(super) fn prepare(node: &Node) -> Result<()> {
 /// Runs the only shell block of a section, and returns its output.
 pub(super) fn follow(node: &Node, page: &str, section: &str) -> Result<String> {
     let [commands] = &blocks(page, section, "sh")?[..] else { bail!("expected one block in {section:?} of {page}") };
-    // The guides leave it to the reader to give up.
+    // The guides' `kubectl` commands may block without a timeout, so a shell function of the same name adds one.
     let limit = POD_TIMEOUT.as_secs();
-    let bounded = format!("kubectl() {{ timeout {limit} kubectl \"$@\"; }}\n{commands}");
-    node.run(&bounded).with_context(|| format!("{section:?} of {page}"))
+    let script = format!("kubectl() {{ timeout {limit} kubectl \"$@\"; }}\n{commands}");
+    node.run(&script).with_context(|| format!("{section:?} of {page}"))
 }
 
 /// Follows a section of the upgrade guide, and waits until the only vipcast pod is ready with the new image.
@@ -41,8 +41,11 @@ pub(super) fn upgrade(node: &Node, section: &str) -> Result<()> {
     );
     wait::until("the pod to be ready with the new image", POD_TIMEOUT, || {
         let pods = node.run(&format!("kubectl -n kube-system get pods --request-timeout 5s -o jsonpath='{format}'"))?;
-        let own: Vec<&str> = pods.lines().filter(|line| line.starts_with("kube-vip")).collect();
-        ensure!(matches!(own[..], [only] if only.ends_with(&format!(" {NEW_IMAGE} true"))), "the pods are {own:?}");
+        let vipcast_pods: Vec<&str> = pods.lines().filter(|line| line.starts_with("kube-vip")).collect();
+        ensure!(
+            matches!(vipcast_pods[..], [only] if only.ends_with(&format!(" {NEW_IMAGE} true"))),
+            "the pods are {vipcast_pods:?}"
+        );
         Ok(())
     })
 }
@@ -61,6 +64,7 @@ pub(super) fn remove_leases(node: &Node) -> Result<()> {
 /// Cleans a node as documented, and checks that it has no kernel state of vipcast.
 pub(super) fn clean_node(node: &Node) -> Result<()> {
     follow(node, UNINSTALL, "Nodes")?;
+    // vipcast's tables, links and files have its name, and its routes and rules have protocol 118.
     let state = node.run("nft list tables; ip link; ip rule; ip route show table all; ls /run")?;
     let leftovers: Vec<&str> =
         state.lines().filter(|line| line.contains("vipcast") || line.contains("proto 118")).collect();

@@ -18,7 +18,8 @@ const PAGE: &str = "docs/getting-started.md";
 /// The example address and interface in the documentation.
 const ADDRESS: &str = "192.168.0.75";
 const INTERFACE: &str = "ens192";
-/// The lease timer's bound. An early takeover has to wait if etcd loses its leader with the node.
+/// The longest outage: the lease duration and a margin. Heartbeats normally allow an earlier takeover, but that has to
+/// wait if etcd loses its leader with the node.
 const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
 
 /// Sets up three control-plane nodes with the commands of docs/getting-started.md, and powers the leader off.
@@ -74,7 +75,7 @@ fn expect_failover(site: &Site, leader: &Node) -> Result<()> {
 }
 
 /// A document's text with this lab's address and interface.
-fn adapted(text: &str) -> String {
+fn adapt_to_lab(text: &str) -> String {
     text.replace(ADDRESS, &lan::vip().to_string()).replace(INTERFACE, Net::Data.device())
 }
 
@@ -97,5 +98,5 @@ pub(super) fn machines(site: &mut Site, count: u8) -> Result<Vec<Node>> {
 
 /// A section's code blocks in this language, with this lab's address and interface.
 pub(super) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<String>> {
-    Ok(readme::blocks(page, section, language)?.iter().map(|block| adapted(block)).collect())
+    Ok(readme::blocks(page, section, language)?.iter().map(|block| adapt_to_lab(block)).collect())
 }

@@ -16,7 +16,7 @@ use crate::site::Site;
 use crate::{lan, wait};
 
 const PAGE: &str = "docs/without-kubernetes.md";
-/// `vipcast check` exits with 2 if it has only warnings.
+/// A shell function that wraps `vipcast`, so that the guide continues if `vipcast check` exits with 2 for warnings.
 const ALLOW_WARNINGS: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; }"#;
 
 /// Elects a leader among three members, adds the load balancer, and runs `kubeadm init` and `kubeadm join` through it.
@@ -25,7 +25,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
     let machines = machines(site, 3)?;
     let [first, second, _] = &machines[..] else { bail!("there are no machines") };
-    elect(site, &machines, &probe)?;
+    start_members(site, &machines, &probe)?;
 
     let configs = blocks(PAGE, "Bootstrapping", "yaml")?;
     let commands = blocks(PAGE, "Bootstrapping", "sh")?;
@@ -51,30 +51,30 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
 
 /// Runs the first section. Nodes 3 and 2 start first, so that node 1, which later runs `kubeadm init`, is not the
 /// leader.
-fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
+fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     const SECTION: &str = "Member election";
     let configs = blocks(PAGE, SECTION, "yaml")?;
     let commands = blocks(PAGE, SECTION, "sh")?;
-    let [file] = &configs[..] else { bail!("expected one member configuration in {PAGE}") };
+    let [config] = &configs[..] else { bail!("expected one member configuration in {PAGE}") };
     let [copy, start] = &commands[..] else { bail!("expected a copy and a start command in {PAGE}") };
 
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
-    let copied = site.lab.run.dir().join("copied");
-    fs::create_dir_all(&copied)?;
+    let shared_directory = site.lab.run.dir().join("copied");
+    fs::create_dir_all(&shared_directory)?;
 
     // Replace the documented member addresses with those of the lab.
     let member_address = |number: u8| node_ipv4(number).to_string();
-    let mut file = file.clone();
+    let mut config = config.clone();
     for number in 1..=3 {
-        file = file.replace(&format!("192.168.0.7{}", number - 1), &member_address(number));
+        config = config.replace(&format!("192.168.0.7{}", number - 1), &member_address(number));
     }
 
-    let directory = copied.display();
+    let directory = shared_directory.display();
     let examples = examples.display();
     let workstation = machines.first().context("there is no machine")?;
     // Instead of `scp`, the nodes exchange the files through a shared directory.
     let fake_scp = format!("scp() {{ cp \"$1\" \"$2\" {directory}; }}");
-    workstation.run(&format!("cat >vipcast.yaml <<'EOF'\n{file}EOF\n{fake_scp}\n{copy}"))?;
+    workstation.run(&format!("cat >vipcast.yaml <<'EOF'\n{config}EOF\n{fake_scp}\n{copy}"))?;
 
     for (number, machine) in (1..=3).zip(machines).rev() {
         let local_peer = |number| format!("localPeer: {{id: server{number}, address: {}", member_address(number));

@@ -41,9 +41,9 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 
     step("ARP", || {
         let service = Net::Data.v4(80).into();
-        expose(&cluster, "--arp", service)?;
+        expose_web_pod(&cluster, "--arp", service)?;
         egress::run(site, &cluster)?;
-        observe(site, &cluster, service, &bootstrap_warnings)
+        expect_stable_service(site, &cluster, service, &bootstrap_warnings)
     })?;
     step("Helm", || move_to_helm(site, &cluster, Net::Data.v4(80).into()))?;
     step("BGP", || {
@@ -53,9 +53,9 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         router.wait_best(&format!("{vip}/32"), node_address(1), POD_TIMEOUT)?;
         site.node(1)?.expect_unbound(Net::Data.device(), vip)?;
         let service = IpAddr::from([10, 88, 0, 80]);
-        expose(&cluster, "--bgp", service)?;
+        expose_web_pod(&cluster, "--bgp", service)?;
         router.wait_best(&format!("{service}/32"), node_address(2), TIMEOUT)?;
-        observe(site, &cluster, service, &BTreeSet::new())
+        expect_stable_service(site, &cluster, service, &BTreeSet::new())
     })?;
     step("upgrade and uninstall", || {
         guides::follow(&cluster.control_plane, UNINSTALL, "Generated DaemonSet")?;
@@ -109,7 +109,7 @@ fn expect_firewall(site: &Site) -> Result<()> {
 }
 
 /// Installs the README's DaemonSet for `mode`, and exposes the web pod at `address`.
-fn expose(cluster: &Kubeadm, mode: &str, address: IpAddr) -> Result<()> {
+fn expose_web_pod(cluster: &Kubeadm, mode: &str, address: IpAddr) -> Result<()> {
     cluster.control_plane.run(&manifest_command(&["daemonset", "--services", mode], lan::vip())?)?;
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Service",
@@ -119,8 +119,13 @@ fn expose(cluster: &Kubeadm, mode: &str, address: IpAddr) -> Result<()> {
     cluster.wait(&format!("wait service/web --for=jsonpath='{{.status.loadBalancer.ingress[0].ip}}'={address}"))
 }
 
-/// Both VIPs keep answering the client, no Node address changes, and vipcast logs no warning beyond the `known` ones.
-fn observe(site: &Site, cluster: &Kubeadm, service: IpAddr, known: &BTreeSet<String>) -> Result<()> {
+/// Both VIPs keep answering the client, no Node address changes, and vipcast logs only `tolerated_warnings`.
+fn expect_stable_service(
+    site: &Site,
+    cluster: &Kubeadm,
+    service: IpAddr,
+    tolerated_warnings: &BTreeSet<String>,
+) -> Result<()> {
     let client = &site.lab.client;
     let ca = client.file("ca.crt").display().to_string();
     fs::write(&ca, cluster.control_plane.run("cat /etc/kubernetes/pki/ca.crt")?)?;
@@ -134,7 +139,7 @@ fn observe(site: &Site, cluster: &Kubeadm, service: IpAddr, known: &BTreeSet<Str
     wait::until("both VIPs to answer", TIMEOUT, request_both)?;
     wait::holds("both VIPs answering", OBSERVATION, request_both)?;
     cluster.expect_own_node_addresses()?;
-    let warnings = &cluster.vipcast_warnings(2)? - known;
+    let warnings = &cluster.vipcast_warnings(2)? - tolerated_warnings;
     ensure!(warnings.is_empty(), "vipcast logged warnings: {warnings:#?}");
     Ok(())
 }

@@ -24,7 +24,7 @@ const ROLLOUT: &str = "-n kube-system rollout status daemonset kube-vip-ds";
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {app: web}}, spec: {hostNetwork: true, \
                    containers: [{name: web, image: registry.k8s.io/pause, imagePullPolicy: Never}]}}";
 /// A minimal CNI configuration, which makes the node ready for host-network pods.
-const NETWORK: &str = r#"mkdir -p /etc/cni/net.d
+const INSTALL_CNI_CONFIG: &str = r#"mkdir -p /etc/cni/net.d
     echo '{"cniVersion": "0.4.0", "name": "none", "plugins": [{"type": "loopback"}]}' >/etc/cni/net.d/none.conflist"#;
 
 /// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated
@@ -64,7 +64,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound(Net::Data.device(), lan::vip()))?;
     }
 
-    service(machine, &probe)?;
+    expose_documented_service(machine, &probe)?;
     guides::upgrade(machine, "Generated DaemonSet")?;
     guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
     guides::remove_leases(machine)
@@ -76,8 +76,8 @@ fn wait_for_kubernetes(machine: &Node, arguments: &str) -> Result<()> {
     machine.run(&format!("kubectl {arguments} --timeout={}s", POD_TIMEOUT.as_secs())).map(drop)
 }
 
-/// The first two commands of docs/services.md, and its Service with this lab's address.
-fn service(machine: &Node, probe: &Probe) -> Result<()> {
+/// Runs the first two commands of docs/services.md and applies its Service, which must then answer at its address.
+fn expose_documented_service(machine: &Node, probe: &Probe) -> Result<()> {
     let commands = services_block("sh")?;
     let service = services_block("yaml")?;
     let (commands, _) = commands.split_once("# Or with BGP").context("no BGP variant in docs/services.md")?;
@@ -85,7 +85,7 @@ fn service(machine: &Node, probe: &Probe) -> Result<()> {
     // The control-plane VIP has been removed, and the Service reuses its address.
     let commands = commands.replace(&format!(" --address {}", lan::vip()), "");
 
-    machine.run(NETWORK)?;
+    machine.run(INSTALL_CNI_CONFIG)?;
     wait_for_kubernetes(machine, "wait --for=condition=Ready node --all")?;
 
     // Allow workloads on the only node.

@@ -28,10 +28,11 @@ use crate::{clock, wait};
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
 
 /// The warning about a request that the API server denied.
-fn denied() -> Pattern {
+fn request_denied() -> Pattern {
     event("api_call_failed").level("WARN").field_has("reason", "403")
 }
 
+/// The first control-plane node in the middle of `kubeadm init`, and its router.
 struct Fixture {
     bird: Rc<Router>,
     kubeadm: Kubeadm,
@@ -63,7 +64,7 @@ fn fixture(cluster: &mut Cluster, kubeconfigs: Kubeconfigs) -> Result<Fixture> {
 /// The binding is created without the VIP, before vipcast resorts to binding it.
 pub(super) fn granted_late(cluster: &mut Cluster) -> Result<()> {
     let Fixture { bird, vipcast, .. } = fixture(cluster, Kubeconfigs::AdminOnly)?;
-    vipcast.wait_log(&denied(), TIMEOUT)?;
+    vipcast.wait_log(&request_denied(), TIMEOUT)?;
     wait::holds("nothing to be bound or announced", Duration::from_secs(2), || {
         expect_not_announced(cluster, &bird, 1)
     })?;
@@ -80,7 +81,7 @@ pub(super) fn granted_late(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
     let Fixture { bird, kubeadm, vipcast } = fixture(cluster, Kubeconfigs::AdminOnly)?;
-    vipcast.wait_log(&denied(), TIMEOUT)?;
+    vipcast.wait_log(&request_denied(), TIMEOUT)?;
     vipcast.wait_log(&event("bootstrap_bind").level("WARN"), TIMEOUT)?;
 
     let node = cluster.site.node(1)?.clone();

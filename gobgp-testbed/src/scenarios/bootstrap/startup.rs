@@ -18,6 +18,7 @@ use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// The error that vipcast logs while `reason` keeps it from using the API.
 fn api_unavailable(reason: &str) -> Pattern {
     event("api_unavailable").level("ERROR").field_has("reason", reason)
 }
@@ -35,7 +36,7 @@ const MAX_LOG_LINES: usize = 12;
 pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
-    let masters = kubeadm.super_admin.clone();
+    let super_admin_client = kubeadm.super_admin.clone();
     keep_first_server_only(cluster)?.kill();
     let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
     bird.wait_established(node_address(1), TIMEOUT)?;
@@ -48,7 +49,7 @@ pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
     fs::remove_dir(&path)?;
     fs::write(&path, "")?;
     vipcast.wait_log(&api_unavailable("it is empty"), TIMEOUT)?;
-    kubeadm.write(cluster, "admin.conf", &masters)?;
+    kubeadm.write(cluster, "admin.conf", &super_admin_client)?;
     vipcast.wait_log(&event("api_endpoints").field_has("endpoints", "https://127.0.0.1:6443"), TIMEOUT)?;
     vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
     expect_not_announced(cluster, &bird, 1)?;
@@ -85,7 +86,7 @@ pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn join(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 3)?;
-    let masters = kubeadm.super_admin.clone();
+    let super_admin_client = kubeadm.super_admin.clone();
     cluster.server(3)?.kill();
 
     let mut existing: Vec<Rc<Process>> = Vec::new();
@@ -103,7 +104,7 @@ pub(super) fn join(cluster: &mut Cluster) -> Result<()> {
     ensure!(before == [node_address(leader)], "BIRD has paths through {before:?}");
 
     // n3 joins, which does not move the VIP.
-    kubeadm.write(cluster, "admin.conf", &masters)?;
+    kubeadm.write(cluster, "admin.conf", &super_admin_client)?;
     cluster.server(3)?.restart()?;
     cluster.server(3)?.wait_ready(API_START)?;
     wait_healthy(cluster, 3)?;

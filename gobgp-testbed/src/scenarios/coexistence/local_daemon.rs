@@ -35,7 +35,7 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     let over_ipv6 = (IpAddr::from(Ipv6Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST));
     let documented_ipv6 =
         documented.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
-    let text = format!("{}{documented}{documented_ipv6}", uplink());
+    let text = format!("{}{documented}{documented_ipv6}", uplink_config());
     site.router_on(&node, RouterKind::Bird, RouterConfig { text: Some(text), ..RouterConfig::new(RouterKind::Bird) })?;
 
     for (peer, source) in [over_ipv4, over_ipv6] {
@@ -68,13 +68,13 @@ fn peer_finding(node: &Host, spec: &VipcastSpec) -> Result<Finding> {
 }
 
 /// The daemon's own session with the router.
-fn uplink() -> String {
-    let own = node_address(1);
+fn uplink_config() -> String {
+    let node_ip = node_address(1);
     let router = RouterKind::Frr.address();
     let asn = RouterKind::Frr.asn();
     let export = "import none; export where source = RTS_BGP;";
     format!(
-        "log stderr all;\nrouter id {own};\nprotocol device {{}}\n\
+        "log stderr all;\nrouter id {node_ip};\nprotocol device {{}}\n\
          protocol bgp uplink {{ local as {DAEMON_AS}; neighbor {router} as {asn}; connect delay time 1;\n\
          ipv4 {{ {export} }}; ipv6 {{ {export} }}; }}\n"
     )

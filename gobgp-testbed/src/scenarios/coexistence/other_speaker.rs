@@ -56,8 +56,8 @@ impl Fixture {
         self.routers.iter().try_for_each(|router| router.wait_best(prefix, next_hop, TIMEOUT).map(drop))
     }
 
-    /// Changes whenever a router's session with the node's address does.
-    fn session_marks(&self) -> Result<Vec<String>> {
+    /// Returns one string per router that changes whenever its session with the node's address does.
+    fn session_markers(&self) -> Result<Vec<String>> {
         self.routers.iter().map(|router| router.session_marker(node_address(1))).collect()
     }
 
@@ -83,7 +83,7 @@ fn wait_conflict(vipcast: &Process, mark: u64, reason: &str) -> Result<()> {
 }
 
 /// BIRD as Calico runs it: it listens on port 179, connects as well, and offers Graceful Restart.
-fn cni() -> RouterConfig {
+fn cni_config() -> RouterConfig {
     let text = format!(
         "log stderr all;\nrouter id {};\nprotocol device {{}}\nprotocol static {{ ipv4; route {PODS} blackhole; }}\n{}",
         node_address(1),
@@ -105,11 +105,11 @@ fn cni_session(kind: RouterKind) -> String {
 pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     let fixture = Fixture::new(site)?;
     let node_ip = node_address(1);
-    let cni = site.router_on(&fixture.node, RouterKind::Bird, cni())?;
+    let cni = site.router_on(&fixture.node, RouterKind::Bird, cni_config())?;
     fixture.wait_route(PODS, node_ip)?;
-    let marks = fixture.session_marks()?;
+    let markers_before = fixture.session_markers()?;
     fixture.expect_findings(&fixture.spec, Verdict::Wrong, "already has a session with bird on this host")?;
-    with_second_address(&fixture)?;
+    expect_second_address_works(&fixture)?;
 
     // The CNI is connected first.
     let started = clock::now();
@@ -117,8 +117,8 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     let watches = KINDS.map(|kind| SessionWatch::from_start(&vipcast, kind.address()));
     wait_conflict(&vipcast, vipcast.start_offset(), "another BGP speaker on this node is connected")?;
     wait::holds("the CNI's sessions", SETTLE, || {
-        let now = fixture.session_marks()?;
-        ensure!(now == marks, "{now:?}, before {marks:?}");
+        let markers = fixture.session_markers()?;
+        ensure!(markers == markers_before, "{markers:?}, before {markers_before:?}");
         Ok(())
     })?;
     let status = Control::of(&fixture.node).status(started)?;
@@ -159,7 +159,7 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
 }
 
 /// The documented remedy passes `check` and works.
-fn with_second_address(fixture: &Fixture) -> Result<()> {
+fn expect_second_address_works(fixture: &Fixture) -> Result<()> {
     let second = IpAddr::from(Net::Data.v4(SECOND_HOST));
     let _added = NetworkChange::address(&fixture.node, &format!("{second}/24"), Net::Data.device())?;
     let spec = fixture.spec.clone().flag("sourceIP", second);

@@ -84,15 +84,15 @@ fn check_log(output: &str) -> Result<()> {
 
 /// Every line has the standard fields, and only fields that `docs/monitoring.md` lists.
 fn expect_documented_fields(lines: &[Value]) -> Result<()> {
-    let manual = include_str!("../../../../docs/monitoring.md");
-    let (_, documented) = manual.split_once("## Logs").context("no section on logs")?;
+    let guide = include_str!("../../../../docs/monitoring.md");
+    let (_, documented) = guide.split_once("## Logs").context("no section on logs")?;
     for line in lines {
         let fields = ["timestamp", "level", "target", "message"].map(|field| line.get(field).and_then(Value::as_str));
         ensure!(fields.iter().all(Option::is_some), "a field is missing in {line}");
 
         let mut names = line.as_object().into_iter().flat_map(|fields| fields.keys());
-        let unknown = names.find(|name| !documented.contains(&format!("`{name}`")));
-        ensure!(unknown.is_none(), "docs/monitoring.md does not have {unknown:?}, which is in {line}");
+        let undocumented = names.find(|name| !documented.contains(&format!("`{name}`")));
+        ensure!(undocumented.is_none(), "docs/monitoring.md does not have {undocumented:?}, which is in {line}");
     }
     Ok(())
 }

@@ -64,6 +64,7 @@ impl Outcome {
 /// Bytes that the peer sends in a given session state, and the expected reaction.
 #[derive(Debug, Clone)]
 pub(in crate::scenarios) struct Case {
+    /// Identifies the case in a failure report.
     name: &'static str,
     /// Whether the peer is in vipcast's AS.
     internal: bool,
@@ -152,12 +153,12 @@ impl Case {
             Expected::Confirmed => drop(session.expect(wire::KEEPALIVE)?),
             Expected::StaysUp => {
                 still_up(&mut session, &routes)?;
-                let logged = malformed_updates(session, vipcast, mark, port)?;
+                let logged = close_and_read_malformed_updates(session, vipcast, mark, port)?;
                 ensure!(logged.is_empty(), "the log has {logged:?}");
             }
             Expected::Logged(outcome, text) => {
                 still_up(&mut session, &routes)?;
-                let logged = malformed_updates(session, vipcast, mark, port)?;
+                let logged = close_and_read_malformed_updates(session, vipcast, mark, port)?;
                 let line = format!("{}: {text}", outcome.as_str());
                 ensure!(logged == [line.clone()], "expected {line:?}, but the log has {logged:?}");
             }
@@ -167,7 +168,7 @@ impl Case {
 }
 
 /// Closes the session and returns the outcome and reason of every malformed UPDATE logged for it.
-fn malformed_updates(session: Session, vipcast: &Process, mark: u64, port: u16) -> Result<Vec<String>> {
+fn close_and_read_malformed_updates(session: Session, vipcast: &Process, mark: u64, port: u16) -> Result<Vec<String>> {
     let peer = format!("{}:{port}", Net::Data.v4(SPEAKER_HOST));
 
     // Logging is asynchronous but ordered: once the end of the session is in the log, so is everything before it.

@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use super::errors::{BAD_LENGTH, BAD_TYPE, NOT_SYNCHRONIZED, SHUTDOWN};
 use super::speaker::{ID, KEEPALIVE_TYPE};
+use super::update::{EXTENDED_LENGTH, OPTIONAL_TRANSITIVE};
 use super::{AS, Case, Expected, HOLD, SessionState, run_cases};
 use crate::parts::scripted::wire::{self, KEEPALIVE, NOTIFICATION, OPEN, ROUTE_REFRESH, UPDATE, header, message};
 use crate::site::Site;
@@ -14,14 +15,14 @@ const STATES: [SessionState; 3] = [SessionState::OpenSent, SessionState::OpenCon
 
 /// The marker must be all ones in every state. vipcast rejects it at the first wrong octet (RFC 4271 §6.1).
 pub(in crate::scenarios) fn marker(site: &mut Site) -> Result<()> {
-    let zeros = [&[0; 16], KEEPALIVE.get(16..).unwrap_or_default()].concat();
+    let zero_marker = [&[0; 16], KEEPALIVE.get(16..).unwrap_or_default()].concat();
 
     let mut cases = Vec::new();
     for state in STATES {
         cases.extend([
-            Case::refused("the first octet is 0", state, corrupt(0, 0), NOT_SYNCHRONIZED, &[]),
-            Case::refused("the last octet is 0xfe", state, corrupt(15, 0xfe), NOT_SYNCHRONIZED, &[]),
-            Case::refused("all zeros", state, zeros.clone(), NOT_SYNCHRONIZED, &[]),
+            Case::refused("the first octet is 0", state, corrupt_keepalive(0, 0), NOT_SYNCHRONIZED, &[]),
+            Case::refused("the last octet is 0xfe", state, corrupt_keepalive(15, 0xfe), NOT_SYNCHRONIZED, &[]),
+            Case::refused("all zeros", state, zero_marker.clone(), NOT_SYNCHRONIZED, &[]),
             Case::refused("a single wrong octet", state, vec![0x7f], NOT_SYNCHRONIZED, &[]),
         ]);
     }
@@ -29,7 +30,7 @@ pub(in crate::scenarios) fn marker(site: &mut Site) -> Result<()> {
 }
 
 /// A KEEPALIVE with one octet replaced.
-fn corrupt(offset: usize, octet: u8) -> Vec<u8> {
+fn corrupt_keepalive(offset: usize, octet: u8) -> Vec<u8> {
     let mut bytes = KEEPALIVE.to_vec();
     if let Some(byte) = bytes.get_mut(offset) {
         *byte = octet;
@@ -56,17 +57,19 @@ pub(in crate::scenarios) fn length(site: &mut Site) -> Result<()> {
         ]);
     }
 
-    // The UPDATE's header and length fields take 23 octets, and the attribute's header takes 4.
-    let filled = wire::update(&[], &wire::attribute(0xd0, 77, &[0; 4096 - 23 - 4]), &[]);
-    let filtered = message(ROUTE_REFRESH, &[0, 1, 0, 1, 1, 64, 0, 0]);
+    // An attribute of the unassigned type 77 fills the message. The UPDATE's header and length fields take 23 octets,
+    // and the attribute's header takes 4.
+    let largest_update =
+        wire::update(&[], &wire::attribute(OPTIONAL_TRANSITIVE | EXTENDED_LENGTH, 77, &[0; 4096 - 23 - 4]), &[]);
+    let refresh_with_filters = message(ROUTE_REFRESH, &[0, 1, 0, 1, 1, 64, 0, 0]);
     cases.extend([
         Case::new("OPEN of 29", SessionState::OpenSent, wire::open(AS, HOLD, ID, &[]), Expected::Confirmed),
         Case::new("UPDATE of 23", SessionState::Established, wire::update(&[], &[], &[]), Expected::StaysUp),
-        Case::new("UPDATE of 4096", SessionState::Established, filled, Expected::StaysUp),
+        Case::new("UPDATE of 4096", SessionState::Established, largest_update, Expected::StaysUp),
         Case::new(
             "ROUTE-REFRESH of 27, with filters (RFC 5291)",
             SessionState::Established,
-            filtered,
+            refresh_with_filters,
             Expected::StaysUp,
         ),
     ]);

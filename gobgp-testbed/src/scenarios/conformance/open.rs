@@ -20,6 +20,7 @@ use crate::site::Site;
 /// The placeholder in the two-octet field for a four-octet AS number (RFC 6793).
 const AS_TRANS: u16 = 23456;
 
+/// An OPEN that vipcast must reject with `error`.
 fn refused(name: &'static str, open: Vec<u8>, error: ErrorCode) -> Case {
     Case::refused(name, SessionState::OpenSent, open, error, &[])
 }
@@ -55,7 +56,7 @@ fn bad_version(name: &'static str, version: u8) -> Case {
 /// The AS must be the configured one. The four-octet capability takes precedence over the two-octet field (RFC 6793).
 pub(in crate::scenarios) fn peer_as(site: &mut Site) -> Result<()> {
     let field_only = |asn| open(asn, HOLD, ID, &[]);
-    let both = |field, asn| open_with(field, HOLD, &capabilities(asn));
+    let field_and_capability = |field, asn| open_with(field, HOLD, &capabilities(asn));
     let peer_asn = u32::from(AS);
 
     run_cases(
@@ -65,12 +66,12 @@ pub(in crate::scenarios) fn peer_as(site: &mut Site) -> Result<()> {
             refused("vipcast's AS, no capability", field_only(OUR_AS), BAD_AS),
             refused("AS 0, no capability", field_only(0), BAD_AS),
             refused("AS_TRANS, no capability", field_only(AS_TRANS), BAD_AS),
-            refused("correct AS in the field, wrong AS in the capability", both(AS, 65021), BAD_AS),
-            refused("correct AS in the field, 0 in the capability", both(AS, 0), BAD_AS),
-            refused("0 in the field, correct AS in the capability", both(0, peer_asn), BAD_AS),
+            refused("correct AS in the field, wrong AS in the capability", field_and_capability(AS, 65021), BAD_AS),
+            refused("correct AS in the field, 0 in the capability", field_and_capability(AS, 0), BAD_AS),
+            refused("0 in the field, correct AS in the capability", field_and_capability(0, peer_asn), BAD_AS),
             confirmed("correct AS, no capability", field_only(AS)),
-            confirmed("correct AS in both", both(AS, peer_asn)),
-            confirmed("AS_TRANS in the field, correct AS in the capability", both(AS_TRANS, peer_asn)),
+            confirmed("correct AS in both", field_and_capability(AS, peer_asn)),
+            confirmed("AS_TRANS in the field, correct AS in the capability", field_and_capability(AS_TRANS, peer_asn)),
             refused("wrong AS from an iBGP peer", field_only(AS), BAD_AS).internal(),
             confirmed("correct AS from an iBGP peer", field_only(OUR_AS)).internal(),
         ],
@@ -189,24 +190,27 @@ fn extended_parameter(value: &[u8]) -> Result<Vec<u8>> {
 /// RFC 9072 §2: length 255 and type 255 are followed by a two-octet length, and by parameters with two-octet lengths.
 pub(in crate::scenarios) fn extended_parameters(site: &mut Site) -> Result<()> {
     let valid = capabilities(AS.into());
-    let short = extended_parameter(&valid)?;
-    let unknown: Vec<u8> = (128..150).flat_map(|code| capability(code, b"1234")).collect();
-    let oversized = extended_parameter(&[valid, unknown.repeat(3)].concat())?;
-    let long = [oversized, short.clone()].concat();
+    let short_list = extended_parameter(&valid)?;
+    let unknown_capabilities: Vec<u8> = (128..150).flat_map(|code| capability(code, b"1234")).collect();
+    let oversized = extended_parameter(&[valid, unknown_capabilities.repeat(3)].concat())?;
+    let long_list = [oversized, short_list.clone()].concat();
 
     let cases = [
-        confirmed("with a short list", extended_open(255, short.len(), &short)?),
-        confirmed("with a list that needs it", extended_open(255, long.len(), &long)?),
-        confirmed("recognized by its type, regardless of the first length", extended_open(7, short.len(), &short)?),
+        confirmed("with a short list", extended_open(255, short_list.len(), &short_list)?),
+        confirmed("with a list that needs it", extended_open(255, long_list.len(), &long_list)?),
+        confirmed(
+            "recognized by its type, regardless of the first length",
+            extended_open(7, short_list.len(), &short_list)?,
+        ),
         confirmed("with an empty list", extended_open(255, 0, &[])?),
-        refused("its length beyond the message", extended_open(255, short.len() + 1, &short)?, UNSPECIFIC),
-        refused("its length short of the message", extended_open(255, short.len() - 1, &short)?, UNSPECIFIC),
+        refused("its length beyond the message", extended_open(255, short_list.len() + 1, &short_list)?, UNSPECIFIC),
+        refused("its length short of the message", extended_open(255, short_list.len() - 1, &short_list)?, UNSPECIFIC),
         refused("a parameter beyond its end", extended_open(255, 3, &[2, 0, 9])?, UNSPECIFIC),
         refused("a parameter with a length of one octet", extended_open(255, 2, &[2, 0])?, UNSPECIFIC),
         refused("cut off in its length", raw_open(&[255, 255, 0]), UNSPECIFIC),
         refused("cut off after its type", raw_open(&[255, 255]), UNSPECIFIC),
         refused("an unknown parameter in it", extended_open(255, 3, &[77, 0, 0])?, UNSUPPORTED_PARAMETER),
-        refused("a first length of 0", extended_open(0, short.len(), &short)?, UNSPECIFIC),
+        refused("a first length of 0", extended_open(0, short_list.len(), &short_list)?, UNSPECIFIC),
     ];
     run_cases(site, &cases)
 }
@@ -214,14 +218,15 @@ pub(in crate::scenarios) fn extended_parameters(site: &mut Site) -> Result<()> {
 /// In each state, every message type that is not allowed is rejected, whether it is well formed or not.
 pub(in crate::scenarios) fn unexpected(site: &mut Site) -> Result<()> {
     let broken_update = [update(&[], &[], &[]), vec![0xff]].concat();
-    let route = update(&[], &[], &[33]);
+    // An IPv4 prefix cannot have 33 bits.
+    let invalid_prefix_update = update(&[], &[], &[33]);
     let refresh = route_refresh(1, 1);
 
     let mut cases = Vec::new();
     for state in [SessionState::OpenSent, SessionState::OpenConfirm] {
         cases.extend([
             fsm_error(state, "UPDATE", &broken_update, UPDATE),
-            fsm_error(state, "UPDATE that is malformed", &route, UPDATE),
+            fsm_error(state, "UPDATE that is malformed", &invalid_prefix_update, UPDATE),
             fsm_error(state, "ROUTE-REFRESH", &refresh, ROUTE_REFRESH),
         ]);
     }

@@ -29,12 +29,12 @@ fn dial(host: &Host, from: Ipv4Addr) -> Result<Session> {
     wait::until("vipcast to listen", TIMEOUT, || Session::dial(host, SocketAddr::from((from, 0)), to))
 }
 
-fn open_as(id: Ipv4Addr) -> Vec<u8> {
+fn open_with_identifier(id: Ipv4Addr) -> Vec<u8> {
     open(AS, HOLD, id, &parameter(CAPABILITIES_PARAMETER, &capabilities(AS.into())))
 }
 
 /// Checks that the session ends with the NOTIFICATION `error`, ignoring KEEPALIVEs.
-fn ends_with(session: &mut Session, error: ErrorCode) -> Result<()> {
+fn expect_closed_with(session: &mut Session, error: ErrorCode) -> Result<()> {
     let (messages, end) = session.read_to_end(TIMEOUT)?;
     let received: Vec<_> =
         messages.into_iter().map(|message| message.bytes).filter(|bytes| bytes != KEEPALIVE).collect();
@@ -82,26 +82,26 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
     };
     for session in order {
         // The first OPEN may already resolve the collision, in which case the second connection is closed.
-        let _ = session.send(&open_as(id));
+        let _ = session.send(&open_with_identifier(id));
     }
 
     let (winner, loser) = match survivor {
         Initiator::Vipcast => (&mut outgoing, &mut incoming),
         Initiator::Peer => (&mut incoming, &mut outgoing),
     };
-    ends_with(loser, COLLISION).context("the connection that should be closed")?;
+    expect_closed_with(loser, COLLISION).context("the connection that should be closed")?;
     winner.expect(KEEPALIVE).context("the connection that should stay")?;
     winner.send(KEEPALIVE)?;
     read_routes(winner)?;
 
     // An established session wins, regardless of the Identifier.
-    let mut third = dial(&host, Net::Data.v4(SPEAKER_HOST))?;
-    let _ = third.send(&open_as(Ipv4Addr::BROADCAST));
-    ends_with(&mut third, COLLISION).context("a third connection")?;
+    let mut late_connection = dial(&host, Net::Data.v4(SPEAKER_HOST))?;
+    let _ = late_connection.send(&open_with_identifier(Ipv4Addr::BROADCAST));
+    expect_closed_with(&mut late_connection, COLLISION).context("a third connection")?;
 
     // An unknown peer is rejected without receiving an OPEN.
     let _address = NetworkChange::address(&host, &format!("{UNKNOWN_PEER}/24"), Net::Data.device())?;
-    ends_with(&mut dial(&host, UNKNOWN_PEER)?, REJECTED).context("an unknown peer")
+    expect_closed_with(&mut dial(&host, UNKNOWN_PEER)?, REJECTED).context("an unknown peer")
 }
 
 /// Only with `require-families`, a peer that lacks a family gets 2/7 with the missing capabilities.

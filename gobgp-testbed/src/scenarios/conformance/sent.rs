@@ -29,18 +29,21 @@ const AFI_IPV6: u16 = 2;
 const SAFI_UNICAST: u8 = 1;
 
 /// The UPDATE for an eBGP peer: ORIGIN IGP, `AS_PATH` 65000, `NEXT_HOP` 10.77.0.11, prefix 10.88.0.40/32.
-const EXTERNAL: &[u8] = b"\x00\x00\x00\x14\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8\
+const EBGP_UPDATE: &[u8] = b"\x00\x00\x00\x14\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8\
     \x40\x03\x04\x0a\x4d\x00\x0b\x20\x0a\x58\x00\x28";
-/// `MP_REACH_NLRI` first: next hop fd77::11, fd88::40/128; ORIGIN IGP, `AS_PATH` 65000.
-const EXTERNAL6: &[u8] = b"\x00\x00\x00\x36\x80\x0e\x26\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x11\x00\
+/// The IPv6 UPDATE for an eBGP peer: `MP_REACH_NLRI` with next hop fd77::11 and prefix fd88::40/128, then ORIGIN IGP
+/// and `AS_PATH` 65000.
+const EBGP_UPDATE6: &[u8] = b"\x00\x00\x00\x36\x80\x0e\x26\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x11\x00\
     \x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8";
 /// The UPDATE for an iBGP peer: an empty `AS_PATH`, and `LOCAL_PREF` 100.
-const INTERNAL: &[u8] = b"\x00\x00\x00\x15\x40\x01\x01\x00\x40\x02\x00\x40\x03\x04\x0a\x4d\x00\x0b\
+const IBGP_UPDATE: &[u8] = b"\x00\x00\x00\x15\x40\x01\x01\x00\x40\x02\x00\x40\x03\x04\x0a\x4d\x00\x0b\
     \x40\x05\x04\x00\x00\x00\x64\x20\x0a\x58\x00\x28";
-const INTERNAL6: &[u8] = b"\x00\x00\x00\x37\x80\x0e\x26\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x11\x00\
+/// The IPv6 UPDATE for an iBGP peer.
+const IBGP_UPDATE6: &[u8] = b"\x00\x00\x00\x37\x80\x0e\x26\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x11\x00\
     \x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40\x40\x01\x01\x00\x40\x02\x00\x40\x05\x04\x00\x00\x00\x64";
 /// From AS 4200000001 to a peer without four-octet AS numbers: `AS_TRANS`, and the real path in `AS4_PATH`.
-const TRANSLATED: &[u8] = b"\x00\x00\x00\x1b\x40\x01\x01\x00\x40\x02\x04\x02\x01\x5b\xa0\x40\x03\x04\x0a\x4d\x00\x0b\
+const AS_TRANS_UPDATE: &[u8] =
+    b"\x00\x00\x00\x1b\x40\x01\x01\x00\x40\x02\x04\x02\x01\x5b\xa0\x40\x03\x04\x0a\x4d\x00\x0b\
     \xc0\x11\x06\x02\x01\xfa\x56\xea\x01\x20\x0a\x58\x00\x28";
 
 /// The complete messages that withdraw the IPv4 and the IPv6 VIP.
@@ -71,15 +74,15 @@ fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(Rc<Process>, 
 pub(in crate::scenarios) fn attributes(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into(), NODE_AS], NODE_AS)?;
     let [external, internal] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
-    expect_routes(external, AS, [EXTERNAL, EXTERNAL6])?;
-    expect_routes(internal, OUR_AS, [INTERNAL, INTERNAL6])?;
+    expect_routes(external, AS, [EBGP_UPDATE, EBGP_UPDATE6])?;
+    expect_routes(internal, OUR_AS, [IBGP_UPDATE, IBGP_UPDATE6])?;
     site.reset()?;
 
     let (_vipcast, mut sessions) = start(site, &[AS.into()], 4_200_000_001)?;
     let session = sessions.first_mut().context("no session")?;
     session.establish(&update::two_octet_open())?;
     let routes = read_routes(session)?;
-    ensure!(routes.first().map(Vec::as_slice) == Some(TRANSLATED), "without four octets: {routes:02x?}");
+    ensure!(routes.first().map(Vec::as_slice) == Some(AS_TRANS_UPDATE), "without four octets: {routes:02x?}");
     routes.iter().try_for_each(|body| check_shape(body))
 }
 
@@ -100,19 +103,21 @@ pub(in crate::scenarios) fn end_of_rib(site: &mut Site) -> Result<()> {
         vipcast.wait_log(&event("address_bound").vip(vip), TIMEOUT)?;
     }
 
-    let [both, ipv4] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
-    both.establish(&good_open(AS))?;
-    for expected in [&message(wire::UPDATE, EXTERNAL), &message(wire::UPDATE, EXTERNAL6), END_OF_RIB, END_OF_RIB6] {
-        both.expect(expected)?;
+    let [dual_stack, ipv4_only] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
+    dual_stack.establish(&good_open(AS))?;
+    for expected in [&message(wire::UPDATE, EBGP_UPDATE), &message(wire::UPDATE, EBGP_UPDATE6), END_OF_RIB, END_OF_RIB6]
+    {
+        dual_stack.expect(expected)?;
     }
 
     // A peer with one family receives only that family's End-of-RIB.
-    ipv4.establish(&wire::open(AS, HOLD, ID, &[]))?;
-    let routes = read_until_eor(ipv4)?;
+    ipv4_only.establish(&wire::open(AS, HOLD, ID, &[]))?;
+    let routes = read_until_eor(ipv4_only)?;
     ensure!(routes.len() == 1, "{routes:02x?}");
-    still_up(ipv4, &routes)
+    still_up(ipv4_only, &routes)
 }
 
+/// Returns the bodies of the UPDATEs before the IPv4 End-of-RIB marker.
 fn read_until_eor(session: &mut Session) -> Result<Vec<Vec<u8>>> {
     let mut bodies = Vec::new();
     loop {
@@ -134,10 +139,10 @@ pub(in crate::scenarios) fn refresh(site: &mut Site) -> Result<()> {
 
     for _ in 0..2 {
         session.send(&route_refresh(AFI_IPV6, SAFI_UNICAST))?;
-        session.expect(&message(wire::UPDATE, EXTERNAL6))?;
+        session.expect(&message(wire::UPDATE, EBGP_UPDATE6))?;
         session.expect(END_OF_RIB6)?;
         session.send(&route_refresh(AFI_IPV4, SAFI_UNICAST))?;
-        session.expect(&message(wire::UPDATE, EXTERNAL))?;
+        session.expect(&message(wire::UPDATE, EBGP_UPDATE))?;
         session.expect(END_OF_RIB)?;
     }
     site.reset()?;
@@ -165,11 +170,11 @@ fn short_refresh(name: &'static str, length: u16, body: &[u8]) -> Case {
 /// 6/6 by the unit tests of the state machine. This scenario does not cover 6/1, 6/3, 6/4, 6/8 and 6/9.
 pub(in crate::scenarios) fn cease(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(); 3], NODE_AS)?;
-    let [established, confirmed, opened] = sessions.as_mut_slice() else { bail!("three sessions are needed") };
+    let [established, open_confirm, open_sent] = sessions.as_mut_slice() else { bail!("three sessions are needed") };
     established.establish(&good_open(AS))?;
     read_routes(established)?;
-    confirmed.confirm(&good_open(AS))?;
-    opened.read_open()?;
+    open_confirm.confirm(&good_open(AS))?;
+    open_sent.read_open()?;
 
     vipcast.term()?;
     let text = b"vipcast is shutting down on this node";
@@ -178,8 +183,8 @@ pub(in crate::scenarios) fn cease(site: &mut Site) -> Result<()> {
     let [ipv4, ipv6] = withdrawals();
     expect_last_messages(established, &[ipv4, ipv6, cease.clone()])?;
     let only_cease = [cease];
-    expect_last_messages(confirmed, &only_cease)?;
-    expect_last_messages(opened, &only_cease)
+    expect_last_messages(open_confirm, &only_cease)?;
+    expect_last_messages(open_sent, &only_cease)
 }
 
 /// vipcast sends exactly these messages and closes the connection.

@@ -13,21 +13,24 @@ struct Shape {
 }
 
 /// Parses the body of an UPDATE.
-fn shape(body: &[u8]) -> Result<Shape> {
+fn parse_shape(body: &[u8]) -> Result<Shape> {
     // The withdrawn routes and the attributes each follow a two-octet length (RFC 4271 §4.3).
-    let withdrawn = length_at(body, 0).context("no length")?;
-    let block = 4 + withdrawn;
-    let end = block + length_at(body, 2 + withdrawn).context("no length of attributes")?;
-    let mut rest = body.get(block..end).context("attributes beyond the message")?;
+    let withdrawn_length = length_at(body, 0).context("no length")?;
+    let attributes_length = length_at(body, 2 + withdrawn_length).context("no length of attributes")?;
+    let attributes_start = 2 + withdrawn_length + 2;
+    let attributes_end = attributes_start + attributes_length;
+
+    let mut rest = body.get(attributes_start..attributes_end).context("attributes beyond the message")?;
 
     let mut types = Vec::new();
-    while let [flags, kind, more @ ..] = rest {
-        let (size, value) = split_length(*flags, more).context("an attribute without its length")?;
+    while let [flags, kind, after_type @ ..] = rest {
+        let (size, value) = split_length(*flags, after_type).context("an attribute without its length")?;
         types.push(*kind);
         rest = value.get(size..).context("an attribute beyond the block")?;
     }
 
-    let sections = [withdrawn > 0, body.len() > end, types.contains(&MP_REACH), types.contains(&MP_UNREACH)];
+    let sections =
+        [withdrawn_length > 0, body.len() > attributes_end, types.contains(&MP_REACH), types.contains(&MP_UNREACH)];
     let route_sections = sections.into_iter().filter(|present| *present).count();
     Ok(Shape { types, route_sections })
 }
@@ -55,7 +58,7 @@ fn is_multiprotocol(kind: u8) -> bool {
 /// An UPDATE has at most one route section, multiprotocol attributes first (RFC 7606 §5.1), and the other attributes in
 /// ascending order (RFC 4271 §5).
 pub(super) fn check_shape(body: &[u8]) -> Result<()> {
-    let Shape { types, route_sections } = shape(body)?;
+    let Shape { types, route_sections } = parse_shape(body)?;
     ensure!(route_sections <= 1, "an UPDATE with several route sections: {body:02x?}");
 
     let mp_first = types.iter().skip(1).all(|kind| !is_multiprotocol(*kind));

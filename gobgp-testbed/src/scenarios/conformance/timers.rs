@@ -25,7 +25,7 @@ use crate::site::Site;
 /// How late an event may be observed on a busy machine.
 const SLACK: Duration = Duration::from_millis(700);
 /// How much shorter an interval may appear if its start was observed late.
-const EARLY: Duration = Duration::from_millis(50);
+const EARLY_MARGIN: Duration = Duration::from_millis(50);
 
 const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -62,8 +62,7 @@ fn in_parallel<C: Sync, T: Send>(
         for (listener, case) in listeners.iter().zip(cases) {
             threads.push(scope.spawn(move || work(listener, case)));
         }
-        let results = threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a peer panicked"))?);
-        results.collect()
+        threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a peer panicked"))?).collect()
     })
 }
 
@@ -104,7 +103,7 @@ pub(in crate::scenarios) fn hold_timer(site: &mut Site) -> Result<()> {
     for (last, took) in LastMessage::ALL.into_iter().zip(times) {
         print_timing(&format!("hold time 3, silent {}: 4/0 after", last.description()), took);
         timing!(
-            took + EARLY > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK,
+            took + EARLY_MARGIN > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK,
             "the hold timer expired after {took:?}"
         );
     }
@@ -138,7 +137,7 @@ fn time_to_expiry(listener: &Listener, last: LastMessage) -> Result<Duration> {
 }
 
 /// Collects the intervals between vipcast's KEEPALIVEs for `duration`, while sending a KEEPALIVE every second.
-fn intervals(session: &mut Session, duration: Duration) -> Result<Vec<Duration>> {
+fn measure_intervals(session: &mut Session, duration: Duration) -> Result<Vec<Duration>> {
     let start = clock::now();
     let mut sent = clock::now();
     let mut received = Vec::new();
@@ -159,7 +158,7 @@ fn intervals(session: &mut Session, duration: Duration) -> Result<Vec<Duration>>
 }
 
 /// Prints and returns the shortest and the longest interval.
-fn range(label: &str, intervals: &[Duration]) -> Result<(Duration, Duration)> {
+fn print_range(label: &str, intervals: &[Duration]) -> Result<(Duration, Duration)> {
     let shortest = intervals.iter().min().with_context(|| format!("{label}: no samples"))?;
     let longest = intervals.iter().max().with_context(|| format!("{label}: no samples"))?;
     println!("    figure: {label}: {} from {} to {} ms", intervals.len(), shortest.as_millis(), longest.as_millis());
@@ -174,13 +173,13 @@ fn keepalive_intervals(listener: &Listener, hold: u16) -> Result<Vec<Duration>> 
     let mut session = listener.accept(TIMEOUT)?;
     session.establish(&open_with_hold_time(hold))?;
     let routes = read_routes(&mut session)?;
-    let intervals = intervals(&mut session, Duration::from_secs(10))?;
+    let intervals = measure_intervals(&mut session, Duration::from_secs(10))?;
     still_up(&mut session, &routes)?;
     Ok(intervals)
 }
 
 /// The intervals of all peers that offered `hold`, given those of each peer in [`HOLD_TIMES`].
-fn with_hold_time(by_peer: &[Vec<Duration>], hold: u16) -> Vec<Duration> {
+fn intervals_for_hold_time(by_peer: &[Vec<Duration>], hold: u16) -> Vec<Duration> {
     let mut selected = Vec::new();
     for (offered, intervals) in HOLD_TIMES.into_iter().zip(by_peer) {
         if offered == hold {
@@ -196,17 +195,18 @@ pub(in crate::scenarios) fn keepalive(site: &mut Site) -> Result<()> {
     let configured = |spec: VipcastSpec| spec.flag("bgpHoldTimer", 30).flag("bgpKeepAliveInterval", 4);
     let (_vipcast, fixture) = start_with(site, HOLD_TIMES.len(), configured)?;
     let received = in_parallel(&fixture.listeners, &HOLD_TIMES, |listener, hold| keepalive_intervals(listener, *hold))?;
-    let for_hold_time = |hold| with_hold_time(&received, hold);
+    let for_hold_time = |hold| intervals_for_hold_time(&received, hold);
 
-    let (shortest, longest) = range("hold time 3, times between KEEPALIVEs", &for_hold_time(3))?;
-    timing!(shortest + EARLY > millis(1000) && longest < millis(1000) + SLACK, "not every second");
+    let (shortest, longest) = print_range("hold time 3, times between KEEPALIVEs", &for_hold_time(3))?;
+    timing!(shortest + EARLY_MARGIN > millis(1000) && longest < millis(1000) + SLACK, "not every second");
 
-    let (shortest, longest) = range("hold time 9, times between KEEPALIVEs", &for_hold_time(9))?;
-    timing!(shortest + EARLY > millis(2250) && longest < millis(3000) + SLACK, "not every 2.25 to 3 s");
+    let (shortest, longest) = print_range("hold time 9, times between KEEPALIVEs", &for_hold_time(9))?;
+    timing!(shortest + EARLY_MARGIN > millis(2250) && longest < millis(3000) + SLACK, "not every 2.25 to 3 s");
     ensure!(longest - shortest > millis(20), "no jitter");
 
-    let (shortest, longest) = range("hold time 30, configured 4 s, times between KEEPALIVEs", &for_hold_time(30))?;
-    timing!(shortest + EARLY > millis(3000) && longest < millis(4000) + SLACK, "not every 3 to 4 s");
+    let (shortest, longest) =
+        print_range("hold time 30, configured 4 s, times between KEEPALIVEs", &for_hold_time(30))?;
+    timing!(shortest + EARLY_MARGIN > millis(3000) && longest < millis(4000) + SLACK, "not every 3 to 4 s");
     ensure!(for_hold_time(0).is_empty(), "received KEEPALIVEs with hold time 0: {:?}", for_hold_time(0));
     Ok(())
 }
@@ -233,8 +233,8 @@ pub(in crate::scenarios) fn jitter(site: &mut Site) -> Result<()> {
     })?;
 
     // The first retry delay is 250 ms, which jitter shortens by up to a quarter.
-    let (shortest, longest) = range("twelve sessions cut at once, times until they are dialled", &delays)?;
-    timing!(shortest + EARLY > millis(187) && longest < millis(250) + SLACK, "not within 187 to 250 ms");
+    let (shortest, longest) = print_range("twelve sessions cut at once, times until they are dialled", &delays)?;
+    timing!(shortest + EARLY_MARGIN > millis(187) && longest < millis(250) + SLACK, "not within 187 to 250 ms");
     timing!(longest - shortest > millis(10), "no jitter");
     Ok(())
 }
@@ -268,7 +268,8 @@ fn delay_after_stable_session(listener: &Listener) -> Result<Duration> {
     listener.accept(TIMEOUT)?.reset()?;
     let mut session = listener.accept(TIMEOUT)?;
     session.establish(&good_open(AS))?;
-    intervals(&mut session, millis(10_300))?;
+    // This keeps the session alive. The intervals do not matter here.
+    measure_intervals(&mut session, millis(10_300))?;
 
     session.reset()?;
     let ended = clock::now();
@@ -288,9 +289,9 @@ pub(in crate::scenarios) fn connect_retry(site: &mut Site) -> Result<()> {
 
     let in_millis: Vec<u128> = refused.iter().map(Duration::as_millis).collect();
     println!("    figure: reconnect delays for a refusing peer: {in_millis:?} ms");
-    for (delay, full) in refused.iter().zip(RETRY_DELAYS.map(millis)) {
-        let is_in_range = *delay + EARLY > full * 3 / 4 && *delay < full + SLACK;
-        timing!(is_in_range, "{delay:?} instead of {full:?} or up to a quarter less");
+    for (delay, nominal) in refused.iter().zip(RETRY_DELAYS.map(millis)) {
+        let is_in_range = *delay + EARLY_MARGIN > nominal * 3 / 4 && *delay < nominal + SLACK;
+        timing!(is_in_range, "{delay:?} instead of {nominal:?} or up to a quarter less");
     }
 
     for delay in stable {
@@ -322,14 +323,14 @@ pub(in crate::scenarios) fn send_hold(site: &mut Site) -> Result<()> {
         ensure!(clock::since(start) < TIMEOUT * 4, "the session is still up");
     };
     print_timing("time to fill buffers and close a peer that does not read (hold time 3)", took);
-    ensure!(took + EARLY > Duration::from_secs(3), "the session was closed after only {took:?}");
+    ensure!(took + EARLY_MARGIN > Duration::from_secs(3), "the session was closed after only {took:?}");
 
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
     let reason = field(&line, "reason").unwrap_or_default();
     println!("    the reason: {reason}");
 
     // The kernel's timeout for unacknowledged data is slightly shorter and starts at another time. Either may fire.
-    let known = ["send hold timer expired", "timed out waiting for a TCP acknowledgement"];
-    ensure!(known.iter().any(|known| reason.contains(known)), "the reason is {reason:?}");
+    let timeout_reasons = ["send hold timer expired", "timed out waiting for a TCP acknowledgement"];
+    ensure!(timeout_reasons.iter().any(|text| reason.contains(text)), "the reason is {reason:?}");
     Ok(())
 }

@@ -21,7 +21,7 @@ use crate::wait;
 /// The contender's identity in the Lease.
 pub(super) const IDENTITY: &str = "go";
 
-/// A candidate started or stopped leading.
+/// A candidate started or stopped leading. The derived order is chronological, because `millis` comes first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Change {
     /// Unix time in milliseconds, which is the resolution of client-go's log.
@@ -42,16 +42,20 @@ pub(super) struct Contest {
     node: u8,
     /// The name of the Lease.
     lease: String,
+    /// The client-go version that the contender is built with.
     version: Version,
     pub(super) timing: Timing,
     gobgpd: Rc<Router>,
+    /// The latest vipcast process, which may have exited. `None` until the first one is started.
     vipcast: Option<Rc<Process>>,
+    /// The latest contender, likewise.
     contender: Option<Candidate>,
     /// The history of leadership. A process's log is added when it is replaced, and at the end.
     changes: Vec<Change>,
 }
 
 impl Contest {
+    /// Prepares a contest on `node`. Neither candidate is started yet.
     pub(super) fn begin(
         cluster: &Cluster,
         gobgpd: &Rc<Router>,
@@ -76,6 +80,7 @@ impl Contest {
         format!("n{}", self.node)
     }
 
+    /// Names the contest by its client-go version and timing, for figures and errors.
     pub(super) fn name(&self) -> String {
         let Timing { lease_duration_secs, renew_deadline_secs, retry_period_secs } = self.timing;
         format!("{:?} client-go {lease_duration_secs}/{renew_deadline_secs}/{retry_period_secs}", self.version)
@@ -147,19 +152,19 @@ impl Contest {
     /// Waits for this node's route in gobgpd.
     pub(super) fn wait_route(&self) -> Result<()> {
         wait::until(&format!("n{}'s route in gobgpd", self.node), TIMEOUT, || {
-            ensure!(self.routes()? == 1, "no route yet");
+            ensure!(self.count_routes()? == 1, "no route yet");
             Ok(())
         })
     }
 
     /// Fails if gobgpd has a route from this node.
     pub(super) fn expect_no_route(&self) -> Result<()> {
-        let routes = self.routes()?;
+        let routes = self.count_routes()?;
         ensure!(routes == 0, "gobgpd has {routes} routes from n{}", self.node);
         Ok(())
     }
 
-    fn routes(&self) -> Result<usize> {
+    fn count_routes(&self) -> Result<usize> {
         let paths = self.gobgpd.paths(PREFIX)?;
         Ok(paths.iter().filter(|path| path.next_hop == node_address(self.node)).count())
     }
@@ -199,6 +204,7 @@ impl Contest {
         self.changes.push(Change { millis: at.as_millis(), transition, candidate: candidate.to_owned() });
     }
 
+    /// Adds the leadership changes in the current contender's log to the history.
     fn collect_contender_changes(&mut self) {
         let events: Vec<_> = self.contender.iter().flat_map(Candidate::events).collect();
         for (time, message) in events {
@@ -211,6 +217,7 @@ impl Contest {
         }
     }
 
+    /// Adds the leadership changes in the current vipcast's log to the history.
     fn collect_vipcast_changes(&mut self) -> Result<()> {
         if self.vipcast.is_none() {
             return Ok(());
@@ -236,14 +243,14 @@ impl Contest {
         self.collect_contender_changes();
         self.collect_vipcast_changes()?;
         self.changes.sort();
-        let terms = terms(&self.changes)?;
+        let terms = count_terms(&self.changes)?;
         println!("    figure: {}: {terms} terms of leadership, no two at once", self.name());
         Ok(())
     }
 }
 
 /// Counts the terms of leadership in the sorted `changes`, and fails if two terms overlap.
-fn terms(changes: &[Change]) -> Result<usize> {
+fn count_terms(changes: &[Change]) -> Result<usize> {
     let mut leader: Option<&str> = None;
     let mut terms = 0;
     for change in changes {
@@ -272,23 +279,25 @@ pub(super) fn wait_takeovers(
     successor: impl Fn(&Contest) -> String,
 ) -> Result<Vec<Duration>> {
     // A takeover overwrites the renewal time, so keep the last version that each previous holder wrote.
-    let mut last: Vec<Lease> = contests.iter().map(|contest| contest.lease(cluster)).collect::<Result<_>>()?;
+    let mut previous_leases: Vec<Lease> =
+        contests.iter().map(|contest| contest.lease(cluster)).collect::<Result<_>>()?;
     let bounds = contests.iter().map(|contest| contest.timing.lease() + contest.timing.max_poll_interval());
-    let longest = bounds.max().unwrap_or_default();
+    let longest_bound = bounds.max().unwrap_or_default();
     let mut delays: Vec<Option<Duration>> = vec![None; contests.len()];
-    wait::until("all Leases to be taken over", longest + TIMEOUT, || {
-        for ((contest, last), takeover) in contests.iter().zip(&mut last).zip(&mut delays) {
+    wait::until("all Leases to be taken over", longest_bound + TIMEOUT, || {
+        for ((contest, previous), delay) in contests.iter().zip(&mut previous_leases).zip(&mut delays) {
             let current = contest.lease(cluster)?;
-            if takeover.is_some() {
+            if delay.is_some() {
                 continue;
             }
             if current.holder() == successor(contest) {
-                *takeover = Some(current.time("acquireTime")?.saturating_sub(last.time("renewTime")?));
+                *delay = Some(current.time("acquireTime")?.saturating_sub(previous.time("renewTime")?));
             } else {
-                *last = current;
+                *previous = current;
             }
         }
-        delays.iter().copied().collect::<Option<Vec<_>>>().with_context(|| format!("{delays:?}"))
+        let all_delays: Option<Vec<Duration>> = delays.iter().copied().collect();
+        all_delays.with_context(|| format!("{delays:?}"))
     })
 }
 
@@ -312,7 +321,7 @@ mod tests {
     fn count(changes: &[Change]) -> Option<usize> {
         let mut changes = changes.to_vec();
         changes.sort();
-        terms(&changes).ok()
+        count_terms(&changes).ok()
     }
 
     #[test]

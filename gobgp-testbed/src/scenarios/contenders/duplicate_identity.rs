@@ -61,7 +61,7 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
     // The loser's error names the winner's instance, and the loser keeps its session.
     let lease = cluster.wait_holder("n1", TIMEOUT)?;
     let instance = lease.annotation("vipcast.io/instance").unwrap_or_default().to_owned();
-    let line = duplicate_line(loser.vipcast)?;
+    let line = wait_duplicate_identity_line(loser.vipcast)?;
     ensure!(text(&line, "level") == "ERROR" && text(&line, "instance") == instance, "{line} but {:#}", lease.0);
     loser.vipcast.alive()?;
     ensure!(loser.router.session(node_address(1))?.established, "the loser's session is down");
@@ -90,7 +90,7 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     duplicate.wait_event("started leading", TIMEOUT)?;
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
 
-    let line = duplicate_line(&vipcast)?;
+    let line = wait_duplicate_identity_line(&vipcast)?;
     ensure!(text(&line, "level") == "ERROR", "the log line is {line}");
     duplicate.process().alive()?;
     ensure!(gobgpd.session(node_address(1))?.established, "vipcast's session is down");
@@ -101,7 +101,7 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     vipcast.alive()
 }
 
-fn duplicate_line(vipcast: &Process) -> Result<Value> {
+fn wait_duplicate_identity_line(vipcast: &Process) -> Result<Value> {
     let line = vipcast.wait_log(&event("duplicate_identity"), TIMEOUT)?;
     Ok(serde_json::from_str(&line)?)
 }
@@ -125,6 +125,7 @@ fn watch_addresses(cluster: &Cluster) -> Result<Process> {
     Ok(monitor)
 }
 
+/// Fails if the VIP is not bound on n1, or if `monitor` has seen it removed or added.
 fn expect_address_untouched(cluster: &Cluster, monitor: &Process) -> Result<()> {
     monitor.alive()?;
     cluster.site.node(1)?.expect_bound("lo", IpAddr::V4(VIP))?;

@@ -78,7 +78,7 @@ impl Control {
         let output = self.run(&["status", "--json"])?;
         ensure!(output.code == 0 && output.err.is_empty(), "vipcast status: {output:?}");
         let mut document = serde_json::from_str(&output.out)?;
-        mask(&mut document, clock::since(started) + Duration::from_secs(1))?;
+        mask_varying_values(&mut document, clock::since(started) + Duration::from_secs(1))?;
         Ok(document)
     }
 
@@ -112,12 +112,12 @@ const VOLATILE_FIELDS: [&str; 10] = [
 const MASKED_FIELDS: [&str; 5] = ["time", "local", "term", "seconds_left", "vipcast"];
 
 /// Replaces the values that differ between runs with [`MASKED`].
-fn mask(value: &mut Value, max_age: Duration) -> Result<()> {
+fn mask_varying_values(value: &mut Value, max_age: Duration) -> Result<()> {
     match value {
         Value::Object(fields) => {
             // An object with this field is a timestamp. It is checked and then masked as a whole.
-            if let Some(ago) = fields.get("seconds_ago").and_then(Value::as_f64) {
-                ensure!((0.0..=max_age.as_secs_f64()).contains(&ago), "{fields:?} is older than {max_age:?}");
+            if let Some(seconds_ago) = fields.get("seconds_ago").and_then(Value::as_f64) {
+                ensure!((0.0..=max_age.as_secs_f64()).contains(&seconds_ago), "{fields:?} is older than {max_age:?}");
                 let time = fields.get("time").and_then(Value::as_str).context("a timestamp without a time field")?;
                 clock::parse(time)?;
                 *value = json!(MASKED);
@@ -131,9 +131,9 @@ fn mask(value: &mut Value, max_age: Duration) -> Result<()> {
                     *field = json!(MASKED);
                 }
             }
-            fields.values_mut().try_for_each(|field| mask(field, max_age))
+            fields.values_mut().try_for_each(|field| mask_varying_values(field, max_age))
         }
-        Value::Array(items) => items.iter_mut().try_for_each(|item| mask(item, max_age)),
+        Value::Array(items) => items.iter_mut().try_for_each(|item| mask_varying_values(item, max_age)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),
     }
 }

@@ -22,7 +22,7 @@ use crate::{clock, wait};
 /// How long routes to FRR carry the graceful-shutdown community before they are withdrawn.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-fn routers(site: &mut Site) -> Result<[Rc<Router>; 2]> {
+fn start_routers(site: &mut Site) -> Result<[Rc<Router>; 2]> {
     Ok([
         site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?,
         site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?,
@@ -31,7 +31,7 @@ fn routers(site: &mut Site) -> Result<[Rc<Router>; 2]> {
 
 /// One of two advertising nodes is drained, then undrained. Graceful shutdown is configured for FRR but not for BIRD.
 pub(super) fn manual(site: &mut Site) -> Result<()> {
-    let [frr, bird] = routers(site)?;
+    let [frr, bird] = start_routers(site)?;
     let option = format!("{};graceful-shutdown={}", frr.kind().address(), GRACE_PERIOD.as_millis());
     let n1_path = external(node_address(1), None);
     let n2_path = external(node_address(2), None);
@@ -57,8 +57,8 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
     let control = Control::of(site.node(1)?);
     let drain_start = clock::now();
     control.run_ok(&["drain", "--timeout", "0"])?;
-    let marked = BgpPath { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..n1_path.clone() };
-    wait_paths(&frr, PREFIX, &[marked, n2_path.clone()])?;
+    let demoted_path = BgpPath { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..n1_path.clone() };
+    wait_paths(&frr, PREFIX, &[demoted_path, n2_path.clone()])?;
     wait_paths(&bird, PREFIX, &[n1_path.clone(), n2_backup.clone()])?;
     timing!(
         clock::since(drain_start) < GRACE_PERIOD,
@@ -69,9 +69,9 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
 
     // A second drain command waits for the drain to finish.
     control.drain()?;
-    let took = clock::since(drain_start);
-    print_timing("drain duration, with a 2000 ms delay for one router", took);
-    ensure!(took >= GRACE_PERIOD, "the drain finished after only {took:?}");
+    let drain_duration = clock::since(drain_start);
+    print_timing("drain duration, with a 2000 ms delay for one router", drain_duration);
+    ensure!(drain_duration >= GRACE_PERIOD, "the drain finished after only {drain_duration:?}");
     for router in [&frr, &bird] {
         wait_paths(router, PREFIX, std::slice::from_ref(&n2_path))?;
     }
@@ -100,15 +100,15 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
 
 /// Waits until the status reports a finished manual drain, and checks that the VIP is withdrawn.
 fn expect_drained_status(control: &Control, started: Duration) -> Result<()> {
-    let drained = json!({
+    let expected_drain = json!({
         "drained": true, "by_hand": true, "persistent": false, "cordoned": false, "since": MASKED, "done": true,
     });
-    let document = control.wait(started, "/drain", &drained)?;
-    let withdrawn = json!({
+    let document = control.wait(started, "/drain", &expected_drain)?;
+    let expected_vip = json!({
         "address": "10.88.0.40", "wanted": false, "bound": false, "announced_to": [], "withdrawing_from": [],
         "why_not": "this node is drained",
     });
-    ensure!(document.pointer("/vips/0") == Some(&withdrawn), "the document is {document:#}");
+    ensure!(document.pointer("/vips/0") == Some(&expected_vip), "the document is {document:#}");
     Ok(())
 }
 
@@ -132,7 +132,7 @@ fn start(site: &mut Site, number: u8, routers: &[&Router], option: &str) -> Resu
 
 /// A drain ends with the process unless it is persistent.
 pub(super) fn restart(site: &mut Site) -> Result<()> {
-    let [frr, _] = routers(site)?;
+    let [frr, _] = start_routers(site)?;
     let control = Control::of(site.node(1)?);
     let path = external(node_address(1), None);
     let spec = site.spec(1, &[&frr]);

@@ -20,20 +20,21 @@ use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
 use crate::site::PREFIX;
 
 /// The expected `leadership` object in a node's status.
-fn leadership(role: &str, holder: &str) -> Value {
-    let other = if holder == "n1" { "n2" } else { "n1" };
+fn expected_leadership(role: &str, holder: &str) -> Value {
+    let other_node = if holder == "n1" { "n2" } else { "n1" };
     let is_holder = role == "holder";
-    let held = if is_holder { json!(MASKED) } else { Value::Null };
-    let others = if is_holder { json!([other]) } else { json!([]) };
+    // Only the holder reports the term and the time that is left.
+    let masked_if_holder = if is_holder { json!(MASKED) } else { Value::Null };
+    let healthy_others = if is_holder { json!([other_node]) } else { json!([]) };
     json!({
         "lease": "kube-system/plndr-cp-lock",
         "role": role,
         "holder": holder,
-        "term": held,
-        "seconds_left": held,
+        "term": masked_if_holder,
+        "seconds_left": masked_if_holder,
         "since": MASKED,
         "last_holder": null,
-        "fit_others": others,
+        "fit_others": healthy_others,
         "handover": null,
     })
 }
@@ -117,26 +118,27 @@ fn expect_handover_events(events: &[String]) -> Result<()> {
     Ok(())
 }
 
+/// Checks the status of both nodes while n1 leads and n2 follows.
 fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> Result<()> {
     // The leader counts the follower as a candidate once the follower's session is up.
     n1.wait(started, "/leadership/fit_others", &json!(["n2"]))?;
     let document = n1.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
-    expect_part(&document, "mode", json!("lease"))?;
-    expect_part(&document, "leadership", leadership("holder", "n1"))?;
-    expect_part(&document, "peers", json!([peer(RouterKind::Bird, &[PREFIX])]))?;
+    expect_field(&document, "mode", json!("lease"))?;
+    expect_field(&document, "leadership", expected_leadership("holder", "n1"))?;
+    expect_field(&document, "peers", json!([peer(RouterKind::Bird, &[PREFIX])]))?;
     expect_status_table(n1, &["held by this node, n1, term ", "healthy candidates: n2", "healthy for"])?;
 
-    let unwanted = json!({
+    let follower_fields = json!({
         "wanted": false, "bound": false, "announced_to": [], "why_not": "n1 holds the lease",
     });
     let document = n2.wait(started, "/peers", &json!([peer(RouterKind::Bird, &[])]))?;
-    expect_part(&document, "vips", json!([with(vip("10.88.0.40", &[]), unwanted)]))?;
-    expect_part(&document, "leadership", leadership("follower", "n1"))?;
+    expect_field(&document, "vips", json!([with(vip("10.88.0.40", &[]), follower_fields)]))?;
+    expect_field(&document, "leadership", expected_leadership("follower", "n1"))?;
     let health = json!({"state": "fit", "since": MASKED, "reason": null, "last_error": null});
-    expect_part(&document, "fitness", health)
+    expect_field(&document, "fitness", health)
 }
 
-fn expect_part(document: &Value, name: &str, expected: Value) -> Result<()> {
+fn expect_field(document: &Value, name: &str, expected: Value) -> Result<()> {
     let actual = document.get(name).unwrap_or(&Value::Null);
     ensure!(*actual == expected, "{name}: {actual:#} instead of {expected:#}");
     Ok(())

@@ -23,6 +23,7 @@ use crate::{clock, paths, wait};
 /// The number of idle connections that `bad_clients` attempts.
 const IDLE_CONNECTIONS: usize = 200;
 
+/// The output of a command that fails with `message`.
 fn failure(message: &str) -> CommandOutput {
     CommandOutput { code: 1, out: String::new(), err: format!("vipcast: {message}\n") }
 }
@@ -41,12 +42,12 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
     // A process that an earlier scenario killed may have left its socket behind.
     let _ = std::fs::remove_file(&control.socket);
     let path = control.socket.display().to_string();
-    let absent = format!(
+    let absent_error = format!(
         "control socket {path} does not exist; check that vipcast is running on this node with the same \
          --controlSocket"
     );
     for args in [["status"], ["drain"], ["undrain"]] {
-        expect_output(control.run(&args)?, &failure(&absent))?;
+        expect_output(control.run(&args)?, &failure(&absent_error))?;
     }
 
     // Only root may use the socket.
@@ -55,11 +56,11 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
     control.wait(started, "/node", &json!("n1"))?;
     let mode = std::fs::metadata(&control.socket)?.permissions().mode() & 0o777;
     ensure!(mode == 0o600, "the socket has mode {mode:o}");
-    unprivileged_user(&path)?;
+    expect_unprivileged_user_denied(&path)?;
 
     // The second process advertises anyway, and takes over the socket when the first has died.
-    let second = site.spec(2, &[&bird]).flag("controlSocket", &path);
-    let second = site.vipcast(2, &second)?;
+    let second_spec = site.spec(2, &[&bird]).flag("controlSocket", &path);
+    let second = site.vipcast(2, &second_spec)?;
     let in_use = event("control_socket_failed").level("WARN").field_has("reason", &path).mentions("--controlSocket");
     second.wait_log(&in_use, TIMEOUT)?;
 
@@ -69,19 +70,19 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
     control.wait(started, "/node", &json!("n1"))?;
 
     first.kill();
-    let stale = format!("failed to connect to {path}: connection refused; check that vipcast is running");
+    let stale_error = format!("failed to connect to {path}: connection refused; check that vipcast is running");
     let output = control.run(&["status"])?;
 
     // The second process may already have taken over.
-    ensure!(output.code == 0 || output == failure(&stale), "the output is {output:?}");
+    ensure!(output.code == 0 || output == failure(&stale_error), "the output is {output:?}");
     let killed = clock::now();
     control.wait(started, "/node", &json!("n2"))?;
     print_timing("first process killed to the second serving the socket", clock::since(killed));
 
     // A request to a frozen process times out.
     second.freeze()?;
-    let timed_out = format!("request to {path} timed out after 5 s; vipcast may be hung or stopped");
-    expect_output(control.run(&["status"])?, &failure(&timed_out))?;
+    let timeout_error = format!("request to {path} timed out after 5 s; vipcast may be hung or stopped");
+    expect_output(control.run(&["status"])?, &failure(&timeout_error))?;
     second.thaw()?;
 
     // A clean exit removes the socket.
@@ -92,10 +93,11 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
 }
 
 /// A user other than root is denied access to the socket.
-fn unprivileged_user(path: &str) -> Result<()> {
+fn expect_unprivileged_user_denied(path: &str) -> Result<()> {
     // The binary may be in a directory that only root can read. Copy it, so that the denial comes from the socket.
     let vipcast = std::env::temp_dir().join(format!("vipcast-{}", std::process::id()));
     std::fs::copy(paths::vipcast()?, &vipcast)?;
+    // 65534 is the user and group `nobody`.
     let output = Command::new("setpriv")
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
         .arg(&vipcast)
@@ -123,14 +125,14 @@ pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
     control.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
     let watch = SessionWatch::new(&vipcast, bird.kind().address());
 
-    let long = vec![b'{'; 1 << 20];
+    let oversized_request = vec![b'{'; 1 << 20];
     let requests: [&[u8]; 6] = [
         b"\n",
         b"\0\xff\xfe\n",
         b"GET / HTTP/1.1\r\n\r\n",
         b"{\"version\":1,\"command\":\"format\"}\n",
         b"{\"version\":99,\"command\":\"drain\"}\n",
-        &long,
+        &oversized_request,
     ];
     for request in requests {
         expect_rejected(&control, request)?;

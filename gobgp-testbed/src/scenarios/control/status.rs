@@ -68,7 +68,7 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
 
 /// The document of the [`status`] scenario without its events. `frr_state` is the state of the failing session.
 fn expected_status(frr_state: &str) -> Value {
-    let unsent =
+    let why_not =
         format!("not sent to {}:179: the peer did not negotiate this address family", RouterKind::Bird.address());
     let no_session = json!({
         "state": frr_state, "times_up": 0, "hold_time_seconds": null, "last_error": MD5_TIMEOUT, "local": null,
@@ -77,7 +77,7 @@ fn expected_status(frr_state: &str) -> Value {
     let vips = [
         // A peer that was never established does not count against a VIP.
         vip("10.88.0.40", &[RouterKind::Gobgpd, RouterKind::Bird]),
-        with(vip("fd88::40", &[RouterKind::Gobgpd]), json!({"why_not": unsent})),
+        with(vip("fd88::40", &[RouterKind::Gobgpd]), json!({"why_not": why_not})),
     ];
     let peers = [
         with(peer(RouterKind::Gobgpd, &[PREFIX, PREFIX6]), json!({"description": "spine 1"})),
@@ -88,9 +88,9 @@ fn expected_status(frr_state: &str) -> Value {
 }
 
 /// Checks the routers' own view: only those in `up` have a session with node 1, and each has exactly the listed routes.
-fn expect_routers(routers: &[&Router], up: &[(RouterKind, &[&str])]) -> Result<()> {
+fn expect_routers(routers: &[&Router], established_routes: &[(RouterKind, &[&str])]) -> Result<()> {
     for router in routers {
-        let routes = up.iter().find(|(kind, _)| *kind == router.kind()).map(|(_, routes)| *routes);
+        let routes = established_routes.iter().find(|(kind, _)| *kind == router.kind()).map(|(_, routes)| *routes);
         let session = router.session(node_address(1))?;
         ensure!(session.established == routes.is_some(), "{} has {session:?}", router.kind());
         for prefix in [PREFIX, PREFIX6] {
@@ -105,14 +105,14 @@ fn expect_routers(routers: &[&Router], up: &[(RouterKind, &[&str])]) -> Result<(
 /// Checks the events that the [`status`] scenario records during startup, in any order.
 fn expect_startup_events(mut events: Vec<String>) -> Result<()> {
     events.sort();
-    let to = |kind: RouterKind| format!("{}:179", kind.address());
+    let peer_name = |kind: RouterKind| format!("{}:179", kind.address());
     let expected = [
         "address: bound 10.88.0.40, fd88::40".to_owned(),
         "fitness: this node is healthy".to_owned(),
-        format!("peer: the session with {} came up", to(RouterKind::Gobgpd)),
-        format!("peer: the session with {} came up", to(RouterKind::Bird)),
-        format!("route: announced 10.88.0.40/32 to {}", to(RouterKind::Bird)),
-        format!("route: announced 10.88.0.40/32, fd88::40/128 to {}", to(RouterKind::Gobgpd)),
+        format!("peer: the session with {} came up", peer_name(RouterKind::Gobgpd)),
+        format!("peer: the session with {} came up", peer_name(RouterKind::Bird)),
+        format!("route: announced 10.88.0.40/32 to {}", peer_name(RouterKind::Bird)),
+        format!("route: announced 10.88.0.40/32, fd88::40/128 to {}", peer_name(RouterKind::Gobgpd)),
     ];
     ensure!(events == expected, "{events:#?} instead of {expected:#?}");
     Ok(())
@@ -158,9 +158,12 @@ pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
     let received = json!({"at": MASKED, "text": text});
     let document = control.wait(started, "/peers/0/last_received", &received)?;
     ensure!(!bird.session(node_address(1))?.established, "the session is up");
-    let down = json!({"at": MASKED, "text": format!("received NOTIFICATION: {text}")});
+    let last_down = json!({"at": MASKED, "text": format!("received NOTIFICATION: {text}")});
     let peer = document.pointer("/peers/0").context("no peer")?;
-    ensure!(peer.get("last_down") == Some(&down) && peer.get("announced") == Some(&json!([])), "the peer is {peer:#}");
+    ensure!(
+        peer.get("last_down") == Some(&last_down) && peer.get("announced") == Some(&json!([])),
+        "the peer is {peer:#}"
+    );
     ensure!(document.pointer("/vips/0/announced_to") == Some(&json!([])), "the document is {document:#}");
     vipcast.alive()?;
 
@@ -175,8 +178,8 @@ pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
     let peer_event = |text: String| format!("peer: the session with {}:179 {text}", RouterKind::Bird.address());
     let mut events = take_events(&mut document)?;
     events.retain(|event| event.starts_with("peer: "));
-    let up = peer_event("came up".to_owned());
-    let expected = [up.clone(), peer_event(format!("went down: received NOTIFICATION: {text}")), up];
+    let up_event = peer_event("came up".to_owned());
+    let expected = [up_event.clone(), peer_event(format!("went down: received NOTIFICATION: {text}")), up_event];
     ensure!(events == expected, "{events:#?} instead of {expected:#?}");
 
     let notifications = r#"vipcast_bgp_notifications_total{code="6/2",direction="received",peer="10.77.0.2:179"} 1"#;

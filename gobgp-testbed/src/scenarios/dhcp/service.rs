@@ -53,7 +53,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     timed("Service deletion to DHCP release", || web.delete(), || wait_released(&server))?;
 
     drop(server);
-    service_declines_occupied_address(cluster, &api, &host)
+    expect_occupied_address_declined(cluster, &api, &host)
 }
 
 fn wait_released(server: &Server) -> Result<()> {
@@ -65,7 +65,7 @@ fn wait_released(server: &Server) -> Result<()> {
 }
 
 /// An offered address that another host uses is declined, and reported in an Event.
-fn service_declines_occupied_address(cluster: &mut Cluster, api: &Api, server_host: &Host) -> Result<()> {
+fn expect_occupied_address_declined(cluster: &mut Cluster, api: &Api, server_host: &Host) -> Result<()> {
     cluster.site.host("occupant", OCCUPANT)?;
     let server = Server::start(Program::Kea, server_host, OCCUPIED_POOL)?;
     wait_logged(&server, &["DHCP4_STARTED"])?;

@@ -7,13 +7,13 @@ use anyhow::Result;
 use crate::clock;
 
 /// Prints a measured duration. It is for information only and asserts nothing.
-pub(in crate::scenarios) fn print_timing(what: &str, value: Duration) {
-    println!("    figure: {what}: {} ms", value.as_millis());
+pub(in crate::scenarios) fn print_timing(label: &str, value: Duration) {
+    println!("    figure: {label}: {} ms", value.as_millis());
 }
 
 /// Runs `action` and then `wait`. Prints and returns their total duration.
 pub(in crate::scenarios) fn timed(
-    what: &str,
+    label: &str,
     action: impl FnOnce() -> Result<()>,
     wait: impl FnOnce() -> Result<()>,
 ) -> Result<Duration> {
@@ -21,6 +21,6 @@ pub(in crate::scenarios) fn timed(
     action()?;
     wait()?;
     let took = clock::since(start);
-    print_timing(what, took);
+    print_timing(label, took);
     Ok(took)
 }

@@ -61,9 +61,7 @@ impl<'a> SessionWatch<'a> {
     /// Fails if the session changed at all. A router reports a new session before vipcast does, so the last steps of
     /// the handshake do not count.
     pub(in crate::scenarios) fn expect_unchanged(&self) -> Result<()> {
-        let is_handshake =
-            |line: &String| field(line, "to").is_some_and(|to| to == "OpenConfirm" || to == "Established");
-        let changes: Vec<String> = self.changes().into_iter().skip_while(is_handshake).collect();
+        let changes: Vec<String> = self.changes().into_iter().skip_while(|line| completes_handshake(line)).collect();
         ensure!(changes.is_empty(), "the session with {} changed state: {changes:#?}", self.peer);
         Ok(())
     }
@@ -92,6 +90,11 @@ impl<'a> SessionWatch<'a> {
             field(&line, "reason").context(line)
         })
     }
+}
+
+/// Whether a `session_state` line is one of the last two steps of a handshake.
+fn completes_handshake(line: &str) -> bool {
+    field(line, "to").is_some_and(|state| state == "OpenConfirm" || state == "Established")
 }
 
 /// Fails if the log contains one of the secrets. The command line, which the testbed writes to the log, is ignored.

@@ -6,7 +6,10 @@ use crate::host::Host;
 
 /// A change to a host's network that is reverted on drop. Hosts outlive a scenario, so even one that fails must leave
 /// them as it found them.
-pub(in crate::scenarios) struct NetworkChange(Option<Box<dyn FnOnce() -> Result<()>>>);
+pub(in crate::scenarios) struct NetworkChange {
+    /// Reverts the change. It is an `Option` only so that `drop` can take it.
+    undo: Option<Box<dyn FnOnce() -> Result<()>>>,
+}
 
 impl NetworkChange {
     /// Runs `ip <add>` now and `ip <remove>` on drop.
@@ -14,7 +17,7 @@ impl NetworkChange {
         host.ip(add)?;
         let host = host.clone();
         let remove = remove.to_owned();
-        Ok(Self(Some(Box::new(move || host.ip(&remove).map(drop)))))
+        Ok(Self { undo: Some(Box::new(move || host.ip(&remove).map(drop))) })
     }
 
     /// Adds the address `cidr` to a device, and removes it on drop.
@@ -26,13 +29,13 @@ impl NetworkChange {
     pub(in crate::scenarios) fn table(host: &Host, chains: &str) -> Result<Self> {
         host.nft(&format!("table inet scenario {{ {chains}; }}"))?;
         let host = host.clone();
-        Ok(Self(Some(Box::new(move || host.nft("delete table inet scenario")))))
+        Ok(Self { undo: Some(Box::new(move || host.nft("delete table inet scenario"))) })
     }
 }
 
 impl Drop for NetworkChange {
     fn drop(&mut self) {
-        let Some(undo) = self.0.take() else { return };
+        let Some(undo) = self.undo.take() else { return };
         if let Err(error) = undo() {
             println!("    cleanup failed: {error:#}");
         }

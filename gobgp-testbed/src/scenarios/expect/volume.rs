@@ -12,6 +12,7 @@ use anyhow::Result;
 pub(in crate::scenarios) struct MountedFile {
     volume: PathBuf,
     name: &'static str,
+    /// The number of the directory that the next update creates.
     next_generation: Cell<u32>,
 }
 
@@ -32,6 +33,7 @@ impl MountedFile {
         self.volume.join(self.name)
     }
 
+    /// Replaces the content: writes a new generation, and points `..data` at it.
     pub(in crate::scenarios) fn write(&self, content: impl AsRef<[u8]>) -> Result<()> {
         let number = self.next_generation.get();
         self.next_generation.set(number + 1);

@@ -48,19 +48,22 @@ pub(super) fn fence(cluster: &mut Cluster, kind: RouterKind, takeovers: u8) -> R
         }
         fabric.leaf_of(node).wait_established(node_address(node), TIMEOUT)?;
     }
-    wait_lengths(&fabric, 1, FULL_LENGTH)?;
+    wait_fabric_path_lengths(&fabric, 1, FULL_LENGTH)?;
 
     let started = clock::now();
     let mut holder = 1;
-    for count in 1..=takeovers {
-        let successor = take_over(cluster, &fabric, holder, count)?;
+    for takeover_number in 1..=takeovers {
+        let successor = take_over(cluster, &fabric, holder, takeover_number)?;
         let elapsed = clock::since(started);
-        println!("    take-over {count}: n{holder} -> n{successor}, {elapsed:.1?} since the first began");
+        println!("    take-over {takeover_number}: n{holder} -> n{successor}, {elapsed:.1?} since the first began");
 
-        let is_exhausted = count > MARGIN;
+        let is_exhausted = takeover_number > MARGIN;
         let vipcast = vipcasts.get(usize::from(successor - 1)).context("no such node")?;
-        let reported = !vipcast.logged(&event("path_fence_exhausted")).is_empty();
-        ensure!(reported == is_exhausted, "takeover {count}: n{successor} reported an exhausted fence: {reported}");
+        let is_reported = !vipcast.logged(&event("path_fence_exhausted")).is_empty();
+        ensure!(
+            is_reported == is_exhausted,
+            "takeover {takeover_number}: n{successor} reported an exhausted fence: {is_reported}"
+        );
         holder = successor;
     }
 
@@ -69,16 +72,16 @@ pub(super) fn fence(cluster: &mut Cluster, kind: RouterKind, takeovers: u8) -> R
     Ok(())
 }
 
-/// Partitions the leader, waits for the successor's route, and heals the partition. `count` numbers the takeovers
-/// from 1. Returns the successor.
-fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, count: u8) -> Result<u8> {
-    let is_exhausted = count > MARGIN;
-    let prepend = FULL_PREPEND.saturating_sub(FENCE_STEP * count);
+/// Partitions the leader, waits for the successor's route, and heals the partition. `takeover_number` counts from 1.
+/// Returns the successor.
+fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, takeover_number: u8) -> Result<u8> {
+    let is_exhausted = takeover_number > MARGIN;
+    let prepend = FULL_PREPEND.saturating_sub(FENCE_STEP * takeover_number);
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), Duration::from_millis(5))?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
 
     let cut = clock::now();
-    cut_off(cluster, holder)?;
+    partition_node(cluster, holder)?;
     let (successor, lease) = wait_successor(cluster, holder)?;
 
     if is_exhausted {
@@ -87,7 +90,7 @@ fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, count: u8) -> Resul
     } else {
         let first_reply = probe.wait_reply(successor, cut, TIMEOUT)?;
         print_timing("outage", probe.longest_gap(cut, first_reply)?);
-        wait_lengths(fabric, successor, usize::from(prepend) + 1)?;
+        wait_fabric_path_lengths(fabric, successor, usize::from(prepend) + 1)?;
         fabric.expect_leaf_route(holder, PathRank::Backup)?;
         sleep(OBSERVATION);
         let responders: Vec<_> = probe.replies_by_node(first_reply)?.into_keys().collect();
@@ -108,7 +111,7 @@ fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, count: u8) -> Resul
 /// Waits until all routers forward to `node` by its new path, which has `length` ASes at the node's own leaf.
 ///
 /// The spine and the other leaf may briefly keep an older path through the same leaf.
-fn wait_lengths(fabric: &Fabric, node: u8, length: usize) -> Result<()> {
+fn wait_fabric_path_lengths(fabric: &Fabric, node: u8, length: usize) -> Result<()> {
     wait::until(&format!("paths to n{node} of {length} ASes and more"), TIMEOUT, || {
         let lengths = fabric.expect_all_toward(node)?.map(|path| path.as_path.len());
         ensure!(lengths == [length, length + 1, length + 2], "leaf, spine and other leaf have {lengths:?}");
@@ -116,18 +119,18 @@ fn wait_lengths(fabric: &Fabric, node: u8, length: usize) -> Result<()> {
     })
 }
 
-fn cut_off(cluster: &Cluster, node: u8) -> Result<()> {
+fn partition_node(cluster: &Cluster, node: u8) -> Result<()> {
     let host = cluster.site.node(node)?;
     [Net::Data, Net::Management].into_iter().try_for_each(|net| cluster.site.lab.cut(host, net, Cut::Both))
 }
 
 /// Waits for a holder other than the unreachable `node`.
 fn wait_successor(cluster: &Cluster, node: u8) -> Result<(u8, Lease)> {
-    let reachable = if node == 1 { 2 } else { 1 };
+    let reachable_node = if node == 1 { 2 } else { 1 };
     wait::until(&format!("another holder than n{node}"), TIMEOUT, || {
-        let lease = cluster.api(reachable)?.lease()?.context("there is no Lease")?;
-        let number: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
-        match number {
+        let lease = cluster.api(reachable_node)?.lease()?.context("there is no Lease")?;
+        let holder_number: Option<u8> = lease.holder().strip_prefix('n').and_then(|digits| digits.parse().ok());
+        match holder_number {
             Some(holder) if holder != node => Ok((holder, lease)),
             _ => bail!("the Lease is held by {:?}", lease.holder()),
         }
@@ -143,14 +146,14 @@ pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
         .site
         .router(RouterKind::Bird, RouterConfig { hold: SHORT_HOLD, ..RouterConfig::new(RouterKind::Bird) })?;
     let n1 = start_with_short_hold_time(cluster, &router, 1)?;
-    wait_length(&router, 1, FULL_LENGTH)?;
+    wait_path_length(&router, 1, FULL_LENGTH)?;
     start_with_short_hold_time(cluster, &router, 2)?;
     router.wait_established(node_address(2), TIMEOUT)?;
 
     n1.kill();
-    wait_length(&router, 2, SUCCESSOR_LENGTH)?;
+    wait_path_length(&router, 2, SUCCESSOR_LENGTH)?;
     let taken_over = clock::now();
-    wait_length(&router, 2, FULL_LENGTH)?;
+    wait_path_length(&router, 2, FULL_LENGTH)?;
     print_timing("from the take-over to the long path", clock::since(taken_over));
 
     let before = recorded_prepend(cluster)?;
@@ -184,19 +187,19 @@ fn wait_full_prepend_recorded(cluster: &Cluster) -> Result<()> {
 }
 
 /// Waits until the best path leads to `node` and has `length` ASes.
-fn wait_length(router: &Router, node: u8, length: usize) -> Result<()> {
+fn wait_path_length(router: &Router, node: u8, length: usize) -> Result<()> {
     let awaited = format!("a path of {length} ASes to n{node} in {}", router.kind());
-    wait::until(&awaited, TIMEOUT, || expect_length(router, node, length))
+    wait::until(&awaited, TIMEOUT, || expect_path_length(router, node, length))
 }
 
-fn expect_length(router: &Router, node: u8, length: usize) -> Result<()> {
+fn expect_path_length(router: &Router, node: u8, length: usize) -> Result<()> {
     let best = router.best(PREFIX)?.context("no path")?;
     ensure!(best.next_hop == node_address(node) && best.as_path.len() == length, "{} has {best:?}", router.kind());
     Ok(())
 }
 
 /// Node `n` is in AS 65000 + 10 `n`.
-fn as_of(node: u8) -> u32 {
+fn node_asn(node: u8) -> u32 {
     NODE_AS + 10 * u32::from(node)
 }
 
@@ -214,7 +217,7 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
         cluster.reset()?;
         let mut routers = Vec::new();
         for kind in [RouterKind::Bird, RouterKind::Frr] {
-            let neighbor = |node| Neighbor { asn: as_of(node), ..Neighbor::new(node_address(node)) };
+            let neighbor = |node| Neighbor { asn: node_asn(node), ..Neighbor::new(node_address(node)) };
             let neighbors = [1, 2].map(neighbor).to_vec();
             routers.push(
                 cluster.site.router(kind, RouterConfig { hold: LONG_HOLD, neighbors, ..RouterConfig::new(kind) })?,
@@ -227,16 +230,16 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
             wait_full_prepend_recorded(cluster)?;
         }
 
-        cut_off(cluster, 1)?;
+        partition_node(cluster, 1)?;
         wait_successor(cluster, 1)?;
         if fence == FenceSetting::Off {
             wait::holds("both routers on the dead path", CONVERGENCE, || {
-                routers.iter().try_for_each(|router| expect_length(router, 1, 1))
+                routers.iter().try_for_each(|router| expect_path_length(router, 1, 1))
             })?;
             continue;
         }
         for router in &routers {
-            wait_length(router, 2, SUCCESSOR_LENGTH)?;
+            wait_path_length(router, 2, SUCCESSOR_LENGTH)?;
             let paths = router.paths(PREFIX)?;
             ensure!(paths.iter().any(|path| path.next_hop == node_address(1)), "no dead path: {paths:?}");
         }
@@ -249,7 +252,7 @@ fn start_in_two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: Fence
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let mut vipcasts = Vec::new();
     for node in [1, 2] {
-        let spec = cluster.spec(node, &peers)?.flag("localAS", as_of(node)).flag("bgpHoldTimer", LONG_HOLD);
+        let spec = cluster.spec(node, &peers)?.flag("localAS", node_asn(node)).flag("bgpHoldTimer", LONG_HOLD);
         let spec = match fence {
             FenceSetting::Off => spec.flag("bgpASPathFence", "off"),
             FenceSetting::Default => spec,

@@ -13,11 +13,11 @@ use crate::site::{PREFIX, Site};
 use crate::wait;
 
 /// The metrics of a leader with a realistic term.
-const VIPCAST: &str = "med=2499687482;local-pref=1795279813";
+const VIPCAST_METRICS: &str = "med=2499687482;local-pref=1795279813";
 /// The metrics of its successor.
-const SUCCESSOR: &str = "med=2499687476;local-pref=1795279819";
+const SUCCESSOR_METRICS: &str = "med=2499687476;local-pref=1795279819";
 /// kube-vip sets no metrics.
-const KUBE_VIP: &str = "";
+const NO_METRICS: &str = "";
 
 /// How the routers peer with the nodes.
 #[derive(Debug, Clone, Copy)]
@@ -26,6 +26,7 @@ enum Peering {
     Ibgp,
 }
 
+/// A failover between two leaders, and whether the routers follow it.
 struct Case {
     peering: Peering,
     /// The metrics of the leader that is partitioned.
@@ -37,27 +38,27 @@ struct Case {
 }
 
 const CASES: &[Case] = &[
-    Case { peering: Peering::Ebgp, predecessor: VIPCAST, successor: SUCCESSOR, switches: true },
-    Case { peering: Peering::Ibgp, predecessor: VIPCAST, successor: SUCCESSOR, switches: true },
-    Case { peering: Peering::Ebgp, predecessor: KUBE_VIP, successor: SUCCESSOR, switches: false },
-    Case { peering: Peering::Ebgp, predecessor: VIPCAST, successor: KUBE_VIP, switches: true },
-    Case { peering: Peering::Ibgp, predecessor: KUBE_VIP, successor: SUCCESSOR, switches: true },
-    Case { peering: Peering::Ibgp, predecessor: VIPCAST, successor: KUBE_VIP, switches: false },
+    Case { peering: Peering::Ebgp, predecessor: VIPCAST_METRICS, successor: SUCCESSOR_METRICS, switches: true },
+    Case { peering: Peering::Ibgp, predecessor: VIPCAST_METRICS, successor: SUCCESSOR_METRICS, switches: true },
+    Case { peering: Peering::Ebgp, predecessor: NO_METRICS, successor: SUCCESSOR_METRICS, switches: false },
+    Case { peering: Peering::Ebgp, predecessor: VIPCAST_METRICS, successor: NO_METRICS, switches: true },
+    Case { peering: Peering::Ibgp, predecessor: NO_METRICS, successor: SUCCESSOR_METRICS, switches: true },
+    Case { peering: Peering::Ibgp, predecessor: VIPCAST_METRICS, successor: NO_METRICS, switches: false },
 ];
 
 /// For each case, partitions n1 so that its route stays, starts n2, and checks which route BIRD and FRR use.
 pub(super) fn reach(site: &mut Site) -> Result<()> {
     for &Case { peering, predecessor, successor, switches } in CASES {
         site.reset()?;
-        let routers = routers(site, peering)?;
-        start(site, 1, &routers, predecessor)?;
+        let routers = start_routers(site, peering)?;
+        start_node(site, 1, &routers, predecessor)?;
         for router in &routers {
             router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         }
 
         let node = site.node(1)?.clone();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
-        start(site, 2, &routers, successor)?;
+        start_node(site, 2, &routers, successor)?;
         for router in &routers {
             wait::until(&format!("both paths in {}", router.kind()), TIMEOUT, || {
                 let paths = router.paths(PREFIX)?;
@@ -66,19 +67,19 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
             })?;
         }
 
-        let best = if switches { 2 } else { 1 };
-        let expect = || routers.iter().try_for_each(|router| expect_single_path(router, best));
-        let awaited = format!("{peering:?}, {successor:?} after {predecessor:?}: a single path through n{best}");
-        wait::until(&awaited, TIMEOUT, expect)?;
+        let best_node = if switches { 2 } else { 1 };
+        let expect_best_node = || routers.iter().try_for_each(|router| expect_single_path(router, best_node));
+        let condition = format!("{peering:?}, {successor:?} after {predecessor:?}: a single path through n{best_node}");
+        wait::until(&condition, TIMEOUT, expect_best_node)?;
         if !switches {
-            wait::holds(&awaited, CONVERGENCE, expect)?;
+            wait::holds(&condition, CONVERGENCE, expect_best_node)?;
         }
     }
     Ok(())
 }
 
 /// Starts BIRD and FRR with ECMP, so that equal paths would share the load.
-fn routers(site: &mut Site, peering: Peering) -> Result<Vec<Rc<Router>>> {
+fn start_routers(site: &mut Site, peering: Peering) -> Result<Vec<Rc<Router>>> {
     let mut routers = Vec::new();
     for kind in [RouterKind::Bird, RouterKind::Frr] {
         let asn = match peering {
@@ -92,7 +93,7 @@ fn routers(site: &mut Site, peering: Peering) -> Result<Vec<Rc<Router>>> {
     Ok(routers)
 }
 
-fn start(site: &mut Site, node: u8, routers: &[Rc<Router>], metrics: &str) -> Result<()> {
+fn start_node(site: &mut Site, node: u8, routers: &[Rc<Router>], metrics: &str) -> Result<()> {
     let mut spec = site.spec(node, &[]).flag("bgpHoldTimer", LONG_HOLD);
     for router in routers {
         spec = spec.plain_peer(router.kind().address(), router.asn());

@@ -23,7 +23,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(10);
 /// A gap between replies that a busy machine can cause.
 pub(super) const MAX_GAP: Duration = Duration::from_millis(500);
 /// A gap this long cannot be a delay, and means that the address was withdrawn.
-const WITHDRAWN: Duration = Duration::from_secs(3);
+const WITHDRAWAL_GAP: Duration = Duration::from_secs(3);
 
 /// A host on the nodes' LAN.
 #[derive(Debug, Clone, Copy)]
@@ -46,6 +46,7 @@ impl LanHost {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Takeover {
     pub(super) node: u8,
+    /// When the reply was received.
     pub(super) at: Duration,
 }
 
@@ -179,8 +180,8 @@ impl Client {
 
         let samples = responders.since(from)?;
         ensure!(samples.iter().any(|sample| !sample.nodes.is_empty()), "{label}: the observer received no ARP reply");
-        let dual = longest(&samples, address, |sample| sample.nodes.len() > 1);
-        ensure!(dual <= limit, "{label}: two nodes answered ARP requests for {dual:?}");
+        let overlap = longest(&samples, address, |sample| sample.nodes.len() > 1);
+        ensure!(overlap <= limit, "{label}: two nodes answered ARP requests for {overlap:?}");
         Ok(())
     }
 
@@ -197,7 +198,9 @@ impl Client {
 pub(super) struct Connection<'a> {
     client: &'a Client,
     persistent: PersistentClient,
+    /// The node that accepted the connection.
     pub(super) owner: u8,
+    /// When the connection was established.
     since: Duration,
 }
 
@@ -213,7 +216,7 @@ impl Connection<'_> {
             changes.last() == Some(&ConnectionChange::Connected(since, format!("n{owner}"))),
             "{label}: the connection broke: {changes:?}"
         );
-        ensure!(outage < WITHDRAWN, "{label}: the address was down for {outage:?}");
+        ensure!(outage < WITHDRAWAL_GAP, "{label}: the address was down for {outage:?}");
         timing!(outage < bound, "{label}: the outage lasted {outage:?}");
         Ok(())
     }

@@ -30,33 +30,33 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_all_servers_listed()?;
     let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
     let client = Client::routed(&cluster.site)?;
-    let first = fixture.wait_ready(&cluster.site, &client)?;
+    let first_leader = fixture.wait_ready(&cluster.site, &client)?;
 
     // One router drops the leader's session.
-    let session = SessionWatch::new(fixture.nodes.vipcast(first)?, RouterKind::Gobgpd.address());
+    let session = SessionWatch::new(fixture.nodes.vipcast(first_leader)?, RouterKind::Gobgpd.address());
     let from = clock::now();
-    let rule = format!("ip saddr {} tcp dport 179 drop", node_address(first));
+    let rule = format!("ip saddr {} tcp dport 179 drop", node_address(first_leader));
     let _filter =
         NetworkChange::table(gobgpd.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     session.wait_failure()?;
     let dropped_at = clock::now();
 
-    let second = client.wait_takeover(first, from)?;
-    let delay = second.at.saturating_sub(dropped_at);
+    let first_handover = client.wait_takeover(first_leader, from)?;
+    let delay = first_handover.at.saturating_sub(dropped_at);
     print_timing("session dropped to the successor's first reply", delay);
     timing!(delay < SESSION_LOSS_BOUND, "the handover came {delay:?} after the session dropped");
-    gobgpd.wait_best(PREFIX, node_address(second.node), TIMEOUT)?;
-    bird.wait_gone(PREFIX, Some(node_address(first)), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(first_handover.node), TIMEOUT)?;
+    bird.wait_gone(PREFIX, Some(node_address(first_leader)), TIMEOUT)?;
 
     // The new leader's API server dies right after the first handover.
     let killed_at = clock::now();
-    cluster.server(second.node)?.kill();
-    let third = client.wait_takeover(second.node, killed_at)?;
-    let delay = third.at.saturating_sub(killed_at);
+    cluster.server(first_handover.node)?.kill();
+    let second_handover = client.wait_takeover(first_handover.node, killed_at)?;
+    let delay = second_handover.at.saturating_sub(killed_at);
     print_timing("the new leader's API server killed to its successor's first reply", delay);
-    ensure!(third.node != first, "the VIP returned to n{first}, which lacks a session");
+    ensure!(second_handover.node != first_leader, "the VIP returned to n{first_leader}, which lacks a session");
     timing!(delay < API_LOSS_BOUND, "the handover came {delay:?} after the API server died");
 
     client.expect_outage_below("two handovers", from, MAX_GAP)?;
-    client.expect_only("after the second handover", third.node, third.at)
+    client.expect_only("after the second handover", second_handover.node, second_handover.at)
 }

@@ -74,7 +74,8 @@ impl FailoverFixture {
         let old = self.wait_ready(site, client)?;
         let mode = if client.is_routed() { "BGP" } else { "ARP" };
         let label = format!("{mode}, n{old} {fault}");
-        let marks = LogMarks::take(&self.nodes);
+        // The fault causes an early takeover.
+        let marks = LogMarks::capture(&self.nodes);
 
         let from = clock::now();
         self.nodes.inject(site, old, fault)?;
@@ -89,6 +90,7 @@ impl FailoverFixture {
             }
         }
 
+        // The former owner returns, and must not attract traffic.
         sleep(FAULT_DURATION.saturating_sub(clock::since(from)));
         self.nodes.heal(site, old, fault)?;
         if fault == Fault::CutOff {
@@ -114,8 +116,8 @@ impl FailoverFixture {
         Ok(())
     }
 
-    /// Waits until exactly one successor has revoked the epoch of `owner` early. Both try, and the coordinator chooses
-    /// the next owner independently of the winner.
+    /// Waits until exactly one successor has revoked the epoch of `owner` early, which ends that node's right to serve
+    /// its Services. Both successors try, and the coordinator chooses the next owner independently of the winner.
     fn wait_early_revocation(&self, owner: u8, marks: &LogMarks) -> Result<()> {
         let revocation = event("early_takeover").field("lease", format!("kube-system/plndr-svcs-lock-member.n{owner}"));
         wait::until(&format!("one successor to revoke the epoch of n{owner}"), TIMEOUT, || {
@@ -135,7 +137,7 @@ struct LogMarks {
 }
 
 impl LogMarks {
-    fn take(nodes: &Nodes) -> Self {
+    fn capture(nodes: &Nodes) -> Self {
         let marks = nodes.all().map(|vipcast| vipcast.log().mark());
         Self { by_node: (1..).zip(marks).collect() }
     }

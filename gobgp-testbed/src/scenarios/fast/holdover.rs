@@ -65,11 +65,11 @@ pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_holder(&format!("n{}", control_plane.owner), TIMEOUT)?;
     service.expect_undisturbed("Service, etcd frozen for 20 s", MAX_GAP)?;
     control_plane.expect_undisturbed("control plane, etcd frozen for 20 s", MAX_GAP)?;
-    owner_dies(cluster, &mut fixture, &client)
+    expect_takeover_during_outage(cluster, &mut fixture, &client)
 }
 
 /// Briefly drops the carrier of an owner in holdover.
-fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
+fn expect_carrier_flap_survived(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
     let lab = &cluster.site.lab;
     let node = cluster.site.node(owner)?;
     let from = clock::now();
@@ -84,11 +84,11 @@ fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
 }
 
 /// An owner in holdover keeps its address through a carrier flap, and is replaced without the API when it loses power.
-fn owner_dies(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Client) -> Result<()> {
+fn expect_takeover_during_outage(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Client) -> Result<()> {
     let label = "the owner loses power while etcd is frozen";
     let old = fixture.wait_ready(&cluster.site, client)?;
     begin_outage(cluster, fixture, old)?;
-    flap(cluster, client, old)?;
+    expect_carrier_flap_survived(cluster, client, old)?;
 
     let from = clock::now();
     fixture.nodes.inject(&cluster.site, old, Fault::PowerLoss)?;
@@ -110,7 +110,7 @@ fn owner_dies(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Cli
 
 /// In BGP mode, an elected Service outlasts the outage and raises an alert, and the control-plane VIP is withdrawn.
 pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
-    outage_shorter_than_lease(cluster)?;
+    expect_short_outage_ignored(cluster)?;
     cluster.reset().context(SetupFailed)?;
 
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
@@ -125,14 +125,14 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
 
     // By BGP, the control-plane VIP has no holdover.
     bird.wait_gone(&control_plane, None, TIMEOUT)?;
-    let scraped = [cluster.site.node(owner)?.clone()];
-    wait_alert(&scraped, "VipcastHoldover", "instance", &[&format!("n{owner}:2112")], TIMEOUT)?;
+    let scraped_nodes = [cluster.site.node(owner)?.clone()];
+    wait_alert(&scraped_nodes, "VipcastHoldover", "instance", &[&format!("n{owner}:2112")], TIMEOUT)?;
     end_outage(cluster, &fixture, owner, from + Duration::from_secs(12))?;
     service.expect_undisturbed("Service, etcd frozen for 12 s", MAX_GAP)
 }
 
 /// Nothing moves, although every health check fails during the freeze and the leader's may recover last.
-fn outage_shorter_than_lease(cluster: &mut Cluster) -> Result<()> {
+fn expect_short_outage_ignored(cluster: &mut Cluster) -> Result<()> {
     let (fixture, client) = setups::bgp(cluster, setups::with_long_lease)?;
     fixture.wait_ready(&cluster.site, &client)?;
     let connection = client.connect()?;

@@ -24,10 +24,12 @@ use crate::scenarios::expect::print_timing;
 
 /// How long an address is watched after everything has recovered.
 const OBSERVATION: Duration = Duration::from_millis(1500);
+/// How long the links drop everything.
 const BLACKOUT: Duration = Duration::from_secs(5);
+/// How long the leader's virtual machine is paused.
 const PAUSE: Duration = Duration::from_millis(800);
 /// TCP backs off for 6.3 s in a [`BLACKOUT`], which together with a keepalive interval exceeds a hold time of 9 s.
-const HOLD: u16 = 30;
+const HOLD_TIME: u16 = 30;
 
 /// How the router's daemon ends.
 #[derive(Debug, Clone, Copy)]
@@ -130,15 +132,15 @@ const DISRUPTIONS: [Disruption; 6] = [
 
 /// With a lease of 15 s, the leader keeps the VIP and a connection survives each disruption.
 pub(super) fn short_disruptions(cluster: &mut Cluster) -> Result<()> {
-    let racks = Racks::start(cluster, Layout { hold: HOLD, ..Layout::THREE_RACKS }, |spec| {
-        setups::with_long_lease(spec).flag("bgpHoldTimer", HOLD).without("bgpKeepAliveInterval")
+    let racks = Racks::start(cluster, Layout { hold: HOLD_TIME, ..Layout::THREE_RACKS }, |spec| {
+        setups::with_long_lease(spec).flag("bgpHoldTimer", HOLD_TIME).without("bgpKeepAliveInterval")
     })?;
     let leader = racks.wait_ready(cluster)?;
     let transitions = transitions(cluster)?;
 
     for disruption in DISRUPTIONS {
         let label = disruption.description();
-        let mut connection = Echo::connect(&cluster.site.lab.client)?;
+        let mut connection = EchoConnection::connect(&cluster.site.lab.client)?;
         let from = clock::now();
         disruption.run(cluster, &racks, leader)?;
         racks.wait_ready(cluster).context(label)?;
@@ -159,7 +161,7 @@ fn cut_nodes(cluster: &Cluster, nets: &[Net]) -> Result<()> {
     lab.heal_all()
 }
 
-/// Every node still reaches its leaf and the API.
+/// Cuts the leaves' uplinks for [`BLACKOUT`]. Every node still reaches its leaf and the API.
 fn cut_spine(cluster: &mut Cluster, racks: &Racks) -> Result<()> {
     Fabric::cut_uplinks(&cluster.site.lab, &racks.fabric.layout.leaves())?;
     sleep(BLACKOUT);
@@ -184,11 +186,11 @@ fn pause_node(cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
 }
 
 /// A connection to the VIP on which the client sends. A client that only receives would miss a reset that was dropped.
-struct Echo {
+struct EchoConnection {
     stream: BufReader<TcpStream>,
 }
 
-impl Echo {
+impl EchoConnection {
     fn connect(client: &Host) -> Result<Self> {
         let server = SocketAddr::from((VIP, tcp_traffic::PORT));
         let mut stream = client.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
@@ -202,6 +204,7 @@ impl Echo {
         Ok(echo)
     }
 
+    /// Sends a line and checks that it comes back.
     fn exchange(&mut self) -> Result<()> {
         let mut reply = String::new();
         self.stream.get_mut().write_all(b"ping\n")?;

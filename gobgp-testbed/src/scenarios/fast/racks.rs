@@ -154,9 +154,10 @@ pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
 
 /// The leaf whose link has a node's heartbeat address. If that is on `lo`, the leaf of the first peer.
 fn heartbeat_leaf(cluster: &Cluster, layout: &Layout, node: u8) -> Result<Leaf> {
-    let reported = status(cluster.site.node(node)?, "/failover/address")?;
-    let reported = reported.as_str().context("the status has no heartbeat address")?;
-    let address: IpAddr = reported.split(':').next().unwrap_or_default().parse()?;
+    let status_value = status(cluster.site.node(node)?, "/failover/address")?;
+    let endpoint = status_value.as_str().context("the status has no heartbeat address")?;
+    let without_port = endpoint.split(':').next().unwrap_or_default();
+    let address: IpAddr = without_port.parse()?;
 
     let rack = layout.rack_of(node);
     let leaf = layout.leaves_in(rack).into_iter().find(|leaf| layout.link(node, *leaf).address == address);
@@ -183,12 +184,13 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
     racks.wait_ready(cluster)?;
 
     let label = "the rack of n1 and n2 loses power";
-    let next = racks.fail_over(label, leader, MAX_POWER_LOSS_OUTAGE, || {
-        let failed: Vec<u8> = layout.nodes_in(1).collect();
-        racks.fixture.nodes.power_off_together(&cluster.site, &failed)?;
+    let successor = racks.fail_over(label, leader, MAX_POWER_LOSS_OUTAGE, || {
+        // The nodes and their leaf lose power at once.
+        let rack_nodes: Vec<u8> = layout.nodes_in(1).collect();
+        racks.fixture.nodes.power_off_together(&cluster.site, &rack_nodes)?;
         racks.fabric.power_off(&cluster.site.lab, Leaf::first(1))
     })?;
-    racks.expect_early_takeover(label, next)
+    racks.expect_early_takeover(label, successor)
 }
 
 /// The leaf keeps its session with the leader and answers ARP, and the leader keeps renewing its lease.
@@ -199,17 +201,19 @@ pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
 
     let leader = racks.wait_ready(cluster)?;
     let label = format!("the uplink of n{leader}'s leaf loses carrier");
-    let next = racks
+    let successor = racks
         .fail_over(&label, leader, MAX_UPLINK_LOSS_OUTAGE, || Fabric::drop_uplink_carrier(lab, leaf_of(leader)))?;
 
     let healed = clock::now();
     Fabric::restore_uplink_carrier(lab, leaf_of(leader))?;
     racks.fabric.wait_uplinks()?;
     racks.wait_ready(cluster)?;
-    racks.client.expect_only("the uplink returns", next, healed)?;
+    racks.client.expect_only("the uplink returns", successor, healed)?;
 
-    let label = format!("the uplink of n{next}'s leaf drops all frames");
-    racks.fail_over(&label, next, MAX_UPLINK_LOSS_OUTAGE, || Fabric::cut_uplinks(lab, &[leaf_of(next)])).map(drop)
+    let label = format!("the uplink of n{successor}'s leaf drops all frames");
+    racks
+        .fail_over(&label, successor, MAX_UPLINK_LOSS_OUTAGE, || Fabric::cut_uplinks(lab, &[leaf_of(successor)]))
+        .map(drop)
 }
 
 /// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. The

@@ -15,6 +15,7 @@ use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::MAIN_SLICE;
 use crate::site::Site;
 
 /// The host numbers of the VIPs in ARP mode.
@@ -24,7 +25,7 @@ const SERVICE_HOST: u8 = 76;
 pub(super) const OTHER_VIP: &str = "10.88.0.41";
 
 /// The addresses of [`elected_services`].
-const ELECTED: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 51), Ipv4Addr::new(10, 88, 0, 52)];
+const SERVICE_ADDRESSES: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 51), Ipv4Addr::new(10, 88, 0, 52)];
 
 /// Adds flags to a configuration.
 pub(super) type Configure = fn(VipcastSpec) -> VipcastSpec;
@@ -40,7 +41,7 @@ fn start(
 }
 
 fn create_service(cluster: &Cluster, address: IpAddr) -> Result<()> {
-    Service::at(&cluster.api(1)?, "web", &address.to_string())?.set_endpoints("a", &[ready_on("n3")])
+    Service::at(&cluster.api(1)?, "web", &address.to_string())?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])
 }
 
 /// A client of the control-plane VIP in ARP mode.
@@ -107,9 +108,9 @@ pub(super) fn elected_services(cluster: &Cluster, fixture: &FailoverFixture) -> 
     }
 
     let mut clients = Vec::new();
-    for (address, number) in ELECTED.into_iter().zip(1..) {
+    for (address, number) in SERVICE_ADDRESSES.into_iter().zip(1..) {
         let service = Service::at(&cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
-        service.set_endpoints("a", &[ready_on("n3")])?;
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
         clients.push(Client::routed_to(&cluster.site, address.into())?);
     }
 

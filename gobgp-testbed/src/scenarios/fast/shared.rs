@@ -20,6 +20,7 @@ const API_OUTAGE: Duration = Duration::from_secs(5);
 /// The timeout for three API servers to start on a busy machine.
 const API_START: Duration = Duration::from_secs(120);
 
+/// Restarts the only router and then all API servers. The Service must stay on its node through both.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;

@@ -35,6 +35,7 @@ const LAST_PORT: u16 = PORT + 7;
 /// Injects a fault, given the leader, and returns when it is over.
 type Inject = fn(&mut Site, &FailoverFixture, u8) -> Result<()>;
 
+/// A fault, and the longest gap between replies that it may cause.
 struct Disruption {
     name: &'static str,
     inject: Inject,
@@ -51,6 +52,7 @@ const DISRUPTIONS: [Disruption; 6] = [
     Disruption { name: "all followers die", inject: kill_followers, max_outage: EARLY_TAKEOVER_BOUND },
 ];
 
+/// Runs all [`DISRUPTIONS`] in BGP mode and then in ARP mode.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let setup = setups::bgp(cluster, |spec| spec)?;
     let (fixture, client) = &setup;
@@ -63,6 +65,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     run_disruptions(cluster, "ARP", fixture, client)
 }
 
+/// Injects each fault in turn. The leader must keep its lease, and a client its connection.
 fn run_disruptions(cluster: &mut Cluster, mode: &str, fixture: &FailoverFixture, client: &Client) -> Result<()> {
     let leader = fixture.wait_ready(&cluster.site, client)?;
     let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
@@ -138,6 +141,7 @@ fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
     })
 }
 
+/// Runs two busy loops per CPU.
 fn saturate_cpus(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
     let mut loops = Vec::new();
     for _ in 0..2 * available_parallelism()?.get() {
@@ -155,7 +159,8 @@ fn drop_some_packets(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> 
     site.lab.heal_all()
 }
 
-/// The leader must also report that it has fallen back to the lease timer, and raise an alert.
+/// Drops heartbeats on every node. The leader must report that it has fallen back to the lease timer, and raise an
+/// alert.
 fn block_heartbeats(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
     let vipcast = fixture.nodes.vipcast(leader)?;
     let mark = vipcast.log().mark();

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use super::{SIMPLE_PASSWORD, routers, write};
+use super::{SIMPLE_PASSWORD, start_routers, write};
 use crate::events::event;
 use crate::lab::VIP;
 use crate::parts::vipcast::VipcastSpec;
@@ -97,7 +97,7 @@ struct KubeVipFile {
 
 /// Each node reads the file of another kube-vip version, and all three advertise the VIP.
 pub(super) fn kube_vip_formats(site: &mut Site) -> Result<()> {
-    let routers = routers(site, SIMPLE_PASSWORD)?;
+    let routers = start_routers(site, SIMPLE_PASSWORD)?;
     let mut vipcasts = Vec::new();
     let files = [
         KubeVipFile { name: "vip.yaml", text: raft_config(), source: Source::Flag },

@@ -29,6 +29,7 @@ const ARP_CASES: [&str; 2] = [
      vip_arpRate=-1 vip_routingtableid=0 vip_routingtabletype=9 vip_routingprotocol=999 svc_election=yes lb_port=0 \
      vip_leaseduration=+5 vip_leasename=kubevip-lock control_plane_health_check_period_seconds=0 --arp true",
 ];
+/// The variables of the case in BGP mode, without its peer.
 const BGP_CASE: &str = "bgp_keepalive_interval=0 bgp_peeras=0 bgp_sourceif=enp0s31f6 mpbgp_ipv4=none \
                         control_plane_health_check_timeout_seconds=9";
 
@@ -71,8 +72,8 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     }
     run_both(cluster, &arp, "vip_interface=lo", |phase| wait_binding(&node, "lo", lan::vip(), phase))?;
 
-    let any_as = format!("{BGP_CASE} bgp_peers={}:0::false:0", bird.kind().address());
-    run_both(cluster, &bgp, &any_as, |phase| {
+    let any_peer_as_case = format!("{BGP_CASE} bgp_peers={}:0::false:0", bird.kind().address());
+    run_both(cluster, &bgp, &any_peer_as_case, |phase| {
         wait_binding(&node, "lo", VIP.into(), phase)?;
         match phase {
             Phase::Running => bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop),
@@ -81,8 +82,8 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     })?;
 
     node.set_hosts_file("")?;
-    rejects_one_lease_for_both(cluster, &arp)?;
-    hands_over_between_underscore_names(cluster)
+    expect_shared_lease_rejected(cluster, &arp)?;
+    expect_handover_between_underscore_names(cluster)
 }
 
 /// Waits until the VIP is bound while the program runs, or unbound after it has stopped.
@@ -93,8 +94,9 @@ fn wait_binding(node: &Host, device: &str, vip: IpAddr, phase: Phase) -> Result<
     })
 }
 
-/// A deliberate difference from kube-vip: with a substitute Lease, both programs would announce the Services.
-fn rejects_one_lease_for_both(cluster: &Cluster, base: &Environment) -> Result<()> {
+/// Unlike kube-vip, vipcast rejects one Lease name for both the control plane and the Services. If it used another
+/// Lease instead, both programs would announce the Services.
+fn expect_shared_lease_rejected(cluster: &Cluster, base: &Environment) -> Result<()> {
     let process = start(cluster, 1, Program::Vipcast, base, "svc_enable=true vip_leasename=both svc_leasename=both")?;
     let status = process.wait_exit(TIMEOUT)?;
     let output = process.output();
@@ -140,7 +142,7 @@ fn start(cluster: &Cluster, number: u8, program: Program, base: &Environment, ca
 }
 
 /// The leader learns of a successor only through its candidate Lease, whose name the API server must accept.
-fn hands_over_between_underscore_names(cluster: &Cluster) -> Result<()> {
+fn expect_handover_between_underscore_names(cluster: &Cluster) -> Result<()> {
     let leader = start_with_underscore_name(cluster, 1)?;
     cluster.wait_holder("cp_1", TIMEOUT)?;
     let mark = leader.log().mark();

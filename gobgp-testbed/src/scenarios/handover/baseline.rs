@@ -11,7 +11,7 @@ use anyhow::Result;
 use super::fixture::wait_best;
 use super::traffic::{Impact, Traffic};
 use crate::clock;
-use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
+use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_host_number};
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::expect::PREFIX6;
@@ -35,7 +35,7 @@ pub(super) enum Scheduling {
 pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
     for kind in [RouterKind::Bird, RouterKind::Frr] {
         let impacts = replace(site, kind, ROUNDS, Scheduling::Normal)?;
-        report(kind, &impacts);
+        print_impacts(kind, &impacts);
     }
     Ok(())
 }
@@ -50,7 +50,7 @@ pub(super) fn replace(site: &mut Site, kind: RouterKind, rounds: u32, scheduling
     }
 
     let [first, second] = &speakers;
-    announce(first, 1, rounds + 1)?;
+    originate_vips(first, 1, rounds + 1)?;
     wait_best(&router, 1)?;
     let traffic = Traffic::start(&site.lab, 1)?;
     if scheduling == Scheduling::Realtime {
@@ -64,22 +64,22 @@ pub(super) fn replace(site: &mut Site, kind: RouterKind, rounds: u32, scheduling
     let mut impacts = Vec::new();
     for round in 0..rounds {
         // The nodes take turns, and each route beats the previous one by a lower MED.
-        let next = if round % 2 == 0 { 2 } else { 1 };
+        let next_node = if round % 2 == 0 { 2 } else { 1 };
         let med = rounds - round;
-        let [old, new] = if next == 2 { [first, second] } else { [second, first] };
+        let [old_speaker, new_speaker] = if next_node == 2 { [first, second] } else { [second, first] };
 
         let from = clock::now();
-        announce(new, next, med)?;
-        wait_best(&router, next)?;
+        originate_vips(new_speaker, next_node, med)?;
+        wait_best(&router, next_node)?;
         sleep(OVERLAP);
-        old.delete_all()?;
-        traffic.wait_served(next, clock::now())?;
+        old_speaker.delete_all()?;
+        traffic.wait_served(next_node, clock::now())?;
         sleep(OVERLAP);
         impacts.extend(traffic.impact(from, clock::now())?);
     }
 
     for monitor in &monitors {
-        monitor.report(kind, rounds);
+        monitor.print_route_changes(kind, rounds);
     }
     for speaker in &speakers {
         speaker.stop()?;
@@ -96,14 +96,14 @@ fn start_speaker(site: &mut Site, kind: RouterKind, number: u8) -> Result<Rc<Rou
     let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
     let conf = RouterConfig {
         asn: NODE_AS,
-        router_id: Net::Data.v4(10 + number),
+        router_id: Net::Data.v4(node_host_number(number)),
         neighbors,
         ..RouterConfig::new(RouterKind::Gobgpd)
     };
     site.router_on(&node, RouterKind::Gobgpd, conf)
 }
 
-fn announce(speaker: &Router, number: u8, med: u32) -> Result<()> {
+fn originate_vips(speaker: &Router, number: u8, med: u32) -> Result<()> {
     speaker.originate(PREFIX, node_address(number), med)?;
     speaker.originate(PREFIX6, node_address6(number), med)
 }
@@ -124,7 +124,7 @@ impl RouteMonitor {
     }
 
     /// Prints whether the router replaced the route in place or deleted it first.
-    fn report(&self, kind: RouterKind, rounds: u32) {
+    fn print_route_changes(&self, kind: RouterKind, rounds: u32) {
         let output = self.process.output();
         let events: Vec<&str> = output.lines().filter(|line| line.contains(&self.vip.to_string())).collect();
         let deleted = events.iter().filter(|line| line.starts_with("Deleted")).count();
@@ -142,15 +142,15 @@ const fn ip_version(address: IpAddr) -> u8 {
 }
 
 /// Prints what the clients lost in each change.
-fn report(kind: RouterKind, impacts: &[Impact]) {
+fn print_impacts(kind: RouterKind, impacts: &[Impact]) {
     for family in ["IPv4", "IPv6"] {
         let of_family = || impacts.iter().filter(|impact| impact.family == family);
         let lost: Vec<usize> = of_family().map(|impact| impact.lost).collect();
         let failed: Vec<usize> = of_family().map(|impact| impact.failed.len()).collect();
-        let cut: Vec<usize> = of_family().map(|impact| impact.reset.len()).collect();
+        let resets: Vec<usize> = of_family().map(|impact| impact.reset.len()).collect();
         println!(
             "    figure: {kind} {family}, per change: lost pings {lost:?}, failed connections {failed:?}, resets \
-             {cut:?}"
+             {resets:?}"
         );
     }
     for impact in impacts {

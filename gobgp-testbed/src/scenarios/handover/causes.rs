@@ -58,7 +58,7 @@ impl fmt::Display for Cause {
 
 fn hand_over_by_sigterm(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
     let leader = fixture.leader;
-    let impacts = fixture.move_by("SIGTERM", |fixture| stop(fixture, leader))?;
+    let impacts = fixture.move_by("SIGTERM", |fixture| terminate_leader(fixture, leader))?;
     fixture.start(leader)?;
     Ok(impacts)
 }
@@ -68,7 +68,7 @@ fn hand_over_by_drain(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> 
     let control = Control::of(fixture.cluster.site.node(leader)?);
     let impacts = fixture.move_by("drain", |_| control.drain())?;
 
-    expect_idle(fixture, leader, "drained")?;
+    expect_ineligible_follower(fixture, leader, "drained")?;
     run_command(fixture, leader, "undrain")?;
     Ok(impacts)
 }
@@ -82,7 +82,7 @@ fn hand_over_by_api_failure(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Imp
     })?;
 
     // The old leader is now a follower with an established session, but not a candidate.
-    expect_idle(fixture, leader, "unfit")?;
+    expect_ineligible_follower(fixture, leader, "unfit")?;
 
     let server = fixture.cluster.server(leader)?;
     server.restart()?;
@@ -91,7 +91,7 @@ fn hand_over_by_api_failure(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Imp
 }
 
 /// Sends SIGTERM and waits for a successful exit.
-fn stop(fixture: &HandoverFixture<'_>, leader: u8) -> Result<()> {
+fn terminate_leader(fixture: &HandoverFixture<'_>, leader: u8) -> Result<()> {
     let vipcast = fixture.vipcast(leader)?;
     let terminated = clock::now();
     vipcast.term()?;
@@ -113,7 +113,7 @@ fn run_command(fixture: &HandoverFixture<'_>, number: u8, subcommand: &str) -> R
 }
 
 /// Checks that the old leader is running with its session up, and reports why it is not a candidate.
-fn expect_idle(fixture: &HandoverFixture<'_>, old: u8, health: &str) -> Result<()> {
+fn expect_ineligible_follower(fixture: &HandoverFixture<'_>, old: u8, health: &str) -> Result<()> {
     wait_reported_health(fixture.cluster, old, health)?;
     fixture.vipcast(old)?.alive()?;
     fixture.router.wait_established(node_address(old), TIMEOUT)?;
@@ -130,9 +130,9 @@ fn wait_reported_health(cluster: &Cluster, number: u8, expected: &str) -> Result
 
         let annotations =
             ["vipcast.io/fitness", "vipcast.io/reason", "vipcast.io/instance"].map(|name| lease.annotation(name));
-        let [Some(reported), Some(reason), Some(instance)] = annotations else { bail!("got {annotations:?}") };
+        let [Some(health), Some(reason), Some(instance)] = annotations else { bail!("got {annotations:?}") };
 
-        let is_expected = reported == expected && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
+        let is_expected = health == expected && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
         ensure!(is_expected && lease.holder().is_empty(), "got {annotations:?}, held by {:?}", lease.holder());
         Ok(())
     })

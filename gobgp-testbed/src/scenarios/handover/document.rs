@@ -24,13 +24,19 @@ pub(super) struct Sample {
     pub(super) cause: String,
     pub(super) router: String,
     pub(super) family: String,
+    /// The number of the repetition, from 1.
     pub(super) run: u32,
+    /// The number of lost pings.
     pub(super) lost: usize,
+    /// The longest time without a ping reply.
     pub(super) outage: Duration,
+    /// The number of new connections attempted.
     pub(super) attempted: usize,
+    /// The attempts that did not connect.
     pub(super) failed: usize,
     /// Failed connections that the router rejected for lack of a route.
     pub(super) unreachable: usize,
+    /// The attempts that connected before the move and were reset by it.
     pub(super) reset: usize,
     /// How the busy persistent connection recovered.
     pub(super) busy: Option<Reconnect>,
@@ -38,6 +44,7 @@ pub(super) struct Sample {
     pub(super) idle: Option<Reconnect>,
 }
 
+/// Appends the table row that summarizes `samples`.
 fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
     let worst_lost = samples.iter().map(|sample| sample.lost).max().unwrap_or_default();
     let outage = samples.iter().map(|sample| sample.outage).max().unwrap_or_default();
@@ -47,25 +54,25 @@ fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
     let columns = [
         name.to_owned(),
         samples.len().to_string(),
-        format!("{} ({worst_lost})", total(samples, |sample| sample.lost)),
+        format!("{} ({worst_lost})", sum_of(samples, |sample| sample.lost)),
         millis(outage),
-        total(samples, |sample| sample.attempted).to_string(),
-        total(samples, |sample| sample.failed - sample.unreachable).to_string(),
-        total(samples, |sample| sample.unreachable).to_string(),
-        total(samples, |sample| sample.reset).to_string(),
-        spread(busy.iter().map(|reconnect| reconnect.reset_after).collect()),
-        spread(busy.iter().map(|reconnect| reconnect.back_after).collect()),
-        spread(idle.iter().map(|reconnect| reconnect.reset_after).collect()),
+        sum_of(samples, |sample| sample.attempted).to_string(),
+        sum_of(samples, |sample| sample.failed - sample.unreachable).to_string(),
+        sum_of(samples, |sample| sample.unreachable).to_string(),
+        sum_of(samples, |sample| sample.reset).to_string(),
+        median_and_worst(busy.iter().map(|reconnect| reconnect.reset_after).collect()),
+        median_and_worst(busy.iter().map(|reconnect| reconnect.back_after).collect()),
+        median_and_worst(idle.iter().map(|reconnect| reconnect.reset_after).collect()),
     ];
     let _ = writeln!(text, "| {} |", columns.join(" | "));
 }
 
-fn total(samples: &[&Sample], count: fn(&Sample) -> usize) -> usize {
+fn sum_of(samples: &[&Sample], count: fn(&Sample) -> usize) -> usize {
     samples.iter().map(|sample| count(sample)).sum()
 }
 
 /// Formats the upper median and the maximum.
-fn spread(mut times: Vec<Duration>) -> String {
+fn median_and_worst(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     match (times.get(times.len() / 2), times.last()) {
         (Some(median), Some(worst)) => format!("{} ({})", millis(*median), millis(*worst)),

@@ -22,7 +22,7 @@ use crate::scenarios::expect::{NetworkChange, print_timing};
 use crate::{clock, wait};
 
 /// The lease duration in [`Cluster::spec`].
-const LEASE: Duration = Duration::from_secs(5);
+const LEASE_DURATION: Duration = Duration::from_secs(5);
 /// The margin for a busy machine.
 const SLACK: Duration = Duration::from_secs(2);
 /// The annotation in which a leader names the successor that may take its Lease.
@@ -132,14 +132,14 @@ pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
 
     let from = clock::now();
     shut_down(fixture.vipcast(1)?)?;
-    fixture.cluster.wait_holder("n3", LEASE + TIMEOUT)?;
+    fixture.cluster.wait_holder("n3", LEASE_DURATION + TIMEOUT)?;
     fixture.traffic.wait_served(3, from)?;
     successor.wait_exit(TIMEOUT)?;
 
     let impacts = fixture.traffic.impact(from, clock::now())?;
     for impact in &impacts {
         println!("    figure: the successor dies: {}, outage {} ms", impact.family, impact.outage.as_millis());
-        timing!(impact.outage < LEASE + SLACK, "{}: the outage lasted {:?}", impact.family, impact.outage);
+        timing!(impact.outage < LEASE_DURATION + SLACK, "{}: the outage lasted {:?}", impact.family, impact.outage);
     }
     Ok(())
 }
@@ -160,9 +160,13 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
     let config =
         CandidateConfig { lease: "plndr-cp-lock", identity: "go", version: Version::Current, timing: Timing::FAST };
     let contender = Candidate::start(fixture.cluster.site.node(3)?, &kubeconfig, config)?;
-    fixture.cluster.wait_holder("go", LEASE + TIMEOUT)?;
-    let taken = lease(fixture.cluster)?;
-    ensure!(taken.annotation(OFFER) == Some(&offer), "client-go did not keep the offer: {:#}", taken.0);
+    fixture.cluster.wait_holder("go", LEASE_DURATION + TIMEOUT)?;
+    let client_go_lease = lease(fixture.cluster)?;
+    ensure!(
+        client_go_lease.annotation(OFFER) == Some(&offer),
+        "client-go did not keep the offer: {:#}",
+        client_go_lease.0
+    );
 
     // n2 now sees the offer, and must wait for client-go's lease to expire.
     fixture.cluster.site.lab.heal(&node, Net::Management, Cut::Both)?;
@@ -170,7 +174,7 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
     wait::holds("client-go's leadership", Duration::from_secs(3), || {
         let lease = lease(fixture.cluster)?;
         ensure!(
-            lease.holder() == "go" && lease.transitions() == taken.transitions(),
+            lease.holder() == "go" && lease.transitions() == client_go_lease.transitions(),
             "the Lease changed hands: {:#}",
             lease.0
         );
@@ -178,7 +182,7 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
     })?;
 
     contender.process().kill();
-    fixture.cluster.wait_holder("n2", LEASE + TIMEOUT).map(drop)
+    fixture.cluster.wait_holder("n2", LEASE_DURATION + TIMEOUT).map(drop)
 }
 
 /// Makes n1 offer its Lease to n2, and kills n1 before it can retract the offer. Returns the offer.
@@ -193,9 +197,9 @@ fn kill_leader_during_offer(fixture: &HandoverFixture<'_>) -> Result<String> {
         Ok(())
     })?;
 
-    let offered = lease(fixture.cluster)?;
-    let offer = offered.annotation(OFFER).context("the offer was retracted before the kill")?.to_owned();
-    ensure!(offered.holder() == "n1" && offer.contains(" n2/"), "no offer to n2 remains: {:#}", offered.0);
+    let final_lease = lease(fixture.cluster)?;
+    let offer = final_lease.annotation(OFFER).context("the offer was retracted before the kill")?.to_owned();
+    ensure!(final_lease.holder() == "n1" && offer.contains(" n2/"), "no offer to n2 remains: {:#}", final_lease.0);
     Ok(offer)
 }
 

@@ -20,15 +20,17 @@ use crate::{clock, wait};
 /// An idle connection must be reset within this time.
 const RESET_BOUND: Duration = Duration::from_secs(3);
 
-/// After three moves within 30 s, a leader keeps the lease for 10 s, healthy or not.
+/// The dwell time plus a margin: after three moves within 30 s, a leader keeps the lease for 10 s, healthy or not.
 const DWELL: Duration = Duration::from_secs(11);
 
 /// Three nodes behind one router, with client traffic.
 pub(super) struct HandoverFixture<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) router: Rc<Router>,
+    /// The latest process of each node, by node number.
     pub(super) vipcasts: BTreeMap<u8, Rc<Process>>,
     pub(super) traffic: Traffic,
+    /// The node that currently holds the lease.
     pub(super) leader: u8,
     /// Whether the measured processes use real-time scheduling.
     realtime: bool,
@@ -110,33 +112,35 @@ impl<'a> HandoverFixture<'a> {
         cause: &str,
         trigger: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<Vec<Impact>> {
-        let old = self.leader;
-        let before = self.cluster.lease()?.context("no Lease")?.transitions();
+        let old_leader = self.leader;
+        let transitions_before = self.cluster.lease()?.context("no Lease")?.transitions();
         let from = clock::now();
         trigger(self)?;
 
-        let successor = self.cluster.wait_holder_other_than(old, TIMEOUT)?;
+        // New traffic moves to the successor.
+        let successor = self.cluster.wait_holder_other_than(old_leader, TIMEOUT)?;
         wait_best(&self.router, successor)?;
         self.traffic.wait_served(successor, from)?;
 
-        let node = self.cluster.site.node(old)?;
+        // Unbinding the VIPs resets the established connections, which then reconnect to the successor.
+        let node = self.cluster.site.node(old_leader)?;
         wait::until("the old leader to unbind the VIPs", TIMEOUT, || {
             node.expect_unbound("lo", VIP.into())?;
             node.expect_unbound("lo", VIP6.into())
         })?;
 
-        let unbound = clock::now();
+        let unbound_at = clock::now();
         self.traffic.wait_persistent(successor, from, TIMEOUT)?;
-        let took = clock::since(unbound);
+        let took = clock::since(unbound_at);
         timing!(took < RESET_BOUND, "long-lived connections took {took:?} to reconnect");
 
         self.leader = successor;
         let transitions = self.cluster.lease()?.context("no Lease")?.transitions();
-        ensure!(transitions == before + 1, "the Lease changed hands {before} -> {transitions}");
+        ensure!(transitions == transitions_before + 1, "the Lease changed hands {transitions_before} -> {transitions}");
 
         let impacts = self.traffic.impact(from, clock::now())?;
         for impact in &impacts {
-            println!("    figure: {} by {cause}, n{old} to n{successor}: {impact}", self.router.kind());
+            println!("    figure: {} by {cause}, n{old_leader} to n{successor}: {impact}", self.router.kind());
         }
         Ok(impacts)
     }

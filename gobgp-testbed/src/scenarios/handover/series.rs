@@ -35,7 +35,7 @@ pub fn handovers(times: u32) -> Result<()> {
 
         // Each change yields one impact per address family.
         for (change, families) in (1..).zip(impacts.chunks(2)) {
-            samples.extend(families.iter().map(|impact| sample(ROUTER_ALONE, kind, change, impact)));
+            samples.extend(families.iter().map(|impact| to_sample(ROUTER_ALONE, kind, change, impact)));
         }
 
         cluster.reset()?;
@@ -46,7 +46,7 @@ pub fn handovers(times: u32) -> Result<()> {
         for run in 1..=times {
             for cause in Cause::ALL {
                 let impacts = cause.run(&mut fixture)?;
-                samples.extend(impacts.iter().map(|impact| sample(&cause.to_string(), kind, run, impact)));
+                samples.extend(impacts.iter().map(|impact| to_sample(&cause.to_string(), kind, run, impact)));
             }
             if times >= MIN_RUNS {
                 document::write(&description, &samples)?;
@@ -58,7 +58,7 @@ pub fn handovers(times: u32) -> Result<()> {
     Ok(())
 }
 
-fn sample(cause: &str, router: RouterKind, run: u32, impact: &Impact) -> Sample {
+fn to_sample(cause: &str, router: RouterKind, run: u32, impact: &Impact) -> Sample {
     Sample {
         cause: cause.to_owned(),
         router: router.to_string(),
@@ -76,7 +76,7 @@ fn sample(cause: &str, router: RouterKind, run: u32, impact: &Impact) -> Sample 
 }
 
 /// How long the client with this traffic pattern took to reconnect.
-fn reconnect_of(impact: &Impact, wanted: TrafficPattern) -> Option<Reconnect> {
-    let (_, reconnect) = impact.reconnects.iter().find(|(pattern, _)| *pattern == wanted)?;
+fn reconnect_of(impact: &Impact, traffic_pattern: TrafficPattern) -> Option<Reconnect> {
+    let (_, reconnect) = impact.reconnects.iter().find(|(pattern, _)| *pattern == traffic_pattern)?;
     Some(*reconnect)
 }

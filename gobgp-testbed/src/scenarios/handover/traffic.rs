@@ -31,7 +31,9 @@ pub(super) struct Traffic {
 struct FamilyTraffic {
     name: &'static str,
     probe: Probe,
+    /// Opens new connections at [`CONNECT_INTERVAL`].
     tcp_probe: TcpProbe,
+    /// One long-lived connection for each traffic pattern.
     persistent_clients: Vec<(TrafficPattern, PersistentClient)>,
 }
 
@@ -136,7 +138,7 @@ impl FamilyTraffic {
         let mut reconnects = Vec::new();
         for (pattern, persistent) in &self.persistent_clients {
             let Ok(changes) = persistent.changes() else { continue };
-            if let Some(reconnect) = downtime(&changes, from) {
+            if let Some(reconnect) = measure_reconnect(&changes, from) {
                 reconnects.push((*pattern, reconnect));
             }
         }
@@ -167,7 +169,7 @@ fn was_reset(attempt: &TcpAttempt) -> bool {
 }
 
 /// Measures the first reset of a persistent connection after `from`, and its final recovery.
-fn downtime(changes: &[ConnectionChange], from: Duration) -> Option<Reconnect> {
+fn measure_reconnect(changes: &[ConnectionChange], from: Duration) -> Option<Reconnect> {
     let reset_at = changes.iter().find_map(|change| match change {
         ConnectionChange::Lost(at, _) if *at >= from => Some(*at),
         ConnectionChange::Lost(..) | ConnectionChange::Connected(..) => None,
@@ -191,7 +193,8 @@ impl Impact {
     }
 }
 
-/// Whether the router had no route at that moment. The pattern omits the first letter, whose case varies.
+/// Whether the router had no route at that moment. The probe runs in a process of its own and reports errors only as
+/// text. The pattern omits the first letter of "unreachable", whose case varies.
 pub(super) fn is_unreachable(attempt: &TcpAttempt) -> bool {
     attempt.server.as_ref().is_err_and(|error| error.contains("nreachable"))
 }
@@ -233,9 +236,9 @@ mod tests {
         let connected = |millis, name: &str| ConnectionChange::Connected(at(millis), name.to_owned());
         let lost = |millis| ConnectionChange::Lost(at(millis), "reset".to_owned());
         let changes = [connected(10, "n1"), lost(110), connected(111, "n1"), lost(112), connected(115, "n2")];
-        assert_eq!(downtime(&changes, at(100)), Some(Reconnect { reset_after: at(10), back_after: at(5) }));
-        assert_eq!(downtime(&changes, at(112)), Some(Reconnect { reset_after: at(0), back_after: at(3) }));
-        assert_eq!(downtime(&changes, at(120)), None);
-        assert_eq!(downtime(&changes[..4], at(100)), None);
+        assert_eq!(measure_reconnect(&changes, at(100)), Some(Reconnect { reset_after: at(10), back_after: at(5) }));
+        assert_eq!(measure_reconnect(&changes, at(112)), Some(Reconnect { reset_after: at(0), back_after: at(3) }));
+        assert_eq!(measure_reconnect(&changes, at(120)), None);
+        assert_eq!(measure_reconnect(&changes[..4], at(100)), None);
     }
 }

@@ -26,11 +26,14 @@ const CHECK_ADDRESS: &str = "controlPlaneHealthCheckAddress";
 /// How long the health check's connection is observed.
 const OBSERVATION: Duration = Duration::from_secs(5);
 
+/// The connections that the checks of [`responses`] may open: the first, and replacements for those that time out.
+const MAX_CHECK_CONNECTIONS: usize = 6;
+
 /// The number of ASes in the path of an unhealthy node that fails open.
 const FAIL_OPEN_PATH_LENGTH: usize = 7;
 
 /// A configuration that checks the scenario's mock server once per second.
-fn checked_spec(site: &Site, number: u8, routers: &[&Router]) -> VipcastSpec {
+fn spec_with_mock_check(site: &Site, number: u8, routers: &[&Router]) -> VipcastSpec {
     let spec = site.spec(number, routers).flag(CHECK_ADDRESS, Healthz::url());
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
 }
@@ -40,7 +43,7 @@ pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
     let server = Healthz::start(&node, Response::Unhealthy)?;
-    let vipcast = site.vipcast(1, &checked_spec(site, 1, &[&bird]))?;
+    let vipcast = site.vipcast(1, &spec_with_mock_check(site, 1, &[&bird]))?;
     bird.wait_established(node_address(1), TIMEOUT)?;
     let log = vipcast.log().clone();
     vipcast.wait_log(
@@ -74,7 +77,10 @@ pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
     // One connection serves all checks, plus a new one after each check that timed out.
     let (connections, responses) = server.counts();
     println!("    figure: {responses} responses on {connections} connections");
-    ensure!(connections <= 2 + 4 && responses > 10, "{responses} responses on {connections} connections");
+    ensure!(
+        connections <= MAX_CHECK_CONNECTIONS && responses > 10,
+        "{responses} responses on {connections} connections"
+    );
     vipcast.alive()
 }
 
@@ -104,8 +110,8 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     let [n1_health, n2_health] = &servers;
     let peers: Vec<&Router> = routers.iter().map(|router| router.as_ref()).collect();
 
-    let n1 = site.vipcast(1, &checked_spec(site, 1, &peers))?;
-    let n2 = site.vipcast(2, &checked_spec(site, 2, &peers).switch("controlPlaneHealthCheckFailOpen"))?;
+    let n1 = site.vipcast(1, &spec_with_mock_check(site, 1, &peers))?;
+    let n2 = site.vipcast(2, &spec_with_mock_check(site, 2, &peers).switch("controlPlaneHealthCheckFailOpen"))?;
     for router in routers {
         wait_equal(router, &[1, 2])?;
     }
@@ -114,13 +120,13 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     n2_health.set(Response::Unhealthy)?;
     for router in routers {
         let healthy = BgpPath { best: true, ..external(node_address(1), None) };
-        wait_paths(router, PREFIX, &[healthy, BgpPath { best: false, ..last_resort(2) }])?;
+        wait_paths(router, PREFIX, &[healthy, BgpPath { best: false, ..fail_open_path(2) }])?;
     }
 
     // Both nodes are unhealthy: n1 withdraws its route, and only the fail-open route remains.
     n1_health.set(Response::Unhealthy)?;
     for router in routers {
-        wait_paths(router, PREFIX, &[BgpPath { best: true, ..last_resort(2) }])?;
+        wait_paths(router, PREFIX, &[BgpPath { best: true, ..fail_open_path(2) }])?;
     }
     site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
     site.node(2)?.expect_bound(LO, VIP_ADDRESS)?;
@@ -138,7 +144,7 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
 }
 
 /// The route of an unhealthy node that fails open, with a longer AS path and the highest MED.
-fn last_resort(number: u8) -> BgpPath {
+fn fail_open_path(number: u8) -> BgpPath {
     let as_path = vec![NODE_AS; FAIL_OPEN_PATH_LENGTH];
     BgpPath { as_path, ..external(node_address(number), Some(u32::MAX)) }
 }
@@ -187,6 +193,7 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
 /// Checks that successful health checks open no new connections.
 fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
+    // The counter `made` counts new connections to the API server, and `used` the segments that carry a request.
     let _rules = NetworkChange::table(
         node,
         &format!(
@@ -198,8 +205,8 @@ fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
 
     let min_requests = OBSERVATION.as_secs() - 1;
     wait::until("several health checks", TIMEOUT, || {
-        let used = counted_packets(node, "scenario", "used")?;
-        ensure!(used >= min_requests, "{used} requests");
+        let requests = counted_packets(node, "scenario", "used")?;
+        ensure!(requests >= min_requests, "{requests} requests");
         Ok(())
     })?;
 
@@ -215,10 +222,10 @@ fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
 /// A certificate that cannot be verified is logged as an error, and the node advertises nothing.
 pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let unknown = Pki::create(&cluster.site.lab.run.dir().join("stranger"))?;
+    let unrelated_pki = Pki::create(&cluster.site.lab.run.dir().join("stranger"))?;
     let valid = with_own_check(cluster, 1, &[&bird])?;
     let without_kubeconfig = valid.clone().flag("k8sConfigPath", "/nowhere/admin.conf");
-    let wrong_ca = valid.clone().flag("controlPlaneHealthCheckCAPath", unknown.ca.display());
+    let wrong_ca = valid.clone().flag("controlPlaneHealthCheckCAPath", unrelated_pki.ca.display());
     let wrong_name = valid.flag("controlPlaneHealthCheckServerName", "other.example");
     let cases = [
         (wrong_ca, vec!["invalid peer certificate: ", "CAPath"]),

@@ -31,17 +31,19 @@ pub(in crate::scenarios) fn with_credentials(cluster: &mut Cluster) -> Result<()
         .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let authenticated =
         json!([{"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": "system:authenticated"}]);
-    let before = set_subjects(cluster, &authenticated, "false")?;
+    let original_subjects = set_subjects(cluster, &authenticated, "false")?;
 
     let server = cluster.server(1)?;
-    let outcome = server.run_with(&["--anonymous-auth=false"]).and_then(|()| check_nodes(cluster, &bird));
+    let outcome =
+        server.run_with(&["--anonymous-auth=false"]).and_then(|()| expect_credentials_required(cluster, &bird));
 
     // Restore the binding for later scenarios.
-    set_subjects(cluster, &before, "true")?;
+    set_subjects(cluster, &original_subjects, "true")?;
     outcome
 }
 
-fn check_nodes(cluster: &mut Cluster, bird: &Router) -> Result<()> {
+/// n1 and n2 advertise only if their health check has the kubeconfig's credentials.
+fn expect_credentials_required(cluster: &mut Cluster, bird: &Router) -> Result<()> {
     for (number, code) in [(1, "401"), (2, "403")] {
         wait_anonymous_status(cluster, number, code)?;
 
@@ -82,10 +84,10 @@ fn set_subjects(cluster: &Cluster, subjects: &Value, autoupdate: &str) -> Result
     ensure!(code == 200, "GET {BINDING}: {code} {binding}");
 
     let current = binding.pointer_mut("/subjects").context("no subjects")?;
-    let before = std::mem::replace(current, subjects.clone());
+    let original_subjects = std::mem::replace(current, subjects.clone());
     *binding.pointer_mut(AUTOUPDATE).context("no autoupdate")? = json!(autoupdate);
 
     let (code, body) = api.request("PUT", BINDING, Some(&binding))?;
     ensure!(code == 200, "PUT {BINDING}: {code} {body}");
-    Ok(before)
+    Ok(original_subjects)
 }

@@ -80,7 +80,8 @@ fn expect_no_warning(vipcast: &Process) -> Result<()> {
     Ok(())
 }
 
-/// The client certificate has no extensions, so OpenSSL before 3.2 issues it as X.509 v1.
+/// Creates a P-521 CA with a server and a client certificate in `dir`, and a bundle of that CA and the cluster's. The
+/// client certificate has no extensions, so OpenSSL before 3.2 issues it as X.509 v1.
 fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
     fs::create_dir_all(dir)?;
     fs::write(dir.join("server.ext"), "subjectAltName=DNS:kubernetes")?;
@@ -102,7 +103,7 @@ fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the only address at which n1's API server now listens.
+/// Restarts n1's API server with the certificates in `dir`. Returns the only address at which it now listens.
 fn restart_api_server(cluster: &mut Cluster, dir: &Path) -> Result<String> {
     let ip = management_address(1);
     let dir = dir.display();

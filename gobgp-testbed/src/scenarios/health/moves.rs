@@ -106,9 +106,9 @@ impl Fixture {
         Ok(cluster.api(2)?.lease()?.context("there is no Lease")?.transitions())
     }
 
-    /// Checks that clients saw no outage since `start`. Prints the moves since the lease had `before` transitions.
-    fn expect_undisturbed(&self, cluster: &Cluster, start: Duration, before: u64) -> Result<()> {
-        let moves = Self::moves(cluster)?.saturating_sub(before);
+    /// Checks that clients saw no outage since `start`. Prints how often the lease has moved beyond `moves_before`.
+    fn expect_undisturbed(&self, cluster: &Cluster, start: Duration, moves_before: u64) -> Result<()> {
+        let moves = Self::moves(cluster)?.saturating_sub(moves_before);
         let outage = self.probe.longest_gap(start, clock::now())?;
         println!("    figure: {moves} moves in {FLAPPING:?}, longest outage {outage:.2?}");
         timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
@@ -165,45 +165,46 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
 pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
     let servers = start_health_servers(cluster, Response::Healthy)?;
     let fixture = fixture(cluster, with_mock_check)?;
-    let before = Fixture::moves(cluster)?;
+    let moves_before = Fixture::moves(cluster)?;
     let leader_health = servers.first().context("no server")?;
     leader_health.set(Response::Flapping)?;
 
     let start = clock::now();
     wait::holds("at most one move", FLAPPING, || {
-        let moves = Fixture::moves(cluster)?.saturating_sub(before);
+        let moves = Fixture::moves(cluster)?.saturating_sub(moves_before);
         ensure!(moves <= 1, "{moves} moves after {:?}", clock::since(start));
         Ok(())
     })?;
-    fixture.expect_undisturbed(cluster, start, before)
+    fixture.expect_undisturbed(cluster, start, moves_before)
 }
 
 /// The health checks of all nodes fail half of the time.
 pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
     let servers = start_health_servers(cluster, Response::Healthy)?;
     let fixture = fixture(cluster, with_mock_check)?;
-    let before = Fixture::moves(cluster)?;
+    let moves_before = Fixture::moves(cluster)?;
     let start = clock::now();
     for server in &servers {
         server.set(Response::Flapping)?;
     }
     wait::holds("no more moves than the dwell time allows", FLAPPING, || {
-        let moves = Fixture::moves(cluster)?.saturating_sub(before);
+        let moves = Fixture::moves(cluster)?.saturating_sub(moves_before);
         let allowed = UNDAMPED_MOVES + clock::since(start).as_secs() / DWELL.as_secs();
         ensure!(moves <= allowed, "{moves} moves after {:?}", clock::since(start));
         Ok(())
     })?;
-    fixture.expect_undisturbed(cluster, start, before)
+    fixture.expect_undisturbed(cluster, start, moves_before)
 }
 
 /// If no node is healthy, the leader keeps the lease.
 pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
     let servers = start_health_servers(cluster, Response::Healthy)?;
     let fixture = fixture(cluster, with_mock_check)?;
-    let before = Fixture::moves(cluster)?;
+    let moves_before = Fixture::moves(cluster)?;
 
     // The leader fails last, because it would hand over while another node is healthy.
     let start = clock::now();
+    // The indices are those of n2, n3 and n1.
     for index in [1, 2, 0] {
         servers.get(index).context("no server")?.set(Response::Unhealthy)?;
         let vipcast = fixture.vipcasts.get(index).context("no vipcast")?;
@@ -217,7 +218,7 @@ pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
     // The first node to recover takes over.
     servers.get(2).context("no server")?.set(Response::Healthy)?;
     let leader = fixture.wait_moved(cluster)?;
-    ensure!(leader == 3 && Fixture::moves(cluster)? == before + 1, "n{leader} leads");
+    ensure!(leader == 3 && Fixture::moves(cluster)? == moves_before + 1, "n{leader} leads");
 
     let outage = fixture.probe.longest_gap(start, clock::now())?;
     println!("    figure: longest outage: {outage:.2?}");
@@ -225,6 +226,7 @@ pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Makes a node check its mock health endpoint once per second.
 fn with_mock_check(spec: VipcastSpec) -> VipcastSpec {
     let spec = spec.flag("controlPlaneHealthCheckAddress", Healthz::url());
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)

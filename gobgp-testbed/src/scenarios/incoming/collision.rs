@@ -16,16 +16,16 @@ use crate::wait;
 /// Number of collisions. Each side has the higher BGP Identifier in half of them.
 const ROUNDS: u32 = 10;
 /// Routers that keep connecting while an incoming connection is in progress.
-const COLLIDING: [RouterKind; 2] = [RouterKind::Bird, RouterKind::Frr];
+const ROUTER_KINDS: [RouterKind; 2] = [RouterKind::Bird, RouterKind::Frr];
 
 /// The direction of a connection, as vipcast logs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Side {
+enum Direction {
     Outgoing,
     Incoming,
 }
 
-impl Side {
+impl Direction {
     fn of(line: &str) -> Option<Self> {
         if line.contains("connection=\"outgoing\"") {
             Some(Self::Outgoing)
@@ -47,14 +47,14 @@ enum Resolution {
 /// Both ends connect simultaneously. Each round must leave one session, on the connection that RFC 4271 selects.
 pub(super) fn run(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
-    for kind in COLLIDING {
+    for kind in ROUTER_KINDS {
         routers.push(site.router(kind, active_conf(kind))?);
     }
 
     let mut by_identifier = 0;
     let mut by_session = 0;
     for round in 0..ROUNDS {
-        let preferred = if round % 2 == 0 { Side::Outgoing } else { Side::Incoming };
+        let preferred = if round % 2 == 0 { Direction::Outgoing } else { Direction::Incoming };
         for resolution in collide(site, &routers, preferred).with_context(|| format!("in round {round}"))? {
             match resolution {
                 Resolution::ByIdentifier => by_identifier += 1,
@@ -69,9 +69,9 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 }
 
 /// Starts vipcast with a BGP Identifier that favors the `preferred` connection, and makes it collide with each router.
-fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<Vec<Resolution>> {
+fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Direction) -> Result<Vec<Resolution>> {
     // The connection from the higher Identifier wins. The routers have 10.77.0.2 and 10.77.0.3.
-    let id = if preferred == Side::Outgoing { "10.77.0.11" } else { "10.1.0.11" };
+    let id = if preferred == Direction::Outgoing { "10.77.0.11" } else { "10.1.0.11" };
     let node = site.node(1)?.clone();
 
     // Let TCP handshakes complete but drop all payload, so that both connections reach OpenSent.
@@ -83,7 +83,7 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
     });
     let drop_payload = NetworkChange::table(&node, &chains.join("; "))?;
 
-    let vipcast = site.vipcast(1, &spec(site, &COLLIDING, "", "*;connect=both").flag("bgpRouterID", id))?;
+    let vipcast = site.vipcast(1, &spec(site, &ROUTER_KINDS, "", "*;connect=both").flag("bgpRouterID", id))?;
     let sessions: Vec<SessionWatch<'_>> =
         routers.iter().map(|router| SessionWatch::from_start(&vipcast, router.kind().address())).collect();
     for session in &sessions {
@@ -113,25 +113,29 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
 
 /// Checks the state changes against RFC 4271: the preferred connection survives, unless the other was already
 /// established when the OPEN arrived.
-fn check_collision(changes: &[String], preferred: Side) -> Result<Resolution> {
-    let mut up = vec![Side::Outgoing, Side::Incoming];
-    up.retain(|side| {
-        let last_change = changes.iter().rfind(|line| Side::of(line) == Some(*side));
+fn check_collision(changes: &[String], preferred: Direction) -> Result<Resolution> {
+    let mut established = vec![Direction::Outgoing, Direction::Incoming];
+    established.retain(|direction| {
+        let last_change = changes.iter().rfind(|line| Direction::of(line) == Some(*direction));
         last_change.is_some_and(|line| line.contains("to=Established"))
     });
-    let &[kept] = up.as_slice() else { bail!("expected one established connection, got {up:?}: {changes:#?}") };
-    if kept == preferred {
+    let &[survivor] = established.as_slice() else {
+        bail!("expected one established connection, got {established:?}: {changes:#?}")
+    };
+    if survivor == preferred {
         return Ok(Resolution::ByIdentifier);
     }
 
-    let was_up = position(changes, kept, "to=Established") < position(changes, preferred, "from=OpenSent");
-    ensure!(was_up, "the connection preferred by BGP Identifier was not kept: {changes:#?}");
+    // The other connection may survive only if it was established before the preferred one left OpenSent.
+    let was_established_first = first_change_index(changes, survivor, "to=Established")
+        < first_change_index(changes, preferred, "from=OpenSent");
+    ensure!(was_established_first, "the connection preferred by BGP Identifier was not kept: {changes:#?}");
     Ok(Resolution::ByEstablishedSession)
 }
 
 /// The index of the connection's first state change that contains `fragment`.
-fn position(changes: &[String], side: Side, fragment: &str) -> Option<usize> {
-    changes.iter().position(|line| Side::of(line) == Some(side) && line.contains(fragment))
+fn first_change_index(changes: &[String], direction: Direction, fragment: &str) -> Option<usize> {
+    changes.iter().position(|line| Direction::of(line) == Some(direction) && line.contains(fragment))
 }
 
 /// Waits until exactly one TCP connection with the router is left on the node.

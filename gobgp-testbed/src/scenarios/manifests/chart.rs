@@ -78,7 +78,7 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
 /// No pod is scheduled where it could never become ready, and no probe kills one that waits for its configuration.
 fn check_scheduling(host: &Host, chart: &Path) -> Result<()> {
     let liveness = format!("{CONTAINER}/livenessProbe");
-    let command = format!("{liveness}/exec");
+    let liveness_command = format!("{liveness}/exec");
     let expect_present = |values: &str, field: &str| {
         ensure!(daemon_set_field(host, chart, values, field)?.is_some(), "with {values}, {field} is missing");
         Ok(())
@@ -89,8 +89,8 @@ fn check_scheduling(host: &Host, chart: &Path) -> Result<()> {
         Ok(())
     };
 
-    expect_present("livenessProbe.periodSeconds=5", &command)?;
-    expect_absent("livenessProbe.httpGet.port=2112", &command)?;
+    expect_present("livenessProbe.periodSeconds=5", &liveness_command)?;
+    expect_absent("livenessProbe.httpGet.port=2112", &liveness_command)?;
 
     expect_present(r"config.vips={192.0.2.75},config.services=null,nodeSelector.kubernetes\.io/os=linux", AFFINITY)?;
     expect_present("config.vips={192.0.2.75},config.services=null", AFFINITY)?;
@@ -136,10 +136,10 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
         );
     }
 
-    let granted = cluster_rules(&objects)?;
+    let chart_rules = cluster_rules(&objects)?;
     let mut missing = cluster_rules(&generated)?;
     // The chart's rule for Nodes also has `patch`.
-    missing.retain(|rule| !granted.contains(rule) && rule.get("resources") != Some(&json!(["nodes"])));
+    missing.retain(|rule| !chart_rules.contains(rule) && rule.get("resources") != Some(&json!(["nodes"])));
     ensure!(missing.is_empty(), "the chart's ClusterRole lacks {missing:?}");
 
     let config = find_kind(&objects, "ConfigMap")?.pointer("/data/config.yaml").and_then(Value::as_str);

@@ -84,7 +84,8 @@ pub(super) fn generated(cluster: &mut Cluster) -> Result<()> {
     let mut pods = Vec::new();
     for number in 1..=3 {
         let kubelet = kubelet(cluster, number)?;
-        let error_text = kubelet.start(&manifest).err().map(|error| error.to_string()).unwrap_or_default();
+        let start_error = kubelet.start(&manifest).err();
+        let error_text = start_error.map(|error| error.to_string()).unwrap_or_default();
         ensure!(error_text.contains("is not a directory"), "the pod started without its secrets: {error_text:?}");
         kubelet.write(SECRET_FILE, &format!("{PASSWORD}\n"))?;
         let process = kubelet.start(&manifest)?;
@@ -139,8 +140,11 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
 /// `/kube-vip`.
 fn check_inside_pod(kubelet: &Kubelet, process: &Process) -> Result<()> {
     let args = ["--bgp", "--leaderElection", "--interface=lo", "--address=10.88.0.40", "--bgppeers=10.77.0.1:65001"];
-    let output = kubelet.exec(process, &[&["/vipcast", "check"][..], &args].concat());
-    let output = output.err().context("the check did not warn about the running vipcast")?.to_string();
+    let command = [&["/vipcast", "check"][..], &args].concat();
+
+    // A warning makes the command fail, and the error carries its output.
+    let result = kubelet.exec(process, &command);
+    let output = result.err().context("the check did not warn about the running vipcast")?.to_string();
     ensure!(output.contains("has a session with the running vipcast"), "the output is {output}");
     Ok(())
 }

@@ -48,7 +48,7 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
     for file in PAST_VERSIONS {
         let text = fs::read_to_string(golden(&format!("inputs/{file}.yaml")))?;
         let object = documents(&text)?.into_iter().next().context("an empty file")?;
-        let kubelet = node(cluster, &text)?;
+        let kubelet = prepare_node(cluster, &text)?;
         let process = kubelet.start(&object).with_context(|| file.to_owned())?;
         let outcome = expect_announced_until_exit(cluster, &text, &process, &gobgpd, &bird);
         outcome.with_context(|| format!("{file}:\n{}", process.output()))?;
@@ -69,6 +69,7 @@ fn expect_announced_until_exit(
     gobgpd: &Router,
     bird: &Router,
 ) -> Result<()> {
+    // The golden inputs use the LAN's VIP only with ARP, and the password only for their session with BIRD.
     let uses_arp = manifest.contains(&lan::vip().to_string());
     if uses_arp {
         process.wait_log(&event("garp_sent"), TIMEOUT)?;
@@ -85,10 +86,10 @@ fn expect_announced_until_exit(
 }
 
 /// Prepares node 1 with the files that the manifest mounts, or with a service account if it mounts no kubeconfig.
-fn node(cluster: &Cluster, text: &str) -> Result<Kubelet> {
+fn prepare_node(cluster: &Cluster, manifest: &str) -> Result<Kubelet> {
     let kubelet = kubelet(cluster, 1)?;
     kubelet.write("/etc/kube-vip/config.yaml", &fs::read_to_string(golden("inputs/0.1-config.yaml"))?)?;
-    if text.contains("admin.conf") {
+    if manifest.contains("admin.conf") {
         return Ok(kubelet);
     }
 

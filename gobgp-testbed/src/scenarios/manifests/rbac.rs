@@ -18,7 +18,7 @@ use crate::site::PREFIX;
 use crate::wait;
 
 /// Appears in vipcast's log when the API server denies a request.
-const DENIED: &str = "(403 ";
+const DENIAL_MARKER: &str = "(403 ";
 /// Long enough for every kind of request to be made.
 const ALL_REQUESTS_SENT: Duration = Duration::from_secs(5);
 
@@ -86,7 +86,7 @@ fn create_node(api: &Api, number: u8) -> Result<()> {
 }
 
 /// Starts the DaemonSet's pod on a node with the given service account and lease name.
-fn start(cluster: &Cluster, number: u8, user: &str, lease: &str) -> Result<Process> {
+fn start_pod(cluster: &Cluster, number: u8, user: &str, lease: &str) -> Result<Process> {
     let (yaml, _) = run(
         &cluster.site.lab.ops,
         &[
@@ -116,21 +116,21 @@ fn start(cluster: &Cluster, number: u8, user: &str, lease: &str) -> Result<Proce
 /// Elects a leader and hands over on a cordon. No request may be denied.
 fn expect_sufficient(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let nodes =
-        (1..=3).map(|number| start(cluster, number, "kube-vip", "plndr-cp-lock")).collect::<Result<Vec<_>>>()?;
+    let pods =
+        (1..=3).map(|number| start_pod(cluster, number, "kube-vip", "plndr-cp-lock")).collect::<Result<Vec<_>>>()?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
-    let process = nodes.get(usize::from(leader) - 1).context("no such node")?;
+    let process = pods.get(usize::from(leader) - 1).context("no such node")?;
     process.wait_log(&event("candidates_changed"), TIMEOUT)?;
 
     let cordon = json!([{"op": "add", "path": "/spec/unschedulable", "value": true}]);
     cluster.api(1)?.patch(&format!("/api/v1/nodes/n{leader}"), &cordon)?;
-    let next = cluster.wait_holder_other_than(leader, TIMEOUT)?;
-    gobgpd.wait_best(PREFIX, node_address(next), TIMEOUT)?;
+    let successor = cluster.wait_holder_other_than(leader, TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(successor), TIMEOUT)?;
 
     wait::holds("nothing is refused", ALL_REQUESTS_SENT, || {
-        let refused = nodes.iter().map(Process::output).find(|output| output.contains(DENIED));
-        ensure!(refused.is_none(), "a request was denied:\n{}", refused.unwrap_or_default());
+        let log_with_denial = pods.iter().map(Process::output).find(|output| output.contains(DENIAL_MARKER));
+        ensure!(log_with_denial.is_none(), "a request was denied:\n{}", log_with_denial.unwrap_or_default());
         Ok(())
     })
 }
@@ -139,18 +139,19 @@ fn expect_sufficient(cluster: &mut Cluster) -> Result<()> {
 fn expect_minimal(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> {
     let mut permissions = list_permissions(role)?;
 
-    // Granted so that a rollback works: earlier releases read their Node before watching it.
+    // This version never reads its Node. The role allows it so that a rollback works: earlier releases read their Node
+    // before watching it.
     permissions.retain(|permission| permission.denial != "cannot get resource \"nodes\"");
     for (index, permission) in permissions.iter().enumerate() {
         grant_without(api, role, permission, &format!("minus-{index}"))?;
     }
 
     // Each of the three nodes tests one permission at a time.
-    for (batch, permissions) in permissions.chunks(3).enumerate() {
+    for (batch_index, batch) in permissions.chunks(3).enumerate() {
         let mut running = Vec::new();
-        for ((index, permission), number) in permissions.iter().enumerate().zip(1..) {
-            let user = format!("minus-{}", batch * 3 + index);
-            running.push((permission, start(cluster, number, &user, &user)?));
+        for ((index, permission), number) in batch.iter().enumerate().zip(1..) {
+            let user = format!("minus-{}", batch_index * 3 + index);
+            running.push((permission, start_pod(cluster, number, &user, &user)?));
         }
         for (permission, process) in &running {
             wait::until(&format!("vipcast to log {}", permission.denial), TIMEOUT, || {
@@ -191,8 +192,8 @@ fn grant_without(api: &Api, role: &Value, permission: &Permission, user: &str) -
     let mut role = role.clone();
     *role.pointer_mut("/metadata/name").context("no name")? = user.into();
     let rules = role.get_mut("rules").and_then(Value::as_array_mut).context("no rules")?;
-    let verbs = rules.get_mut(permission.rule).and_then(|rule| rule.get_mut("verbs")).and_then(Value::as_array_mut);
-    let verbs = verbs.context("no verbs")?;
+    let verbs_field = rules.get_mut(permission.rule).and_then(|rule| rule.get_mut("verbs"));
+    let verbs = verbs_field.and_then(Value::as_array_mut).context("no verbs")?;
     verbs.remove(permission.verb);
     if verbs.is_empty() {
         rules.remove(permission.rule);

@@ -35,13 +35,10 @@ pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
             continue;
         }
         let file = path.display().to_string();
-        for object in documents(&fs::read_to_string(&path)?).with_context(|| file.clone())? {
-            let (code, response) = api.request("POST", &format!("{}{DRY_RUN}", collection(&object)?), Some(&object))?;
-
-            // The lab already has kube-vip's account and role.
-            let is_account = name(&object) == "kube-vip" && object.get("kind") == Some(&"ServiceAccount".into());
-            let already_exists = code == CONFLICT && (is_account || name(&object).starts_with("system:kube-vip"));
-            ensure!(code == CREATED || already_exists, "{file}: the API server answered {code} {response}");
+        let yaml = fs::read_to_string(&path)?;
+        let objects = documents(&yaml).with_context(|| file.clone())?;
+        for object in objects {
+            expect_accepted(&api, &file, &object, is_kube_vip_rbac)?;
             count += 1;
         }
     }
@@ -57,37 +54,60 @@ pub(super) fn packages(cluster: &mut Cluster) -> Result<()> {
     make_account(&api, "kube-vip")?;
     let node = cluster.site.node(1)?;
     let directory = chart::docs("kustomize").display().to_string();
-    let base = documents(&node.exec(paths::cached("kustomize")?, &["build", &directory])?)?;
+    let yaml = node.exec(paths::cached("kustomize")?, &["build", &directory])?;
+    let base = documents(&yaml)?;
     chart::check(node, &base)?;
 
     let rendered = chart::render(node, &chart::docs("chart"), chart::ALL_VALUES)?;
     for (program, objects) in [("kustomize", base), ("helm", rendered)] {
         // The API server lacks the types of the Prometheus Operator.
         for object in objects.iter().filter(|object| object.get("kind") != Some(&"PodMonitor".into())) {
-            let (code, response) = api.request("POST", &format!("{}{DRY_RUN}", collection(object)?), Some(object))?;
-            let already_exists = code == CONFLICT && name(object).contains("kube-");
-            ensure!(code == CREATED || already_exists, "{program}: the API server answered {code} {response}");
+            expect_accepted(&api, program, object, has_kube_vip_name)?;
         }
         println!("    figure: {} objects of {program}", objects.len());
     }
     Ok(())
 }
 
-/// Checks the status code for replacing a kube-vip DaemonSet with vipcast's.
-fn expect_replacement(api: &Api, fixture: &str, expected: u16) -> Result<()> {
-    let read = |path: &str| -> Result<Value> {
-        documents(&fs::read_to_string(golden(path))?)?.into_iter().next().context("an empty file")
-    };
-    let old = read(&format!("inputs/{fixture}.yaml"))?;
-    let object_path = format!("{}/{}", collection(&old)?, name(&old));
-    api.delete(&object_path)?;
-    let (code, response) = api.request("POST", &collection(&old)?, Some(&old))?;
-    ensure!(code == CREATED, "{fixture}: the API server answered {code} {response}");
+/// Creates `object` in a dry run, and fails if the API server rejects it. A conflict is tolerated for the objects that
+/// `may_exist` selects. `source` names the file or program that the object came from.
+fn expect_accepted(api: &Api, source: &str, object: &Value, may_exist: fn(&Value) -> bool) -> Result<()> {
+    let path = format!("{}{DRY_RUN}", collection(object)?);
+    let (code, response) = api.request("POST", &path, Some(object))?;
+    let already_exists = code == CONFLICT && may_exist(object);
+    ensure!(code == CREATED || already_exists, "{source}: the API server answered {code} {response}");
+    Ok(())
+}
 
-    let (code, response) =
-        api.request("PUT", &format!("{object_path}{DRY_RUN}"), Some(&read("manifests/daemonset.yaml")?))?;
+/// Whether this is kube-vip's account, role or role binding, which the lab already has.
+fn is_kube_vip_rbac(object: &Value) -> bool {
+    let is_account = name(object) == "kube-vip" && object.get("kind") == Some(&"ServiceAccount".into());
+    is_account || name(object).starts_with("system:kube-vip")
+}
+
+/// Whether an object has one of kube-vip's names. The packages keep those names, so the lab may already have it.
+fn has_kube_vip_name(object: &Value) -> bool {
+    name(object).contains("kube-")
+}
+
+/// Returns the first object in a golden file.
+fn read_golden_object(path: &str) -> Result<Value> {
+    let yaml = fs::read_to_string(golden(path))?;
+    documents(&yaml)?.into_iter().next().context("an empty file")
+}
+
+/// Creates the kube-vip DaemonSet of a golden input, and checks the status code for replacing it with vipcast's.
+fn expect_replacement(api: &Api, input: &str, expected: u16) -> Result<()> {
+    let original = read_golden_object(&format!("inputs/{input}.yaml"))?;
+    let object_path = format!("{}/{}", collection(&original)?, name(&original));
     api.delete(&object_path)?;
-    ensure!(code == expected, "replacing {fixture}: {code} {response}");
+    let (code, response) = api.request("POST", &collection(&original)?, Some(&original))?;
+    ensure!(code == CREATED, "{input}: the API server answered {code} {response}");
+
+    let replacement = read_golden_object("manifests/daemonset.yaml")?;
+    let (code, response) = api.request("PUT", &format!("{object_path}{DRY_RUN}"), Some(&replacement))?;
+    api.delete(&object_path)?;
+    ensure!(code == expected, "replacing {input}: {code} {response}");
     ensure!(
         code == OK || response.to_string().contains("field is immutable"),
         "rejected for another reason: {response}"

@@ -28,7 +28,7 @@ use crate::{clock, wait};
 /// Interval between TCP connections through the load balancer on the VIP.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
 /// The name that the backend server responds with.
-const SERVER: &str = "neighbour";
+const BACKEND_NAME: &str = "neighbour";
 /// Margin for a loaded machine, included in each of the following bounds.
 const MARGIN_MS: u64 = 550;
 /// Bound when all members start.
@@ -41,18 +41,22 @@ const MAX_FAILOVER_OUTAGE: Duration = Duration::from_millis(950 + MARGIN_MS);
 const MAX_EXPIRY_OUTAGE: Duration = Duration::from_millis(2100 + MARGIN_MS);
 /// The restart delay of the systemd unit in docs/examples.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
-/// Bound when a majority is killed and restarted. It abstains for one lease duration. If the leader died between the
-/// two phases of a renewal, the surviving member learns of that renewal only then, and waits for it to expire.
+/// Bound when a majority is killed and restarted. The restarted members abstain for one lease duration. If the leader
+/// died in the middle of a renewal, the surviving member learns of that renewal only afterwards, and waits a second
+/// lease duration for it to expire.
 const MAX_MAJORITY_RESTART_OUTAGE: Duration = Duration::from_millis(500 + 2 * 2100 + 500 + MARGIN_MS);
 /// How long members that have lost their state get to elect a leader, before the outage is measured.
 const REELECTION_TIME: Duration = Duration::from_secs(4);
+
+/// A number that no node has. As the former leader, it lets a reply from any node count.
+const NO_NODE: u8 = 0;
 
 /// Three members, and a neighbor that pings the VIP and connects through their load balancer.
 struct Fixture {
     /// The latest process of each member, in order.
     processes: Vec<Rc<Process>>,
     tcp_probe: TcpProbe,
-    _server: Process,
+    _backend: Process,
     probe: Probe,
 }
 
@@ -63,14 +67,14 @@ pub(super) fn three_members(site: &mut Site) -> Result<()> {
     let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
 
     // The same host runs the client and the backend server.
-    let server = serve(&neighbor, SERVER)?;
+    let server = serve(&neighbor, BACKEND_NAME)?;
     let tcp_probe = TcpProbe::start(&neighbor, vip(), CONNECT_INTERVAL)?;
 
     // Best effort: without real-time priority the probe is only less punctual.
     let _ = tcp_probe.set_realtime();
     let started = clock::now();
     let processes = (1..=3).map(|number| start_member(site, number)).collect::<Result<Vec<_>>>()?;
-    let mut fixture = Fixture { processes, tcp_probe, _server: server, probe };
+    let mut fixture = Fixture { processes, tcp_probe, _backend: server, probe };
 
     // The preferred member leads regardless of the start order.
     let first_reply = fixture.probe.wait_reply(PREFERRED, started, TIMEOUT)?;
@@ -195,8 +199,7 @@ impl Fixture {
         wait_no_owner(&site.lab.nodes)?;
         site.lab.heal_all()?;
 
-        // No node has the number 0, so any responder counts.
-        wait_other_responder(&self.probe, 0, clock::now())
+        wait_other_responder(&self.probe, NO_NODE, clock::now())
     }
 
     /// The leader is killed and restarted as systemd would.
@@ -268,9 +271,9 @@ impl Fixture {
         site.lab.nodes.iter().try_for_each(wait_ready)?;
         let process = self.process(leader)?;
         wait::until("the leader to see two healthy candidates", TIMEOUT * 4, || {
-            let known = process.candidates();
-            let sees_all = (1..=3).all(|number| number == leader || known.contains(&format!("n{number}")));
-            ensure!(sees_all, "the candidates are {known:?}");
+            let candidates = process.candidates();
+            let sees_all = (1..=3).all(|number| number == leader || candidates.contains(&format!("n{number}")));
+            ensure!(sees_all, "the candidates are {candidates:?}");
             Ok(())
         })
     }
@@ -284,7 +287,7 @@ impl Fixture {
 
     /// Checks that no gap in the load balancer's service since `from` reached `limit`.
     fn expect_served(&self, step: &str, from: Duration, limit: Duration) -> Result<()> {
-        self.tcp_probe.wait_server(SERVER, clock::now(), TIMEOUT)?;
+        self.tcp_probe.wait_server(BACKEND_NAME, clock::now(), TIMEOUT)?;
         let (failed, outage) = self.tcp_probe.failures_and_outage(from, clock::now())?;
         print_timing(&format!("{step}: {failed} load balancer connections failed; outage"), outage);
         timing!(outage < limit, "{step}: no client was served for {outage:?}");

@@ -33,6 +33,7 @@ struct Members {
     hosts: Vec<Host>,
     /// Maps a member's number to its address or host name.
     address_of: fn(u8) -> String,
+    /// The process of each running member, by number.
     running: BTreeMap<u8, Process>,
 }
 
@@ -51,26 +52,26 @@ impl Members {
     }
 
     fn stop(&mut self, number: u8) -> Result<()> {
-        let Some(former) = self.running.remove(&number) else { return Ok(()) };
-        former.term()?;
-        former.wait_exit(TIMEOUT).map(drop)
+        let Some(process) = self.running.remove(&number) else { return Ok(()) };
+        process.term()?;
+        process.wait_exit(TIMEOUT).map(drop)
     }
 
-    /// Starts or restarts a member with `all` as its member list.
-    fn start(&mut self, number: u8, all: &[u8]) -> Result<()> {
+    /// Starts or restarts a member with `member_list` as its member list.
+    fn start(&mut self, number: u8, member_list: &[u8]) -> Result<()> {
         self.stop(number)?;
         let host = self.host(number)?;
         let path = host.file("vip.yaml");
-        std::fs::write(&path, config_file(number, all, self.address_of))?;
+        std::fs::write(&path, config_file(number, member_list, self.address_of))?;
         let process = VipcastSpec::start_command().flag("config", path.display()).start(host)?;
         self.running.insert(number, process);
         Ok(())
     }
 
-    /// Performs the documented rolling restart, in `order`, with `all` as the new member list.
-    fn restart(&mut self, order: &[u8], all: &[u8]) -> Result<()> {
+    /// Performs the documented rolling restart, in `order`, with `member_list` as the new member list.
+    fn restart(&mut self, order: &[u8], member_list: &[u8]) -> Result<()> {
         for &number in order {
-            self.start(number, all)?;
+            self.start(number, member_list)?;
             wait_ready(self.host(number)?)?;
         }
         Ok(())
@@ -88,11 +89,11 @@ impl Members {
 /// Five members that know each other by host name keep the VIP up for as long as three of them run.
 pub(super) fn five_members(site: &mut Site) -> Result<()> {
     let mut members = Members::new(site, 5, |number| format!("n{number}.example"))?;
-    let name = members.address_of;
-    let names: String =
-        (1..=5).map(|number| format!("{} {}\n", Net::Data.v6(node_host_number(number)), name(number))).collect();
+    let host_name = members.address_of;
+    let hosts_file: String =
+        (1..=5).map(|number| format!("{} {}\n", Net::Data.v6(node_host_number(number)), host_name(number))).collect();
     for host in &members.hosts {
-        host.set_hosts_file(&names)?;
+        host.set_hosts_file(&hosts_file)?;
     }
 
     for number in 1..=5 {

@@ -24,7 +24,7 @@ const RECHECK_BOUND: Duration = Duration::from_secs(40);
 const DELETE_DELAY: Duration = Duration::from_secs(12);
 
 // The API's status codes for a DELETE.
-const DELETED: u16 = 204;
+const NO_CONTENT: u16 = 204;
 const NOT_FOUND: u16 = 404;
 
 /// Starts the mock API with a reservation for the VIP and an unrelated one.
@@ -93,16 +93,19 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     ensure!(status.success(), "vipcast ended with {status}");
     cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
     expect_assigned(&metal, 2, &n2_assignment)?;
-    let by_n1 = mutations(&metal, 1);
-    ensure!(by_n1.len() == 1, "n1 made a change after handing over: {by_n1:?}");
+    let n1_mutations = mutations(&metal, 1);
+    ensure!(n1_mutations.len() == 1, "n1 made a change after handing over: {n1_mutations:?}");
 
     // The last node removes its own assignment.
     n2.terminate(TIMEOUT)?;
     let assignee = metal.holder(VIP_ADDRESS)?;
     ensure!(assignee.is_none(), "the address is still assigned to n{assignee:?}");
     cluster.wait_holder("", Duration::ZERO)?;
-    let by_n2 = mutations(&metal, 2);
-    ensure!(by_n2.last() == Some(&deletion(&n2_assignment, DELETED)), "n2 did not end with its deletion: {by_n2:?}");
+    let n2_mutations = mutations(&metal, 2);
+    ensure!(
+        n2_mutations.last() == Some(&deletion(&n2_assignment, NO_CONTENT)),
+        "n2 did not end with its deletion: {n2_mutations:?}"
+    );
 
     [n1, n2].iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[TOKEN]))
 }
@@ -120,7 +123,7 @@ fn expect_bound_before_assigned(vipcast: &Process) -> Result<()> {
 /// Neither a late request nor a resumed process of a former leader takes the address from the current one.
 pub(super) fn stale_leaders(cluster: &mut Cluster) -> Result<()> {
     let metal = start_api(cluster)?;
-    let n2 = survives_late_deletion(cluster, &metal)?;
+    let n2 = expect_late_deletion_harmless(cluster, &metal)?;
 
     // A frozen leader must not reclaim the address when it resumes after a takeover.
     n2.freeze()?;
@@ -139,14 +142,14 @@ pub(super) fn stale_leaders(cluster: &mut Cluster) -> Result<()> {
     // n1 still holds the lease, so it restores an assignment that was removed externally.
     let removed = clock::now();
     let (status, _) = metal.request("DELETE", &format!("/ips/{assignment}"), None)?;
-    ensure!(status == DELETED, "failed to delete the assignment: status {status}");
+    ensure!(status == NO_CONTENT, "failed to delete the assignment: status {status}");
     wait_assigned(cluster, &metal, 1, RECHECK_BOUND)?;
     print_timing("external removal to reassignment", clock::since(removed));
     n1.alive()
 }
 
 /// n1 shuts down, and the API executes its DELETE only after n2 has taken over. Returns the process on n2.
-fn survives_late_deletion(cluster: &mut Cluster, metal: &Metal) -> Result<Rc<Process>> {
+fn expect_late_deletion_harmless(cluster: &mut Cluster, metal: &Metal) -> Result<Rc<Process>> {
     let n1 = start(cluster, metal, 1)?;
     let n1_assignment = wait_assigned(cluster, metal, 1, TIMEOUT)?;
 
@@ -163,13 +166,19 @@ fn survives_late_deletion(cluster: &mut Cluster, metal: &Metal) -> Result<Rc<Pro
     let n2 = start(cluster, metal, 2)?;
     let n2_assignment = wait_assigned(cluster, metal, 2, TIMEOUT)?;
     print_timing("lease release to reassignment (approximate)", clock::since(terminated));
-    let by_n2 = mutations(metal, 2);
-    ensure!(by_n2.first() == Some(&deletion(&n1_assignment, DELETED)), "n2 did not start with a deletion: {by_n2:?}");
+    let n2_mutations = mutations(metal, 2);
+    ensure!(
+        n2_mutations.first() == Some(&deletion(&n1_assignment, NO_CONTENT)),
+        "n2 did not start with a deletion: {n2_mutations:?}"
+    );
 
     // The delayed DELETE names an assignment that no longer exists.
     wait::until("n1's removal to be carried out", DELETE_DELAY + TIMEOUT, || {
-        let by_n1 = mutations(metal, 1);
-        ensure!(by_n1.last() == Some(&deletion(&n1_assignment, NOT_FOUND)), "n1's requests are {by_n1:?}");
+        let n1_mutations = mutations(metal, 1);
+        ensure!(
+            n1_mutations.last() == Some(&deletion(&n1_assignment, NOT_FOUND)),
+            "n1's requests are {n1_mutations:?}"
+        );
         Ok(())
     })?;
     expect_assigned(metal, 2, &n2_assignment)?;

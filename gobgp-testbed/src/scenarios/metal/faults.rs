@@ -19,7 +19,9 @@ const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A cause of an error, and the message that vipcast must log for it.
 struct Case {
+    /// The fault that the mock API injects, if the error is caused by the API.
     fault: Option<Fault>,
+    /// Breaks the configuration, if the error is caused by a flag.
     configure: fn(VipcastSpec) -> VipcastSpec,
     /// `P` stands for the project ID, and `#` for a number.
     message: &'static str,
@@ -65,34 +67,34 @@ const FLAG_ERRORS: &[Case] = &[
 ];
 
 /// The start of the request that lists the devices, which is the first that vipcast sends.
-const DEVICES: &str = "GET /metal/v1/projects/";
+const LIST_DEVICES: &str = "GET /metal/v1/projects/";
 
 /// Errors caused by the API.
 const API_ERRORS: &[Case] = &[
     Case {
-        fault: Some(Fault::always(DEVICES, Effect::Status(403, "You are not authorized"))),
+        fault: Some(Fault::always(LIST_DEVICES, Effect::Status(403, "You are not authorized"))),
         configure: |spec| spec,
         message: "failed to list the devices of project P: permission denied (403: You are not authorized); use a \
              read-write user or project token",
     },
     Case {
-        fault: Some(Fault::always(DEVICES, Effect::Status(503, "maintenance"))),
+        fault: Some(Fault::always(LIST_DEVICES, Effect::Status(503, "maintenance"))),
         configure: |spec| spec,
         message: "failed to list the devices of project P: API server error (503: maintenance)",
     },
     Case {
-        fault: Some(Fault { times: Some(1), ..Fault::always(DEVICES, Effect::RateLimit(2)) }),
+        fault: Some(Fault { times: Some(1), ..Fault::always(LIST_DEVICES, Effect::RateLimit(2)) }),
         configure: |spec| spec,
         message: "failed to list the devices of project P: API rate limit exceeded (429: Too many requests); retrying \
              in 2 s",
     },
     Case {
-        fault: Some(Fault::always(DEVICES, Effect::InvalidJson)),
+        fault: Some(Fault::always(LIST_DEVICES, Effect::InvalidJson)),
         configure: |spec| spec,
         message: "failed to list the devices of project P: invalid API response of # bytes (line 1, column #)",
     },
     Case {
-        fault: Some(Fault::always(DEVICES, Effect::Delay(Duration::from_secs(12)))),
+        fault: Some(Fault::always(LIST_DEVICES, Effect::Delay(Duration::from_secs(12)))),
         configure: |spec| spec,
         message: "failed to list the devices of project P: timed out after 10s",
     },
@@ -127,7 +129,7 @@ pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
     let metal = Metal::start(site, &state(0, &[(&VIP.to_string(), RESERVATION_LENGTH)]))?;
 
     // Run this first, because it would count a delayed request from another case as a retry.
-    honors_retry_after(site, &metal)?;
+    expect_retry_after_honored(site, &metal)?;
     for case in FLAG_ERRORS.iter().chain(API_ERRORS) {
         expect_error(site, &metal, case)?;
     }
@@ -158,7 +160,7 @@ fn expect_error(site: &mut Site, metal: &Metal, case: &Case) -> Result<()> {
 
 fn expect_interruption(site: &mut Site, metal: &Metal, interruption: &Interruption) -> Result<()> {
     let expected = with_project_id(interruption.prefix);
-    let fault = Fault::always(DEVICES, interruption.effect);
+    let fault = Fault::always(LIST_DEVICES, interruption.effect);
     let output = first_error(site, metal, &[fault], |spec| spec)?;
 
     println!("    cut off: {}", output.trim_start_matches("failed to list the devices of project "));
@@ -175,10 +177,10 @@ fn first_error(
     site: &mut Site,
     metal: &Metal,
     faults: &[Fault],
-    change: impl Fn(VipcastSpec) -> VipcastSpec,
+    configure: impl Fn(VipcastSpec) -> VipcastSpec,
 ) -> Result<String> {
     metal.set_faults(faults)?;
-    let spec = change(spec(site, metal));
+    let spec = configure(spec(site, metal));
     let vipcast = site.vipcast(1, &spec)?;
 
     let line = vipcast.wait_log(&event("elastic_ip_failed").level("ERROR"), ERROR_TIMEOUT)?;
@@ -196,8 +198,8 @@ fn without_numbers(text: &str, keep: &str) -> String {
 }
 
 /// After a 429 with `Retry-After: 3`, vipcast sends no request during that time and then recovers.
-fn honors_retry_after(site: &mut Site, metal: &Metal) -> Result<()> {
-    metal.set_faults(&[Fault { times: Some(1), ..Fault::always(DEVICES, Effect::RateLimit(3)) }])?;
+fn expect_retry_after_honored(site: &mut Site, metal: &Metal) -> Result<()> {
+    metal.set_faults(&[Fault { times: Some(1), ..Fault::always(LIST_DEVICES, Effect::RateLimit(3)) }])?;
     let earlier_requests = metal.requests().len();
     let vipcast = site.vipcast(1, &spec(site, metal))?;
     vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), ERROR_TIMEOUT)?;

@@ -21,7 +21,8 @@ use crate::{paths, wait};
 /// Used unless `TESTBED_SEEDS` is set.
 const DEFAULT_SEEDS: &str = "1";
 const EDITS_PER_SEED: usize = 30;
-/// The name of the objects that show that MetalLB has processed an edit.
+/// The name of the marker: a pool and a Service that are rewritten after each edit. Their route shows that MetalLB has
+/// processed the edit.
 const MARKER: &str = "marker";
 
 /// An edit, and what vipcast must make of it.
@@ -38,11 +39,12 @@ enum Expected {
     Unchanged(Snapshot),
 }
 
+/// Compares the two programs, and removes the generated objects even if that fails.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut installation = Installation::new(cluster, Crds::Metallb)?;
     let vantage = Vantage::start(cluster)?;
     let outcome = compare(cluster, &mut installation, &vantage);
-    outcome.and(clear(&installation.api))
+    outcome.and(delete_generated_objects(&installation.api))
 }
 
 /// Records each seed against MetalLB, then replays the recordings against vipcast. The two never run at the same time.
@@ -59,7 +61,7 @@ fn compare(cluster: &mut Cluster, installation: &mut Installation, vantage: &Van
         recordings.push((seed, steps));
     }
     drop(programs);
-    clear(&api)?;
+    delete_generated_objects(&api)?;
 
     for number in 1..=3 {
         let spec = installation.spec(cluster, number)?;
@@ -76,7 +78,7 @@ fn compare(cluster: &mut Cluster, installation: &mut Installation, vantage: &Van
 
 /// Performs a recorded edit, and checks the result against the recording.
 fn replay(api: &Api, vantage: &Vantage, step: &Step) -> Result<()> {
-    perform(api, &step.edit)?;
+    perform_edit(api, &step.edit)?;
     match &step.expected {
         // Twice in a row, because the state may equal the expected one before vipcast has reacted.
         Expected::Same(expected) => wait::until("MetalLB's result", TIMEOUT, || {
@@ -91,7 +93,7 @@ fn replay(api: &Api, vantage: &Vantage, step: &Step) -> Result<()> {
     }
 }
 
-fn perform(api: &Api, edit: &Edit) -> Result<()> {
+fn perform_edit(api: &Api, edit: &Edit) -> Result<()> {
     edit.writes.iter().try_for_each(|write| match write {
         Write::Apply(object) => api.apply(object),
         Write::Delete(object) => api.delete(&object_path(object)?),
@@ -99,7 +101,7 @@ fn perform(api: &Api, edit: &Edit) -> Result<()> {
 }
 
 /// Deletes the Services and the configuration.
-fn clear(api: &Api) -> Result<()> {
+fn delete_generated_objects(api: &Api) -> Result<()> {
     for namespace in NAMESPACES {
         api.delete(&format!("/api/v1/namespaces/{namespace}/services?labelSelector=tier"))?;
         api.delete(&format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector=tier"))?;
@@ -116,7 +118,7 @@ fn clear(api: &Api) -> Result<()> {
 struct Recorder<'a> {
     api: &'a Api,
     vantage: &'a Vantage,
-    /// The number of markers so far.
+    /// How often the marker has been rewritten. The count gives it a new address and community each time.
     markers: u16,
 }
 
@@ -133,29 +135,29 @@ impl Recorder<'_> {
                 _ => generator.next(&state.pending()),
             };
             let before = state;
-            state = self.settle(&edit, &generator)?;
+            state = self.perform_and_settle(&edit, &generator)?;
 
-            let kept = kept_by_vipcast(&edit, &before, &state);
-            if kept.is_empty() {
+            let kept_services = kept_by_vipcast(&edit, &before, &state);
+            if kept_services.is_empty() {
                 steps.push(Step { edit, expected: Expected::Same(state.clone()) });
                 continue;
             }
 
             // Without these Services, both programs are in the same state again.
-            println!("      deliberate difference: only MetalLB renumbers {kept:?}");
+            println!("      deliberate difference: only MetalLB renumbers {kept_services:?}");
             steps.push(Step { edit, expected: Expected::Unchanged(before) });
-            let edit = generator.delete_services(&kept);
-            state = self.settle(&edit, &generator)?;
+            let edit = generator.delete_services(&kept_services);
+            state = self.perform_and_settle(&edit, &generator)?;
             steps.push(Step { edit, expected: Expected::Same(state.clone()) });
         }
         Ok(steps)
     }
 
     /// Performs an edit, and returns the state once MetalLB has processed it and two snapshots agree.
-    fn settle(&mut self, edit: &Edit, generator: &Generator) -> Result<Snapshot> {
+    fn perform_and_settle(&mut self, edit: &Edit, generator: &Generator) -> Result<Snapshot> {
         println!("    MetalLB: {}", edit.summary);
-        perform(self.api, edit)?;
-        self.pass_marker(&generator.included_nodes())?;
+        perform_edit(self.api, edit)?;
+        self.wait_marker_advertised(&generator.included_nodes())?;
 
         let mut latest = self.vantage.snapshot()?;
         let settled = wait::until("MetalLB to settle", TIMEOUT, || {
@@ -171,7 +173,7 @@ impl Recorder<'_> {
 
     /// Moves a Service to a new pool with a new community. Once its route has arrived, the controller and the speakers
     /// have read everything that was written before.
-    fn pass_marker(&mut self, nodes: &[u8]) -> Result<()> {
+    fn wait_marker_advertised(&mut self, nodes: &[u8]) -> Result<()> {
         self.markers += 1;
         let [high, low] = self.markers.to_be_bytes();
         let prefix = format!("{}/32", Ipv4Addr::new(10, 91, high, low));
@@ -187,8 +189,8 @@ impl Recorder<'_> {
 
         wait::until("MetalLB to advertise the marker", TIMEOUT * 2, || {
             let paths = self.vantage.external.paths(&prefix)?;
-            let marked = paths.iter().filter(|path| path.communities.contains(&community));
-            ensure!(marked.count() == nodes.len(), "the router has {paths:?}");
+            let marker_paths = paths.iter().filter(|path| path.communities.contains(&community));
+            ensure!(marker_paths.count() == nodes.len(), "the router has {paths:?}");
             Ok(())
         })
     }
@@ -197,6 +199,8 @@ impl Recorder<'_> {
 /// The live Services that MetalLB has renumbered or cleared, but whose addresses vipcast keeps; see docs/metallb.md.
 fn kept_by_vipcast(edit: &Edit, before: &Snapshot, after: &Snapshot) -> BTreeSet<String> {
     let mut renumbered = after.renumbered_since(before);
+    // vipcast keeps an address that its pool no longer admits, and one whose Service requests another that it cannot
+    // get.
     match edit.intent {
         Intent::Admission => {}
         Intent::Request => renumbered.retain(|service| after.pending().contains(service)),

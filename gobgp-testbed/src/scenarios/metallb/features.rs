@@ -35,7 +35,7 @@ use crate::{clock, wait};
 
 /// The addresses of the pool `lan`.
 const WEB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
-const TAKEN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
+const CONFLICTING: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
 /// The first addresses of the pool `routed`.
 const ROUTED: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
 const ROUTED_SECOND: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 2);
@@ -50,27 +50,32 @@ const SHARING_KEY: (&str, &str) = ("metallb.io/allow-shared-ip", "web");
 /// Runs the steps in order, because each starts from the state that the previous one left.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = Fixture::start(cluster)?;
-    fixture.racks()?;
-    fixture.edited_peers()?;
-    fixture.conflict()?;
-    fixture.hidden_listeners(cluster)?;
-    fixture.status(cluster)?;
-    fixture.shared_address()?;
-    fixture.invalid_objects()?;
-    fixture.failover(cluster)?;
-    fixture.api_outage(cluster)?;
+    fixture.check_rack_peers()?;
+    fixture.check_peer_edits()?;
+    fixture.check_address_conflict()?;
+    fixture.check_hidden_listeners(cluster)?;
+    fixture.check_status(cluster)?;
+    fixture.check_shared_address()?;
+    fixture.check_invalid_objects()?;
+    fixture.check_failover(cluster)?;
+    fixture.check_api_outage(cluster)?;
     fixture.restart_with_pending_service(cluster)?;
-    fixture.deletions()?;
+    fixture.check_deletions()?;
+
+    // No log has the password, or a request that the API server denied.
     fixture.vipcasts.iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[PASSWORD, "(403 "]))
 }
 
 /// Three routers and three nodes, which serve the Service `web` by ARP and the Service `routed` by BGP.
 struct Fixture {
     installation: Installation,
+    /// The router of the rack with n1 and n2.
     near_leaf: Rc<Router>,
+    /// The router of n3's rack.
     far_leaf: Rc<Router>,
     spine: Rc<Router>,
     neighbor: Host,
+    /// Sends ARP requests to find out which node answers for an address.
     observer: Observer,
     vipcasts: Vec<Rc<Process>>,
     web: Service,
@@ -116,7 +121,7 @@ impl Fixture {
         let far_conf = RouterConfig { asn: FAR_LEAF_AS, neighbors: vec![far_node], ..conf.clone() };
         let installation = Installation::new(cluster, Crds::Vipcast)?;
 
-        // `racks` checks that this password fails, and then corrects it.
+        // `check_rack_peers` checks that this password fails, and then corrects it.
         installation.api.apply(&secret("outdated"))?;
         configuration().iter().try_for_each(|object| installation.api.apply(object))?;
 
@@ -172,7 +177,7 @@ impl Fixture {
     }
 
     /// Each rack peers with its own router. The control-plane VIP and the Service share the session with the near one.
-    fn racks(&self) -> Result<()> {
+    fn check_rack_peers(&self) -> Result<()> {
         wait_routes(&self.near_leaf, ROUTED, &[1, 2])?;
         ensure!(!self.far_leaf.session(node_address(3))?.established, "the session is up with a wrong password");
         self.installation.api.apply(&secret(PASSWORD))?;
@@ -195,7 +200,7 @@ impl Fixture {
     }
 
     /// Neither another peer nor a Service resets a session. A session that a label restores gets its routes again.
-    fn edited_peers(&self) -> Result<()> {
+    fn check_peer_edits(&self) -> Result<()> {
         let api = &self.installation.api;
         let leaves = self.leaf_sessions()?;
         let spine = connection(&self.spine, 1)?;
@@ -219,18 +224,18 @@ impl Fixture {
     }
 
     /// No node answers for an address while another host uses it.
-    fn conflict(&self) -> Result<()> {
-        let other_host = NetworkChange::address(&self.neighbor, &format!("{TAKEN}/24"), Net::Data.device())?;
-        let request = [("metallb.universe.tf/loadBalancerIPs", &*TAKEN.to_string())];
+    fn check_address_conflict(&self) -> Result<()> {
+        let other_host = NetworkChange::address(&self.neighbor, &format!("{CONFLICTING}/24"), Net::Data.device())?;
+        let request = [("metallb.universe.tf/loadBalancerIPs", &*CONFLICTING.to_string())];
         let service = create_service(&self.installation, "taken", &request, 80)?;
-        wait_warning(|| service.events(), &TAKEN.to_string())?;
-        ensure!(l2_owners(&self.observer, TAKEN)?.is_empty(), "a node answers for another host's address");
+        wait_warning(|| service.events(), &CONFLICTING.to_string())?;
+        ensure!(l2_owners(&self.observer, CONFLICTING)?.is_empty(), "a node answers for another host's address");
         drop(other_host);
-        wait_l2_owner(&self.observer, TAKEN).map(drop)
+        wait_l2_owner(&self.observer, CONFLICTING).map(drop)
     }
 
     /// The API servers listen on all addresses of their nodes, but must not be reachable at those of Services.
-    fn hidden_listeners(&self, cluster: &Cluster) -> Result<()> {
+    fn check_hidden_listeners(&self, cluster: &Cluster) -> Result<()> {
         let owner = wait_l2_owner(&self.observer, WEB)?;
         wait::until("the node's own address to connect", TIMEOUT, || {
             ensure!(reaches_api(&self.neighbor, node_address(owner))?, "no connection");
@@ -264,7 +269,7 @@ impl Fixture {
     }
 
     /// MetalLB's status objects and pool metrics reflect the announcements.
-    fn status(&self, cluster: &Cluster) -> Result<()> {
+    fn check_status(&self, cluster: &Cluster) -> Result<()> {
         self.wait_l2_status()?;
         let expected = [bgp_status("n1", "near-leaf"), bgp_status("n2", "near-leaf"), bgp_status("n3", "far-leaf")];
         self.wait_status("servicebgpstatuses", "routed", &expected)?;
@@ -282,7 +287,7 @@ impl Fixture {
     }
 
     /// A shared address has one owner, and stays up while either Service has an endpoint.
-    fn shared_address(&self) -> Result<()> {
+    fn check_shared_address(&self) -> Result<()> {
         let mail = create_service(&self.installation, "mail", &[(POOL_ANNOTATION, "lan"), SHARING_KEY], 25)?;
         wait_address(&mail, WEB)?;
         mail.set_endpoints(MAIN_SLICE, &[])?;
@@ -294,7 +299,7 @@ impl Fixture {
     }
 
     /// An invalid object is reported, keeps its last valid form, and does not stop other edits.
-    fn invalid_objects(&self) -> Result<()> {
+    fn check_invalid_objects(&self) -> Result<()> {
         let api = &self.installation.api;
         api.apply(&pool("routed", "10.90.0.300/24"))?;
         let events = format!("/api/v1/namespaces/{NAMESPACE}/events");
@@ -315,7 +320,7 @@ impl Fixture {
     }
 
     /// Another node answers ARP within a second after the owner is cut off from all networks.
-    fn failover(&self, cluster: &mut Cluster) -> Result<()> {
+    fn check_failover(&self, cluster: &mut Cluster) -> Result<()> {
         let owner = wait_l2_owner(&self.observer, WEB)?;
         let responders = Responders::watch(&mut cluster.site, vec![WEB])?;
         let from = clock::now();
@@ -338,7 +343,7 @@ impl Fixture {
     }
 
     /// The Services stay announced while no node reaches an API server.
-    fn api_outage(&self, cluster: &Cluster) -> Result<()> {
+    fn check_api_outage(&self, cluster: &Cluster) -> Result<()> {
         let chain = format!("chain input {{ type filter hook input priority 0; tcp dport {} drop; }}", apiserver::PORT);
         let nodes = &cluster.site.lab.nodes;
         // After the partition, a node's sessions and API server need some time to recover.
@@ -375,7 +380,7 @@ impl Fixture {
     }
 
     /// Deleting pools or the CRDs renumbers nothing, and a new pool does not hand out a kept address.
-    fn deletions(&self) -> Result<()> {
+    fn check_deletions(&self) -> Result<()> {
         let api = &self.installation.api;
         for name in ["lan", "routed"] {
             api.delete(&object_path(&pool(name, ""))?)?;

@@ -36,7 +36,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let installation = Installation::without_crds(cluster)?;
     let mut migration = Migration { guide: Guide::new(cluster)?, installation, router };
-    let outcome = migration.there_and_back(cluster);
+    let outcome = migration.migrate_and_roll_back(cluster);
     outcome.and(migration.clean_up())
 }
 
@@ -55,13 +55,14 @@ struct Metallb {
 
 impl Migration {
     /// Installs MetalLB, migrates to vipcast and rolls back. Every command of the guide must have run by then.
-    fn there_and_back(&mut self, cluster: &mut Cluster) -> Result<()> {
+    fn migrate_and_roll_back(&mut self, cluster: &mut Cluster) -> Result<()> {
         self.install()?;
         let selectors = self.selectors()?;
         let metallb = self.start_metallb(cluster)?;
         let traffic = Traffic::start(cluster, &self.router)?;
-        let edit = self.guide.shell("kubectl -n metallb-system label l2advertisement lan edited=yes");
-        ensure!(edit.is_err(), "the webhook does not block edits, so the guide's remedy is not tested");
+        // The chart's webhook has no server, so it must block edits until the guide has dealt with it.
+        let edit_result = self.guide.shell("kubectl -n metallb-system label l2advertisement lan edited=yes");
+        ensure!(edit_result.is_err(), "the webhook does not block edits, so the guide's remedy is not tested");
 
         let vipcasts = self.migrate(cluster, metallb, &traffic)?;
         ensure!(self.selectors()? == selectors, "the selectors were not restored: {:?}", self.selectors()?);
@@ -159,8 +160,8 @@ impl Migration {
     fn start_vipcast(&self, cluster: &Cluster) -> Result<Vec<Process>> {
         let (code, daemon_set) = self.installation.api.request("GET", DAEMON_SET, None)?;
         ensure!(code == 200, "GET {DAEMON_SET}: {code} {daemon_set}");
-        let name = daemon_set.pointer("/spec/template/spec/serviceAccountName").and_then(Value::as_str);
-        let name = name.context("the DaemonSet has no service account")?;
+        let name_field = daemon_set.pointer("/spec/template/spec/serviceAccountName");
+        let name = name_field.and_then(Value::as_str).context("the DaemonSet has no service account")?;
 
         let mut vipcasts = Vec::new();
         for number in 1..=3 {
@@ -188,7 +189,8 @@ impl Migration {
         Ok(())
     }
 
-    /// ECMP would otherwise collapse onto the nodes of one program.
+    /// Fails unless all paths to `address` have equal metrics. ECMP would otherwise collapse onto the nodes of one
+    /// program.
     fn expect_equal_paths(&self, address: Ipv4Addr) -> Result<()> {
         let paths = self.router.paths(&format!("{address}/32"))?;
         let mut metrics: Vec<_> =
@@ -210,7 +212,8 @@ impl Migration {
         Ok(objects.iter().map(|object| object.pointer("/spec/nodeSelectors").cloned()).collect())
     }
 
-    /// The guide has replaced kube-vip's role, on which other scenarios rely.
+    /// Removes both installations, and restores kube-vip's role, which the guide has replaced and on which other
+    /// scenarios rely.
     fn clean_up(&self) -> Result<()> {
         self.guide.shell(
             "helm -n metallb-system uninstall --ignore-not-found metallb

@@ -48,8 +48,8 @@ pub(super) fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
 
     kube_vip.kill();
     let killed = clock::now();
-    let moved = neighbor.wait_reply(2, killed, TIMEOUT)?;
-    print_timing("kube-vip exit to first reply from vipcast", moved - killed);
+    let moved_at = neighbor.wait_reply(2, killed, TIMEOUT)?;
+    print_timing("kube-vip exit to first reply from vipcast", moved_at - killed);
 
     // n2 reports n3's MAC address.
     let conflict = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node \
@@ -68,7 +68,7 @@ pub(super) fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
     // vipcast on n3 removes the leftover. Until then, both clients must have stayed with n2.
     start_vipcast_arp(cluster, 3)?;
     wait::until("the address to be removed from n3", TIMEOUT, || n3.expect_unbound(Net::Data.device(), lan::vip()))?;
-    for (probe, from) in [(neighbor, moved), (newcomer, newcomer_reply)] {
+    for (probe, from) in [(neighbor, moved_at), (newcomer, newcomer_reply)] {
         let replies = probe.replies_by_node(from)?;
         ensure!(replies.keys().eq([&Some(2)]), "answers came from {replies:?}");
     }
@@ -104,6 +104,7 @@ pub(super) fn leftover_on_same_node(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
     wait::until("the address to have a lifetime", TIMEOUT, || {
         let output = node.ip(&format!("address show dev {} to {}", Net::Data.device(), lan::vip()))?;
+        // Unlike kube-vip, vipcast binds the address with a metric and a finite lifetime.
         let is_rebound = output.contains("scope global") && output.contains("metric");
         ensure!(is_rebound && !output.contains("valid_lft forever"), "the output is {output}");
         Ok(())

@@ -27,9 +27,9 @@ pub(super) fn alerts(cluster: &mut Cluster) -> Result<()> {
     wait::until("the start-up alerts to resolve", TIMEOUT, expect_no_alerts)?;
     wait::holds("no alert on a healthy cluster", Duration::from_secs(3), expect_no_alerts)?;
 
-    let mut tested = BTreeSet::new();
+    let mut tested_alerts = BTreeSet::new();
     let mut wait_firing = |alert: &str| {
-        tested.insert(alert.to_owned());
+        tested_alerts.insert(alert.to_owned());
         prometheus.wait_firing(alert, TIMEOUT * 3)
     };
 
@@ -69,16 +69,16 @@ pub(super) fn alerts(cluster: &mut Cluster) -> Result<()> {
 
     // The scenarios that cause these faults call `wait_alert`: 72-fast-steady, the holdover, hook and egress scenarios.
     let tested_elsewhere = ["VipcastFailoverDegraded", "VipcastHoldover", "VipcastHookFailing", "VipcastEgressBlocked"];
-    tested.extend(tested_elsewhere.map(str::to_owned));
+    tested_alerts.extend(tested_elsewhere.map(str::to_owned));
     // So does the scenario for pools.
-    tested.extend(["VipcastPoolNearlyFull", "VipcastPoolExhausted"].map(str::to_owned));
-    let defined = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned);
-    ensure!(tested == defined.collect(), "some alert rules are untested; tested: {tested:?}");
-    without_election(cluster, &prometheus, &bird)
+    tested_alerts.extend(["VipcastPoolNearlyFull", "VipcastPoolExhausted"].map(str::to_owned));
+    let defined_alerts = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned);
+    ensure!(tested_alerts == defined_alerts.collect(), "some alert rules are untested; tested: {tested_alerts:?}");
+    expect_alert_without_election(cluster, &prometheus, &bird)
 }
 
 /// Without leader election, the alert must fire although no lease metric shows the outage.
-fn without_election(cluster: &mut Cluster, prometheus: &Prometheus, bird: &Router) -> Result<()> {
+fn expect_alert_without_election(cluster: &mut Cluster, prometheus: &Prometheus, bird: &Router) -> Result<()> {
     let spec = cluster.spec(3, &[bird])?.without("leaderElection").switch("leaderElection=false");
     cluster.site.vipcast(3, &spec.flag("address", "10.88.0.41"))?;
     let alert = r#"ALERTS{alertname="VipcastVirtualIPDown",alertstate="firing",address="10.88.0.41"}"#;

@@ -58,7 +58,7 @@ pub(super) fn describe(cluster: &mut Cluster) -> Result<()> {
 
     let became_leader = "Normal LeaderElection: n1: became the leader, term *";
     wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader])?;
-    restart_followers_router(&api, &gobgpd, &n1)?;
+    restart_follower_router(&api, &gobgpd, &n1)?;
 
     // The label and the Events follow a handover.
     n1.terminate(TIMEOUT)?;
@@ -82,12 +82,12 @@ fn wait_labels(api: &Api, name: &str, expected: Value) -> Result<()> {
 }
 
 /// Restarts the router of n2. Each step waits until n2 has recorded the last one and the leader has seen it.
-fn restart_followers_router(api: &Api, router: &Router, leader: &Process) -> Result<()> {
+fn restart_follower_router(api: &Api, router: &Router, leader: &Process) -> Result<()> {
     let wait_reported = |events: &[&str], candidates: &[&str]| {
         wait_events(api, EVENTS, "Node", "n2", events)?;
         wait::until(&format!("the leader's candidates to be {candidates:?}"), TIMEOUT, || {
-            let known = leader.candidates();
-            ensure!(known == candidates, "they are {known:?}");
+            let actual = leader.candidates();
+            ensure!(actual == candidates, "they are {actual:?}");
             Ok(())
         })
     };

@@ -69,6 +69,14 @@ fn expect_dashboard_data(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
+/// Returns the target of the link whose text is `n1`.
+fn link_to_n1(html: &str) -> Option<&str> {
+    html.split("<a href=\"").find_map(|anchor| {
+        let (target, _) = anchor.split_once("\">n1</a>")?;
+        Some(target)
+    })
+}
+
 /// Checks in a browser that the pages fit a phone's width and that n2's page links to n1's.
 fn expect_layout(fixture: &Fixture) -> Result<()> {
     for number in [1, 2] {
@@ -77,8 +85,7 @@ fn expect_layout(fixture: &Fixture) -> Result<()> {
     }
 
     let page = fixture.page(2, "/")?;
-    let link = page.split("<a href=\"").find_map(|rest| Some(rest.split_once("\">n1</a>")?.0));
-    let link = link.context("n2's page has no link to n1's")?;
+    let link = link_to_n1(&page).context("n2's page has no link to n1's")?;
     let linked_page = fixture.monitor.exec("curl", &["--silent", "--show-error", link])?;
     ensure!(linked_page.contains("<h1>n1</h1>"), "{link} leads to {linked_page}");
 

@@ -87,8 +87,9 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
     wait::until("a burst of three announcements", TIMEOUT, || {
         let text = neighbor.exec("tcpdump", &["-ttnr", &file])?;
         let requests = text.lines().filter(|line| line.contains(&request));
-        let times = requests.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok());
-        let times: Vec<f64> = times.filter(|time| *time > carrier_up_at).collect();
+        // With `-tt`, each line starts with its Unix time in seconds.
+        let timestamps = requests.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok());
+        let times: Vec<f64> = timestamps.filter(|time| *time > carrier_up_at).collect();
         let [first, _, third, ..] = times[..] else { bail!("announcements at {times:?}") };
         timing!(third - first < 0.45, "the first three announcements were sent at {times:?}");
         Ok(())
@@ -100,13 +101,13 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
 fn expect_fix_suggested(node: &Host, device: &str, spec: &VipcastSpec) -> Result<()> {
     // With 2, the kernel replies only to senders within the subnet of the requested address.
     set_arp_ignore(node, device, 2)?;
-    let finding = arp_finding(node, spec)?;
+    let finding = check_arp(node, spec)?;
     let command = finding.get("command").and_then(Value::as_str).with_context(|| format!("no command in {finding}"))?;
 
     node.exec("sh", &["-c", command])?;
-    let fixed = arp_finding(node, spec)?;
+    let finding_after_fix = check_arp(node, spec)?;
     set_arp_ignore(node, device, 0)?;
-    ensure!(fixed.get("verdict") == Some(&json!("good")), "{finding}, then {fixed}");
+    ensure!(finding_after_fix.get("verdict") == Some(&json!("good")), "{finding}, then {finding_after_fix}");
     Ok(())
 }
 
@@ -117,7 +118,7 @@ fn set_arp_ignore(node: &Host, device: &str, value: u8) -> Result<()> {
 }
 
 /// What `vipcast check` reports about ARP.
-fn arp_finding(node: &Host, spec: &VipcastSpec) -> Result<Value> {
+fn check_arp(node: &Host, spec: &VipcastSpec) -> Result<Value> {
     let mut command = node.command(paths::vipcast()?);
     command.args(spec.clone().check().switch("json").args());
     find_check(command, |name| name.starts_with("ARP on") || name.starts_with("arp_ignore of"))

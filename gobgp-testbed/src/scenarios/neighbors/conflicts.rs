@@ -19,7 +19,7 @@ use crate::scenarios::monitoring::expect_event;
 use crate::{clock, paths, wait};
 
 /// A host on the LAN that vipcast does not know, and that uses a VIP as its own address.
-struct Rival {
+struct ConflictingHost {
     name: &'static str,
     host_number: u8,
     /// How vipcast names the host. The last byte is the host number.
@@ -27,11 +27,11 @@ struct Rival {
 }
 
 /// Has the VIP before any node starts.
-const STRANGER: Rival = Rival { name: "stranger2", host_number: 72, mac: "02:00:00:00:4d:48" };
+const EXISTING_HOST: ConflictingHost = ConflictingHost { name: "stranger2", host_number: 72, mac: "02:00:00:00:4d:48" };
 /// Takes the VIP while a node serves it.
-const THIEF: Rival = Rival { name: "thief", host_number: 73, mac: "02:00:00:00:4d:49" };
+const LATE_HOST: ConflictingHost = ConflictingHost { name: "thief", host_number: 73, mac: "02:00:00:00:4d:49" };
 
-impl Rival {
+impl ConflictingHost {
     /// Adds the VIP to the host until the returned guard is dropped.
     fn claim(&self, cluster: &mut Cluster, vip: IpAddr) -> Result<(Host, NetworkChange)> {
         let host = cluster.site.host(self.name, self.host_number)?;
@@ -45,7 +45,7 @@ impl Rival {
 
 /// No leader binds a VIP that another host answers for, until that host gives it up.
 pub(super) fn unknown_host(cluster: &mut Cluster) -> Result<()> {
-    let (_host, address) = STRANGER.claim(cluster, lan::vip())?;
+    let (_host, address) = EXISTING_HOST.claim(cluster, lan::vip())?;
     let spec = cluster.lan_spec(1, Net::Data.device())?.flag("address", lan::vip());
     let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
     command.args(spec.check().switch("json").args());
@@ -57,8 +57,8 @@ pub(super) fn unknown_host(cluster: &mut Cluster) -> Result<()> {
 
     // The next leader must not mistake the unknown host for a former leader either.
     lan.speaker(1)?.kill();
-    let next = lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)?;
-    expect_vip_refused(&mut lan, next)?;
+    let next_leader = lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)?;
+    expect_vip_refused(&mut lan, next_leader)?;
 
     drop(address);
     let holder = lan.settle(Duration::ZERO)?;
@@ -68,7 +68,7 @@ pub(super) fn unknown_host(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits until `leader` reports the conflicting host, then checks that no node binds the VIP.
 fn expect_vip_refused(lan: &mut Lan<'_>, leader: u8) -> Result<()> {
-    let conflict = event("address_change_failed").field_has("reason", STRANGER.mac);
+    let conflict = event("address_change_failed").field_has("reason", EXISTING_HOST.mac);
     lan.speaker(leader)?.wait_log(&conflict, TIMEOUT)?;
     wait::holds("the VIP to stay unbound", Duration::from_secs(13), || {
         let nodes = &lan.cluster().site.lab.nodes;
@@ -78,7 +78,7 @@ fn expect_vip_refused(lan: &mut Lan<'_>, leader: u8) -> Result<()> {
 
 /// With `--arpTakeAddress`, a node binds the VIP although another host answers for it.
 pub(super) fn take_address(cluster: &mut Cluster) -> Result<()> {
-    let (_host, _address) = STRANGER.claim(cluster, lan::vip())?;
+    let (_host, _address) = EXISTING_HOST.claim(cluster, lan::vip())?;
     let lan = start_nodes(cluster, vec![("vip_arp_take_address", "true".to_owned())])?;
     let holder = lan.settle(Duration::ZERO)?;
     println!("    n{holder} owns the VIP despite the conflict");
@@ -97,11 +97,11 @@ pub(super) fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
 
     let from = clock::now();
-    let (host, address) = THIEF.claim(lan.cluster(), lan::vip())?;
+    let (host, address) = LATE_HOST.claim(lan.cluster(), lan::vip())?;
 
     // The ping fails, but its ARP request claims the VIP for this host.
     let _ = host.exec("ping", &["-c", "1", "-W", "1", "-I", &lan::vip().to_string(), "10.77.0.99"]);
-    let conflict_reason = format!("address conflict: {}", THIEF.mac);
+    let conflict_reason = format!("address conflict: {}", LATE_HOST.mac);
     wait::until("the status to name the other machine", TIMEOUT, || {
         let why_not = vip_status(&node, "why_not")?;
         ensure!(why_not.as_str().is_some_and(|reason| reason.starts_with(&conflict_reason)), "the reason is {why_not}");
@@ -118,6 +118,6 @@ pub(super) fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     timing!(probe.longest_gap(from, clock::now())? < Duration::from_secs(1), "replies came from {replies:?}");
 
     // An IPv6 conflict is reported too.
-    let (_host, _address) = THIEF.claim(lan.cluster(), vip6())?;
+    let (_host, _address) = LATE_HOST.claim(lan.cluster(), vip6())?;
     lan.speaker(holder)?.wait_log(&event("address_conflict").vip(vip6()), TIMEOUT).map(drop)
 }

@@ -60,11 +60,11 @@ pub(super) fn same_leader(cluster: &mut Cluster) -> Result<()> {
         vipcast.wait_exit(TIMEOUT)?;
     }
 
-    reachable_by_routers_only(cluster, &gobgpd, &probe)
+    expect_served_without_arp(cluster, &gobgpd, &probe)
 }
 
 /// n1 cannot send ARP. It keeps the route and the address while alone, and hands over once n2 is healthy.
-fn reachable_by_routers_only(cluster: &mut Cluster, gobgpd: &Router, probe: &Probe) -> Result<()> {
+fn expect_served_without_arp(cluster: &mut Cluster, gobgpd: &Router, probe: &Probe) -> Result<()> {
     let n1_spec = arp_and_bgp_spec(cluster, 1, gobgpd)?.drop_capability("net_raw");
     let n2_spec = arp_and_bgp_spec(cluster, 2, gobgpd)?;
     cluster.site.vipcast(1, &n1_spec)?;

@@ -24,29 +24,29 @@ pub(super) fn repeated_reloads(site: &mut Site) -> Result<()> {
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
     let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
     let routers = [frr, site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?];
-    let both = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, NO_OPTIONS)]);
-    let steps = [
+    let with_both_peers = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, NO_OPTIONS)]);
+    let configs = [
         config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD)]),
         config_file(&[FIRST_VIP, SECOND_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, ", connect: passive")]),
         config_file(&[FIRST_VIP], &[(RouterKind::Frr, ", med: 5"), (RouterKind::Bird, ", bfd: {}")]),
-        both.clone(),
+        with_both_peers.clone(),
     ];
-    let node = Node::start(site, &both)?;
+    let node = Node::start(site, &with_both_peers)?;
     wait_routes_and_bfd(&routers, &node)?;
 
-    let before = resources(&node.vipcast)?;
+    let before = count_resources(&node.vipcast)?;
     let start = clock::now();
     for _ in 0..ROUNDS {
-        for content in &steps {
+        for content in &configs {
             node.reload(content)?;
         }
     }
 
-    let reloads = ROUNDS * u32::try_from(steps.len())?;
+    let reloads = ROUNDS * u32::try_from(configs.len())?;
     print_timing("time per reload, over 300", clock::since(start) / reloads);
     wait_routes_and_bfd(&routers, &node)?;
     wait::until("descriptors and threads to be as before", TIMEOUT, || {
-        let after = resources(&node.vipcast)?;
+        let after = count_resources(&node.vipcast)?;
         ensure!(after == before, "{after:?} instead of {before:?}");
         Ok(())
     })?;
@@ -70,11 +70,11 @@ struct Resources {
     threads: Vec<String>,
 }
 
-fn resources(process: &Process) -> Result<Resources> {
-    let proc = PathBuf::from(format!("/proc/{}", process.pid()));
-    let descriptors = std::fs::read_dir(proc.join("fd"))?.count();
+fn count_resources(process: &Process) -> Result<Resources> {
+    let proc_dir = PathBuf::from(format!("/proc/{}", process.pid()));
+    let descriptors = std::fs::read_dir(proc_dir.join("fd"))?.count();
     let mut threads = Vec::new();
-    for task in std::fs::read_dir(proc.join("task"))? {
+    for task in std::fs::read_dir(proc_dir.join("task"))? {
         let name = std::fs::read_to_string(task?.path().join("comm")).unwrap_or_default();
         let name = name.trim();
         if !name.starts_with("tokio") {

@@ -41,6 +41,7 @@ pub(super) struct Node {
     pub(super) config: MountedFile,
     pub(super) vipcast: Rc<Process>,
     pub(super) control: Control,
+    /// When vipcast was started. No timestamp in its status may be older.
     started: Duration,
 }
 

@@ -17,15 +17,15 @@ use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// The running vipcast processes by node number.
-type Running = BTreeMap<u8, Rc<Process>>;
+type Vipcasts = BTreeMap<u8, Rc<Process>>;
 
 /// The other one of n1 and n2.
 fn other_node(node: u8) -> u8 {
     3 - node
 }
 
-fn vipcast_on(running: &Running, node: u8) -> Result<&Process> {
-    running.get(&node).map(Rc::as_ref).with_context(|| format!("n{node} runs no vipcast"))
+fn vipcast_on(vipcasts: &Vipcasts, node: u8) -> Result<&Process> {
+    vipcasts.get(&node).map(Rc::as_ref).with_context(|| format!("n{node} runs no vipcast"))
 }
 
 /// No graceful operation triggers BIRD's default `error wait time` of at least 60 s.
@@ -36,28 +36,28 @@ pub(in crate::scenarios) fn bird_error_wait(cluster: &mut Cluster) -> Result<()>
     let n1_spec = cluster.spec(1, &[&bird])?;
     let n2_spec = cluster.spec(2, &[&bird])?;
 
-    let mut running = BTreeMap::new();
+    let mut vipcasts = BTreeMap::new();
     for (number, spec) in [(1, &n1_spec), (2, &n2_spec)] {
-        running.insert(number, cluster.site.vipcast(number, spec)?);
+        vipcasts.insert(number, cluster.site.vipcast(number, spec)?);
         bird.wait_established(node_address(number), TIMEOUT)?;
     }
 
     // The nodes take turns: the leader shuts down, and its next process must be accepted at once.
     for round in 1..=4 {
         let holder = cluster.wait_leader(TIMEOUT)?;
-        shut_down_gracefully(cluster, &bird, holder, &running)?;
+        shut_down_gracefully(cluster, &bird, holder, &vipcasts)?;
         let spec = if holder == 1 { &n1_spec } else { &n2_spec };
         let start = clock::now();
-        running.insert(holder, cluster.site.vipcast(holder, spec)?);
+        vipcasts.insert(holder, cluster.site.vipcast(holder, spec)?);
         bird.wait_established(node_address(holder), TIMEOUT)?;
         let label = format!("round {round}: start of the former leader n{holder} to Established in BIRD");
         print_timing(&label, clock::since(start));
     }
 
-    lose_lease(cluster, &bird, &running)?;
+    partition_leader_from_api(cluster, &bird, &vipcasts)?;
 
     // SIGKILL only closes the TCP connection, which BIRD does not count as an error either.
-    running.remove(&1).context("n1 runs no vipcast")?.kill();
+    vipcasts.remove(&1).context("n1 runs no vipcast")?.kill();
     wait::until("BIRD to notice the closed connection", TIMEOUT, || {
         ensure!(!bird.session(node_address(1))?.established, "the session is still up");
         Ok(())
@@ -71,34 +71,34 @@ pub(in crate::scenarios) fn bird_error_wait(cluster: &mut Cluster) -> Result<()>
 }
 
 /// The leader hands over and closes its session with a Cease. The other node's session is unaffected.
-fn shut_down_gracefully(cluster: &Cluster, bird: &Router, holder: u8, running: &Running) -> Result<()> {
-    let leaving = vipcast_on(running, holder)?;
-    let other = vipcast_on(running, other_node(holder))?;
+fn shut_down_gracefully(cluster: &Cluster, bird: &Router, holder: u8, vipcasts: &Vipcasts) -> Result<()> {
+    let leaving = vipcast_on(vipcasts, holder)?;
+    let other = vipcast_on(vipcasts, other_node(holder))?;
     bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
     let session = SessionWatch::new(other, bird.kind().address());
     leaving.terminate(TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(other_node(holder)), TIMEOUT)?;
     cluster.wait_holder(&format!("n{}", other_node(holder)), Duration::ZERO)?;
     session.expect_unchanged()?;
-    expect_no_wait(bird, holder)
+    expect_no_error_wait(bird, holder)
 }
 
 /// Partitions the leader from the API beyond its renew deadline. The Lease moves, and the session stays up.
-fn lose_lease(cluster: &Cluster, bird: &Router, running: &Running) -> Result<()> {
+fn partition_leader_from_api(cluster: &Cluster, bird: &Router, vipcasts: &Vipcasts) -> Result<()> {
     let holder = cluster.wait_leader(TIMEOUT)?;
-    let session = SessionWatch::new(vipcast_on(running, holder)?, bird.kind().address());
+    let session = SessionWatch::new(vipcast_on(vipcasts, holder)?, bird.kind().address());
     bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
     let node = cluster.site.node(holder)?;
-    let next = node_address(other_node(holder));
+    let successor_address = node_address(other_node(holder));
     cluster.site.lab.cut(node, Net::Management, Cut::Both)?;
-    bird.wait_best(PREFIX, next, TIMEOUT)?;
+    bird.wait_best(PREFIX, successor_address, TIMEOUT)?;
     cluster.site.lab.heal(node, Net::Management, Cut::Both)?;
-    wait_paths(bird, PREFIX, &[external(next, Some(fence(cluster)?.med))])?;
+    wait_paths(bird, PREFIX, &[external(successor_address, Some(fence(cluster)?.med))])?;
     session.expect_unchanged().context("losing the Lease reset the session")
 }
 
 /// Checks that BIRD is ready to accept the node again instead of waiting out an error timer.
-fn expect_no_wait(bird: &Router, node: u8) -> Result<()> {
+fn expect_no_error_wait(bird: &Router, node: u8) -> Result<()> {
     wait::until("BIRD to wait for the peer again", Duration::from_secs(10), || {
         let session = bird.session(node_address(node))?;
         let expected = Session {

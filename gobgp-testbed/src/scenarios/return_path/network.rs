@@ -49,8 +49,11 @@ impl Fixture {
         connect(lab, &gateway, &remote, "wan0", REMOTE_NET)?;
         connect(lab, &node, &pod, "pod0", POD_NET)?;
 
-        let remove = |device| NetworkChange::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
-        let links = [remove(LAN)?, remove("pod0")?];
+        // n1 outlives the scenario, so its new links must be deleted. They are already up, so the first command does
+        // nothing.
+        let delete_on_drop =
+            |device| NetworkChange::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
+        let links = [delete_on_drop(LAN)?, delete_on_drop("pod0")?];
         for (host, net) in [(&remote, REMOTE_NET), (&pod, POD_NET)] {
             for via in &addresses(net, 1) {
                 host.ip(&format!("route add default via {via}"))?;

@@ -2,9 +2,10 @@
 
 use anyhow::{Context, Result, bail};
 
+/// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Options<'a> {
-    /// Scenario names or parts of them. None selects all scenarios.
+    /// Scenario names or parts of them. An empty list selects all scenarios.
     pub(super) filters: Vec<&'a str>,
     /// The default depends on the number of CPUs.
     pub(super) workers: Option<usize>,
@@ -18,8 +19,8 @@ impl<'a> Options<'a> {
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
-                "--workers" => options.workers = Some(count(argument, arguments.next())?),
-                "--repeat" => options.repeat = Some(count(argument, arguments.next())?),
+                "--workers" => options.workers = Some(parse_count(argument, arguments.next())?),
+                "--repeat" => options.repeat = Some(parse_count(argument, arguments.next())?),
                 _ if argument.starts_with("--") => bail!("test accepts --workers N and --repeat N, got {argument:?}"),
                 _ => options.filters.push(argument),
             }
@@ -28,7 +29,8 @@ impl<'a> Options<'a> {
     }
 }
 
-fn count(option: &str, value: Option<&str>) -> Result<usize> {
+/// Parses the value of `option`, which must be a positive number.
+fn parse_count(option: &str, value: Option<&str>) -> Result<usize> {
     let value = value.unwrap_or_default();
     let count = value.parse().ok().filter(|count| *count > 0);
     count.with_context(|| format!("{option} takes a number of at least 1, got {value:?}"))

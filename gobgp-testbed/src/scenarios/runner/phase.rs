@@ -72,6 +72,7 @@ const EXCLUSIVE: &[&str] = &[
     "82-metallb-migration",
 ];
 
+/// A group of scenarios that run with the same number of workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Scenarios with generous timeouts, on all workers.

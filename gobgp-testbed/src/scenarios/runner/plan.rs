@@ -10,7 +10,7 @@ use crate::scenarios::{Run, Scenario};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Job {
     pub(super) scenario: &'static Scenario,
-    /// Counts from 1, with `--repeat`.
+    /// With `--repeat`, the number of this repetition, from 1.
     repetition: Option<usize>,
 }
 
@@ -47,7 +47,9 @@ pub(super) enum WorkerKind {
 
 /// The pending jobs, as stacks with the slowest on top.
 pub(super) struct Plan {
+    /// The jobs that need only hosts and routers.
     on_site: Vec<Job>,
+    /// The jobs that need a Kubernetes control plane.
     on_cluster: Vec<Job>,
     workers: usize,
     /// The number of workers that run a cluster.

@@ -55,7 +55,9 @@ const fn tail_start(lines: &[&str]) -> usize {
 /// All attempts of a test run.
 #[derive(Debug)]
 pub(super) struct Report {
+    /// The first attempt at each job.
     first: Vec<Attempt>,
+    /// The second attempts, at most one for each scenario.
     retries: Vec<Attempt>,
 }
 

@@ -60,8 +60,8 @@ pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
     let pending = Service::create(&api, "pending", &[], &json!({}))?;
 
     let web = Service::at(&api, "web", WEB_IP)?;
-    first_endpoint(&web, &routers)?;
-    several_slices(cluster, &web, &gobgpd)?;
+    expect_route_after_first_endpoint(&web, &routers)?;
+    expect_all_slices_counted(cluster, &web, &gobgpd)?;
     change_address(&web, &gobgpd)?;
     share_address(&api, &web, &gobgpd)?;
     expect_routes_follow_families(&api, &gobgpd)?;
@@ -94,7 +94,7 @@ const WEB_METRICS: [&str; 3] = [
 ];
 
 /// The route appears only with the first ready endpoint.
-fn first_endpoint(web: &Service, routers: &[&Router; 3]) -> Result<()> {
+fn expect_route_after_first_endpoint(web: &Service, routers: &[&Router; 3]) -> Result<()> {
     let [gobgpd, ..] = routers;
     wait::holds("a Service without endpoints to have no route", Duration::from_millis(500), || {
         ensure!(gobgpd.paths(&host_prefix(WEB_IP))?.is_empty(), "the router has a route");
@@ -111,7 +111,7 @@ fn first_endpoint(web: &Service, routers: &[&Router; 3]) -> Result<()> {
 }
 
 /// Each EndpointSlice counts on its own, also after the first is recreated.
-fn several_slices(cluster: &Cluster, web: &Service, router: &Router) -> Result<()> {
+fn expect_all_slices_counted(cluster: &Cluster, web: &Service, router: &Router) -> Result<()> {
     const SECOND_SLICE: &str = "b";
 
     web.set_endpoints(SECOND_SLICE, &[ready_on("n2")])?;
@@ -151,19 +151,19 @@ fn change_address(web: &Service, router: &Router) -> Result<()> {
 fn expect_routes_follow_families(api: &Api, router: &Router) -> Result<()> {
     let ipv4 = "10.90.0.5";
     let ipv6 = "fd90::5";
-    let both = Service::create(api, "both", &[(ADDRESSES, &format!("{ipv4},{ipv6}"))], &dual_stack())?;
-    both.set_endpoints("four", &[ready_on("n1")])?;
+    let dual_stack_service = Service::create(api, "both", &[(ADDRESSES, &format!("{ipv4},{ipv6}"))], &dual_stack())?;
+    dual_stack_service.set_endpoints("four", &[ready_on("n1")])?;
     wait_nodes(router, ipv4, &[1, 2, 3])?;
     wait::holds("no IPv6 route without an IPv6 endpoint", Duration::from_millis(300), || {
         ensure!(router.paths(&host_prefix(ipv6))?.is_empty(), "the router has a route");
         Ok(())
     })?;
-    both.set_endpoints6("six", &[ready_on("n2")])?;
+    dual_stack_service.set_endpoints6("six", &[ready_on("n2")])?;
     wait_nodes(router, ipv6, &[1, 2, 3])?;
-    both.delete_endpoints("six")?;
+    dual_stack_service.delete_endpoints("six")?;
     wait_nodes(router, ipv6, &[])?;
     wait_nodes(router, ipv4, &[1, 2, 3])?;
-    both.delete()
+    dual_stack_service.delete()
 }
 
 /// While a Service is annotated as ignored, it has no route and an empty status.
@@ -180,13 +180,13 @@ fn expect_ignored(web: &Service, router: &Router) -> Result<()> {
 /// Two Services share an address on different ports. The route stays until both release it.
 fn share_address(api: &Api, web: &Service, router: &Router) -> Result<()> {
     let ports = json!({"ports": [{"name": "https", "protocol": "TCP", "port": 443}]});
-    let beside = Service::create(api, "beside", &[(ADDRESSES, WEB_IP)], &ports)?;
-    beside.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
-    beside.wait_status(&[WEB_IP], TIMEOUT)?;
+    let sharing_service = Service::create(api, "beside", &[(ADDRESSES, WEB_IP)], &ports)?;
+    sharing_service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    sharing_service.wait_status(&[WEB_IP], TIMEOUT)?;
     web.set_address(None)?;
     web.wait_status(&[], TIMEOUT)?;
     wait_nodes(router, WEB_IP, &[1, 2, 3])?;
-    beside.delete()?;
+    sharing_service.delete()?;
     wait_nodes(router, WEB_IP, &[])?;
     web.set_address(Some(WEB_IP))?;
     wait_nodes(router, WEB_IP, &[1, 2, 3])
@@ -195,8 +195,8 @@ fn share_address(api: &Api, web: &Service, router: &Router) -> Result<()> {
 /// Annotations set the route's attributes, then limit it to two routers, then to one node.
 fn restrict_advertisement(web: &Service, routers: &[&Router; 3]) -> Result<()> {
     let [gobgpd, bird, frr] = routers;
-    let options = |text: &str| web.patch(&json!({"metadata": {"annotations": {"vipcast.io/options": text}}}));
-    options("community=65000:80;med=10;prepend=1")?;
+    let set_options = |text: &str| web.patch(&json!({"metadata": {"annotations": {"vipcast.io/options": text}}}));
+    set_options("community=65000:80;med=10;prepend=1")?;
     wait::until("BIRD to have the requested attributes", TIMEOUT, || {
         let path = bird.best(&host_prefix(WEB_IP))?.context("there is no path")?;
         let attributes = (path.med, path.as_path, path.communities);
@@ -205,11 +205,11 @@ fn restrict_advertisement(web: &Service, routers: &[&Router; 3]) -> Result<()> {
         Ok(())
     })?;
 
-    options(&format!("peers={} {}", RouterKind::Bird.address(), RouterKind::Frr.address()))?;
+    set_options(&format!("peers={} {}", RouterKind::Bird.address(), RouterKind::Frr.address()))?;
     wait_nodes(gobgpd, WEB_IP, &[])?;
 
     // An invalid annotation leaves the previous options in force.
-    options("peers=bird")?;
+    set_options("peers=bird")?;
     let error_text = r#"peers "bird" has "bird", which is not a peer; expected addresses, or unnumbered:eth0"#;
     web.wait_event(&format!("Warning Refused: vipcast.io/options: {error_text}"), TIMEOUT)?;
     wait_nodes(bird, WEB_IP, &[1, 2, 3])?;

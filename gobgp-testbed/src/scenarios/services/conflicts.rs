@@ -23,9 +23,9 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     api.grant_events()?;
 
     // Two vipcasts run on the first node, as a static pod and a DaemonSet would.
-    let control_plane =
+    let control_plane_spec =
         lan_spec(cluster, 1)?.without("services").switch("controlplane").flag("address", control_plane_vip);
-    let control_plane = control_plane.start_as("control-plane", cluster.site.node(1)?)?;
+    let control_plane = control_plane_spec.start_as("control-plane", cluster.site.node(1)?)?;
     wait_owner(cluster, control_plane_vip)?;
 
     let n1 = lan_spec(cluster, 1)?.start_as("services", cluster.site.node(1)?)?;
@@ -66,10 +66,10 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     // The node has bound the address before, but the other host has taken it back since.
     wait_bound_on(cluster, foreign_ip, &[])?;
     let _conflict = occupy_address()?;
-    let later = ready_service(&api, "later", foreign_ip, &[])?;
-    wait_refused(&later, "--arpTakeAddress")?;
+    let later_service = ready_service(&api, "later", foreign_ip, &[])?;
+    wait_refused(&later_service, "--arpTakeAddress")?;
     ensure!(owners(cluster, foreign_ip)?.is_empty(), "a node has bound {foreign_ip}");
-    later.delete()
+    later_service.delete()
 }
 
 /// Waits until the Service is refused for this reason and has no address in its status.

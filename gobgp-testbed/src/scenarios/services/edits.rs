@@ -19,7 +19,7 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, timed};
 use crate::wait;
 
-const OTHER_NAMESPACE: &str = "/api/v1/namespaces/kube-system/services";
+const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
 /// The pool's only IPv6 address.
 const IPV6_ADDRESS: &str = "fd90::1";
 
@@ -49,7 +49,7 @@ fn manifest(metadata: &Value, port: u16) -> Value {
 fn wait_allocated(service: &Service, addresses: &[&str]) -> Result<()> {
     wait::until(&format!("{} to be annotated with {addresses:?}", service.name), TIMEOUT * 2, || {
         let object = service.object()?;
-        let annotation = object.pointer("/metadata/annotations").and_then(|all| all.get(ADDRESSES));
+        let annotation = object.pointer("/metadata/annotations").and_then(|annotations| annotations.get(ADDRESSES));
         ensure!(annotation == Some(&json!(addresses.join(","))), "the annotation is {annotation:?}");
         Ok(())
     })?;
@@ -111,60 +111,60 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     web.patch(&json!({"spec": {"ipFamilyPolicy": "SingleStack"}}))?;
     wait_allocated(&web, &[&address])?;
 
-    unusable(cluster, &api)?;
-    strict(&api)?;
+    expect_unusable_addresses_avoided(cluster, &api)?;
+    expect_strict_mode_enforced(&api)?;
     web.wait_status(&[&address], TIMEOUT)?;
     vipcast.never_logged(&event("address_unbound").vip(ip))?;
     api.delete(&format!("{POOL}/kubevip"))
 }
 
 /// Addresses that another load balancer or host has, and the subnet's broadcast address, are refused or skipped.
-fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
+fn expect_unusable_addresses_avoided(cluster: &mut Cluster, api: &Api) -> Result<()> {
     Service::create(api, "foreign", &[], &json!({"loadBalancerClass": "metallb.io/metallb"}))?;
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": lan_ip(POOL_FIRST), "ipMode": "VIP"}]}}});
     api.merge(&format!("{DEFAULT_NAMESPACE}/foreign/status"), &status)?;
-    let taken = Service::at(api, "taken", &lan_ip(POOL_FIRST))?;
-    wait_refused(&taken, &lan_ip(POOL_FIRST), "is assigned to default/foreign by another load balancer")?;
+    let duplicate = Service::at(api, "taken", &lan_ip(POOL_FIRST))?;
+    wait_refused(&duplicate, &lan_ip(POOL_FIRST), "is assigned to default/foreign by another load balancer")?;
     let broadcast = Service::at(api, "broadcast", &lan_ip(255))?;
     wait_refused(&broadcast, &lan_ip(255), "is the broadcast address of a node's subnet")?;
 
     // The allocator skips an address that a host on the LAN answers for.
     let neighbor = neighbor_host(&mut cluster.site)?;
     let _occupied = NetworkChange::address(&neighbor, &format!("{}/24", lan_ip(POOL_THIRD)), Net::Data.device())?;
-    let next = Service::create(api, "next", &[], &json!({}))?;
-    next.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
-    wait_allocated(&next, &[&lan_ip(POOL_FOURTH)])?;
+    let newcomer = Service::create(api, "next", &[], &json!({}))?;
+    newcomer.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    wait_allocated(&newcomer, &[&lan_ip(POOL_FOURTH)])?;
     wait_owner(cluster, lan_address(POOL_FOURTH)).map(drop)
 }
 
 /// Strict mode refuses new addresses outside the pool, and sharing across namespaces without the owner's consent.
-fn strict(api: &Api) -> Result<()> {
-    let outside = lan_ip(POOL_LAST + 1);
-    let shared = lan_ip(POOL_LAST);
-    let existing = Service::at(api, "existing", &outside)?;
-    existing.wait_status(&[&outside], TIMEOUT)?;
+fn expect_strict_mode_enforced(api: &Api) -> Result<()> {
+    let outside_ip = lan_ip(POOL_LAST + 1);
+    let shared_ip = lan_ip(POOL_LAST);
+    let existing = Service::at(api, "existing", &outside_ip)?;
+    existing.wait_status(&[&outside_ip], TIMEOUT)?;
     api.merge(&format!("{POOL}/kubevip"), &json!({"data": {"strict": "true"}}))?;
 
     // An address outside the pool stays with a Service that has it, but no other Service gets one.
     let reason = "is outside pool range-global (strict mode)";
     let remedy = "add it to the pool or choose a different address";
-    existing.wait_event(&format!("Warning Refused: {outside} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
+    existing.wait_event(&format!("Warning Refused: {outside_ip} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
     wait_refused(&Service::at(api, "outside", &lan_ip(POOL_LAST + 2))?, &lan_ip(POOL_LAST + 2), reason)?;
 
     // Sharing across namespaces needs an annotation on the Service that has the address.
-    let owner = format!("{OTHER_NAMESPACE}/owner");
-    api.create(OTHER_NAMESPACE, &manifest(&json!({"name": "owner", "annotations": {ADDRESSES: shared}}), 443))?;
+    let owner = format!("{KUBE_SYSTEM_SERVICES}/owner");
+    api.create(KUBE_SYSTEM_SERVICES, &manifest(&json!({"name": "owner", "annotations": {ADDRESSES: shared_ip}}), 443))?;
     wait::until("the owner to have its address", TIMEOUT, || {
         let (_, object) = api.request("GET", &owner, None)?;
         ensure!(object.pointer("/status/loadBalancer/ingress/0").is_some(), "the status is empty");
         Ok(())
     })?;
 
-    let guest = Service::at(api, "guest", &shared)?;
+    let guest = Service::at(api, "guest", &shared_ip)?;
     let reason = "is used by kube-system/owner, which does not list default in vipcast.io/share-with (strict mode)";
-    wait_refused(&guest, &shared, reason)?;
+    wait_refused(&guest, &shared_ip, reason)?;
     api.merge(&owner, &json!({"metadata": {"annotations": {"vipcast.io/share-with": "default"}}}))?;
-    guest.wait_status(&[&shared], TIMEOUT)?;
-    existing.wait_status(&[&outside], TIMEOUT)?;
+    guest.wait_status(&[&shared_ip], TIMEOUT)?;
+    existing.wait_status(&[&outside_ip], TIMEOUT)?;
     api.delete(&owner)
 }

@@ -45,9 +45,9 @@ fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<()> {
 fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until(&format!("{} to have no egress state", node.name()), TIMEOUT, || {
         let tables = node.exec("nft", &["list", "tables"])?;
-        let all = [tables, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
+        let state = [tables, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
         let leftovers: Vec<&str> =
-            all.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")).collect();
+            state.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")).collect();
         ensure!(leftovers == expected, "leftover state: {leftovers:?}");
         Ok(())
     })
@@ -55,8 +55,8 @@ fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
 
 /// Connections to pods, Services and nodes are not translated.
 fn expect_internal_traffic_untranslated(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAddr; 2]) -> Result<()> {
-    let on_pod = SourceServer::start(&remote.host)?;
-    let on_node = SourceServer::start(cluster.site.node(1)?)?;
+    let pod_server = SourceServer::start(&remote.host)?;
+    let node_server = SourceServer::start(cluster.site.node(1)?)?;
     let inner = Service::create(
         &cluster.api(1)?,
         "inner",
@@ -64,18 +64,18 @@ fn expect_internal_traffic_untranslated(cluster: &Cluster, pod: &Pod, remote: &P
         &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}),
     )?;
     set_ready_endpoints(&inner, PORT, &[remote])?;
-    let cluster_ip =
-        inner.object()?.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
+    let object = inner.object()?;
+    let cluster_ip = object.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
 
-    let direct =
-        [remote.addresses, node_addresses(1)].concat().into_iter().map(|address| SocketAddr::new(address, PORT));
-    for target in direct.chain([SocketAddr::new(cluster_ip, 80)]) {
+    let direct_addresses = [remote.addresses, node_addresses(1)].concat();
+    let direct_targets = direct_addresses.into_iter().map(|address| SocketAddr::new(address, PORT));
+    for target in direct_targets.chain([SocketAddr::new(cluster_ip, 80)]) {
         wait::until(&format!("{target} to answer"), TIMEOUT, || {
             source_server::connect(&pod.host, target, Duration::from_secs(1))
         })?;
     }
 
-    let sources = &on_pod.take_sources() | &on_node.take_sources();
+    let sources = &pod_server.take_sources() | &node_server.take_sources();
     ensure!(vips.iter().all(|vip| !sources.contains(vip)), "connections within the cluster came from {sources:?}");
     Ok(())
 }

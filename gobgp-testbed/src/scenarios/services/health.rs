@@ -46,7 +46,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
     }
 
     // An excluded node still ranks above one whose network is unavailable.
-    exclude(&api, 1)?;
+    exclude_node(&api, 1)?;
     wait_bound_on(cluster, address, &[2])?;
     set_condition(&api, 2, "NetworkUnavailable", "True")?;
     wait_bound_on(cluster, address, &[1])?;
@@ -110,9 +110,9 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
         set_condition(&api, number, "Ready", "True")?;
     }
 
-    exclude(&api, 2)?;
+    exclude_node(&api, 2)?;
     wait_nodes(&bird, WEB_IP, &[1])?;
-    include(&api, 2)?;
+    include_node(&api, 2)?;
 
     // Only n2 has a working kube-proxy, so it is the healthier node until that fails too.
     let _proxy = start_proxy(cluster, 2)?;
@@ -142,12 +142,12 @@ fn set_condition(api: &Api, number: u8, kind: &str, status: &str) -> Result<()> 
 }
 
 /// Labels a Node as excluded from load balancers.
-fn exclude(api: &Api, number: u8) -> Result<()> {
+fn exclude_node(api: &Api, number: u8) -> Result<()> {
     api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE_LABEL: ""}}}))
 }
 
-/// Undoes [`exclude`].
-fn include(api: &Api, number: u8) -> Result<()> {
+/// Undoes [`exclude_node`].
+fn include_node(api: &Api, number: u8) -> Result<()> {
     api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE_LABEL: null}}}))
 }
 

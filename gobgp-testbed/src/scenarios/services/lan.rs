@@ -91,8 +91,8 @@ fn change_ipv4_address(cluster: &Cluster, web: &Service, [old_ip, ipv6]: [IpAddr
     web.set_address(Some(&format!("{new_ip},{ipv6}")))?;
     wait_bound_on(cluster, old_ip, &[])?;
     web.wait_status(&[&new_ip.to_string(), &ipv6.to_string()], TIMEOUT)?;
-    let both = [wait_owner(cluster, new_ip)?, wait_owner(cluster, ipv6)?];
-    ensure!(both == [owner; 2], "n{owner} does not have both addresses");
+    let new_owners = [wait_owner(cluster, new_ip)?, wait_owner(cluster, ipv6)?];
+    ensure!(new_owners == [owner; 2], "n{owner} does not have both addresses");
 
     web.delete()?;
     wait_bound_on(cluster, new_ip, &[])
@@ -130,8 +130,10 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     let n2 = start_with_control_plane(cluster, 2, control_plane_vip)?;
     wait_candidate(&n1, n1.start_offset(), "n2")?;
 
-    let probes = hosts.iter().zip(vips).map(|(host, address)| Probe::start(host, address, Duration::from_millis(5)));
-    let probes = probes.collect::<Result<Vec<_>>>()?;
+    let mut probes = Vec::new();
+    for (host, address) in hosts.iter().zip(vips) {
+        probes.push(Probe::start(host, address, Duration::from_millis(5))?);
+    }
     for probe in &probes {
         probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     }
@@ -193,8 +195,8 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
 
     let local_address = lan_address(99);
     let first_address = address(0);
-    let local = Service::create(&api, "local", &[(ADDRESSES, &local_address.to_string())], &policy_local())?;
-    local.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
+    let local_service = Service::create(&api, "local", &[(ADDRESSES, &local_address.to_string())], &policy_local())?;
+    local_service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection");
         cluster.site.vipcast(number, &spec)?;
@@ -215,14 +217,14 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
     print_timing("spread over the nodes after", clock::since(start));
     wait_bound_on(cluster, local_address, &[3])?;
 
-    let before = total_requests(cluster)?;
+    let requests_before = total_requests(cluster)?;
     sleep(Duration::from_secs(IDLE_SECONDS));
-    let after = total_requests(cluster)?;
-    println!("    figure: total API requests per second: {}", (after - before) / IDLE_SECONDS);
+    let requests_after = total_requests(cluster)?;
+    println!("    figure: total API requests per second: {}", (requests_after - requests_before) / IDLE_SECONDS);
 
-    local.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
+    local_service.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
     wait::until("the address to follow the endpoint", TIMEOUT * 2, || expect_bound_on(cluster, local_address, &[2]))?;
-    local.delete()?;
+    local_service.delete()?;
     services.iter().try_for_each(Service::delete)
 }
 

@@ -36,7 +36,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        vipcasts.push(start_binding(cluster, &bird, number)?);
+        vipcasts.push(start_node_with_bound_addresses(cluster, &bird, number)?);
     }
     wait_nodes(&bird, &address.to_string(), &[1, 2, 3])?;
     let probe = Probe::start(&cluster.site.lab.client, address, Duration::from_millis(2))?;
@@ -47,7 +47,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     for (vipcast, number) in vipcasts.iter_mut().zip(1..) {
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
-        *vipcast = start_binding(cluster, &bird, number)?;
+        *vipcast = start_node_with_bound_addresses(cluster, &bird, number)?;
         wait_nodes(&bird, &address.to_string(), &[1, 2, 3])?;
     }
 
@@ -69,7 +69,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Starts a BGP node that binds the addresses that it advertises.
-fn start_binding(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Process>> {
+fn start_node_with_bound_addresses(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Process>> {
     let spec = spec(cluster, number, &[router])?.switch("bgpAttachIPToInterface");
     cluster.site.vipcast(number, &spec)
 }
@@ -106,8 +106,8 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
         vipcasts.iter().map(|vipcast| SessionWatch::new(vipcast, RouterKind::Bird.address())).collect();
 
     // Another program takes the lease.
-    let rival = json!({"spec": {"holderIdentity": "rival", "leaseDurationSeconds": 600, "leaseTransitions": 99}});
-    api.merge(LEASE, &rival)?;
+    let rival_lease = json!({"spec": {"holderIdentity": "rival", "leaseDurationSeconds": 600, "leaseTransitions": 99}});
+    api.merge(LEASE, &rival_lease)?;
     wait::until("the control plane's route to be withdrawn", TIMEOUT, || {
         let remaining = bird.paths(PREFIX)?;
         ensure!(remaining.is_empty(), "the router has {remaining:?}");
@@ -180,8 +180,8 @@ pub(super) fn beside_other_controllers(cluster: &mut Cluster) -> Result<()> {
     // MetalLB records its assignment in the status.
     let metallb_class = json!({"loadBalancerClass": "metallb.io/metallb"});
     let metallb_ip = lan_address(WEB_HOST + 1);
-    let other = Service::create(&api, "other", &[], &metallb_class)?;
-    other.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
+    let metallb_service = Service::create(&api, "other", &[], &metallb_class)?;
+    metallb_service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": metallb_ip, "ipMode": "VIP"}]}}});
     api.merge(&format!("{SERVICES}/other/status"), &ingress)?;
 
@@ -204,6 +204,6 @@ pub(super) fn beside_other_controllers(cluster: &mut Cluster) -> Result<()> {
     ensure!(owner != 1, "the address is bound on n1");
     web.wait_status(&[&address.to_string()], TIMEOUT)?;
     ensure!(owners(cluster, metallb_ip)?.is_empty(), "vipcast bound MetalLB's address");
-    other.wait_status(&[&metallb_ip.to_string()], TIMEOUT)?;
-    [web, other].iter().try_for_each(Service::delete)
+    metallb_service.wait_status(&[&metallb_ip.to_string()], TIMEOUT)?;
+    [web, metallb_service].iter().try_for_each(Service::delete)
 }

@@ -1,6 +1,6 @@
 //! Many Service addresses on one node in ARP mode.
 //!
-//! Above [`FEW`] addresses, vipcast binds them as local routes instead of interface addresses.
+//! Above [`MAX_INTERFACE_ADDRESSES`] addresses, vipcast binds them as local routes instead of interface addresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
@@ -24,20 +24,21 @@ use crate::scenarios::expect::{MAIN_SLICE, NEIGHBOR, STATUS_PORT, neighbor_host,
 use crate::{clock, wait};
 
 /// With up to this many Service addresses, a node binds each one on its interface.
-const FEW: usize = 64;
+const MAX_INTERFACE_ADDRESSES: usize = 64;
 /// The number of IPv4 Services. One more has an IPv6 address.
-const MANY: u32 = 200;
+const SERVICE_COUNT: u32 = 200;
 /// Low enough for a takeover to last measurably long.
 const BURST_RATE: u32 = 1000;
 
 /// The clients, and the addresses that they use.
 struct Clients {
     host: Host,
+    /// Sends ARP requests, and records the nodes' replies and announcements.
     observer: Observer,
     /// The addresses of the IPv4 Services.
-    all: Vec<Ipv4Addr>,
+    ipv4_addresses: Vec<Ipv4Addr>,
     /// One address of each family, which exist throughout.
-    pinged: [IpAddr; 2],
+    pinged_addresses: [IpAddr; 2],
 }
 
 /// How many VIPs a node has bound, by mechanism.
@@ -70,35 +71,42 @@ impl Bindings {
     }
 }
 
-/// Grows from [`FEW`] to [`MANY`] addresses, fails over to n2, and shrinks again, while clients use the addresses.
+/// Grows from [`MAX_INTERFACE_ADDRESSES`] to [`SERVICE_COUNT`] addresses, fails over to n2, and shrinks again, while
+/// clients use the addresses.
 pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let host = neighbor_host(&mut cluster.site)?;
     host.ip(&format!("route replace {}/16 dev {}", Net::Data.v4(0), Net::Data.device()))?;
     let observer = Observer::start(&host, NEIGHBOR)?;
-    let all = (0..MANY).map(arp::address).collect();
-    let clients = Clients { host, observer, all, pinged: [arp::address(0).into(), Net::Data.v6(WEB_HOST).into()] };
+    let ipv4_addresses = (0..SERVICE_COUNT).map(arp::address).collect();
+    let clients = Clients {
+        host,
+        observer,
+        ipv4_addresses,
+        pinged_addresses: [arp::address(0).into(), Net::Data.v6(WEB_HOST).into()],
+    };
 
-    let [_, ipv6] = clients.pinged;
-    let ipv6 = Service::create(&api, "six", &[(ADDRESSES, &ipv6.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
-    ipv6.set_endpoints6(MAIN_SLICE, &[ready_on("n3")])?;
+    let [_, ipv6] = clients.pinged_addresses;
+    let ipv6_service =
+        Service::create(&api, "six", &[(ADDRESSES, &ipv6.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
+    ipv6_service.set_endpoints6(MAIN_SLICE, &[ready_on("n3")])?;
     let create = |numbers: Range<u32>| numbers.map(|n| arp::service(&api, n)).collect::<Result<Vec<_>>>();
     // The IPv6 Service counts too.
-    let few_ipv4 = u32::try_from(FEW)? - 1;
-    create(0..few_ipv4)?;
+    let initial_ipv4_count = u32::try_from(MAX_INTERFACE_ADDRESSES)? - 1;
+    create(0..initial_ipv4_count)?;
 
     let n1 = cluster.site.node(1)?.clone();
     let n2 = cluster.site.node(2)?.clone();
     let n1_process = start_node(cluster, 1)?;
-    wait_bound(&n1, Bindings::addresses(FEW))?;
+    wait_bound(&n1, Bindings::addresses(MAX_INTERFACE_ADDRESSES))?;
 
     // More Services turn all addresses into local routes.
-    let more = clients.without_loss(|| {
-        let more = create(few_ipv4..MANY)?;
-        wait_bound(&n1, Bindings::local_routes(clients.all.len() + 1))?;
-        Ok(more)
+    let extra_services = clients.expect_no_loss_during(|| {
+        let extra_services = create(initial_ipv4_count..SERVICE_COUNT)?;
+        wait_bound(&n1, Bindings::local_routes(clients.ipv4_addresses.len() + 1))?;
+        Ok(extra_services)
     })?;
-    for address in clients.pinged {
+    for address in clients.pinged_addresses {
         expect_route_restored(&n1, address)?;
     }
 
@@ -117,9 +125,9 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     wait_bound(&n1, Bindings::NONE)?;
 
     // With few Services, they become interface addresses again.
-    clients.without_loss(|| {
-        more.iter().try_for_each(Service::delete)?;
-        wait_bound(&n2, Bindings::addresses(FEW))
+    clients.expect_no_loss_during(|| {
+        extra_services.iter().try_for_each(Service::delete)?;
+        wait_bound(&n2, Bindings::addresses(MAX_INTERFACE_ADDRESSES))
     })
 }
 
@@ -173,16 +181,16 @@ fn wait_replies(probes: &[Probe], from: Duration) -> Result<()> {
 
 impl Clients {
     /// Pings both families during `change`.
-    fn without_loss<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
+    fn expect_no_loss_during<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
         let start = |address: &IpAddr| Probe::start(&self.host, *address, Duration::from_millis(5));
-        let probes = self.pinged.iter().map(start).collect::<Result<Vec<_>>>()?;
+        let probes = self.pinged_addresses.iter().map(start).collect::<Result<Vec<_>>>()?;
         wait_replies(&probes, clock::now())?;
 
         let from = clock::now();
         let result = change()?;
         wait_replies(&probes, clock::now())?;
 
-        for (probe, address) in probes.iter().zip(self.pinged) {
+        for (probe, address) in probes.iter().zip(self.pinged_addresses) {
             ensure!(probe.lost(from)? == 0, "{} pings to {address} were lost", probe.lost(from)?);
         }
         Ok(result)
@@ -190,8 +198,8 @@ impl Clients {
 
     /// The node answers ARP and NDP, and a host-network listener (vipcast's own) is reachable in both families.
     fn expect_served(&self, node: u8) -> Result<()> {
-        self.observer.wait_owner(node, &self.all, TIMEOUT)?;
-        for address in self.pinged {
+        self.observer.wait_owner(node, &self.ipv4_addresses, TIMEOUT)?;
+        for address in self.pinged_addresses {
             wait::until(&format!("n{node} to serve HTTP at {address}"), TIMEOUT, || {
                 self.host.ip(&format!("neighbor flush to {address}"))?;
                 let url = format!("http://{}/healthz", SocketAddr::new(address, STATUS_PORT));
@@ -216,7 +224,7 @@ impl Clients {
     /// Once the repeats have ended, announcements continue at no more than 10 packets per second.
     fn expect_idle_rate(&self) -> Result<()> {
         let rate = wait::until("at most 10 ARP packets per second", TIMEOUT * 2, || {
-            let rate = self.rate(Duration::from_secs(2))?;
+            let rate = self.measure_arp_rate(Duration::from_secs(2))?;
             ensure!(rate > 0.0 && rate <= 10.0, "the rate is {rate:.1}");
             Ok(rate)
         })?;
@@ -225,7 +233,7 @@ impl Clients {
     }
 
     /// Measures the ARP packets per second during `window`.
-    fn rate(&self, window: Duration) -> Result<f64> {
+    fn measure_arp_rate(&self, window: Duration) -> Result<f64> {
         let pause = || {
             sleep(window);
             Ok(())
@@ -235,7 +243,7 @@ impl Clients {
 
     /// Freezes n1. Its kernel has stopped answering when n2 announces the addresses, and n2 keeps to the burst rate.
     fn expect_takeover(&self, owner: &Process) -> Result<()> {
-        self.observer.wait_owner(1, &self.all, TIMEOUT)?;
+        self.observer.wait_owner(1, &self.ipv4_addresses, TIMEOUT)?;
         let frozen = clock::now();
         owner.freeze()?;
 
@@ -243,7 +251,7 @@ impl Clients {
         let owners = self.observer.sweep(&[arp::address(0)])?;
         ensure!(!owners.contains_key(&1), "the frozen node still answers: {owners:?}");
 
-        let rate = self.rate(Duration::from_secs(1))?;
+        let rate = self.measure_arp_rate(Duration::from_secs(1))?;
         print_timing("takeover after freezing the owner", announced_at.saturating_sub(frozen));
         println!("    figure: ARP packets per second during the takeover: {rate:.0}");
         ensure!(rate <= f64::from(BURST_RATE) * 1.1, "{rate:.0} ARP packets per second during the takeover");

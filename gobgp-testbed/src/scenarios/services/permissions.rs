@@ -45,14 +45,14 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.client(USER, None)?)?;
     let spec = spec(cluster, 1, &[&bird])?.flag("k8sConfigPath", kubeconfig.display());
 
-    namespaced_role(cluster, &spec, &bird, &idle)?;
-    legacy_cluster_role(cluster, &spec, &bird, &idle)?;
+    run_with_namespaced_role(cluster, &spec, &bird, &idle)?;
+    run_with_legacy_cluster_role(cluster, &spec, &bird, &idle)?;
     api.delete(&format!("{SLICES}?labelSelector=filler"))?;
     [idle, local].iter().try_for_each(Service::delete)
 }
 
 /// A Role without endpoints, Nodes, Events or `update` on Services.
-fn namespaced_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Router, idle: &Service) -> Result<()> {
+fn run_with_namespaced_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Router, idle: &Service) -> Result<()> {
     let api = cluster.api(1)?;
     grant(&api, Some("default"), CORE_GROUP, &["services"], &["get", "list", "watch"])?;
     grant(&api, Some("default"), CORE_GROUP, &["services/status"], &["update"])?;
@@ -84,7 +84,12 @@ fn namespaced_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Router, idl
 }
 
 /// kube-vip's ClusterRole before 1.0, which has no EndpointSlices; they are then granted while vipcast runs.
-fn legacy_cluster_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Router, idle: &Service) -> Result<()> {
+fn run_with_legacy_cluster_role(
+    cluster: &mut Cluster,
+    spec: &VipcastSpec,
+    bird: &Router,
+    idle: &Service,
+) -> Result<()> {
     let api = cluster.api(1)?;
     grant(
         &api,
@@ -131,19 +136,20 @@ fn legacy_cluster_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Router,
 fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], verbs: &[&str]) -> Result<()> {
     let resource = resources.first().context("no resource")?;
     let name = format!("{USER}-{}", resource.replace('/', "-"));
-    let (kind, path) = match namespace {
+    // The paths of roles and of their bindings start with the same stem.
+    let (kind, path_stem) = match namespace {
         Some(namespace) => ("Role", format!("{RBAC}/namespaces/{namespace}/role")),
         None => ("ClusterRole", format!("{RBAC}/clusterrole")),
     };
 
     let rules = json!([{"apiGroups": [group], "resources": resources, "verbs": verbs}]);
-    api.create(&format!("{path}s"), &json!({"metadata": {"name": name}, "rules": rules}))?;
+    api.create(&format!("{path_stem}s"), &json!({"metadata": {"name": name}, "rules": rules}))?;
     let binding = json!({
         "metadata": {"name": name},
         "roleRef": {"kind": kind, "name": name},
         "subjects": [{"kind": "User", "name": USER}],
     });
-    api.create(&format!("{path}bindings"), &binding)?;
+    api.create(&format!("{path_stem}bindings"), &binding)?;
 
     let attributes = json!({"namespace": namespace, "group": group, "resource": resource, "verb": verbs.first()});
     let review = json!({"spec": {"user": USER, "resourceAttributes": attributes}});

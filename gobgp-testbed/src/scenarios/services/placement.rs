@@ -84,7 +84,11 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     let nodes = cluster.site.lab.nodes.clone();
     let other_speaker = neighbor_host(&mut cluster.site)?;
     // Only n1 and n2 are in the second subnet.
-    let _attached = nodes.iter().zip(1..=2).map(|(node, number)| attach(node, number)).collect::<Result<Vec<_>>>()?;
+    let _attached = nodes
+        .iter()
+        .zip(1..=2)
+        .map(|(node, number)| attach_to_second_subnet(node, number))
+        .collect::<Result<Vec<_>>>()?;
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection").switch("servicesShareControlPlaneVIP");
         let spec = spec.switch("controlplane").flag("address", control_plane_vip);
@@ -92,7 +96,7 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     }
 
     // No node matches this selector. The Service is checked last, so that it has had time to be served by mistake.
-    let nowhere = ready_service(&api, "nowhere", Net::Data.v4(80).into(), &[(SELECTOR, "rack=r9")])?;
+    let unmatched_service = ready_service(&api, "nowhere", Net::Data.v4(80).into(), &[(SELECTOR, "rack=r9")])?;
 
     // Addresses in the second subnet go only to the nodes that are attached to it.
     let in_second_subnet = |host_number: u8| IpAddr::from([10, 76, 0, 100 + host_number]);
@@ -101,19 +105,19 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     }
 
     wait::until("the addresses to be spread over the attached nodes", TIMEOUT, || {
-        let mut all =
+        let mut all_owners =
             (0..6).map(|host_number| owners(cluster, in_second_subnet(host_number))).collect::<Result<Vec<_>>>()?;
-        all.sort();
-        ensure!(all.concat() == [1, 1, 1, 2, 2, 2], "the owners are {all:?}");
+        all_owners.sort();
+        ensure!(all_owners.concat() == [1, 1, 1, 2, 2, 2], "the owners are {all_owners:?}");
         Ok(())
     })?;
 
     // Annotations choose the interface and the node.
-    let managed = IpAddr::V4(Net::Management.v4(77));
-    let automatic =
-        ready_service(&api, "auto", managed, &[("kube-vip.io/serviceInterface", "auto"), (SELECTOR, "rack=r3")])?;
-    wait_host(&automatic, 3)?;
-    cluster.site.node(3)?.expect_bound(Net::Management.device(), managed)?;
+    let management_ip = IpAddr::V4(Net::Management.v4(77));
+    let auto_interface_service =
+        ready_service(&api, "auto", management_ip, &[("kube-vip.io/serviceInterface", "auto"), (SELECTOR, "rack=r3")])?;
+    wait_host(&auto_interface_service, 3)?;
+    cluster.site.node(3)?.expect_bound(Net::Management.device(), management_ip)?;
     let preferred =
         ready_service(&api, "preferred", Net::Data.v4(81).into(), &[("vipcast.io/preferred-nodes", "n2,n3")])?;
     wait_host(&preferred, 2)?;
@@ -122,14 +126,14 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     let shared = ready_service(&api, "shared", control_plane_vip, &[])?;
     shared.wait_status(&[&control_plane_vip.to_string()], TIMEOUT)?;
     let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": 6443}]});
-    let clash = Service::create(&api, "clash", &[(ADDRESSES, &control_plane_vip.to_string())], &ports)?;
-    wait_warning(|| clash.events(), "port 6443/TCP")?;
+    let api_port_service = Service::create(&api, "clash", &[(ADDRESSES, &control_plane_vip.to_string())], &ports)?;
+    wait_warning(|| api_port_service.events(), "port 6443/TCP")?;
 
     expect_inherited_address(cluster, &api, &other_speaker)?;
 
-    wait_warning(|| nowhere.events(), &format!("no node matches {SELECTOR}"))?;
-    nowhere.wait_status(&[&Net::Data.v4(80).to_string()], TIMEOUT)?;
-    let is_served = nowhere.events()?.iter().any(|event| event.starts_with("Normal Served"));
+    wait_warning(|| unmatched_service.events(), &format!("no node matches {SELECTOR}"))?;
+    unmatched_service.wait_status(&[&Net::Data.v4(80).to_string()], TIMEOUT)?;
+    let is_served = unmatched_service.events()?.iter().any(|event| event.starts_with("Normal Served"));
     ensure!(!is_served, "the Service is reported as served");
     ensure!(owners(cluster, control_plane_vip)?.len() == 1, "the control-plane VIP does not have one owner");
     expect_owner_references(&api)
@@ -137,7 +141,7 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
 
 /// Another load balancer wrote a Service's status. vipcast takes the address once that speaker stops answering.
 fn expect_inherited_address(cluster: &Cluster, api: &Api, other_speaker: &Host) -> Result<()> {
-    let speaker = attach(other_speaker, 90)?;
+    let speaker = attach_to_second_subnet(other_speaker, 90)?;
     let inherited = Service::create(api, "inherited", &[], &json!({}))?;
     let address = IpAddr::from([10, 76, 0, 90]);
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}});
@@ -153,7 +157,7 @@ fn expect_inherited_address(cluster: &Cluster, api: &Api, other_speaker: &Host) 
 }
 
 /// Gives a host an address in a second subnet of the data network, until the result is dropped.
-fn attach(host: &Host, host_number: u8) -> Result<NetworkChange> {
+fn attach_to_second_subnet(host: &Host, host_number: u8) -> Result<NetworkChange> {
     NetworkChange::address(host, &format!("10.76.0.{host_number}/24"), Net::Data.device())
 }
 

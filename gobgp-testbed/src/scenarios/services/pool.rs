@@ -39,8 +39,8 @@ fn assigned_address(service: &Service) -> Result<String> {
 /// Waits until every Service has a distinct address.
 fn wait_unique_addresses(services: &[Service]) -> Result<()> {
     wait::until("a distinct address for each Service", TIMEOUT * 2, || {
-        let all = services.iter().map(assigned_address).collect::<Result<BTreeSet<_>>>()?;
-        ensure!(all.len() == services.len(), "only {} different addresses: {all:?}", all.len());
+        let addresses = services.iter().map(assigned_address).collect::<Result<BTreeSet<_>>>()?;
+        ensure!(addresses.len() == services.len(), "only {} different addresses: {addresses:?}", addresses.len());
         Ok(())
     })
 }
@@ -86,24 +86,24 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     wait_unique_addresses(&services)?;
 
     // The pool is full, so one more Service has to wait.
-    let last = create(40)?;
-    last.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", TIMEOUT)?;
-    let running = [cluster.site.node(1)?.clone()];
-    wait_alert(&running, "VipcastPoolExhausted", "pool", &["range-global"], TIMEOUT)?;
+    let waiting_service = create(40)?;
+    waiting_service.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", TIMEOUT)?;
+    let running_nodes = [cluster.site.node(1)?.clone()];
+    wait_alert(&running_nodes, "VipcastPoolExhausted", "pool", &["range-global"], TIMEOUT)?;
 
     // It gets the address that a deletion frees.
     let deleted = services.swap_remove(0);
-    let freed = assigned_address(&deleted)?;
-    ensure!(freed == PREASSIGNED, "the address changed from {PREASSIGNED} to {freed}");
+    let freed_address = assigned_address(&deleted)?;
+    ensure!(freed_address == PREASSIGNED, "the address changed from {PREASSIGNED} to {freed_address}");
     deleted.delete()?;
     wait::until("the deleted Service to be gone", TIMEOUT, || {
         ensure!(deleted.object().is_err(), "the Service still exists");
         Ok(())
     })?;
-    last.wait_status(&[&freed], TIMEOUT * 6)?;
+    waiting_service.wait_status(&[&freed_address], TIMEOUT * 6)?;
 
-    last.delete()?;
-    wait_alert(&running, "VipcastPoolNearlyFull", "pool", &["range-global"], TIMEOUT)?;
+    waiting_service.delete()?;
+    wait_alert(&running_nodes, "VipcastPoolNearlyFull", "pool", &["range-global"], TIMEOUT)?;
     api.delete(&format!("{POOL}/kubevip"))?;
     services.iter().try_for_each(Service::delete)
 }

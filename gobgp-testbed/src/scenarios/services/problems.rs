@@ -22,7 +22,7 @@ use crate::wait;
 
 /// Services that are down for a reason outside vipcast are reported. Only n1 runs vipcast, and its only peer is n2.
 pub(super) fn unannounced(cluster: &mut Cluster) -> Result<()> {
-    /// Two of vipcast's checks, because the first may precede its lists.
+    /// Time for two of vipcast's periodic checks, because the first may run before it has listed the objects.
     const CHECK_TIMEOUT: Duration = Duration::from_secs(75);
 
     let api = cluster.api(1)?;
@@ -64,24 +64,24 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
-    let elsewhere = lan_address(90);
-    register_node(&api, "elsewhere", elsewhere)?;
+    let other_node_ip = lan_address(90);
+    register_node(&api, "elsewhere", other_node_ip)?;
 
     let spec = spec(cluster, 1, &[&bird])?.switch("controlplane").flag("address", VIP);
     let spec = spec.flag("controlPlaneHealthCheckAddress", "off");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
-    let good = Service::at(&api, "good", WEB_IP)?;
-    good.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
-    let cluster_ip = good.object()?.text_at("/spec/clusterIP").parse().context("no ClusterIP")?;
+    let valid_service = Service::at(&api, "good", WEB_IP)?;
+    valid_service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    let cluster_ip = valid_service.object()?.text_at("/spec/clusterIP").parse().context("no ClusterIP")?;
     let cases = [
-        conflicting("cluster", cluster_ip, "is a Service's ClusterIP"),
-        conflicting("twice", WEB_IP.parse()?, "is already used by default/good on port 80/TCP"),
-        conflicting("own", node_address(1), "belongs to a node"),
-        conflicting("another", elsewhere, "belongs to a node"),
-        conflicting("router", RouterKind::Bird.address(), "belongs to a router"),
-        conflicting("plane", VIP.into(), "is a control-plane VIP"),
+        conflict_case("cluster", cluster_ip, "is a Service's ClusterIP"),
+        conflict_case("twice", WEB_IP.parse()?, "is already used by default/good on port 80/TCP"),
+        conflict_case("own", node_address(1), "belongs to a node"),
+        conflict_case("another", other_node_ip, "belongs to a node"),
+        conflict_case("router", RouterKind::Bird.address(), "belongs to a router"),
+        conflict_case("plane", VIP.into(), "is a control-plane VIP"),
         RefusedAddress {
             service: "long",
             address: "x".repeat(200_000),
@@ -95,14 +95,14 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     // This shows that vipcast has read the Node whose address one of the cases requests.
     let status = status_document(cluster.site.node(1)?)?;
     let reason = "leader election is disabled; see the node's status page";
-    let page = format!("http://{elsewhere}:2112/");
+    let page = format!("http://{other_node_ip}:2112/");
     let others = json!([{"node": "elsewhere", "state": "unknown", "reason": reason, "page": page}]);
     ensure!(status.get("other_nodes") == Some(&others), "the status is {status:#}");
 
     for case in &cases {
-        let bad = Service::at(&api, case.service, &case.address)?;
-        bad.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
-        bad.wait_event(&format!("Warning Refused: {}", case.reason), TIMEOUT)?;
+        let refused_service = Service::at(&api, case.service, &case.address)?;
+        refused_service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+        refused_service.wait_event(&format!("Warning Refused: {}", case.reason), TIMEOUT)?;
     }
 
     // Only the good Service and the control-plane VIP are advertised.
@@ -117,7 +117,7 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     }
 
     api.delete(&format!("{NODES}/elsewhere"))?;
-    good.delete()
+    valid_service.delete()
 }
 
 /// A Service that requests an address that it cannot have.
@@ -127,7 +127,7 @@ struct RefusedAddress {
     reason: String,
 }
 
-fn conflicting(service: &'static str, address: IpAddr, problem: &str) -> RefusedAddress {
+fn conflict_case(service: &'static str, address: IpAddr, problem: &str) -> RefusedAddress {
     let reason = format!("{address} {problem}; choose a different address");
     RefusedAddress { service, address: address.to_string(), reason }
 }

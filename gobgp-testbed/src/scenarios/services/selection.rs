@@ -18,9 +18,10 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{LO, MAIN_SLICE};
 use crate::wait;
 
-/// API paths.
+/// The API path of the Endpoints in the namespace `default`.
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
-const OTHER_NAMESPACE: &str = "/api/v1/namespaces/kube-system/services";
+/// The API path of the Services in another namespace.
+const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
 
 /// The address of the Service with this number.
 fn service_ip(number: u8) -> String {
@@ -57,7 +58,7 @@ fn create_services(api: &Api) -> Result<Vec<Service>> {
     let other_annotations = json!({ADDRESSES: service_ip(6), "kube-vip.io/allow-reconcile-without-endpoints": "true"});
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
     let meta = json!({"name": "elsewhere", "annotations": other_annotations});
-    api.create(OTHER_NAMESPACE, &json!({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": spec}))?;
+    api.create(KUBE_SYSTEM_SERVICES, &json!({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": spec}))?;
     Ok(with_slices.into_iter().chain([without_slice]).collect())
 }
 
@@ -146,13 +147,13 @@ pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     }
 
     // Each address is bound on the interface that its Service names, or else on the default one.
-    let attached = base.switch("servicesElection").switch("bgpAttachIPToInterface");
-    let vipcast = Case::new("--servicesElection", attached, &[1, 2, 6]).start(cluster, &bird)?;
+    let binding_spec = base.switch("servicesElection").switch("bgpAttachIPToInterface");
+    let vipcast = Case::new("--servicesElection", binding_spec, &[1, 2, 6]).start(cluster, &bird)?;
     node.expect_bound(Net::Data.device(), service_ip(2).parse()?)?;
     node.expect_bound(LO, service_ip(1).parse()?)?;
     stop(&vipcast)?;
 
     services.iter().try_for_each(Service::delete)?;
     api.delete(&format!("{ENDPOINTS}/by-endpoints"))?;
-    api.delete(&format!("{OTHER_NAMESPACE}/elsewhere"))
+    api.delete(&format!("{KUBE_SYSTEM_SERVICES}/elsewhere"))
 }

@@ -26,24 +26,24 @@ const SHARD_LEASE: &str = "plndr-svcs-lock-placement.shard-0";
 
 /// Two nodes are upgraded from a release that cannot shard the plan, and rolled back. Each address keeps one owner.
 pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
-    let Ok(older) = paths::cached("vipcast-79f0222") else {
+    let Ok(previous_release) = paths::cached("vipcast-79f0222") else {
         return skip("the release 79f0222 was not built, because this checkout lacks its commit");
     };
     let api = cluster.api(1)?;
     for number in 0..SERVICE_COUNT {
         arp::service(&api, number)?;
     }
-    let older = older.as_path();
+    let previous_release = previous_release.as_path();
     let current = paths::vipcast()?;
 
-    let mut n1 = start(cluster, 1, older)?;
-    let mut n2 = start(cluster, 2, older)?;
+    let mut n1 = start_node(cluster, 1, previous_release)?;
+    let mut n2 = start_node(cluster, 2, previous_release)?;
     wait_single_owners(cluster)?;
 
     // The plan is sharded only once every node can read that form.
-    replace(cluster, &mut n1, 1, &current)?;
+    restart_with(cluster, &mut n1, 1, &current)?;
     wait_form(&api, PlanForm::Whole)?;
-    replace(cluster, &mut n2, 2, &current)?;
+    restart_with(cluster, &mut n2, 2, &current)?;
     wait_form(&api, PlanForm::Sharded)?;
 
     // The Services' leader writes deleted Leases again, and a new process reads the plan from them.
@@ -52,25 +52,25 @@ pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
         api.delete(&format!("{LEASES}/{name}"))?;
         wait_lease(&api, name)?;
     }
-    replace(cluster, &mut n1, 1, &current)?;
+    restart_with(cluster, &mut n1, 1, &current)?;
     wait_form(&api, PlanForm::Sharded)?;
 
     // It is joined again as soon as one node is rolled back.
-    replace(cluster, &mut n1, 1, older)?;
+    restart_with(cluster, &mut n1, 1, previous_release)?;
     wait_form(&api, PlanForm::Whole)?;
-    replace(cluster, &mut n2, 2, older)
+    restart_with(cluster, &mut n2, 2, previous_release)
 }
 
-fn start(cluster: &mut Cluster, number: u8, program: &Path) -> Result<Rc<Process>> {
+fn start_node(cluster: &mut Cluster, number: u8, program: &Path) -> Result<Rc<Process>> {
     let spec = lan_spec(cluster, number)?.switch("servicesElection");
     cluster.site.vipcast(number, &spec.program(program.to_owned()))
 }
 
 /// Restarts a node with `program`, and waits until the addresses have settled.
-fn replace(cluster: &mut Cluster, vipcast: &mut Rc<Process>, number: u8, program: &Path) -> Result<()> {
+fn restart_with(cluster: &mut Cluster, vipcast: &mut Rc<Process>, number: u8, program: &Path) -> Result<()> {
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    *vipcast = start(cluster, number, program)?;
+    *vipcast = start_node(cluster, number, program)?;
     vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
     wait_single_owners(cluster)
 }
@@ -90,7 +90,8 @@ fn wait_form(api: &Api, form: PlanForm) -> Result<()> {
     let is_sharded = form == PlanForm::Sharded;
     wait::until(if is_sharded { "a sharded plan" } else { "a whole plan" }, TIMEOUT, || {
         let lease = api.lease_at(&format!("{LEASES}/{PLAN_LEASE}"))?.context("there is no plan")?;
-        let plan: Value = serde_json::from_str(lease.annotation("vipcast.io/plan").context("there is no annotation")?)?;
+        let annotation = lease.annotation("vipcast.io/plan").context("there is no annotation")?;
+        let plan: Value = serde_json::from_str(annotation)?;
         ensure!(plan.get("sharded").is_some() == is_sharded, "the plan has the other form");
         Ok(())
     })

@@ -36,6 +36,7 @@ enum Release {
 struct Launcher {
     /// The binary of the previous release.
     previous: PathBuf,
+    /// Adds the flags that both releases get.
     configure: fn(VipcastSpec) -> VipcastSpec,
 }
 
@@ -49,10 +50,12 @@ impl Launcher {
     }
 }
 
+/// Upgrades nodes that run without `--servicesElection`.
 pub(super) fn one_lease(cluster: &mut Cluster) -> Result<()> {
     upgrade_and_roll_back(cluster, |spec| spec)
 }
 
+/// Upgrades nodes that run with `--servicesElection`.
 pub(super) fn with_election(cluster: &mut Cluster) -> Result<()> {
     upgrade_and_roll_back(cluster, |spec| spec.switch("servicesElection"))
 }
@@ -139,8 +142,8 @@ fn wait_settled(cluster: &Cluster, addresses: &[IpAddr], nodes: &[u8]) -> Result
         }
 
         wait::holds("one owner per address", Duration::from_secs(1), || {
-            let all = addresses.iter().map(|address| owners(cluster, *address)).collect::<Result<Vec<_>>>()?;
-            ensure!(all.iter().all(|owners| owners.len() == 1), "the owners are {all:?}");
+            let all_owners = addresses.iter().map(|address| owners(cluster, *address)).collect::<Result<Vec<_>>>()?;
+            ensure!(all_owners.iter().all(|owners| owners.len() == 1), "the owners are {all_owners:?}");
             Ok(())
         })
     })

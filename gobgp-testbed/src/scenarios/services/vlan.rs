@@ -12,7 +12,8 @@ use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
 use crate::paths;
 use crate::scenarios::expect::MAIN_SLICE;
 
-/// `lan0` has a neighbour in VLAN 100. The administrator has created `lan0.200`.
+/// Builds a link `lan0` with a neighbor in VLAN 100 and an administrator's `lan0.200`. It then runs vipcast and moves
+/// the Service from VLAN to VLAN, once across a crash. `request` sets the Service's annotation.
 const SCRIPT: &str = r#"
 set -e
 has() { ip link show $1 >/dev/null 2>&1; }

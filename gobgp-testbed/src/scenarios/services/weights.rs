@@ -17,10 +17,10 @@ use crate::scenarios::expect::{MAIN_SLICE, policy_local};
 use crate::wait;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
-const WEIGHTED: &str = "vipcast.io/weighted-ecmp";
+const WEIGHTED_ANNOTATION: &str = "vipcast.io/weighted-ecmp";
 const FLOWS: u64 = 2000;
 /// A quarter of the flows, give or take five standard deviations.
-const QUARTER: RangeInclusive<u64> = 400..=600;
+const QUARTER_OF_FLOWS: RangeInclusive<u64> = 400..=600;
 
 /// The weights, and the flows with them, follow the numbers of ready pods until the annotation is removed.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -37,7 +37,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let peer = json!({"myASN": NODE_AS, "peerASN": frr.asn(), "peerAddress": RouterKind::Frr.address()});
     api.apply(&object("BGPPeer", "frr", peer))?;
 
-    let web = Service::create(&api, "web", &[(WEIGHTED, "true")], &policy_local())?;
+    let web = Service::create(&api, "web", &[(WEIGHTED_ANNOTATION, "true")], &policy_local())?;
     // n1 has one ready pod and n2 has three. The pod that is not ready does not count.
     web.set_endpoints(
         MAIN_SLICE,
@@ -53,11 +53,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let nodes = [cluster.site.node(1)?, cluster.site.node(2)?];
     let [n1_flows, n2_flows] = count_flows(&cluster.site.lab.client, nodes)?;
     println!("    of {FLOWS} flows, the node with one pod got {n1_flows} and the node with three got {n2_flows}");
-    ensure!(QUARTER.contains(&n1_flows), "the node with one of four pods got {n1_flows} of {FLOWS} flows");
+    ensure!(QUARTER_OF_FLOWS.contains(&n1_flows), "the node with one of four pods got {n1_flows} of {FLOWS} flows");
 
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n2")])?;
     wait_weights(&frr, &[80, 20])?;
-    web.patch(&json!({"metadata": {"annotations": {WEIGHTED: null}}}))?;
+    web.patch(&json!({"metadata": {"annotations": {WEIGHTED_ANNOTATION: null}}}))?;
     wait_weights(&frr, &[1, 1])?;
     web.delete()
 }
@@ -66,8 +66,9 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 fn wait_weights(router: &Router, expected: &[u64]) -> Result<()> {
     wait::until(&format!("the router's kernel to have the weights {expected:?}"), TIMEOUT, || {
         let routes: Value = serde_json::from_str(&router.host().ip(&format!("-j route show {ADDRESS}"))?)?;
-        let hops = routes.pointer("/0/nexthops").and_then(Value::as_array);
-        let mut hops: Vec<&Value> = hops.with_context(|| format!("no multipath route: {routes}"))?.iter().collect();
+        let next_hops = routes.pointer("/0/nexthops").and_then(Value::as_array);
+        let mut hops: Vec<&Value> =
+            next_hops.with_context(|| format!("no multipath route: {routes}"))?.iter().collect();
         hops.sort_by_key(|hop| hop.get("gateway").and_then(Value::as_str));
         let weights: Vec<u64> = hops.iter().filter_map(|hop| hop.get("weight")?.as_u64()).collect();
         ensure!(weights == expected, "the weights are {weights:?}");
@@ -92,7 +93,7 @@ fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
 
     let [n1, n2] = nodes;
     let counts = wait::until("every flow to arrive", TIMEOUT, || {
-        let counts = [counted_flows(n1)?, counted_flows(n2)?];
+        let counts = [read_flow_counter(n1)?, read_flow_counter(n2)?];
         ensure!(counts.iter().sum::<u64>() == FLOWS, "the nodes have received {counts:?}");
         Ok(counts)
     });
@@ -103,7 +104,7 @@ fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
 }
 
 /// Reads the counter that [`count_flows`] has installed on the node.
-fn counted_flows(node: &Host) -> Result<u64> {
+fn read_flow_counter(node: &Host) -> Result<u64> {
     let listing = node.exec("nft", &["list", "table", "ip", "flows"])?;
     let count = listing.split_whitespace().skip_while(|word| *word != "packets").nth(1);
     Ok(count.with_context(|| format!("no counter in {listing}"))?.parse()?)

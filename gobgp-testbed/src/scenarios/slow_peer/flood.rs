@@ -28,6 +28,7 @@ const HOLD_SECONDS: u16 = 3;
 /// Tracks the longest gap between received KEEPALIVEs.
 #[derive(Default)]
 struct KeepaliveGaps {
+    /// When the latest KEEPALIVE arrived.
     last: Option<Duration>,
     longest: Duration,
     count: u32,
@@ -35,7 +36,7 @@ struct KeepaliveGaps {
 
 impl KeepaliveGaps {
     /// Waits up to `within` for a message, which must be a KEEPALIVE.
-    fn listen(&mut self, session: &mut Session, within: Duration) -> Result<()> {
+    fn record_next(&mut self, session: &mut Session, within: Duration) -> Result<()> {
         match session.next(within)? {
             Event::Message(message) if message.bytes == KEEPALIVE => {
                 if let Some(last) = self.last {
@@ -91,9 +92,9 @@ pub(super) fn full_table(site: &mut Site) -> Result<()> {
         let monitor = scope.spawn(|| monitor_other_peer(bystander, &table_sent));
         let result = send_table(sender);
         table_sent.store(true, Ordering::SeqCst);
-        let monitor = monitor.join().map_err(|_| anyhow!("the bystander panicked"))?;
+        let monitor_result = monitor.join().map_err(|_| anyhow!("the bystander panicked"))?;
         let (bytes, gaps) = result?;
-        Ok((bytes, gaps, monitor?))
+        Ok((bytes, gaps, monitor_result?))
     })?;
     let elapsed = clock::since(start);
 
@@ -139,7 +140,7 @@ fn send_table(session: &mut Session) -> Result<(usize, KeepaliveGaps)> {
     let keepalives_so_far = gaps.count;
     let sent_at = clock::now();
     while gaps.count < keepalives_so_far + 2 {
-        gaps.listen(session, Duration::from_millis(50))?;
+        gaps.record_next(session, Duration::from_millis(50))?;
         ensure!(clock::since(sent_at) < TIMEOUT, "no KEEPALIVE came after the table");
     }
 
@@ -154,7 +155,7 @@ fn send_all(session: &mut Session, bytes: &[u8], gaps: &mut KeepaliveGaps) -> Re
     while !remaining.is_empty() {
         let sent = session.send_some(remaining.get(..CHUNK_BYTES).unwrap_or(remaining))?;
         remaining = remaining.get(sent..).unwrap_or_default();
-        gaps.listen(session, Duration::from_millis(1))?;
+        gaps.record_next(session, Duration::from_millis(1))?;
     }
 
     Ok(bytes.len())
@@ -165,7 +166,7 @@ fn monitor_other_peer(session: &mut Session, table_sent: &AtomicBool) -> Result<
     let mut gaps = KeepaliveGaps::default();
     let mut sent = clock::now();
     while !table_sent.load(Ordering::SeqCst) {
-        gaps.listen(session, Duration::from_millis(50))?;
+        gaps.record_next(session, Duration::from_millis(50))?;
         if clock::since(sent) > Duration::from_secs(1) {
             sent = clock::now();
             session.send(KEEPALIVE)?;

@@ -36,7 +36,7 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
 
     // Shrink the send buffer, because the default takes up to a minute to fill.
     let node = cluster.site.node(1)?.clone();
-    let original = node.exec("sysctl", &["-n", SEND_BUFFER])?;
+    let original_buffer_sizes = node.exec("sysctl", &["-n", SEND_BUFFER])?;
     node.sysctl(&[&format!("{SEND_BUFFER}=4096 16384 16384")])?;
 
     // Use a long hold time, so that the hold timer cannot be what closes the session.
@@ -48,18 +48,18 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let queued = fill_send_queue(&node, &mut session)?;
     println!("    {queued} bytes wait in vipcast's socket");
-    node.sysctl(&[&format!("{SEND_BUFFER}={}", original.trim())])?;
+    node.sysctl(&[&format!("{SEND_BUFFER}={}", original_buffer_sizes.trim())])?;
 
     let capture = Capture::start(&node, Net::Data)?;
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
 
     // The peer keeps sending KEEPALIVEs without reading, so only a reset can end the session.
-    let reset = wait::until("the reset", ADVERTISE_WINDOW * 3, || match session.send(KEEPALIVE) {
+    let time_to_reset = wait::until("the reset", ADVERTISE_WINDOW * 3, || match session.send(KEEPALIVE) {
         Ok(()) => Err(anyhow!("the connection is still open")),
         Err(_) => Ok(clock::since(cut)),
     })?;
-    print_timing("API partition to reset of a zero-window peer", reset);
+    print_timing("API partition to reset of a zero-window peer", time_to_reset);
 
     // The healthy peer gets a withdrawal and keeps its session.
     wait::until("the VIPs to be unbound", Duration::from_secs(2), || {
@@ -69,7 +69,7 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
     print_timing("the VIPs are unbound after", clock::since(cut));
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
-    ensure!(reset < ADVERTISE_WINDOW + SLACK, "the connection outlived the grant");
+    ensure!(time_to_reset < ADVERTISE_WINDOW + SLACK, "the connection outlived the grant");
     expect_timely_withdrawal(&capture, cut)?;
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
     expect_reset_by_session(&line)?;
@@ -98,6 +98,7 @@ fn fill_send_queue(node: &Host, session: &mut Session) -> Result<u64> {
     let mut changed_at = clock::now();
     loop {
         session.send(&requests)?;
+        // The second column of `ss` is the length of the send queue.
         let table = node.exec("ss", &["-Htn", "state", "established", &filter])?;
         let queued_bytes: u64 = table.split_whitespace().nth(1).context("no connection")?.parse()?;
         if queued_bytes != previous_bytes {

@@ -17,21 +17,21 @@ const AS_SEQUENCE: u8 = 2;
 
 /// Generates UPDATEs from a fixed seed, each with a path of two to seven ASes, communities and one to ten prefixes.
 pub(super) struct TableGenerator {
-    random: u64,
+    rng_state: u64,
 }
 
 impl TableGenerator {
     pub(super) const fn new() -> Self {
-        Self { random: 0x9e37_79b9_7f4a_7c15 }
+        Self { rng_state: 0x9e37_79b9_7f4a_7c15 }
     }
 
     /// Returns a pseudo-random number below `limit`.
-    fn below(&mut self, limit: u64) -> u64 {
+    fn random_below(&mut self, limit: u64) -> u64 {
         // xorshift64. The quality of the distribution does not matter.
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random % limit
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        self.rng_state % limit
     }
 
     fn attributes(&mut self) -> Vec<u8> {
@@ -42,12 +42,12 @@ impl TableGenerator {
     }
 
     fn random_path(&mut self) -> Vec<u8> {
-        let hops = 1 + self.below(6);
+        let hops = 1 + self.random_below(6);
         let count = u8::try_from(1 + hops).unwrap_or(u8::MAX);
         let mut segment = vec![AS_SEQUENCE, count];
         segment.extend(u32::from(AS).to_be_bytes());
         for _ in 0..hops {
-            let asn = 1 + self.below(400_000);
+            let asn = 1 + self.random_below(400_000);
             segment.extend(u32::try_from(asn).unwrap_or(1).to_be_bytes());
         }
         attribute(TRANSITIVE, AS_PATH, &segment)
@@ -55,7 +55,7 @@ impl TableGenerator {
 
     /// Up to five communities of four bytes each.
     fn random_communities(&mut self) -> Vec<u8> {
-        let count = self.below(6);
+        let count = self.random_below(6);
         if count == 0 {
             return Vec::new();
         }
@@ -68,7 +68,7 @@ impl TableGenerator {
         let mut bytes = Vec::new();
         let mut next = numbers.start;
         while next < numbers.end {
-            let count = u32::try_from(1 + self.below(10)).unwrap_or(1);
+            let count = u32::try_from(1 + self.random_below(10)).unwrap_or(1);
             let end = (next + count).min(numbers.end);
             bytes.extend(update(&[], &self.attributes(), &prefixes(next..end)));
             next = end;

@@ -24,8 +24,8 @@ pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     start_nodes(cluster, &fabric)?;
 
     // Twelve prepends and two routers in between are still shorter than a standby's fifteen.
-    let before = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
-    ensure!(before == [13, 14, 15], "the paths at leaf, spine and other leaf have {before:?} ASes");
+    let path_lengths = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
+    ensure!(path_lengths == [13, 14, 15], "the paths at leaf, spine and other leaf have {path_lengths:?} ASes");
 
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
@@ -36,13 +36,13 @@ pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
         cluster.site.lab.cut(&node, net, Cut::Both)?;
     }
 
-    let next = wait_other_holder(cluster, 1, || Ok(()))?;
-    probe.wait_reply(next, clock::now(), TIMEOUT)?;
+    let successor = wait_other_holder(cluster, 1, || Ok(()))?;
+    probe.wait_reply(successor, clock::now(), TIMEOUT)?;
     sleep(OBSERVATION);
     let outage = probe.longest_gap(from, clock::now())?;
     print_timing(&format!("{kind} fabric: outage"), outage);
     timing!(outage < OUTAGE_BOUND, "the outage lasted {outage:?}");
-    fabric.expect_all_toward(next).map(drop)
+    fabric.expect_all_toward(successor).map(drop)
 }
 
 /// Starts n1 as the leader and the others as standbys, and waits until each leaf has its nodes' routes.

@@ -25,6 +25,7 @@ enum LeaderFault {
     UplinkDead,
 }
 
+/// Fails three leaders in a row, each with another fault, behind a router of this kind.
 pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     let mut fixture = Fixture::build(cluster, kind)?;
     for fault in [LeaderFault::Killed, LeaderFault::CutOff, LeaderFault::UplinkDead] {

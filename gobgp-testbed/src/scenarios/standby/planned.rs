@@ -31,48 +31,48 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     expect_status(&fixture, started, NodeView { node: 2, holder: 1, candidates: &["n3"] })?;
     expect_status(&fixture, started, NodeView { node: 3, holder: 1, candidates: &["n2"] })?;
 
-    let changes = monitor_kernel_routes(&fixture)?;
+    let route_monitor = monitor_kernel_routes(&fixture)?;
     let probe = Probe::start(&fixture.cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-    let before = fixture.transitions(2)?;
+    let transitions_before = fixture.transitions(2)?;
 
     let from = clock::now();
-    let next = stop_first_leader(&fixture)?;
+    let successor = stop_first_leader(&fixture)?;
     print_timing("SIGTERM to exit", clock::since(from));
-    let moved = probe.wait_reply(next, clock::now(), TIMEOUT)?;
+    let moved_at = probe.wait_reply(successor, clock::now(), TIMEOUT)?;
 
     // n1 restarts as a standby.
-    let returned = clock::now();
+    let returned_at = clock::now();
     fixture.start(1)?;
-    ensure!(fixture.wait_settled()? == next, "the lease moved when n1 came back");
-    let other_standby = if next == 2 { "n3" } else { "n2" };
-    expect_status(&fixture, returned, NodeView { node: 1, holder: next, candidates: &[other_standby] })?;
+    ensure!(fixture.wait_settled()? == successor, "the lease moved when n1 came back");
+    let other_standby = if successor == 2 { "n3" } else { "n2" };
+    expect_status(&fixture, returned_at, NodeView { node: 1, holder: successor, candidates: &[other_standby] })?;
     sleep(OBSERVATION);
     let lost = probe.lost(from)?;
     let outage = probe.longest_gap(from, clock::now())?;
     println!("    figure: {kind}: n1 restarts: {lost} pings lost at 500 per second, outage {} ms", outage.as_millis());
     ensure!(lost == 0, "{lost} pings were lost");
 
-    let responders: Vec<_> = probe.replies_by_node(moved)?.into_keys().collect();
-    ensure!(responders == [Some(next)], "after the move, answers came from {responders:?}");
-    let moves = fixture.transitions(2)? - before;
+    let responders: Vec<_> = probe.replies_by_node(moved_at)?.into_keys().collect();
+    ensure!(responders == [Some(successor)], "after the move, answers came from {responders:?}");
+    let moves = fixture.transitions(2)? - transitions_before;
     ensure!(moves == 1, "the lease moved {moves} times");
-    expect_one_route(&changes)
+    expect_one_route(&route_monitor)
 }
 
 /// Sends SIGTERM to n1, and waits until the router prefers its successor and n1 has exited. Returns the successor.
 fn stop_first_leader(fixture: &Fixture<'_>) -> Result<u8> {
     fixture.vipcast(1)?.term()?;
-    let next = wait_other_holder(fixture.cluster, 1, || fixture.expect_single_next_hop())?;
+    let successor = wait_other_holder(fixture.cluster, 1, || fixture.expect_single_next_hop())?;
     wait::until("the next holder's path alone to be the best", TIMEOUT, || {
         fixture.expect_single_next_hop()?;
         let best = fixture.router.best(PREFIX)?.context("no path")?;
-        ensure!(best.next_hop == node_address(next), "the best path is {best:?}");
+        ensure!(best.next_hop == node_address(successor), "the best path is {best:?}");
         Ok(())
     })?;
     let status = fixture.vipcast(1)?.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast on n1 ended with {status}");
-    Ok(next)
+    Ok(successor)
 }
 
 /// The election as one node must report it.
@@ -132,8 +132,8 @@ fn monitor_kernel_routes(fixture: &Fixture<'_>) -> Result<Process> {
 }
 
 /// Checks that the kernel route was only ever replaced, and never had several next hops.
-fn expect_one_route(changes: &Process) -> Result<()> {
-    let output = changes.output();
+fn expect_one_route(route_monitor: &Process) -> Result<()> {
+    let output = route_monitor.output();
     let vip_changes: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
     let is_replacement = |line: &&str| !line.starts_with("Deleted") && line.matches("via ").count() == 1;
     ensure!(

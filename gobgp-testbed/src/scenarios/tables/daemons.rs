@@ -43,8 +43,8 @@ pub(super) fn start_bird(node: &Host) -> Result<Vec<Process>> {
     Ok(vec![process])
 }
 
-/// FRR imports a table into its own RIB, where the connected address beats any route to it, so it redistributes that
-/// instead.
+/// Starts zebra and bgpd on the node. FRR imports a table into its own RIB, where the connected address beats any route
+/// to it, so bgpd redistributes that address instead of the table's route.
 pub(super) fn start_frr(node: &Host) -> Result<Vec<Process>> {
     let dir = node.file("node-frr");
     std::fs::create_dir_all(&dir)?;
@@ -87,6 +87,7 @@ route-map vips permit 10
     Ok(vec![zebra, bgpd])
 }
 
+/// Starts one of FRR's daemons with its files in `dir`, and without a VTY port.
 fn spawn_frr_daemon(node: &Host, dir: &Path, name: &str, extra_args: &[&str]) -> Result<Process> {
     let program = debian(&format!("/usr/lib/frr/{name}"), "frr")?;
     node.spawn(&format!("node-{name}"), &program, |command| {

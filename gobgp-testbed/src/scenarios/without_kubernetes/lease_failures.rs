@@ -35,19 +35,19 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
     let kubeconfig = cluster.site.node(2)?.file("expired.conf");
     let server = format!("https://{}:6443", management_address(2));
     cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.expired_client("expired")?)?;
-    let expired = cluster.lan_spec(2, Net::Data.device())?.flag("k8sConfigPath", kubeconfig.display());
-    cluster.site.vipcast(2, &expired)?;
+    let expired_spec = cluster.lan_spec(2, Net::Data.device())?.flag("k8sConfigPath", kubeconfig.display());
+    cluster.site.vipcast(2, &expired_spec)?;
     wait_reason(cluster.site.node(2)?, started, &[LEASE_CHECK, "last get failed", "401"])?;
 
     // The kernel accepts connections to this socket, and nothing ever responds.
     let listener = node.in_namespace(|| Ok(TcpListener::bind((management_address(1), 0))?))?;
     create_webhook(&api, listener.local_addr()?)?;
-    let reported = wait_reason(&node, started, &[LEASE_CHECK, "no renewal seen for", "last update failed"])
+    let report_result = wait_reason(&node, started, &[LEASE_CHECK, "no renewal seen for", "last update failed"])
         .and_then(|()| expect_check(&node, &spec, LEASE_CHECK, Verdict::Wrong, "dry-run write failed"));
 
     api.delete(&format!("{WEBHOOKS}/hangs"))?;
     drop(listener);
-    reported?;
+    report_result?;
 
     // Without the webhook, n1 recovers.
     Control::of(&node).wait(started, "/fitness/reason", &Value::Null)?;

@@ -43,7 +43,7 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     // At first the client may write only kube-vip's keys, and `check` reports that vipcast needs more.
     let grant = |prefix| etcd.ctl_as_root(&pki, &format!("role grant-permission client --prefix readwrite {prefix}"));
     grant("kube-system-plndr-cp-lock/")?;
-    let old_leader = kube_vip(site, 1, &etcd)?;
+    let old_leader = start_kube_vip(site, 1, &etcd)?;
     wait_owner(site, 1)?;
 
     expect_check(site.node(2)?, &spec(2, &etcd), "etcd", Verdict::Wrong, "permission denied")?;
@@ -61,16 +61,16 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     print_timing("from stopping the last kube-vip to vipcast's takeover", elapsed);
 
     // A waiting kube-vip does not take the VIP during a handover between two vipcast nodes.
-    let queued = kube_vip(site, 3, &etcd)?;
-    queued.log().wait_line(queued.start_offset(), &["New leader", "n2"], TIMEOUT)?;
+    let waiting_kube_vip = start_kube_vip(site, 3, &etcd)?;
+    waiting_kube_vip.log().wait_line(waiting_kube_vip.start_offset(), &["New leader", "n2"], TIMEOUT)?;
     let n1 = site.vipcast(1, &spec(1, &etcd))?;
     Control::of(site.node(2)?).wait(started, "/leadership/fit_others", &json!(["n1"]))?;
 
     n2.term()?;
     n2.wait_exit(TIMEOUT)?;
     expect_stable_owner(site, 1)?;
-    let guard = etcd.ctl_as_root(&pki, &format!("get --print-value-only {GUARD_KEY}"))?;
-    ensure!(guard.trim() == "n1", "after the handover the guard key names {guard:?}");
+    let guard_holder = etcd.ctl_as_root(&pki, &format!("get --print-value-only {GUARD_KEY}"))?;
+    ensure!(guard_holder.trim() == "n1", "after the handover the guard key names {guard_holder:?}");
 
     // It does take over from a vipcast that stops renewing.
     n1.freeze()?;
@@ -81,8 +81,8 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     ensure!(owners(site)? == [3], "the resumed vipcast took the VIP back");
 
     n1.kill();
-    queued.term()?;
-    queued.wait_exit(TIMEOUT)?;
+    waiting_kube_vip.term()?;
+    waiting_kube_vip.wait_exit(TIMEOUT)?;
     etcd.remove()
 }
 
@@ -106,7 +106,7 @@ fn spec(number: u8, etcd: &Etcd) -> VipcastSpec {
     spec.flag("address", lan::vip()).flag("vipSubnet", 32).flag("nodeName", format!("n{number}")).etcd_election(etcd)
 }
 
-fn kube_vip(site: &Site, number: u8, etcd: &Etcd) -> Result<Process> {
+fn start_kube_vip(site: &Site, number: u8, etcd: &Etcd) -> Result<Process> {
     site.node(number)?.spawn("kube-vip", &paths::cached("kube-vip")?, |command| {
         command.args(spec(number, etcd).args()).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
     })
@@ -137,6 +137,7 @@ fn expect_stable_owner(site: &Site, number: u8) -> Result<()> {
     })
 }
 
+/// Fails unless the check `name` of `vipcast check` has this verdict, and a text that contains `fragment`.
 pub(super) fn expect_check(
     node: &Host,
     spec: &VipcastSpec,
@@ -145,9 +146,9 @@ pub(super) fn expect_check(
     fragment: &str,
 ) -> Result<()> {
     let findings = inspect(node, spec)?.checks;
-    let matches =
+    let is_expected =
         findings.get(name).is_some_and(|finding| finding.verdict == verdict && finding.text.contains(fragment));
-    ensure!(matches, "expected {name} to be {verdict:?} with {fragment:?}: {findings:#?}");
+    ensure!(is_expected, "expected {name} to be {verdict:?} with {fragment:?}: {findings:#?}");
     Ok(())
 }
 

@@ -30,23 +30,24 @@ const LARGE_COMMUNITIES: u8 = 32;
 const ONLY_TO_CUSTOMER: u8 = 35;
 const PREFIX_SID: u8 = 40;
 
+/// Each malformed attribute withdraws the route, is discarded or ends the session, as RFC 7606 prescribes for its type.
 pub(in crate::scenarios) fn attribute_errors(site: &mut Site) -> Result<()> {
     let groups = [
-        origins(),
-        paths(),
-        next_hops(),
-        optional(),
-        optional_extensions(),
-        internal(),
-        two_octet(),
-        multiprotocol(),
-        blocks(),
+        origin_cases(),
+        as_path_cases(),
+        next_hop_cases(),
+        optional_cases(),
+        extension_cases(),
+        ibgp_cases(),
+        two_octet_cases(),
+        multiprotocol_cases(),
+        attribute_list_cases(),
     ];
     run_cases(site, &groups.concat())
 }
 
 /// An UPDATE in which the ORIGIN, `AS_PATH` or `NEXT_HOP` has these flags and this value.
-fn replacing(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
+fn route_replacing(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
     let replacement = attribute(flags, code, value);
     let mut attributes = Vec::new();
     for (other, valid) in [(ORIGIN, origin()), (AS_PATH, as_path()), (NEXT_HOP, next_hop())] {
@@ -56,32 +57,32 @@ fn replacing(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
 }
 
 /// A valid UPDATE with one more attribute.
-fn adding(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
+fn route_adding(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
     route(&attribute(flags, code, value))
 }
 
 /// A well-known attribute with a malformed value, which withdraws the route.
 fn malformed(name: &'static str, code: u8, value: &[u8], text: &'static str) -> Case {
-    withdrawn(name, replacing(WELL_KNOWN, code, value), text)
+    withdrawn(name, route_replacing(WELL_KNOWN, code, value), text)
 }
 
-fn origins() -> Vec<Case> {
+fn origin_cases() -> Vec<Case> {
     vec![
         malformed("ORIGIN 3", ORIGIN, &[3], "ORIGIN (1) is malformed, 1 octets: 0x03"),
         malformed("ORIGIN of 0 octets", ORIGIN, &[], "ORIGIN (1) is malformed, 0 octets: 0x"),
         malformed("ORIGIN of 2 octets", ORIGIN, &[0, 0], "ORIGIN (1) is malformed, 2 octets: 0x0000"),
         withdrawn(
             "ORIGIN optional",
-            replacing(OPTIONAL_TRANSITIVE, ORIGIN, &[0]),
+            route_replacing(OPTIONAL_TRANSITIVE, ORIGIN, &[0]),
             "ORIGIN (1) has the wrong flags, 0xc0",
         ),
-        withdrawn("ORIGIN not transitive", replacing(0, ORIGIN, &[0]), "ORIGIN (1) has the wrong flags, 0x00"),
-        stays_up("ORIGIN partial", replacing(WELL_KNOWN | PARTIAL, ORIGIN, &[0])),
-        stays_up("ORIGIN with an extended length", replacing(WELL_KNOWN | EXTENDED_LENGTH, ORIGIN, &[2])),
+        withdrawn("ORIGIN not transitive", route_replacing(0, ORIGIN, &[0]), "ORIGIN (1) has the wrong flags, 0x00"),
+        stays_up("ORIGIN partial", route_replacing(WELL_KNOWN | PARTIAL, ORIGIN, &[0])),
+        stays_up("ORIGIN with an extended length", route_replacing(WELL_KNOWN | EXTENDED_LENGTH, ORIGIN, &[2])),
     ]
 }
 
-fn paths() -> Vec<Case> {
+fn as_path_cases() -> Vec<Case> {
     vec![
         malformed(
             "AS_PATH of type 0",
@@ -122,15 +123,15 @@ fn paths() -> Vec<Case> {
         ),
         withdrawn(
             "AS_PATH optional",
-            replacing(OPTIONAL_TRANSITIVE, AS_PATH, &[2, 1, 0, 0, 253, 252]),
+            route_replacing(OPTIONAL_TRANSITIVE, AS_PATH, &[2, 1, 0, 0, 253, 252]),
             "AS_PATH (2) has the wrong flags, 0xc0",
         ),
         malformed("AS_PATH empty, from another AS", AS_PATH, &[], "AS_PATH (2) is malformed, 0 octets: 0x"),
-        stays_up("AS_PATH with a set", replacing(WELL_KNOWN, AS_PATH, &[1, 1, 0, 0, 253, 252])),
+        stays_up("AS_PATH with a set", route_replacing(WELL_KNOWN, AS_PATH, &[1, 1, 0, 0, 253, 252])),
     ]
 }
 
-fn next_hops() -> Vec<Case> {
+fn next_hop_cases() -> Vec<Case> {
     vec![
         malformed("NEXT_HOP of 3 octets", NEXT_HOP, &[10, 77, 0], "NEXT_HOP (3) is malformed, 3 octets: 0x0a4d00"),
         malformed(
@@ -144,109 +145,112 @@ fn next_hops() -> Vec<Case> {
         malformed("NEXT_HOP 224.0.0.1", NEXT_HOP, &[224, 0, 0, 1], "NEXT_HOP (3) is malformed, 4 octets: 0xe0000001"),
         withdrawn(
             "NEXT_HOP optional",
-            replacing(OPTIONAL, NEXT_HOP, &[10, 77, 0, 20]),
+            route_replacing(OPTIONAL, NEXT_HOP, &[10, 77, 0, 20]),
             "NEXT_HOP (3) has the wrong flags, 0x80",
         ),
     ]
 }
 
 /// The other attributes of RFC 4271, communities and route reflection.
-fn optional() -> Vec<Case> {
+fn optional_cases() -> Vec<Case> {
     vec![
         withdrawn(
             "MED of 3 octets",
-            adding(OPTIONAL, MED, &[0; 3]),
+            route_adding(OPTIONAL, MED, &[0; 3]),
             "MULTI_EXIT_DISC (4) is malformed, 3 octets: 0x000000",
         ),
         withdrawn(
             "MED transitive",
-            adding(OPTIONAL_TRANSITIVE, MED, &[0; 4]),
+            route_adding(OPTIONAL_TRANSITIVE, MED, &[0; 4]),
             "MULTI_EXIT_DISC (4) has the wrong flags, 0xc0",
         ),
-        stays_up("MED", adding(OPTIONAL, MED, &[0; 4])),
+        stays_up("MED", route_adding(OPTIONAL, MED, &[0; 4])),
         discarded(
             "LOCAL_PREF from another AS",
-            adding(WELL_KNOWN, LOCAL_PREF, &[0; 4]),
+            route_adding(WELL_KNOWN, LOCAL_PREF, &[0; 4]),
             "LOCAL_PREF (5) is not allowed from an external peer",
         ),
         discarded(
             "ATOMIC_AGGREGATE of 1 octet",
-            adding(WELL_KNOWN, ATOMIC_AGGREGATE, &[0]),
+            route_adding(WELL_KNOWN, ATOMIC_AGGREGATE, &[0]),
             "ATOMIC_AGGREGATE (6) is malformed, 1 octets: 0x00",
         ),
-        stays_up("ATOMIC_AGGREGATE", adding(WELL_KNOWN, ATOMIC_AGGREGATE, &[])),
+        stays_up("ATOMIC_AGGREGATE", route_adding(WELL_KNOWN, ATOMIC_AGGREGATE, &[])),
         discarded(
             "AGGREGATOR of 6 octets",
-            adding(OPTIONAL_TRANSITIVE, AGGREGATOR, &[1; 6]),
+            route_adding(OPTIONAL_TRANSITIVE, AGGREGATOR, &[1; 6]),
             "AGGREGATOR (7) is malformed, 6 octets: 0x010101010101",
         ),
-        stays_up("AGGREGATOR", adding(OPTIONAL_TRANSITIVE, AGGREGATOR, &[1; 8])),
+        stays_up("AGGREGATOR", route_adding(OPTIONAL_TRANSITIVE, AGGREGATOR, &[1; 8])),
         withdrawn(
             "COMMUNITIES of 0 octets",
-            adding(OPTIONAL_TRANSITIVE, COMMUNITIES, &[]),
+            route_adding(OPTIONAL_TRANSITIVE, COMMUNITIES, &[]),
             "COMMUNITIES (8) is malformed, 0 octets: 0x",
         ),
         withdrawn(
             "COMMUNITIES of 3 octets",
-            adding(OPTIONAL_TRANSITIVE, COMMUNITIES, &[0; 3]),
+            route_adding(OPTIONAL_TRANSITIVE, COMMUNITIES, &[0; 3]),
             "COMMUNITIES (8) is malformed, 3 octets: 0x000000",
         ),
-        stays_up("COMMUNITIES", adding(OPTIONAL_TRANSITIVE, COMMUNITIES, &[0; 8])),
+        stays_up("COMMUNITIES", route_adding(OPTIONAL_TRANSITIVE, COMMUNITIES, &[0; 8])),
         discarded(
             "ORIGINATOR_ID from another AS",
-            adding(OPTIONAL, ORIGINATOR_ID, &[1; 4]),
+            route_adding(OPTIONAL, ORIGINATOR_ID, &[1; 4]),
             "ORIGINATOR_ID (9) is not allowed from an external peer",
         ),
         discarded(
             "CLUSTER_LIST from another AS",
-            adding(OPTIONAL, CLUSTER_LIST, &[1; 4]),
+            route_adding(OPTIONAL, CLUSTER_LIST, &[1; 4]),
             "CLUSTER_LIST (10) is not allowed from an external peer",
         ),
     ]
 }
 
 /// Optional transitive attributes from later RFCs.
-fn optional_extensions() -> Vec<Case> {
+fn extension_cases() -> Vec<Case> {
     vec![
         withdrawn(
             "EXTENDED_COMMUNITIES of 7 octets",
-            adding(OPTIONAL_TRANSITIVE, EXTENDED_COMMUNITIES, &[0; 7]),
+            route_adding(OPTIONAL_TRANSITIVE, EXTENDED_COMMUNITIES, &[0; 7]),
             "EXTENDED_COMMUNITIES (16) is malformed, 7 octets: 0x00000000000000",
         ),
-        stays_up("EXTENDED_COMMUNITIES", adding(OPTIONAL_TRANSITIVE, EXTENDED_COMMUNITIES, &[0; 16])),
+        stays_up("EXTENDED_COMMUNITIES", route_adding(OPTIONAL_TRANSITIVE, EXTENDED_COMMUNITIES, &[0; 16])),
         discarded(
             "AS4_PATH where both have four octets",
-            adding(OPTIONAL_TRANSITIVE, AS4_PATH, &[2, 1, 0, 0, 253, 252]),
+            route_adding(OPTIONAL_TRANSITIVE, AS4_PATH, &[2, 1, 0, 0, 253, 252]),
             "AS4_PATH (17) is not allowed in a session with four-octet ASNs",
         ),
         withdrawn(
             "IPV6_EXTENDED_COMMUNITIES of 8 octets",
-            adding(OPTIONAL_TRANSITIVE, IPV6_EXTENDED_COMMUNITIES, &[0; 8]),
+            route_adding(OPTIONAL_TRANSITIVE, IPV6_EXTENDED_COMMUNITIES, &[0; 8]),
             "IPV6_EXTENDED_COMMUNITIES (25) is malformed, 8 octets: 0x0000000000000000",
         ),
         withdrawn(
             "LARGE_COMMUNITIES of 4 octets",
-            adding(OPTIONAL_TRANSITIVE, LARGE_COMMUNITIES, &[0; 4]),
+            route_adding(OPTIONAL_TRANSITIVE, LARGE_COMMUNITIES, &[0; 4]),
             "LARGE_COMMUNITIES (32) is malformed, 4 octets: 0x00000000",
         ),
-        stays_up("LARGE_COMMUNITIES", adding(OPTIONAL_TRANSITIVE, LARGE_COMMUNITIES, &[0; 24])),
+        stays_up("LARGE_COMMUNITIES", route_adding(OPTIONAL_TRANSITIVE, LARGE_COMMUNITIES, &[0; 24])),
         withdrawn(
             "ONLY_TO_CUSTOMER of 3 octets",
-            adding(OPTIONAL_TRANSITIVE, ONLY_TO_CUSTOMER, &[0; 3]),
+            route_adding(OPTIONAL_TRANSITIVE, ONLY_TO_CUSTOMER, &[0; 3]),
             "ONLY_TO_CUSTOMER (35) is malformed, 3 octets: 0x000000",
         ),
         discarded(
             "PREFIX_SID cut off",
-            adding(OPTIONAL_TRANSITIVE, PREFIX_SID, &[1, 0, 9, 0]),
+            route_adding(OPTIONAL_TRANSITIVE, PREFIX_SID, &[1, 0, 9, 0]),
             "PREFIX_SID (40) is malformed, 4 octets: 0x01000900",
         ),
-        stays_up("unsupported tunnel encapsulation", adding(OPTIONAL_TRANSITIVE, TUNNEL_ENCAPSULATION, &[0xff; 9])),
-        stays_up("malformed attribute 28 (CVE-2023-38283)", adding(OPTIONAL_TRANSITIVE, 28, &[0xff; 3])),
+        stays_up(
+            "unsupported tunnel encapsulation",
+            route_adding(OPTIONAL_TRANSITIVE, TUNNEL_ENCAPSULATION, &[0xff; 9]),
+        ),
+        stays_up("malformed attribute 28 (CVE-2023-38283)", route_adding(OPTIONAL_TRANSITIVE, 28, &[0xff; 3])),
     ]
 }
 
 /// Cases with an iBGP peer.
-fn internal() -> Vec<Case> {
+fn ibgp_cases() -> Vec<Case> {
     let long_originator = [local_pref(), attribute(OPTIONAL, ORIGINATOR_ID, &[1; 5])].concat();
     let empty_clusters = [local_pref(), attribute(OPTIONAL, CLUSTER_LIST, &[])].concat();
     let reflected =
@@ -257,7 +261,7 @@ fn internal() -> Vec<Case> {
     let cases = [
         withdrawn(
             "LOCAL_PREF of 3 octets",
-            adding(WELL_KNOWN, LOCAL_PREF, &[0; 3]),
+            route_adding(WELL_KNOWN, LOCAL_PREF, &[0; 3]),
             "LOCAL_PREF (5) is malformed, 3 octets: 0x000000",
         ),
         withdrawn(
@@ -279,7 +283,7 @@ fn two_octet_update(extra: Vec<u8>) -> Vec<u8> {
 }
 
 /// Cases with a peer that does not support four-octet AS numbers.
-fn two_octet() -> Vec<Case> {
+fn two_octet_cases() -> Vec<Case> {
     let valid_path = attribute(OPTIONAL_TRANSITIVE, AS4_PATH, &[2, 1, 0, 1, 0, 0]);
     let truncated_path = attribute(OPTIONAL_TRANSITIVE, AS4_PATH, &[2, 9]);
     let short_aggregator = attribute(OPTIONAL_TRANSITIVE, AS4_AGGREGATOR, &[1; 6]);
@@ -303,7 +307,7 @@ fn two_octet() -> Vec<Case> {
 }
 
 /// An UPDATE that ends with this multiprotocol attribute.
-fn carrying(multiprotocol: Vec<u8>) -> Vec<u8> {
+fn update_carrying(multiprotocol: Vec<u8>) -> Vec<u8> {
     without_nlri(&[origin(), as_path(), multiprotocol])
 }
 
@@ -313,7 +317,7 @@ fn reach_via(length: u8, hop: &[u8]) -> Vec<u8> {
     attribute(OPTIONAL, MP_REACH, &value)
 }
 
-fn multiprotocol() -> Vec<Case> {
+fn multiprotocol_cases() -> Vec<Case> {
     let loopback = reach_via(16, &Ipv6Addr::LOCALHOST.octets());
     let transitive = attribute(OPTIONAL_TRANSITIVE, MP_REACH, REACH6);
     let evpn = attribute(OPTIONAL, MP_REACH, &[0, 25, 70, 0, 0, 9]);
@@ -326,17 +330,25 @@ fn multiprotocol() -> Vec<Case> {
         multiprotocol_refused("MP_REACH_NLRI with a next hop of 0 octets", &reach_via(0, &[])),
         multiprotocol_refused("MP_REACH_NLRI with a next hop beyond it", &reach_via(250, &[])),
         multiprotocol_refused("MP_UNREACH_NLRI of 2 octets", &attribute(OPTIONAL, MP_UNREACH, &[0, 2])),
-        withdrawn("MP_REACH_NLRI with next hop ::1", carrying(loopback), "MP_REACH_NLRI (14) has no usable next hop"),
-        withdrawn("MP_REACH_NLRI transitive", carrying(transitive), "MP_REACH_NLRI (14) has the wrong flags, 0xc0"),
-        stays_up("MP_REACH_NLRI with an additional link-local next hop", carrying(reach_via(32, &[0xfd; 32]))),
-        stays_up("MP_REACH_NLRI of an unsupported family", carrying(evpn)),
-        stays_up("MP_UNREACH_NLRI of an unsupported family", carrying(flowspec)),
-        stays_up("MP_REACH_NLRI last", carrying(reach6())),
+        withdrawn(
+            "MP_REACH_NLRI with next hop ::1",
+            update_carrying(loopback),
+            "MP_REACH_NLRI (14) has no usable next hop",
+        ),
+        withdrawn(
+            "MP_REACH_NLRI transitive",
+            update_carrying(transitive),
+            "MP_REACH_NLRI (14) has the wrong flags, 0xc0",
+        ),
+        stays_up("MP_REACH_NLRI with an additional link-local next hop", update_carrying(reach_via(32, &[0xfd; 32]))),
+        stays_up("MP_REACH_NLRI of an unsupported family", update_carrying(evpn)),
+        stays_up("MP_UNREACH_NLRI of an unsupported family", update_carrying(flowspec)),
+        stays_up("MP_REACH_NLRI last", update_carrying(reach6())),
     ]
 }
 
 /// Errors in the attribute list as a whole (RFC 7606 §4, §5.2).
-fn blocks() -> Vec<Case> {
+fn attribute_list_cases() -> Vec<Case> {
     let truncated = "the attribute list is truncated";
     let bad_origin = attribute(WELL_KNOWN, ORIGIN, &[9]);
     vec![

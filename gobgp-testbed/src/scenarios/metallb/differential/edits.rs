@@ -25,13 +25,13 @@ pub(super) const MIRRORED: RangeInclusive<Ipv4Addr> = Ipv4Addr::new(10, 77, 0, 1
 /// `lan` is announced by ARP, `both` by ARP and BGP, and the others by BGP. Only a request allocates from `manual`.
 const POOLS: [&str; 4] = ["lan", "both", "routed", "manual"];
 const MAX_SERVICES: usize = 8;
-const EXCLUDE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Every IPv4 address that a pool can contain.
 pub(super) fn ipv4_addresses() -> Vec<Ipv4Addr> {
-    let firsts = [[10, 77, 0, 100], MIRRORED.start().octets(), [10, 90, 0, 0], [10, 90, 1, 252]];
+    let network_addresses = [[10, 77, 0, 100], MIRRORED.start().octets(), [10, 90, 0, 0], [10, 90, 1, 252]];
     let mut addresses = Vec::new();
-    for [a, b, c, d] in firsts {
+    for [a, b, c, d] in network_addresses {
         // Each pool lies within a /30.
         addresses.extend((0..4).map(|offset| Ipv4Addr::new(a, b, c, d + offset)));
     }
@@ -68,7 +68,8 @@ impl Edit {
     }
 
     fn delete(intent: Intent, objects: Vec<Value>) -> Self {
-        let names: Vec<String> = objects.iter().map(|object| fields(object, &["/kind", "/metadata/name"])).collect();
+        let names: Vec<String> =
+            objects.iter().map(|object| join_fields(object, &["/kind", "/metadata/name"])).collect();
         let summary = format!("delete {}", names.join(", "));
         Self { summary, intent, writes: objects.into_iter().map(Write::Delete).collect() }
     }
@@ -76,11 +77,11 @@ impl Edit {
 
 /// Describes an object on one line, for the log.
 fn summarize(object: &Value) -> String {
-    fields(object, &["/kind", "/metadata", "/spec", "/endpoints"])
+    join_fields(object, &["/kind", "/metadata", "/spec", "/endpoints"])
 }
 
 /// Joins the values at these JSON pointers, without quotes.
-fn fields(object: &Value, pointers: &[&str]) -> String {
+fn join_fields(object: &Value, pointers: &[&str]) -> String {
     let values: Vec<String> = pointers.iter().filter_map(|field| object.pointer(field)).map(Value::to_string).collect();
     values.join(" ").replace('"', "")
 }
@@ -94,7 +95,7 @@ enum Request {
     /// In the annotation `loadBalancerIPs`.
     Annotation(Ipv4Addr),
     /// In `spec.loadBalancerIP`.
-    VipcastSpec(Ipv4Addr),
+    SpecField(Ipv4Addr),
 }
 
 /// The properties of a generated Service that edits can vary.
@@ -140,7 +141,7 @@ impl ServiceSpec {
             Request::Annotation(address) => {
                 annotations.insert(self.annotation_key("loadBalancerIPs"), address.to_string());
             }
-            Request::VipcastSpec(address) => {
+            Request::SpecField(address) => {
                 spec.insert("loadBalancerIP", json!(address));
             }
         }
@@ -185,7 +186,7 @@ pub(super) fn endpoint_slice(namespace: &str, service: &str, nodes: &[u8]) -> Va
 fn node(number: u8, rack: u8, excluded: Option<u8>) -> Value {
     let mut labels = BTreeMap::from([("rack", format!("r{rack}"))]);
     if excluded == Some(number) {
-        labels.insert(EXCLUDE, String::new());
+        labels.insert(EXCLUDE_LABEL, String::new());
     }
     json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}"), "labels": labels}})
 }
@@ -195,7 +196,8 @@ pub(super) struct Generator {
     random: Random,
     seed: u64,
     /// The number of Services created so far, which makes their names unique.
-    created: u32,
+    services_created: u32,
+    /// The Services that currently exist.
     services: Vec<ServiceSpec>,
     /// The node that is excluded from load balancers.
     excluded: Option<u8>,
@@ -203,7 +205,7 @@ pub(super) struct Generator {
 
 impl Generator {
     pub(super) fn new(seed: u64) -> Self {
-        Self { random: Random::new(seed), seed, created: 0, services: Vec::new(), excluded: None }
+        Self { random: Random::new(seed), seed, services_created: 0, services: Vec::new(), excluded: None }
     }
 
     /// The nodes that are not excluded from load balancers.
@@ -211,7 +213,7 @@ impl Generator {
         (1..=3).filter(|number| self.excluded != Some(*number)).collect()
     }
 
-    /// A whole configuration.
+    /// The first edit of a sequence, which creates the whole configuration.
     pub(super) fn first(&mut self) -> Edit {
         let team = json!({"name": "team", "labels": {"routed": "yes"}});
         let external =
@@ -230,7 +232,7 @@ impl Generator {
         Edit::apply(Intent::Other, objects)
     }
 
-    /// Deletes the remaining Services.
+    /// The last edit of a sequence, which deletes the remaining Services.
     pub(super) fn last(&mut self) -> Edit {
         let names = self.services.iter().map(|service| service.name.clone()).collect();
         self.delete_services(&names)
@@ -276,9 +278,9 @@ impl Generator {
 
     /// Creates a Service with random properties, and one endpoint.
     fn create_service(&mut self) -> Edit {
-        self.created += 1;
+        self.services_created += 1;
         let mut service = ServiceSpec {
-            name: format!("s{}-{}", self.seed, self.created),
+            name: format!("s{}-{}", self.seed, self.services_created),
             namespace: self.random.pick(NAMESPACES),
             tier: self.random.pick(["gold", "plain", "plain"]),
             annotation_prefix: self.random.pick(["metallb.io", "metallb.universe.tf"]),
@@ -302,13 +304,14 @@ impl Generator {
         edit
     }
 
+    /// Chooses how a Service asks for its address.
     fn request(&mut self) -> Request {
         let addresses = ipv4_addresses();
         // One index lies outside the list, and yields an address outside the pools.
         let index = self.random.index(addresses.len() + 1);
         let address = addresses.get(index).copied().unwrap_or(Ipv4Addr::new(10, 90, 9, 9));
         let pool = Request::Pool(self.random.pick(POOLS));
-        self.random.pick([Request::Any, pool, pool, Request::Annotation(address), Request::VipcastSpec(address)])
+        self.random.pick([Request::Any, pool, pool, Request::Annotation(address), Request::SpecField(address)])
     }
 
     /// Changes one of the label, the port, the type and the requested address.
@@ -353,6 +356,7 @@ impl Generator {
         }
     }
 
+    /// A random variant of the pool with this name.
     fn pool(&mut self, name: &str) -> Value {
         let spec = match name {
             "lan" => {

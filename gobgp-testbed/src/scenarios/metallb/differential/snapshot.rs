@@ -28,6 +28,7 @@ pub(super) struct Vantage {
     observer: Observer,
     /// The eBGP router, with which all nodes peer.
     pub(super) external: Rc<Router>,
+    /// The iBGP router, with which only the selected nodes peer.
     internal: Rc<Router>,
 }
 
@@ -41,6 +42,7 @@ impl Vantage {
         Ok(Self { api: cluster.api(1)?, observer: arp_observer(&mut cluster.site)?, external, internal })
     }
 
+    /// Reads the Services, the pools, the ARP answers and the routes, without those of the marker.
     pub(super) fn snapshot(&self) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
         for service in self.api.list("/api/v1/services?labelSelector=tier")? {
@@ -51,8 +53,8 @@ impl Vantage {
         snapshot.services.remove(MARKER);
 
         for pool in self.api.list(&metallb::collection("ipaddresspools"))? {
-            let counts = ["assignedIPv4", "availableIPv4", "assignedIPv6", "availableIPv6"];
-            let counts = counts.map(|name| pool.pointer(&format!("/status/{name}")).and_then(Value::as_u64));
+            let fields = ["assignedIPv4", "availableIPv4", "assignedIPv6", "availableIPv6"];
+            let counts = fields.map(|name| pool.pointer(&format!("/status/{name}")).and_then(Value::as_u64));
             snapshot.pools.insert(pool.text_at("/metadata/name").to_owned(), counts);
         }
         snapshot.pools.remove(MARKER);
@@ -137,9 +139,9 @@ impl Snapshot {
     /// The Services that have lost an address.
     pub(super) fn renumbered_since(&self, before: &Self) -> BTreeSet<String> {
         let mut renumbered = BTreeSet::new();
-        for (name, now) in &self.services {
+        for (name, current) in &self.services {
             let Some(earlier) = before.services.get(name) else { continue };
-            if earlier.addresses.iter().any(|address| !now.addresses.contains(address)) {
+            if earlier.addresses.iter().any(|address| !current.addresses.contains(address)) {
                 renumbered.insert(name.clone());
             }
         }

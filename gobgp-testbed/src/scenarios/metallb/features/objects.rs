@@ -15,11 +15,11 @@ pub(super) const FAR_NODE_AS: u32 = 65100;
 
 /// The valid configuration: two pools with their advertisements, and a peer for each router.
 pub(super) fn configuration() -> Vec<Value> {
-    let near = json!({
+    let near_leaf = json!({
         "myASN": NODE_AS, "peerASN": RouterKind::Bird.asn(), "peerAddress": RouterKind::Bird.address(),
         "nodeSelectors": [{"matchExpressions": [{"key": "rack", "operator": "In", "values": ["r1", "r2"]}]}],
     });
-    let far = json!({
+    let far_leaf = json!({
         "myASN": FAR_NODE_AS, "peerASN": FAR_LEAF_AS, "peerAddress": Net::Data.v4(FAR_LEAF),
         "nodeSelectors": [{"matchLabels": {"rack": "r3"}}], "passwordSecret": {"name": "far-leaf"},
     });
@@ -28,8 +28,8 @@ pub(super) fn configuration() -> Vec<Value> {
         pool("routed", "10.90.0.1-10.90.0.9"),
         object("L2Advertisement", "lan", json!({"ipAddressPools": ["lan"]})),
         object("BGPAdvertisement", "routed", json!({"ipAddressPools": ["routed"]})),
-        object("BGPPeer", "near-leaf", near),
-        object("BGPPeer", "far-leaf", far),
+        object("BGPPeer", "near-leaf", near_leaf),
+        object("BGPPeer", "far-leaf", far_leaf),
         spine_peer("90s"),
     ]
 }

@@ -20,14 +20,17 @@ pub(super) struct Guide {
     /// The working and home directory.
     home: PathBuf,
     kubeconfig: PathBuf,
+    /// The text of each block that has run.
     executed: BTreeSet<&'static str>,
 }
 
-fn blocks() -> impl Iterator<Item = &'static str> {
+/// The text of each `sh` code block in the guide.
+fn shell_blocks() -> impl Iterator<Item = &'static str> {
     TEXT.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()).map(str::trim)
 }
 
 impl Guide {
+    /// Prepares a home directory with the programs, the script and the chart that the guide uses.
     pub(super) fn new(cluster: &Cluster) -> Result<Self> {
         let host = cluster.site.lab.ops.clone();
         let home = host.file("home");
@@ -57,31 +60,32 @@ impl Guide {
 
     /// Runs the first block that contains this text, and returns its output.
     pub(super) fn run(&mut self, text: &str) -> Result<String> {
-        let block = self.take(text)?;
+        let block = self.select_block(text)?;
         self.shell(block)
     }
 
     /// Like [`Guide::run`], with `$NODE` set.
     pub(super) fn run_for_node(&mut self, text: &str, number: u8) -> Result<String> {
-        let block = self.take(text)?;
+        let block = self.select_block(text)?;
         self.shell(&format!("NODE=n{number}\n{block}"))
     }
 
-    /// Runs `vipcast check`, which may warn but must find no error.
+    /// Runs `vipcast check`, which may warn (exit code 2) but must find no error.
     pub(super) fn run_check(&mut self) -> Result<String> {
-        let block = self.take("vipcast check")?;
+        let block = self.select_block("vipcast check")?;
         self.shell(&format!("{block} || [ $? = 2 ]"))
     }
 
-    fn take(&mut self, text: &str) -> Result<&'static str> {
-        let block = blocks().find(|block| block.contains(text));
+    /// Returns the first block that contains this text, and records it as executed.
+    fn select_block(&mut self, text: &str) -> Result<&'static str> {
+        let block = shell_blocks().find(|block| block.contains(text));
         let block = block.with_context(|| format!("the guide has no command with {text:?}"))?;
         self.executed.insert(block);
         Ok(block)
     }
 
     pub(super) fn expect_all_run(&self) -> Result<()> {
-        let skipped: Vec<&str> = blocks().filter(|block| !self.executed.contains(block)).collect();
+        let skipped: Vec<&str> = shell_blocks().filter(|block| !self.executed.contains(block)).collect();
         ensure!(skipped.is_empty(), "these commands of the guide are not tested: {skipped:#?}");
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(super) enum Program {
 const MAX_OUTAGE: Duration = Duration::from_secs(1);
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a step is observed after its commands, for effects that come late.
-const AFTERMATH: Duration = Duration::from_millis(700);
+const OBSERVATION: Duration = Duration::from_millis(700);
 
 /// A Service and its client.
 struct Flow {
@@ -103,7 +103,7 @@ impl Traffic {
         let responders = Responders::watch(&mut cluster.site, L2_ADDRESSES.to_vec())?;
         // Speakers that have not found each other yet all answer.
         wait::until("one owner for each L2 address", TIMEOUT, || {
-            let samples = responders.since(clock::now().saturating_sub(AFTERMATH))?;
+            let samples = responders.since(clock::now().saturating_sub(OBSERVATION))?;
             ensure!(
                 samples.len() > 4 && samples.iter().all(|sample| sample.nodes.len() < 2),
                 "the samples are {samples:?}"
@@ -115,14 +115,15 @@ impl Traffic {
 
     /// Waits until `program` serves the L2 addresses. vipcast binds them on a node, and MetalLB does not.
     pub(super) fn wait_served_by(&self, cluster: &Cluster, program: Program) -> Result<()> {
-        let is_bound = program == Program::Vipcast;
+        let must_be_bound = program == Program::Vipcast;
         wait::until("the L2 addresses to change hands", TIMEOUT, || {
-            let mut bound: Vec<IpAddr> = Vec::new();
+            let mut bound_addresses: Vec<IpAddr> = Vec::new();
             for node in &cluster.site.lab.nodes {
-                bound.extend(node.addresses(Net::Data.device())?);
+                bound_addresses.extend(node.addresses(Net::Data.device())?);
             }
-            let is_done = L2_ADDRESSES.iter().all(|address| bound.contains(&IpAddr::V4(*address)) == is_bound);
-            ensure!(is_done, "the nodes have {bound:?}");
+            let is_done =
+                L2_ADDRESSES.iter().all(|address| bound_addresses.contains(&IpAddr::V4(*address)) == must_be_bound);
+            ensure!(is_done, "the nodes have {bound_addresses:?}");
             self.expect_answered()
         })
     }
@@ -140,8 +141,9 @@ impl Traffic {
     /// Runs a step, and checks that the Services keep their addresses, stay up and never have two L2 owners.
     pub(super) fn measure<T>(&self, name: &str, action: impl FnOnce() -> Result<T>) -> Result<T> {
         let from = clock::now();
+        // Run the step, and wait until all Services answer again.
         let result = action().with_context(|| name.to_owned())?;
-        wait::holds("the Services' addresses", AFTERMATH, || {
+        wait::holds("the Services' addresses", OBSERVATION, || {
             self.flows
                 .iter()
                 .try_for_each(|flow| flow.service.wait_status(&[&flow.address.to_string()], Duration::ZERO))
@@ -151,10 +153,11 @@ impl Traffic {
             flow.probe.wait_server("n2", clock::now(), TIMEOUT)?;
         }
 
+        // Evaluate what the clients observed in the meantime.
         let to = clock::now();
         let samples = self.responders.since(from)?;
-        let dual = samples.iter().find(|sample| sample.nodes.len() > 1);
-        ensure!(dual.is_none(), "{name}: two L2 owners: {dual:?}");
+        let dual_owned_sample = samples.iter().find(|sample| sample.nodes.len() > 1);
+        ensure!(dual_owned_sample.is_none(), "{name}: two L2 owners: {dual_owned_sample:?}");
         for Flow { service, address, probe } in &self.flows {
             let (_, outage) = probe.failures_and_outage(from, to)?;
             print_timing(&format!("{name}: {} without connections", service.name), outage);

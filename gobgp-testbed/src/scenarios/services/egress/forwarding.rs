@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::tunnel::only_nodes_may_forward;
+use super::tunnel::expect_only_nodes_may_forward;
 use super::{TUNNEL_PORT, annotate, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
 use crate::cluster::Cluster;
 use crate::heartbeats::{Role, wait_ready};
@@ -54,10 +54,10 @@ pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> R
     expect_internal_traffic_untranslated(cluster, &remote_pod, &local_pod, fixture.vips)?;
     expect_status(&n3, fixture.vips)?;
     expect_large_packets_pass(cluster, &remote_pod, fixture.vips)?;
-    only_nodes_may_forward(cluster, &fixture, &remote_pod, &bystander)?;
-    avoids_kubespan_marks([&n2, &n3], &remote_pod, fixture.vips)?;
-    restores_removed_state(&n3, &remote_pod, fixture.vips)?;
-    reports_blocked_tunnel(cluster, &web, &remote_pod, fixture.vips)?;
+    expect_only_nodes_may_forward(cluster, &fixture, &remote_pod, &bystander)?;
+    expect_kubespan_marks_avoided([&n2, &n3], &remote_pod, fixture.vips)?;
+    expect_removed_state_restored(&n3, &remote_pod, fixture.vips)?;
+    expect_blocked_tunnel_reported(cluster, &web, &remote_pod, fixture.vips)?;
 
     // Without an owner, or without vipcast on its node, the pod's traffic is dropped rather than masqueraded.
     annotate(&web, &json!({SELECTOR: "missing"}))?;
@@ -71,7 +71,7 @@ pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> R
     forwarder = fixture.vipcast(cluster, 3)?;
     wait_sources(&remote_pod, fixture.vips)?;
 
-    survives_power_loss(cluster, &fixture, &owner, &remote_pod)?;
+    expect_power_loss_survived(cluster, &fixture, &owner, &remote_pod)?;
 
     // A stopped process leaves only the table that drops untranslated packets.
     standby.terminate(TIMEOUT)?;
@@ -100,7 +100,7 @@ fn wait_dropped(pod: &Pod, situation: &str) -> Result<()> {
 }
 
 /// Powers off the owner, n2. The pod soon connects again, and has never left with any address but the Service's.
-fn survives_power_loss(cluster: &Cluster, fixture: &EgressFixture, owner: &Process, pod: &Pod) -> Result<()> {
+fn expect_power_loss_survived(cluster: &Cluster, fixture: &EgressFixture, owner: &Process, pod: &Pod) -> Result<()> {
     let n2 = cluster.site.node(2)?;
     wait_ready(owner, Role::ServiceOwner, 2, TIMEOUT)?;
     let from = clock::now();
@@ -131,7 +131,7 @@ fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
 }
 
 /// Only the owner's firewall drops the tunnel's packets. The forwarding node notices it nevertheless.
-fn reports_blocked_tunnel(cluster: &Cluster, web: &Service, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+fn expect_blocked_tunnel_reported(cluster: &Cluster, web: &Service, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let forwarder = cluster.site.node(3)?;
     let check_readiness =
         || forwarder.exec(paths::vipcast()?, &["status", "--cluster", "--node", "127.0.0.1", "--ready"]);
@@ -155,8 +155,9 @@ fn reports_blocked_tunnel(cluster: &Cluster, web: &Service, pod: &Pod, vips: [Ip
     wait_sources(pod, vips)
 }
 
-/// KubeSpan would not encrypt a tunnel packet that has one of its marks.
-fn avoids_kubespan_marks(nodes: [&Host; 2], pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+/// Egress still works if the nodes drop every packet with one of KubeSpan's marks (0x20 and 0x40). KubeSpan would not
+/// encrypt such a tunnel packet.
+fn expect_kubespan_marks_avoided(nodes: [&Host; 2], pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let chain = "chain output { type filter hook output priority 0; meta mark & 0x60 != 0 drop; }";
     let _filters = nodes.map(|node| NetworkChange::table(node, chain)).into_iter().collect::<Result<Vec<_>>>()?;
     wait_sources(pod, vips)
@@ -175,7 +176,7 @@ fn forwarding_state(node: &Host) -> Result<String> {
 }
 
 /// Each part of a forwarding node's state returns long before the periodic refresh.
-fn restores_removed_state(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+fn expect_removed_state_restored(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let expected = forwarding_state(node)?;
     for (program, arguments) in [
         ("ip", "-4 rule flush protocol 118"),

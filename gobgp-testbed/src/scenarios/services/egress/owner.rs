@@ -60,7 +60,7 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
     ensure!(check.output().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.output());
     expect_internal_traffic_untranslated(cluster, &first_pod, &remote_pod, fixture.vips)?;
 
-    select_destinations(&web, &first_pod, &flows[0], fixture.vips)?;
+    expect_destinations_selected(&web, &first_pod, &flows[0], fixture.vips)?;
     wait_flows(&flows, fixture.vips)?;
 
     // A pod that leaves the Service loses its address, and the address follows the remaining pod to n3.
@@ -84,7 +84,7 @@ fn wait_flows(flows: &[Flow; 2], sources: [IpAddr; 2]) -> Result<()> {
 }
 
 /// Tests the annotations that select destinations, including a malformed one.
-fn select_destinations(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()> {
+fn expect_destinations_selected(web: &Service, pod: &Pod, udp_flow: &Flow, vips: [IpAddr; 2]) -> Result<()> {
     let [vip4, vip6] = vips;
     let [node4, node6] = node_addresses(2);
     let cases = [
@@ -101,7 +101,7 @@ fn select_destinations(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) 
     // Only the UDP port is selected, so TCP connections leave with the node's addresses.
     annotate(web, &json!({DESTINATION_PORTS: format!("udp:{PORT},tcp:443")}))?;
     wait_sources(pod, node_addresses(2))?;
-    wait_flow(udp, 1, vip4)?;
+    wait_flow(udp_flow, 1, vip4)?;
 
     // A port without a protocol is malformed, so the previous selection stays in force.
     annotate(web, &json!({DESTINATION_PORTS: PORT.to_string()}))?;
@@ -111,7 +111,7 @@ fn select_destinations(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) 
         TIMEOUT,
     )?;
     let sources =
-        wait::until("replies", TIMEOUT, || Ok([source_server::source(&pod.host, server()[0])?, udp.source(1)?]))?;
+        wait::until("replies", TIMEOUT, || Ok([source_server::source(&pod.host, server()[0])?, udp_flow.source(1)?]))?;
     ensure!(sources == [node4, vip4], "a malformed annotation changed the sources to {sources:?}");
     annotate(web, &json!({DESTINATION_PORTS: null}))
 }
