@@ -172,7 +172,7 @@ impl Backends {
     }
 }
 
-/// Keeps `backends` in sync with the `desired_addresses` addresses and runs a health check for each. Never returns.
+/// Keeps `backends` in sync with `desired_addresses` and runs a health check for each. Never returns.
 pub(crate) async fn follow(
     backends: Arc<Backends>,
     mut desired_addresses: publish::Receiver<Vec<String>>,

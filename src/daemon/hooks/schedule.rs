@@ -132,7 +132,7 @@ pub(crate) struct HookFailure {
     pub(crate) will_retry: bool,
 }
 
-/// How far the hook of a [`OwnershipChange`] has got.
+/// How far the hook of an [`OwnershipChange`] has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The next attempt is due at this time.

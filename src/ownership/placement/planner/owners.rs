@@ -152,7 +152,7 @@ fn cannot_read_plan(inputs: PlannerInputs<'_>, node: &Node) -> bool {
     inputs.form == Form::Sharded && !report.profile.reads_shards && report.state != MemberState::Revoked
 }
 
-/// Returns whether a member that has been silent since this time has no grace period left. If it has, schedules a
+/// Returns whether a member that has been silent since this time has no grace period left. If some is left, schedules a
 /// round for the end of that period.
 fn poll_grace(round: &mut Round<'_>, silent_since: Instant) -> bool {
     match round.inputs.grace.end_for(silent_since) {
