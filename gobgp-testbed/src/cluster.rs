@@ -310,12 +310,15 @@ impl Cluster {
         self.api(1)?.grant_kube_vip_role()
     }
 
+    /// Undoes [`Cluster::stack_etcd`]. After an error `stacked` stays set, so that the next reset tries again.
     fn unstack_etcd(&mut self) -> Result<()> {
-        let Some(stacked) = self.stacked.take() else { return Ok(()) };
+        let Some(stacked) = &mut self.stacked else { return Ok(()) };
         for server in &mut self.servers {
             server.move_to(&self.etcd.endpoints())?;
         }
-        stacked.remove()
+        stacked.kill_and_delete_data()?;
+        self.stacked = None;
+        Ok(())
     }
 
     /// Deletes all objects of the collection at `path`, except for the API servers' own.

@@ -208,6 +208,11 @@ impl Lab {
         if let Some(wiring) = self.wiring(host) {
             return self.attach_uplinks(host, number, &wiring);
         }
+        self.attach_to_data_network(host, number)
+    }
+
+    /// Gives a node its link to the data network and its routes, whether or not it was rewired.
+    fn attach_to_data_network(&self, host: &Host, number: u8) -> Result<()> {
         self.attach(host, Net::Data, node_host_number(number))?;
         Self::add_routes(host)
     }
@@ -283,7 +288,7 @@ impl Lab {
 
     /// Whether a node is powered on, which shows in its data link: [`Lab::power_off`] deletes it.
     fn has_power(node: &Host) -> bool {
-        node.ip(&format!("link show {}", Net::Data.device())).is_ok()
+        has_link(node, Net::Data.device())
     }
 
     /// A host's devices on a network. Only a rewired node has more than one.
@@ -385,6 +390,10 @@ impl Lab {
         host.ip(&format!("address add {}/64 dev {device} nodad", net.v6(number)))?;
         Ok(())
     }
+}
+
+fn has_link(host: &Host, device: &str) -> bool {
+    host.ip(&format!("link show {device}")).is_ok()
 }
 
 /// Whether the lab or the kernel assigned this address to node `number`.

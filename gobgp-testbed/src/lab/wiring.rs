@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::faults::{Edit, FROM_SET};
-use super::{Lab, Net, node_host_number};
+use super::{Lab, Net, has_link, node_host_number};
 use crate::host::Host;
 
 /// A node's link to a router.
@@ -163,25 +163,39 @@ impl Lab {
     }
 
     /// Removes all segments and additional nodes, and returns the nodes that have power to the data network.
+    ///
+    /// The changes stay recorded until all are undone, so that the next reset can complete a call that has failed.
     pub(crate) fn restore_wiring(&mut self) -> Result<()> {
-        let changes = self.changes.take();
         self.nodes.truncate(usize::from(super::NODES));
         for (node, number) in self.nodes.iter().zip(1..) {
-            let Some(wiring) = changes.nodes.get(node.name()) else { continue };
-            if !Self::has_power(node) {
-                continue;
-            }
+            let Some(wiring) = self.wiring(node) else { continue };
+            // Without `data0`, a node counts as powered off, and `Lab::power_on_all` connects it.
+            let had_power = Self::has_power(node);
             for device in wiring.devices() {
-                node.ip(&format!("link del {device}"))?;
+                delete_link_if_present(node, &device)?;
             }
-            self.renew_uplink(node, number)?;
+            if had_power {
+                self.attach_to_data_network(node, number)?;
+            }
         }
 
+        let changes = self.changes.get_mut();
         for segment in &changes.segments {
-            self.fabric.ip(&format!("link del {segment}"))?;
+            delete_link_if_present(&self.fabric, segment)?;
         }
+        *changes = Changes::default();
         Ok(())
     }
+}
+
+/// Deletes a link. It may be missing after a power loss, a failed set-up or an incomplete reset.
+fn delete_link_if_present(host: &Host, device: &str) -> Result<()> {
+    if let Err(error) = host.ip(&format!("link del {device}"))
+        && has_link(host, device)
+    {
+        return Err(error);
+    }
+    Ok(())
 }
 
 /// The bridge port at the other end of a host's device.

@@ -131,10 +131,18 @@ impl Etcd {
     ///
     /// # Errors
     /// If the files cannot be removed.
-    pub fn remove(self) -> Result<()> {
-        drop(self.members);
+    pub fn remove(mut self) -> Result<()> {
+        self.kill_and_delete_data()
+    }
+
+    /// Like [`Etcd::remove`], for an owner that repeats the call after an error.
+    pub(crate) fn kill_and_delete_data(&mut self) -> Result<()> {
+        self.members.clear();
         for (host, _) in &self.member_hosts {
-            std::fs::remove_dir_all(data_dir(host))?;
+            let dir = data_dir(host);
+            if dir.exists() {
+                std::fs::remove_dir_all(dir)?;
+            }
         }
         Ok(())
     }
