@@ -48,6 +48,8 @@ pub const LENGTH: usize = 28;
 
 /// Ethernet, IPv4, and the lengths of their addresses.
 const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
+const OPCODE_REQUEST: u16 = 1;
+const OPCODE_REPLY: u16 = 2;
 
 impl Packet {
     /// An ARP Probe, which tests whether `address` is in use without claiming it (RFC 5227 §2.1.1).
@@ -71,9 +73,9 @@ impl Packet {
     /// Encodes the packet.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let operation: u16 = match self.operation {
-            Operation::Request => 1,
-            Operation::Reply => 2,
+        let operation = match self.operation {
+            Operation::Request => OPCODE_REQUEST,
+            Operation::Reply => OPCODE_REPLY,
         };
         let mut bytes = HEADER.to_vec();
         bytes.extend(operation.to_be_bytes());
@@ -92,8 +94,8 @@ impl Packet {
             return None;
         }
         let operation = match reader.u16()? {
-            1 => Operation::Request,
-            2 => Operation::Reply,
+            OPCODE_REQUEST => Operation::Request,
+            OPCODE_REPLY => Operation::Reply,
             _ => return None,
         };
         let sender = (Mac(reader.array()?), Ipv4Addr::from(reader.array::<4>()?));

@@ -17,6 +17,12 @@ const LEN_WITH_AUTHENTICATION: u8 = 26;
 /// The protocol's version.
 const VERSION: u8 = 1;
 
+/// The version has the three bits above the diagnostic.
+const VERSION_SHIFT: u8 = 5;
+const DIAGNOSTIC_MASK: u8 = (1 << VERSION_SHIFT) - 1;
+/// The state has the two bits above the flags.
+const STATE_SHIFT: u8 = 6;
+
 // The flags that share an octet with the state.
 const POLL: u8 = 0x20;
 const FINAL: u8 = 0x10;
@@ -40,7 +46,7 @@ pub enum State {
 
 impl State {
     const fn from_bits(bits: u8) -> Self {
-        match bits & 3 {
+        match bits & 0b11 {
             0 => Self::AdminDown,
             1 => Self::Down,
             2 => Self::Init,
@@ -86,7 +92,7 @@ impl Diagnostic {
     /// The lower five bits of `code`.
     #[must_use]
     pub const fn new(code: u8) -> Self {
-        Self(code & 0x1f)
+        Self(code & DIAGNOSTIC_MASK)
     }
 
     /// The number, 0 to 31.
@@ -193,10 +199,10 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     let required_min_echo_rx = read_u32()?;
 
     let has_flag = |bit: u8| flags & bit != 0;
-    let state = State::from_bits(flags >> 6);
+    let state = State::from_bits(flags >> STATE_SHIFT);
     let authenticated = has_flag(AUTHENTICATION_PRESENT);
 
-    let version = version_and_diagnostic >> 5;
+    let version = version_and_diagnostic >> VERSION_SHIFT;
     if version != VERSION {
         return Err(Discard::Version(version));
     }
@@ -241,7 +247,7 @@ impl Packet {
     #[must_use]
     pub fn encode(&self) -> [u8; LEN] {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
-        let flags = self.state.bits() << 6
+        let flags = self.state.bits() << STATE_SHIFT
             | bit(self.poll, POLL)
             | bit(self.is_final, FINAL)
             | bit(self.control_plane_independent, CONTROL_PLANE_INDEPENDENT)
@@ -254,7 +260,8 @@ impl Packet {
             self.required_min_echo_rx,
         ];
 
-        let header = [VERSION << 5 | self.diagnostic.code(), flags, self.multiplier, LEN_WITHOUT_AUTHENTICATION];
+        let header =
+            [VERSION << VERSION_SHIFT | self.diagnostic.code(), flags, self.multiplier, LEN_WITHOUT_AUTHENTICATION];
         let body = words.into_iter().flat_map(u32::to_be_bytes);
         let mut bytes = [0; LEN];
         for (to, from) in bytes.iter_mut().zip(header.into_iter().chain(body)) {

@@ -27,6 +27,15 @@ pub const NEIGHBOR_SOLICITATION: u8 = 135;
 /// The ICMPv6 type of a Neighbor Advertisement.
 pub const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 
+/// The hop limit of all Neighbor Discovery messages, which shows that no router has forwarded them (RFC 4861 §3.1).
+pub(crate) const HOP_LIMIT: u8 = u8::MAX;
+/// The only valid ICMPv6 code of these messages.
+const CODE: u8 = 0;
+
+/// Option lengths are in units of this many octets (RFC 4861 §4.6).
+const OPTION_UNIT: usize = 8;
+/// The length of an option with an Ethernet address, in these units.
+const MAC_OPTION_LENGTH: u8 = 1;
 /// The Source and Target Link-Layer Address option types.
 const SOURCE_MAC: u8 = 1;
 const TARGET_MAC: u8 = 2;
@@ -71,9 +80,13 @@ pub fn decode(bytes: &[u8], hop_limit: Option<u8>) -> Option<Message> {
     let code = reader.u8()?;
     let _checksum = reader.u16()?;
 
-    let is_on_link = code == 0 && hop_limit == Some(u8::MAX);
+    if code != CODE {
+        return None;
+    }
+
+    let is_on_link = hop_limit == Some(HOP_LIMIT);
     match kind {
-        ECHO_REPLY if code == 0 => Some(Message::EchoReply { identifier: reader.u16()?, sequence: reader.u16()? }),
+        ECHO_REPLY => Some(Message::EchoReply { identifier: reader.u16()?, sequence: reader.u16()? }),
         ROUTER_SOLICITATION if is_on_link => decode_router_solicitation(reader),
         ROUTER_ADVERTISEMENT if is_on_link => decode_router_advertisement(reader),
         NEIGHBOR_ADVERTISEMENT if is_on_link => decode_neighbor_advertisement(reader),
@@ -100,7 +113,7 @@ fn decode_neighbor_advertisement(mut reader: Reader<'_>) -> Option<Message> {
     let target = Ipv6Addr::from(reader.array::<16>()?);
 
     let mac = match reader.rest() {
-        [TARGET_MAC, 1, mac @ ..] => mac.first_chunk().copied().map(Mac),
+        [TARGET_MAC, MAC_OPTION_LENGTH, mac @ ..] => mac.first_chunk().copied().map(Mac),
         _ => None,
     };
     let is_solicited = flags & SOLICITED != 0;
@@ -114,7 +127,7 @@ fn has_valid_options(mut bytes: &[u8]) -> bool {
         if *length == 0 {
             return false;
         }
-        bytes = bytes.get(usize::from(*length) * 8..).unwrap_or_default();
+        bytes = bytes.get(usize::from(*length) * OPTION_UNIT..).unwrap_or_default();
     }
     true
 }
@@ -139,21 +152,23 @@ pub fn neighbor_advertisement(target: Ipv6Addr, mac: Mac) -> Vec<u8> {
 
 fn advertisement(flags: u8, target: Ipv6Addr, mac: Mac) -> Vec<u8> {
     let header = [NEIGHBOR_ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0];
-    [&header[..], &target.octets(), &[TARGET_MAC, 1], &mac.0].concat()
+    [&header[..], &target.octets(), &[TARGET_MAC, MAC_OPTION_LENGTH], &mac.0].concat()
 }
 
 /// The target address of a valid Neighbor Solicitation (RFC 4861 §7.1.1). The caller checks the hop limit.
 #[cfg(feature = "daemon")]
 pub(crate) fn solicitation_target(bytes: &[u8]) -> Option<Ipv6Addr> {
     let mut reader = Reader::new(bytes);
-    let [NEIGHBOR_SOLICITATION, 0, ..] = reader.array::<8>()? else { return None };
+    let [NEIGHBOR_SOLICITATION, CODE, ..] = reader.array::<8>()? else { return None };
     let target = Ipv6Addr::from(reader.array::<16>()?);
-    (!target.is_multicast() && has_valid_options(reader.rest())).then_some(target)
+    let is_valid = !target.is_multicast() && has_valid_options(reader.rest());
+    is_valid.then_some(target)
 }
 
 /// The destination and content of the reply to a Neighbor Solicitation from `source` (RFC 4861 §7.2.4).
 #[cfg(feature = "daemon")]
 pub(crate) fn solicitation_reply(source: Ipv6Addr, target: Ipv6Addr, mac: Mac) -> (Ipv6Addr, Vec<u8>) {
+    // A host that performs duplicate address detection has no address yet.
     if source.is_unspecified() {
         (ALL_NODES, advertisement(OVERRIDE, target, mac))
     } else {
@@ -165,7 +180,7 @@ pub(crate) fn solicitation_reply(source: Ipv6Addr, target: Ipv6Addr, mac: Mac) -
 #[must_use]
 pub fn neighbor_solicitation(target: Ipv6Addr, mac: Mac) -> Vec<u8> {
     let header = [NEIGHBOR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
-    [&header[..], &target.octets(), &[SOURCE_MAC, 1], &mac.0].concat()
+    [&header[..], &target.octets(), &[SOURCE_MAC, MAC_OPTION_LENGTH], &mac.0].concat()
 }
 
 /// The solicited-node multicast address of `address` (RFC 4291 §2.7.1).

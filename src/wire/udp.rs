@@ -66,8 +66,10 @@ impl<'a> Datagram<'a> {
     pub fn decode(packet: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::new(packet);
         let first = reader.u8()?;
-        let (from, to) = match first >> 4 {
-            4 => decode_ipv4_header(&mut reader, first & 15)?,
+        let version = first >> 4;
+        let ipv4_header_words = first & 0x0f;
+        let (from, to) = match version {
+            4 => decode_ipv4_header(&mut reader, ipv4_header_words)?,
             6 => decode_ipv6_header(&mut reader)?,
             _ => return None,
         };
@@ -101,7 +103,8 @@ fn decode_ipv4_header(reader: &mut Reader<'_>, words: u8) -> Option<(IpAddr, IpA
     let _checksum = reader.u16()?;
     let source = Ipv4Addr::from(reader.array::<4>()?);
     let destination = Ipv4Addr::from(reader.array::<4>()?);
-    let _options = reader.take(usize::from(words).checked_sub(5)? * 4)?;
+    let header_length = usize::from(words) * size_of::<u32>();
+    let _options = reader.take(header_length.checked_sub(IPV4_HEADER_LENGTH.into())?)?;
 
     if fragment & FRAGMENT_MASK != 0 || protocol != UDP {
         return None;
@@ -137,6 +140,7 @@ fn checksum(bytes: &[u8]) -> u16 {
         _ => 0,
     });
     let mut sum: u64 = words.map(u64::from).sum();
+    // One's complement addition adds the carries back in.
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }

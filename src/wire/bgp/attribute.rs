@@ -42,6 +42,11 @@ const AS_CONFED_SET: u8 = 4;
 /// The maximum number of ASNs sent in a path: two full segments, which fit in a message with either ASN encoding.
 pub(super) const MAX_AS_PATH: usize = 510;
 
+// The octets of an AS number without and with RFC 6793, and of an IPv4 address.
+const SHORT_ASN_LEN: usize = 2;
+const LONG_ASN_LEN: usize = 4;
+const IPV4_LEN: usize = 4;
+
 // The octets of one community of each kind.
 pub(super) const COMMUNITY_LEN: usize = 4;
 pub(super) const EXTENDED_COMMUNITY_LEN: usize = 8;
@@ -183,7 +188,7 @@ impl<'a> Attribute<'a> {
 
     /// Checks the length and content of the value (RFC 7606 §7).
     fn is_well_formed(&self, session: &Session) -> bool {
-        let asn_len = if session.four_octet_as { 4 } else { 2 };
+        let asn_len = if session.four_octet_as { LONG_ASN_LEN } else { SHORT_ASN_LEN };
         let len = self.value.len();
         let list_of = |size| len != 0 && len.is_multiple_of(size);
         match self.code {
@@ -191,14 +196,14 @@ impl<'a> Attribute<'a> {
             ORIGIN => matches!(self.value, [0..=2]),
             // An external peer prepends its own AS, so its path is never empty.
             AS_PATH => path_is_well_formed(self.value, asn_len, AS_SEQUENCE) && (session.ibgp || len != 0),
-            NEXT_HOP => <[u8; 4]>::try_from(self.value).is_ok_and(|hop| !multiprotocol::is_martian(hop.into())),
-            MULTI_EXIT_DISC | LOCAL_PREF | ORIGINATOR_ID | ONLY_TO_CUSTOMER => len == 4,
+            NEXT_HOP => <[u8; IPV4_LEN]>::try_from(self.value).is_ok_and(|hop| !multiprotocol::is_martian(hop.into())),
+            MULTI_EXIT_DISC | LOCAL_PREF | ORIGINATOR_ID | ONLY_TO_CUSTOMER => len == size_of::<u32>(),
             ATOMIC_AGGREGATE => len == 0,
             // An AS number, which may not be 0 (RFC 7607 §2), followed by an IPv4 address.
-            AGGREGATOR => len == asn_len + 4 && !begins_with_as_zero(self.value, asn_len),
-            AS4_AGGREGATOR => len == 8 && !begins_with_as_zero(self.value, 4),
+            AGGREGATOR => len == asn_len + IPV4_LEN && !begins_with_as_zero(self.value, asn_len),
+            AS4_AGGREGATOR => len == LONG_ASN_LEN + IPV4_LEN && !begins_with_as_zero(self.value, LONG_ASN_LEN),
             // RFC 6793 §6: confederation segments do not make this one malformed, and it may not be empty.
-            AS4_PATH => path_is_well_formed(self.value, 4, AS_CONFED_SET) && len != 0,
+            AS4_PATH => path_is_well_formed(self.value, LONG_ASN_LEN, AS_CONFED_SET) && len != 0,
             COMMUNITIES => list_of(COMMUNITY_LEN),
             CLUSTER_LIST => list_of(size_of::<u32>()),
             EXTENDED_COMMUNITIES => list_of(EXTENDED_COMMUNITY_LEN),

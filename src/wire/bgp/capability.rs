@@ -31,7 +31,7 @@ pub(super) fn decode_all(value: &[u8], into: &mut Vec<Capability>, limit: usize)
 fn decode(code: u8, value: &[u8]) -> Option<Capability> {
     let supported = match code {
         MULTIPROTOCOL => {
-            let &[afi_high, afi_low, _, safi] = value else { return None };
+            let &[afi_high, afi_low, _reserved, safi] = value else { return None };
             Family::from_afi_safi(u16::from_be_bytes([afi_high, afi_low]), safi).map(Capability::Multiprotocol)
         }
         ROUTE_REFRESH if value.is_empty() => Some(Capability::RouteRefresh),
@@ -63,7 +63,8 @@ pub(super) fn encode(capability: &Capability) -> Vec<u8> {
         Capability::Multiprotocol(family) => {
             let (afi, safi) = family.afi_safi();
             let [high, low] = afi.to_be_bytes();
-            (MULTIPROTOCOL, vec![high, low, 0, safi])
+            let reserved = 0;
+            (MULTIPROTOCOL, vec![high, low, reserved, safi])
         }
         Capability::RouteRefresh => (ROUTE_REFRESH, Vec::new()),
         Capability::FourOctetAs(asn) => (FOUR_OCTET_AS, asn.to_be_bytes().to_vec()),

@@ -35,6 +35,11 @@ pub use pack::Packer;
 
 use crate::wire::reader::Reader;
 
+// The Address Family Identifiers, and the Subsequent one (RFC 4760).
+const AFI_IPV4: u16 = 1;
+const AFI_IPV6: u16 = 2;
+const SAFI_UNICAST: u8 = 1;
+
 /// A supported address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
@@ -56,15 +61,15 @@ impl Family {
 
     const fn afi_safi(self) -> (u16, u8) {
         match self {
-            Self::Ipv4Unicast => (1, 1),
-            Self::Ipv6Unicast => (2, 1),
+            Self::Ipv4Unicast => (AFI_IPV4, SAFI_UNICAST),
+            Self::Ipv6Unicast => (AFI_IPV6, SAFI_UNICAST),
         }
     }
 
     const fn from_afi_safi(afi: u16, safi: u8) -> Option<Self> {
         match (afi, safi) {
-            (1, 1) => Some(Self::Ipv4Unicast),
-            (2, 1) => Some(Self::Ipv6Unicast),
+            (AFI_IPV4, SAFI_UNICAST) => Some(Self::Ipv4Unicast),
+            (AFI_IPV6, SAFI_UNICAST) => Some(Self::Ipv6Unicast),
             _ => None,
         }
     }
@@ -274,7 +279,8 @@ pub fn encode(message: &Outgoing, session: &Session) -> Vec<u8> {
         Outgoing::RouteRefresh(family) => {
             let (afi, safi) = family.afi_safi();
             let [high, low] = afi.to_be_bytes();
-            vec![high, low, 0, safi]
+            let reserved = 0;
+            vec![high, low, reserved, safi]
         }
     };
     header::frame(message.kind(), &body)

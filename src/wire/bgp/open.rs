@@ -12,6 +12,8 @@ pub(super) const AS_TRANS: u16 = 23456;
 
 const VERSION: u8 = 4;
 const PARAMETER_CAPABILITIES: u8 = 2;
+/// The type and the length of a parameter in the standard encoding.
+const PARAMETER_HEADER_LEN: usize = 2;
 /// As the first parameter type, this value selects the extended encoding (RFC 9072 §2).
 const PARAMETER_EXTENDED: u8 = 255;
 
@@ -34,9 +36,11 @@ pub(super) fn decode(body: &[u8]) -> Result<Open, Notification> {
     let hold_time = reader.u16().ok_or_else(malformed)?;
     let id = Ipv4Addr::from(reader.array::<4>().ok_or_else(malformed)?);
 
+    // RFC 7607 §2: AS 0 is reserved.
     if asn == 0 {
         return Err(Notification::plain(error::BAD_PEER_AS));
     }
+    // RFC 4271 §4.2: the Hold Time is zero or at least three seconds.
     if matches!(hold_time, 1 | 2) {
         return Err(Notification::plain(error::UNACCEPTABLE_HOLD_TIME));
     }
@@ -119,14 +123,18 @@ pub(super) fn encode(open: &Open) -> Vec<u8> {
     let mut value = Vec::new();
     for bytes in open.capabilities.iter().map(capability::encode) {
         // The Optional Parameters Length includes the parameter's two-octet header.
-        if 2 + value.len() + bytes.len() <= usize::from(u8::MAX) {
+        if PARAMETER_HEADER_LEN + value.len() + bytes.len() <= usize::from(u8::MAX) {
             value.extend(bytes);
         }
     }
     if value.is_empty() {
         body.push(0);
     } else {
-        body.extend([header::len8(2 + value.len()), PARAMETER_CAPABILITIES, header::len8(value.len())]);
+        body.extend([
+            header::len8(PARAMETER_HEADER_LEN + value.len()),
+            PARAMETER_CAPABILITIES,
+            header::len8(value.len()),
+        ]);
         body.extend(value);
     }
     body
