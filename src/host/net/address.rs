@@ -33,7 +33,8 @@ use self::placement::Placement;
 use self::shared::SharedLifetime;
 use super::address_cache::AddressCache;
 use super::error::{Error, FailureCount, kernel};
-use super::interface::{list_interfaces, name_of, names, primary_name};
+use super::interface::{LOOPBACK_NAME, list_interfaces, name_of, names, primary_name};
+use super::ip_version::IpVersion;
 use super::owner::Owner;
 use super::pacer::Pacer;
 use super::routing::default_link;
@@ -69,7 +70,7 @@ pub struct Form {
 impl Default for Form {
     /// Permanent /32 and /128 addresses.
     fn default() -> Self {
-        Self { lengths: (32, 128), expires: false }
+        Self { lengths: (IpVersion::V4.host_prefix_length(), IpVersion::V6.host_prefix_length()), expires: false }
     }
 }
 
@@ -137,7 +138,7 @@ impl Addresses {
             Some(name) => name,
             None => {
                 let index = default_link(lan_addresses).await?;
-                index.and_then(|index| name_of(&interfaces, index)).unwrap_or("lo")
+                index.and_then(|index| name_of(&interfaces, index)).unwrap_or(LOOPBACK_NAME)
             }
         };
         let name = selected.to_owned();
@@ -270,9 +271,11 @@ impl Addresses {
         let requests = bindings.iter().zip(admitted).map(bind);
         let mut outcomes: Vec<_> = stream::iter(requests).buffered(MAX_IN_FLIGHT).collect().await;
 
-        if outcomes.iter().any(|outcome| matches!(outcome, Ok(true))) {
+        let is_any_added = outcomes.iter().any(|outcome| matches!(outcome, Ok(true)));
+        if is_any_added {
             self.verify(bindings, &mut outcomes).await?;
         }
+        // An address may have replaced the last local route.
         self.release_anchor().await;
         Ok(outcomes)
     }

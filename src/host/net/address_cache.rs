@@ -20,6 +20,7 @@ use socket2::SockRef;
 
 pub(super) use self::table::Record;
 use self::table::{AddressTable, Outdated};
+use super::ip_version::IpVersion;
 use super::local_route::LocalRoute;
 use super::mark::PROTOCOL;
 use super::monitor::filter::{Match, accepting};
@@ -108,10 +109,10 @@ fn subscribe() -> io::Result<Socket> {
 /// Lists the addresses on all interfaces in the kernel's order, and the local routes of all vipcast processes.
 pub(super) async fn list() -> Result<Vec<Record>, Error> {
     let mut records = dump::select_addresses(AddressFamily::Unspec, |message| Record::of_address(&message)).await?;
-    let mut routes = LocalRoute::list(AddressFamily::Inet6).await?;
+    let mut routes = LocalRoute::list(IpVersion::V6).await?;
     // For IPv4 the kernel also walks the main table, and without an anchor there is no route to find.
     if records.iter().any(|record| record.address == ANCHOR) {
-        routes.extend(LocalRoute::list(AddressFamily::Inet).await?);
+        routes.extend(LocalRoute::list(IpVersion::V4).await?);
     }
     records.extend(routes.into_iter().map(Record::of_route));
     Ok(records)

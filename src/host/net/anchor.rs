@@ -14,7 +14,7 @@ use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::interface::{Interface, link_lookup, list_interfaces};
-use super::mark::address_of;
+use super::mark::{address_of, host_prefix_length};
 use super::netlink::{Socket, blocking};
 use super::owner::Owner;
 use super::{Error, dump};
@@ -105,8 +105,9 @@ impl Anchor {
         let mut lifetimes = CacheInfo::default();
         message.header.family = AddressFamily::Inet;
         message.header.index = self.index;
-        message.header.prefix_len = 32;
+        message.header.prefix_len = host_prefix_length(ANCHOR);
         message.header.scope = AddressScope::Host;
+        // A preferred lifetime of zero makes the address deprecated.
         lifetimes.ifa_preferred = 0;
         lifetimes.ifa_valid = lifetime;
         message.attributes = vec![AddressAttribute::Local(ANCHOR), AddressAttribute::CacheInfo(lifetimes)];
@@ -118,7 +119,8 @@ impl Anchor {
 fn owner_of(name: &str) -> Option<u32> {
     let digits = name.strip_prefix(PREFIX)?;
     let owner = u32::from_str_radix(digits, 16).ok()?;
-    (Anchor::name(owner) == name).then_some(owner)
+    // The parser also accepts forms that vipcast never writes, such as fewer digits.
+    if Anchor::name(owner) == name { Some(owner) } else { None }
 }
 
 /// Removes the interfaces that dead processes left, each after its anchor has expired.

@@ -12,17 +12,17 @@ use super::lan;
 use crate::wire::arp::Mac;
 
 /// EPERM: a capability is missing. Like the codes below, it is negated, as in a netlink reply.
-const EPERM: i32 = -1;
+const EPERM: i32 = -libc::EPERM;
 /// ESRCH: there is no such route.
-pub(super) const ESRCH: i32 = -3;
+pub(super) const ESRCH: i32 = -libc::ESRCH;
 /// EACCES: IPv6 is disabled.
-const EACCES: i32 = -13;
+const EACCES: i32 = -libc::EACCES;
 /// EEXIST: the object already exists.
-const EEXIST: i32 = -17;
+const EEXIST: i32 = -libc::EEXIST;
 /// ENODEV: no such interface.
-pub(super) const ENODEV: i32 = -19;
+pub(super) const ENODEV: i32 = -libc::ENODEV;
 /// EADDRNOTAVAIL: the address does not exist.
-pub(super) const EADDRNOTAVAIL: i32 = -99;
+pub(super) const EADDRNOTAVAIL: i32 = -libc::EADDRNOTAVAIL;
 
 /// A failed address, link or route operation.
 #[derive(Debug, thiserror::Error)]
@@ -82,12 +82,11 @@ pub enum Error {
 
 /// A remedy for common error codes.
 fn hint(error: &rtnetlink::Error) -> &'static str {
-    match error {
-        rtnetlink::Error::NetlinkError(e) if e.raw_code() == EPERM => " (vipcast needs CAP_NET_ADMIN)",
-        rtnetlink::Error::NetlinkError(e) if e.raw_code() == EACCES => {
-            " (IPv6 may be disabled; check net.ipv6.conf.<interface>.disable_ipv6)"
-        }
-        rtnetlink::Error::NetlinkError(e) if e.raw_code() == EEXIST => " (created by another program; remove it first)",
+    let rtnetlink::Error::NetlinkError(reply) = error else { return "" };
+    match reply.raw_code() {
+        EPERM => " (vipcast needs CAP_NET_ADMIN)",
+        EACCES => " (IPv6 may be disabled; check net.ipv6.conf.<interface>.disable_ipv6)",
+        EEXIST => " (created by another program; remove it first)",
         _ => "",
     }
 }
@@ -100,6 +99,7 @@ pub(super) fn kernel(what: &'static str, object: impl ToString) -> impl FnOnce(r
 
 /// Converts the error of a request on a blocking socket to the form that `rtnetlink` reports.
 pub(super) fn refused(what: &'static str, object: impl ToString, error: &std::io::Error) -> Error {
+    // An error that vipcast has raised itself, such as an unparsable reply, has no errno.
     let fallback = if error.kind() == std::io::ErrorKind::TimedOut { libc::ETIMEDOUT } else { libc::EBADMSG };
     let mut message = ErrorMessage::default();
     message.code = NonZeroI32::new(-error.raw_os_error().unwrap_or(fallback));

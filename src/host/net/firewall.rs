@@ -23,6 +23,11 @@ use socket2::{Domain, Protocol, Socket, Type};
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
 const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
 
+// The names of the chains that several tables have.
+const PREROUTING: &str = "prerouting";
+const OUTPUT: &str = "output";
+const POSTROUTING: &str = "postrouting";
+
 /// A transaction must fit into a single datagram.
 const SEND_BUFFER: usize = 16 << 20;
 /// An error reply quotes the rejected message, whose attributes are limited to 64 KiB.
@@ -84,7 +89,8 @@ impl Firewall {
     /// # Errors
     /// If the kernel rejects the update. The previous rules then stay in force.
     pub fn allow(&mut self, allowed: &BTreeSet<Allowed>) -> io::Result<()> {
-        self.filter_ports(allowed, false)
+        let accepts_replies = false;
+        self.filter_ports(allowed, accepts_replies)
     }
 
     /// Like [`Self::allow`], but can also accept the replies to egress connections.

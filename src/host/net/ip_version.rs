@@ -18,6 +18,14 @@ impl IpVersion {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
+    /// The prefix length of a single address.
+    pub(super) const fn host_prefix_length(self) -> u8 {
+        match self {
+            Self::V4 => 32,
+            Self::V6 => 128,
+        }
+    }
+
     pub(super) const fn family(self) -> AddressFamily {
         match self {
             Self::V4 => AddressFamily::Inet,

@@ -165,6 +165,7 @@ impl Lan {
                 }
             }
         };
+        // The timeout is the normal end. After a socket error, the claims so far are returned.
         let _ = tokio::time::timeout(time, listen).await;
         hosts
     }
@@ -224,7 +225,7 @@ fn arp_claim(bytes: &[u8]) -> Option<ObservedClaim> {
 
 fn ndp_claim(bytes: &[u8]) -> Option<ObservedClaim> {
     // The socket filter has checked the hop limit.
-    let Message::NeighborAdvertisement { target, mac, is_solicited } = ndp::decode(bytes, Some(u8::MAX))? else {
+    let Message::NeighborAdvertisement { target, mac, is_solicited } = ndp::decode(bytes, Some(ndp::HOP_LIMIT))? else {
         return None;
     };
     let claim = if is_solicited { ClaimKind::Answered } else { ClaimKind::Announced };
@@ -240,6 +241,7 @@ const SENDER_IP_OFFSET: u32 = 14;
 
 /// A filter for ARP packets with a sender address from `first` to `last`.
 const fn sender_range_filter(first: Ipv4Addr, last: Ipv4Addr) -> [SockFilter; 5] {
+    // Each failed comparison jumps to DROP.
     [load_u32(SENDER_IP_OFFSET), skip_if_below(first.to_bits(), 2), skip_if_above(last.to_bits(), 1), ACCEPT, DROP]
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
+use super::interface::LOOPBACK_NAME;
 use crate::wire::arp::Mac;
 
 pub(super) use self::parse::{kind_of, mac_of};
@@ -47,6 +48,7 @@ pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
     if !link.has_carrier {
         return Some(link.name.clone());
     }
+    // A VLAN is connected through the ports of its parent.
     let parent = link.vlan_of.unwrap_or(index);
     let uplinks: Vec<&Link> = links.values().filter(|port| port.uplink_of == Some(parent)).collect();
     if uplinks.is_empty() || uplinks.iter().any(|port| port.has_carrier) {
@@ -135,7 +137,7 @@ impl Link {
         let floating = self.addresses.iter().filter(|address| address.rank == Rank::Floating);
         floating
             .map(|address| address.network.ip())
-            .filter(|ip| self.name != "lo" && self.has_regular_address_like(*ip))
+            .filter(|ip| self.name != LOOPBACK_NAME && self.has_regular_address_like(*ip))
     }
 
     /// Whether the link has a regular address of the same family. Every link has an IPv6 link-local one.

@@ -2,19 +2,17 @@
 //!
 //! Like addresses, they carry vipcast's protocol number, and their owner's number as the metric.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use rtnetlink::RouteMessageBuilder;
-use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
 
 use super::anchor::Anchor;
+use super::interface::LOOPBACK;
+use super::ip_version::IpVersion;
 use super::mark::PROTOCOL;
-use super::routes::destination;
+use super::routes::{destination, host_route};
 use super::{Error, dump};
 
-/// The index of `lo`, because an IPv6 route needs an interface that is up.
-const LOOPBACK: u32 = 1;
 /// The lifetime of an IPv6 route in seconds. The announcer refreshes the route whenever it verifies its VIPs, and this
 /// covers two such intervals. The route may outlive the lease, because the kernel answers no Neighbor Solicitation for
 /// it.
@@ -30,13 +28,12 @@ pub(super) struct LocalRoute {
 
 impl LocalRoute {
     /// Lists the routes of all vipcast processes in one family.
-    pub(super) async fn list(family: AddressFamily) -> Result<Vec<Self>, Error> {
+    pub(super) async fn list(version: IpVersion) -> Result<Vec<Self>, Error> {
         let mut filter = RouteMessage::default();
-        filter.header.address_family = family;
+        filter.header.address_family = version.family();
         filter.header.table = libc::RT_TABLE_LOCAL;
         filter.header.protocol = RouteProtocol::from(PROTOCOL);
-        let prefix_length = if family == AddressFamily::Inet { 32 } else { 128 };
-        dump::routes(filter, prefix_length, |route| Self::read(&route)).await
+        dump::routes(filter, version.host_prefix_length(), |route| Self::read(&route)).await
     }
 
     /// Returns `None` for another program's route.
@@ -57,10 +54,7 @@ impl LocalRoute {
 
     /// The message that identifies the route, as needed to delete it.
     pub(super) fn key(self) -> RouteMessage {
-        let mut route = match self.address {
-            IpAddr::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(v4, 32).build(),
-            IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(v6, 128).build(),
-        };
+        let mut route = host_route(self.address);
         route.header.table = libc::RT_TABLE_LOCAL;
         route.header.protocol = RouteProtocol::from(PROTOCOL);
         route.header.kind = RouteType::Local;
@@ -74,6 +68,7 @@ impl LocalRoute {
         let mut route = self.key();
         match self.address {
             IpAddr::V4(_) => route.attributes.push(RouteAttribute::Oif(anchor.index)),
+            // An IPv6 route needs an interface that is up, which the anchor is not.
             IpAddr::V6(_) => {
                 route.attributes.extend([RouteAttribute::Oif(LOOPBACK), RouteAttribute::Expires(IPV6_LIFETIME)]);
             }

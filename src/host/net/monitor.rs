@@ -17,6 +17,7 @@ use tokio::io::unix::AsyncFd;
 
 use self::rate_limit::RateLimit;
 use self::subject::Subscription;
+use super::netlink::skip_message;
 use super::packet_socket::register;
 use crate::base::clock::{now, sleep_until};
 use crate::base::time::{Instant, LogThrottle};
@@ -27,8 +28,6 @@ pub(crate) use self::subject::Subject;
 const SETTLE_DELAY: Duration = Duration::from_millis(20);
 /// nftables packs notifications into datagrams of at most 8 KiB, and a link takes less.
 const BUFFER_SIZE: usize = 16 << 10;
-/// The alignment of the messages in a datagram, from linux/netlink.h.
-const NLMSG_ALIGNTO: usize = 4;
 
 /// Watches the state of one [`Subject`]. The default watches nothing.
 #[derive(Debug, Default)]
@@ -102,7 +101,8 @@ impl Monitor {
     fn schedule_report(&mut self) -> Instant {
         let earliest = now() + SETTLE_DELAY;
         let report_at = self.rate_limit.reserve(earliest);
-        if report_at > earliest && self.log_throttle.should_log(earliest, "contested") {
+        let should_warn = report_at > earliest && self.log_throttle.should_log(earliest, "contested");
+        if should_warn {
             tracing::warn!(
                 event = "kernel_state_contested",
                 "another program keeps changing routes, policy rules or interfaces that vipcast depends on; restoring \
@@ -157,8 +157,7 @@ impl Listener {
             if (self.subscription.is_relevant)(message.message_type(), message.payload()) {
                 return true;
             }
-            let padded_length = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO);
-            datagram = datagram.get(padded_length..).unwrap_or_default();
+            datagram = skip_message(datagram, message.length());
         }
         false
     }
@@ -167,7 +166,9 @@ impl Listener {
         /// More than a receive buffer holds. The limit ends the loop under a flood.
         const MAX_DATAGRAMS: usize = 1000;
         for _ in 0..MAX_DATAGRAMS {
-            if self.read().is_err_and(|error| !is_overrun(&error)) {
+            // The queue is empty once a read fails. An overrun is reported once, and leaves it filled.
+            let result = self.read();
+            if result.is_err_and(|error| !is_overrun(&error)) {
                 return;
             }
         }

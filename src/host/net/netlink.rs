@@ -137,8 +137,7 @@ impl Reply {
                 _ => on_payload(payload),
             }
 
-            let padded_length = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO);
-            datagram = datagram.get(padded_length..).unwrap_or_default();
+            datagram = skip_message(datagram, message.length());
             if datagram.is_empty() {
                 return Ok(());
             }
@@ -150,6 +149,12 @@ impl Reply {
         self.is_complete = true;
         if code < 0 { Err(io::Error::from_raw_os_error(code.saturating_neg())) } else { Ok(()) }
     }
+}
+
+/// The rest of `datagram` after its first message, which has `length` bytes without its padding.
+pub(super) fn skip_message(datagram: &[u8], length: u32) -> &[u8] {
+    let padded_length = (length as usize).next_multiple_of(NLMSG_ALIGNTO);
+    datagram.get(padded_length..).unwrap_or_default()
 }
 
 /// Runs blocking requests on their own thread. `operation` and `object` describe them in an error.

@@ -8,6 +8,7 @@ use tokio::io::unix::AsyncFd;
 
 use super::bpf::{ACCEPT, DROP, load_u8, skip_unless_equal};
 use crate::wire::arp::Mac;
+use crate::wire::ndp;
 
 /// ETH_P_ARP.
 pub(super) const ARP: u16 = 0x0806;
@@ -29,9 +30,9 @@ pub(super) fn ndp_socket(index: u32, icmp_type: u8) -> io::Result<Socket> {
     socket.attach_filter(&ndp_filter(icmp_type))?;
     let name = rustix::net::netdevice::index_to_name(&socket, index)?;
     socket.bind_device(Some(name.as_bytes()))?;
-    socket.set_multicast_hops_v6(u8::MAX.into())?;
+    socket.set_multicast_hops_v6(ndp::HOP_LIMIT.into())?;
     socket.set_multicast_loop_v6(false)?;
-    socket.set_unicast_hops_v6(u8::MAX.into())?;
+    socket.set_unicast_hops_v6(ndp::HOP_LIMIT.into())?;
     Ok(socket)
 }
 
@@ -40,9 +41,10 @@ const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
     /// SKF_NET_OFF: counts from the IPv6 header, where the hop limit is the eighth octet.
     const HOP_LIMIT_OFFSET: u32 = 0xfff0_0000 + 7;
     const ICMP_TYPE_OFFSET: u32 = 0;
+    // Each failed comparison jumps to DROP.
     [
         load_u8(HOP_LIMIT_OFFSET),
-        skip_unless_equal(255, 3),
+        skip_unless_equal(ndp::HOP_LIMIT as u32, 3),
         load_u8(ICMP_TYPE_OFFSET),
         skip_unless_equal(icmp_type as u32, 1),
         ACCEPT,

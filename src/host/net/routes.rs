@@ -11,6 +11,7 @@ use rtnetlink::packet_route::route::{
 
 use super::address::Addresses;
 use super::error::ESRCH;
+use super::ip_version::IpVersion;
 use super::mark::host_prefix_length;
 use super::{Error, dump};
 
@@ -32,10 +33,10 @@ impl Table {
     /// When the kernel does not list them.
     pub async fn list(&self, host: &Addresses) -> Result<BTreeSet<IpAddr>, Error> {
         let mut destinations = BTreeSet::new();
-        for (family, length) in [(AddressFamily::Inet, 32), (AddressFamily::Inet6, 128)] {
+        for version in IpVersion::ALL {
             let table = self.clone();
             let select = move |route| if table.is_ours(&route) { destination(&route) } else { None };
-            let result = dump::routes(self.dump_filter(family), length, select).await;
+            let result = dump::routes(self.dump_filter(version.family()), version.host_prefix_length(), select).await;
             let addresses = result.map_err(|error| host.failures().record(error))?;
             destinations.extend(addresses);
         }
@@ -89,6 +90,7 @@ impl Table {
             route.header.kind = RouteType::Unspec;
             route.header.scope = RouteScope::NoWhere;
             match host.handle().route().del(route).execute().await {
+                // The route is already gone.
                 Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => {}
                 result => result.map_err(host.on_rejection("remove the route to", address))?,
             }
@@ -98,10 +100,7 @@ impl Table {
 
     /// The message for the host route to `address`. A removal needs no interface `index`.
     fn route_message(&self, address: IpAddr, index: Option<u32>) -> RouteMessage {
-        let mut route = match address {
-            IpAddr::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(v4, 32).build(),
-            IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(v6, 128).build(),
-        };
+        let mut route = host_route(address);
         route.header.protocol = RouteProtocol::from(self.protocol);
         if self.is_local {
             route.header.kind = RouteType::Local;
@@ -114,6 +113,15 @@ impl Table {
         route.attributes.push(RouteAttribute::Table(self.id));
         route.attributes.extend(index.map(RouteAttribute::Oif));
         route
+    }
+}
+
+/// The message for the host route to `address`, which the caller completes.
+pub(super) fn host_route(address: IpAddr) -> RouteMessage {
+    let length = host_prefix_length(address);
+    match address {
+        IpAddr::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(v4, length).build(),
+        IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(v6, length).build(),
     }
 }
 

@@ -6,6 +6,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::{MaybeUninitSlice, MsgHdrMut, SockAddr, Socket};
 
+use crate::host::net::IpVersion;
+
 /// The number of leading octets kept from each datagram.
 pub const MAX_LENGTH: usize = 64;
 
@@ -36,11 +38,10 @@ impl Datagram {
 ///
 /// # Errors
 /// Returns the error from `setsockopt`.
-pub fn enable_hop_limit(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
-    if is_ipv4 {
-        super::set(socket, libc::IPPROTO_IP, libc::IP_RECVTTL, &libc::c_int::from(true))
-    } else {
-        socket.set_recv_hoplimit_v6(true)
+pub fn enable_hop_limit(socket: &Socket, version: IpVersion) -> io::Result<()> {
+    match version {
+        IpVersion::V4 => super::set(socket, libc::IPPROTO_IP, libc::IP_RECVTTL, &libc::c_int::from(true)),
+        IpVersion::V6 => socket.set_recv_hoplimit_v6(true),
     }
 }
 
@@ -48,14 +49,13 @@ pub fn enable_hop_limit(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
 ///
 /// # Errors
 /// Returns the OS error, which is `WouldBlock` if no datagram is queued.
-pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
+pub fn receive(socket: &Socket, version: IpVersion) -> io::Result<Datagram> {
     let mut bytes = [MaybeUninit::new(0_u8); MAX_LENGTH];
     let mut control = [MaybeUninit::new(0_u8); CONTROL_LENGTH];
     // A placeholder of the socket's family has the right length for the source address.
-    let mut from = SockAddr::from(if is_ipv4 {
-        SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))
-    } else {
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
+    let mut from = SockAddr::from(match version {
+        IpVersion::V4 => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+        IpVersion::V6 => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
     });
 
     let mut buffers = [MaybeUninitSlice::new(&mut bytes)];
@@ -124,21 +124,21 @@ mod tests {
 
     #[test]
     fn a_datagram_comes_with_its_sender_and_its_hops() {
-        for (address, is_ipv4) in [("127.0.0.1:0", true), ("[::1]:0", false)] {
+        for (address, version) in [("127.0.0.1:0", IpVersion::V4), ("[::1]:0", IpVersion::V6)] {
             let socket = Socket::from(std::net::UdpSocket::bind(address).unwrap());
             socket.set_nonblocking(true).unwrap();
-            enable_hop_limit(&socket, is_ipv4).unwrap();
+            enable_hop_limit(&socket, version).unwrap();
             let sender = Socket::from(std::net::UdpSocket::bind(address).unwrap());
-            if is_ipv4 {
+            if version == IpVersion::V4 {
                 sender.set_ttl_v4(254).unwrap();
             } else {
                 sender.set_unicast_hops_v6(254).unwrap();
             }
-            assert_eq!(receive(&socket, is_ipv4).map_err(|e| e.kind()), Err(io::ErrorKind::WouldBlock));
+            assert_eq!(receive(&socket, version).map_err(|e| e.kind()), Err(io::ErrorKind::WouldBlock));
             sender.send_to(&[7; 100], &socket.local_addr().unwrap()).unwrap();
             let from = sender.local_addr().unwrap().as_socket().unwrap();
             let expected = Datagram { bytes: [7; MAX_LENGTH], length: MAX_LENGTH, from, hops: Some(254) };
-            assert_eq!(receive(&socket, is_ipv4).unwrap(), expected);
+            assert_eq!(receive(&socket, version).unwrap(), expected);
         }
     }
 }

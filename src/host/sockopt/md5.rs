@@ -11,11 +11,13 @@ use super::{Plain, set};
 /// The longest key (`TCP_MD5SIG_MAXKEYLEN`), in bytes.
 pub const MAX_KEY_LENGTH: usize = 80;
 
+const SOCKADDR_STORAGE_LENGTH: usize = 128;
+
 /// `struct tcp_md5sig` of `linux/tcp.h`.
 #[repr(C, align(8))]
 struct TcpMd5Sig {
     /// A `struct sockaddr_storage`.
-    address: [u8; 128],
+    address: [u8; SOCKADDR_STORAGE_LENGTH],
     flags: u8,
     prefix_len: u8,
     key_len: u16,
@@ -67,7 +69,7 @@ fn put_md5_key(socket: &impl AsFd, peer: IpAddr, secret: &[u8]) -> io::Result<()
 }
 
 /// Encodes a `sockaddr_in` or `sockaddr_in6` with port 0.
-fn socket_address(address: IpAddr) -> [u8; 128] {
+fn socket_address(address: IpAddr) -> [u8; SOCKADDR_STORAGE_LENGTH] {
     // The offsets of `sin_addr` and `sin6_addr`.
     const V4_OFFSET: usize = 4;
     const V6_OFFSET: usize = 8;
@@ -79,7 +81,7 @@ fn socket_address(address: IpAddr) -> [u8; 128] {
     };
     // Both families fit in 16 bits.
     let family = u16::try_from(family).unwrap_or_default().to_ne_bytes();
-    let mut storage = [0; 128];
+    let mut storage = [0; SOCKADDR_STORAGE_LENGTH];
     for (to, from) in storage.iter_mut().zip(family) {
         *to = from;
     }

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
+use crate::host::net::IpVersion;
 use crate::host::sockopt::datagram;
 
 /// RFC 5881 §4.
@@ -121,10 +122,11 @@ pub(super) struct Endpoint {
 impl Endpoint {
     pub(super) fn open_listener(&self) -> io::Result<Listener> {
         let socket = self.open()?;
-        datagram::enable_hop_limit(&socket, self.local.is_ipv4())?;
+        let version = IpVersion::of(self.local);
+        datagram::enable_hop_limit(&socket, version)?;
         // No SO_REUSEADDR: two BFD daemons on one port would receive each other's packets.
         socket.bind(&socket_address(self.local, self.port, self.scope))?;
-        Ok(Listener { socket, is_ipv4: self.local.is_ipv4() })
+        Ok(Listener { socket, version })
     }
 
     fn open(&self) -> io::Result<Socket> {
@@ -144,7 +146,7 @@ impl Endpoint {
 #[derive(Debug)]
 pub(super) struct Listener {
     socket: Socket,
-    is_ipv4: bool,
+    version: IpVersion,
 }
 
 impl Listener {
@@ -154,7 +156,7 @@ impl Listener {
 
     /// Receives the next queued packet.
     pub(super) fn receive(&self) -> io::Result<datagram::Datagram> {
-        datagram::receive(&self.socket, self.is_ipv4)
+        datagram::receive(&self.socket, self.version)
     }
 }
 

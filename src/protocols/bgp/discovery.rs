@@ -17,7 +17,7 @@ use super::BGP_PORT;
 use super::lookup::{Lookup, LookupError, Response};
 use crate::base::clock::{Timer, now};
 use crate::base::time::Instant;
-use crate::host::net::{primary_name, source_towards};
+use crate::host::net::{IpVersion, primary_name, source_towards};
 use crate::host::sockopt;
 use crate::host::sockopt::datagram::{self, Datagram};
 use crate::wire::ndp::{self, Message};
@@ -247,12 +247,14 @@ impl DiscoveryTask {
             self.next_advertisement = now + ADVERTISE_INTERVAL;
             self.last_advertisement = Some(now);
             // A missing interface is reported by the connection attempt.
-            if self.open().is_ok() {
+            let is_open = self.open().is_ok();
+            if is_open {
                 self.send(&ndp::router_advertisement(), ndp::ALL_NODES);
             }
         }
 
-        if self.lookup.poll_probe(now) {
+        let are_probes_due = self.lookup.poll_probe(now);
+        if are_probes_due {
             self.send(&ndp::router_solicitation(), ndp::ALL_ROUTERS);
             self.send(&ndp::echo_request(ECHO_ID, SEQ_ROUTERS), ndp::ALL_ROUTERS);
             self.send(&ndp::echo_request(ECHO_ID, SEQ_NODES), ndp::ALL_NODES);
@@ -282,7 +284,7 @@ impl IcmpSocket {
         let mut ready = icmp.socket.readable().await?;
         let mut datagrams = Vec::new();
         while datagrams.len() < MAX_READ_BATCH {
-            match ready.try_io(|socket| datagram::receive(socket.get_ref(), false)) {
+            match ready.try_io(|socket| datagram::receive(socket.get_ref(), IpVersion::V6)) {
                 Ok(datagram) => datagrams.push(datagram?),
                 Err(_would_block) => break,
             }
@@ -308,8 +310,8 @@ fn has_link_local_address(interface: &str, index: u32) -> io::Result<bool> {
 fn configure_socket(socket: &Socket, interface: &str, index: u32) -> io::Result<()> {
     sockopt::filter_icmpv6(socket, &[ndp::ECHO_REPLY, ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT])?;
     socket.bind_device(Some(interface.as_bytes()))?;
-    socket.set_multicast_hops_v6(u8::MAX.into())?;
+    socket.set_multicast_hops_v6(ndp::HOP_LIMIT.into())?;
     socket.set_multicast_loop_v6(false)?;
     socket.join_multicast_v6(&ndp::ALL_ROUTERS, index)?;
-    datagram::enable_hop_limit(socket, false)
+    datagram::enable_hop_limit(socket, IpVersion::V6)
 }

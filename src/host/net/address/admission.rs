@@ -41,6 +41,7 @@ impl Addresses {
             let Some(index) = self.index_of(name).await? else { continue };
             let mut probed = Vec::new();
             for binding in bindings {
+                // Only a new address is probed.
                 let is_bound = listed.contains_key(&binding.address);
                 if binding.gives_way && self.interface_of(binding) == name && !is_bound {
                     probed.push(binding.address);
@@ -69,6 +70,7 @@ impl Addresses {
             return Ok(BTreeMap::new());
         }
         let link = self.link(index).await?;
+        // Without a MAC address, the link has no ARP or NDP.
         let Some(mac) = link.as_ref().and_then(mac_of) else { return Ok(BTreeMap::new()) };
 
         // Without sockets the address is bound unprobed. The ARP backend gets the same errors and reports them.

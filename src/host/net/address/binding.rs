@@ -5,17 +5,19 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use super::placement::{LOOPBACK, Placement, Topology};
+use super::placement::{Placement, Topology};
 use super::verification::LOCAL_ROUTE_TIMEOUT;
 use super::{Addresses, Binding, BoundAddress, locked};
 use crate::base::clock;
 use crate::base::time::{FOREVER, LATE, Until, lifetime};
 use crate::host::net::error::Error;
+use crate::host::net::interface::LOOPBACK;
+use crate::host::net::ip_version::IpVersion;
 use crate::host::net::listed::{AddressEntry, AddressList, MarkedBy, entry_on};
 use crate::host::net::mark::{host_prefix_length, mark};
 use crate::host::net::routing::Uplinks;
 
-const IPV4_HOST_LENGTH: u8 = 32;
+const IPV4_HOST_LENGTH: u8 = IpVersion::V4.host_prefix_length();
 
 impl Addresses {
     /// Finds the default routes and the node's own addresses, which decide where VIPs are placed.
@@ -71,6 +73,7 @@ impl Addresses {
             topology.place(address, configured_index, self.prefix_length_on(address, configured_index, host_addresses))
         };
 
+        // Add or update the entry on the chosen interface.
         let existing = entry_on(entries, placement.index);
         let usable = existing.filter(|entry| is_usable(address, entry, placement, previous, topology));
         let is_up_to_date = usable.is_some_and(|entry| entry.is_up_to_date(self.expires(binding)));
@@ -95,13 +98,14 @@ impl Addresses {
         }
         locked(&self.shared).routed.remove(&address);
 
-        if usable.is_none() && topology.hides_node_address(address, placement.index) {
+        let is_new_entry = usable.is_none();
+        if is_new_entry && topology.hides_node_address(address, placement.index) {
             warn_node_address_hidden(address);
         }
 
         // An address that replaces this process's route has only changed its form.
         let was_route = entries.into_iter().flatten().any(AddressEntry::is_own_route);
-        Ok(usable.is_none() && !was_route)
+        Ok(is_new_entry && !was_route)
     }
 
     /// Removes an address that is about to be added again. Its connections are not reset, so they survive.
@@ -113,16 +117,17 @@ impl Addresses {
     ) -> Result<(), Error> {
         let mut entries = host_addresses.get(&address).cloned().unwrap_or_default();
         entries.retain(|entry| entry.route_of.is_none() && entry.is_removable(&[index].into()));
-        self.unbind_one(address, entries).await?;
+        self.remove_entries(address, entries).await?;
         Ok(())
     }
 
+    /// Removes an entry that the newly bound address replaces.
     async fn remove_stale(&self, address: IpAddr, stale: &AddressEntry) -> Result<(), Error> {
         // The kernel adds the local route of an IPv6 address asynchronously. Until then, ours carries the traffic.
         if stale.route_of.is_some() && address.is_ipv6() {
             self.wait_local_route(address, clock::now() + LOCAL_ROUTE_TIMEOUT).await;
         }
-        self.remove(address, stale).await
+        self.remove_entry(address, stale).await
     }
 
     /// Adds the address, or updates its mark and lifetime. `is_bound` is set if this process has already bound it, in
@@ -137,7 +142,7 @@ impl Addresses {
             let Some(lifetime) = lifetime(until, before) else {
                 // A delayed request may have extended the lifetime beyond the lease.
                 if is_bound {
-                    self.delete(address, index, length).await?;
+                    self.delete_address(address, index, length).await?;
                 }
                 return Err(Error::TooLate(address));
             };

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::placement::LOOPBACK;
 use super::{Addresses, Binding, locked};
 use crate::host::net::address_cache::{self, AddressCache, Record};
 use crate::host::net::error::Error;
-use crate::host::net::interface::{list_interfaces, name_of};
+use crate::host::net::interface::{LOOPBACK, list_interfaces, name_of};
 use crate::host::net::listed::{AddressEntry, AddressList, MarkedBy};
 use crate::host::net::owner::Owner;
 
@@ -115,7 +114,8 @@ impl Addresses {
         Ok(records)
     }
 
-    /// Whether the address has the form of a vipcast or kube-vip VIP.
+    /// Whether the address has the form of a vipcast or kube-vip VIP. A shorter prefix than a host's is also that of
+    /// the node's own addresses, so it counts only if the address is deprecated or marked.
     fn is_vip(&self, record: &Record) -> bool {
         let has_vip_length = record.entry.length == self.configured_length(record.address);
         record.is_host || (has_vip_length && (record.is_deprecated || record.owner.is_some()))

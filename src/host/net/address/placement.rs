@@ -13,12 +13,10 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::address::AddressScope;
 
+use crate::host::net::interface::LOOPBACK;
 use crate::host::net::ip_version::IpVersion;
 use crate::host::net::listed::AddressEntry;
 use crate::host::net::routing::Uplinks;
-
-/// The index of `lo` in every network namespace.
-pub(super) const LOOPBACK: u32 = 1;
 
 /// Where and how a VIP is bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +71,7 @@ impl Topology {
         match vip {
             // With `arp_ignore` the kernel would not answer ARP requests for an address on `lo`.
             IpAddr::V4(_) => !uses_arp && !has_node_address(index) && has_node_address(LOOPBACK),
+            // The kernel would list the VIP ahead of the node's address.
             IpAddr::V6(_) => has_node_address(index),
         }
     }
@@ -98,7 +97,7 @@ impl Topology {
 
     /// Chooses the scope of a VIP on interface `index`. Only an IPv4 /32 can have a narrower one than global.
     pub(super) fn place(&self, vip: IpAddr, index: u32, length: u8) -> Placement {
-        if vip.is_ipv6() || length < 32 {
+        if vip.is_ipv6() || length < IpVersion::V4.host_prefix_length() {
             return Placement { index, length, scope: AddressScope::Universe };
         }
 

@@ -203,6 +203,7 @@ impl Addresses {
 
         let mut errors = Vec::new();
         for (address, error) in rejected {
+            // A route that could not be refreshed still exists.
             if !has_own_route(listed, &address) {
                 locked(&self.shared).routed.remove(&address);
             }
@@ -223,7 +224,7 @@ impl Addresses {
             interfaces.insert(placement.index);
         }
         for entry in entries.iter().filter(|entry| !entry.is_own_route() && entry.is_removable(&interfaces)) {
-            self.remove(address, entry).await?;
+            self.remove_entry(address, entry).await?;
         }
         locked(&self.bound).remove(&address);
         Ok(false)
@@ -243,6 +244,7 @@ fn has_own_route(listed: &AddressList, address: &IpAddr) -> bool {
 fn add_routes(anchor: Anchor, routes: Vec<LocalRoute>, until: Until) -> io::Result<Vec<(IpAddr, io::Error)>> {
     let mut socket = Socket::open(NETLINK_ROUTE)?;
     let mut errors = Vec::new();
+    // Each chunk below extends the anchor, which must also happen without any.
     if routes.is_empty() {
         anchor.extend(&mut socket, Vec::new(), until)?;
     }

@@ -84,7 +84,7 @@ impl Addresses {
             addresses.iter().map(|address| self.unbind_listed(*address, &listed, &interfaces)).collect();
         let outcomes = stream::iter(requests).buffered(MAX_IN_FLIGHT).collect().await;
 
-        // Local clients may have reconnected before the address was removed.
+        // Local clients may have reconnected before the address was removed. A reset that has failed is not repeated.
         if can_reset {
             connections::reset_all(to_reset).await;
         }
@@ -118,13 +118,13 @@ impl Addresses {
     ) -> Result<bool, Error> {
         let mut entries = listed.get(&address).cloned().unwrap_or_default();
         entries.retain(|entry| self.may_remove(address, entry, interfaces));
-        let was_bound = self.unbind_one(address, entries).await?;
+        let was_bound = self.remove_entries(address, entries).await?;
 
         // An interrupted dump may have missed the address or the route.
         if !listed.contains_key(&address)
             && let Some(placement) = self.placement(address)
         {
-            self.delete(address, placement.index, placement.length).await?;
+            self.delete_address(address, placement.index, placement.length).await?;
         }
         if self.is_shared(address) && !was_bound {
             self.delete_route(LocalRoute { address, owner: self.owner.number() }).await?;
@@ -136,22 +136,23 @@ impl Addresses {
         Ok(was_bound)
     }
 
-    /// Returns whether there was an entry to remove.
-    pub(super) async fn unbind_one(&self, address: IpAddr, entries: Vec<AddressEntry>) -> Result<bool, Error> {
+    /// Removes these entries from the kernel. Returns whether there were any.
+    pub(super) async fn remove_entries(&self, address: IpAddr, entries: Vec<AddressEntry>) -> Result<bool, Error> {
         for entry in &entries {
-            self.remove(address, entry).await?;
+            self.remove_entry(address, entry).await?;
         }
         Ok(!entries.is_empty())
     }
 
     /// Removes an address or a local route.
-    pub(super) async fn remove(&self, address: IpAddr, entry: &AddressEntry) -> Result<(), Error> {
+    pub(super) async fn remove_entry(&self, address: IpAddr, entry: &AddressEntry) -> Result<(), Error> {
         match entry.route_of {
             Some(owner) => self.delete_route(LocalRoute { address, owner }).await,
-            None => self.delete(address, entry.index, entry.length).await,
+            None => self.delete_address(address, entry.index, entry.length).await,
         }
     }
 
+    /// Succeeds if the route is already gone.
     async fn delete_route(&self, route: LocalRoute) -> Result<(), Error> {
         match self.handle.route().del(route.key()).execute().await {
             Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => Ok(()),
@@ -159,7 +160,8 @@ impl Addresses {
         }
     }
 
-    pub(super) async fn delete(&self, address: IpAddr, index: u32, length: u8) -> Result<(), Error> {
+    /// Succeeds if the address or its interface is already gone.
+    pub(super) async fn delete_address(&self, address: IpAddr, index: u32, length: u8) -> Result<(), Error> {
         let mut message = AddressMessage::default();
         message.header.index = index;
         message.header.prefix_len = length;

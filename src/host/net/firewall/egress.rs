@@ -20,27 +20,25 @@ use super::expr::{
     Field, IP_CT_DIR_ORIGINAL, Statement, clamp_mss, in_set, not_in_set, octets, snat_to, snat_to_itself, update_set,
     verdict,
 };
-use super::sets::add_addresses;
-use super::{AFTER_DNAT, Firewall};
+use super::sets::{add_addresses, family_set_name};
+use super::{AFTER_DNAT, Firewall, POSTROUTING, PREROUTING};
 use crate::host::net::egress::{NAME, Plan, Route, SENDER_LIFETIME};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
 use crate::host::net::netlink::Socket;
+use crate::wire::udp::UDP;
 
 /// The first NAT chain that translates a connection wins, and CNI plugins masquerade at the standard priority.
 const BEFORE_MASQUERADING: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
 /// Only the confirmation of conntrack entries comes later.
 const AFTER_ALL_FILTERS: i32 = libc::NF_IP_PRI_LAST - 1;
-const IPPROTO_UDP: u8 = 17;
 /// `IPS_DST_NAT`: the conntrack status bit of a connection whose destination was translated.
 const DNAT: u32 = 0x20;
 
-// The names of the chains.
-const PREROUTING: &str = "prerouting";
+// The names of the chains that only this table has.
 const INPUT: &str = "input";
 const ACCEPTED: &str = "accepted";
 const FORWARD: &str = "forward";
-const POSTROUTING: &str = "postrouting";
 /// The sets of nodes whose tunnel packets have recently arrived.
 const SENDERS: &str = "senders";
 
@@ -180,11 +178,15 @@ fn protect_tunnel(batch: &mut Batch, nodes: &BTreeSet<IpAddr>, port: u16, mtu: u
 
 /// The MTU less the IP and TCP headers.
 fn max_segment_size(family: IpVersion, mtu: u16) -> u16 {
-    let headers = match family {
-        IpVersion::V4 => 40,
-        IpVersion::V6 => 60,
+    const IPV4_HEADER: u16 = 20;
+    const IPV6_HEADER: u16 = 40;
+    const TCP_HEADER: u16 = 20;
+
+    let ip_header = match family {
+        IpVersion::V4 => IPV4_HEADER,
+        IpVersion::V6 => IPV6_HEADER,
     };
-    mtu.saturating_sub(headers)
+    mtu.saturating_sub(ip_header + TCP_HEADER)
 }
 
 /// Remembers the sources of the tunnel packets that no chain has dropped.
@@ -198,7 +200,7 @@ fn record_senders(batch: &mut Batch, port: u16) {
 }
 
 fn to_tunnel_port(family: IpVersion, port: u16) -> Statement {
-    [Field::Protocol.is(&[IPPROTO_UDP]), Field::DestinationPort.is(&port.to_be_bytes()), family.matches()].concat()
+    [Field::Protocol.is(&[UDP]), Field::DestinationPort.is(&port.to_be_bytes()), family.matches()].concat()
 }
 
 fn from_tunnel() -> Statement {
@@ -212,9 +214,4 @@ fn into_tunnel() -> Statement {
 /// The tunnel's name, padded as the kernel compares it.
 fn padded_tunnel_name() -> Vec<u8> {
     NAME.bytes().chain(std::iter::repeat(0)).take(libc::IFNAMSIZ).collect()
-}
-
-/// The name of a set that exists once per family, such as `nodes4`.
-fn family_set_name(name: &str, family: IpVersion) -> String {
-    format!("{name}{}", if family == IpVersion::V4 { 4 } else { 6 })
 }

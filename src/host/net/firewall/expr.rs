@@ -110,7 +110,8 @@ pub(super) enum Field {
 }
 
 impl Field {
-    /// The bytes that it occupies in registers and in a concatenated set key.
+    /// The bytes that it occupies in registers and in a concatenated set key. This is not accurate for interface names
+    /// and IPv6 addresses from conntrack, so such a field must come last in a key.
     pub(super) const fn padded_length(self) -> u32 {
         if matches!(self, Self::Source(IpVersion::V6) | Self::Destination(IpVersion::V6)) {
             4 * REGISTER_LENGTH
@@ -131,7 +132,7 @@ impl Field {
 
     /// `FIELD & BITS == 0`, for a field of 32 bits in host byte order.
     pub(super) fn lacks(self, bits: u32) -> Statement {
-        vec![self.load(REGISTER.into()), and_xor(bits, 0), compare(Operator::Equal, 0)]
+        vec![self.load(REGISTER.into()), and_xor(bits, 0), compare_u32(Operator::Equal, 0)]
     }
 
     fn compare(self, operator: Operator, value: &[u8]) -> Statement {
@@ -306,7 +307,7 @@ fn be32(kind: u16, value: u32) -> DefaultNla {
 }
 
 /// Compares the register with a 32-bit value.
-fn compare(operator: Operator, value: u32) -> Expressions {
+fn compare_u32(operator: Operator, value: u32) -> Expressions {
     Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(operator), Cmp::Data(data(value))])
 }
 

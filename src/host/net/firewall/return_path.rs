@@ -8,8 +8,8 @@ use netlink_packet_netfilter::nftables::InetHookNumber::{LocalOut, PostRouting, 
 
 use super::batch::{Batch, ChainType};
 use super::expr::{Field, IP_CT_DIR_ORIGINAL, Mark, Statement, arrived_on, in_set, leaves_through, returns_elsewhere};
-use super::sets::add_addresses;
-use super::{AFTER_DNAT, Firewall};
+use super::sets::{add_addresses, family_set_name};
+use super::{AFTER_DNAT, Firewall, OUTPUT, POSTROUTING, PREROUTING};
 use crate::host::net::fwmark::{Fwmark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
 use crate::host::net::return_path::{Network, Slot};
@@ -17,9 +17,8 @@ use crate::host::net::return_path::{Network, Slot};
 /// Runs after rules at the `mangle` priority, which may overwrite the whole mark.
 const AFTER_MANGLE: i32 = libc::NF_IP_PRI_MANGLE + 10;
 
-const PREROUTING: &str = "prerouting";
-const OUTPUT: &str = "output";
-const POSTROUTING: &str = "postrouting";
+/// The sets of VIPs.
+const VIPS: &str = "vips";
 
 impl Firewall {
     /// Marks the connections to `vips` that arrive on one of `networks` while the route to the client leads elsewhere.
@@ -34,7 +33,7 @@ impl Firewall {
             batch.add_chain(OUTPUT, ChainType::Route, LocalOut, AFTER_MANGLE);
             batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, AFTER_MANGLE);
             for version in IpVersion::ALL {
-                add_addresses(batch, set_name(version), version, vips.iter(), None);
+                add_addresses(batch, &family_set_name(VIPS, version), version, vips.iter(), None);
             }
             for (slot, network) in networks {
                 adopt_legacy_connections(batch, mask, *slot, network);
@@ -93,14 +92,7 @@ fn add_network(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network)
     batch.add_rule(POSTROUTING, [Connection.is(mark), Packet.set(mask.unmarked())]);
 }
 
-const fn set_name(version: IpVersion) -> &'static str {
-    match version {
-        IpVersion::V4 => "vips4",
-        IpVersion::V6 => "vips6",
-    }
-}
-
 /// `ct original ip daddr @vips4` or `ct original ip6 daddr @vips6`
 fn is_for_vip(version: IpVersion) -> Statement {
-    [version.matches(), in_set(&[Field::OriginalDestination(version)], set_name(version))].concat()
+    [version.matches(), in_set(&[Field::OriginalDestination(version)], &family_set_name(VIPS, version))].concat()
 }

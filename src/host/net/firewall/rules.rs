@@ -5,12 +5,12 @@ use std::net::IpAddr;
 
 use netlink_packet_netfilter::nftables::InetHookNumber::{LocalIn, LocalOut, PreRouting};
 
-use super::Allowed;
 use super::batch::{Batch, ChainType, KeyType};
 use super::expr::{
     Field, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, Statement, dnat_to_port, in_set, octets, set_tcp_port, verdict,
 };
-use super::sets::port_key;
+use super::sets::{family_set_name, port_key};
+use super::{Allowed, OUTPUT, PREROUTING};
 use crate::host::net::ip_version::IpVersion;
 
 /// Runs before kube-proxy's DNAT changes the destination.
@@ -40,10 +40,7 @@ pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>, accept
 }
 
 fn accept_allowed_ports(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<Allowed>) {
-    let set = match family {
-        IpVersion::V4 => "ports4",
-        IpVersion::V6 => "ports6",
-    };
+    let set = &family_set_name("ports", family);
     let fields = [Field::Destination(family), Field::Protocol, Field::DestinationPort];
     let key = KeyType::address_protocol_and_port(family);
 
@@ -54,12 +51,14 @@ fn accept_allowed_ports(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet
 }
 
 fn drop_other_traffic(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<Allowed>, accepts_replies: bool) {
-    let (set, icmp) = match family {
-        IpVersion::V4 => ("addresses4", IPPROTO_ICMP),
-        IpVersion::V6 => ("addresses6", IPPROTO_ICMPV6),
+    let set = &family_set_name("addresses", family);
+    let icmp = match family {
+        IpVersion::V4 => IPPROTO_ICMP,
+        IpVersion::V6 => IPPROTO_ICMPV6,
     };
     let entries = allowed.iter().filter(|entry| IpVersion::of(entry.address) == family);
     let mut addresses: Vec<_> = entries.map(|entry| octets(entry.address)).collect();
+    // The entries are sorted by address, so duplicates are adjacent.
     addresses.dedup();
     batch.add_set(set, KeyType::address(family), &addresses);
 
@@ -75,7 +74,7 @@ fn drop_other_traffic(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<A
 
 /// Translates TCP port `from` of `addresses` to port `to`, for remote and local clients.
 pub(super) fn redirect(batch: &mut Batch, addresses: &BTreeSet<IpAddr>, from: u16, to: u16) {
-    for (chain, hook) in [("prerouting", PreRouting), ("output", LocalOut)] {
+    for (chain, hook) in [(PREROUTING, PreRouting), (OUTPUT, LocalOut)] {
         batch.add_chain(chain, ChainType::Nat, hook, BEFORE_KUBE_PROXY);
         for &address in addresses {
             let family = IpVersion::of(address);

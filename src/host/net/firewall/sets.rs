@@ -10,6 +10,14 @@ use super::batch::{Batch, Interval, KeyType};
 use super::expr::octets;
 use crate::host::net::ip_version::IpVersion;
 
+/// The name of a set that exists once per family, such as `nodes4`.
+pub(super) fn family_set_name(name: &str, family: IpVersion) -> String {
+    match family {
+        IpVersion::V4 => format!("{name}4"),
+        IpVersion::V6 => format!("{name}6"),
+    }
+}
+
 /// Adds a set with the `addresses` of one family. With a `lifetime`, they expire from it.
 pub(super) fn add_addresses<'a>(
     batch: &mut Batch,

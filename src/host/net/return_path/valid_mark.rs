@@ -71,6 +71,7 @@ fn restore_unused(sync: &mut SyncPass<'_>, records: &[RuleKey], in_use: &[RuleKe
             continue;
         }
         let Some(name) = &record.interface else { continue };
+        // This is sent like a removal, because the interface may be gone.
         sync.remove(format!("restore src_valid_mark on {name}"), set_valid_mark(name, OFF));
         sync.remove(format!("remove the IPv4 rule {RECORD_PRIORITY}"), DelRule(record.selector(V4)));
     }

@@ -13,6 +13,7 @@ use super::ADDRESS;
 use super::route::route_to;
 use crate::host::net::egress::{Hop, NAME};
 use crate::host::net::interface::{link_lookup, set_ipv4_option};
+use crate::host::net::ip_version::IpVersion;
 use crate::host::net::netlink::Socket;
 use crate::host::net::step::ignore_missing;
 
@@ -38,7 +39,7 @@ pub(super) fn configure(socket: &mut Socket, mtu: u16) -> io::Result<u32> {
     let mut address = AddressMessage::default();
     address.header.family = AddressFamily::Inet;
     address.header.index = index;
-    address.header.prefix_len = 32;
+    address.header.prefix_len = IpVersion::V4.host_prefix_length();
     address.header.scope = AddressScope::Host;
     address.attributes.push(AddressAttribute::Local(ADDRESS.into()));
     socket.replace(NewAddress(address))?;

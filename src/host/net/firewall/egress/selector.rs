@@ -4,13 +4,13 @@
 
 use netlink_packet_netfilter::nftables::InetHookNumber::PreRouting;
 
-use super::{DNAT, family_set_name, padded_tunnel_name};
+use super::{DNAT, padded_tunnel_name};
 use crate::host::net::egress::{GUARD_LIFETIME, Plan, Policy};
 use crate::host::net::firewall::AFTER_DNAT;
 use crate::host::net::firewall::batch::{Batch, ChainType};
 use crate::host::net::firewall::expr::Mark::Packet;
 use crate::host::net::firewall::expr::{Field, IP_CT_DIR_ORIGINAL, Statement, in_set, is_for_this_host, not_in_set};
-use crate::host::net::firewall::sets::{add_addresses, add_networks, add_ports};
+use crate::host::net::firewall::sets::{add_addresses, add_networks, add_ports, family_set_name};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
 

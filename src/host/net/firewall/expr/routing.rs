@@ -2,7 +2,7 @@
 
 use netlink_packet_netfilter::nftables::{Expressions, Meta, MetaKey, Operator};
 
-use super::{NFTA_CT_KEY, REGISTER, Statement, and_xor, be32, compare, load_conntrack, load_meta};
+use super::{NFTA_CT_KEY, REGISTER, Statement, and_xor, be32, compare_u32, load_conntrack, load_meta};
 use crate::host::net::fwmark::Fwmark;
 
 // From linux/netfilter/nf_tables.h.
@@ -27,12 +27,12 @@ pub(in crate::host::net::firewall) enum Mark {
 impl Mark {
     /// `MARK & MASK == VALUE`
     pub(in crate::host::net::firewall) fn is(self, Fwmark { value, mask }: Fwmark) -> Statement {
-        vec![self.load(), and_xor(mask, 0), compare(Operator::Equal, value)]
+        vec![self.load(), and_xor(mask, 0), compare_u32(Operator::Equal, value)]
     }
 
     /// `MARK & MASK != VALUE`
     pub(in crate::host::net::firewall) fn is_not(self, Fwmark { value, mask }: Fwmark) -> Statement {
-        vec![self.load(), and_xor(mask, 0), compare(Operator::NotEqual, value)]
+        vec![self.load(), and_xor(mask, 0), compare_u32(Operator::NotEqual, value)]
     }
 
     /// `MARK set MARK & ~MASK | VALUE`
@@ -59,22 +59,22 @@ fn store_connection_mark() -> Expressions {
 
 /// `fib daddr type local`
 pub(in crate::host::net::firewall) fn is_for_this_host() -> Statement {
-    vec![fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_ADDRTYPE), compare(Operator::Equal, libc::RTN_LOCAL.into())]
+    vec![fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_ADDRTYPE), compare_u32(Operator::Equal, libc::RTN_LOCAL.into())]
 }
 
 /// `iif INDEX`
 pub(in crate::host::net::firewall) fn arrived_on(index: u32) -> Statement {
-    vec![load_meta(REGISTER.into(), MetaKey::Iif), compare(Operator::Equal, index)]
+    vec![load_meta(REGISTER.into(), MetaKey::Iif), compare_u32(Operator::Equal, index)]
 }
 
 /// `fib daddr oif INDEX`: the packet is routed out of this interface.
 pub(in crate::host::net::firewall) fn leaves_through(index: u32) -> Statement {
-    vec![fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_OIF), compare(Operator::Equal, index)]
+    vec![fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_OIF), compare_u32(Operator::Equal, index)]
 }
 
 /// `fib saddr oif != INDEX`: the route back to the sender uses another interface.
 pub(in crate::host::net::firewall) fn returns_elsewhere(index: u32) -> Statement {
-    vec![fib(NFTA_FIB_F_SADDR, NFT_FIB_RESULT_OIF), compare(Operator::NotEqual, index)]
+    vec![fib(NFTA_FIB_F_SADDR, NFT_FIB_RESULT_OIF), compare_u32(Operator::NotEqual, index)]
 }
 
 /// Looks up the route to the `address` that an `NFTA_FIB_F_*` flag selects, and loads its `result` field.
