@@ -91,7 +91,7 @@ impl DhcpClient {
         let label = first_label.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect();
 
         // BGP mode binds VIPs to the loopback interface, which has no DHCP server.
-        let interface = interface.filter(|name| *name != "lo").map(str::to_owned);
+        let interface = interface.filter(|name| *name != net::LOOPBACK_NAME).map(str::to_owned);
         let machine = Machine::new(is_v6, known, rand::random(), now());
         let client = Client { name: label, mac: derive_mac(name) };
         Self { interface, client, is_v6, machine, next_attempt_in: RETRY_INTERVAL, dns_name: None }
@@ -117,6 +117,7 @@ impl DhcpClient {
     /// # Errors
     /// If the attempt fails. The previous address stays usable unless [`Error::revokes_address`] is true.
     pub(crate) async fn ensure_lease(&mut self) -> Result<IpAddr, Error> {
+        // Without a record, only the server can tell whether the host that uses an address is the VIP's owner.
         self.attempt(&|_| Probe::InUse).await
     }
 
@@ -138,7 +139,9 @@ impl DhcpClient {
 
     /// Releases the lease. If that fails, the lease expires on the server.
     pub async fn release(mut self) {
-        if self.machine.release(now()) {
+        let has_lease = self.machine.release(now());
+        if has_lease {
+            // The attempt runs the exchange that the machine has just begun, which is the release.
             let _ = self.ensure_lease().await;
         }
     }

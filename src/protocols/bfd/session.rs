@@ -18,6 +18,11 @@ use crate::wire::bfd::{Diagnostic, Packet, State};
 /// The minimum transmit interval while a session is not Up (§6.8.3).
 pub const SLOW_TX_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The highest jitter factor, in thousandths of the interval (§6.8.7).
+const MAX_JITTER: u16 = 1000;
+/// The same if one late packet would end the session, that is with a Detect Mult of 1.
+const MAX_JITTER_SINGLE_PACKET: u16 = 900;
+
 /// Local session parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -274,6 +279,7 @@ impl Session {
         }
         // No remote system is left to complete a Poll Sequence.
         self.polling = false;
+        // The new state is sent only now, so that its packet has no Poll bit.
         if was_active {
             self.send(now);
         }
@@ -376,7 +382,7 @@ impl Session {
     /// Sends a periodic or triggered packet and restarts the transmit timer.
     fn send(&mut self, now: Instant) {
         // §6.8.7: with a multiplier of 1 the next packet must come before the interval is over.
-        let highest = if self.config.multiplier == 1 { 900 } else { 1000 };
+        let highest = if self.config.multiplier == 1 { MAX_JITTER_SINGLE_PACKET } else { MAX_JITTER };
         self.last_transmission = Some(Transmission { at: now, per_mille: self.jitter.per_mille(highest) });
         let packet = Packet { poll: self.polling, ..self.packet() };
         self.actions.push_back(Action::Send(packet));
@@ -406,8 +412,9 @@ impl Session {
     }
 }
 
-fn micros(d: Duration) -> u32 {
-    u32::try_from(d.as_micros()).unwrap_or(u32::MAX)
+/// An interval in the unit of the packet's fields.
+fn micros(interval: Duration) -> u32 {
+    u32::try_from(interval.as_micros()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

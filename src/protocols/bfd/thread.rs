@@ -73,7 +73,12 @@ impl Thread {
     }
 
     pub(super) fn run(mut self) {
-        while self.reconcile() {
+        loop {
+            self.reconcile();
+            if self.should_exit() {
+                return;
+            }
+
             let now = clock::now();
             let is_flooded = self.receive(now);
             self.run_timers(now);
@@ -85,8 +90,8 @@ impl Thread {
         }
     }
 
-    /// Applies the desired state. Returns false when the thread should exit.
-    fn reconcile(&mut self) -> bool {
+    /// Applies the desired state, and removes the sessions that have finished.
+    fn reconcile(&mut self) {
         let now = clock::now();
         // Clear the eventfd before reading the table, so that any later change triggers another wakeup.
         let mut counter = [0; 8];
@@ -99,8 +104,11 @@ impl Thread {
         }
 
         self.remove_finished(now);
-        let should_exit = self.sessions.is_empty() && self.shared.with_table(|table| table.is_closed);
-        !should_exit
+    }
+
+    /// Whether all handles are gone and all sessions have shut down.
+    fn should_exit(&self) -> bool {
+        self.sessions.is_empty() && self.shared.with_table(|table| table.is_closed)
     }
 
     /// Removes the sessions that have shut down, and closes the receive sockets that no session uses.
@@ -120,9 +128,12 @@ impl Thread {
 
     /// Starts, replaces or shuts down the session of one handle.
     fn reconcile_session(&mut self, now: Instant, number: u64, desired: DesiredSession) {
-        if self.sessions.get(&number).is_some_and(|running| desired.path.as_ref() != Some(&running.path)) {
+        let running_path = self.sessions.get(&number).map(|running| &running.path);
+        let has_new_path = running_path.is_some() && running_path != desired.path.as_ref();
+        if has_new_path {
             // The peer on the old path, if any, will time out.
             self.sessions.remove(&number);
+            // Another session may be waiting for the old endpoints.
             self.shared.wake();
         }
 
@@ -138,7 +149,7 @@ impl Thread {
 
         let endpoint = path.endpoint();
         // Packets of two sessions with the same endpoints could not be demultiplexed (RFC 5881 §3).
-        if self.sessions.values().any(|other| other.endpoint == endpoint && other.path.remote == path.remote) {
+        if self.sessions.values().any(|other| other.is_between(&endpoint, path.remote)) {
             report_duplicate(&desired.status, &path);
             return;
         }
@@ -202,8 +213,9 @@ impl Thread {
     /// any nonzero Your Discriminator are then checked against it.
     fn handle_datagram(&mut self, now: Instant, endpoint: &Endpoint, datagram: &Datagram) {
         let from: IpAddr = datagram.from.ip();
-        let is_match = |running: &&mut RunningSession| running.endpoint == *endpoint && running.path.remote == from;
-        let Some(running) = self.sessions.values_mut().find(is_match) else { return };
+        let Some(running) = self.sessions.values_mut().find(|running| running.is_between(endpoint, from)) else {
+            return;
+        };
 
         // RFC 5881 §5: a packet from farther away than the peer is discarded.
         let min_ttl = running.path.reach.min_ttl();
@@ -255,6 +267,11 @@ impl Thread {
 }
 
 impl RunningSession {
+    /// Whether the session receives the packets that `remote` sends to `endpoint`.
+    fn is_between(&self, endpoint: &Endpoint, remote: IpAddr) -> bool {
+        self.endpoint == *endpoint && self.path.remote == remote
+    }
+
     /// Whether AdminDown has been signaled long enough to remove the session.
     fn is_finished(&self, now: Instant) -> bool {
         self.session.remove_at().is_some_and(|at| now >= at)

@@ -156,6 +156,14 @@ pub enum StateName {
     Established,
 }
 
+impl StateName {
+    /// Whether the state has a TCP connection.
+    #[cfg(feature = "daemon")]
+    pub(super) fn is_connected(self) -> bool {
+        self >= Self::OpenSent
+    }
+}
+
 impl fmt::Display for StateName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

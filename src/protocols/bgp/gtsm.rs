@@ -6,11 +6,14 @@
 
 use std::fmt;
 
+/// The TTL or hop limit with which packets are sent.
+pub(super) const MAX_TTL: u8 = u8::MAX;
+
 /// The minimum TTL or hop limit for a peer at most `hops` hops away, where 1 means directly connected.
 #[must_use]
 pub const fn lowest_ttl(hops: u8) -> u8 {
     // Computes 256 - hops, which is 255 for the smallest valid value, 1.
-    u8::MAX - hops.saturating_sub(1)
+    MAX_TTL - hops.saturating_sub(1)
 }
 
 /// Parses this network namespace's TCPMinTTLDrop counter from `/proc/net/netstat`. Returns `None` if it is missing.

@@ -33,20 +33,12 @@ impl OwnAddresses {
         host: &HostAddresses,
         is_eligible: impl Fn(IpAddr) -> bool,
     ) -> Self {
-        let mut link_networks: Vec<IpNetwork> = Vec::new();
-        for (name, networks) in host.iter() {
-            // Several interfaces may have one link-local address: VLANs share that of their device.
-            let may_be_link = !is_link_local(local) || interface.is_none_or(|bound| bound == name.as_str());
-            // All of 127.0.0.0/8 is local, although the interface lists only 127.0.0.1.
-            let has_local =
-                networks.iter().map(IpNetwork::ip).any(|ip| ip == local || (local.is_loopback() && ip.is_loopback()));
-            if may_be_link && has_local {
-                link_networks.extend(networks.iter().copied());
-            }
-        }
-
-        let others = link_networks.iter().map(IpNetwork::ip).filter(|other| other.is_ipv4() != local.is_ipv4());
-        let beside = others.filter(|other| !is_link_local(*other)).find(|other| is_eligible(*other));
+        let link_networks = networks_on_link(local, interface, host);
+        let mut addresses = link_networks.iter().map(IpNetwork::ip);
+        let beside = addresses.find(|&other| {
+            let is_other_family = other.is_ipv4() != local.is_ipv4();
+            is_other_family && !is_link_local(other) && is_eligible(other)
+        });
         Self { session: local, beside, link_local: link_local_beside(local, peer, &link_networks) }
     }
 
@@ -64,6 +56,22 @@ impl OwnAddresses {
             (None, None) => None,
         }
     }
+}
+
+/// All addresses of the interfaces that have `local`. `interface` is the one that the session is bound to, if any.
+fn networks_on_link(local: IpAddr, interface: Option<&str>, host: &HostAddresses) -> Vec<IpNetwork> {
+    let mut link_networks = Vec::new();
+    for (name, networks) in host {
+        // Several interfaces may have one link-local address: VLANs share that of their device.
+        let may_be_link = !is_link_local(local) || interface.is_none_or(|bound| bound == name.as_str());
+        // All of 127.0.0.0/8 is local, although the interface lists only 127.0.0.1.
+        let mut addresses = networks.iter().map(IpNetwork::ip);
+        let has_local = addresses.any(|ip| ip == local || (local.is_loopback() && ip.is_loopback()));
+        if may_be_link && has_local {
+            link_networks.extend_from_slice(networks);
+        }
+    }
+    link_networks
 }
 
 /// The link-local address on the link of `local`, if the session uses IPv6 and `peer` is on-link.
@@ -108,10 +116,10 @@ impl NextHops {
             None => own.v6(),
         };
 
-        let over_v6 = negotiated.extended_next_hop && own.session.is_ipv6();
+        let may_use_v6 = negotiated.extended_next_hop && own.session.is_ipv6();
         let v4 = match settings.next_hop_v4 {
             Some(address) => Some(NextHop::V4(address)),
-            None if over_v6 && v6.is_some() => v6,
+            None if may_use_v6 && v6.is_some() => v6,
             None => own.find(|address| match address {
                 IpAddr::V4(v4) => Some(NextHop::V4(v4)),
                 IpAddr::V6(_) => None,

@@ -52,7 +52,8 @@ impl Ends {
         {
             sockets.extend(list(Selector::LocalPort(port))?);
         }
-        // A closing socket, such as that of a previous vipcast process, is no session.
+        // A closing socket, such as that of a previous vipcast process, is no session. Nor is one with inode 0, which
+        // no process has open.
         sockets.retain(|socket| socket.state != TcpState::Other && socket.inode != 0 && self.has_addresses_of(socket));
         Ok(sockets)
     }

@@ -197,8 +197,11 @@ impl Peer {
         loop {
             self.run_ready_work();
             // BFD signals AdminDown only after the BGP session has closed.
-            if self.is_session_shut_down() && self.take_down_bfd() {
-                return;
+            if self.is_session_shut_down() {
+                let is_bfd_down = self.take_down_bfd();
+                if is_bfd_down {
+                    return;
+                }
             }
             self.wait_for_event().await;
         }
@@ -278,7 +281,7 @@ impl Peer {
     /// Whether UPDATEs are pending and the write buffer has room. If it is full, socket readiness wakes the task.
     fn has_pending_updates(&self) -> bool {
         self.links.iter().any(|link| match link {
-            Link::Live(live) if live.close_deadline.is_none() && live.connection.has_room(0) => {
+            Link::Live(live) if !live.is_closing() && live.connection.has_room() => {
                 live.adj_out.as_ref().is_some_and(|adj| !adj.is_drained())
             }
             Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => false,
@@ -290,6 +293,11 @@ impl Peer {
         let links = self.links.iter().filter_map(Link::next_deadline).min();
         let bfd = self.bfd.as_ref().and_then(Bfd::next_deadline);
         [self.fsm.next_deadline(), links, stopping, bfd, self.conflict.next_deadline()].into_iter().flatten().min()
+    }
+
+    /// Whether the outgoing side waits for its next attempt.
+    fn is_backing_off(&self) -> bool {
+        matches!(self.fsm.side(Side::Outgoing), fsm::SessionState::Idle { retry_at: Some(_) })
     }
 
     /// Returns a predicate that matches VIPs, which must not be used as the source address.

@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 
 use super::error::Error;
 use super::fsm::SEND_HOLD_WITHOUT_HOLD;
+use super::gtsm::MAX_TTL;
 use super::settings::{LocalEnd, PeerKey};
 use crate::host::net::primary_name;
 use crate::host::sockopt::{self, LocalAddress};
@@ -69,6 +70,7 @@ impl Target {
 
         match socket.connect(&self.remote()?) {
             Ok(()) => {}
+            // The socket is non-blocking, so the handshake continues in the background.
             Err(e) if e.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error()) => {}
             Err(e) => return Err(self.socket_error(STEP_CONNECT, e)),
         }
@@ -78,6 +80,7 @@ impl Target {
     /// Binds the socket to the source interface or the VRF. The interface takes precedence, because it belongs to a VRF
     /// itself.
     fn bind_device(&self, socket: &Socket, vrf: Option<&str>) -> Result<(), Error> {
+        // A declared peer without a source has its VRF as the source interface, which counts as the VRF here.
         if let LocalEnd::Interface(name) = &self.source
             && Some(name.as_str()) != vrf
         {
@@ -117,7 +120,7 @@ impl Target {
     /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
     #[must_use]
     pub fn is_out_of_reach(&self) -> bool {
-        let is_single_hop = self.ttl == 1 || self.lowest_ttl == Some(u8::MAX);
+        let is_single_hop = self.ttl == 1 || self.lowest_ttl == Some(MAX_TTL);
         is_single_hop && is_directly_connected(self.peer.ip()).is_ok_and(|on_link| !on_link)
     }
 
@@ -143,17 +146,14 @@ impl Target {
         self.set_options(&socket)?;
         if let Some(password) = &self.password {
             let peer = PeerKey::from(self.peer);
-            let length = password.expose_secret().len();
-            if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
-                return Err(Error::PasswordLength(peer, length));
-            }
+            check_password_length(peer.clone(), password)?;
             sockopt::set_md5_key(&socket, self.peer.ip(), password).map_err(|e| Error::Md5Refused(peer, e))?;
         }
         Ok(socket)
     }
 
     fn set_options(&self, socket: &Socket) -> Result<(), Error> {
-        self.set_hops(socket).map_err(|e| self.socket_error("set the TTL", e))?;
+        self.set_ttl_and_traffic_class(socket).map_err(|e| self.socket_error("set the TTL", e))?;
         if let Some(lowest) = self.lowest_ttl {
             sockopt::set_min_ttl(socket, self.peer.ip(), lowest).map_err(|e| Error::TtlRefused(self.peer.into(), e))?;
         }
@@ -161,7 +161,7 @@ impl Target {
         socket.set_tcp_nodelay(true).map_err(|e| self.socket_error("set TCP options", e))
     }
 
-    fn set_hops(&self, socket: &Socket) -> io::Result<()> {
+    fn set_ttl_and_traffic_class(&self, socket: &Socket) -> io::Result<()> {
         match self.peer {
             SocketAddr::V4(_) => {
                 socket.set_ttl_v4(self.ttl.into())?;
@@ -187,6 +187,12 @@ impl Target {
     fn socket_error(&self, step: &'static str, source: io::Error) -> Error {
         Error::Socket { peer: self.peer.into(), step, source }
     }
+}
+
+/// Fails if `password` is empty, or too long for a TCP-MD5 key.
+pub(super) fn check_password_length(peer: PeerKey, password: &SecretString) -> Result<(), Error> {
+    let length = password.expose_secret().len();
+    if (1..=sockopt::MAX_KEY_LENGTH).contains(&length) { Ok(()) } else { Err(Error::PasswordLength(peer, length)) }
 }
 
 /// Whether the address is on a directly connected network.

@@ -11,7 +11,7 @@ use crate::base::vip::PeerHost;
 
 /// Default TTLs: an eBGP peer is one hop away (RFC 4271 §5.1.3), while an iBGP peer may be at any distance.
 const TTL_EBGP: u8 = 1;
-const TTL_IBGP: u8 = 64;
+pub(super) const TTL_IBGP: u8 = 64;
 /// The multihop TTL, as in kube-vip.
 pub(super) const TTL_MULTIHOP: u8 = 50;
 
@@ -35,7 +35,8 @@ impl SpeakerConfig {
         for peer in &self.peers {
             peer.check(self)?;
             self.check_bfd(peer)?;
-            if !keys.insert(peer.key()) {
+            let is_new = keys.insert(peer.key());
+            if !is_new {
                 return Err(Error::Duplicate(peer.key()));
             }
         }
@@ -55,6 +56,7 @@ impl SpeakerConfig {
 }
 
 impl PeerSettings {
+    /// Fails if the source address is a VIP, or if the kernel rejects the peer's TCP-MD5 key.
     fn check(&self, config: &SpeakerConfig) -> Result<(), Error> {
         if let LocalEnd::Address(address) = self.source
             && self.avoid_source.contains(&address)
@@ -76,7 +78,7 @@ impl PeerSettings {
             Hops::Default if self.asn == Some(config.local_as) => TTL_IBGP,
             Hops::Default => TTL_EBGP,
             Hops::Multihop => TTL_MULTIHOP,
-            Hops::Security(_) => u8::MAX,
+            Hops::Security(_) => gtsm::MAX_TTL,
         };
 
         let peer = SocketAddr::new(address, self.port);

@@ -116,7 +116,8 @@ impl GuardedSocket {
     fn reset(&self) {
         // Do not log here, as that could block the watchdog. The session logs the reset, so the flag must be set before
         // it sees the socket error.
-        if !self.fired.swap(true, Ordering::SeqCst) {
+        let has_fired_before = self.fired.swap(true, Ordering::SeqCst);
+        if !has_fired_before {
             let _ = sockopt::reset(&self.socket);
         }
     }
@@ -154,7 +155,11 @@ struct WatchdogThread {
 
 impl WatchdogThread {
     fn run(mut self) {
-        while self.update_connections() {
+        loop {
+            let is_needed = self.update_connections();
+            if !is_needed {
+                return;
+            }
             self.reset_overdue();
             self.sleep();
         }

@@ -45,6 +45,9 @@ const MAX_T1: Duration = Duration::from_secs(24 * 3600);
 /// A new address is renewed early, so that nodes that disagree about it find out soon.
 const MAX_FIRST_T1: Duration = Duration::from_secs(10);
 
+/// The highest value of the DHCPv6 Preference option.
+const HIGHEST_PREFERENCE: u8 = u8::MAX;
+
 /// What the caller must do.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -252,6 +255,7 @@ impl Machine {
                 self.begin_exchange(first, now);
             }
             ClientState::Selecting(Some(best)) => self.probe_or_request(best.offer, now),
+            // The caller's probe has its own timeout.
             ClientState::Probing(_) => {}
             ClientState::Settling(lease) => self.begin_exchange(ClientState::Confirming(lease), now),
             ClientState::Bound(lease) if now < lease.t1 => self.begin_exchange(ClientState::Checking(lease), now),
@@ -351,6 +355,7 @@ impl Machine {
             (ReplyKind::Offer { address, preference }, _) => {
                 self.handle_offer(Offer { server, address }, preference, now)
             }
+            // The server has granted another address than the one in question.
             (ReplyKind::Ack(grants), Some(_)) => {
                 let replacement = grants.last().map(|grant| Offer { server, address: grant.address });
                 self.restart(replacement, now);
@@ -381,11 +386,13 @@ impl Machine {
                 };
                 self.state = ClientState::Selecting(Some(best));
                 // RFC 8415 §18.2.1: the highest preference ends the wait.
-                self.deadline = if preference == u8::MAX { now } else { self.deadline.min(now + self.collect_time()) };
+                self.deadline =
+                    if preference == HIGHEST_PREFERENCE { now } else { self.deadline.min(now + self.collect_time()) };
             }
             ClientState::Verifying(first, Query::Discover) if !self.is_v6 && first == offer => {
                 self.begin_exchange(ClientState::Verifying(first, Query::RebootAgain), now);
             }
+            // A different second offer shows that the server has no lease for this client: the user is another host.
             ClientState::Verifying(first, Query::Discover) => {
                 self.begin_exchange(ClientState::Requesting { conflict: first != offer, offer: first }, now);
             }
@@ -424,6 +431,7 @@ impl Machine {
         Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) }
     }
 
+    /// Probes an offered address first, unless it is the VIP's own, for which its owner would answer.
     fn probe_or_request(&mut self, offer: Offer, now: Instant) {
         if self.last_address == Some(offer.address) {
             self.begin_exchange(ClientState::Requesting { offer, conflict: false }, now);
@@ -481,13 +489,15 @@ impl Machine {
         };
 
         self.actions.push_back(Action::Send(request, now.saturating_since(self.exchange.started)));
+        // A renewal without a reply may have succeeded all the same.
         if self.exchange.transmissions > 0 {
             self.query_renewal(now);
         }
 
-        // The jitter factor is between 0.75 and 1; this centres it on 1.
         let timeout = TIMEOUTS.get(self.exchange.transmissions).copied().unwrap_or_default();
-        let deadline = now + self.jitter.of(timeout) + timeout / 8;
+        // The jitter factor is between 0.75 and 1. Half of that range centres it on 1.
+        let centring = timeout / 8;
+        let deadline = now + self.jitter.of(timeout) + centring;
         self.deadline = limit.map_or(deadline, |limit| deadline.min(limit));
         self.exchange.transmissions += 1;
     }

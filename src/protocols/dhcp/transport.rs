@@ -62,12 +62,7 @@ impl Transport {
     /// from 0.0.0.0, because switches that learn IP addresses from traffic would move the VIP to its port.
     pub(super) async fn send(&self, request: &Request, payload: &[u8]) -> Result<(), Error> {
         let (client_port, server_port) = ports(self.source.is_ipv6());
-        let source = match request {
-            Request::Renew(vip, _) | Request::Rebind(vip) if vip.is_ipv4() && self.host.all().await?.contains(vip) => {
-                *vip
-            }
-            _ => self.source,
-        };
+        let source = self.source_of(request).await?;
 
         let datagram_to =
             |server: IpAddr| Datagram { from: (source, client_port).into(), to: (server, server_port).into(), payload };
@@ -89,6 +84,16 @@ impl Transport {
         self.datagrams.send(&datagram_to(all_servers)).map_err(|error| self.socket_error(error))
     }
 
+    /// The VIP for a DHCPv4 renewal if this node has bound it, and the usual source otherwise.
+    async fn source_of(&self, request: &Request) -> Result<IpAddr, Error> {
+        let (Request::Renew(vip, _) | Request::Rebind(vip)) = request else { return Ok(self.source) };
+        if vip.is_ipv6() {
+            return Ok(self.source);
+        }
+        let own_addresses = self.host.all().await?;
+        Ok(if own_addresses.contains(vip) { *vip } else { self.source })
+    }
+
     /// Waits for messages to the client port. Cancel-safe.
     pub(super) async fn receive(&self) -> Result<Vec<Vec<u8>>, Error> {
         self.datagrams.received().await.map_err(|error| self.socket_error(error))
@@ -105,6 +110,7 @@ impl Transport {
             return Ok(self.link.own().any(|own| own == address));
         }
 
+        // Without a MAC address, the link has no ARP or NDP.
         let Some(mac) = self.link.mac else { return Ok(false) };
         let lan = Lan::on_link(self.index, mac)?;
         lan.listen_for(&[address])?;

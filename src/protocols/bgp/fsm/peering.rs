@@ -47,6 +47,7 @@ impl Peering {
     /// Creates both state machines in Idle, waiting for [`Input::Start`].
     #[must_use]
     pub fn new(config: Config, connect: Connect) -> Self {
+        // Another seed gives the two sides independent jitter.
         let incoming_config = Config { seed: config.seed.wrapping_add(1), ..config.clone() };
         let machines = BySide {
             outgoing: Fsm::new(config.clone(), Side::Outgoing),

@@ -176,6 +176,7 @@ impl Fsm {
             Input::Received(message @ (Message::Open(_) | Message::Update(_) | Message::RouteRefresh(_))) => {
                 self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_OPEN_CONFIRM, &message))
             }
+            // A timer that already runs keeps its deadline.
             Input::Blocked => {
                 timers.send = timers.send.or(Some(now + negotiated.send_hold()));
                 SessionState::OpenConfirm { negotiated, timers }
@@ -222,6 +223,7 @@ impl Fsm {
                 self.reset_backoff_if_stable(now, session.since);
                 self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_ESTABLISHED, &message))
             }
+            // A timer that already runs keeps its deadline.
             Input::Blocked => {
                 session.timers.send = session.timers.send.or(Some(now + session.negotiated.send_hold()));
                 session.into()
@@ -289,8 +291,7 @@ impl Fsm {
 
     /// Closes the session with a Cease and stays in Idle.
     fn stop(&mut self, from: StateName, cease: Notification) -> SessionState {
-        self.push_action(Action::Send(Outgoing::Notification(cease.clone())));
-        self.push_action(Action::Close(Close::Deliver));
+        self.notify_and_close(&cease);
         self.enter(from, SessionState::Idle { retry_at: None }, Reason::Sent(cease))
     }
 
@@ -300,8 +301,7 @@ impl Fsm {
             Reset::BfdDown => self.close_with_error(now, from, Notification::plain(error::CEASE_BFD_DOWN)),
             Reset::ConfigChange => {
                 let cease = Notification::plain(error::CEASE_CONFIGURATION_CHANGE);
-                self.push_action(Action::Send(Outgoing::Notification(cease.clone())));
-                self.push_action(Action::Close(Close::Deliver));
+                self.notify_and_close(&cease);
                 self.report_change(from, StateName::Idle, Reason::Sent(cease));
                 self.leave_idle(now, Reason::RetryDue)
             }
@@ -311,15 +311,13 @@ impl Fsm {
     /// Closes the connection that lost collision resolution (§6.8).
     fn close_collision(&mut self, now: Instant, from: StateName) -> SessionState {
         let cease = Notification::plain(error::CEASE_COLLISION);
-        self.push_action(Action::Send(Outgoing::Notification(cease.clone())));
-        self.push_action(Action::Close(Close::Deliver));
+        self.notify_and_close(&cease);
         self.retry_without_backoff(now, from, Reason::Sent(cease))
     }
 
     /// Closes the session with an error NOTIFICATION.
     fn close_with_error(&mut self, now: Instant, from: StateName, notification: Notification) -> SessionState {
-        self.push_action(Action::Send(Outgoing::Notification(notification.clone())));
-        self.push_action(Action::Close(Close::Deliver));
+        self.notify_and_close(&notification);
         self.retry_after_failure(now, from, Reason::Sent(notification))
     }
 
@@ -390,6 +388,12 @@ impl Fsm {
 
     fn report_change(&mut self, from: StateName, to: StateName, reason: Reason) {
         self.push_action(Action::Changed { from, to, reason });
+    }
+
+    /// Sends a NOTIFICATION, and closes the connection once it is delivered.
+    fn notify_and_close(&mut self, notification: &Notification) {
+        self.push_action(Action::Send(Outgoing::Notification(notification.clone())));
+        self.push_action(Action::Close(Close::Deliver));
     }
 
     fn push_action(&mut self, action: Action) {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use secrecy::{ExposeSecret, SecretString};
+use secrecy::SecretString;
 
 use crate::base::vip::PeerHost;
-use crate::host::net::return_path::IpVersion;
-use crate::host::sockopt;
+use crate::host::net::IpVersion;
 use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::settings::{Connect, LocalEnd, PeerSettings, SpeakerConfig};
+use crate::protocols::bgp::socket::check_password_length;
 
 /// The listen addresses and the peers that each serves.
 pub(super) type Bindings<'a> = BTreeMap<SocketAddr, Vec<&'a PeerSettings>>;
@@ -76,10 +76,7 @@ pub(super) fn validated_key(peer: &PeerSettings) -> Result<Option<(IpAddr, &Secr
     let Some(password) = &peer.password else { return Ok(None) };
     let key = peer.key();
     let PeerHost::Address(address) = peer.host else { return Err(Error::AwaitedUnnumbered(key)) };
-    let length = password.expose_secret().len();
-    if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
-        return Err(Error::PasswordLength(key, length));
-    }
+    check_password_length(key, password)?;
     Ok(Some((address, password)))
 }
 

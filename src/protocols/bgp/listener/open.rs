@@ -8,6 +8,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::bindings::validated_key;
 use crate::host::sockopt;
 use crate::protocols::bgp::error::Error;
+use crate::protocols::bgp::gtsm::MAX_TTL;
 use crate::protocols::bgp::settings::PeerSettings;
 use crate::protocols::bgp::socket;
 
@@ -42,13 +43,13 @@ fn set_options(socket: &Socket, at: SocketAddr) -> io::Result<()> {
     socket.set_reuse_address(true)?;
     // RFC 5082 §3: segments sent before the peer is identified use TTL 255, which every peer accepts.
     if at.is_ipv4() {
-        socket.set_ttl_v4(u8::MAX.into())?;
+        socket.set_ttl_v4(MAX_TTL.into())?;
         socket.set_tos_v4(socket::TRAFFIC_CLASS)?;
         // The address may be assigned later, for example by DHCP; that must not prevent startup.
         socket.set_freebind_v4(true)
     } else {
         socket.set_only_v6(true)?;
-        socket.set_unicast_hops_v6(u8::MAX.into())?;
+        socket.set_unicast_hops_v6(MAX_TTL.into())?;
         socket.set_tclass_v6(socket::TRAFFIC_CLASS)?;
         socket.set_freebind_v6(true)
     }

@@ -27,9 +27,10 @@ pub(super) async fn next_incoming(incoming: &mut Option<mpsc::Receiver<TcpStream
 }
 
 impl Peer {
-    /// Whether an incoming connection can be handled now. Otherwise it stays queued.
+    /// Whether an incoming connection can be handled now. Otherwise it stays queued. While strict mode holds
+    /// connections back, this also refreshes the BFD path.
     pub(super) fn can_admit(&mut self, now: Instant) -> bool {
-        // `waits_for_bfd` schedules the refresh again if it is still needed.
+        // `holds_incoming_for_bfd` schedules the refresh again if it is still needed.
         if let Some(bfd) = &mut self.bfd {
             bfd.cancel_refresh();
         }
@@ -43,7 +44,11 @@ impl Peer {
 
                 // Only the connection reveals an unnumbered peer's address, which BFD needs.
                 let is_unnumbered = self.settings.host.interface().is_some();
-                is_unnumbered || !self.waits_for_bfd(now)
+                if is_unnumbered {
+                    return true;
+                }
+                let is_held = self.holds_incoming_for_bfd(now);
+                !is_held
             }
             Admission::Refuse(_) => true,
             Admission::Replace => self.stopping.is_none(),
@@ -51,6 +56,7 @@ impl Peer {
         }
     }
 
+    /// Takes or rejects the newest connection among `stream` and those that are queued behind it.
     pub(super) fn admit(&mut self, now: Instant, stream: TcpStream) {
         // Use the newest open connection: the peer has abandoned older ones, and any may have closed while queued.
         let queued = self.take_queued();
@@ -106,7 +112,7 @@ impl Peer {
         }
         let IpAddr::V6(address) = remote.ip() else { return Ok(()) };
         self.set_discovered_address(address);
-        match self.blocked_by_bfd() {
+        match self.strict_bfd_obstacle() {
             Some(reason) => Err(io::Error::other(reason)),
             None => Ok(()),
         }

@@ -38,7 +38,7 @@ impl Peer {
 
     /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
     pub(super) fn connect(&mut self, now: Instant) {
-        let obstacle = self.outgoing_conflict(now).or_else(|| self.blocked_by_bfd());
+        let obstacle = self.outgoing_conflict(now).or_else(|| self.strict_bfd_obstacle());
         if let Some(why) = obstacle {
             return self.fsm.handle(now, Side::Outgoing, Input::Down(why));
         }

@@ -15,7 +15,7 @@ use crate::base::clock;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
 use crate::protocols::bfd::{Path, Service, SessionHandle, SessionStatus};
-use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, SessionState, Side};
+use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, Side};
 use crate::protocols::bgp::settings::{Connect, LocalEnd, PeerSettings};
 use crate::wire::bfd;
 
@@ -155,7 +155,7 @@ impl Peer {
 
     /// Returns the reason if strict mode blocks BGP because BFD is not Up. In that case it also refreshes the BFD path,
     /// because either address or the interface may have changed.
-    pub(super) fn blocked_by_bfd(&mut self) -> Option<String> {
+    pub(super) fn strict_bfd_obstacle(&mut self) -> Option<String> {
         let bfd = self.bfd.as_ref()?;
         if !bfd.is_strict || bfd.handle.is_up() {
             return None;
@@ -177,13 +177,13 @@ impl Peer {
 
     /// Whether strict mode blocks incoming connections. A passive peer has no outgoing attempts to log the reason and
     /// retry the BFD setup, so both are done here.
-    pub(super) fn waits_for_bfd(&mut self, now: Instant) -> bool {
+    pub(super) fn holds_incoming_for_bfd(&mut self, now: Instant) -> bool {
         // BFD must not start for a blocked session, whose connections are rejected in any case.
         if self.conflict.is_blocked() {
             return false;
         }
 
-        let obstacle = self.blocked_by_bfd();
+        let obstacle = self.strict_bfd_obstacle();
         let Some(bfd) = &mut self.bfd else { return false };
         if self.settings.connect == Connect::Passive {
             bfd.refresh_at = if obstacle.is_some() { Some(now + PATH_REFRESH_INTERVAL) } else { None };
@@ -232,8 +232,7 @@ impl Peer {
         }
 
         // The peer is reachable again, so skip the remaining backoff.
-        let is_backing_off = matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) });
-        if has_come_up && is_stable && is_backing_off {
+        if has_come_up && is_stable && self.is_backing_off() {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
     }
@@ -321,9 +320,9 @@ mod tests {
         let (mut peer, _) = strict(Connect::Active, LocalEnd::Address(one));
         assert_eq!(local(&peer), None);
         let waits = Some("BFD is Down in strict mode: no packets received from the peer".to_owned());
-        assert_eq!((peer.blocked_by_bfd(), local(&peer)), (waits.clone(), Some(one)));
+        assert_eq!((peer.strict_bfd_obstacle(), local(&peer)), (waits.clone(), Some(one)));
         peer.target.source = LocalEnd::Address(two);
-        assert_eq!((peer.blocked_by_bfd(), local(&peer)), (waits, Some(two)));
+        assert_eq!((peer.strict_bfd_obstacle(), local(&peer)), (waits, Some(two)));
     }
 
     #[tokio::test]

@@ -23,7 +23,8 @@ impl Peer {
             self.dial_pending = false;
             return;
         }
-        let deadline = self.stopping.as_ref().map_or(now + NOTIFICATION_TIMEOUT, |stopping| stopping.deadline(now));
+        let deadline =
+            self.stopping.as_ref().map_or(now + NOTIFICATION_TIMEOUT, |stopping| stopping.close_deadline(now));
         match (how, &mut self.links[side]) {
             (Close::Deliver, Link::Live(live)) => live.close_deadline = Some(deadline),
             (Close::Deliver | Close::Drop, _) => self.drop_link(side),
@@ -37,7 +38,9 @@ impl Peer {
         let Some(deadline) = live.close_deadline else { return };
         if live.connection.is_flushed() && !live.is_write_shut_down {
             live.is_write_shut_down = true;
-            if live.connection.shutdown().is_err() {
+            let result = live.connection.shutdown();
+            // After an error, no EOF is to be expected.
+            if result.is_err() {
                 return self.finish_close(now, side);
             }
         }
@@ -91,7 +94,7 @@ impl Peer {
     /// Handles a connection that was lost or must be dropped.
     pub(super) fn on_connection_lost(&mut self, now: Instant, side: Side, why: &str) {
         if let Link::Live(live) = &self.links[side]
-            && live.close_deadline.is_some()
+            && live.is_closing()
         {
             tracing::debug!(
                 peer = %self.settings.key(),

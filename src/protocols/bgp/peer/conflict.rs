@@ -21,7 +21,7 @@ use super::hold_off::{HoldOff, SearchResult};
 use crate::base::clock::{self, sleep_until};
 use crate::base::time::Instant;
 use crate::protocols::bgp::BGP_PORT;
-use crate::protocols::bgp::fsm::{Input, Reason, Reset, SessionState, Side, StateName};
+use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, StateName};
 use crate::protocols::bgp::other_speaker::{self, Ends, REMEDY};
 use crate::wire::bgp::error;
 
@@ -161,6 +161,7 @@ impl Peer {
         Some(reason)
     }
 
+    /// Keeps the session down. Logs and publishes a new reason, and stops BFD unless a connection still uses it.
     fn block(&mut self, blocked: Blocked) {
         let reason = &blocked.reason;
         if self.conflict.blocked.as_ref().is_none_or(|before| before.reason != *reason) {
@@ -177,7 +178,7 @@ impl Peer {
         }
 
         // The other speaker needs the BFD port as well. Dropping the handle releases it.
-        let is_connected = self.fsm.state().name() >= StateName::OpenSent;
+        let is_connected = self.fsm.state().name().is_connected();
         if !is_connected && self.bfd.as_ref().is_some_and(Bfd::has_path) {
             self.bfd = Bfd::new(self.context.bfd.as_ref(), &self.settings, clock::now());
             self.context.status.update(|status| status.bfd = None);
@@ -194,7 +195,7 @@ impl Peer {
 
         let ends = blocked.ends;
         let is_clear = self.check_conflict(now, ends).is_none();
-        if is_clear && matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) }) {
+        if is_clear && self.is_backing_off() {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
     }
@@ -211,7 +212,7 @@ impl Peer {
         }
 
         // A collision with this peer's other connection is normal, and a blocked attempt has not reached the router.
-        if to != StateName::Idle || state >= StateName::OpenSent || self.conflict.is_blocked() {
+        if to != StateName::Idle || state.is_connected() || self.conflict.is_blocked() {
             return None;
         }
 
@@ -246,6 +247,7 @@ impl Peer {
     /// Handles the result of the watch: closes the session if the router has rejected another speaker because of it.
     pub(super) fn on_watch_result(&mut self, now: Instant, result: io::Result<WatchResult>) {
         match result {
+            // The session is ending anyway.
             Ok(WatchResult::Rejected(_)) if self.stopping.is_some() => {}
             Ok(WatchResult::Rejected(ends)) => {
                 self.conflict.hold_off.start(now);
@@ -253,6 +255,7 @@ impl Peer {
                 self.run_actions(now);
                 self.check_conflict(now, ends);
             }
+            // No other speaker needs these addresses, so earlier sightings no longer lengthen a hold-off.
             Ok(WatchResult::NoAttempt) => self.conflict.hold_off = HoldOff::default(),
             Err(error) => self.log_search_failure(&error),
         }

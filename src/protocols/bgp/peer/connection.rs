@@ -67,8 +67,12 @@ impl Connection {
         self.outbox.extend(messages.finish());
     }
 
+    pub(super) fn has_room(&self) -> bool {
+        self.has_room_after(0)
+    }
+
     /// Whether the write buffer has room left after another `pending` bytes.
-    pub(super) fn has_room(&self, pending: usize) -> bool {
+    pub(super) fn has_room_after(&self, pending: usize) -> bool {
         self.outbox.len() + pending < WRITE_BUFFER
     }
 

@@ -27,6 +27,7 @@ impl Peer {
             Event::Dialed(Ok(())) => self.on_connected(now),
             Event::Dialed(Err(error)) => self.fsm.handle(now, side, Input::Down(format!("connect: {error}"))),
             Event::Readable => self.read(now, side),
+            // The next round of `run_ready_work` writes.
             Event::Writable => {}
             Event::Failed(error) => self.on_connection_lost(now, side, &error.to_string()),
         }
@@ -65,7 +66,8 @@ impl Peer {
     /// Checks that the local address is not a VIP, registers the connection with the watchdog and sets the BFD path.
     pub(super) fn register_connection(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
         let local: SocketAddr = connection.local()?;
-        if self.is_vip()(local.ip()) {
+        let is_vip = self.is_vip();
+        if is_vip(local.ip()) {
             return Err(io::Error::other(format!(
                 "the local address is the VIP {}, which moves on failover",
                 local.ip()
@@ -120,7 +122,8 @@ impl Peer {
     fn handle_read(&mut self, now: Instant, side: Side, read: io::Result<ReadOutcome>) {
         let Link::Live(live) = &mut self.links[side] else { return };
         match read {
-            Ok(ReadOutcome::Data) if live.close_deadline.is_some() => live.connection.discard(),
+            // A closing connection is read only to see its EOF.
+            Ok(ReadOutcome::Data) if live.is_closing() => live.connection.discard(),
             Ok(ReadOutcome::Data) => self.handle_messages(now, side),
             Ok(ReadOutcome::NoData) => {}
             Ok(ReadOutcome::Eof) => self.on_connection_lost(now, side, "the peer closed the connection"),
@@ -134,7 +137,7 @@ impl Peer {
             let state = self.fsm.side(side).name();
             let session = self.fsm.session(side);
             let Link::Live(live) = &mut self.links[side] else { return };
-            if live.close_deadline.is_some() {
+            if live.is_closing() {
                 return live.connection.discard();
             }
             let Some(input) = live.connection.next_input(state, &session) else { return };

@@ -98,7 +98,7 @@ impl Link {
     /// The connection, unless it is being closed.
     pub(super) fn unless_closing(&mut self) -> Option<&mut Live> {
         let Self::Live(live) = self else { return None };
-        if live.close_deadline.is_some() {
+        if live.is_closing() {
             return None;
         }
         Some(live.as_mut())
@@ -119,7 +119,7 @@ impl Link {
     /// Whether no routes are outstanding, or the connection is closing.
     pub(super) fn has_no_outstanding_routes(&self) -> bool {
         match self {
-            Self::Live(live) if live.close_deadline.is_some() => true,
+            Self::Live(live) if live.is_closing() => true,
             Self::Live(live) => live.adj_out.as_ref().is_none_or(|adj| adj.outstanding().is_empty()),
             Self::None | Self::Discovering(_) | Self::Dialing(_) => true,
         }
@@ -130,7 +130,7 @@ impl Link {
         let Self::Live(live) = self else { return true };
         let Some(adj) = &live.adj_out else { return true };
         let is_acknowledged = adj.is_drained() && !adj.awaits_delivery();
-        is_acknowledged || live.close_deadline.is_some()
+        is_acknowledged || live.is_closing()
     }
 
     /// Limits a close in progress to `deadline`.
@@ -161,6 +161,11 @@ impl Live {
         }
     }
 
+    /// Whether a graceful close is in progress.
+    pub(super) const fn is_closing(&self) -> bool {
+        self.close_deadline.is_some()
+    }
+
     /// The earliest lease expiry among routes that the peer may hold.
     pub(super) fn expiry(&self) -> Option<Instant> {
         self.adj_out.as_ref().and_then(AdjOut::expiry)
@@ -179,7 +184,8 @@ impl Live {
         }
     }
 
-    /// Polls TCP acknowledgements if due. Returns whether any update was newly delivered.
+    /// Polls TCP acknowledgements if due, and schedules the next poll. Returns whether any update was newly delivered,
+    /// in which case it also rearms the watchdog.
     pub(super) fn check_delivery(&mut self, now: Instant) -> bool {
         let adj = match &mut self.adj_out {
             Some(adj) if adj.awaits_delivery() => adj,
@@ -195,6 +201,7 @@ impl Live {
 
         let is_delivered = match self.connection.acknowledged_offset() {
             Ok(acknowledged) => adj.delivered(acknowledged),
+            // The next poll tries again, and a broken connection shows in the next read or write.
             Err(_) => false,
         };
         self.delivery.poll_at = if adj.awaits_delivery() { Some(now + self.delivery.interval) } else { None };

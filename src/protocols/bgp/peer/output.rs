@@ -28,7 +28,7 @@ impl Peer {
 
         let mut messages = Packer::new(&session);
         let mut log = UpdateLog::new(&self.settings);
-        while live.connection.has_room(messages.len()) {
+        while live.connection.has_room_after(messages.len()) {
             // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
             if adj.has_withdrawals_without_offset() && adj.is_withdrawn() {
                 let withdrawals = std::mem::replace(&mut messages, Packer::new(&session));
@@ -47,12 +47,12 @@ impl Peer {
             messages.push(next.update);
         }
 
-        let count = log.finish();
+        let update_count = log.finish();
 
         self.traffic.record_sent(MessageType::Update, messages.messages());
         live.connection.queue_packed(messages);
         adj.record_offset(live.connection.queued_offset());
-        if count == 0 {
+        if update_count == 0 {
             return;
         }
 
@@ -129,7 +129,7 @@ impl Peer {
             Link::Live(live) if live.is_expired(now) => REASON_EXPIRED,
             Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => return,
         };
-        let is_closing = matches!(&self.links[side], Link::Live(live) if live.close_deadline.is_some());
+        let is_closing = matches!(&self.links[side], Link::Live(live) if live.is_closing());
         self.reset_link(side);
         // If the connection was closing, the FSM may already have started the next attempt.
         if is_closing { self.finish_close(now, side) } else { self.on_connection_lost(now, side, reason) }
@@ -138,7 +138,8 @@ impl Peer {
     /// Publishes the routes if the peer has acknowledged further updates.
     pub(super) fn check_delivery(&mut self, side: Side) {
         let Link::Live(live) = &mut self.links[side] else { return };
-        if live.check_delivery(clock::now()) {
+        let has_progress = live.check_delivery(clock::now());
+        if has_progress {
             report_routes(&self.context.status, &self.links);
         }
     }

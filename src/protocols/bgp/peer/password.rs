@@ -49,6 +49,7 @@ impl Peer {
             return self.track_incoming(from, to);
         }
 
+        // The attempt has ended, and with it the unsigned probe.
         if from == StateName::Connect {
             self.attempt = None;
         }
@@ -76,9 +77,9 @@ impl Peer {
         if to == StateName::OpenSent {
             self.keys.accepted();
             self.password_probe = None;
-        } else if is_connected(from) && !is_connected(to) {
+        } else if from.is_connected() && !to.is_connected() {
             // An outgoing attempt or connection keeps its key.
-            if self.attempt.is_none() && !is_connected(self.fsm.side(Side::Outgoing).name()) {
+            if self.attempt.is_none() && !self.fsm.side(Side::Outgoing).name().is_connected() {
                 self.keys.use_configured();
                 self.password_probe = None;
             }
@@ -90,8 +91,9 @@ impl Peer {
     pub(super) fn on_password_change(&mut self, now: Instant) {
         let password = self.context.passwords.get_and_update().get(&self.settings.key()).cloned();
         let Some(password) = &password else { return };
-        let connected = is_connected(self.fsm.state().name());
-        if !self.keys.change(password, connected) {
+        let is_connected = self.fsm.state().name().is_connected();
+        let has_changed = self.keys.change(password, is_connected);
+        if !has_changed {
             return;
         }
 
@@ -118,7 +120,7 @@ impl Peer {
             return;
         }
 
-        if connected {
+        if is_connected {
             self.probe_new_password(ProbeRound::First);
         } else {
             self.reconnect(now);
@@ -157,6 +159,7 @@ impl Peer {
             return self.reconnect(now);
         }
 
+        // Only the first failure is logged.
         if round != Some(ProbeRound::Retry) {
             tracing::warn!(
                 %peer,
@@ -174,9 +177,4 @@ impl Peer {
         self.keys.use_configured();
         self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
     }
-}
-
-/// Whether a state has a TCP connection.
-fn is_connected(state: StateName) -> bool {
-    state >= StateName::OpenSent
 }

@@ -82,6 +82,7 @@ impl Peer {
                 self.routes_changed = true;
             }
             (ExitReason::Changed, None) => self.stopping = Some(Stopping::for_reset(now)),
+            // A replacement task is waiting, so the graceful shutdown period ends early.
             (ExitReason::Changed, Some(stopping)) => {
                 stopping.skip_drain(now);
                 self.routes_changed = true;
@@ -118,7 +119,8 @@ impl Peer {
     /// Starts withdrawing routes once the graceful shutdown period has elapsed.
     pub(super) fn end_drain(&mut self, now: Instant) {
         let Some(stopping) = &mut self.stopping else { return };
-        if stopping.end_drain(now) {
+        let has_ended = stopping.end_drain(now);
+        if has_ended {
             self.routes_changed = true;
         }
     }
@@ -137,6 +139,7 @@ impl Peer {
         } else {
             self.links.iter().all(Link::has_no_outstanding_routes)
         };
+        // A pending change of the routes has not reached the Adj-RIB-Out yet.
         let is_delivered = is_acknowledged && !self.routes_changed;
         let should_close =
             is_delivered || stopping.is_delivery_overdue(now) || self.fsm.state().name() != StateName::Established;
@@ -145,7 +148,7 @@ impl Peer {
         }
 
         let cease = stopping.cease(now);
-        let deadline = stopping.deadline(now);
+        let deadline = stopping.close_deadline(now);
         for side in Side::ALL {
             self.links[side].close_by(deadline);
         }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{STEP_FIND_ROUTE, Target, is_on_link};
-use crate::host::net::primary_name;
+use crate::host::net::{LOOPBACK_NAME, primary_name};
 use crate::host::sockopt::{self, LocalAddress};
 use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::settings::LocalEnd;
@@ -36,7 +36,7 @@ impl Target {
         let mut candidates: Vec<_> =
             addresses.into_iter().filter(|local| self.is_usable_source(local, is_vip)).collect();
         // Prefer the peer's subnet, where it needs no route to the next hop. Addresses on `lo` come last.
-        candidates.sort_by_key(|local| (!is_on_link(local, peer), local.interface == "lo"));
+        candidates.sort_by_key(|local| (!is_on_link(local, peer), local.interface == LOOPBACK_NAME));
         match candidates.iter().find(|local| self.lookup_source(Some(local.address)).is_ok()) {
             Some(local) => Ok(Some(local.address)),
             None => Err(Error::NoSource(self.peer.into(), vip)),

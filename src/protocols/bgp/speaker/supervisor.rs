@@ -75,6 +75,9 @@ impl Supervisor {
         draining: publish::Receiver<bool>,
     ) -> Result<Self, Error> {
         let watchdog = Watchdog::start().map_err(Error::Watchdog)?;
+        // Placeholders until `begin` supplies the real channels.
+        let (_, routes) = publish::channel(RouteSet::default());
+        let (_, addresses) = publish::channel(HostAddresses::new());
         let statuses = config.peers.iter().map(|peer| (peer.key(), initial_status(peer))).collect();
         let mut supervisor = Self {
             flags: config.clone(),
@@ -91,9 +94,8 @@ impl Supervisor {
             declared_restart: None,
             stop,
             draining,
-            // Placeholders until `begin` supplies the real channels.
-            routes: publish::channel(RouteSet::default()).1,
-            addresses: publish::channel(HostAddresses::new()).1,
+            routes,
+            addresses,
             peers: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
@@ -124,7 +126,7 @@ impl Supervisor {
 
         let mut prepared = Vec::new();
         for settings in &self.sessions.config.peers {
-            let settings = self.with_password(settings);
+            let settings = self.current_settings(settings);
             prepared.push(self.prepare(&self.sessions, &settings, None)?);
         }
 
@@ -136,7 +138,7 @@ impl Supervisor {
     }
 
     /// Returns the settings with the current password, which may be newer than the configuration.
-    fn with_password(&self, settings: &PeerSettings) -> PeerSettings {
+    fn current_settings(&self, settings: &PeerSettings) -> PeerSettings {
         with_password(settings.clone(), &self.passwords.get())
     }
 
@@ -199,6 +201,7 @@ impl Supervisor {
         }
     }
 
+    /// Starts a prepared peer, and resets the parts of its status that belong to the previous task.
     fn spawn(&mut self, mut task: PeerTask, peer: Peer) {
         let settings = task.initial_settings.clone();
         let denied = if settings.accepts_incoming() { self.listener.denied() } else { None };
@@ -245,10 +248,12 @@ impl Supervisor {
         let Some(task) = self.peers.remove(&key) else { return };
         let config = self.config.get();
         match (config.peers.iter().find(|peer| peer.key() == key), exit.result) {
+            // The peer was removed.
             (None, _) => self.forget(&key),
             (Some(_), Ok(())) if is_stopping => {}
+            // The task has ended for a change that needs a new session.
             (Some(settings), Ok(())) => {
-                match self.prepare(&self.sessions, &self.with_password(settings), task.incoming) {
+                match self.prepare(&self.sessions, &self.current_settings(settings), task.incoming) {
                     Ok((task, peer)) => self.spawn(task, peer),
                     Err(error) => self.fail(&key, &error.to_string()),
                 }
@@ -281,6 +286,7 @@ impl Supervisor {
     }
 }
 
+/// Replaces the configured password with a newer one. A peer without a password gets none.
 fn with_password(settings: PeerSettings, passwords: &Passwords) -> PeerSettings {
     let key = settings.key();
     let password = settings.password.map(|configured| passwords.get(&key).cloned().unwrap_or(configured));

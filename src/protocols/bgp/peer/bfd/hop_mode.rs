@@ -3,13 +3,12 @@
 use std::net::IpAddr;
 
 use crate::protocols::bfd::HopMode;
+use crate::protocols::bgp::gtsm::MAX_TTL;
 use crate::protocols::bgp::next_hops::is_link_local;
 use crate::protocols::bgp::settings::Hops;
 use crate::protocols::bgp::socket::is_directly_connected;
-use crate::protocols::bgp::validation::TTL_MULTIHOP;
+use crate::protocols::bgp::validation::{TTL_IBGP, TTL_MULTIHOP};
 
-/// The default iBGP TTL, and therefore the maximum hop count.
-const IBGP_HOPS: u8 = 64;
 /// The initial TTL assumed for the peer's packets.
 const DEFAULT_TTL: u8 = 64;
 
@@ -19,8 +18,9 @@ pub(super) fn hop_mode(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) ->
     match hops {
         Hops::Multihop => multihop(DEFAULT_TTL, TTL_MULTIHOP),
         Hops::Security(0 | 1) => HopMode::Single,
-        Hops::Security(hops) => multihop(u8::MAX, hops),
-        Hops::Default if ibgp && !is_on_link() => multihop(DEFAULT_TTL, IBGP_HOPS),
+        Hops::Security(hops) => multihop(MAX_TTL, hops),
+        // Unlike an eBGP peer, an iBGP peer may be several hops away by default.
+        Hops::Default if ibgp && !is_on_link() => multihop(DEFAULT_TTL, TTL_IBGP),
         Hops::Default => HopMode::Single,
     }
 }

@@ -24,7 +24,7 @@ pub(in crate::protocols::bgp::peer) struct Stopping {
 enum Stage {
     /// Routes are advertised with GRACEFUL_SHUTDOWN until this time.
     Draining(Instant),
-    /// Routes are being withdrawn. This may use half of the timeout; the rest is reserved for the Cease.
+    /// Routes are being withdrawn until `cease_by`. The connection is dropped at `deadline`.
     Withdrawing { cease_by: Instant, deadline: Instant },
     /// Pending UPDATEs are being delivered before a Graceful Restart.
     Restarting { close_by: Instant },
@@ -46,7 +46,7 @@ impl Stopping {
 
     /// Turns a shutdown that has just begun into a Graceful Restart.
     pub(super) fn for_restart(self, now: Instant) -> Self {
-        Self { stage: Stage::Restarting { close_by: now + self.timeout / 2 }, ..self }
+        Self { stage: Stage::Restarting { close_by: now + delivery_time(self.timeout) }, ..self }
     }
 
     /// Starts the shutdown of a removed peer, ending with Cease, Peer De-configured.
@@ -114,12 +114,12 @@ impl Stopping {
 
     /// Enters the final stage and returns the Cease to send.
     pub(super) fn cease(&mut self, now: Instant) -> Notification {
-        self.stage = Stage::Ceased { deadline: self.deadline(now) };
+        self.stage = Stage::Ceased { deadline: self.close_deadline(now) };
         self.cease.clone()
     }
 
-    /// The deadline for a connection that starts closing now.
-    pub(in crate::protocols::bgp::peer) fn deadline(&self, now: Instant) -> Instant {
+    /// When a connection that starts closing now is dropped at the latest.
+    pub(in crate::protocols::bgp::peer) fn close_deadline(&self, now: Instant) -> Instant {
         match self.stage {
             Stage::Draining(_) => now + self.timeout,
             Stage::Restarting { close_by } => close_by,
@@ -127,6 +127,7 @@ impl Stopping {
         }
     }
 
+    /// When the current stage ends without any event from the peer.
     pub(in crate::protocols::bgp::peer) const fn next_deadline(&self) -> Option<Instant> {
         match self.stage {
             Stage::Draining(until) | Stage::Restarting { close_by: until } => Some(until),
@@ -138,8 +139,14 @@ impl Stopping {
 
 impl Stage {
     fn withdrawing(now: Instant, timeout: Duration) -> Self {
-        Self::Withdrawing { cease_by: now + timeout / 2, deadline: now + timeout }
+        Self::Withdrawing { cease_by: now + delivery_time(timeout), deadline: now + timeout }
     }
+}
+
+/// How long pending UPDATEs may take. The other half of `timeout` is reserved for closing the connection, so that a
+/// slow peer cannot use all of it up.
+fn delivery_time(timeout: Duration) -> Duration {
+    timeout / 2
 }
 
 #[cfg(test)]
@@ -162,10 +169,10 @@ mod tests {
     fn without_a_graceful_shutdown_half_of_the_time_is_for_the_withdrawals() {
         let mut stopping = begin(None, None);
         assert!(!stopping.is_draining() && !stopping.end_drain(at(1000)));
-        assert_eq!((stopping.next_deadline(), stopping.deadline(T0)), (Some(at(500)), at(1000)));
+        assert_eq!((stopping.next_deadline(), stopping.close_deadline(T0)), (Some(at(500)), at(1000)));
         assert_eq!([at(499), at(500)].map(|now| stopping.is_delivery_overdue(now)), [false, true]);
         assert_eq!(stopping.cease(at(500)), Notification::administrative_shutdown("leaving"));
-        assert_eq!((stopping.next_deadline(), stopping.deadline(at(500))), (None, at(1000)));
+        assert_eq!((stopping.next_deadline(), stopping.close_deadline(at(500))), (None, at(1000)));
         assert!(!stopping.is_cease_pending());
     }
 
@@ -175,7 +182,7 @@ mod tests {
         assert!(stopping.is_draining() && !stopping.is_delivery_overdue(at(2999)) && !stopping.end_drain(at(2999)));
         assert_eq!(stopping.next_deadline(), Some(at(3000)));
         assert!(stopping.end_drain(at(3001)) && !stopping.is_draining());
-        assert_eq!((stopping.next_deadline(), stopping.deadline(at(3001))), (Some(at(3501)), at(4001)));
+        assert_eq!((stopping.next_deadline(), stopping.close_deadline(at(3001))), (Some(at(3501)), at(4001)));
         assert!(!stopping.end_drain(at(3001)));
     }
 
@@ -184,7 +191,7 @@ mod tests {
         let mut stopping = Stopping::for_reset(T0);
         assert!(!stopping.is_draining() && stopping.is_delivery_overdue(T0));
         assert_eq!(stopping.cease(T0), Notification::plain((6, 6)));
-        assert_eq!(stopping.deadline(T0), T0 + CLOSE_TIMEOUT);
+        assert_eq!(stopping.close_deadline(T0), T0 + CLOSE_TIMEOUT);
     }
 
     #[test]
@@ -192,7 +199,7 @@ mod tests {
         let mut stopping = Stopping::for_removal(T0, Some(Duration::from_secs(60)));
         assert!(stopping.is_draining());
         stopping.skip_drain(at(5));
-        assert_eq!((stopping.is_draining(), stopping.deadline(at(5))), (false, at(5) + CLOSE_TIMEOUT));
+        assert_eq!((stopping.is_draining(), stopping.close_deadline(at(5))), (false, at(5) + CLOSE_TIMEOUT));
         assert_eq!(stopping.cease(at(6)), Notification::plain((6, 3)));
     }
 
@@ -200,6 +207,6 @@ mod tests {
     fn an_early_cease_gets_only_the_close_timeout() {
         let mut stopping = begin(Some("rack 7 is being moved"), Some(3000));
         assert_eq!(stopping.cease(at(100)), Notification::administrative_shutdown("rack 7 is being moved"));
-        assert_eq!(stopping.deadline(at(200)), at(1100));
+        assert_eq!(stopping.close_deadline(at(200)), at(1100));
     }
 }

@@ -70,11 +70,11 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Performs the fallible steps of a change, then spawns the new peers.
+    /// Starts the peers that have no task yet. After an error, none of them is registered with the listener.
     async fn start_new_peers(&mut self, before: &SpeakerConfig, after: &mut Sessions) -> Result<(), Error> {
         let mut added = after.config.peers.clone();
         added.retain(|peer| !self.peers.contains_key(&peer.key()));
-        let result = self.start_added(before, after, &added).await;
+        let result = self.prepare_and_spawn(before, after, &added).await;
         if result.is_err() {
             // Preparing a peer registers its connection queue.
             for peer in added {
@@ -85,7 +85,7 @@ impl Supervisor {
     }
 
     /// Prepares the `added` peers, updates the listener, and spawns them only if that succeeds.
-    async fn start_added(
+    async fn prepare_and_spawn(
         &mut self,
         before: &SpeakerConfig,
         after: &mut Sessions,
@@ -120,7 +120,8 @@ impl Supervisor {
         statuses.retain(|key, _| self.peers.contains_key(key) || is_configured(key) || rejected.contains_key(key));
 
         for (key, reason) in rejected.iter().filter(|(key, _)| !self.peers.contains_key(*key)) {
-            let status = statuses.entry(key.clone()).or_insert_with(|| PeerStatus::unknown(now(), false));
+            let has_password = false;
+            let status = statuses.entry(key.clone()).or_insert_with(|| PeerStatus::unknown(now(), has_password));
             status.last_error = Some(reason.clone());
         }
         for (key, status) in statuses {
