@@ -18,6 +18,9 @@ const MAX_MILLISECONDS: u64 = 1000;
 const MIN_MICROSECONDS: u64 = 10_000;
 const MAX_MICROSECONDS: u64 = MAX_MILLISECONDS * 1000;
 
+/// The optional fifth field, which turns on strict mode.
+const STRICT: &str = "strict";
+
 const SYNTAX_ERROR: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;300;300;3";
 
 /// A value that is out of range. It is a placeholder if the text may be part of a password.
@@ -52,6 +55,7 @@ pub(super) fn parse(text: &str, quoting: Quoting) -> Result<(Option<BfdSettings>
     if !are_numbers {
         return Err(vec!["bfd has a value that is not a number; expected true;300;300;3".to_owned()]);
     }
+    // The ranges do not matter while BFD is off.
     if !enabled {
         return Ok((None, Vec::new()));
     }
@@ -61,8 +65,8 @@ pub(super) fn parse(text: &str, quoting: Quoting) -> Result<(Option<BfdSettings>
     let tx = parse_interval("tx", tx, quoting, &mut notes);
     let multiplier = parse_multiplier(multiplier, quoting);
 
-    let strict = extra_fields.contains(&"strict");
-    if extra_fields.iter().any(|part| !part.is_empty() && *part != "strict") {
+    let strict = extra_fields.contains(&STRICT);
+    if extra_fields.iter().any(|part| !part.is_empty() && *part != STRICT) {
         notes.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".to_owned());
     }
 
@@ -82,6 +86,7 @@ fn parse_interval<'a>(
     notes: &mut Vec<String>,
 ) -> Result<Duration, RangeError<'a>> {
     if text.is_empty() {
+        // Both intervals have the same default.
         return Ok(BfdSettings::default().rx);
     }
 

@@ -53,7 +53,7 @@ use super::options::{
     KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SHARE_VIP,
 };
 use super::{Config, ConfigErrors, Finding, MetalConfig, ProviderConfig, RawConfig};
-use reader::{Invalid, Reader, Validated};
+use reader::{Reader, Validated};
 use vips::ControlPlaneVips;
 
 /// Which of the daemon's subcommands was given.
@@ -106,9 +106,8 @@ fn check_strictly(raw: &RawConfig, command: Command, facts: &HostFacts) -> Resul
 }
 
 fn validate(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
-    if !enabled::check_mode_switches(reader) || !modes::check_modes(reader, command) {
-        return Err(Invalid);
-    }
+    enabled::check_mode_switches(reader)?;
+    modes::check_modes(reader, command)?;
     let mut config = assemble(reader, command)?;
 
     // These checks combine several options, so they need a complete configuration.
@@ -124,6 +123,7 @@ fn validate(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
 /// Runs every validator before it gives up, so that all errors are reported at once.
 #[expect(clippy::too_many_lines, reason = "two lines for each field, without logic")]
 fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
+    // The addresses, and how they are bound.
     let has_control_plane = enabled::has_control_plane(reader, command);
     let ControlPlaneVips { vips, names } =
         if has_control_plane { vips::parse_control_plane_vips(reader) } else { ControlPlaneVips::NONE };
@@ -133,6 +133,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let arp = local_modes::parse_arp(reader);
     let table = local_modes::parse_table(reader);
 
+    // The elections, and the features that depend on them.
     let election = if has_control_plane { lease::parse_control_plane_lease(reader) } else { Ok(None) };
     let store = lease_store::parse_lease_store(reader);
     let balancers = balancers::parse_balancers(reader, store.as_ref().ok());
@@ -141,11 +142,13 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let valid_vips = vips.as_deref().unwrap_or_default();
     let health = if has_control_plane { health::parse_health_check(reader, api_port, valid_vips) } else { Ok(None) };
 
+    // The per-VIP settings, and BGP.
     let vip_options = vip_options::parse_vip_options(reader, &vips);
     let vip_leases = lease::resolve_vip_leases(reader, &vip_options, &election);
     let annotations = provided::parse_annotations(reader);
     let bgp = bgp::parse_bgp(reader, valid_vips, vip_options.as_ref().ok());
 
+    // The node, and its endpoints.
     let node_name = identity::resolve_node_name(reader);
     node_names::check_overrides(reader, node_name.as_deref().unwrap_or_default());
     let metal = metal::parse_metal(reader, node_name.as_deref().ok());
@@ -158,6 +161,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let drain_on_cordon = reader.switch(&DRAIN_ON_CORDON);
     let log = logging::parse_log_config(reader);
 
+    // Failover, and the optional features. Errors are reported in the order of these calls.
     let arp_burst_rate = reader.number(&ARP_BURST_RATE);
     let graceful_restart = failover::parse_graceful_restart(reader);
     let kube_proxy_health = services::parse_kube_proxy_health(reader);

@@ -23,6 +23,7 @@ pub(crate) struct EgressConfig {
 }
 
 impl Default for EgressConfig {
+    /// The same values as the defaults in the option table.
     fn default() -> Self {
         Self {
             pod_networks: Vec::new(),

@@ -30,13 +30,14 @@ use serde::de::IgnoredAny;
 
 use super::mpbgp::MpBgp;
 use super::option_keys::Setting;
+use super::scalar::BYTE_ORDER_MARK;
 use super::{ConfigErrors, Finding, PeerSettings};
 use crate::base::vip::Vip;
 pub use place::Place;
 use place::Source;
 pub(super) use reference::rows;
 pub use schema::schema;
-use selection::Selection;
+use selection::{NODE_SELECTOR_KEY, NODES_KEY, Selection};
 use tree::{Node, Position, SyntaxError, Value};
 use type_errors::TypeErrors;
 pub(super) use value_type::ValueType;
@@ -85,7 +86,7 @@ impl File {
     /// # Errors
     /// If the text is not a YAML or JSON mapping.
     pub fn parse(name: &str, text: &str) -> Result<Self, ConfigErrors> {
-        let text = text.trim_start_matches('\u{feff}');
+        let text = text.trim_start_matches(BYTE_ORDER_MARK);
         let source = Source(Arc::from(name));
         if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
             check_json_syntax(text).map_err(|error| syntax_errors(&source, vec![error]))?;
@@ -113,7 +114,7 @@ impl File {
     /// Whether any override has a `nodeSelector`.
     #[must_use]
     pub fn wants_labels(&self) -> bool {
-        self.is_vipcast_format && self.overrides().any(|item| item.get("nodeSelector").is_some())
+        self.is_vipcast_format && self.overrides().any(|item| item.get(NODE_SELECTOR_KEY).is_some())
     }
 
     /// The option values and errors for a node with the given lowercase name and labels. Overrides that select labels
@@ -132,11 +133,13 @@ impl File {
     #[cfg(feature = "daemon")]
     pub(crate) fn variants(&self) -> Vec<FileOptions> {
         let count = self.overrides().count();
+        // The overrides are chosen here, so none of them waits for the labels of a Node.
         let has_labels = true;
         let mut variants = vec![self.convert_with_overrides(|_, _| false, has_labels)];
         for selected in 0..count {
             variants.push(self.convert_with_overrides(|index, _| index == selected, has_labels));
         }
+        // With one override, this would repeat the last variant.
         if count > 1 {
             variants.push(self.convert_with_overrides(|_, _| true, has_labels));
         }
@@ -167,18 +170,18 @@ impl File {
     }
 
     fn overrides(&self) -> impl Iterator<Item = &Node> {
-        self.root.get("overrides").map(Node::items).unwrap_or_default().iter()
+        selection::overrides(&self.root).iter()
     }
 
     /// Reports what the type check cannot see in an override.
     fn check_override(&self, item: &Node, options: &mut FileOptions) {
-        if item.get("nodes").is_none() && item.get("nodeSelector").is_none() {
+        if item.get(NODES_KEY).is_none() && item.get(NODE_SELECTOR_KEY).is_none() {
             options.error(&self.source.place(item), "selects no node; set nodes, nodeSelector or both");
         }
         if let Some(name) = item.get("node").and_then(|node| node.get("name")) {
             options.error(&self.source.place(name), "cannot be overridden, because it selects the overrides");
         }
-        if options.awaits_labels && item.get("nodeSelector").is_some() {
+        if options.awaits_labels && item.get(NODE_SELECTOR_KEY).is_some() {
             let reason = "selects nodes by label, and this node's labels are not known yet";
             options.warn(&self.source.place(item), reason);
         }

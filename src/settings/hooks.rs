@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use super::scalar::{decimal, has_only_url_characters, is_host_name};
+use super::scalar::{has_only_url_characters, is_host_name, is_port};
 
 const ARRAY_EXAMPLE: &str = r#"["/opt/hook", "an argument"]"#;
 /// A hook's command line is not passed to a shell, so these characters would not do what the operator expects.
@@ -201,7 +201,7 @@ fn is_host_and_port(text: &str) -> bool {
         Some(ip) => ip.parse::<Ipv6Addr>().is_ok(),
         None => is_host_name(host),
     };
-    is_host && port.is_none_or(|port| matches!(decimal(port), Some(1..=65_535)))
+    is_host && port.is_none_or(is_port)
 }
 
 /// A value that describes the event.

@@ -8,10 +8,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::option_keys::{KEYS, Key, LEASE, Setting, ValueError};
-use super::peer::parse_address;
+use super::peer::{UNNUMBERED_PREFIX, parse_address};
 use super::quoting::Quoting;
 use super::scalar::{is_interface_name, listed};
 use super::typo::closest;
+
+/// The selector of all peers or VIPs.
+pub(super) const WILDCARD: &str = "*";
 
 /// What an item sets, by key.
 pub(super) type Settings = BTreeMap<&'static str, Setting>;
@@ -129,10 +132,10 @@ fn expected_syntax(scope: Scope) -> &'static str {
 /// Whether a selector is safe to quote: `*`, an address with an optional port or prefix length, or
 /// `unnumbered:INTERFACE`. A bare interface name is indistinguishable from a password.
 fn is_safe_to_quote(selector: &str) -> bool {
-    selector == "*"
+    selector == WILDCARD
         || parse_address(selector).is_some()
         || is_cidr(selector)
-        || selector.strip_prefix("unnumbered:").is_some_and(is_interface_name)
+        || selector.strip_prefix(UNNUMBERED_PREFIX).is_some_and(is_interface_name)
 }
 
 fn is_cidr(text: &str) -> bool {
@@ -167,6 +170,7 @@ fn parse_setting(pair: &str, scope: Scope, quoting: &mut Quoting) -> Result<(&'s
 }
 
 fn unknown_key_error(name: &str, scope: Scope, quoting: Quoting) -> SettingError {
+    // The key exists, but in another scope.
     if let Some(key) = KEYS.iter().find(|key| key.name == name) {
         return match scope {
             Scope::Services if name == LEASE => SettingError::ServiceLease,

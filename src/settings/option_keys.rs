@@ -8,16 +8,27 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::peer::UNNUMBERED_PREFIX;
 use super::scalar::{decimal, go_bool, is_dns_subdomain, is_interface_name, without_brackets};
 use super::{Connect, bfd};
 use crate::base::vip::{Attributes, PeerHost};
 use crate::wire::bgp::{Communities, Community, Family};
 
-// The names of the keys that other modules refer to.
+// The names of the keys.
+pub(super) const COMMUNITY: &str = "community";
 pub(super) const MED: &str = "med";
 pub(super) const LOCAL_PREF: &str = "local-pref";
 pub(super) const PREPEND: &str = "prepend";
+pub(super) const TTL_SECURITY: &str = "ttl-security";
+pub(super) const NEXT_HOP: &str = "next-hop";
+pub(super) const FAMILIES: &str = "families";
+pub(super) const REQUIRE_FAMILIES: &str = "require-families";
 pub(super) const EXTENDED_NEXT_HOP: &str = "extended-next-hop";
+pub(super) const CONNECT: &str = "connect";
+pub(super) const DESCRIPTION: &str = "description";
+pub(super) const SHUTDOWN_TEXT: &str = "shutdown-text";
+pub(super) const GRACEFUL_SHUTDOWN: &str = "graceful-shutdown";
+pub(super) const PASSWORD_FILE: &str = "password-file";
 pub(super) const BFD: &str = "bfd";
 pub(super) const BFD_RX: &str = "bfd-rx";
 pub(super) const BFD_TX: &str = "bfd-tx";
@@ -25,6 +36,14 @@ pub(super) const BFD_MULTIPLIER: &str = "bfd-multiplier";
 pub(super) const BFD_STRICT: &str = "bfd-strict";
 pub(super) const PEERS: &str = "peers";
 pub(super) const LEASE: &str = "lease";
+
+// The valid values of the numeric keys, which also apply in the configuration file.
+pub(super) const ANY_U32: RangeInclusive<u64> = 0..=u32::MAX as u64;
+pub(super) const PREPEND_COUNTS: RangeInclusive<u64> = 0..=25;
+pub(super) const TTL_SECURITY_HOPS: RangeInclusive<u64> = 1..=254;
+pub(super) const GRACEFUL_SHUTDOWN_MILLIS: RangeInclusive<u64> = 0..=60_000;
+pub(super) const BFD_MULTIPLIERS: RangeInclusive<u64> =
+    *bfd::MULTIPLIERS.start() as u64..=*bfd::MULTIPLIERS.end() as u64;
 
 /// One key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,37 +142,39 @@ impl Key {
 
 /// All keys, in the order of the reference.
 pub(super) static KEYS: &[Key] = &[
-    common_key("community", "COMMUNITY …", parse_communities).help(
+    common_key(COMMUNITY, "COMMUNITY …", parse_communities).help(
         "communities of all kinds: `65000:1`, `65000:1:2`, `rt:65000:1`, `soo:192.0.2.1:1`, `ext:` and 16 hexadecimal \
          digits, `no-export` and the other well-known names",
     ),
-    common_key(MED, "0-4294967295", |text| parse_number(text, 0..=u64::from(u32::MAX)).map(Setting::Med))
+    common_key(MED, "0-4294967295", |text| parse_number(text, ANY_U32).map(Setting::Med))
         .help("fixed MULTI_EXIT_DISC; with leader election, disables MED fencing"),
-    common_key(LOCAL_PREF, "0-4294967295", |text| parse_number(text, 0..=u64::from(u32::MAX)).map(Setting::LocalPref))
+    common_key(LOCAL_PREF, "0-4294967295", |text| parse_number(text, ANY_U32).map(Setting::LocalPref))
         .help("fixed LOCAL_PREF for iBGP peers; with leader election, disables LOCAL_PREF fencing"),
-    common_key(PREPEND, "0-25", |text| parse_number(text, 0..=25).map(Setting::Prepend))
+    common_key(PREPEND, "0-25", |text| parse_number(text, PREPEND_COUNTS).map(Setting::Prepend))
         .help("number of times to prepend the local AS for eBGP peers"),
-    peer_key("ttl-security", "1-254", |text| parse_number(text, 1..=254).map(Setting::TtlSecurity))
+    peer_key(TTL_SECURITY, "1-254", |text| parse_number(text, TTL_SECURITY_HOPS).map(Setting::TtlSecurity))
         .implied("1")
         .help("GTSM (RFC 5082): maximum number of hops to the peer; 1 if no value is given"),
-    peer_key("next-hop", "self or ADDRESS …", parse_next_hop)
+    peer_key(NEXT_HOP, "self or ADDRESS …", parse_next_hop)
         .help("next hop, at most one address per family; `self` is the session's local address"),
-    peer_key("families", "ipv4 ipv6", parse_families).help("address families to offer; both by default"),
-    peer_key("require-families", "BOOL", |text| parse_switch(text).map(Setting::RequireFamilies))
+    peer_key(FAMILIES, "ipv4 ipv6", parse_families).help("address families to offer; both by default"),
+    peer_key(REQUIRE_FAMILIES, "BOOL", |text| parse_switch(text).map(Setting::RequireFamilies))
         .implied("true")
         .help("reject a peer that does not support all offered families (RFC 5492)"),
     peer_key(EXTENDED_NEXT_HOP, "BOOL", |text| parse_switch(text).map(Setting::ExtendedNextHop))
         .implied("true")
         .help("IPv4 routes with an IPv6 next hop over a session over IPv6 (RFC 8950); on for unnumbered peers"),
-    peer_key("connect", "active, passive or both", parse_connect)
+    peer_key(CONNECT, "active, passive or both", parse_connect)
         .help("which side opens the connection; active by default"),
-    peer_key("description", "TEXT", |text| parse_free_text(text).map(Setting::Description))
+    peer_key(DESCRIPTION, "TEXT", |text| parse_free_text(text).map(Setting::Description))
         .help("description of the peer in logs and status"),
-    peer_key("shutdown-text", "TEXT", |text| parse_free_text(text).map(Setting::ShutdownText))
+    peer_key(SHUTDOWN_TEXT, "TEXT", |text| parse_free_text(text).map(Setting::ShutdownText))
         .help("shutdown communication sent to the peer (RFC 9003), up to 255 bytes"),
-    peer_key("graceful-shutdown", "0-60000", |text| parse_millis(text, 0..=60_000).map(Setting::GracefulShutdown))
-        .help("milliseconds to advertise routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"),
-    peer_key("password-file", "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
+    peer_key(GRACEFUL_SHUTDOWN, "0-60000", |text| {
+        parse_millis(text, GRACEFUL_SHUTDOWN_MILLIS).map(Setting::GracefulShutdown)
+    })
+    .help("milliseconds to advertise routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"),
+    peer_key(PASSWORD_FILE, "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
         .help("file with the TCP-MD5 password; reloaded when it changes"),
     peer_key(BFD, "BOOL", |text| parse_switch(text).map(Setting::Bfd))
         .implied("true")
@@ -216,7 +237,7 @@ fn parse_peer_host(text: &str) -> Result<PeerHost, ValueError> {
     if let Some(address) = parse_ip(text) {
         return Ok(PeerHost::Address(address));
     }
-    match text.strip_prefix("unnumbered:") {
+    match text.strip_prefix(UNNUMBERED_PREFIX) {
         Some(name) if is_interface_name(name) => Ok(PeerHost::Interface(name.to_owned())),
         _ => Err(ValueError::Peer(text.to_owned())),
     }
@@ -241,9 +262,7 @@ fn parse_millis(text: &str, range: RangeInclusive<u64>) -> Result<Duration, Valu
 }
 
 fn parse_multiplier(text: &str) -> Result<Setting, ValueError> {
-    let start = *bfd::MULTIPLIERS.start();
-    let end = *bfd::MULTIPLIERS.end();
-    parse_number(text, start.into()..=end.into()).map(Setting::BfdMultiplier)
+    parse_number(text, BFD_MULTIPLIERS).map(Setting::BfdMultiplier)
 }
 
 fn parse_switch(text: &str) -> Result<bool, ValueError> {

@@ -104,6 +104,23 @@ pub struct OutageEstimate {
     pub how: String,
 }
 
+impl OutageEstimate {
+    fn new(failure: Failure, worst: Outage, how: impl Into<String>) -> Self {
+        Self { failure, worst, how: how.into() }
+    }
+
+    /// The estimate for a leader that is stopped, which is the same with BGP and ARP.
+    fn planned_handover() -> Self {
+        let how = "make-before-break handover, if another vipcast node is healthy";
+        Self::new(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH_TIME), how)
+    }
+}
+
+/// The recovery after the leader has stopped renewing `lease`.
+fn describe_takeover(lease: &LeaseConfig) -> String {
+    format!("another node takes the lease {} after its last renewal", seconds(lease.duration))
+}
+
 /// The estimates without heartbeats and holdover, for the applicable failures, in the order of [`Failure`]'s variants.
 pub(crate) fn outages(config: &Config) -> Vec<OutageEstimate> {
     let lease = governing_lease(config);
@@ -119,7 +136,7 @@ pub(crate) fn outages(config: &Config) -> Vec<OutageEstimate> {
         None => bgp::without_election(config),
     };
 
-    if has_control_plane(config) {
+    if config.has_control_plane() {
         let health = config.health.as_ref();
         let estimate = match lease {
             Some(_) => estimate_hung_server(health, HANDOVER_TIME, "the lease is handed to a healthy node"),
@@ -132,16 +149,11 @@ pub(crate) fn outages(config: &Config) -> Vec<OutageEstimate> {
 
 /// The control-plane lease, or the Service lease if there are no control-plane VIPs.
 fn governing_lease(config: &Config) -> Option<&LeaseConfig> {
-    if has_control_plane(config) {
+    if config.has_control_plane() {
         return config.election.as_ref();
     }
     let services = config.services.as_ref()?;
     if services.election == Election::None { None } else { services.lease.as_ref() }
-}
-
-/// Whether there is a control-plane VIP, including one whose name is not resolved yet.
-fn has_control_plane(config: &Config) -> bool {
-    !config.vips.is_empty() || config.names.is_some()
 }
 
 /// The worst-case time to detect a hung server: up to 1.1 periods before each check, plus the timeout of the last one.
@@ -155,11 +167,7 @@ pub(super) fn health_detection_time(health: &HealthConfig) -> Duration {
 fn estimate_hung_server(health: Option<&HealthConfig>, recovery_time: Duration, recovery: &str) -> OutageEstimate {
     let failure = Failure::ServerDead;
     let Some(health) = health else {
-        return OutageEstimate {
-            failure,
-            worst: Outage::Unbounded,
-            how: "undetected (the health check is off)".to_owned(),
-        };
+        return OutageEstimate::new(failure, Outage::Unbounded, "undetected (the health check is off)");
     };
     let HealthConfig { period, timeout, fall, .. } = health;
     let checks = format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout));

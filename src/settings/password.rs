@@ -8,6 +8,7 @@ use super::RawConfig;
 use super::items::{self, Scope};
 use super::option_keys::Setting;
 use super::options::{BGP_PEER_OPTIONS, METAL_KEY_FILE, PEER_PASS_FILE, PROVIDER_CONFIG};
+use super::scalar::BYTE_ORDER_MARK;
 
 /// The longest TCP-MD5 key that Linux accepts (`TCP_MD5SIG_MAXKEYLEN`), in bytes.
 const MAX_KEY_LENGTH: usize = 80;
@@ -52,10 +53,10 @@ impl FilePassword {
     /// A warning if the password contains characters that an editor adds but does not display.
     pub(crate) fn invisible_characters(password: &SecretString) -> Option<String> {
         let text = password.expose_secret();
-        let line = text.trim_matches(['\u{feff}', '\r', '\n']);
+        let line = text.trim_matches([BYTE_ORDER_MARK, '\r', '\n']);
 
         let mut extras = Vec::new();
-        if text.starts_with('\u{feff}') {
+        if text.starts_with(BYTE_ORDER_MARK) {
             extras.push("a byte order mark (BOM)");
         }
         if line.starts_with(char::is_whitespace) {

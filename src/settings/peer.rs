@@ -16,7 +16,14 @@ use super::{Hops, PeerHost, PeerSettings, bfd, password_rules};
 pub(super) use crate::base::peer::BGP_PORT;
 
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
-pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
+pub(super) const ANY_AS_WARNING: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
+
+/// Starts a host that is an interface instead of an address.
+pub(super) const UNNUMBERED_PREFIX: &str = "unnumbered:";
+/// Starts the MP-BGP options in the syntax of kube-vip v0.8.10 to v1.2.1.
+pub(super) const LEGACY_MPBGP_START: &str = "/mpbgp_";
+/// The peer AS that turns off the AS check.
+pub(super) const ANY_AS_NUMBER: &str = "0";
 
 /// The placeholder for a 4-octet AS number in a 2-octet field (RFC 6793 §9).
 const AS_TRANS: u32 = 23_456;
@@ -105,6 +112,8 @@ struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     const MAX_COUNT: usize = 6;
+    /// The count of `AS:password`.
+    const COUNT_UP_TO_PASSWORD: usize = 2;
 
     fn new(text: &'a str) -> Self {
         let fields = split_fields(text);
@@ -123,12 +132,13 @@ impl<'a> Fields<'a> {
     /// Warnings about values that are valid but probably not what the operator meant.
     fn warnings(&self, host: &PeerHost, asn: Option<u32>) -> Vec<String> {
         let mut warnings = Vec::new();
-        let ends_with_password = self.count == 2;
+        let ends_with_password = self.count == Self::COUNT_UP_TO_PASSWORD;
         if ends_with_password && go_bool(self.password).is_some() {
             warnings.push("the password looks like a boolean; to enable multihop, add a colon: host:AS::true");
         }
-        if self.asn == "0" && host.address().is_some() {
-            warnings.push(ANY_AS);
+        // An unnumbered peer usually has no AS, so it gets no warning.
+        if self.asn == ANY_AS_NUMBER && host.address().is_some() {
+            warnings.push(ANY_AS_WARNING);
         }
         if asn == Some(BGP_PORT.into()) {
             warnings.push("179 is read as the AS number; the port is the fifth field");
@@ -177,9 +187,9 @@ fn parse(item: &str, quoting: Quoting) -> Result<ParsedPeer, Vec<String>> {
     Ok(ParsedPeer { peer, mpbgp, notes })
 }
 
-/// Splits off the MP-BGP options that v0.8.10 to v1.2.1 put behind a slash. IPv6 values have colons there.
+/// Splits off the legacy MP-BGP options, without their slash. IPv6 values have colons there.
 fn split_legacy_mpbgp(item: &str) -> (&str, &str) {
-    match item.split_once("/mpbgp_") {
+    match item.split_once(LEGACY_MPBGP_START) {
         Some((before, _)) => (before, item.get(before.len() + 1..).unwrap_or_default()),
         None => (item, ""),
     }
@@ -196,9 +206,10 @@ fn value_or_record_error<T: Default>(result: Result<T, impl Display>, errors: &m
 /// The peer's AS number. `None` accepts any external AS.
 fn parse_peer_as(text: &str, host: &PeerHost, quoting: Quoting) -> Result<Option<u32>, FieldError> {
     match text {
+        // Only an unnumbered peer may omit its AS.
         "" if host.address().is_none() => Ok(None),
         "" => Err(FieldError::MissingAs),
-        "0" => Ok(None),
+        ANY_AS_NUMBER => Ok(None),
         _ => asn(text).map(Some).map_err(|reason| FieldError::AsNumber { value: quoting.quote_field(text), reason }),
     }
 }
@@ -227,7 +238,7 @@ fn has_bfd_syntax(text: &str) -> bool {
 
 /// The host and what follows its colon.
 pub(super) fn split_host(item: &str, quoting: Quoting) -> Result<(PeerHost, &str), FieldError> {
-    match item.strip_prefix("unnumbered:") {
+    match item.strip_prefix(UNNUMBERED_PREFIX) {
         Some(rest) => split_interface(rest, quoting),
         None => split_address(item, quoting).map(|(address, rest)| (PeerHost::Address(address), rest)),
     }
@@ -311,6 +322,7 @@ fn parse_multihop(text: &str, quoting: Quoting) -> Result<bool, FieldError> {
 }
 
 fn parse_port(text: &str, quoting: Quoting) -> Result<u16, FieldError> {
+    // Zero is Go's value for an unset field.
     if matches!(text, "" | "0") {
         return Ok(BGP_PORT);
     }

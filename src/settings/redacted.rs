@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::PeerHost;
-use super::peer::{BGP_PORT, ParsedPeer, parse_list, split_host, split_list};
+use super::peer::{BGP_PORT, LEGACY_MPBGP_START, ParsedPeer, UNNUMBERED_PREFIX, parse_list, split_host, split_list};
 use super::quoting::Quoting;
 use super::scalar::{listed, without_brackets};
 
@@ -43,10 +43,10 @@ pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
     Ok(Redacted { peers: redacted.join(","), owners })
 }
 
-/// The `--bgpPeerOptions` selector for a peer.
+/// The `--bgpPeerOptions` selector for a peer. With `shares_host`, only the port tells it from another peer.
 fn format_selector(host: &PeerHost, port: u16, shares_host: bool) -> String {
     match host {
-        PeerHost::Interface(name) => format!("unnumbered:{name}"),
+        PeerHost::Interface(name) => format!("{UNNUMBERED_PREFIX}{name}"),
         PeerHost::Address(_) if shares_host || port != BGP_PORT => format!("{host}:{port}"),
         PeerHost::Address(address) => address.to_string(),
     }
@@ -55,7 +55,7 @@ fn format_selector(host: &PeerHost, port: u16, shares_host: bool) -> String {
 /// Removes the password from a valid peer.
 fn without_password(item: &str) -> String {
     // In the legacy syntax, MP-BGP options follow a slash and may contain colons.
-    let options_start = item.find("/mpbgp_").unwrap_or(item.len());
+    let options_start = item.find(LEGACY_MPBGP_START).unwrap_or(item.len());
     let (body, options) = item.split_at(options_start);
     let Ok((_, rest)) = split_host(body, Quoting::Hidden) else { return String::new() };
     let head = body.strip_suffix(rest).unwrap_or_default();
@@ -90,7 +90,7 @@ fn normalize_selector(selector: &str) -> String {
     let text = selector.trim();
     match without_brackets(text).parse::<IpAddr>() {
         Ok(address) => address.to_string(),
-        Err(_) => text.strip_prefix("unnumbered:").unwrap_or(text).to_owned(),
+        Err(_) => text.strip_prefix(UNNUMBERED_PREFIX).unwrap_or(text).to_owned(),
     }
 }
 

@@ -2,6 +2,11 @@
 
 use std::fmt::Display;
 
+/// The value with which an option turns its feature off.
+pub(super) const OFF: &str = "off";
+/// Some editors put this character at the start of a file.
+pub(super) const BYTE_ORDER_MARK: char = '\u{feff}';
+
 const MAX_INTERFACE_NAME: usize = 127;
 const MAX_DNS_LABEL: usize = 63;
 const MAX_DNS_NAME: usize = 253;
@@ -45,6 +50,11 @@ pub(super) fn has_only_url_characters(text: &str) -> bool {
 /// A number of decimal digits only: no sign, no space, no `0x`.
 pub(super) fn decimal(text: &str) -> Option<u64> {
     if text.bytes().all(|b| b.is_ascii_digit()) { text.parse().ok() } else { None }
+}
+
+/// Whether `text` is a decimal port number other than zero.
+pub(super) fn is_port(text: &str) -> bool {
+    decimal(text).is_some_and(|port| (1..=u64::from(u16::MAX)).contains(&port))
 }
 
 /// A decimal number, or one with the `+` or `0x` prefix that Go's parsers accept.

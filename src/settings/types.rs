@@ -113,11 +113,16 @@ impl Config {
         self.vips.iter().map(|vip| vip.address()).collect()
     }
 
+    /// Whether there is a control-plane VIP, including one whose name is not resolved yet.
+    pub(super) const fn has_control_plane(&self) -> bool {
+        !self.vips.is_empty() || self.names.is_some()
+    }
+
     /// Whether Service addresses are placed on nodes one by one. With other lease stores they follow their leases.
     #[cfg(feature = "daemon")]
     pub(crate) fn places_services(&self) -> bool {
-        let is_elected = self.services.as_ref().is_some_and(|services| services.election != super::Election::None);
-        is_elected && self.lease_store == LeaseStoreKind::Kubernetes
+        let has_election = self.services.as_ref().is_some_and(|services| services.election != super::Election::None);
+        has_election && self.lease_store == LeaseStoreKind::Kubernetes
     }
 
     /// Whether VIPs attract traffic by other means than ARP and NDP, so that nodes cannot see each other's
@@ -284,6 +289,13 @@ pub struct BgpConfig {
     pub as_path_fence: Option<u8>,
     /// The peers. Empty only if BGP is off or run-time data is pending.
     pub peers: Vec<PeerSettings>,
+}
+
+impl BgpConfig {
+    /// Whether `peer` is in the local AS.
+    pub(super) fn is_ibgp(&self, peer: &PeerSettings) -> bool {
+        peer.asn == Some(self.local_as)
+    }
 }
 
 /// The default `terminationGracePeriodSeconds` of a pod.

@@ -115,6 +115,7 @@ fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, store: Option<&
         );
     }
 
+    // Without backends it fronts the API servers, and the local one already listens on this port.
     let is_api_port = decimal(reader.raw.get(&PORT).text) == Some(u64::from(*port));
     if servers.is_empty() && !at_vips && is_api_port {
         return Some(format!("conflicts with the API server; {REMEDY}"));
@@ -172,6 +173,7 @@ fn parse_item(text: &str) -> Result<BalancerConfig, BalancerError<'_>> {
 
     let mut balancer = BalancerConfig { port, at_vips: false, servers: Vec::new(), is_http: false };
     for field in fields.filter(|field| !field.is_empty()) {
+        // A key without a value is a switch that is on.
         match field.split_once('=').unwrap_or((field, "true")) {
             ("vip", "true") => balancer.at_vips = true,
             ("vip", "false") => balancer.at_vips = false,

@@ -58,6 +58,7 @@ pub(super) fn parse_bgp(
         hold_time,
         keepalive,
         listen_port,
+        // Standby routes need BGP, and with ARP only the leader may have the address.
         standby: standby? && enabled::has_bgp(reader) && !has_arp,
         as_path_fence: as_path_fence?,
         peers: peers?,
@@ -146,7 +147,7 @@ fn parse_hold_time(reader: &mut Reader<'_>) -> Validated<u64> {
         let expected = "expected 0, or 3 to 65535 s (RFC 4271 §4.2)";
         return reader.reject(&HOLD_TIME, format!("{text:?} is not a valid hold time; {expected}"));
     };
-    if hold == 0 && enabled::has_bgp(reader) && enabled::is_elected(reader) {
+    if hold == 0 && enabled::has_bgp(reader) && enabled::uses_election(reader) {
         let text = "0 disables the hold timer, so routers keep a failed leader's route indefinitely; use 3 or more";
         reader.warn(&HOLD_TIME, text);
     }

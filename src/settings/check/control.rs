@@ -5,12 +5,14 @@ use std::path::PathBuf;
 
 use super::reader::{Reader, Validated};
 use crate::settings::options::{CONTROL_SOCKET, HEALTH_PORT, HTTP};
+use crate::settings::scalar::OFF;
 
 /// The maximum path length. The kernel allows 107 bytes, but the socket is first bound under a longer temporary name.
 const MAX_PATH_LENGTH: usize = 90;
 
 /// The port of `/healthz`, or `None` if it is disabled.
 pub(super) fn parse_health_port(reader: &mut Reader<'_>) -> Validated<Option<u16>> {
+    // Port 0 stands for no server, and not for an ephemeral port.
     if reader.text(&HEALTH_PORT) == Some("0") {
         return Ok(None);
     }
@@ -21,11 +23,11 @@ pub(super) fn parse_health_port(reader: &mut Reader<'_>) -> Validated<Option<u16
 pub(super) fn parse_metrics_address(reader: &mut Reader<'_>) -> Validated<Option<SocketAddr>> {
     // As in kube-vip, an empty value disables the server.
     let text = reader.raw.get(&HTTP).text;
-    if matches!(text, "" | "off") {
+    if matches!(text, "" | OFF) {
         return Ok(None);
     }
 
-    // As in Go, an empty host means all addresses.
+    // As in Go, an empty host means all addresses. `localhost` is the only name that is accepted.
     let socket_address =
         if text.starts_with(':') { format!("[::]{text}") } else { text.replace("localhost:", "127.0.0.1:") };
     if let Ok(address) = socket_address.parse::<SocketAddr>()
@@ -45,7 +47,7 @@ pub(super) fn parse_metrics_address(reader: &mut Reader<'_>) -> Validated<Option
 /// The control socket path, or `None` if it is disabled.
 pub(super) fn parse_socket_path(reader: &mut Reader<'_>) -> Validated<Option<PathBuf>> {
     let text = reader.required_text(&CONTROL_SOCKET)?;
-    if text == "off" {
+    if text == OFF {
         return Ok(None);
     }
 

@@ -82,6 +82,7 @@ pub(super) fn check_vip_settings(
     }
 }
 
+/// `local_as` is `None` if it is invalid, and `peer.asn` if the peer may be in any external AS.
 fn is_ibgp(peer: &PeerSettings, local_as: Option<u32>) -> bool {
     peer.asn.is_some() && peer.asn == local_as
 }
@@ -107,7 +108,7 @@ fn warn_if_unused(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSett
 /// Warns about a fixed MED or LOCAL_PREF. Each leader normally advertises better values than the last one (fencing),
 /// so that routers leave a failed leader's route at once.
 fn warn_if_unfenced(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
-    if !enabled::is_elected(reader) {
+    if !enabled::uses_election(reader) {
         return;
     }
 

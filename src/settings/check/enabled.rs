@@ -1,7 +1,7 @@
 //! Which modes and features the options enable. Validators use these predicates before a [`crate::settings::Config`]
 //! exists, so they read the raw options. An invalid switch counts as off.
 
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use super::{members, metal};
 use crate::settings::Command;
 use crate::settings::options::{
@@ -14,15 +14,11 @@ pub(super) fn is_on(reader: &Reader<'_>, spec: &'static Spec) -> bool {
     go_bool(reader.raw.get(spec).text) == Some(true)
 }
 
-/// Whether the mode flags are valid booleans. Other options cannot be validated without them.
-pub(super) fn check_mode_switches(reader: &mut Reader<'_>) -> bool {
-    let mut are_valid = true;
-    for spec in [&ARP, &TABLE, &SERVICES, &SINGLE_NODE] {
-        if reader.switch(spec).is_err() {
-            are_valid = false;
-        }
-    }
-    are_valid
+/// Checks that the mode flags are valid booleans. Other options cannot be validated without them.
+pub(super) fn check_mode_switches(reader: &mut Reader<'_>) -> Validated<()> {
+    // Every flag is read before the result is judged, so that all errors are reported together.
+    let switches = [&ARP, &TABLE, &SERVICES, &SINGLE_NODE].map(|spec| reader.switch(spec));
+    if switches.contains(&Err(Invalid)) { Err(Invalid) } else { Ok(()) }
 }
 
 /// Whether the control plane has VIPs. Assumed if no feature is enabled, so that its options are still validated.
@@ -45,6 +41,11 @@ pub(super) fn has_bgp(reader: &Reader<'_>) -> bool {
     is_on(reader, &BGP)
 }
 
+/// Whether `--bgp` is off. An invalid value does not count, so that all BGP errors are reported together with it.
+pub(super) fn is_bgp_off(reader: &Reader<'_>) -> bool {
+    go_bool(reader.raw.get(&BGP).text) == Some(false)
+}
+
 /// Whether ARP mode is enabled. A legacy list of members implies it. It is off with Elastic IPs, which the provider
 /// routes to one device.
 pub(super) fn has_arp(reader: &Reader<'_>) -> bool {
@@ -58,10 +59,11 @@ pub(super) fn has_table(reader: &Reader<'_>) -> bool {
 
 /// Whether leader election is used. As in kube-vip, ARP mode implies it and routing-table mode alone disables it,
 /// regardless of `--leaderElection`.
-pub(super) fn is_elected(reader: &Reader<'_>) -> bool {
+pub(super) fn uses_election(reader: &Reader<'_>) -> bool {
     if is_single_node(reader) {
         return false;
     }
+    // An Elastic IP needs a leader, even if routing-table mode is on too.
     let is_table_alone = has_table(reader) && !has_bgp(reader) && !metal::is_eip(reader);
     let is_requested = is_on(reader, &LEADER_ELECTION) || members::is_selected(reader);
     has_arp(reader) || (is_requested && !is_table_alone)

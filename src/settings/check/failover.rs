@@ -77,8 +77,7 @@ fn graceful_restart_conflict(config: &Config) -> Option<&'static str> {
     }
     let Some(services) = &config.services else { return Some("requires --services") };
 
-    let has_control_plane = !config.vips.is_empty() || config.names.is_some();
-    if has_control_plane {
+    if config.has_control_plane() {
         return Some(
             "would keep the control-plane VIP's route after a failure; serve that VIP from a separate process",
         );

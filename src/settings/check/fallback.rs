@@ -6,7 +6,7 @@
 use super::reader::Reader;
 use super::{balancers, enabled, metal, provided, vips};
 use crate::settings::options::{self, Class, Group, Mode, OPTIONS, Spec};
-use crate::settings::scalar::{go_bool, split_host_port};
+use crate::settings::scalar::split_host_port;
 use crate::settings::{ConfigErrors, Finding, RawConfig};
 
 // What a warning appends to the text of the error that it replaces.
@@ -18,7 +18,7 @@ const DEFAULTED: &str = "using the default instead";
 pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &ConfigErrors) -> Option<RawConfig> {
     let mut raw = reader.raw.clone();
     let mut has_changed = false;
-    if is_bgp_off(reader) {
+    if enabled::is_bgp_off(reader) {
         // Errors in the peers of a kube-vip file belong to no option, so the loop below would miss them.
         has_changed = raw.tolerate_file_section("bgpConfig", UNUSED);
     }
@@ -44,11 +44,6 @@ pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &Conf
     if has_changed { Some(raw) } else { None }
 }
 
-/// Whether `--bgp` is off. An invalid value does not count, so that all BGP errors are reported together with it.
-fn is_bgp_off(reader: &Reader<'_>) -> bool {
-    go_bool(reader.raw.get(&options::BGP).text) == Some(false)
-}
-
 /// Whether no enabled feature uses the option.
 fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
     use options::{ARP, BGP, LOAD_BALANCER, METAL, SERVICES, TABLE};
@@ -62,7 +57,7 @@ fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         return true;
     }
     let needs_bgp = spec.group == Group::Bgp || spec.class == Class::Turns(Mode::Zebra);
-    if needs_bgp && is_bgp_off(reader) {
+    if needs_bgp && enabled::is_bgp_off(reader) {
         return true;
     }
 
@@ -99,6 +94,7 @@ fn is_superseded(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         return reader.text(&ROUTER_ID).is_some();
     }
     if spec.is_one_of(&[&MPBGP_IPV4, &MPBGP_IPV6]) {
+        // Only the `fixed` mode uses these addresses.
         return reader.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_"));
     }
     false

@@ -7,13 +7,13 @@
 use super::reader::{Invalid, Reader, Validated};
 use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, MAX_FENCE_STEP, STANDBY};
 use crate::settings::outages::router_detection;
-use crate::settings::scalar::decimal;
+use crate::settings::scalar::{OFF, decimal};
 use crate::settings::{Attributes, Config, PeerSettings};
 
 /// The AS-path fence's step. `None` if the option is `off` or unset.
 pub(super) fn parse_as_path_step(reader: &mut Reader<'_>) -> Validated<Option<u8>> {
     let text = match reader.text(&AS_PATH_FENCE) {
-        None | Some("off") => return Ok(None),
+        None | Some(OFF) => return Ok(None),
         Some(text) => text,
     };
     if let Some(step @ 1..=MAX_FENCE_STEP) = decimal(text) {
@@ -51,7 +51,7 @@ pub(super) fn warn_if_ineffective(reader: &mut Reader<'_>, config: &Config) {
 }
 
 fn warn_of_ibgp_peers(reader: &mut Reader<'_>, config: &Config) {
-    let ibgp_peers = config.bgp.peers.iter().filter(|peer| peer.asn == Some(config.bgp.local_as));
+    let ibgp_peers = config.bgp.peers.iter().filter(|peer| config.bgp.is_ibgp(peer));
     let ibgp_peers: Vec<String> = ibgp_peers.map(PeerSettings::name).collect();
     if !ibgp_peers.is_empty() {
         let text =
@@ -63,8 +63,7 @@ fn warn_of_ibgp_peers(reader: &mut Reader<'_>, config: &Config) {
 /// Whether fixed attributes make a standby's route tie with the leader's at this peer.
 fn standby_ties(config: &Config, peer: &PeerSettings) -> bool {
     // eBGP peers can still tell the routes apart by their AS paths.
-    let is_ibgp = peer.asn == Some(config.bgp.local_as);
-    is_ibgp
+    config.bgp.is_ibgp(peer)
         && is_fixed(config, peer, |attributes| attributes.med)
         && is_fixed(config, peer, |attributes| attributes.local_pref)
 }

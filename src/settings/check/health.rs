@@ -10,15 +10,13 @@ use crate::settings::options::{
     HEALTH_ADDRESS, HEALTH_CA, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME, HEALTH_TIMEOUT,
     Spec,
 };
-use crate::settings::scalar::{decimal, has_only_url_characters, is_dns_subdomain, is_host_name};
+use crate::settings::scalar::{OFF, has_only_url_characters, is_dns_subdomain, is_host_name, is_port};
 use crate::settings::{HealthConfig, HealthTarget};
 
 /// A name in every API server certificate, including kubeadm's, which does not cover 127.0.0.1.
 const SERVER_NAME: &str = "kubernetes";
 /// The number of consecutive successes that restore health.
 const SUCCESSES_TO_RECOVER: u32 = 2;
-/// The value that disables the check.
-const OFF: &str = "off";
 
 /// The default period and timeout in seconds, and the failure threshold.
 struct Defaults {
@@ -57,7 +55,7 @@ pub(super) fn parse_health_check(
     let ca = reader.text(&HEALTH_CA).map(Into::into);
 
     warn_if_plain_http(reader, address);
-    if fail_open == Ok(true) && enabled::is_elected(reader) {
+    if fail_open == Ok(true) && enabled::uses_election(reader) {
         let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
         reader.warn(&HEALTH_FAIL_OPEN, text);
     }
@@ -182,13 +180,14 @@ fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
 
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
     let (host, port) = split_authority(authority).ok_or(UrlError::Host(text))?;
-    if port.is_some_and(|port| !matches!(decimal(port), Some(1..=65535))) {
+    if port.is_some_and(|port| !is_port(port)) {
         return Err(UrlError::Port(text));
     }
 
     match host.parse::<IpAddr>() {
         Ok(address) if vips.iter().any(|vip| vip.address() == address) => Err(UrlError::Vip(text)),
         Ok(_) => Ok(()),
+        // Brackets are valid only around an IPv6 address.
         Err(_) if !authority.starts_with('[') && is_host_name(host) => Ok(()),
         Err(_) => Err(UrlError::Host(text)),
     }

@@ -19,21 +19,22 @@ use crate::settings::scalar::{is_dns_label, is_dns_subdomain};
 /// The control-plane lease. `None` without an election.
 pub(super) fn parse_control_plane_lease(reader: &mut Reader<'_>) -> Validated<Option<LeaseConfig>> {
     let is_requested = reader.switch(&LEADER_ELECTION);
-    let is_elected = enabled::is_elected(reader);
-    if is_elected {
+    let uses_election = enabled::uses_election(reader);
+    if uses_election {
         // Report invalid timers even if the switch is invalid too.
         let _ = read_timers(reader);
     }
 
-    if is_requested? != is_elected && !reader.is_default(&LEADER_ELECTION) {
-        let text = if is_elected {
+    let is_overruled = is_requested? != uses_election && !reader.is_default(&LEADER_ELECTION);
+    if is_overruled {
+        let text = if uses_election {
             "leader election stays enabled, as in kube-vip: only one node in a LAN can own the address"
         } else {
             "routing-table mode does not use leader election, as in kube-vip: every healthy node installs the route"
         };
         reader.note(&LEADER_ELECTION, text);
     }
-    if is_elected { parse_lease(reader, &LEASE_NAME).map(Some) } else { Ok(None) }
+    if uses_election { parse_lease(reader, &LEASE_NAME).map(Some) } else { Ok(None) }
 }
 
 /// The lease timers, in seconds.
@@ -97,9 +98,8 @@ pub(super) fn parse_lease(reader: &mut Reader<'_>, spec: &'static Spec) -> Valid
     }
 
     let mut timers = with_compatible_defaults(reader, timers);
-    if !check_consistency(reader, timers) || !check_arp_duration(reader, timers.duration) {
-        return Err(Invalid);
-    }
+    check_consistency(reader, timers)?;
+    check_arp_duration(reader, timers.duration)?;
 
     // ARP mode has no routes to withdraw, so its leader keeps the VIP for almost the whole lease duration.
     if enabled::has_arp(reader) {
@@ -166,8 +166,8 @@ fn with_compatible_defaults(reader: &mut Reader<'_>, configured: Timers) -> Time
     timers
 }
 
-/// Reports each of client-go's rules that the timers violate. Returns whether they satisfy all.
-fn check_consistency(reader: &mut Reader<'_>, timers: Timers) -> bool {
+/// Reports each of client-go's rules that the timers violate.
+fn check_consistency(reader: &mut Reader<'_>, timers: Timers) -> Validated<()> {
     let Timers { duration, renew_deadline: renew, retry_period: retry } = timers;
     if !timers.withdraws_in_time() {
         let lease = reader.name(&LEASE_DURATION);
@@ -185,18 +185,17 @@ fn check_consistency(reader: &mut Reader<'_>, timers: Timers) -> bool {
         );
         reader.error(&RENEW_DEADLINE, text);
     }
-    timers.are_consistent()
+    if timers.are_consistent() { Ok(()) } else { Err(Invalid) }
 }
 
 /// Enforces ARP mode's minimum duration. Kernel address lifetimes are in whole seconds and expire imprecisely.
-fn check_arp_duration(reader: &mut Reader<'_>, duration: u64) -> bool {
+fn check_arp_duration(reader: &mut Reader<'_>, duration: u64) -> Validated<()> {
     const MIN_SECONDS: u64 = 3;
-    let is_valid = !enabled::has_arp(reader) || duration >= MIN_SECONDS;
-    if !is_valid {
-        let arp = reader.name(&ARP);
-        reader.error(&LEASE_DURATION, format!("{duration} s is too short with {arp}; expected {MIN_SECONDS} or more"));
+    if !enabled::has_arp(reader) || duration >= MIN_SECONDS {
+        return Ok(());
     }
-    is_valid
+    let arp = reader.name(&ARP);
+    reader.reject(&LEASE_DURATION, format!("{duration} s is too short with {arp}; expected {MIN_SECONDS} or more"))
 }
 
 /// The name prefix of kube-vip's per-Service Leases.
@@ -220,6 +219,7 @@ fn parse_namespaced_name(reader: &mut Reader<'_>, spec: &'static Spec) -> Valida
     }
 
     let expected = "expected lower-case letters, digits and \"-\"";
+    // If the name is valid and has no namespace of its own, the default namespace is at fault.
     if is_dns_subdomain(name) && !text.contains('/') {
         return reader.reject(&NAMESPACE, format!("{namespace:?} is not a valid namespace name; {expected}"));
     }

@@ -10,15 +10,19 @@ use crate::settings::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS
 use crate::settings::scalar::listed;
 use crate::settings::{EtcdConfig, LeaseStoreKind};
 
+// The values of the election type option. `members` handles the third one.
+const KUBERNETES: &str = "kubernetes";
+const ETCD: &str = "etcd";
+
 /// Whether the lease is stored outside Kubernetes.
 pub(super) fn is_outside_kubernetes(reader: &Reader<'_>) -> bool {
-    enabled::is_elected(reader) && (reader.text(&ELECTION_TYPE) == Some("etcd") || members::is_selected(reader))
+    enabled::uses_election(reader) && (reader.text(&ELECTION_TYPE) == Some(ETCD) || members::is_selected(reader))
 }
 
 /// The lease store.
 pub(super) fn parse_lease_store(reader: &mut Reader<'_>) -> Validated<LeaseStoreKind> {
     let kind = reader.required_text(&ELECTION_TYPE)?;
-    if kind != "etcd" {
+    if kind != ETCD {
         for spec in [&ETCD_ENDPOINTS, &ETCD_CA, &ETCD_CERT, &ETCD_KEY] {
             if !reader.is_default(spec) {
                 reader.note(spec, format!("has no effect without {} etcd", reader.name(&ELECTION_TYPE)));
@@ -31,11 +35,12 @@ pub(super) fn parse_lease_store(reader: &mut Reader<'_>) -> Validated<LeaseStore
 
     members::report_unused(reader);
     match kind {
-        "kubernetes" => Ok(LeaseStoreKind::Kubernetes),
-        "etcd" if enabled::is_elected(reader) || enabled::has_services(reader) => {
+        KUBERNETES => Ok(LeaseStoreKind::Kubernetes),
+        // Services may need a lease even if the control plane has no election.
+        ETCD if enabled::uses_election(reader) || enabled::has_services(reader) => {
             parse_etcd(reader).map(LeaseStoreKind::Etcd)
         }
-        "etcd" => {
+        ETCD => {
             reader.note(&ELECTION_TYPE, "has no effect: leader election is disabled");
             Ok(LeaseStoreKind::Kubernetes)
         }
@@ -62,7 +67,8 @@ fn parse_etcd(reader: &mut Reader<'_>) -> Validated<EtcdConfig> {
     }
 
     // Validate the endpoints in any case, so that all errors are reported together.
-    let scheme = if authority.is_some() || has_certificate || has_key { "https" } else { "http" };
+    let uses_tls = authority.is_some() || has_certificate || has_key;
+    let scheme = if uses_tls { "https" } else { "http" };
     let endpoints = parse_endpoints(reader, scheme)?;
     if is_incomplete {
         return Err(Invalid);

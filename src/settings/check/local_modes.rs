@@ -44,7 +44,6 @@ pub(super) fn parse_table(reader: &mut Reader<'_>) -> Validated<Option<TableConf
     const LOCAL_TABLE: u32 = 255;
     /// The table that the kernel uses for table 0.
     const MAIN_TABLE: u32 = 254;
-
     /// The kernel's route type for local addresses.
     const RTN_LOCAL: u8 = 2;
 
@@ -73,17 +72,23 @@ pub(super) fn parse_table(reader: &mut Reader<'_>) -> Validated<Option<TableConf
 
 /// The prefix lengths for binding. The first value up to 32 applies to IPv4, and the first larger one to IPv6.
 pub(super) fn parse_prefix_lengths(reader: &mut Reader<'_>) -> Validated<PrefixLengths> {
+    // The lengths of host prefixes, and the shortest one that cannot be meant for IPv4.
+    const V4_HOST: u8 = 32;
+    const V6_HOST: u8 = 128;
+    const V6_SHORTEST: u8 = V4_HOST + 1;
+
     let mut v4 = None;
     let mut v6 = None;
     for mask in listed(reader.text(&VIP_SUBNET).unwrap_or_default()) {
         let digits = mask.strip_prefix('/').unwrap_or(mask);
         let length = decimal(digits).and_then(|length| u8::try_from(length).ok());
         match length {
-            Some(1..=31 | 33..=127) if !enabled::has_arp(reader) => {
+            // Without ARP, the length of a subnet has no effect.
+            Some(1..V4_HOST | V6_SHORTEST..V6_HOST) if !enabled::has_arp(reader) => {
                 reader.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
             }
-            Some(length @ 1..=32) => v4 = v4.or(Some(length)),
-            Some(length @ 33..=128) => v6 = v6.or(Some(length)),
+            Some(length @ 1..=V4_HOST) => v4 = v4.or(Some(length)),
+            Some(length @ V6_SHORTEST..=V6_HOST) => v6 = v6.or(Some(length)),
             _ if mask == "auto" => reader.note(&VIP_SUBNET, "\"auto\" is 32 and 128"),
             _ => {
                 // For a netmask such as 255.255.255.0, suggest its length.
@@ -101,6 +106,7 @@ pub(super) fn parse_prefix_lengths(reader: &mut Reader<'_>) -> Validated<PrefixL
     Ok(PrefixLengths { v4: v4.unwrap_or(host_routes.v4), v6: v6.unwrap_or(host_routes.v6) })
 }
 
+/// The prefix length of a dotted IPv4 netmask, or `None` for any other text.
 fn netmask_length(text: &str) -> Option<u32> {
     let bits = text.parse::<Ipv4Addr>().ok()?.to_bits();
     let is_netmask = bits != 0 && bits.leading_ones() == bits.count_ones();

@@ -13,9 +13,12 @@ use crate::settings::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBE
 use crate::settings::scalar::{decimal, is_host_name, listed, without_brackets};
 use crate::settings::{MemberConfig, MembersConfig, Origin};
 
+/// The value of the election type option that selects the member election.
+const ELECTION_TYPE_MEMBERS: &str = "members";
+
 /// Whether the member election is selected, explicitly or by a legacy kube-vip configuration.
 pub(super) fn is_selected(reader: &Reader<'_>) -> bool {
-    if reader.text(&ELECTION_TYPE) == Some("members") {
+    if reader.text(&ELECTION_TYPE) == Some(ELECTION_TYPE_MEMBERS) {
         return true;
     }
     reader.is_default(&ELECTION_TYPE) && is_implied(reader) && !enabled::is_single_node(reader)
@@ -24,6 +27,7 @@ pub(super) fn is_selected(reader: &Reader<'_>) -> bool {
 /// Whether members are listed without another election or routing mode, which implies one LAN. `vip_localpeer` alone
 /// does not count, because kube-vip's generator also wrote it for Kubernetes elections.
 pub(super) fn is_implied(reader: &Reader<'_>) -> bool {
+    // `--startAsLeader` belongs to the member election, so with it the variable counts after all.
     let is_from_variable = matches!(reader.raw.get(&LOCAL_PEER).origin, Origin::Variable(_));
     let is_generated = is_from_variable && !enabled::is_on(reader, &START_AS_LEADER);
     let has_local_peer = reader.text(&LOCAL_PEER).is_some() && !is_generated;
@@ -36,13 +40,18 @@ pub(super) fn is_implied(reader: &Reader<'_>) -> bool {
 /// Reports member options that are ignored.
 pub(super) fn report_unused(reader: &mut Reader<'_>) {
     let type_option = reader.name(&ELECTION_TYPE);
-    let reason =
-        if enabled::is_elected(reader) { "another lease store is configured" } else { "leader election is disabled" };
+    let reason = if enabled::uses_election(reader) {
+        "another lease store is configured"
+    } else {
+        "leader election is disabled"
+    };
     let has_remote_peers = !reader.is_default(&REMOTE_PEERS);
 
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
         let text = format!("is ignored: {reason}; set {type_option} members to use the member election");
-        if reader.is_default(spec) || reader.text(spec) == Some("false") {
+        // A switch that is set to its default asks for nothing.
+        let is_turned_off = reader.text(spec) == Some("false");
+        if reader.is_default(spec) || is_turned_off {
             continue;
         }
         // kube-vip's generator wrote `vip_localpeer` for every kind of election, so alone it is no sign of intent.

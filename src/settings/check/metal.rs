@@ -11,15 +11,14 @@ use serde::Deserialize;
 use super::enabled;
 use super::reader::{Invalid, Reader, Validated};
 use crate::settings::options::{
-    ARP, BGP, LEADER_ELECTION, METAL, METAL_API, METAL_AUTH_TOKEN, METAL_CA, METAL_DEVICE, METAL_KEY, METAL_KEY_FILE,
+    ARP, LEADER_ELECTION, METAL, METAL_API, METAL_AUTH_TOKEN, METAL_CA, METAL_DEVICE, METAL_KEY, METAL_KEY_FILE,
     METAL_PROJECT, METAL_PROJECT_ID, PROVIDER_CONFIG, STANDBY, Spec,
 };
-use crate::settings::scalar::{go_bool, is_dns_subdomain};
+use crate::settings::scalar::{BYTE_ORDER_MARK, is_dns_subdomain};
 use crate::settings::{LeaseConfig, MetalConfig, MetalDevice, MetalProject};
 
 /// The maximum token length. Equinix Metal's tokens have 32 characters.
 const MAX_TOKEN_LENGTH: usize = 1024;
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The contents of `--provider-config`.
 #[derive(Deserialize)]
@@ -36,7 +35,7 @@ pub(super) fn is_on(reader: &Reader<'_>) -> bool {
 
 /// Whether Elastic IPs take the place of BGP.
 pub(super) fn is_eip(reader: &Reader<'_>) -> bool {
-    is_on(reader) && go_bool(reader.raw.get(&BGP).text) == Some(false)
+    is_on(reader) && enabled::is_bgp_off(reader)
 }
 
 /// The API settings, if Elastic IPs replace BGP.
@@ -256,6 +255,7 @@ fn default_device(reader: &Reader<'_>, node: Option<&str>) -> Validated<MetalDev
         names.push(host.to_lowercase());
     }
     names.dedup();
+    // Without either name, the node name is invalid, which has been reported already.
     if names.is_empty() { Err(Invalid) } else { Ok(MetalDevice::Names(names)) }
 }
 

@@ -4,16 +4,16 @@
 //! control plane or Services. A configuration needs at least one of each.
 
 use super::Command;
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use super::{balancers, enabled, metal};
 use crate::settings::options::{
     ARP, BGP, CONTROL_PLANE, Class, Group, Kind, LOAD_BALANCER, LOAD_BALANCERS, Mode, OPTIONS, SERVICES, Spec, TABLE,
 };
 use crate::settings::scalar::go_bool;
 
-/// Validates the modes. Returns `false` if only an unsupported mode is enabled, which makes further validation
+/// Records the errors in the modes. Fails only if the sole enabled mode is unsupported, which makes further validation
 /// pointless.
-pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
+pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> Validated<()> {
     let mut unsupported = Vec::new();
     for &spec in OPTIONS {
         if let Some(mode) = reject_unsupported(reader, spec) {
@@ -24,6 +24,7 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
     // An invalid `--bgp` has its own error, so it does not also count as a missing mode.
     let may_have_bgp = reader.switch(&BGP) != Ok(false);
     let has_eip = metal::is_eip(reader);
+    // WireGuard replaces the other modes, whereas zebra is only an addition to BGP.
     let has_unsupported_mode = unsupported.contains(&Mode::WireGuard);
     // MetalLB's objects choose the mode of Services only.
     let needs_no_mode = enabled::has_metallb(reader) && !enabled::has_control_plane(reader, command);
@@ -40,7 +41,7 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
     for &spec in OPTIONS {
         report_if_unused(reader, spec, &unsupported);
     }
-    has_mode || !has_unsupported_mode
+    if has_unsupported_mode && !has_mode { Err(Invalid) } else { Ok(()) }
 }
 
 /// Rejects and returns the unsupported mode that `spec` enables, if any.
@@ -73,6 +74,7 @@ fn feature_switch(spec: &'static Spec) -> Option<&'static Spec> {
             return None;
         }
     };
+    // `--loadBalancers` needs no switch: listing a load balancer enables it.
     if spec.is_one_of(&[switch, &LOAD_BALANCERS]) { None } else { Some(switch) }
 }
 
@@ -91,6 +93,7 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &
         Class::Of(mode) if !unsupported.contains(&mode) => {
             reader.note(spec, format!("has no effect without {}", mode.title()))
         }
+        // The mode is enabled, and its error covers this option.
         Class::Of(_) => {}
         Class::Anyway(how) => reader.note(spec, format!("has no effect: {how}")),
         Class::Ignored(reason) if is_off => reader.note(spec, format!("has no effect: {reason}")),

@@ -14,10 +14,10 @@ use super::reader::{Invalid, Reader, Validated};
 use super::selectors::{ItemsBySelector, Selector, parse_items, require_matches};
 use crate::base::vip::Vip;
 use crate::settings::file::{FilePeer, PlacedSetting};
-use crate::settings::items::{Item, Scope};
+use crate::settings::items::{Item, Scope, WILDCARD};
 use crate::settings::option_keys::{BFD, BFD_MULTIPLIER, BFD_RX, BFD_STRICT, BFD_TX, Setting, parse_ip};
 use crate::settings::options::BGP_PEER_OPTIONS;
-use crate::settings::peer::parse_address;
+use crate::settings::peer::{UNNUMBERED_PREFIX, parse_address};
 use crate::settings::scalar::is_interface_name;
 use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, Place};
 
@@ -63,7 +63,8 @@ pub(super) fn apply_peer_options(
     let from_file = peers::file_peers(reader).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
     for peer in &mut peers {
         for (setting, place) in peer_settings(peer, from_file, &items) {
-            if !apply_or_report(reader, peer, setting, place, vips) {
+            let is_applied = apply_or_report(reader, peer, setting, place, vips);
+            if !is_applied {
                 is_valid = false;
             }
         }
@@ -204,7 +205,7 @@ fn check_bfd_addresses(reader: &mut Reader<'_>, peers: &[PeerSettings]) -> bool 
 
 /// Parses `*`, an address with an optional port, or an interface name.
 fn parse_peer_selector(text: &str) -> Option<Selector<PeerHost>> {
-    if text == "*" {
+    if text == WILDCARD {
         return Some(Selector::All);
     }
     if let Some(address) = parse_ip(text) {
@@ -213,7 +214,7 @@ fn parse_peer_selector(text: &str) -> Option<Selector<PeerHost>> {
     if let Some((address, port)) = parse_address(text) {
         return Some(Selector::Port(PeerHost::Address(address), port));
     }
-    let name = text.strip_prefix("unnumbered:").unwrap_or(text);
+    let name = text.strip_prefix(UNNUMBERED_PREFIX).unwrap_or(text);
     if is_interface_name(name) { Some(Selector::Host(PeerHost::Interface(name.to_owned()))) } else { None }
 }
 

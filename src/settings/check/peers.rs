@@ -18,7 +18,7 @@ use crate::base::vip::Vip;
 use crate::settings::file::FilePeer;
 use crate::settings::mpbgp::MpBgp;
 use crate::settings::options::{BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE};
-use crate::settings::peer::{ANY_AS, ParsedPeer, parse_address, parse_list};
+use crate::settings::peer::{ANY_AS_NUMBER, ANY_AS_WARNING, ParsedPeer, parse_address, parse_list};
 use crate::settings::{Hops, HostFacts, LocalEnd, Origin, PeerHost, PeerSettings, Place};
 
 /// The warning for an option that needs `--peerAddress`.
@@ -253,7 +253,7 @@ fn parse_peer_list(reader: &mut Reader<'_>, text: &str) -> Validated<Vec<Labeled
 fn single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
     let multihop = reader.switch(&MULTIHOP);
     // As in kube-vip, AS 0 accepts any peer.
-    let accepts_any_as = reader.text(&PEER_AS) == Some("0");
+    let accepts_any_as = reader.text(&PEER_AS) == Some(ANY_AS_NUMBER);
     let asn = if accepts_any_as { Ok(None) } else { parse_asn(reader, &PEER_AS).map(Some) };
     let password = parse_single_peer_password(reader);
     let Some(text) = reader.text(&PEER_ADDRESS) else {
@@ -268,7 +268,7 @@ fn single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
         return reader.reject(&PEER_ADDRESS, invalid_address_error(text));
     };
     if accepts_any_as {
-        reader.warn(&PEER_AS, ANY_AS);
+        reader.warn(&PEER_AS, ANY_AS_WARNING);
     }
 
     let password = password?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::node_names::near_miss;
 use super::reader::{Reader, Validated};
 use crate::settings::options::{FAILBACK_DELAY, MAX_FAILBACK_SECONDS, NODE_PRIORITY};
-use crate::settings::scalar::{decimal, listed, shortened};
+use crate::settings::scalar::{OFF, decimal, listed, shortened};
 use crate::settings::{Config, Priority};
 
 pub(super) fn parse_priority(reader: &mut Reader<'_>, node: &str) -> Validated<Priority> {
@@ -35,7 +35,9 @@ fn node_priority(reader: &mut Reader<'_>, node: &str) -> Validated<u8> {
     }
 
     for name in priorities.by_node.keys() {
-        if let Some(miss) = near_miss(reader, name, node, node, "separate the items with commas") {
+        // The names are compared with the election's node name, so the node has no other alias.
+        let alias = node;
+        if let Some(miss) = near_miss(reader, name, node, alias, "separate the items with commas") {
             reader.warn(&NODE_PRIORITY, miss);
         }
     }
@@ -62,6 +64,7 @@ fn parse_priorities(reader: &mut Reader<'_>) -> Validated<Priorities> {
             Some(name) => priorities.by_node.insert(name, number),
             None => priorities.other_nodes.replace(number),
         };
+        // Repeating the same priority is harmless.
         if let Some(earlier) = earlier
             && earlier != number
         {
@@ -88,7 +91,7 @@ fn parse_item(item: &str) -> Option<(Option<String>, u8)> {
 /// The fail-back delay. `None` if fail-back is off.
 fn parse_failback_delay(reader: &mut Reader<'_>) -> Validated<Option<Duration>> {
     let text = reader.required_text(&FAILBACK_DELAY)?;
-    if text == "off" {
+    if text == OFF {
         return Ok(None);
     }
 

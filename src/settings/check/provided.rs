@@ -140,7 +140,8 @@ pub(super) fn label_peers(reader: &mut Reader<'_>, provided: &Provided, vips: &[
     let mut peers = Vec::new();
     for ProvidedPeer { address, asn, password, multihop, source_ip, label } in &provided.peers {
         if let Some(ip) = source_ip {
-            if !check_source(reader, *ip, &format!("{label}: "), vips) {
+            let is_usable = check_source(reader, *ip, &format!("{label}: "), vips);
+            if !is_usable {
                 is_valid = false;
             }
             if ip.is_ipv4() != address.is_ipv4() {
@@ -161,7 +162,8 @@ pub(super) fn label_peers(reader: &mut Reader<'_>, provided: &Provided, vips: &[
     if is_valid { Ok(peers) } else { Err(Invalid) }
 }
 
-/// Validates a source address from the provider. `label` is "PEER: " or empty.
+/// Reports a source address from the provider if it is unusable, and returns whether it is usable. `label` is
+/// "PEER: " or empty.
 pub(super) fn check_source(reader: &mut Reader<'_>, ip: IpAddr, label: &str, vips: &[Vip]) -> bool {
     let Some(class) = invalid_source_class(ip, vips) else { return true };
     let Some(spec) = provider_option(reader) else { return true };

@@ -11,7 +11,7 @@ use crate::settings::options::{
     ON_DEMAND_ELECTION, SERVICE_SECURITY, SERVICE_UPDATES, SERVICES_ELECTION, SERVICES_INTERFACE, SERVICES_LEASE,
     SERVICES_NAMESPACE, SERVICES_POOL,
 };
-use crate::settings::scalar::{is_dns_label, is_dns_subdomain};
+use crate::settings::scalar::{OFF, is_dns_label, is_dns_subdomain};
 use crate::settings::services::{Class, Election, PoolName, ServicesConfig};
 use crate::settings::{HostFacts, LeaseConfig};
 
@@ -101,7 +101,7 @@ pub(super) fn lease_without_election(reader: &Reader<'_>, services: &ServicesCon
 /// The address of kube-proxy's health endpoint, or `None` if the check is off.
 pub(super) fn parse_kube_proxy_health(reader: &mut Reader<'_>) -> Validated<Option<SocketAddr>> {
     let text = reader.required_text(&KUBE_PROXY_HEALTH)?;
-    if text == "off" {
+    if text == OFF {
         return Ok(None);
     }
     if let Ok(address) = text.parse() {
@@ -116,6 +116,7 @@ pub(super) fn parse_kube_proxy_health(reader: &mut Reader<'_>) -> Validated<Opti
 fn select_election(reader: &mut Reader<'_>) -> Validated<Election> {
     let is_requested = reader.switch(&LEADER_ELECTION)?;
     let per_service = reader.switch(&SERVICES_ELECTION)?;
+    // MetalLB also chooses a node for each Service separately.
     if per_service || enabled::has_metallb(reader) {
         return Ok(Election::Each);
     }

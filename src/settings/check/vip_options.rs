@@ -9,7 +9,7 @@ use super::effects::Group;
 use super::reader::{Invalid, Reader, Validated};
 use super::selectors::{ItemsBySelector, Selector, parse_items, require_matches};
 use crate::base::vip::Vip;
-use crate::settings::items::Scope;
+use crate::settings::items::{Scope, WILDCARD};
 use crate::settings::option_keys::Setting;
 use crate::settings::options::VIP_OPTIONS;
 use crate::settings::{Attributes, PeerSettings};
@@ -23,6 +23,23 @@ pub(super) struct VipOptions {
     pub leases: BTreeMap<Vip, String>,
     /// The settings as they were specified, for warnings.
     pub groups: Vec<Group<'static>>,
+}
+
+impl VipOptions {
+    /// Applies the settings of one VIP in order.
+    fn apply(&mut self, vip: Vip, settings: &[&Setting]) {
+        let mut attributes = Attributes::default();
+        for setting in settings {
+            if let Setting::Lease(name) = setting {
+                self.leases.insert(vip, name.clone());
+            } else {
+                setting.apply_attribute(&mut attributes);
+            }
+        }
+        if attributes != Attributes::default() {
+            self.attributes.insert(vip, attributes);
+        }
+    }
 }
 
 /// Resolves the per-VIP options.
@@ -43,36 +60,22 @@ pub(super) fn parse_vip_options(reader: &mut Reader<'_>, vips: &Validated<Vec<Vi
         file_settings.entry(file_vip.vip).or_default().extend(settings);
     }
 
-    let mut attributes = BTreeMap::new();
-    let mut leases = BTreeMap::new();
-    for vip in vips {
+    let mut options = VipOptions { attributes: BTreeMap::new(), leases: BTreeMap::new(), groups: Vec::new() };
+    for &vip in vips {
         // Later settings take precedence: the file's, then those for all VIPs, then those for this VIP.
-        let from_file = file_settings.remove(vip).unwrap_or_default();
-        let selectors = [Selector::All, Selector::Host(*vip)];
-        let selected = selectors.iter().filter_map(|selector| items.get(selector));
-        let from_items = selected.flat_map(|item| item.settings.values());
-
-        let mut vip_attributes = Attributes::default();
-        for setting in from_file.into_iter().chain(from_items) {
-            match setting {
-                Setting::Lease(name) => {
-                    leases.insert(*vip, name.clone());
-                }
-                setting => {
-                    setting.apply_attribute(&mut vip_attributes);
-                }
+        let mut settings = file_settings.remove(&vip).unwrap_or_default();
+        for selector in [Selector::All, Selector::Host(vip)] {
+            if let Some(item) = items.get(&selector) {
+                settings.extend(item.settings.values());
             }
         }
-        if vip_attributes != Attributes::default() {
-            attributes.insert(*vip, vip_attributes);
-        }
+        options.apply(vip, &settings);
     }
 
-    let mut groups: Vec<Group<'_>> =
-        file_vips.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)).collect();
     let subject = reader.name(&VIP_OPTIONS);
-    groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
-    Ok(VipOptions { attributes, leases, groups })
+    options.groups.extend(file_vips.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)));
+    options.groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
+    Ok(options)
 }
 
 /// Returns the items if each one selects a configured VIP.
@@ -111,9 +114,9 @@ pub(super) fn check_community_size(
     Ok(())
 }
 
-/// Parses `*` or an address.
+/// Parses `*` or an address, which may have the prefix length of a host route, as in `--address`.
 fn parse_vip_selector(text: &str) -> Option<Selector<Vip>> {
-    if text == "*" {
+    if text == WILDCARD {
         return Some(Selector::All);
     }
     let bare = text.strip_suffix("/32").or(text.strip_suffix("/128")).unwrap_or(text);

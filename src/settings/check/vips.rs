@@ -33,18 +33,8 @@ pub(super) fn parse_control_plane_vips(reader: &mut Reader<'_>) -> ControlPlaneV
     let Ok((spec, text)) = address_option(reader) else { return ControlPlaneVips::INVALID };
 
     let (names, addresses): (Vec<&str>, Vec<&str>) = listed(text).partition(|entry| is_name(entry));
-    // The final dot turns off DNS search domains, but is not part of a DHCP host name.
-    let names = names.into_iter().map(|name| if by_dhcp { name.trim_end_matches('.') } else { name });
-    let names: Vec<String> = names.map(str::to_lowercase).collect();
-
-    let mut entries: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
-    let resolved = names.iter().filter_map(|name| reader.facts.names.get(name)).flatten();
-    for address in resolved.map(IpAddr::to_string) {
-        // A name may resolve to an address that is already listed.
-        if !entries.contains(&address) {
-            entries.push(address);
-        }
-    }
+    let names: Vec<String> = names.into_iter().map(|name| normalize_name(name, by_dhcp)).collect();
+    let entries = with_resolved_addresses(reader, &addresses, &names);
 
     let vips = if entries.is_empty() && names.is_empty() {
         reader.reject(spec, "is empty; set at least one IPv4 or IPv6 address")
@@ -53,6 +43,7 @@ pub(super) fn parse_control_plane_vips(reader: &mut Reader<'_>) -> ControlPlaneV
     };
 
     let name_option = if by_dhcp { &DDNS } else { &DNS_MODE };
+    // kube-vip's manifests set the default mode explicitly, which deserves no note.
     if names.is_empty() && !reader.is_default(name_option) && mode != Ok(DnsMode::First) {
         reader.note(name_option, "has no effect: no VIP is a host name");
     }
@@ -62,11 +53,30 @@ pub(super) fn parse_control_plane_vips(reader: &mut Reader<'_>) -> ControlPlaneV
     ControlPlaneVips { vips, names }
 }
 
+fn normalize_name(name: &str, by_dhcp: bool) -> String {
+    // The final dot turns off DNS search domains, but is not part of a DHCP host name.
+    let name = if by_dhcp { name.trim_end_matches('.') } else { name };
+    name.to_lowercase()
+}
+
+/// The listed `addresses`, followed by those to which the `names` have resolved so far.
+fn with_resolved_addresses(reader: &Reader<'_>, addresses: &[&str], names: &[String]) -> Vec<String> {
+    let mut entries: Vec<String> = addresses.iter().copied().map(str::to_owned).collect();
+    let resolved = names.iter().filter_map(|name| reader.facts.names.get(name)).flatten();
+    for address in resolved.map(IpAddr::to_string) {
+        // A name may resolve to an address that is already listed.
+        if !entries.contains(&address) {
+            entries.push(address);
+        }
+    }
+    entries
+}
+
 /// Which addresses of a host name to use. With DHCP, `first` means IPv4.
 fn select_dns_mode(reader: &mut Reader<'_>, by_dhcp: bool) -> Validated<DnsMode> {
-    let mut mode = read_mode(reader, &DNS_MODE);
+    let mut mode = parse_mode(reader, &DNS_MODE);
     if reader.text(&DHCP_MODE).is_some() {
-        let dhcp_mode = read_mode(reader, &DHCP_MODE);
+        let dhcp_mode = parse_mode(reader, &DHCP_MODE);
         if by_dhcp {
             mode = dhcp_mode;
         } else {
@@ -77,7 +87,7 @@ fn select_dns_mode(reader: &mut Reader<'_>, by_dhcp: bool) -> Validated<DnsMode>
     if by_dhcp && mode == Ok(DnsMode::First) { Ok(DnsMode::Ipv4) } else { mode }
 }
 
-fn read_mode(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<DnsMode> {
+fn parse_mode(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<DnsMode> {
     match reader.text(spec).unwrap_or_default().to_lowercase().as_str() {
         "first" => Ok(DnsMode::First),
         "ipv4" => Ok(DnsMode::Ipv4),
@@ -154,15 +164,13 @@ fn address_option<'a>(reader: &mut Reader<'a>) -> Validated<(&'static Spec, &'a 
         // A legacy variable or flag takes precedence over the file.
         (Some(address), Some(vip)) if is_from_file(reader, &ADDRESS) && !is_from_file(reader, &VIP) => {
             if address != vip {
-                let name = reader.name(&VIP);
-                reader.warn(&ADDRESS, format!("{} is ignored, because {name} is given too", quote_redacted(address)));
+                warn_overridden(reader, &ADDRESS, address, &VIP);
             }
             Ok((&VIP, vip))
         }
         (Some(address), Some(vip)) => {
             if address != vip {
-                let name = reader.name(&ADDRESS);
-                reader.warn(&VIP, format!("{} is ignored, because {name} is given too", quote_redacted(vip)));
+                warn_overridden(reader, &VIP, vip, &ADDRESS);
             }
             Ok((&ADDRESS, address))
         }
@@ -170,6 +178,12 @@ fn address_option<'a>(reader: &mut Reader<'a>) -> Validated<(&'static Spec, &'a 
         (None, Some(vip)) => Ok((&VIP, vip)),
         (None, None) => reader.reject(&ADDRESS, "no VIP is set; expected an IPv4 or IPv6 address"),
     }
+}
+
+/// Warns that `winner` takes precedence over the `value` of `loser`.
+fn warn_overridden(reader: &mut Reader<'_>, loser: &'static Spec, value: &str, winner: &'static Spec) {
+    let name = reader.name(winner);
+    reader.warn(loser, format!("{} is ignored, because {name} is given too", quote_redacted(value)));
 }
 
 fn is_from_file(reader: &Reader<'_>, spec: &'static Spec) -> bool {

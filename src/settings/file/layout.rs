@@ -2,7 +2,11 @@
 //!
 //! The other keys are declared in the option table, and appear in the section that their path names.
 
+use std::ops::RangeInclusive;
+
+use super::selection::{NODE_SELECTOR_KEY, NODES_KEY, OVERRIDES_KEY};
 use super::value_type::{Field, KeyGroup, Target, ValueType};
+use crate::settings::{bfd, option_keys as keys};
 
 /// The `apiVersion` of vipcast's format.
 const API_VERSION: &str = "vipcast.io/v1alpha1";
@@ -32,7 +36,11 @@ const fn required(field: Field) -> Field {
     Field { required: true, ..field }
 }
 
-const U32: ValueType = ValueType::number(0, u32::MAX as u64);
+const fn number_in(range: RangeInclusive<u64>) -> ValueType {
+    ValueType::number(*range.start(), *range.end())
+}
+
+const PORT: ValueType = ValueType::number(1, u16::MAX as u64);
 const FAMILIES: ValueType =
     ValueType::List { of: &ValueType::Keyword(&["ipv4", "ipv6"]), min_items: 1, accepts_scalar: true };
 
@@ -49,15 +57,15 @@ static HEADER: KeyGroup = KeyGroup::Listed(&[
 ]);
 
 static OVERRIDES: KeyGroup = KeyGroup::Listed(&[custom(
-    "overrides",
+    OVERRIDES_KEY,
     ValueType::Patches(&OVERRIDE),
     "per-node settings; matching entries are applied in order as JSON merge patches (RFC 7396): mappings are merged, \
      null deletes a key, and other values are replaced",
 )]);
 
 static NODE_SELECTION: KeyGroup = KeyGroup::Listed(&[
-    custom("nodes", ValueType::TEXTS, "names of the nodes that the override applies to"),
-    custom("nodeSelector", ValueType::Labels, "Node labels that must all match for the override to apply"),
+    custom(NODES_KEY, ValueType::TEXTS, "names of the nodes that the override applies to"),
+    custom(NODE_SELECTOR_KEY, ValueType::Labels, "Node labels that must all match for the override to apply"),
 ]);
 
 static VIPS: KeyGroup = KeyGroup::Listed(&[custom(
@@ -196,15 +204,15 @@ static PEERS: KeyGroup = KeyGroup::Listed(&[
 
 static VIP: KeyGroup = KeyGroup::Listed(&[
     required(custom("address", ValueType::Text, "IPv4 or IPv6 address")),
-    setting("peers", ValueType::TEXTS, "peers"),
-    setting("lease", ValueType::Text, "lease"),
+    setting("peers", ValueType::TEXTS, keys::PEERS),
+    setting("lease", ValueType::Text, keys::LEASE),
 ]);
 
 static ATTRIBUTES: KeyGroup = KeyGroup::Listed(&[
-    setting("communities", ValueType::TEXTS, "community"),
-    setting("med", U32, "med"),
-    setting("localPref", U32, "local-pref"),
-    setting("prepend", ValueType::number(0, 25), "prepend"),
+    setting("communities", ValueType::TEXTS, keys::COMMUNITY),
+    setting("med", number_in(keys::ANY_U32), keys::MED),
+    setting("localPref", number_in(keys::ANY_U32), keys::LOCAL_PREF),
+    setting("prepend", number_in(keys::PREPEND_COUNTS), keys::PREPEND),
 ]);
 
 static PEER_HOST: KeyGroup = KeyGroup::Listed(&[
@@ -218,28 +226,28 @@ static PEER: KeyGroup = KeyGroup::Listed(&[
         ValueType::AS_NUMBER,
         "the peer's AS number; the local AS selects iBGP; if unset, an unnumbered peer may be in any external AS",
     ),
-    custom("port", ValueType::number(1, 65535), "the peer's TCP port (default 179)"),
+    custom("port", PORT, "the peer's TCP port (default 179)"),
     custom("password", ValueType::Secret, "the TCP-MD5 password (RFC 2385), 1 to 80 bytes"),
-    setting("passwordFile", ValueType::Text, "password-file"),
+    setting("passwordFile", ValueType::Text, keys::PASSWORD_FILE),
     custom("multihop", ValueType::Switch, "allow a peer that is not directly connected"),
-    setting("ttlSecurity", ValueType::number(1, 254), "ttl-security"),
-    setting("connect", ValueType::Keyword(&["active", "passive", "both"]), "connect"),
-    setting("families", FAMILIES, "families"),
-    setting("requireFamilies", ValueType::Switch, "require-families"),
-    setting("extendedNextHop", ValueType::Switch, "extended-next-hop"),
-    setting("nextHop", ValueType::TEXTS, "next-hop"),
-    setting("description", ValueType::Text, "description"),
-    setting("shutdownText", ValueType::Text, "shutdown-text"),
-    setting("gracefulShutdownMilliseconds", ValueType::number(0, 60_000), "graceful-shutdown"),
+    setting("ttlSecurity", number_in(keys::TTL_SECURITY_HOPS), keys::TTL_SECURITY),
+    setting("connect", ValueType::Keyword(&["active", "passive", "both"]), keys::CONNECT),
+    setting("families", FAMILIES, keys::FAMILIES),
+    setting("requireFamilies", ValueType::Switch, keys::REQUIRE_FAMILIES),
+    setting("extendedNextHop", ValueType::Switch, keys::EXTENDED_NEXT_HOP),
+    setting("nextHop", ValueType::TEXTS, keys::NEXT_HOP),
+    setting("description", ValueType::Text, keys::DESCRIPTION),
+    setting("shutdownText", ValueType::Text, keys::SHUTDOWN_TEXT),
+    setting("gracefulShutdownMilliseconds", number_in(keys::GRACEFUL_SHUTDOWN_MILLIS), keys::GRACEFUL_SHUTDOWN),
     custom("bfd", ValueType::Keys(&[BFD]), "enables BFD (RFC 5880)"),
 ]);
 
 static BFD: KeyGroup = KeyGroup::Listed(&[
-    setting("enabled", ValueType::Switch, "bfd"),
-    setting("receiveMilliseconds", ValueType::number(10, 1000), "bfd-rx"),
-    setting("transmitMilliseconds", ValueType::number(10, 1000), "bfd-tx"),
-    setting("multiplier", ValueType::number(3, 255), "bfd-multiplier"),
-    setting("strict", ValueType::Switch, "bfd-strict"),
+    setting("enabled", ValueType::Switch, keys::BFD),
+    setting("receiveMilliseconds", number_in(bfd::INTERVALS), keys::BFD_RX),
+    setting("transmitMilliseconds", number_in(bfd::INTERVALS), keys::BFD_TX),
+    setting("multiplier", number_in(keys::BFD_MULTIPLIERS), keys::BFD_MULTIPLIER),
+    setting("strict", ValueType::Switch, keys::BFD_STRICT),
 ]);
 
 #[cfg(test)]

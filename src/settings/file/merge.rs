@@ -1,12 +1,12 @@
 //! Merges one tree over another, as per-node overrides and `peerDefaults` require.
 
+use super::selection::overrides;
 use super::tree::{Entry, Node, Value};
 
 /// Merges the overrides that apply over the document, in order.
 pub(super) fn apply_overrides(root: &Node, applies: impl Fn(usize, &Node) -> bool) -> Node {
-    let overrides = root.get("overrides").map(Node::items).unwrap_or_default();
     let mut merged = root.clone();
-    for (index, item) in overrides.iter().enumerate() {
+    for (index, item) in overrides(root).iter().enumerate() {
         if applies(index, item) {
             merged = merge(Some(merged), item);
         }

@@ -1,6 +1,7 @@
 //! The reference table of configuration file keys.
 
 use super::layout::ROOT;
+use super::selection::{NODE_SELECTOR_KEY, NODES_KEY};
 use super::value_type::{Field, Target, ValueType};
 
 /// The rows of the table in `docs/configuration.md`.
@@ -18,11 +19,12 @@ fn add_rows(value_type: &ValueType, prefix: &str, rows: &mut Vec<String>) {
         match field.value_type {
             // An override's other keys are already listed.
             ValueType::Patches(nested) => {
-                for field in nested.fields().filter(|field| matches!(field.key, "nodes" | "nodeSelector")) {
+                for field in nested.fields().filter(|field| matches!(field.key, NODES_KEY | NODE_SELECTOR_KEY)) {
                     rows.push(format_row(&format!("{key}[].{}", field.key), &field));
                 }
             }
             ValueType::List { of: nested, .. } => {
+                // Of the two forms of an item, only the mapping has keys.
                 let nested = if let ValueType::TextOr(mapping) = nested { mapping } else { nested };
                 add_rows(nested, &format!("{key}[]."), rows);
             }

@@ -7,7 +7,18 @@ use super::place::Source;
 use super::tree::{Entry, Node};
 use super::{FileOptions, Place};
 
+/// The key of the list of overrides.
+pub(super) const OVERRIDES_KEY: &str = "overrides";
+// The keys with which an override selects nodes.
+pub(super) const NODES_KEY: &str = "nodes";
+pub(super) const NODE_SELECTOR_KEY: &str = "nodeSelector";
+
 type Labels = BTreeMap<String, String>;
+
+/// The overrides of a document, in order.
+pub(super) fn overrides(root: &Node) -> &[Node] {
+    root.get(OVERRIDES_KEY).map(Node::items).unwrap_or_default()
+}
 
 /// A name in an override that does not select the node.
 #[derive(Clone)]
@@ -35,7 +46,7 @@ impl Selection<'_> {
     /// Records the names that do not match, and warns about labels that differ only in case.
     pub(super) fn record_misses(&self, patch: &Node, source: &Source, options: &mut FileOptions) {
         if !self.matches_name(patch) {
-            for name in patch.get("nodes").map(Node::one_or_more).unwrap_or_default() {
+            for name in patch.get(NODES_KEY).map(Node::one_or_more).unwrap_or_default() {
                 let Some(text) = name.text() else { continue };
                 let place = source.place(name);
                 options.unmatched_names.push(UnmatchedName {
@@ -57,7 +68,7 @@ impl Selection<'_> {
 
     /// Whether the override lists this node. True for an override without `nodes`.
     fn matches_name(&self, patch: &Node) -> bool {
-        let Some(list) = patch.get("nodes") else { return true };
+        let Some(list) = patch.get(NODES_KEY) else { return true };
         list.one_or_more().iter().filter_map(Node::text).any(|name| name.to_lowercase() == self.node)
     }
 
@@ -75,5 +86,5 @@ impl Selection<'_> {
 }
 
 fn required_labels(patch: &Node) -> &[Entry] {
-    patch.get("nodeSelector").map(Node::entries).unwrap_or_default()
+    patch.get(NODE_SELECTOR_KEY).map(Node::entries).unwrap_or_default()
 }

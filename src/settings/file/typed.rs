@@ -19,7 +19,7 @@ use crate::settings::options::{
     TABLE,
 };
 use crate::settings::peer::{BGP_PORT, asn};
-use crate::settings::scalar::{decimal, go_bool, is_interface_name};
+use crate::settings::scalar::{OFF, decimal, go_bool, is_interface_name};
 use crate::settings::{Hops, PeerHost, PeerSettings, password_rules};
 
 /// Converts a type-checked document, with its overrides applied, to option values.
@@ -40,7 +40,7 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
         && let Some(enabled) = health.get("enabled")
         && is_off(enabled)
     {
-        options.set(&HEALTH_ADDRESS, "off", file.place(enabled));
+        options.set(&HEALTH_ADDRESS, OFF, file.place(enabled));
     }
     if let Some(level) = root.get("log").and_then(|log| log.get("level")) {
         options.set(&LOG, log_level_number(text(level)), file.place(level));
@@ -135,6 +135,7 @@ fn convert_vips(vips: &Node, file: &Source, options: &mut FileOptions) {
 /// Converts an item of `vips`: an address, a host name, or a mapping with `address` and per-VIP settings.
 fn convert_vip(node: &Node, file: &Source, options: &mut FileOptions) {
     let address = node.get("address").unwrap_or(node);
+    // The addresses are joined by commas in the option's value.
     if text(address).contains(',') {
         options.error(&file.place(address), "contains a comma; expected one address per list item");
         return;
@@ -224,7 +225,8 @@ fn parse_peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<F
     let asn = parse_as_number(node, file, options);
     // Only an unnumbered peer may omit its AS.
     let lacks_as = matches!(host, Some(PeerHost::Address(_))) && node.get("as").is_none();
-    if lacks_as && options.errors.len() == earlier_errors {
+    let has_errors = options.errors.len() > earlier_errors;
+    if lacks_as && !has_errors {
         options.error(&file.place(node), "has no as; expected the peer's AS number, 1 to 4294967295");
     }
 

@@ -2,7 +2,7 @@
 
 use super::tree::{Entry, Node, Value};
 use crate::settings::options::{self, Kind, Row, Spec};
-use crate::settings::scalar::decimal;
+use crate::settings::scalar::{OFF, decimal};
 use crate::settings::typo::closest;
 
 /// Messages list the keys of a mapping up to this number.
@@ -136,7 +136,7 @@ impl ValueType {
     }
 
     pub(in crate::settings) const fn number_or_off(from: u64, to: u64) -> Self {
-        Self::NumberOr { from, to, keyword: "off" }
+        Self::NumberOr { from, to, keyword: OFF }
     }
 
     /// The fields of a `Keys` mapping. Empty for other types.

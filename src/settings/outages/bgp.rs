@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use super::detection::{Detection, node_detection, router_detection};
-use super::{Failure, HANDOVER_TIME, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, seconds};
+use super::{
+    Failure, HANDOVER_TIME, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, describe_takeover, seconds,
+};
 use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::{Config, LeaseConfig, PeerSettings};
 
@@ -16,17 +18,16 @@ const STANDBY_RECOVERY: &str = "routers switch to a standby route";
 
 /// Whether this peer prefers a new leader's route over a stale one, for every VIP.
 pub(super) fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
-    let attributes = || config.vip_attributes.values().chain([&peer.attributes]);
-    let has_fixed_med = attributes().any(|attributes| attributes.med.is_some());
-    let has_fixed_local_pref = attributes().any(|attributes| attributes.local_pref.is_some());
+    let configured: Vec<_> = config.vip_attributes.values().chain([&peer.attributes]).collect();
+    let has_fixed_med = configured.iter().any(|attributes| attributes.med.is_some());
+    let has_fixed_local_pref = configured.iter().any(|attributes| attributes.local_pref.is_some());
     // Unless it is configured, the MED improves with each leader.
     if !has_fixed_med {
         return true;
     }
 
     // iBGP also has an increasing LOCAL_PREF, but no prepending.
-    let is_ibgp = peer.asn == Some(config.bgp.local_as);
-    if is_ibgp { !has_fixed_local_pref } else { config.bgp.as_path_fence.is_some() }
+    if config.bgp.is_ibgp(peer) { !has_fixed_local_pref } else { config.bgp.as_path_fence.is_some() }
 }
 
 /// How a peer handles a stale route.
@@ -76,23 +77,25 @@ pub(super) fn without_election(config: &Config) -> Vec<OutageEstimate> {
 /// Routing-table mode: the node's BGP daemon keeps advertising a route whether or not vipcast is running.
 fn table_mode_outages() -> Vec<OutageEstimate> {
     let how = "its route stays, even if the backend fails, until vipcast restarts";
-    let row = |failure| OutageEstimate { failure, worst: Outage::Unbounded, how: how.to_owned() };
-    vec![row(Failure::Killed), row(Failure::Frozen)]
+    [Failure::Killed, Failure::Frozen].map(|failure| OutageEstimate::new(failure, Outage::Unbounded, how)).into()
 }
 
 /// BGP without an election: every node advertises, so an outage ends when the routers drop the stale route.
 fn anycast_outages(slowest: &Router) -> Vec<OutageEstimate> {
     let detected = format!("routers detect it by {} and use the other nodes", slowest.detection.by);
-    let at_once = "routers use the other nodes";
+    let switch_time = Outage::AtMost(ROUTER_SWITCH_TIME);
     let stale_time = slowest.stale_route_time();
-    let row = |failure, worst, how: &str| OutageEstimate { failure, worst, how: how.to_owned() };
     vec![
-        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH_TIME), "withdrawn while the address still answers"),
-        row(Failure::Killed, Outage::AtMost(ROUTER_SWITCH_TIME), &format!("its sessions close immediately; {at_once}")),
-        row(Failure::Frozen, stale_time, &detected),
-        row(Failure::CutOff, stale_time, &detected),
-        row(Failure::NoCarrier, stale_time, &detected),
-        row(Failure::UplinkSilent, stale_time, &detected),
+        OutageEstimate::new(Failure::Stopped, switch_time, "withdrawn while the address still answers"),
+        OutageEstimate::new(
+            Failure::Killed,
+            switch_time,
+            "its sessions close immediately; routers use the other nodes",
+        ),
+        OutageEstimate::new(Failure::Frozen, stale_time, &detected),
+        OutageEstimate::new(Failure::CutOff, stale_time, &detected),
+        OutageEstimate::new(Failure::NoCarrier, stale_time, &detected),
+        OutageEstimate::new(Failure::UplinkSilent, stale_time, &detected),
     ]
 }
 
@@ -109,18 +112,13 @@ struct ElectedBgp<'a> {
 impl ElectedBgp<'_> {
     fn outages(&self) -> Vec<OutageEstimate> {
         let expiry = Outage::AtMost(self.lease.duration + TAKEOVER_TIME);
-        let takeover = format!("another node takes the lease {} after its last renewal", seconds(self.lease.duration));
+        let takeover = describe_takeover(self.lease);
         let silent_uplink = self.local_detection.after.plus(SESSION_GRACE + HANDOVER_TIME);
         let handover = "the lease is handed to a node with a BGP session";
-        let stopped = OutageEstimate {
-            failure: Failure::Stopped,
-            worst: Outage::AtMost(ROUTER_SWITCH_TIME),
-            how: "make-before-break handover, if another vipcast node is healthy".to_owned(),
-        };
         let detected = format!("detected by {}, then {handover}", self.local_detection.by);
 
         vec![
-            stopped,
+            OutageEstimate::planned_handover(),
             self.estimate_killed(expiry, &takeover),
             self.estimate_stale_route(Failure::Frozen, expiry, &takeover),
             self.estimate_stale_route(Failure::CutOff, expiry, &takeover),
@@ -147,7 +145,7 @@ impl ElectedBgp<'_> {
 
     /// The estimate for a failure that leaves a stale route, at the slowest router.
     fn estimate_stale_route(&self, failure: Failure, worst: Outage, how: &str) -> OutageEstimate {
-        let takeover = OutageEstimate { failure, worst, how: how.to_owned() };
+        let takeover = OutageEstimate::new(failure, worst, how);
         let estimates = self.routers.iter().map(|router| self.estimate_at_router(router, &takeover));
         estimates.max_by_key(|estimate| estimate.worst).unwrap_or(takeover)
     }

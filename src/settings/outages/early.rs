@@ -4,7 +4,7 @@
 //! VIPs although it cannot renew its lease.
 
 use super::bgp::is_fenced;
-use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease, has_control_plane};
+use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease};
 use super::{outage_table, outages, seconds};
 use crate::settings::{Config, Election};
 
@@ -15,12 +15,14 @@ const TAKEOVER_INTERVALS: u32 = 5;
 pub(crate) fn describe_outages(config: &Config) -> String {
     let mut rows = outages(config);
     let has_routers = !config.bgp.peers.is_empty();
+    // Both mechanisms need an election.
     if governing_lease(config).is_none() || rows.is_empty() {
         return outage_table(&rows, has_routers);
     }
 
-    let holds_over = if has_control_plane(config) { config.preserves_vip } else { config.services_holdover };
+    let holds_over = if config.has_control_plane() { config.preserves_vip } else { config.services_holdover };
     for row in &mut rows {
+        // Only in ARP mode does the owner see its successor's announcement.
         if row.failure == Failure::ApiLost && holds_over && !config.has_routes() {
             let how = "it keeps the VIP until its successor announces it".to_owned();
             *row = OutageEstimate { worst: Outage::AtMost(ROUTER_SWITCH_TIME), how, ..*row };
@@ -86,7 +88,7 @@ fn has_early_takeover(config: &Config, failure: Failure) -> bool {
 /// What happens while no node can reach the lease store.
 fn store_outage_note(config: &Config) -> String {
     let mut outcomes = Vec::new();
-    if config.election.is_some() && has_control_plane(config) {
+    if config.election.is_some() && config.has_control_plane() {
         outcomes.push(format!("the control-plane VIP is {}", describe_holdover(config.preserves_vip)));
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Failure, HANDOVER_TIME, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, seconds};
+use super::{Failure, HANDOVER_TIME, Outage, OutageEstimate, TAKEOVER_TIME, describe_takeover, seconds};
 use crate::base::time::LATE;
 use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::LeaseConfig;
@@ -11,11 +11,11 @@ use crate::settings::LeaseConfig;
 /// load balancer, which fails with the process.
 pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstimate> {
     let valid_for = lease.entitlement(Duration::ZERO);
-    // vipcast unbinds the address before the kernel expires it.
+    // The grant ends one lead time early, and the announcer unbinds an expiring address as much earlier again.
     let unbind_after = valid_for.saturating_sub(WITHDRAW_LEAD * 2);
     // Address lifetimes are in whole seconds, and the kernel may expire them late.
     let lifetime = Duration::from_secs(valid_for.saturating_sub(LATE).as_secs());
-    let takeover = format!("another node takes the lease {} after its last renewal", seconds(lease.duration));
+    let takeover = describe_takeover(lease);
 
     // The process may die between a renewal and the refresh of the address lifetime.
     let min_remaining = lifetime.saturating_sub(lease.retry_period);
@@ -23,25 +23,24 @@ pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstim
     let after_address_expiry = Outage::AtMost(lease.duration.saturating_sub(min_remaining) + TAKEOVER_TIME);
     let after_lease_expiry = Outage::AtMost(lease.duration + TAKEOVER_TIME);
     let killed = if is_balanced {
-        row(Failure::Killed, after_lease_expiry, format!("its kernel refuses connections; {takeover}"))
+        OutageEstimate::new(Failure::Killed, after_lease_expiry, format!("its kernel refuses connections; {takeover}"))
     } else {
-        row(Failure::Killed, after_address_expiry, &kernel_answers)
+        OutageEstimate::new(Failure::Killed, after_address_expiry, &kernel_answers)
     };
 
     let after_unbinding = Outage::AtMost(lease.duration.saturating_sub(unbind_after) + TAKEOVER_TIME);
     let api_lost = format!("it releases the VIP {} after its last renewal; {takeover}", seconds(unbind_after));
-    let handover = "make-before-break handover, if another vipcast node is healthy";
     vec![
-        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH_TIME), handover),
+        OutageEstimate::planned_handover(),
         killed,
-        row(Failure::Frozen, after_address_expiry, kernel_answers),
-        row(Failure::CutOff, after_lease_expiry, takeover),
-        row(Failure::NoCarrier, Outage::AtMost(HANDOVER_TIME), "the lease is handed to a node with carrier"),
-        row(Failure::UplinkSilent, Outage::Unbounded, "undetected, because the link stays up"),
-        row(Failure::ApiLost, after_unbinding, api_lost),
+        OutageEstimate::new(Failure::Frozen, after_address_expiry, kernel_answers),
+        OutageEstimate::new(Failure::CutOff, after_lease_expiry, takeover),
+        OutageEstimate::new(
+            Failure::NoCarrier,
+            Outage::AtMost(HANDOVER_TIME),
+            "the lease is handed to a node with carrier",
+        ),
+        OutageEstimate::new(Failure::UplinkSilent, Outage::Unbounded, "undetected, because the link stays up"),
+        OutageEstimate::new(Failure::ApiLost, after_unbinding, api_lost),
     ]
-}
-
-fn row(failure: Failure, worst: Outage, how: impl Into<String>) -> OutageEstimate {
-    OutageEstimate { failure, worst, how: how.into() }
 }
