@@ -10,6 +10,7 @@ mod no_failover;
 mod racks;
 mod setups;
 mod shared;
+mod status;
 mod steady;
 mod takeover;
 mod upgrade;

@@ -1,6 +1,7 @@
 //! Scenarios 40: a node needs a healthy API server and a BGP session to advertise or be a candidate.
 
 mod anycast;
+pub(super) mod candidate_lease;
 mod claim;
 mod credentials;
 mod hardened;
@@ -9,6 +10,8 @@ mod proxy;
 mod start;
 
 use super::{Run, Scenario};
+use crate::parts::healthz::Healthz;
+use crate::parts::vipcast::VipcastSpec;
 
 /// The scenarios of this module.
 pub(super) const HEALTH: &[Scenario] = &[
@@ -31,7 +34,7 @@ pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-local-api",
         description: "no election: the local API server is killed, frozen and restored; checks reuse one connection",
-        run: Run::Cluster(anycast::own_api),
+        run: Run::Cluster(anycast::local_api_failure),
     },
     Scenario {
         name: "40-certificate",
@@ -64,17 +67,17 @@ pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-start",
         description: "the health check adds negligible start-up time",
-        run: Run::Cluster(start::to_route),
+        run: Run::Cluster(start::startup_delay),
     },
     Scenario {
         name: "40-unhealthy-leader",
         description: "the leader's API server dies: handover without loss, and no failback on recovery",
-        run: Run::Cluster(moves::own_api),
+        run: Run::Cluster(moves::local_api_failure),
     },
     Scenario {
         name: "40-uplink",
         description: "the leader's uplink loses carrier while the API is reachable: handover, and no failback",
-        run: Run::Cluster(moves::uplink),
+        run: Run::Cluster(moves::carrier_loss),
     },
     Scenario {
         name: "40-none-healthy",
@@ -92,3 +95,12 @@ pub(super) const HEALTH: &[Scenario] = &[
         run: Run::Cluster(moves::all_flap),
     },
 ];
+
+/// The flag with the URL of the health check, or `off`.
+const CHECK_ADDRESS: &str = "controlPlaneHealthCheckAddress";
+
+/// Makes a node check its mock health endpoint once per second.
+fn with_mock_check(spec: VipcastSpec) -> VipcastSpec {
+    let spec = spec.flag(CHECK_ADDRESS, Healthz::url());
+    spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
+}

@@ -20,12 +20,15 @@ use crate::site::PREFIX;
 const SESSION_LOSS_BOUND: Duration = Duration::from_secs(8);
 /// The bound for a handover after the leader's API server has died. A dwell time would exceed it.
 const API_LOSS_BOUND: Duration = Duration::from_secs(5);
+/// The minimum hold time in seconds, so that the blocked session fails soon.
+const SHORT_HOLD: u16 = 3;
 
 /// The first leader loses one of two sessions. Its successor then loses its API server.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let gobgpd =
-        cluster.site.router(RouterKind::Gobgpd, RouterConfig { hold: 3, ..RouterConfig::new(RouterKind::Gobgpd) })?;
+    let gobgpd = cluster
+        .site
+        .router(RouterKind::Gobgpd, RouterConfig { hold: SHORT_HOLD, ..RouterConfig::new(RouterKind::Gobgpd) })?;
     let specs = (1..=3).map(|number| cluster.spec(number, &[&bird, &gobgpd])).collect::<Result<Vec<_>>>()?;
     cluster.wait_all_servers_listed()?;
     let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;

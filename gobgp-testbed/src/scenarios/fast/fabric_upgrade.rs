@@ -16,6 +16,9 @@ use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::{clock, paths};
 
+/// The value of `--bgpASPathFence`: each successor's path is this many ASes shorter.
+const FENCE_STEP: u8 = 3;
+
 /// Whether the operator has enabled the AS-path fence.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Fence {
@@ -39,7 +42,7 @@ impl Fence {
     fn configure(self, spec: VipcastSpec, program: &Path) -> VipcastSpec {
         let spec = setups::with_elected_services(spec).program(program.to_owned());
         match self {
-            Self::Enabled => spec.flag("bgpASPathFence", 3),
+            Self::Enabled => spec.flag("bgpASPathFence", FENCE_STEP),
             Self::Default => spec,
         }
     }

@@ -5,14 +5,12 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 
 use super::client::Client;
+use super::status::expect_sessions_established;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
-use crate::host::Host;
-use crate::json::Lookup as _;
 use crate::nodes::{Fault, Nodes};
 use crate::parts::tcp_traffic::serve;
 use crate::parts::vipcast::VipcastSpec;
@@ -30,6 +28,9 @@ const FAULT_DURATION: Duration = Duration::from_millis(1500);
 const OBSERVATION: Duration = Duration::from_millis(1500);
 /// A handover overlaps by 30 ms. The rest is for a busy machine.
 pub(super) const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(300);
+
+/// How many successors an owner names if it has enough healthy candidates.
+pub(super) const SUCCESSOR_COUNT: usize = 2;
 
 /// vipcast and a TCP server on each node.
 pub(super) struct FailoverFixture {
@@ -58,7 +59,7 @@ impl FailoverFixture {
             }
 
             let owner = client.owner()?;
-            heartbeats::wait_ready(self.nodes.vipcast(owner)?, self.role, 2, Duration::ZERO)?;
+            heartbeats::wait_ready(self.nodes.vipcast(owner)?, self.role, SUCCESSOR_COUNT, Duration::ZERO)?;
             for node in &site.lab.nodes {
                 Control::of(node).expect_ready()?;
                 if client.is_routed() {
@@ -74,9 +75,9 @@ impl FailoverFixture {
         let old = self.wait_ready(site, client)?;
         let mode = if client.is_routed() { "BGP" } else { "ARP" };
         let label = format!("{mode}, n{old} {fault}");
-        // The fault causes an early takeover.
         let marks = LogMarks::capture(&self.nodes);
 
+        // The fault causes an early takeover.
         let from = clock::now();
         self.nodes.inject(site, old, fault)?;
         let takeover = client.wait_takeover(old, from)?;
@@ -98,6 +99,7 @@ impl FailoverFixture {
         }
         sleep(OBSERVATION);
 
+        // Wait for a new reply, so that the checks cover the whole observation.
         client.owner()?;
         client.expect_none_from(&label, old, takeover.at)?;
 
@@ -111,6 +113,7 @@ impl FailoverFixture {
         Ok(())
     }
 
+    /// Waits until `node` logs the event `name` after its mark.
     fn wait_event(&self, node: u8, marks: &LogMarks, name: &'static str) -> Result<()> {
         self.nodes.vipcast(node)?.wait_log_since(marks.of(node)?, &event(name), TIMEOUT)?;
         Ok(())
@@ -158,28 +161,4 @@ pub(super) fn expect_no_transition(cluster: &Cluster, label: &str, before: u64) 
     let lease = cluster.lease()?.context("there is no Lease")?;
     ensure!(lease.transitions() == before, "{label}: the Lease changed hands: {:#}", lease.0);
     Ok(())
-}
-
-fn expect_sessions_established(node: &Host) -> Result<()> {
-    let peers = status(node, "/peers")?;
-    let sessions = peers.as_array().with_context(|| format!("{} reports no list of peers: {peers}", node.name()))?;
-    let are_up = sessions.iter().all(|peer| peer.text_at("/state") == "Established");
-    ensure!(are_up, "{} has a session that is down: {peers}", node.name());
-    Ok(())
-}
-
-/// A part of a node's `vipcast status --json`.
-pub(super) fn status(node: &Host, pointer: &str) -> Result<Value> {
-    let document: Value = serde_json::from_str(&Control::of(node).run(&["status", "--json"])?.out)?;
-    document.pointer(pointer).cloned().with_context(|| format!("no {pointer} in {document:#}"))
-}
-
-/// Waits until a field of the `failover` object in a node's status has this value.
-pub(super) fn wait_failover(node: &Host, key: &str, expected: impl Into<Value>) -> Result<Value> {
-    let expected = expected.into();
-    wait::until(&format!("failover.{key} on {} to be {expected}", node.name()), TIMEOUT, || {
-        let failover = status(node, "/failover")?;
-        ensure!(failover.get(key) == Some(&expected), "{failover}");
-        Ok(failover)
-    })
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::client::{Client, LanHost, MAX_GAP};
-use super::fixture::{FailoverFixture, MAX_HANDOVER_OVERLAP, wait_failover};
+use super::fixture::{FailoverFixture, MAX_HANDOVER_OVERLAP};
 use super::setups::{self, OTHER_VIP};
+use super::status::wait_failover;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -17,6 +18,7 @@ use crate::outcome::SetupFailed;
 use crate::parts::prometheus::wait_alert;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::STATUS_PORT;
 
 /// How long an address is watched after the API returns: a lease duration, in which a stale record could expire.
 const OBSERVATION: Duration = Duration::from_secs(5);
@@ -26,6 +28,11 @@ const TAKEOVER_BOUND: Duration = Duration::from_secs(4);
 const FLAP: Duration = Duration::from_millis(100);
 /// The kernel reports a restored carrier up to 1 s late.
 const CARRIER_DELAY: Duration = Duration::from_millis(1500);
+/// How long etcd is frozen in each mode. Both outlast the lease of 5 s more than twice.
+const ARP_OUTAGE: Duration = Duration::from_secs(20);
+const BGP_OUTAGE: Duration = Duration::from_secs(12);
+/// A freeze that ends before the renew deadline of [`setups::with_long_lease`].
+const SHORT_OUTAGE: Duration = Duration::from_secs(7);
 
 /// Freezes etcd and waits until `owner` is in holdover. Returns when the freeze began.
 fn begin_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8) -> Result<Duration> {
@@ -61,10 +68,10 @@ pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
     let control_plane = control_plane_client.connect()?;
 
     let from = begin_outage(cluster, &fixture, owner)?;
-    end_outage(cluster, &fixture, owner, from + Duration::from_secs(20))?;
+    end_outage(cluster, &fixture, owner, from + ARP_OUTAGE)?;
     cluster.wait_holder(&format!("n{}", control_plane.owner), TIMEOUT)?;
-    service.expect_undisturbed("Service, etcd frozen for 20 s", MAX_GAP)?;
-    control_plane.expect_undisturbed("control plane, etcd frozen for 20 s", MAX_GAP)?;
+    service.expect_undisturbed(&format!("Service, etcd frozen for {ARP_OUTAGE:?}"), MAX_GAP)?;
+    control_plane.expect_undisturbed(&format!("control plane, etcd frozen for {ARP_OUTAGE:?}"), MAX_GAP)?;
     expect_takeover_during_outage(cluster, &mut fixture, &client)
 }
 
@@ -126,9 +133,9 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     // By BGP, the control-plane VIP has no holdover.
     bird.wait_gone(&control_plane, None, TIMEOUT)?;
     let scraped_nodes = [cluster.site.node(owner)?.clone()];
-    wait_alert(&scraped_nodes, "VipcastHoldover", "instance", &[&format!("n{owner}:2112")], TIMEOUT)?;
-    end_outage(cluster, &fixture, owner, from + Duration::from_secs(12))?;
-    service.expect_undisturbed("Service, etcd frozen for 12 s", MAX_GAP)
+    wait_alert(&scraped_nodes, "VipcastHoldover", "instance", &[&format!("n{owner}:{STATUS_PORT}")], TIMEOUT)?;
+    end_outage(cluster, &fixture, owner, from + BGP_OUTAGE)?;
+    service.expect_undisturbed(&format!("Service, etcd frozen for {BGP_OUTAGE:?}"), MAX_GAP)
 }
 
 /// Nothing moves, although every health check fails during the freeze and the leader's may recover last.
@@ -138,9 +145,9 @@ fn expect_short_outage_ignored(cluster: &mut Cluster) -> Result<()> {
     let connection = client.connect()?;
 
     cluster.etcd.freeze()?;
-    sleep(Duration::from_secs(7));
+    sleep(SHORT_OUTAGE);
     cluster.etcd.thaw()?;
     sleep(OBSERVATION);
     fixture.wait_ready(&cluster.site, &client)?;
-    connection.expect_undisturbed("lease 15/10/2, etcd frozen for 7 s", MAX_GAP)
+    connection.expect_undisturbed(&format!("lease 15/10/2, etcd frozen for {SHORT_OUTAGE:?}"), MAX_GAP)
 }

@@ -36,6 +36,7 @@ const HOLD_TIME: u16 = 30;
 enum Exit {
     /// SIGTERM: it sends a Cease and removes its kernel routes.
     Stopped,
+    /// SIGKILL: its kernel closes the connections and keeps the routes.
     Killed,
 }
 
@@ -45,6 +46,7 @@ struct Restart {
     downtime: Duration,
 }
 
+/// Each kind of exit, with and without a time in which the nodes find no router.
 const RESTARTS: [Restart; 4] = [
     Restart { exit: Exit::Stopped, downtime: Duration::ZERO },
     Restart { exit: Exit::Killed, downtime: Duration::ZERO },
@@ -84,6 +86,7 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
         control_plane.outage(&label, from)?;
         expect_no_transition(cluster, &label, transitions)?;
         for (client, owner) in clients.iter().zip(&owners) {
+            // Wait for a new reply, so that the check covers the whole restart.
             client.owner()?;
             client.expect_only(&label, *owner, from)?;
         }
@@ -121,6 +124,7 @@ impl Disruption {
     }
 }
 
+/// The pause comes three times, so that it meets the leader at different points between two renewals.
 const DISRUPTIONS: [Disruption; 6] = [
     Disruption::LeaderPause,
     Disruption::LeaderPause,
@@ -154,6 +158,7 @@ pub(super) fn short_disruptions(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Cuts all nodes off these networks for [`BLACKOUT`].
 fn cut_nodes(cluster: &Cluster, nets: &[Net]) -> Result<()> {
     let lab = &cluster.site.lab;
     lab.cut_all(&lab.nodes, nets)?;

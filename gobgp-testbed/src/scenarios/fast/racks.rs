@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
-use super::fixture::{FailoverFixture, status, wait_failover};
+use super::fixture::FailoverFixture;
+use super::status::{status, wait_failover};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::{Attachment, Fabric, HostRouter, Layout, Leaf, Links, NodeAs};
@@ -26,6 +27,8 @@ const MAX_UPLINK_LOSS_OUTAGE: Duration = Duration::from_secs(5);
 const OBSERVATION: Duration = Duration::from_secs(1);
 /// How long the nodes run with one leaf before the leader fails.
 const DEGRADED_PERIOD: Duration = Duration::from_secs(4);
+/// The leader needs a renewal or two to name the nodes that joined last as its successors.
+const SUCCESSOR_UPDATE_TIME: Duration = Duration::from_secs(2);
 
 /// A control-plane VIP on a fabric.
 pub(super) struct Racks {
@@ -44,18 +47,14 @@ impl Racks {
     ) -> Result<Self> {
         cluster.wait_all_servers_listed()?;
         let fabric = Fabric::start(&mut cluster.site, layout)?;
-        let spec = |cluster: &Cluster, node: u8| -> Result<VipcastSpec> {
-            let base = cluster.spec(node, &[])?;
-            Ok(configure(fabric.peered(base, node)))
-        };
-        let first = spec(cluster, 1)?;
-
+        let first = configure(fabric.peered(cluster.spec(1, &[])?, 1));
         let mut fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, [first])?;
         let client = Client::routed(&cluster.site)?;
         client.owner().context("the first node's route does not work")?;
 
+        // The other nodes join only now, so that none of them can win the first election.
         for node in layout.nodes().skip(1) {
-            let spec = spec(cluster, node)?;
+            let spec = configure(fabric.peered(cluster.spec(node, &[])?, node));
             fixture.nodes.start(&mut cluster.site, node, spec)?;
         }
         Ok(Self { fixture, client, fabric })
@@ -179,8 +178,7 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
     let leader = racks.wait_ready(cluster)?;
     ensure!(leader == 1, "the VIP moved to n{leader} while the other nodes joined");
 
-    // The leader needs a renewal or two to name the nodes that joined last.
-    sleep(Duration::from_secs(2));
+    sleep(SUCCESSOR_UPDATE_TIME);
     racks.wait_ready(cluster)?;
 
     let label = "the rack of n1 and n2 loses power";
@@ -197,23 +195,26 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
     let racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
     let lab = &cluster.site.lab;
-    let leaf_of = |node| Leaf::first(racks.fabric.layout.rack_of(node));
+    let layout = &racks.fabric.layout;
 
+    // An uplink loses carrier.
     let leader = racks.wait_ready(cluster)?;
+    let leaf = Leaf::first(layout.rack_of(leader));
     let label = format!("the uplink of n{leader}'s leaf loses carrier");
-    let successor = racks
-        .fail_over(&label, leader, MAX_UPLINK_LOSS_OUTAGE, || Fabric::drop_uplink_carrier(lab, leaf_of(leader)))?;
+    let successor =
+        racks.fail_over(&label, leader, MAX_UPLINK_LOSS_OUTAGE, || Fabric::drop_uplink_carrier(lab, leaf))?;
 
+    // There is no failback when it returns.
     let healed = clock::now();
-    Fabric::restore_uplink_carrier(lab, leaf_of(leader))?;
+    Fabric::restore_uplink_carrier(lab, leaf)?;
     racks.fabric.wait_uplinks()?;
     racks.wait_ready(cluster)?;
     racks.client.expect_only("the uplink returns", successor, healed)?;
 
+    // An uplink keeps its carrier, so its leaf does not notice the failure.
+    let leaf = Leaf::first(layout.rack_of(successor));
     let label = format!("the uplink of n{successor}'s leaf drops all frames");
-    racks
-        .fail_over(&label, successor, MAX_UPLINK_LOSS_OUTAGE, || Fabric::cut_uplinks(lab, &[leaf_of(successor)]))
-        .map(drop)
+    racks.fail_over(&label, successor, MAX_UPLINK_LOSS_OUTAGE, || Fabric::cut_uplinks(lab, &[leaf])).map(drop)
 }
 
 /// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. The

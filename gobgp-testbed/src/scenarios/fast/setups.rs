@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use anyhow::Result;
 
 use super::client::{Client, LanHost};
-use super::fixture::FailoverFixture;
+use super::fixture::{FailoverFixture, SUCCESSOR_COUNT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
@@ -40,8 +40,9 @@ fn start(
     FailoverFixture::start(&mut cluster.site, role, specs)
 }
 
-fn create_service(cluster: &Cluster, address: IpAddr) -> Result<()> {
-    Service::at(&cluster.api(1)?, "web", &address.to_string())?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])
+/// Creates a Service at this address, with one endpoint.
+fn create_service(cluster: &Cluster, name: &str, address: IpAddr) -> Result<()> {
+    Service::at(&cluster.api(1)?, name, &address.to_string())?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])
 }
 
 /// A client of the control-plane VIP in ARP mode.
@@ -71,7 +72,7 @@ pub(super) fn arp(cluster: &mut Cluster) -> Result<(FailoverFixture, Client)> {
 /// A Service and a control-plane VIP in ARP mode. The client is the Service's.
 pub(super) fn arp_service(cluster: &mut Cluster, configure: Configure) -> Result<(FailoverFixture, Client)> {
     let address = Net::Data.v4(SERVICE_HOST);
-    create_service(cluster, address.into())?;
+    create_service(cluster, "web", address.into())?;
     let client = Client::on_lan(&mut cluster.site, LanHost::FIRST, address)?;
     let fixture = start(cluster, Role::ServiceOwner, |cluster, number| {
         let spec = cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip()).switch("services");
@@ -82,7 +83,7 @@ pub(super) fn arp_service(cluster: &mut Cluster, configure: Configure) -> Result
 
 /// An elected Service and a control-plane VIP, advertised to this router. The client is the Service's.
 pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(FailoverFixture, Client)> {
-    create_service(cluster, VIP.into())?;
+    create_service(cluster, "web", VIP.into())?;
     let fixture = start(cluster, Role::ServiceOwner, |cluster, number| {
         let spec = cluster.spec(number, &[bird])?.flag("address", OTHER_VIP);
         Ok(with_elected_services(spec))
@@ -109,14 +110,13 @@ pub(super) fn elected_services(cluster: &Cluster, fixture: &FailoverFixture) -> 
 
     let mut clients = Vec::new();
     for (address, number) in SERVICE_ADDRESSES.into_iter().zip(1..) {
-        let service = Service::at(&cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
-        service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
+        create_service(cluster, &format!("web-{number}"), address.into())?;
         clients.push(Client::routed_to(&cluster.site, address.into())?);
     }
 
     for client in &clients {
         let owner = client.owner()?;
-        heartbeats::wait_ready(fixture.nodes.vipcast(owner)?, Role::ServiceOwner, 2, TIMEOUT)?;
+        heartbeats::wait_ready(fixture.nodes.vipcast(owner)?, Role::ServiceOwner, SUCCESSOR_COUNT, TIMEOUT)?;
     }
     Ok(clients)
 }

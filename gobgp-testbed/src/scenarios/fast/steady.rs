@@ -2,6 +2,7 @@
 
 use std::io::Read as _;
 use std::net::UdpSocket;
+use std::ops::Range;
 use std::path::Path;
 use std::thread::{available_parallelism, sleep};
 use std::time::Duration;
@@ -10,18 +11,20 @@ use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::client::{Client, LanHost, MAX_GAP};
-use super::fixture::{EARLY_TAKEOVER_BOUND, FailoverFixture, expect_no_transition, wait_failover};
+use super::fixture::{EARLY_TAKEOVER_BOUND, FailoverFixture, expect_no_transition};
 use super::setups;
+use super::status::wait_failover;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::PORT;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::{Cut, Net, next_node, node_address};
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
 use crate::parts::prometheus::wait_alert;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::NetworkChange;
+use crate::scenarios::expect::{NetworkChange, STATUS_PORT};
 use crate::site::Site;
 use crate::wait;
 
@@ -31,6 +34,11 @@ const FAULT_DURATION: Duration = Duration::from_secs(2);
 const LOSS_PERCENT: u8 = 5;
 /// A process takes the first free heartbeat port from [`PORT`] to this one.
 const LAST_PORT: u16 = PORT + 7;
+/// The pause between foreign datagrams, so that they arrive one at a time.
+const DATAGRAM_INTERVAL: Duration = Duration::from_millis(1);
+/// The length of a UDP header, and the position of its destination port.
+const UDP_HEADER_LENGTH: usize = 8;
+const UDP_DESTINATION_PORT: Range<usize> = 2..4;
 
 /// Injects a fault, given the leader, and returns when it is over.
 type Inject = fn(&mut Site, &FailoverFixture, u8) -> Result<()>;
@@ -100,7 +108,7 @@ fn send_foreign_datagrams(site: &mut Site, _: &FailoverFixture, leader: u8) -> R
         for number in 1..=3 {
             socket.send_to(datagram, (node_address(number), PORT))?;
         }
-        sleep(Duration::from_millis(1));
+        sleep(DATAGRAM_INTERVAL);
     }
     sleep(FAULT_DURATION / 2);
     Ok(())
@@ -134,10 +142,8 @@ fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
         // A raw socket includes the IP header. Its IHL field gives its length in 32-bit words.
         let ip_header_length = usize::from(packet[0] & 0x0f) * 4;
         let udp = packet.get(ip_header_length..length).context("a short packet")?;
-
-        // The UDP header has 8 bytes, and the destination port is its second field.
-        ensure!(udp.get(2..4) == Some(&PORT.to_be_bytes()[..]), "a datagram to another port");
-        Ok(udp.get(8..).context("a short datagram")?.to_vec())
+        ensure!(udp.get(UDP_DESTINATION_PORT) == Some(&PORT.to_be_bytes()[..]), "a datagram to another port");
+        Ok(udp.get(UDP_HEADER_LENGTH..).context("a short datagram")?.to_vec())
     })
 }
 
@@ -168,7 +174,13 @@ fn block_heartbeats(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> R
     let _rules = site.lab.nodes.iter().map(|node| NetworkChange::table(node, &chain)).collect::<Result<Vec<_>>>()?;
     sleep(FAULT_DURATION);
     vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), TIMEOUT)?;
-    wait_alert(&site.lab.nodes, "VipcastFailoverDegraded", "instance", &[&format!("n{leader}:2112")], TIMEOUT)?;
+    wait_alert(
+        &site.lab.nodes,
+        "VipcastFailoverDegraded",
+        "instance",
+        &[&format!("n{leader}:{STATUS_PORT}")],
+        TIMEOUT,
+    )?;
     expect_lease_timer(site.node(leader)?)
 }
 
@@ -183,7 +195,7 @@ fn kill_followers(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Res
 /// Checks that the leader's status reports the fallback to the lease timer, with a reason.
 fn expect_lease_timer(leader: &Host) -> Result<()> {
     let failover = wait_failover(leader, "mode", "lease_timer")?;
-    let reason = failover.get("reason").and_then(|reason| reason.as_str()).unwrap_or_default();
+    let reason = failover.text_at("/reason");
     ensure!(!reason.is_empty(), "the status gives no reason: {failover}");
     println!("    lease timer: {reason}");
     Ok(())

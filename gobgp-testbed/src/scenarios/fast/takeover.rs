@@ -4,8 +4,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::client::{Client, LanHost};
-use super::fixture::{FailoverFixture, wait_failover};
+use super::fixture::{FailoverFixture, SUCCESSOR_COUNT};
 use super::setups;
+use super::status::wait_failover;
 use crate::cluster::Cluster;
 use crate::heartbeats::Role;
 use crate::host::Host;
@@ -18,10 +19,12 @@ use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 
+/// The host number of `ops` on the management network, where etcd runs.
+const OPS_HOST: u8 = 2;
 const SILENT_LINK: Fault = Fault::SilentLink(Cut::Both);
 
 /// Runs one failover for each fault, then stops the nodes and the client.
-fn fail_over(site: &mut Site, mut fixture: FailoverFixture, client: Client, faults: &[Fault]) -> Result<()> {
+fn run_failovers(site: &mut Site, mut fixture: FailoverFixture, client: Client, faults: &[Fault]) -> Result<()> {
     faults.iter().try_for_each(|fault| fixture.fail_over(site, &client, *fault))
 }
 
@@ -31,14 +34,19 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     let leader = fixture.wait_ready(&cluster.site, &client)?;
     expect_heartbeat_status(cluster.site.node(leader)?)?;
 
-    fail_over(&mut cluster.site, fixture, client, &[Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss])
+    run_failovers(
+        &mut cluster.site,
+        fixture,
+        client,
+        &[Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss],
+    )
 }
 
 /// Checks the status of a leader whose heartbeats work.
 fn expect_heartbeat_status(leader: &Host) -> Result<()> {
     let failover = wait_failover(leader, "mode", "heartbeat")?;
     let successors = failover.get("successors").and_then(Value::as_array);
-    ensure!(successors.map(Vec::len) == Some(2), "the leader does not report two successors: {failover}");
+    ensure!(successors.map(Vec::len) == Some(SUCCESSOR_COUNT), "the leader lacks a successor: {failover}");
     for key in ["fenced", "holdover"] {
         ensure!(failover.get(key) == Some(&Value::Bool(false)), "{key} is not false: {failover}");
     }
@@ -48,18 +56,23 @@ fn expect_heartbeat_status(leader: &Host) -> Result<()> {
 /// The control-plane VIP in ARP mode.
 pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
     let (fixture, client) = setups::arp(cluster)?;
-    fail_over(&mut cluster.site, fixture, client, &[Fault::AddressLost, SILENT_LINK, Fault::CutOff, Fault::PowerLoss])
+    run_failovers(
+        &mut cluster.site,
+        fixture,
+        client,
+        &[Fault::AddressLost, SILENT_LINK, Fault::CutOff, Fault::PowerLoss],
+    )
 }
 
 /// An elected Service, in both modes.
 pub(super) fn services(cluster: &mut Cluster) -> Result<()> {
     let (fixture, client) = setups::arp_service(cluster, |spec| spec)?;
-    fail_over(&mut cluster.site, fixture, client, &[SILENT_LINK, Fault::PowerLoss])?;
+    run_failovers(&mut cluster.site, fixture, client, &[SILENT_LINK, Fault::PowerLoss])?;
 
     cluster.reset().context(SetupFailed)?;
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
-    fail_over(&mut cluster.site, fixture, client, &[Fault::Killed])
+    run_failovers(&mut cluster.site, fixture, client, &[Fault::Killed])
 }
 
 /// The elections that need no Kubernetes.
@@ -76,12 +89,12 @@ fn member_election_by_arp(site: &mut Site) -> Result<()> {
         spec.flag("address", lan::vip()).member_election(number)
     });
     let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
-    fail_over(site, fixture, client, &[Fault::CutOff])
+    run_failovers(site, fixture, client, &[Fault::CutOff])
 }
 
 /// The sessions use IPv6, and heartbeats use the sessions' local addresses.
 fn etcd_election_by_bgp(site: &mut Site) -> Result<()> {
-    let etcd = Etcd::start(vec![(site.lab.ops.clone(), Net::Management.v4(2))])?;
+    let etcd = Etcd::start(vec![(site.lab.ops.clone(), Net::Management.v4(OPS_HOST))])?;
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
 
     let neighbors = (1..=3).map(|number| Neighbor::new(node_address6(number))).collect();
@@ -92,6 +105,6 @@ fn etcd_election_by_bgp(site: &mut Site) -> Result<()> {
     });
     let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
     let client = Client::routed(site)?;
-    fail_over(site, fixture, client, &[Fault::CutOff])?;
+    run_failovers(site, fixture, client, &[Fault::CutOff])?;
     etcd.remove()
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::client::{Client, MAX_GAP};
 use super::fixture::expect_no_transition;
@@ -14,9 +14,9 @@ use crate::events::event;
 use crate::lab::{Cut, VIP, VIP6, next_node, node_address};
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::skip;
-use crate::parts::api::LEASES;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::health::candidate_lease::{Health, expect_health};
 use crate::{clock, paths, wait};
 
 /// Four times the delay of an early takeover, and shorter than the lease.
@@ -51,6 +51,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     rollout.replace(second_follower, Release::Current)?;
     client.expect_outage_below("upgrade of the followers", from, MAX_GAP)?;
     rollout.expect_not_preempted(leader)?;
+    // Wait for replies to resume, so that the link failure does not count as an outage of the next step.
     client.owner()?;
 
     let from = clock::now();
@@ -113,11 +114,7 @@ impl Rollout<'_> {
 /// Waits until a node is a healthy candidate, and the others have had time to notice.
 pub(super) fn wait_candidate(cluster: &Cluster, number: u8) -> Result<()> {
     let condition = format!("n{number} to be a healthy candidate");
-    wait::until(&condition, TIMEOUT, || wait::holds(&condition, NOTICE_TIME, || expect_healthy(cluster, number)))
-}
-
-fn expect_healthy(cluster: &Cluster, number: u8) -> Result<()> {
-    let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
-    ensure!(lease.is_some_and(|lease| lease.annotation("vipcast.io/fitness") == Some("fit")), "not healthy yet");
-    Ok(())
+    wait::until(&condition, TIMEOUT, || {
+        wait::holds(&condition, NOTICE_TIME, || expect_health(&cluster.api(1)?, number, Health::Healthy).map(drop))
+    })
 }

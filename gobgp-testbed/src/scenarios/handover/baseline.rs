@@ -1,6 +1,5 @@
 //! Baseline without vipcast: gobgpd moves the route between two nodes that both keep the VIPs bound.
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::thread::sleep;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::fixture::wait_best;
-use super::traffic::{Impact, Traffic};
+use super::traffic::{Impact, IpFamily, Traffic};
 use crate::clock;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_host_number};
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
@@ -34,14 +33,19 @@ pub(super) enum Scheduling {
 /// Each router receives a better route, and the withdrawal of the old one half a second later.
 pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
     for kind in [RouterKind::Bird, RouterKind::Frr] {
-        let impacts = replace(site, kind, ROUNDS, Scheduling::Normal)?;
+        let impacts = move_routes(site, kind, ROUNDS, Scheduling::Normal)?;
         print_impacts(kind, &impacts);
     }
     Ok(())
 }
 
 /// Moves the routes `rounds` times on one router.
-pub(super) fn replace(site: &mut Site, kind: RouterKind, rounds: u32, scheduling: Scheduling) -> Result<Vec<Impact>> {
+pub(super) fn move_routes(
+    site: &mut Site,
+    kind: RouterKind,
+    rounds: u32,
+    scheduling: Scheduling,
+) -> Result<Vec<Impact>> {
     let router = site.router(kind, RouterConfig::new(kind))?;
     let speakers = [start_speaker(site, kind, 1)?, start_speaker(site, kind, 2)?];
     site.lab.client_via(kind.number())?;
@@ -49,8 +53,10 @@ pub(super) fn replace(site: &mut Site, kind: RouterKind, rounds: u32, scheduling
         router.wait_established(node_address(number), CONNECT_TIMEOUT)?;
     }
 
+    // n1 serves first. Its MED leaves room for a lower one in every round.
     let [first, second] = &speakers;
-    originate_vips(first, 1, rounds + 1)?;
+    let initial_med = rounds + 1;
+    originate_vips(first, 1, initial_med)?;
     wait_best(&router, 1)?;
     let traffic = Traffic::start(&site.lab, 1)?;
     if scheduling == Scheduling::Realtime {
@@ -60,12 +66,12 @@ pub(super) fn replace(site: &mut Site, kind: RouterKind, rounds: u32, scheduling
         }
     }
 
-    let monitors = [RouteMonitor::start(&router, VIP.into())?, RouteMonitor::start(&router, VIP6.into())?];
+    let monitors = [RouteMonitor::start(&router, IpFamily::V4)?, RouteMonitor::start(&router, IpFamily::V6)?];
     let mut impacts = Vec::new();
-    for round in 0..rounds {
+    for round in 1..=rounds {
         // The nodes take turns, and each route beats the previous one by a lower MED.
-        let next_node = if round % 2 == 0 { 2 } else { 1 };
-        let med = rounds - round;
+        let next_node = if round % 2 == 1 { 2 } else { 1 };
+        let med = initial_med - round;
         let [old_speaker, new_speaker] = if next_node == 2 { [first, second] } else { [second, first] };
 
         let from = clock::now();
@@ -110,44 +116,41 @@ fn originate_vips(speaker: &Router, number: u8, med: u32) -> Result<()> {
 
 /// Records the changes to the router's kernel route to one VIP.
 struct RouteMonitor {
-    vip: IpAddr,
+    family: IpFamily,
     process: Process,
 }
 
 impl RouteMonitor {
-    fn start(router: &Router, vip: IpAddr) -> Result<Self> {
-        let version = ip_version(vip);
+    fn start(router: &Router, family: IpFamily) -> Result<Self> {
+        let version = family.version();
         let process = router.host().spawn(&format!("routes{version}"), Path::new("/sbin/ip"), |command| {
             command.args([&format!("-{version}"), "monitor", "route"]);
         })?;
-        Ok(Self { vip, process })
+        Ok(Self { family, process })
     }
 
     /// Prints whether the router replaced the route in place or deleted it first.
     fn print_route_changes(&self, kind: RouterKind, rounds: u32) {
         let output = self.process.output();
-        let events: Vec<&str> = output.lines().filter(|line| line.contains(&self.vip.to_string())).collect();
+        let vip = self.family.vip().to_string();
+        let events: Vec<&str> = output.lines().filter(|line| line.contains(&vip)).collect();
         let deleted = events.iter().filter(|line| line.starts_with("Deleted")).count();
         let added = events.len() - deleted;
         println!(
-            "    figure: {kind} IPv{}: {rounds} changes, the kernel's route was added {added} times and deleted \
+            "    figure: {kind} {}: {rounds} changes, the kernel's route was added {added} times and deleted \
              {deleted} times",
-            ip_version(self.vip)
+            self.family
         );
     }
 }
 
-const fn ip_version(address: IpAddr) -> u8 {
-    if address.is_ipv4() { 4 } else { 6 }
-}
-
 /// Prints what the clients lost in each change.
 fn print_impacts(kind: RouterKind, impacts: &[Impact]) {
-    for family in ["IPv4", "IPv6"] {
-        let of_family = || impacts.iter().filter(|impact| impact.family == family);
-        let lost: Vec<usize> = of_family().map(|impact| impact.lost).collect();
-        let failed: Vec<usize> = of_family().map(|impact| impact.failed.len()).collect();
-        let resets: Vec<usize> = of_family().map(|impact| impact.reset.len()).collect();
+    for family in IpFamily::ALL {
+        let of_family: Vec<&Impact> = impacts.iter().filter(|impact| impact.family == family).collect();
+        let lost: Vec<usize> = of_family.iter().map(|impact| impact.lost).collect();
+        let failed: Vec<usize> = of_family.iter().map(|impact| impact.failed.len()).collect();
+        let resets: Vec<usize> = of_family.iter().map(|impact| impact.reset.len()).collect();
         println!(
             "    figure: {kind} {family}, per change: lost pings {lost:?}, failed connections {failed:?}, resets \
              {resets:?}"

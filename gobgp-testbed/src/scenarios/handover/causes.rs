@@ -3,20 +3,20 @@
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
-use super::fixture::HandoverFixture;
+use super::fixture::{FOLLOWER_COUNT, HandoverFixture, wait_candidates};
 use super::traffic::Impact;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::capture;
 use crate::lab::node_address;
-use crate::parts::api::LEASES;
 use crate::parts::router::RouterKind;
 use crate::parts::vipcast::socket;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
+use crate::scenarios::health::candidate_lease::{Health, expect_health};
 use crate::{clock, paths, wait};
 
 /// The timeout for an API server to start on a busy machine.
@@ -58,31 +58,31 @@ impl fmt::Display for Cause {
 
 fn hand_over_by_sigterm(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
     let leader = fixture.leader;
-    let impacts = fixture.move_by("SIGTERM", |fixture| terminate_leader(fixture, leader))?;
-    fixture.start(leader)?;
+    let impacts = fixture.hand_over("SIGTERM", |fixture| terminate_leader(fixture, leader))?;
+    fixture.restart(leader)?;
     Ok(impacts)
 }
 
 fn hand_over_by_drain(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
     let leader = fixture.leader;
     let control = Control::of(fixture.cluster.site.node(leader)?);
-    let impacts = fixture.move_by("drain", |_| control.drain())?;
+    let impacts = fixture.hand_over("drain", |_| control.drain())?;
 
-    expect_ineligible_follower(fixture, leader, "drained")?;
-    run_command(fixture, leader, "undrain")?;
+    expect_ineligible_follower(fixture, leader, Health::Drained)?;
+    undrain(fixture, leader)?;
     Ok(impacts)
 }
 
 fn hand_over_by_api_failure(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
     let leader = fixture.leader;
     fixture.wait_dwell_time()?;
-    let impacts = fixture.move_by("its API server killed", |fixture| {
+    let impacts = fixture.hand_over("its API server killed", |fixture| {
         fixture.cluster.server(leader)?.kill();
         Ok(())
     })?;
 
     // The old leader is now a follower with an established session, but not a candidate.
-    expect_ineligible_follower(fixture, leader, "unfit")?;
+    expect_ineligible_follower(fixture, leader, Health::Unhealthy)?;
 
     let server = fixture.cluster.server(leader)?;
     server.restart()?;
@@ -105,35 +105,34 @@ fn terminate_leader(fixture: &HandoverFixture<'_>, leader: u8) -> Result<()> {
     Ok(())
 }
 
-/// Runs `vipcast <subcommand>` on a node and returns its output.
-fn run_command(fixture: &HandoverFixture<'_>, number: u8, subcommand: &str) -> Result<String> {
+/// Runs `vipcast undrain` on a node. Unlike [`Control`], it passes the socket in a variable.
+fn undrain(fixture: &HandoverFixture<'_>, number: u8) -> Result<()> {
     let node = fixture.cluster.site.node(number)?;
     let mut command = node.command(paths::vipcast()?);
-    capture(command.arg(subcommand).env("control_socket", socket("vipcast", node)))
+    capture(command.arg("undrain").env("control_socket", socket("vipcast", node))).map(drop)
 }
 
 /// Checks that the old leader is running with its session up, and reports why it is not a candidate.
-fn expect_ineligible_follower(fixture: &HandoverFixture<'_>, old: u8, health: &str) -> Result<()> {
+fn expect_ineligible_follower(fixture: &HandoverFixture<'_>, old: u8, health: Health) -> Result<()> {
     wait_reported_health(fixture.cluster, old, health)?;
     fixture.vipcast(old)?.alive()?;
     fixture.router.wait_established(node_address(old), TIMEOUT)?;
-    fixture.wait_candidates(fixture.leader, 1)
+    wait_candidates(fixture.vipcast(fixture.leader)?, FOLLOWER_COUNT - 1)
 }
 
 /// Waits until a node's candidate Lease reports the `expected` health, with a reason.
-fn wait_reported_health(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
+fn wait_reported_health(cluster: &Cluster, number: u8, expected: Health) -> Result<()> {
     // The node's own API server may be the one that was killed.
     let observer = if number == 2 { 3 } else { 2 };
-    wait::until(&format!("n{number}'s candidate Lease to report {expected}"), TIMEOUT, || {
-        let lease = cluster.api(observer)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
-        let lease = lease.context("there is no candidate Lease")?;
+    wait::until(&format!("n{number}'s candidate Lease to report {expected:?}"), TIMEOUT, || {
+        let lease = expect_health(&cluster.api(observer)?, number, expected)?;
+        let reason = lease.annotation("vipcast.io/reason").unwrap_or_default();
+        ensure!(!reason.is_empty(), "it gives no reason");
 
-        let annotations =
-            ["vipcast.io/fitness", "vipcast.io/reason", "vipcast.io/instance"].map(|name| lease.annotation(name));
-        let [Some(health), Some(reason), Some(instance)] = annotations else { bail!("got {annotations:?}") };
-
-        let is_expected = health == expected && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
-        ensure!(is_expected && lease.holder().is_empty(), "got {annotations:?}, held by {:?}", lease.holder());
+        // A candidate Lease names its process in an annotation, and has no holder.
+        let instance = lease.annotation("vipcast.io/instance").unwrap_or_default();
+        ensure!(instance.starts_with(&format!("n{number}/")), "its instance is {instance:?}");
+        ensure!(lease.holder().is_empty(), "it is held by {:?}", lease.holder());
         Ok(())
     })
 }

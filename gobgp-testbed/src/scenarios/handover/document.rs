@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::traffic::Reconnect;
+use super::traffic::{Reconnect, as_millis};
 use crate::bench::report;
 
 const INTRODUCTION: &str = "\
@@ -82,7 +82,7 @@ fn median_and_worst(mut times: Vec<Duration>) -> String {
 
 /// Formats milliseconds, with one decimal below 10.
 fn millis(time: Duration) -> String {
-    let millis = time.as_secs_f64() * 1000.0;
+    let millis = as_millis(time);
     if millis < 10.0 { format!("{millis:.1}") } else { format!("{millis:.0}") }
 }
 
@@ -140,7 +140,7 @@ fn csv(samples: &[Sample]) -> String {
 }
 
 fn csv_millis(time: Duration) -> String {
-    format!("{:.1}", time.as_secs_f64() * 1000.0)
+    format!("{:.1}", as_millis(time))
 }
 
 /// Two columns, which are empty if the connection was not reset.

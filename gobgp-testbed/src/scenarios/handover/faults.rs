@@ -1,4 +1,6 @@
 //! Faults during a handover: a dead or late successor, and a stale offer.
+//!
+//! n1 leads. Of two candidates with equal sessions, it offers the lease first to n2, which has been healthy longest.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,21 +15,31 @@ use crate::events::event;
 use crate::heartbeats::{self, Role};
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
-use crate::parts::api::{LEASES, Lease};
+use crate::parts::api::Lease;
 use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, print_timing};
+use crate::scenarios::health::candidate_lease::{Health, expect_health};
 use crate::{clock, wait};
 
 /// The lease duration in [`Cluster::spec`].
 const LEASE_DURATION: Duration = Duration::from_secs(5);
 /// The margin for a busy machine.
 const SLACK: Duration = Duration::from_secs(2);
+/// How long a holder is watched after a node returns that might wrongly take its lease.
+const OBSERVATION: Duration = Duration::from_secs(3);
 /// The annotation in which a leader names the successor that may take its Lease.
 const OFFER: &str = "vipcast.io/offer";
+/// The annotation of a candidate Lease with the number of established BGP sessions.
+const SESSION_COUNT: &str = "vipcast.io/heard-by";
+/// Both followers are the leader's successors.
+const SUCCESSOR_COUNT: usize = 2;
+/// The identity of the client-go candidate.
+const CLIENT_GO: &str = "go";
 
+/// Sends SIGTERM, waits for a successful exit and prints how long it took.
 fn shut_down(vipcast: &Process) -> Result<()> {
     let terminated = clock::now();
     vipcast.terminate(TIMEOUT)?;
@@ -35,9 +47,20 @@ fn shut_down(vipcast: &Process) -> Result<()> {
     Ok(())
 }
 
-/// Asserts that n1 handed over without loss. An offer expires after a fixed time, which a busy API server can exceed.
-/// The leader then releases the lease, which leaves a gap, so that case is a missed timing bound.
-fn expect_handover(fixture: &HandoverFixture<'_>, impacts: &[Impact]) -> Result<()> {
+/// Starts the fixture for a scenario in which n2 fails. It waits until n3 is a successor too, because a leader whose
+/// only successor fails may withdraw briefly.
+fn start_with_two_successors(cluster: &mut Cluster) -> Result<HandoverFixture<'_>> {
+    let fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
+    heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, SUCCESSOR_COUNT, TIMEOUT)?;
+    Ok(fixture)
+}
+
+/// Asserts that n1 handed over to n3 without loss.
+///
+/// An offer expires after a fixed time, which a busy API server can exceed. The leader then releases the lease, which
+/// leaves a gap, so that case is a missed timing bound.
+fn expect_handover_to_n3(fixture: &HandoverFixture<'_>, impacts: &[Impact]) -> Result<()> {
+    ensure!(fixture.leader == 3, "n{} leads", fixture.leader);
     let has_expired = !fixture.vipcast(1)?.logged(&event("handover_no_successor")).is_empty();
     timing!(!has_expired, "n3 did not accept the offer before it expired");
     if has_expired {
@@ -48,15 +71,13 @@ fn expect_handover(fixture: &HandoverFixture<'_>, impacts: &[Impact]) -> Result<
 
 /// The first candidate has just been killed and still counts as healthy. The second candidate takes the lease.
 pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
-    let mut fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
-    heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
-
+    let mut fixture = start_with_two_successors(cluster)?;
     fixture.vipcast(2)?.kill();
-    let impacts = fixture.move_by("SIGTERM with a dead candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
+    let impacts = fixture.hand_over("SIGTERM with a dead candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
 
     let output = fixture.vipcast(1)?.output();
-    ensure!(fixture.leader == 3 && output.contains("n2"), "n{} leads; n1 logged {output}", fixture.leader);
-    expect_handover(&fixture, &impacts)
+    ensure!(output.contains("n2"), "n1 logged {output}");
+    expect_handover_to_n3(&fixture, &impacts)
 }
 
 /// The node that has been healthy longest has a session with only one of two routers. The other node takes the lease.
@@ -85,39 +106,30 @@ fn start_candidate(cluster: &mut Cluster, node: u8, routers: &[&Router], reachab
     for router in reachable {
         router.wait_established(node_address(node), TIMEOUT)?;
     }
-    wait_healthy(cluster, node, &reachable.len().to_string())?;
+    wait_healthy(cluster, node, reachable.len())?;
     Ok(vipcast)
 }
 
-/// Waits until a node's candidate Lease reports it as healthy, with the `expected` number of established sessions.
-fn wait_healthy(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
-    let path = format!("{LEASES}/plndr-cp-lock.n{number}");
+/// Waits until a node's candidate Lease reports it as healthy, with this number of established sessions.
+fn wait_healthy(cluster: &Cluster, node: u8, session_count: usize) -> Result<()> {
     wait::until("the node to be reported healthy", TIMEOUT, || {
-        let lease = cluster.api(1)?.lease_at(&path)?.context("no Lease")?;
-        let sessions = lease.annotation("vipcast.io/heard-by");
-        ensure!(sessions == Some(expected), "its session count is {sessions:?}");
-        ensure!(lease.annotation("vipcast.io/fitness") == Some("fit"), "the node is unhealthy");
+        let lease = expect_health(&cluster.api(1)?, node, Health::Healthy)?;
+        let reported = lease.annotation(SESSION_COUNT);
+        ensure!(reported == Some(&session_count.to_string()), "its session count is {reported:?}");
         Ok(())
     })
 }
 
 /// The first candidate is frozen, and resumes after the second has taken the lease. It must not take the lease back.
 pub(super) fn late_candidate(cluster: &mut Cluster) -> Result<()> {
-    let mut fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
-    heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
-
+    let mut fixture = start_with_two_successors(cluster)?;
     fixture.vipcast(2)?.freeze()?;
-    let impacts = fixture.move_by("SIGTERM with a frozen candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
-    ensure!(fixture.leader == 3, "n{} leads", fixture.leader);
-    expect_handover(&fixture, &impacts)?;
+    let impacts = fixture.hand_over("SIGTERM with a frozen candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
+    expect_handover_to_n3(&fixture, &impacts)?;
 
-    let transitions = lease(fixture.cluster)?.transitions();
+    let before = read_lease(fixture.cluster)?;
     fixture.vipcast(2)?.thaw()?;
-    wait::holds("n3's leadership", Duration::from_secs(3), || {
-        let lease = lease(fixture.cluster)?;
-        ensure!(lease.holder() == "n3" && lease.transitions() == transitions, "the Lease changed hands: {:#}", lease.0);
-        Ok(())
-    })
+    wait::holds("n3's leadership", OBSERVATION, || expect_still_held(fixture.cluster, "n3", &before))
 }
 
 /// The successor dies as soon as it holds the lease. The old leader advertises for as long as it may, then the lease
@@ -157,11 +169,15 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
 
     // client-go takes the expired Lease, and keeps the offer in it.
     let kubeconfig = fixture.cluster.kubeconfig(3)?;
-    let config =
-        CandidateConfig { lease: "plndr-cp-lock", identity: "go", version: Version::Current, timing: Timing::FAST };
+    let config = CandidateConfig {
+        lease: "plndr-cp-lock",
+        identity: CLIENT_GO,
+        version: Version::Current,
+        timing: Timing::FAST,
+    };
     let contender = Candidate::start(fixture.cluster.site.node(3)?, &kubeconfig, config)?;
-    fixture.cluster.wait_holder("go", LEASE_DURATION + TIMEOUT)?;
-    let client_go_lease = lease(fixture.cluster)?;
+    fixture.cluster.wait_holder(CLIENT_GO, LEASE_DURATION + TIMEOUT)?;
+    let client_go_lease = read_lease(fixture.cluster)?;
     ensure!(
         client_go_lease.annotation(OFFER) == Some(&offer),
         "client-go did not keep the offer: {:#}",
@@ -170,14 +186,9 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
 
     // n2 now sees the offer, and must wait for client-go's lease to expire.
     fixture.cluster.site.lab.heal(&node, Net::Management, Cut::Both)?;
-    fixture.vipcast(2)?.wait_log(&event("leader_changed").field("holder", "go"), TIMEOUT)?;
-    wait::holds("client-go's leadership", Duration::from_secs(3), || {
-        let lease = lease(fixture.cluster)?;
-        ensure!(
-            lease.holder() == "go" && lease.transitions() == client_go_lease.transitions(),
-            "the Lease changed hands: {:#}",
-            lease.0
-        );
+    fixture.vipcast(2)?.wait_log(&event("leader_changed").field("holder", CLIENT_GO), TIMEOUT)?;
+    wait::holds("client-go's leadership", OBSERVATION, || {
+        expect_still_held(fixture.cluster, CLIENT_GO, &client_go_lease)?;
         contender.process().alive()
     })?;
 
@@ -189,21 +200,31 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
 fn kill_leader_during_offer(fixture: &HandoverFixture<'_>) -> Result<String> {
     let leader = fixture.vipcast(1)?;
     leader.term()?;
-    wait::until("the offer to n2", TIMEOUT, || {
-        let lease = lease(fixture.cluster)?;
-        let offer = lease.annotation(OFFER).unwrap_or_default().to_owned();
-        ensure!(offer.contains(" n2/"), "the offer is {offer:?}");
-        leader.kill();
-        Ok(())
-    })?;
+    wait::until("the offer to n2", TIMEOUT, || offer_to_n2(&read_lease(fixture.cluster)?))?;
+    leader.kill();
 
-    let final_lease = lease(fixture.cluster)?;
-    let offer = final_lease.annotation(OFFER).context("the offer was retracted before the kill")?.to_owned();
-    ensure!(final_lease.holder() == "n1" && offer.contains(" n2/"), "no offer to n2 remains: {:#}", final_lease.0);
-    Ok(offer)
+    let final_lease = read_lease(fixture.cluster)?;
+    ensure!(final_lease.holder() == "n1", "n1 gave up the Lease before the kill: {:#}", final_lease.0);
+    offer_to_n2(&final_lease).context("the offer was retracted before the kill")
+}
+
+/// Returns the offer in a Lease, and fails unless it names n2.
+fn offer_to_n2(lease: &Lease) -> Result<String> {
+    let offer = lease.annotation(OFFER).context("the Lease has no offer")?;
+    // An offer is "term renewTime instance", and an instance ID starts with the node's name and a slash.
+    ensure!(offer.contains(" n2/"), "the offer is {offer:?}");
+    Ok(offer.to_owned())
+}
+
+/// Fails unless `holder` has the Lease, and it has not changed hands since it was read as `before`.
+fn expect_still_held(cluster: &Cluster, holder: &str, before: &Lease) -> Result<()> {
+    let current = read_lease(cluster)?;
+    let is_unchanged = current.holder() == holder && current.transitions() == before.transitions();
+    ensure!(is_unchanged, "the Lease changed hands: {:#}", current.0);
+    Ok(())
 }
 
 /// Reads the Lease from n3's API server, because n2's may be unreachable.
-fn lease(cluster: &Cluster) -> Result<Lease> {
+fn read_lease(cluster: &Cluster) -> Result<Lease> {
     cluster.api(3)?.lease()?.context("there is no Lease")
 }

@@ -13,15 +13,18 @@ use crate::outcome::timing;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::PREFIX6;
+use crate::scenarios::expect::{LO, PREFIX6};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// An idle connection must be reset within this time.
 const RESET_BOUND: Duration = Duration::from_secs(3);
 
-/// The dwell time plus a margin: after three moves within 30 s, a leader keeps the lease for 10 s, healthy or not.
+/// The dwell time plus a margin: after three moves within 45 s, a leader keeps the lease for 10 s, healthy or not.
 const DWELL: Duration = Duration::from_secs(11);
+
+/// The number of nodes beside the leader.
+pub(super) const FOLLOWER_COUNT: usize = 2;
 
 /// Three nodes behind one router, with client traffic.
 pub(super) struct HandoverFixture<'a> {
@@ -46,7 +49,7 @@ impl<'a> HandoverFixture<'a> {
 
         let mut vipcasts = BTreeMap::new();
         for number in 1..=3 {
-            vipcasts.insert(number, start(cluster, &router, number)?);
+            vipcasts.insert(number, start_vipcast(cluster, &router, number)?);
             cluster.wait_holder("n1", TIMEOUT)?;
 
             // Start the nodes in turn, because candidates are ordered by how long they have been healthy.
@@ -74,8 +77,8 @@ impl<'a> HandoverFixture<'a> {
     }
 
     /// Restarts vipcast on a node.
-    pub(super) fn start(&mut self, number: u8) -> Result<()> {
-        let vipcast = start(self.cluster, &self.router, number)?;
+    pub(super) fn restart(&mut self, number: u8) -> Result<()> {
+        let vipcast = start_vipcast(self.cluster, &self.router, number)?;
         if self.realtime {
             vipcast.set_realtime()?;
         }
@@ -88,12 +91,7 @@ impl<'a> HandoverFixture<'a> {
         for number in 1..=3 {
             self.router.wait_established(node_address(number), TIMEOUT)?;
         }
-        self.wait_candidates(self.leader, 2)
-    }
-
-    /// Waits until node `number` sees `count` other healthy candidates.
-    pub(super) fn wait_candidates(&self, number: u8, count: usize) -> Result<()> {
-        wait_candidates(self.vipcast(number)?, count)
+        wait_candidates(self.vipcast(self.leader)?, FOLLOWER_COUNT)
     }
 
     /// Waits until no dwell time can delay a handover by an unhealthy leader.
@@ -101,13 +99,15 @@ impl<'a> HandoverFixture<'a> {
         wait::until("the leader's dwell time to be over", 2 * DWELL, || {
             let lease = self.cluster.lease()?.context("no Lease")?;
             let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
+            // The first holder of a Lease has no dwell time.
             ensure!(lease.transitions() == 0 || tenure > DWELL, "n{} has led for {tenure:?}", self.leader);
             Ok(())
         })
     }
 
-    /// Calls `trigger` and waits until another node serves all clients. Returns the impact on them.
-    pub(super) fn move_by(
+    /// Calls `trigger`, waits until another node serves all clients, and records that node as the leader. Prints and
+    /// returns the impact on the clients.
+    pub(super) fn hand_over(
         &mut self,
         cause: &str,
         trigger: impl FnOnce(&mut Self) -> Result<()>,
@@ -125,8 +125,8 @@ impl<'a> HandoverFixture<'a> {
         // Unbinding the VIPs resets the established connections, which then reconnect to the successor.
         let node = self.cluster.site.node(old_leader)?;
         wait::until("the old leader to unbind the VIPs", TIMEOUT, || {
-            node.expect_unbound("lo", VIP.into())?;
-            node.expect_unbound("lo", VIP6.into())
+            node.expect_unbound(LO, VIP.into())?;
+            node.expect_unbound(LO, VIP6.into())
         })?;
 
         let unbound_at = clock::now();
@@ -146,7 +146,8 @@ impl<'a> HandoverFixture<'a> {
     }
 }
 
-fn wait_candidates(vipcast: &Process, count: usize) -> Result<()> {
+/// Waits until a node sees `count` other healthy candidates.
+pub(super) fn wait_candidates(vipcast: &Process, count: usize) -> Result<()> {
     wait::until(&format!("vipcast to see {count} healthy candidates"), TIMEOUT, || {
         let nodes = vipcast.candidates();
         ensure!(nodes.len() == count, "it sees {nodes:?}");
@@ -154,7 +155,8 @@ fn wait_candidates(vipcast: &Process, count: usize) -> Result<()> {
     })
 }
 
-fn start(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Process>> {
+/// Starts a node that serves a VIP in each family.
+fn start_vipcast(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Process>> {
     let spec = cluster.spec(number, &[router])?.flag("address", format!("{VIP},{VIP6}"));
     cluster.site.vipcast(number, &spec)
 }

@@ -6,7 +6,7 @@ use super::baseline::{self, Scheduling};
 use super::causes::Cause;
 use super::document::{self, Sample};
 use super::fixture::HandoverFixture;
-use super::traffic::{Impact, Reconnect, is_unreachable};
+use super::traffic::{Impact, IpFamily, Reconnect, is_unreachable};
 use crate::bench;
 use crate::cluster::Cluster;
 use crate::parts::router::RouterKind;
@@ -31,10 +31,10 @@ pub fn handovers(times: u32) -> Result<()> {
     let mut samples = Vec::new();
     for kind in [RouterKind::Bird, RouterKind::Frr] {
         cluster.reset()?;
-        let impacts = baseline::replace(&mut cluster.site, kind, times, Scheduling::Realtime)?;
+        let impacts = baseline::move_routes(&mut cluster.site, kind, times, Scheduling::Realtime)?;
 
         // Each change yields one impact per address family.
-        for (change, families) in (1..).zip(impacts.chunks(2)) {
+        for (change, families) in (1..).zip(impacts.chunks(IpFamily::ALL.len())) {
             samples.extend(families.iter().map(|impact| to_sample(ROUTER_ALONE, kind, change, impact)));
         }
 
@@ -48,6 +48,7 @@ pub fn handovers(times: u32) -> Result<()> {
                 let impacts = cause.run(&mut fixture)?;
                 samples.extend(impacts.iter().map(|impact| to_sample(&cause.to_string(), kind, run, impact)));
             }
+            // Write after every run, so that a later failure does not lose the samples.
             if times >= MIN_RUNS {
                 document::write(&description, &samples)?;
             }
@@ -62,7 +63,7 @@ fn to_sample(cause: &str, router: RouterKind, run: u32, impact: &Impact) -> Samp
     Sample {
         cause: cause.to_owned(),
         router: router.to_string(),
-        family: impact.family.to_owned(),
+        family: impact.family.to_string(),
         run,
         lost: impact.lost,
         outage: impact.outage,

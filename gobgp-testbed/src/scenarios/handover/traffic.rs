@@ -21,6 +21,37 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(10);
 /// How many pings a handover may lose.
 const MAX_LOST_PINGS: usize = 1;
 
+/// An address family, which is displayed as in the reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum IpFamily {
+    V4,
+    V6,
+}
+
+impl IpFamily {
+    pub(super) const ALL: [Self; 2] = [Self::V4, Self::V6];
+
+    pub(super) const fn vip(self) -> IpAddr {
+        match self {
+            Self::V4 => IpAddr::V4(VIP),
+            Self::V6 => IpAddr::V6(VIP6),
+        }
+    }
+
+    pub(super) const fn version(self) -> u8 {
+        match self {
+            Self::V4 => 4,
+            Self::V6 => 6,
+        }
+    }
+}
+
+impl fmt::Display for IpFamily {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "IPv{}", self.version())
+    }
+}
+
 /// The client's pings and connections, in both families, and the servers on the nodes.
 pub(super) struct Traffic {
     servers: Vec<Process>,
@@ -29,7 +60,7 @@ pub(super) struct Traffic {
 
 /// The traffic of one address family.
 struct FamilyTraffic {
-    name: &'static str,
+    family: IpFamily,
     probe: Probe,
     /// Opens new connections at [`CONNECT_INTERVAL`].
     tcp_probe: TcpProbe,
@@ -41,8 +72,7 @@ impl Traffic {
     /// Starts the servers and clients, and waits until `node` serves them.
     pub(super) fn start(lab: &Lab, node: u8) -> Result<Self> {
         let servers = lab.nodes.iter().map(|node| serve(node, node.name())).collect::<Result<_>>()?;
-        let families =
-            [FamilyTraffic::start(lab, "IPv4", VIP.into())?, FamilyTraffic::start(lab, "IPv6", VIP6.into())?];
+        let families = [FamilyTraffic::start(lab, IpFamily::V4)?, FamilyTraffic::start(lab, IpFamily::V6)?];
         let traffic = Self { servers, families };
         traffic.wait_served(node, Duration::ZERO)?;
         Ok(traffic)
@@ -92,7 +122,7 @@ impl Traffic {
 /// The impact of a handover on one address family.
 #[derive(Debug, Clone)]
 pub(super) struct Impact {
-    pub(super) family: &'static str,
+    pub(super) family: IpFamily,
     /// The number of lost pings.
     pub(super) lost: usize,
     /// The longest time without a reply.
@@ -119,24 +149,26 @@ pub(super) struct Reconnect {
 }
 
 impl FamilyTraffic {
-    fn start(lab: &Lab, name: &'static str, vip: IpAddr) -> Result<Self> {
+    fn start(lab: &Lab, family: IpFamily) -> Result<Self> {
+        let vip = family.vip();
         let probe = Probe::start(&lab.client, vip, PING_INTERVAL)?;
         let tcp_probe = TcpProbe::start(&lab.client, vip, CONNECT_INTERVAL)?;
         let mut persistent_clients = Vec::new();
         for pattern in [TrafficPattern::Streaming, TrafficPattern::Idle] {
             persistent_clients.push((pattern, PersistentClient::start(&lab.client, vip, pattern)?));
         }
-        Ok(Self { name, probe, tcp_probe, persistent_clients })
+        Ok(Self { family, probe, tcp_probe, persistent_clients })
     }
 
     fn impact(&self, from: Duration, to: Duration) -> Result<Impact> {
         let attempts = self.tcp_probe.between(from, to)?;
-        let connected = attempts.iter().filter_map(|attempt| attempt.connected);
+        let connect_times = attempts.iter().filter_map(|attempt| attempt.connected);
         let lost = self.probe.lost(from)?;
         let outage = self.probe.longest_gap(from, to)?;
 
         let mut reconnects = Vec::new();
         for (pattern, persistent) in &self.persistent_clients {
+            // A client that has exited has no recovery to measure.
             let Ok(changes) = persistent.changes() else { continue };
             if let Some(reconnect) = measure_reconnect(&changes, from) {
                 reconnects.push((*pattern, reconnect));
@@ -144,13 +176,13 @@ impl FamilyTraffic {
         }
 
         Ok(Impact {
-            family: self.name,
+            family: self.family,
             lost,
             outage,
             attempted: attempts.len(),
             failed: attempts.iter().filter(|attempt| !was_connected(attempt)).cloned().collect(),
             reset: attempts.iter().filter(|attempt| was_reset(attempt)).cloned().collect(),
-            slowest: connected.max().unwrap_or_default(),
+            slowest: connect_times.max().unwrap_or_default(),
             reconnects,
         })
     }
@@ -184,7 +216,7 @@ impl Impact {
     /// FRR deletes an IPv6 kernel route before it adds the replacement (see `42-control`). Connections that find no
     /// route in between are not counted against vipcast.
     pub(super) fn expect_none(&self, router: RouterKind) -> Result<()> {
-        let is_known_gap = router == RouterKind::Frr && self.family == "IPv6";
+        let is_known_gap = router == RouterKind::Frr && self.family == IpFamily::V6;
         let failed: Vec<&TcpAttempt> =
             self.failed.iter().filter(|attempt| !(is_known_gap && is_unreachable(attempt))).collect();
         ensure!(failed.is_empty(), "{}: new connections failed: {failed:?}", self.family);
@@ -199,18 +231,21 @@ pub(super) fn is_unreachable(attempt: &TcpAttempt) -> bool {
     attempt.server.as_ref().is_err_and(|error| error.contains("nreachable"))
 }
 
+pub(super) fn as_millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
+}
+
 impl fmt::Display for Impact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = |time: Duration| time.as_secs_f64() * 1000.0;
         let Self { family, lost, attempted, .. } = self;
-        write!(f, "{family}: {lost} pings lost at 500/s, longest outage {:.0} ms; ", millis(self.outage))?;
+        write!(f, "{family}: {lost} pings lost at 500/s, longest outage {:.0} ms; ", as_millis(self.outage))?;
 
         let failed = self.failed.len();
         let reset = self.reset.len();
         write!(
             f,
             "{attempted} new connections: {failed} failed, {reset} reset, slowest {:.1} ms",
-            millis(self.slowest)
+            as_millis(self.slowest)
         )?;
 
         for (pattern, Reconnect { reset_after, back_after }) in &self.reconnects {
@@ -218,8 +253,8 @@ impl fmt::Display for Impact {
             write!(
                 f,
                 "; kept-alive ({pattern}) reset after {:.0} ms, back {:.1} ms later",
-                millis(*reset_after),
-                millis(*back_after)
+                as_millis(*reset_after),
+                as_millis(*back_after)
             )?;
         }
         Ok(())

@@ -1,10 +1,10 @@
 //! In anycast mode, the health check controls route advertisement.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use super::{CHECK_ADDRESS, with_mock_check};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{NODE_AS, node_address};
@@ -22,30 +22,24 @@ use crate::scenarios::expect::{
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-const CHECK_ADDRESS: &str = "controlPlaneHealthCheckAddress";
-/// How long the health check's connection is observed.
-const OBSERVATION: Duration = Duration::from_secs(5);
+/// How many health checks show that their connection is reused.
+const OBSERVED_CHECKS: u64 = 4;
 
 /// The connections that the checks of [`responses`] may open: the first, and replacements for those that time out.
 const MAX_CHECK_CONNECTIONS: usize = 6;
+/// So many more responses than [`MAX_CHECK_CONNECTIONS`] that they must have shared connections.
+const MIN_CHECK_RESPONSES: usize = 11;
 
-/// The number of ASes in the path of an unhealthy node that fails open.
+/// The AS path of an unhealthy node that fails open has its own AS and six prepends.
 const FAIL_OPEN_PATH_LENGTH: usize = 7;
-
-/// A configuration that checks the scenario's mock server once per second.
-fn spec_with_mock_check(site: &Site, number: u8, routers: &[&Router]) -> VipcastSpec {
-    let spec = site.spec(number, routers).flag(CHECK_ADDRESS, Healthz::url());
-    spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
-}
 
 /// One node, with BIRD and a mock health endpoint whose response the scenario controls.
 pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
     let server = Healthz::start(&node, Response::Unhealthy)?;
-    let vipcast = site.vipcast(1, &spec_with_mock_check(site, 1, &[&bird]))?;
+    let vipcast = site.vipcast(1, &with_mock_check(site.spec(1, &[&bird])))?;
     bird.wait_established(node_address(1), TIMEOUT)?;
-    let log = vipcast.log().clone();
     vipcast.wait_log(
         &event("unhealthy").field_has("reason", "500 Internal Server Error: etcd failed: reason withheld"),
         TIMEOUT,
@@ -61,7 +55,7 @@ pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
         (Response::Hang, "timed out after 1s"),
     ];
     for (response, reason) in failures {
-        let mark = log.mark();
+        let mark = vipcast.log().mark();
         timed(&format!("{response:?} to no route"), || server.set(response), || bird.wait_gone(PREFIX, None, TIMEOUT))?;
         vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", reason), TIMEOUT)?;
         wait::until("the address to be unbound", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
@@ -78,7 +72,7 @@ pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
     let (connections, responses) = server.counts();
     println!("    figure: {responses} responses on {connections} connections");
     ensure!(
-        connections <= MAX_CHECK_CONNECTIONS && responses > 10,
+        connections <= MAX_CHECK_CONNECTIONS && responses >= MIN_CHECK_RESPONSES,
         "{responses} responses on {connections} connections"
     );
     vipcast.alive()
@@ -104,14 +98,13 @@ pub(in crate::scenarios) fn uplink_recreated(site: &mut Site) -> Result<()> {
 pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let frr = site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?;
-    let routers = [&gobgpd, &frr];
+    let routers = [gobgpd.as_ref(), frr.as_ref()];
     let servers =
         [Healthz::start(site.node(1)?, Response::Healthy)?, Healthz::start(site.node(2)?, Response::Healthy)?];
     let [n1_health, n2_health] = &servers;
-    let peers: Vec<&Router> = routers.iter().map(|router| router.as_ref()).collect();
 
-    let n1 = site.vipcast(1, &spec_with_mock_check(site, 1, &peers))?;
-    let n2 = site.vipcast(2, &spec_with_mock_check(site, 2, &peers).switch("controlPlaneHealthCheckFailOpen"))?;
+    let n1 = site.vipcast(1, &with_mock_check(site.spec(1, &routers)))?;
+    let n2 = site.vipcast(2, &with_mock_check(site.spec(2, &routers)).switch("controlPlaneHealthCheckFailOpen"))?;
     for router in routers {
         wait_equal(router, &[1, 2])?;
     }
@@ -150,19 +143,19 @@ fn fail_open_path(number: u8) -> BgpPath {
 }
 
 /// A configuration with the default health check, which takes its CA from the kubeconfig.
-pub(super) fn with_own_check(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
+pub(super) fn spec_with_default_check(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
     let spec = cluster.site.spec(number, routers).without(CHECK_ADDRESS);
     Ok(spec.flag("k8sConfigPath", cluster.kubeconfig(number)?.display()))
 }
 
 /// n1's API server is killed and restarted, and n2's is frozen and thawed. Each node's route follows its own server.
-pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
+pub(in crate::scenarios) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster
         .site
         .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let mut vipcasts: Vec<Rc<Process>> = Vec::new();
     for number in [1, 2] {
-        let spec = with_own_check(cluster, number, &[&bird])?;
+        let spec = spec_with_default_check(cluster, number, &[&bird])?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
     wait_equal(&bird, &[1, 2])?;
@@ -171,6 +164,7 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
         vipcasts.iter().map(|vipcast| SessionWatch::new(vipcast, bird.kind().address())).collect();
     expect_connection_reuse(cluster)?;
 
+    // A killed server refuses the checks.
     let killed = clock::now();
     cluster.server(1)?.kill();
     wait_equal(&bird, &[2])?;
@@ -184,6 +178,7 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     wait_equal(&bird, &[1, 2])?;
     print_timing("API server ready to the route", clock::since(ready));
 
+    // A frozen server lets them time out.
     let server = cluster.server(2)?;
     timed("API server frozen to no route", || server.process()?.freeze(), || wait_equal(&bird, &[1]))?;
     timed("API server thawed to the route", || server.process()?.thaw(), || wait_equal(&bird, &[1, 2]))?;
@@ -203,19 +198,15 @@ fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
         ),
     )?;
 
-    let min_requests = OBSERVATION.as_secs() - 1;
-    wait::until("several health checks", TIMEOUT, || {
+    let requests = wait::until("several health checks", TIMEOUT, || {
         let requests = counted_packets(node, "scenario", "used")?;
-        ensure!(requests >= min_requests, "{requests} requests");
-        Ok(())
+        ensure!(requests >= OBSERVED_CHECKS, "{requests} requests");
+        Ok(requests)
     })?;
 
     let new_connections = counted_packets(node, "scenario", "made")?;
-    println!(
-        "    figure: {} requests on {new_connections} new connections",
-        counted_packets(node, "scenario", "used")?
-    );
-    ensure!(new_connections == 0, "{new_connections} connections were made for {min_requests} checks");
+    println!("    figure: {requests} requests on {new_connections} new connections");
+    ensure!(new_connections == 0, "{new_connections} connections were made for {requests} checks");
     Ok(())
 }
 
@@ -223,10 +214,11 @@ fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
 pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let unrelated_pki = Pki::create(&cluster.site.lab.run.dir().join("stranger"))?;
-    let valid = with_own_check(cluster, 1, &[&bird])?;
+    let valid = spec_with_default_check(cluster, 1, &[&bird])?;
     let without_kubeconfig = valid.clone().flag("k8sConfigPath", "/nowhere/admin.conf");
     let wrong_ca = valid.clone().flag("controlPlaneHealthCheckCAPath", unrelated_pki.ca.display());
     let wrong_name = valid.flag("controlPlaneHealthCheckServerName", "other.example");
+    // Each configuration, and the fragments of its error: the cause, and the flags or files that would fix it.
     let cases = [
         (wrong_ca, vec!["invalid peer certificate: ", "CAPath"]),
         (wrong_name, vec!["not valid for name", "other"]),

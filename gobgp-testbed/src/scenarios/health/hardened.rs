@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use super::CHECK_ADDRESS;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::capture;
@@ -20,7 +21,12 @@ use crate::scenarios::{TIMEOUT, services};
 use crate::site::PREFIX;
 use crate::wait;
 
+/// The timeout for an API server to start on a busy machine.
 const API_START: Duration = Duration::from_secs(120);
+/// How long the worker's log is watched for a warning.
+const OBSERVATION: Duration = Duration::from_secs(2);
+/// A port on which no node listens.
+const UNUSED_PORT: u16 = PORT + 1;
 
 /// The default health check and the documented URL both pass, and neither n1 nor a worker logs a warning.
 pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -48,8 +54,7 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
         .flag("controlPlaneHealthCheckFailureThreshold", 1)
         .env("kubernetes_addr", format!("https://{address}"));
 
-    let with_documented_url =
-        spec.clone().flag("controlPlaneHealthCheckAddress", format!("https://127.0.0.1:{PORT}/livez"));
+    let with_documented_url = spec.clone().flag(CHECK_ADDRESS, format!("https://127.0.0.1:{PORT}/livez"));
     for spec in [spec, with_documented_url] {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -63,7 +68,7 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
 
 /// As on a worker, nothing listens on n2's loopback at the API port. The kubeconfig's server has no scheme.
 fn expect_quiet_worker(cluster: &mut Cluster, bird: &Router, kubeconfig: &Path) -> Result<()> {
-    let spec = services::spec(cluster, 2, &[bird])?.flag("port", PORT + 1);
+    let spec = services::spec(cluster, 2, &[bird])?.flag("port", UNUSED_PORT);
     let server = management_address(3);
     let admin = cluster.pki.client("worker", Some("system:masters"))?;
     cluster.pki.kubeconfig(kubeconfig, &format!("{server}:{PORT}"), &admin)?;
@@ -71,7 +76,7 @@ fn expect_quiet_worker(cluster: &mut Cluster, bird: &Router, kubeconfig: &Path) 
     let worker = cluster.site.vipcast(2, &spec.flag("k8sConfigPath", kubeconfig.display()))?;
     worker.wait_log(&event("api_endpoints").field_has("endpoints", format!("[https://{server}:{PORT}")), TIMEOUT)?;
     bird.wait_established(node_address(2), TIMEOUT)?;
-    wait::holds("the worker to log no warning", Duration::from_secs(2), || expect_no_warning(&worker))
+    wait::holds("the worker to log no warning", OBSERVATION, || expect_no_warning(&worker))
 }
 
 fn expect_no_warning(vipcast: &Process) -> Result<()> {

@@ -1,23 +1,23 @@
 //! An unhealthy or disconnected leader hands over to a healthy node.
 
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 
+use super::candidate_lease::{Health, expect_health};
+use super::with_mock_check;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, VIP, node_address};
+use crate::lab::{Net, node_address};
 use crate::outcome::timing;
-use crate::parts::api::LEASES;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{LO, VIP_ADDRESS};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -29,7 +29,7 @@ const MAX_GAP: Duration = Duration::from_millis(300);
 const OBSERVATION: Duration = Duration::from_secs(4);
 /// How long a health check is left flapping.
 const FLAPPING: Duration = Duration::from_secs(25);
-/// After this many moves within 30 s, an unhealthy leader hands over only when it has led for [`DWELL`].
+/// After this many moves within 45 s, an unhealthy leader hands over only when it has led for [`DWELL`].
 const UNDAMPED_MOVES: u64 = 3;
 const DWELL: Duration = Duration::from_secs(10);
 
@@ -41,39 +41,32 @@ struct Fixture {
     probe: Probe,
 }
 
-/// Starts the fixture with `configure` applied to each vipcast, and waits until n2 and n3 report as healthy.
-fn fixture(cluster: &mut Cluster, configure: impl Fn(VipcastSpec) -> VipcastSpec) -> Result<Fixture> {
-    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let mut vipcasts = Vec::new();
-    for number in 1..=3 {
-        let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);
-        vipcasts.push(cluster.site.vipcast(number, &spec)?);
-        cluster.wait_holder("n1", TIMEOUT)?;
-        bird.wait_established(node_address(number), TIMEOUT)?;
-        gobgpd.wait_established(node_address(number), TIMEOUT)?;
-    }
-
-    let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
-    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-    for number in [2, 3] {
-        wait_health(cluster, number, "fit")?;
-    }
-    Ok(Fixture { gobgpd, bird, vipcasts, probe })
-}
-
-/// Waits until a node reports the `expected` health in its candidate Lease.
-fn wait_health(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
-    let path = format!("{LEASES}/plndr-cp-lock.n{number}");
-    wait::until(&format!("n{number} to report {expected}"), TIMEOUT, || {
-        let (code, lease) = cluster.api(2)?.request("GET", &path, None)?;
-        let health = lease.pointer("/metadata/annotations/vipcast.io~1fitness").and_then(Value::as_str);
-        ensure!(code == 200 && health == Some(expected), "the API answered {code}, with the health {health:?}");
-        Ok(())
-    })
-}
-
 impl Fixture {
+    /// Starts each vipcast with `configure` applied, and waits until n2 and n3 report as healthy.
+    fn start(cluster: &mut Cluster, configure: impl Fn(VipcastSpec) -> VipcastSpec) -> Result<Self> {
+        let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+        let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+        let mut vipcasts = Vec::new();
+        for number in 1..=3 {
+            let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);
+            vipcasts.push(cluster.site.vipcast(number, &spec)?);
+            cluster.wait_holder("n1", TIMEOUT)?;
+            bird.wait_established(node_address(number), TIMEOUT)?;
+            gobgpd.wait_established(node_address(number), TIMEOUT)?;
+        }
+
+        let probe = Probe::start(&cluster.site.lab.client, VIP_ADDRESS, PING_INTERVAL)?;
+        probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+        for number in [2, 3] {
+            wait_health(cluster, number, Health::Healthy)?;
+        }
+        Ok(Self { gobgpd, bird, vipcasts, probe })
+    }
+
+    fn vipcast(&self, number: u8) -> Result<&Process> {
+        of_node(&self.vipcasts, number).map(Rc::as_ref)
+    }
+
     /// Waits until a node other than n1 leads and both routers have only its route. Returns that node.
     fn wait_moved(&self, cluster: &Cluster) -> Result<u8> {
         let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
@@ -101,34 +94,51 @@ impl Fixture {
         self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
     }
 
-    /// How often the lease has changed hands so far.
-    fn moves(cluster: &Cluster) -> Result<u64> {
-        Ok(cluster.api(2)?.lease()?.context("there is no Lease")?.transitions())
+    /// Checks that the client saw no outage since `start`.
+    fn expect_no_outage(&self, start: Duration) -> Result<()> {
+        let outage = self.probe.longest_gap(start, clock::now())?;
+        println!("    figure: longest outage: {outage:.2?}");
+        timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
+        Ok(())
     }
 
-    /// Checks that clients saw no outage since `start`. Prints how often the lease has moved beyond `moves_before`.
-    fn expect_undisturbed(&self, cluster: &Cluster, start: Duration, moves_before: u64) -> Result<()> {
-        let moves = Self::moves(cluster)?.saturating_sub(moves_before);
-        let outage = self.probe.longest_gap(start, clock::now())?;
-        println!("    figure: {moves} moves in {FLAPPING:?}, longest outage {outage:.2?}");
-        timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
+    /// Prints how often flapping has moved the lease beyond `moves_before`, and checks that it did no harm.
+    fn expect_flapping_survived(&self, cluster: &Cluster, start: Duration, moves_before: u64) -> Result<()> {
+        let moves = count_moves(cluster)?.saturating_sub(moves_before);
+        println!("    figure: {moves} moves in {FLAPPING:?}");
+        self.expect_no_outage(start)?;
         self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
     }
 }
 
+/// The item of node `number` in a list that starts with n1's.
+fn of_node<T>(items: &[T], number: u8) -> Result<&T> {
+    items.get(usize::from(number) - 1).with_context(|| format!("there is no n{number}"))
+}
+
+/// How often the lease has changed hands so far.
+fn count_moves(cluster: &Cluster) -> Result<u64> {
+    Ok(cluster.api(2)?.lease()?.context("there is no Lease")?.transitions())
+}
+
+/// Waits until a node reports the `expected` health in its candidate Lease.
+fn wait_health(cluster: &Cluster, number: u8, expected: Health) -> Result<()> {
+    wait::until(&format!("n{number} to report {expected:?}"), TIMEOUT, || {
+        expect_health(&cluster.api(2)?, number, expected).map(drop)
+    })
+}
+
 /// The leader loses its local API server, and can still write the lease through the others.
-pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, |spec| spec)?;
+pub(in crate::scenarios) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
+    let fixture = Fixture::start(cluster, |spec| spec)?;
     let start = clock::now();
     cluster.server(1)?.kill();
     let leader = fixture.wait_moved(cluster)?;
     println!("    figure: API server killed to the VIP on n{leader} alone: {:.2?}", clock::since(start));
     fixture.expect_leader_stays(cluster, leader)?;
 
-    let outage = fixture.probe.longest_gap(start, clock::now())?;
-    println!("    figure: longest outage: {outage:.2?}");
-    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
-    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
+    fixture.expect_no_outage(start)?;
+    cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
 
     // There is no failback when n1 becomes healthy again.
     cluster.server(1)?.restart()?;
@@ -137,17 +147,17 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The leader's uplink loses carrier, while its link to the API stays up.
-pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, |spec| spec)?;
+pub(in crate::scenarios) fn carrier_loss(cluster: &mut Cluster) -> Result<()> {
+    let fixture = Fixture::start(cluster, |spec| spec)?;
     let node = cluster.site.node(1)?.clone();
-    let mark = fixture.vipcasts.first().context("no vipcast")?.log().mark();
+    let vipcast = fixture.vipcast(1)?;
+    let mark = vipcast.log().mark();
 
     let start = clock::now();
     cluster.site.lab.drop_carrier(&node, Net::Data)?;
     let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
     let first_reply = fixture.probe.wait_reply(leader, start, TIMEOUT)?;
     println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first_reply.saturating_sub(start));
-    let vipcast = fixture.vipcasts.first().context("no vipcast")?;
     vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), TIMEOUT)?;
     fixture.expect_leader_stays(cluster, leader)?;
 
@@ -163,76 +173,65 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
 
 /// The leader's health check fails at random half of the time. The other nodes stay healthy.
 pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
-    let servers = start_health_servers(cluster, Response::Healthy)?;
-    let fixture = fixture(cluster, with_mock_check)?;
-    let moves_before = Fixture::moves(cluster)?;
-    let leader_health = servers.first().context("no server")?;
-    leader_health.set(Response::Flapping)?;
+    let servers = start_health_servers(cluster)?;
+    let fixture = Fixture::start(cluster, with_mock_check)?;
+    let moves_before = count_moves(cluster)?;
+    of_node(&servers, 1)?.set(Response::Flapping)?;
 
     let start = clock::now();
     wait::holds("at most one move", FLAPPING, || {
-        let moves = Fixture::moves(cluster)?.saturating_sub(moves_before);
+        let moves = count_moves(cluster)?.saturating_sub(moves_before);
         ensure!(moves <= 1, "{moves} moves after {:?}", clock::since(start));
         Ok(())
     })?;
-    fixture.expect_undisturbed(cluster, start, moves_before)
+    fixture.expect_flapping_survived(cluster, start, moves_before)
 }
 
 /// The health checks of all nodes fail half of the time.
 pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
-    let servers = start_health_servers(cluster, Response::Healthy)?;
-    let fixture = fixture(cluster, with_mock_check)?;
-    let moves_before = Fixture::moves(cluster)?;
+    let servers = start_health_servers(cluster)?;
+    let fixture = Fixture::start(cluster, with_mock_check)?;
+    let moves_before = count_moves(cluster)?;
     let start = clock::now();
     for server in &servers {
         server.set(Response::Flapping)?;
     }
     wait::holds("no more moves than the dwell time allows", FLAPPING, || {
-        let moves = Fixture::moves(cluster)?.saturating_sub(moves_before);
+        let moves = count_moves(cluster)?.saturating_sub(moves_before);
         let allowed = UNDAMPED_MOVES + clock::since(start).as_secs() / DWELL.as_secs();
         ensure!(moves <= allowed, "{moves} moves after {:?}", clock::since(start));
         Ok(())
     })?;
-    fixture.expect_undisturbed(cluster, start, moves_before)
+    fixture.expect_flapping_survived(cluster, start, moves_before)
 }
 
 /// If no node is healthy, the leader keeps the lease.
 pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
-    let servers = start_health_servers(cluster, Response::Healthy)?;
-    let fixture = fixture(cluster, with_mock_check)?;
-    let moves_before = Fixture::moves(cluster)?;
+    let servers = start_health_servers(cluster)?;
+    let fixture = Fixture::start(cluster, with_mock_check)?;
+    let moves_before = count_moves(cluster)?;
 
     // The leader fails last, because it would hand over while another node is healthy.
     let start = clock::now();
-    // The indices are those of n2, n3 and n1.
-    for index in [1, 2, 0] {
-        servers.get(index).context("no server")?.set(Response::Unhealthy)?;
-        let vipcast = fixture.vipcasts.get(index).context("no vipcast")?;
-        vipcast.wait_log(&event("unhealthy"), TIMEOUT)?;
-        if index > 0 {
-            wait_health(cluster, u8::try_from(index)? + 1, "unfit")?;
+    for number in [2, 3, 1] {
+        of_node(&servers, number)?.set(Response::Unhealthy)?;
+        fixture.vipcast(number)?.wait_log(&event("unhealthy"), TIMEOUT)?;
+        // The leader learns of a follower's health only from its candidate Lease.
+        if number != 1 {
+            wait_health(cluster, number, Health::Unhealthy)?;
         }
     }
     fixture.expect_leader_stays(cluster, 1)?;
 
     // The first node to recover takes over.
-    servers.get(2).context("no server")?.set(Response::Healthy)?;
+    of_node(&servers, 3)?.set(Response::Healthy)?;
     let leader = fixture.wait_moved(cluster)?;
-    ensure!(leader == 3 && Fixture::moves(cluster)? == moves_before + 1, "n{leader} leads");
+    ensure!(leader == 3 && count_moves(cluster)? == moves_before + 1, "n{leader} leads");
 
-    let outage = fixture.probe.longest_gap(start, clock::now())?;
-    println!("    figure: longest outage: {outage:.2?}");
-    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
-    Ok(())
+    fixture.expect_no_outage(start)
 }
 
-/// Makes a node check its mock health endpoint once per second.
-fn with_mock_check(spec: VipcastSpec) -> VipcastSpec {
-    let spec = spec.flag("controlPlaneHealthCheckAddress", Healthz::url());
-    spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
-}
-
-/// Starts a mock health endpoint on each node.
-fn start_health_servers(cluster: &Cluster, response: Response) -> Result<Vec<Healthz>> {
-    cluster.site.lab.nodes.iter().map(|node| Healthz::start(node, response)).collect()
+/// Starts a healthy mock endpoint on each node.
+fn start_health_servers(cluster: &Cluster) -> Result<Vec<Healthz>> {
+    cluster.site.lab.nodes.iter().map(|node| Healthz::start(node, Response::Healthy)).collect()
 }

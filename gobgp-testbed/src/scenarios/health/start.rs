@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::CHECK_ADDRESS;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::node_address;
@@ -14,15 +15,16 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 
+/// How often each variant is measured. The median discards one slow start.
 const RUNS: usize = 3;
 /// The time allowed for a TLS handshake over loopback on a busy machine.
 const MAX_DELAY: Duration = Duration::from_millis(300);
 
 /// Compares the time from start to route with and without a health check, when the lease is uncontested.
-pub(in crate::scenarios) fn to_route(cluster: &mut Cluster) -> Result<()> {
+pub(in crate::scenarios) fn startup_delay(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let checked = cluster.spec(1, &[&bird])?;
-    let unchecked = checked.clone().flag("controlPlaneHealthCheckAddress", "off");
+    let unchecked = checked.clone().flag(CHECK_ADDRESS, "off");
     let mut with_check = Vec::new();
     let mut without_check = Vec::new();
     for _ in 0..RUNS {
@@ -32,12 +34,13 @@ pub(in crate::scenarios) fn to_route(cluster: &mut Cluster) -> Result<()> {
 
     let with_check = median(with_check)?;
     let without_check = median(without_check)?;
-    print_timing("start to route without a check, median of 3", without_check);
+    print_timing(&format!("start to route without a check, median of {RUNS}"), without_check);
     print_timing("start to route with a check", with_check);
     timing!(with_check <= without_check + MAX_DELAY, "the check costs {:?}", with_check.saturating_sub(without_check));
     Ok(())
 }
 
+/// Starts n1, measures how long its route takes to reach BIRD, and stops it again.
 fn time_to_route(cluster: &mut Cluster, bird: &Router, spec: &VipcastSpec) -> Result<Duration> {
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, spec)?;
