@@ -37,6 +37,8 @@ pub(super) const METALLB: &[Scenario] = &[
     },
 ];
 
+/// The hold time of the routers in seconds, which is MetalLB's default.
+const HOLD_TIME: u16 = 90;
 /// The number of the host that sends ARP requests.
 const OBSERVER: u8 = 74;
 
@@ -60,7 +62,7 @@ fn wait_l2_owner(observer: &Observer, address: Ipv4Addr) -> Result<u8> {
 }
 
 /// The node's end of its established session with a router. Its port changes with each new session.
-fn connection(router: &Router, node: u8) -> Result<String> {
+fn session_socket(router: &Router, node: u8) -> Result<String> {
     let address = node_address(node);
     ensure!(router.session(address)?.established, "the session with n{node} is down");
     let sockets = router.host().exec("ss", &["-Htn", "state", "established", "dst", &address.to_string()])?;

@@ -4,7 +4,6 @@ mod edits;
 mod snapshot;
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -24,6 +23,10 @@ const EDITS_PER_SEED: usize = 30;
 /// The name of the marker: a pool and a Service that are rewritten after each edit. Their route shows that MetalLB has
 /// processed the edit.
 const MARKER: &str = "marker";
+/// The first two octets of the marker's addresses, which no other pool has.
+const MARKER_NETWORK: &str = "10.91";
+/// How long addresses that must stay are watched after an edit.
+const OBSERVATION: Duration = Duration::from_millis(700);
 
 /// An edit, and what vipcast must make of it.
 struct Step {
@@ -85,7 +88,7 @@ fn replay(api: &Api, vantage: &Vantage, step: &Step) -> Result<()> {
             vantage.snapshot()?.expect_equivalent(expected)?;
             vantage.snapshot()?.expect_equivalent(expected)
         }),
-        Expected::Unchanged(before) => wait::holds("the addresses", Duration::from_millis(700), || {
+        Expected::Unchanged(before) => wait::holds("the addresses", OBSERVATION, || {
             let renumbered = vantage.snapshot()?.renumbered_since(before);
             ensure!(renumbered.is_empty(), "vipcast renumbered {renumbered:?}");
             Ok(())
@@ -100,7 +103,7 @@ fn perform_edit(api: &Api, edit: &Edit) -> Result<()> {
     })
 }
 
-/// Deletes the Services and the configuration.
+/// Deletes the Services and the configuration. Only generated Services and EndpointSlices have the label `tier`.
 fn delete_generated_objects(api: &Api) -> Result<()> {
     for namespace in NAMESPACES {
         api.delete(&format!("/api/v1/namespaces/{namespace}/services?labelSelector=tier"))?;
@@ -157,7 +160,7 @@ impl Recorder<'_> {
     fn perform_and_settle(&mut self, edit: &Edit, generator: &Generator) -> Result<Snapshot> {
         println!("    MetalLB: {}", edit.summary);
         perform_edit(self.api, edit)?;
-        self.wait_marker_advertised(&generator.included_nodes())?;
+        self.advertise_new_marker(&generator.included_nodes())?;
 
         let mut latest = self.vantage.snapshot()?;
         let settled = wait::until("MetalLB to settle", TIMEOUT, || {
@@ -171,12 +174,12 @@ impl Recorder<'_> {
         Ok(settled)
     }
 
-    /// Moves a Service to a new pool with a new community. Once its route has arrived, the controller and the speakers
-    /// have read everything that was written before.
-    fn wait_marker_advertised(&mut self, nodes: &[u8]) -> Result<()> {
+    /// Gives the marker a new address and community, and waits for its routes from `nodes`. By then, the controller and
+    /// the speakers have read everything that was written before.
+    fn advertise_new_marker(&mut self, nodes: &[u8]) -> Result<()> {
         self.markers += 1;
         let [high, low] = self.markers.to_be_bytes();
-        let prefix = format!("{}/32", Ipv4Addr::new(10, 91, high, low));
+        let prefix = format!("{MARKER_NETWORK}.{high}.{low}/32");
         let community = format!("1:{}", self.markers);
         let advertisement = json!({"ipAddressPools": [MARKER], "communities": [community]});
         let objects: [Value; 4] = [

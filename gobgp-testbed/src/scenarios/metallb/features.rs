@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use self::objects::{FAR_LEAF, FAR_LEAF_AS, FAR_NODE_AS, SPINE, SPINE_AS, configuration, pool, secret, spine_peer};
-use super::{arp_observer, connection, expect_routes, l2_owners, wait_l2_owner, wait_routes};
+use super::{HOLD_TIME, arp_observer, expect_routes, l2_owners, session_socket, wait_l2_owner, wait_routes};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -46,6 +46,22 @@ const PASSWORD: &str = "rack-three-secret";
 const POOL_ANNOTATION: &str = "metallb.io/address-pool";
 /// The annotation that lets Services share an address.
 const SHARING_KEY: (&str, &str) = ("metallb.io/allow-shared-ip", "web");
+/// The port of the Services. One that shares an address needs another.
+const HTTP_PORT: u16 = 80;
+const SMTP_PORT: u16 = 25;
+
+/// After this time, a port counts as unreachable.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
+/// The bound for another node to answer ARP after the owner is cut off.
+const FAILOVER_BOUND: Duration = Duration::from_secs(1);
+/// How long the API servers are unreachable.
+const API_OUTAGE: Duration = Duration::from_secs(8);
+/// How long the Services are watched after each kind of change, for a reaction that must not come.
+const AFTER_ENDPOINT_EDIT: Duration = Duration::from_millis(500);
+const AFTER_POOL_DELETION: Duration = Duration::from_secs(1);
+const AFTER_CRD_DELETION: Duration = Duration::from_secs(2);
+const AFTER_API_OUTAGE: Duration = Duration::from_secs(2);
+const AFTER_PARTITION: Duration = Duration::from_secs(3);
 
 /// Runs the steps in order, because each starts from the state that the previous one left.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -82,6 +98,7 @@ struct Fixture {
     routed: Service,
 }
 
+/// Starts a BIRD on an additional host with this name and host number.
 fn start_router(cluster: &mut Cluster, name: &str, number: u8, conf: RouterConfig) -> Result<Rc<Router>> {
     let host = cluster.site.host(name, number)?;
     cluster.site.router_on(
@@ -91,11 +108,17 @@ fn start_router(cluster: &mut Cluster, name: &str, number: u8, conf: RouterConfi
     )
 }
 
+/// Creates a Service with one endpoint, on n3.
 fn create_service(installation: &Installation, name: &str, annotations: &[(&str, &str)], port: u16) -> Result<Service> {
     let ports = json!({"ports": [{"name": "http", "protocol": "TCP", "port": port}]});
     let service = Service::create(&installation.api, name, annotations, &ports)?;
     service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     Ok(service)
+}
+
+/// Creates a Service that requests an address from this pool.
+fn create_in_pool(installation: &Installation, name: &str, pool: &str) -> Result<Service> {
+    create_service(installation, name, &[(POOL_ANNOTATION, pool)], HTTP_PORT)
 }
 
 fn wait_address(service: &Service, address: Ipv4Addr) -> Result<()> {
@@ -110,12 +133,12 @@ fn bgp_status(node: &str, leaf: &str) -> Value {
 /// Whether `host` can connect to the API server's port at this address.
 fn reaches_api(host: &Host, address: IpAddr) -> Result<bool> {
     let server = SocketAddr::new(address, apiserver::PORT);
-    host.in_namespace(|| Ok(TcpStream::connect_timeout(&server, Duration::from_millis(700)).is_ok()))
+    host.in_namespace(|| Ok(TcpStream::connect_timeout(&server, CONNECT_TIMEOUT).is_ok()))
 }
 
 impl Fixture {
     fn start(cluster: &mut Cluster) -> Result<Self> {
-        let conf = RouterConfig { hold: 90, ..RouterConfig::new(RouterKind::Bird) };
+        let conf = RouterConfig { hold: HOLD_TIME, ..RouterConfig::new(RouterKind::Bird) };
         let far_node =
             Neighbor { asn: FAR_NODE_AS, password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(3)) };
         let far_conf = RouterConfig { asn: FAR_LEAF_AS, neighbors: vec![far_node], ..conf.clone() };
@@ -132,8 +155,8 @@ impl Fixture {
             neighbor: neighbor_host(&mut cluster.site)?,
             observer: arp_observer(&mut cluster.site)?,
             vipcasts: Vec::new(),
-            web: create_service(&installation, "web", &[(POOL_ANNOTATION, "lan"), SHARING_KEY], 80)?,
-            routed: create_service(&installation, "routed", &[(POOL_ANNOTATION, "routed")], 80)?,
+            web: create_service(&installation, "web", &[(POOL_ANNOTATION, "lan"), SHARING_KEY], HTTP_PORT)?,
+            routed: create_in_pool(&installation, "routed", "routed")?,
             installation,
         };
         fixture.start_vipcast(cluster)?;
@@ -142,6 +165,7 @@ impl Fixture {
         Ok(fixture)
     }
 
+    /// Starts vipcast on all nodes, in place of any earlier processes.
     fn start_vipcast(&mut self, cluster: &mut Cluster) -> Result<()> {
         self.vipcasts.clear();
         for number in 1..=3 {
@@ -196,38 +220,43 @@ impl Fixture {
     /// Identifies each node's session with its leaf.
     fn leaf_sessions(&self) -> Result<Vec<String>> {
         let sessions = [(&self.near_leaf, 1), (&self.near_leaf, 2), (&self.far_leaf, 3)];
-        sessions.iter().map(|(router, number)| connection(router, *number)).collect()
+        sessions.iter().map(|(router, number)| session_socket(router, *number)).collect()
     }
 
     /// Neither another peer nor a Service resets a session. A session that a label restores gets its routes again.
     fn check_peer_edits(&self) -> Result<()> {
-        let api = &self.installation.api;
         let leaves = self.leaf_sessions()?;
-        let spine = connection(&self.spine, 1)?;
-        api.apply(&spine_peer("30s"))?;
+        let spine = session_socket(&self.spine, 1)?;
+
+        // A new hold time resets the sessions with the spine alone.
+        self.installation.api.apply(&spine_peer("30s"))?;
         wait::until("a new session with the spine", TIMEOUT, || {
-            ensure!(connection(&self.spine, 1)? != spine, "the old one is up");
+            ensure!(session_socket(&self.spine, 1)? != spine, "the old one is up");
             self.expect_served()
         })?;
 
-        let service = create_service(&self.installation, "brief", &[(POOL_ANNOTATION, "routed")], 80)?;
+        let service = create_in_pool(&self.installation, "brief", "routed")?;
         wait_routes(&self.near_leaf, ROUTED_SECOND, &[1, 2])?;
         service.delete()?;
         wait_routes(&self.near_leaf, ROUTED_SECOND, &[])?;
         ensure!(self.leaf_sessions()? == leaves, "{leaves:?} became {:?}", self.leaf_sessions()?);
 
-        let set_rack = |rack: &str| api.merge(&format!("{NODES}/n3"), &json!({"metadata": {"labels": {"rack": rack}}}));
-        set_rack("none")?;
+        // Outside its rack, n3 no longer peers with the far leaf.
+        self.set_rack_of_n3("none")?;
         wait_routes(&self.far_leaf, ROUTED, &[])?;
-        set_rack("r3")?;
+        self.set_rack_of_n3("r3")?;
         self.wait_served()
+    }
+
+    fn set_rack_of_n3(&self, rack: &str) -> Result<()> {
+        self.installation.api.merge(&format!("{NODES}/n3"), &json!({"metadata": {"labels": {"rack": rack}}}))
     }
 
     /// No node answers for an address while another host uses it.
     fn check_address_conflict(&self) -> Result<()> {
         let other_host = NetworkChange::address(&self.neighbor, &format!("{CONFLICTING}/24"), Net::Data.device())?;
         let request = [("metallb.universe.tf/loadBalancerIPs", &*CONFLICTING.to_string())];
-        let service = create_service(&self.installation, "taken", &request, 80)?;
+        let service = create_service(&self.installation, "taken", &request, HTTP_PORT)?;
         wait_warning(|| service.events(), &CONFLICTING.to_string())?;
         ensure!(l2_owners(&self.observer, CONFLICTING)?.is_empty(), "a node answers for another host's address");
         drop(other_host);
@@ -277,6 +306,7 @@ impl Fixture {
         let lease = self.installation.api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?;
         let lease = lease.context("there is no Services lease")?;
         let leader = cluster.site.lab.nodes.iter().find(|node| node.name() == lease.holder());
+        // `routed` has nine addresses and one Service. Both addresses of `lan` are assigned.
         let usage = [
             r#"vipcast_pool_addresses{family="IPv4",pool="routed"} 9"#,
             r#"vipcast_pool_addresses_assigned{family="IPv4",pool="lan"} 2"#,
@@ -288,14 +318,18 @@ impl Fixture {
 
     /// A shared address has one owner, and stays up while either Service has an endpoint.
     fn check_shared_address(&self) -> Result<()> {
-        let mail = create_service(&self.installation, "mail", &[(POOL_ANNOTATION, "lan"), SHARING_KEY], 25)?;
+        let mail = create_service(&self.installation, "mail", &[(POOL_ANNOTATION, "lan"), SHARING_KEY], SMTP_PORT)?;
         wait_address(&mail, WEB)?;
+
+        // One of the two Services loses its endpoint.
         mail.set_endpoints(MAIN_SLICE, &[])?;
-        wait::holds("the shared address", Duration::from_millis(500), || self.expect_served())?;
+        wait::holds("the shared address", AFTER_ENDPOINT_EDIT, || self.expect_served())?;
+
+        // Their endpoints move to different nodes, and one Service is deleted.
         mail.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
         self.web.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
         mail.delete()?;
-        wait::holds("the shared address", Duration::from_millis(500), || self.expect_served())
+        wait::holds("the shared address", AFTER_ENDPOINT_EDIT, || self.expect_served())
     }
 
     /// An invalid object is reported, keeps its last valid form, and does not stop other edits.
@@ -304,10 +338,12 @@ impl Fixture {
         api.apply(&pool("routed", "10.90.0.300/24"))?;
         let events = format!("/api/v1/namespaces/{NAMESPACE}/events");
         wait_warning(|| api.events(&events, "IPAddressPool", "routed"), "10.90.0.300")?;
+
+        // An edit of another object still applies, and so does a new Service of the pool.
         let tagged = json!({"ipAddressPools": ["routed"], "communities": ["65000:9"]});
         api.apply(&object("BGPAdvertisement", "routed", tagged))?;
 
-        let service = create_service(&self.installation, "later", &[(POOL_ANNOTATION, "routed")], 80)?;
+        let service = create_in_pool(&self.installation, "later", "routed")?;
         wait_address(&service, ROUTED_SECOND)?;
         wait::until("the new community", TIMEOUT, || {
             let path = self.far_leaf.best(&format!("{ROUTED_SECOND}/32"))?.context("no route")?;
@@ -337,7 +373,7 @@ impl Fixture {
         let outage = longest(&responders.since(from)?, WEB, |sample| sample.nodes.is_empty());
         drop(responders);
         print_timing("L2 failover", outage);
-        timing!(outage < Duration::from_secs(1), "the failover took {outage:?}");
+        timing!(outage < FAILOVER_BOUND, "the failover took {outage:?}");
         self.wait_served()?;
         self.wait_l2_status()
     }
@@ -348,17 +384,18 @@ impl Fixture {
         let nodes = &cluster.site.lab.nodes;
         // After the partition, a node's sessions and API server need some time to recover.
         wait::until("all nodes to recover", TIMEOUT * 2, || {
-            wait::holds("the Services", Duration::from_secs(3), || self.expect_served())
+            wait::holds("the Services", AFTER_PARTITION, || self.expect_served())
         })?;
         let outage = nodes.iter().map(|node| NetworkChange::table(node, &chain)).collect::<Result<Vec<_>>>()?;
-        wait::holds("the Services without the API", Duration::from_secs(8), || self.expect_served())?;
+        wait::holds("the Services without the API", API_OUTAGE, || self.expect_served())?;
         drop(outage);
-        wait::holds("the Services after the outage", Duration::from_secs(2), || self.expect_served())
+        wait::holds("the Services after the outage", AFTER_API_OUTAGE, || self.expect_served())
     }
 
     /// After a restart, a waiting Service does not take an address that another has.
     fn restart_with_pending_service(&mut self, cluster: &mut Cluster) -> Result<()> {
-        let pending = create_service(&self.installation, "a-pending", &[(POOL_ANNOTATION, "lan")], 80)?;
+        // The pool is exhausted, because the Service of `check_address_conflict` has its second address.
+        let pending = create_in_pool(&self.installation, "a-pending", "lan")?;
         wait_warning(|| pending.events(), "lan")?;
         for vipcast in &self.vipcasts {
             vipcast.terminate(TIMEOUT)?;
@@ -385,16 +422,16 @@ impl Fixture {
         for name in ["lan", "routed"] {
             api.delete(&object_path(&pool(name, ""))?)?;
         }
-        wait::holds("the Services without pools", Duration::from_secs(1), || self.expect_served())?;
+        wait::holds("the Services without pools", AFTER_POOL_DELETION, || self.expect_served())?;
         api.apply(&pool("renamed", "10.90.0.1-10.90.0.9"))?;
-        let service = create_service(&self.installation, "newcomer", &[], 80)?;
+        let service = create_service(&self.installation, "newcomer", &[], HTTP_PORT)?;
         wait_address(&service, ROUTED_SECOND)?;
 
         self.installation.delete_crds()?;
-        wait::holds("the addresses without CRDs", Duration::from_secs(2), || self.expect_addresses())?;
+        wait::holds("the addresses without CRDs", AFTER_CRD_DELETION, || self.expect_addresses())?;
         self.installation.install_crds(Crds::Vipcast)?;
         configuration().iter().try_for_each(|object| api.apply(object))?;
-        let service = create_service(&self.installation, "last", &[(POOL_ANNOTATION, "routed")], 80)?;
+        let service = create_in_pool(&self.installation, "last", "routed")?;
         wait_address(&service, ROUTED_THIRD)?;
         self.wait_served()?;
         self.expect_addresses()

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use self::guide::Guide;
 use self::traffic::{BGP_CLUSTER, Program, Traffic};
-use super::{connection, wait_routes};
+use super::{session_socket, wait_routes};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::NODE_AS;
@@ -25,11 +25,13 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::manifests::account;
 use crate::wait;
 
+/// The API paths of the DaemonSet that the guide creates, and of MetalLB's peers.
 const DAEMON_SET: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-vip-ds";
 const PEERS: &str = "/apis/metallb.io/v1beta2/namespaces/metallb-system/bgppeers";
 const DELETE_WEBHOOK: &str =
     "kubectl delete --ignore-not-found validatingwebhookconfiguration metallb-webhook-configuration";
 
+/// Runs the migration and its rollback, and cleans up even if they fail.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let router = cluster
         .site
@@ -73,6 +75,7 @@ impl Migration {
 
     /// Installs the chart. Nothing serves its webhook, which is the state after the controller has stopped.
     fn install(&self) -> Result<()> {
+        // The webhook is deleted so that the objects can be created. The final upgrade brings it back.
         let native = "--set frrk8s.enabled=false --set speaker.frr.enabled=false";
         self.guide
             .shell(&format!("helm -n metallb-system install metallb metallb/metallb {native}; {DELETE_WEBHOOK}"))?;
@@ -94,6 +97,7 @@ impl Migration {
         self.guide.shell("helm -n metallb-system upgrade metallb metallb/metallb --reuse-values").map(drop)
     }
 
+    /// Starts the controller and the speakers, and waits until the speakers have read their configuration.
     fn start_metallb(&self, cluster: &Cluster) -> Result<Metallb> {
         let controller = self.installation.start_controller()?;
         let speakers = self.installation.start_speakers(cluster)?;
@@ -120,13 +124,13 @@ impl Migration {
         })?;
         traffic.measure("BGP to vipcast", || self.hand_over_sessions("\"$NODE\" vipcast"))?;
 
-        let sessions = self.connections()?;
+        let sessions = self.session_sockets()?;
         traffic.measure("removing MetalLB", || {
             self.guide.run("uninstall")?;
             metallb.speakers.iter().try_for_each(|speaker| speaker.terminate(TIMEOUT))?;
             self.guide.run("nodes --all vipcast.io/handover-")
         })?;
-        ensure!(self.connections()? == sessions, "restoring the selectors reset a session");
+        ensure!(self.session_sockets()? == sessions, "restoring the selectors reset a session");
         Ok(vipcasts)
     }
 
@@ -177,10 +181,10 @@ impl Migration {
     /// Runs the step with this text for each node, and waits for the node's new session.
     fn hand_over_sessions(&mut self, step: &str) -> Result<()> {
         for number in 1..=3 {
-            let before = connection(&self.router, number)?;
+            let before = session_socket(&self.router, number)?;
             self.guide.run_for_node(step, number)?;
             wait::until(&format!("a new session with n{number}"), TIMEOUT, || {
-                ensure!(connection(&self.router, number)? != before, "the old one is up");
+                ensure!(session_socket(&self.router, number)? != before, "the old one is up");
                 Ok(())
             })?;
             wait_routes(&self.router, BGP_CLUSTER, &[1, 2, 3])?;
@@ -201,8 +205,8 @@ impl Migration {
     }
 
     /// Identifies each node's session with the router.
-    fn connections(&self) -> Result<Vec<String>> {
-        (1..=3).map(|number| connection(&self.router, number)).collect()
+    fn session_sockets(&self) -> Result<Vec<String>> {
+        (1..=3).map(|number| session_socket(&self.router, number)).collect()
     }
 
     /// The node selectors of the objects that the guide edits.

@@ -22,10 +22,43 @@ pub(super) const INTERNAL_ROUTER: u8 = 6;
 /// which nodes may answer ARP for it.
 pub(super) const MIRRORED: RangeInclusive<Ipv4Addr> = Ipv4Addr::new(10, 77, 0, 112)..=Ipv4Addr::new(10, 77, 0, 115);
 
-/// `lan` is announced by ARP, `both` by ARP and BGP, and the others by BGP. Only a request allocates from `manual`.
-const POOLS: [&str; 4] = ["lan", "both", "routed", "manual"];
+/// The bounds for the number of Services. Below the first, a sequence creates Services before it edits them.
+const MIN_SERVICES: usize = 3;
 const MAX_SERVICES: usize = 8;
+/// The ports of the Services. There are few, so that Services which share an address often conflict.
+const PORTS: [u16; 3] = [80, 81, 82];
+/// An address outside all pools.
+const UNPOOLED_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 9, 9);
+/// The aggregation lengths of a host route and of a whole pool.
+const HOST_LENGTH: u8 = 32;
+const POOL_LENGTH: u8 = 30;
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// The generated address pools.
+#[derive(Clone, Copy)]
+enum Pool {
+    /// Announced by ARP.
+    Lan,
+    /// Announced by ARP and BGP.
+    Both,
+    /// Announced by BGP.
+    Routed,
+    /// Announced by BGP. Only a request allocates from it.
+    Manual,
+}
+
+impl Pool {
+    const ALL: [Self; 4] = [Self::Lan, Self::Both, Self::Routed, Self::Manual];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Lan => "lan",
+            Self::Both => "both",
+            Self::Routed => "routed",
+            Self::Manual => "manual",
+        }
+    }
+}
 
 /// Every IPv4 address that a pool can contain.
 pub(super) fn ipv4_addresses() -> Vec<Ipv4Addr> {
@@ -192,6 +225,8 @@ fn node(number: u8, rack: u8, excluded: Option<u8>) -> Value {
 }
 
 /// The source of one sequence of edits. The order of its random choices determines what a seed means.
+///
+/// The odds are arbitrary weights. In a `match` on `below(n)`, the last arm takes all remaining values.
 pub(super) struct Generator {
     random: Random,
     seed: u64,
@@ -225,7 +260,7 @@ impl Generator {
             self.community(),
         ];
         objects.extend((1..=3).map(|number| node(number, number, None)));
-        for pool in POOLS {
+        for pool in Pool::ALL {
             objects.push(self.pool(pool));
             objects.extend(self.advertisements(pool));
         }
@@ -245,13 +280,14 @@ impl Generator {
             return self.delete_services(pending);
         }
         let has_room = !has_pending && self.services.len() < MAX_SERVICES;
-        if has_room && (self.services.len() < 3 || self.one_in(3)) {
+        if has_room && (self.services.len() < MIN_SERVICES || self.one_in(3)) {
             return self.create_service();
         }
         if self.services.is_empty() || self.one_in(3) {
             return self.edit_announcements();
         }
 
+        // The remaining edits concern one Service, which is put back unless it is deleted.
         let index = self.random.index(self.services.len());
         let mut service = self.services.remove(index);
         if has_pending || self.one_in(8) {
@@ -286,7 +322,7 @@ impl Generator {
             annotation_prefix: self.random.pick(["metallb.io", "metallb.universe.tf"]),
             family_policy: "SingleStack",
             sharing_key: self.random.pick([None, None, Some("a"), Some("a"), Some("b")]),
-            port: self.random.pick([80, 81, 82]),
+            port: self.random.pick(PORTS),
             ..ServiceSpec::default()
         };
         service.is_local = service.sharing_key.is_none() && self.one_in(2);
@@ -309,8 +345,8 @@ impl Generator {
         let addresses = ipv4_addresses();
         // One index lies outside the list, and yields an address outside the pools.
         let index = self.random.index(addresses.len() + 1);
-        let address = addresses.get(index).copied().unwrap_or(Ipv4Addr::new(10, 90, 9, 9));
-        let pool = Request::Pool(self.random.pick(POOLS));
+        let address = addresses.get(index).copied().unwrap_or(UNPOOLED_ADDRESS);
+        let pool = Request::Pool(self.random.pick(Pool::ALL).name());
         self.random.pick([Request::Any, pool, pool, Request::Annotation(address), Request::SpecField(address)])
     }
 
@@ -322,7 +358,7 @@ impl Generator {
                 Intent::Admission
             }
             1 => {
-                service.port = self.random.pick([80, 81, 82]);
+                service.port = self.random.pick(PORTS);
                 Intent::Other
             }
             2 => {
@@ -347,8 +383,8 @@ impl Generator {
 
     /// Replaces or deletes a pool.
     fn edit_pool(&mut self) -> Edit {
-        let name = self.random.pick(POOLS);
-        let pool = self.pool(name);
+        let kind = self.random.pick(Pool::ALL);
+        let pool = self.pool(kind);
         if self.one_in(5) {
             Edit::delete(Intent::Admission, vec![pool])
         } else {
@@ -356,10 +392,10 @@ impl Generator {
         }
     }
 
-    /// A random variant of the pool with this name.
-    fn pool(&mut self, name: &str) -> Value {
-        let spec = match name {
-            "lan" => {
+    /// A random variant of this pool.
+    fn pool(&mut self, kind: Pool) -> Value {
+        let spec = match kind {
+            Pool::Lan => {
                 let ipv4 = self.random.pick([
                     ["10.77.0.100/31", "10.77.0.102/31"],
                     ["10.77.0.102 - 10.77.0.103", "10.77.0.100/32"],
@@ -368,13 +404,13 @@ impl Generator {
                 let ipv6 = self.random.pick(["fd77::100/127", "fd77::101/128"]);
                 json!({"addresses": ([&ipv4[..], &[ipv6]].concat())})
             }
-            "both" => {
+            Pool::Both => {
                 let addresses = self.random.pick(["10.77.0.112/30", "10.77.0.113-10.77.0.114"]);
                 let priority = self.random.pick([10, 20]);
                 let scope = json!({"priority": priority, "serviceSelectors": [{"matchLabels": {"tier": "gold"}}]});
                 json!({"addresses": [addresses], "serviceAllocation": scope})
             }
-            "routed" => {
+            Pool::Routed => {
                 let priority = self.random.pick([0, 5, 15, 25]);
                 let scope = if self.one_in(2) {
                     json!({"priority": priority, "namespaces": ["team"]})
@@ -383,19 +419,20 @@ impl Generator {
                 };
                 json!({"addresses": ["10.90.0.0/30"], "avoidBuggyIPs": self.one_in(2), "serviceAllocation": scope})
             }
-            // The pool `manual`.
-            _ => json!({"addresses": ["10.90.1.252/30"], "avoidBuggyIPs": self.one_in(2), "autoAssign": false}),
+            Pool::Manual => {
+                json!({"addresses": ["10.90.1.252/30"], "avoidBuggyIPs": self.one_in(2), "autoAssign": false})
+            }
         };
-        let mut pool = object("IPAddressPool", name, spec);
+        let mut pool = object("IPAddressPool", kind.name(), spec);
         if let Some(Value::Object(metadata)) = pool.get_mut("metadata") {
-            metadata.insert("labels".to_owned(), json!({"pool": name}));
+            metadata.insert("labels".to_owned(), json!({"pool": kind.name()}));
         }
         pool
     }
 
     /// Changes how addresses are announced, but not how they are allocated.
     fn edit_announcements(&mut self) -> Edit {
-        let pool = self.random.pick(POOLS);
+        let pool = self.random.pick(Pool::ALL);
         let objects = match self.random.below(9) {
             0 => return Edit::delete(Intent::Other, self.advertisements(pool)),
             1 => vec![self.internal_peer()],
@@ -412,7 +449,6 @@ impl Generator {
         let mut nodes = Vec::new();
         for number in 1..=3 {
             let rack = self.random.pick([1, 2, 3]);
-
             nodes.push(node(number, rack, self.excluded));
         }
         nodes
@@ -429,6 +465,7 @@ impl Generator {
         }
     }
 
+    /// The iBGP peer, for a random selection of nodes.
     fn internal_peer(&mut self) -> Value {
         let address = Net::Data.v4(INTERNAL_ROUTER);
         let selectors = self.node_selectors();
@@ -436,24 +473,29 @@ impl Generator {
         object("BGPPeer", "internal", spec)
     }
 
+    /// A random value for the community `alias`, which advertisements may name.
     fn community(&mut self) -> Value {
         let value = self.random.pick(["65000:7", "65000:8", "65535:65281"]);
         object("Community", "aliases", json!({"communities": [{"name": "alias", "value": value}]}))
     }
 
     /// The advertisements of a pool. A pool without ARP has one for host routes and one for an aggregate.
-    fn advertisements(&mut self, pool: &str) -> Vec<Value> {
+    fn advertisements(&mut self, kind: Pool) -> Vec<Value> {
+        let pool = kind.name();
         let nodes = self.node_selectors();
         let l2 = object("L2Advertisement", pool, json!({"ipAddressPools": [pool], "nodeSelectors": nodes}));
-        match pool {
-            "lan" => vec![l2],
-            "both" => {
+        match kind {
+            Pool::Lan => vec![l2],
+            Pool::Both => {
                 vec![l2, object("BGPAdvertisement", pool, json!({"ipAddressPools": [pool], "nodeSelectors": nodes}))]
             }
-            _ => vec![self.bgp_advertisement(pool, 32), self.bgp_advertisement(pool, 30)],
+            Pool::Routed | Pool::Manual => {
+                vec![self.bgp_advertisement(pool, HOST_LENGTH), self.bgp_advertisement(pool, POOL_LENGTH)]
+            }
         }
     }
 
+    /// A random advertisement of a pool, with this aggregation length.
     fn bgp_advertisement(&mut self, pool: &str, length: u8) -> Value {
         let communities: &[&str] = self.random.pick([&[][..], &["65000:1"], &["alias", "65000:2"]]);
         let peers: &[&str] = self.random.pick([&[][..], &[], &["external"], &["internal"]]);
@@ -463,6 +505,7 @@ impl Generator {
             ("peers", json!(peers)),
             ("nodeSelectors", self.node_selectors()),
         ]);
+        // The pool is selected by name, beside one that does not exist, or by label.
         if self.one_in(2) {
             spec.insert("ipAddressPools", json!([pool, "unknown"]));
         } else {
@@ -471,7 +514,7 @@ impl Generator {
         if self.one_in(2) {
             spec.insert("localPref", json!(self.random.pick([50, 200])));
         }
-        if length == 32 && self.one_in(4) {
+        if length == HOST_LENGTH && self.one_in(4) {
             spec.insert("serviceSelectors", json!([{"matchLabels": {"tier": "plain"}}]));
         }
         object("BGPAdvertisement", &format!("{pool}-{length}"), json!(spec))

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::MARKER;
 use super::edits::{INTERNAL_ROUTER, MIRRORED, ipv4_addresses};
+use super::{MARKER, MARKER_NETWORK};
 use crate::cluster::Cluster;
 use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, node_address};
@@ -17,10 +17,9 @@ use crate::parts::api::Api;
 use crate::parts::arp::Observer;
 use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
 use crate::parts::{bird, metallb};
-use crate::scenarios::metallb::arp_observer;
+use crate::scenarios::metallb::{HOLD_TIME, arp_observer};
 
-/// The prefixes of the marker start with this.
-const MARKER_NETWORK: &str = "10.91.";
+const DEFAULT_LOCAL_PREF: u32 = 100;
 
 /// The places from which the load balancer is observed.
 pub(super) struct Vantage {
@@ -34,7 +33,7 @@ pub(super) struct Vantage {
 
 impl Vantage {
     pub(super) fn start(cluster: &mut Cluster) -> Result<Self> {
-        let conf = RouterConfig { no_kernel_routes: true, hold: 90, ..RouterConfig::new(RouterKind::Bird) };
+        let conf = RouterConfig { no_kernel_routes: true, hold: HOLD_TIME, ..RouterConfig::new(RouterKind::Bird) };
         let external = cluster.site.router(RouterKind::Bird, conf.clone())?;
         let host = cluster.site.host("rack", INTERNAL_ROUTER)?;
         let conf = RouterConfig { asn: NODE_AS, router_id: Net::Data.v4(INTERNAL_ROUTER), ..conf };
@@ -53,9 +52,7 @@ impl Vantage {
         snapshot.services.remove(MARKER);
 
         for pool in self.api.list(&metallb::collection("ipaddresspools"))? {
-            let fields = ["assignedIPv4", "availableIPv4", "assignedIPv6", "availableIPv6"];
-            let counts = fields.map(|name| pool.pointer(&format!("/status/{name}")).and_then(Value::as_u64));
-            snapshot.pools.insert(pool.text_at("/metadata/name").to_owned(), counts);
+            snapshot.pools.insert(pool.text_at("/metadata/name").to_owned(), PoolUsage::of(&pool));
         }
         snapshot.pools.remove(MARKER);
 
@@ -73,6 +70,7 @@ impl Vantage {
 /// All BGP routes of a router, except those of the marker.
 fn routes(router: &Router) -> Result<Vec<Route>> {
     let table = bird::query(router.host(), &["show", "route", "where", "source = RTS_BGP"])?;
+    // Only the prefixes in BIRD's table contain a slash.
     let prefixes = table.split_whitespace().filter(|word| word.contains('/') && !word.starts_with(MARKER_NETWORK));
     let mut routes = Vec::new();
     for prefix in prefixes {
@@ -99,6 +97,26 @@ impl Assignment {
     }
 }
 
+/// The numbers of addresses in a pool's status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct PoolUsage {
+    assigned_ipv4: Option<u64>,
+    available_ipv4: Option<u64>,
+    assigned_ipv6: Option<u64>,
+    available_ipv6: Option<u64>,
+}
+
+impl PoolUsage {
+    fn of(pool: &Value) -> Self {
+        Self {
+            assigned_ipv4: pool.pointer("/status/assignedIPv4").and_then(Value::as_u64),
+            available_ipv4: pool.pointer("/status/availableIPv4").and_then(Value::as_u64),
+            assigned_ipv6: pool.pointer("/status/assignedIPv6").and_then(Value::as_u64),
+            available_ipv6: pool.pointer("/status/availableIPv6").and_then(Value::as_u64),
+        }
+    }
+}
+
 /// A path in a router, in a form that can be compared between the two programs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Route {
@@ -112,7 +130,7 @@ impl Route {
     fn new(router: &Router, path: BgpPath) -> Self {
         let BgpPath { prefix, next_hop, as_path, origin, med, local_pref, communities, best: _ } = path;
         // A deliberate difference: without `localPref`, the native backend sends 0 and vipcast the usual 100.
-        let local_pref = local_pref.filter(|value| *value != 0).unwrap_or(100);
+        let local_pref = local_pref.filter(|value| *value != 0).unwrap_or(DEFAULT_LOCAL_PREF);
         let attributes = format!("{as_path:?} {origin:?} MED {med:?} LOCAL_PREF {local_pref} {communities:?}");
         Self { router: router.host().name().to_owned(), prefix, next_hop, attributes }
     }
@@ -122,8 +140,7 @@ impl Route {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Snapshot {
     services: BTreeMap<String, Assignment>,
-    /// The assigned and available addresses in each pool's status, for IPv4 and then IPv6.
-    pools: BTreeMap<String, [Option<u64>; 4]>,
+    pools: BTreeMap<String, PoolUsage>,
     /// The nodes that answer ARP.
     owners: BTreeMap<Ipv4Addr, Vec<u8>>,
     routes: BTreeSet<Route>,

@@ -54,7 +54,7 @@ impl Guide {
     pub(super) fn shell(&self, script: &str) -> Result<String> {
         let mut command = self.host.command("/bin/bash");
         command.args(["-euo", "pipefail", "-c", script]).current_dir(&self.home).env_clear();
-        command.env("PATH", format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.home.display()));
+        command.env("PATH", format!("{}/bin:{}", self.home.display(), paths::SYSTEM_PATH));
         capture(command.env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig))
     }
 

@@ -20,6 +20,7 @@ use crate::scenarios::expect::{MAIN_SLICE, management_address, neighbor_host, pr
 use crate::scenarios::metallb::wait_routes;
 use crate::{clock, wait};
 
+/// The Services' addresses, by how they are announced and by their `externalTrafficPolicy`.
 const L2_CLUSTER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 const L2_LOCAL: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
 pub(super) const BGP_CLUSTER: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
@@ -47,10 +48,15 @@ pub(super) enum Program {
     Vipcast,
 }
 
+/// The longest outage that one step of the guide may cause.
 const MAX_OUTAGE: Duration = Duration::from_secs(1);
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a step is observed after its commands, for effects that come late.
 const OBSERVATION: Duration = Duration::from_millis(700);
+/// The ARP samples of this period show which addresses are answered now.
+const RECENT_SAMPLES: Duration = Duration::from_millis(200);
+/// How many ARP samples must agree that the speakers have settled.
+const MIN_SAMPLES: usize = 5;
 
 /// A Service and its client.
 struct Flow {
@@ -67,6 +73,16 @@ fn create_service(cluster: &Cluster, pool: &str, policy: &str) -> Result<Service
     let service = Service::create(&cluster.api(1)?, &name, &[("metallb.io/address-pool", pool)], &spec)?;
     service.set_backends(MAIN_SLICE, tcp_traffic::PORT, |_| management_address(2).to_string(), &[ready_on("n2")])?;
     Ok(service)
+}
+
+/// Waits until at most one node answers for each L2 address. Speakers that have not found each other yet all answer.
+fn wait_no_dual_ownership(responders: &Responders) -> Result<()> {
+    wait::until("one owner for each L2 address", TIMEOUT, || {
+        let samples = responders.since(clock::now().saturating_sub(OBSERVATION))?;
+        let has_dual_ownership = samples.iter().any(|sample| sample.nodes.len() > 1);
+        ensure!(samples.len() >= MIN_SAMPLES && !has_dual_ownership, "the samples are {samples:?}");
+        Ok(())
+    })
 }
 
 /// The Services and their clients.
@@ -91,7 +107,7 @@ impl Traffic {
         for PlannedService { pool, policy, address } in PLANNED_SERVICES {
             let service = create_service(cluster, pool, policy)?;
             service.wait_status(&[&address.to_string()], TIMEOUT)?;
-            let client = if pool == "lan" { &neighbor } else { &cluster.site.lab.client };
+            let client = if L2_ADDRESSES.contains(&address) { &neighbor } else { &cluster.site.lab.client };
             let probe = TcpProbe::start(client, address.into(), CONNECTION_INTERVAL)?;
             flows.push(Flow { service, address, probe });
         }
@@ -101,15 +117,7 @@ impl Traffic {
             flow.probe.wait_server("n2", clock::now(), TIMEOUT)?;
         }
         let responders = Responders::watch(&mut cluster.site, L2_ADDRESSES.to_vec())?;
-        // Speakers that have not found each other yet all answer.
-        wait::until("one owner for each L2 address", TIMEOUT, || {
-            let samples = responders.since(clock::now().saturating_sub(OBSERVATION))?;
-            ensure!(
-                samples.len() > 4 && samples.iter().all(|sample| sample.nodes.len() < 2),
-                "the samples are {samples:?}"
-            );
-            Ok(())
-        })?;
+        wait_no_dual_ownership(&responders)?;
         Ok(Self { flows, responders, _programs: programs })
     }
 
@@ -130,7 +138,7 @@ impl Traffic {
 
     /// Fails unless a node has recently answered ARP for each L2 address.
     fn expect_answered(&self) -> Result<()> {
-        let samples = self.responders.since(clock::now().saturating_sub(Duration::from_millis(200)))?;
+        let samples = self.responders.since(clock::now().saturating_sub(RECENT_SAMPLES))?;
         for address in L2_ADDRESSES {
             let is_answered = samples.iter().any(|sample| sample.address == address && !sample.nodes.is_empty());
             ensure!(is_answered, "no node answers ARP for {address}");
