@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use self::holders::{UNTIL_EXHAUSTED, WITHIN_MARGIN};
 use super::{Run, Scenario, TIMEOUT};
 use crate::fabric::{Fabric, PathRank};
 use crate::lab::{Cut, Net, node_address};
@@ -35,29 +36,29 @@ pub(super) const FABRIC: &[Scenario] = &[
         name: "45-reach",
         description: "best-path selection between a dead leader (vipcast or kube-vip) and its successor, over iBGP and \
              eBGP with ECMP",
-        run: Run::Site(reach::reach),
+        run: Run::Site(reach::run),
     },
     Scenario {
         name: "45-path-fence-bird",
         description: "four leaders are partitioned within one hold time: the fabric converges each time, and the fifth \
              finds the fence exhausted",
-        run: Run::Cluster(|cluster| holders::fence(cluster, RouterKind::Bird, 5)),
+        run: Run::Cluster(|cluster| holders::successive_takeovers(cluster, RouterKind::Bird, UNTIL_EXHAUSTED)),
     },
     Scenario {
         name: "45-path-fence-frr",
         description: "the first two of those failovers, with FRR",
-        run: Run::Cluster(|cluster| holders::fence(cluster, RouterKind::Frr, 2)),
+        run: Run::Cluster(|cluster| holders::successive_takeovers(cluster, RouterKind::Frr, WITHIN_MARGIN)),
     },
     Scenario {
         name: "45-margin-restored",
         description: "the long AS path is advertised again after one stale-route interval, and recorded in the Lease \
              after two",
-        run: Run::Cluster(holders::restored),
+        run: Run::Cluster(holders::margin_restored),
     },
     Scenario {
         name: "45-other-as",
         description: "with nodes in different ASes, a router leaves the dead node's route only with the AS-path fence",
-        run: Run::Cluster(holders::other_as),
+        run: Run::Cluster(holders::successor_in_other_as),
     },
 ];
 
@@ -96,6 +97,7 @@ fn compare_paths(site: &mut Site, kind: RouterKind) -> Result<()> {
 
     // The dead node's route is still present, but no longer the best.
     fabric.expect_leaf_route(1, PathRank::Backup)?;
+    // n2's own AS and nine prepends, and one more AS for each hop.
     let lengths = best_paths.map(|path| path.as_path.len());
     ensure!(lengths == [10, 11, 12], "the paths at leaf, spine and other leaf have {lengths:?} ASes");
     Ok(())

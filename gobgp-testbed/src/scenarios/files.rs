@@ -55,6 +55,8 @@ const PASSWORD: &str = "a,b:c;d e%f";
 const SIMPLE_PASSWORD: &str = "Sesame";
 /// The label that names a node's rack.
 const RACK_LABEL: &str = "topology.kubernetes.io/rack";
+/// The AS of the nodes in the rack `r2`.
+const SECOND_RACK_AS: u32 = 65100;
 /// The VIP of the third node.
 const OTHER_VIP: &str = "10.88.0.41";
 
@@ -153,7 +155,7 @@ overrides:
 - nodeSelector: {{{RACK_LABEL}: r1}}
   bgp: {{peers: [{{address: 10.77.0.1, as: 65001}}]}}
 - nodeSelector: {{{RACK_LABEL}: r2}}
-  bgp: {{localAS: 65100, peers: [{{address: 10.77.0.2, as: 65002}}]}}
+  bgp: {{localAS: {SECOND_RACK_AS}, peers: [{{address: 10.77.0.2, as: 65002}}]}}
 "
     )
 }
@@ -161,7 +163,7 @@ overrides:
 /// Both nodes wait until their Node has a rack label, and then peer with that rack's router.
 fn by_rack(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let neighbors = vec![Neighbor { asn: 65100, ..Neighbor::new(node_address(2)) }];
+    let neighbors = vec![Neighbor { asn: SECOND_RACK_AS, ..Neighbor::new(node_address(2)) }];
     let bird =
         cluster.site.router(RouterKind::Bird, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Bird) })?;
     let mut vipcasts = Vec::new();
@@ -185,7 +187,7 @@ fn by_rack(cluster: &mut Cluster) -> Result<()> {
     }
 
     let outcome = wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)]).and_then(|()| {
-        wait_paths(&bird, PREFIX, &[BgpPath { as_path: vec![65100], ..external(node_address(2), None) }])
+        wait_paths(&bird, PREFIX, &[BgpPath { as_path: vec![SECOND_RACK_AS], ..external(node_address(2), None) }])
     });
 
     // Delete the Nodes even if a route is missing, so that they do not affect later scenarios.

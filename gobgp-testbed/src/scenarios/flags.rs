@@ -37,7 +37,12 @@ pub(super) const FLAGS: &[Scenario] = &[
     },
 ];
 
+/// The value of `health_check_port`.
 const HEALTH_PORT: u16 = 8086;
+/// What [`get_health_page`] returns for a process that works.
+const HEALTHY_RESPONSE: &str = "OK\n 200";
+/// How many clients connect to the health port and send nothing.
+const IDLE_CONNECTIONS: usize = 100;
 
 /// The environment of a kube-vip 0.3 manifest with BGP and obsolete Raft settings.
 const OLD_ENVIRONMENT: &[(&str, &str)] = &[
@@ -67,11 +72,12 @@ fn old_start(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node = site.node(1)?.clone();
     let program = node.file("kube-vip");
+    // An earlier attempt may have left the link behind.
     let _ = std::fs::remove_file(&program);
     std::os::unix::fs::symlink(paths::vipcast()?, &program)?;
 
     let process = node.spawn("old-start", &program, |command| {
-        command.args(["/kube-vip", "start"]).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        command.args(["/kube-vip", "start"]).env_clear().env("PATH", paths::SYSTEM_PATH);
         command.env("control_socket", socket("old-start", &node)).envs(OLD_ENVIRONMENT.iter().copied());
     })?;
 
@@ -122,9 +128,10 @@ fn healthz(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).env("health_check_port", HEALTH_PORT))?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
+    // The port is open on every address of the node, and serves no other page.
     for address in ["127.0.0.1", "[::1]", "10.77.0.11"] {
         let output = get_health_page(&node, address, "/healthz")?;
-        ensure!(output == "OK\n 200", "/healthz at {address} returned {output:?}");
+        ensure!(output == HEALTHY_RESPONSE, "/healthz at {address} returned {output:?}");
     }
     let output = get_health_page(&node, "127.0.0.1", "/metrics")?;
     ensure!(output.ends_with(" 404"), "the output is {output:?}");
@@ -135,9 +142,9 @@ fn healthz(site: &mut Site) -> Result<()> {
     vipcast.thaw()?;
 
     // Idle connections block neither the probe nor the shutdown.
-    let idle = node.in_namespace(|| open_idle_connections(100))?;
+    let idle = node.in_namespace(|| open_idle_connections(IDLE_CONNECTIONS))?;
     let output = get_health_page(&node, "127.0.0.1", "/healthz")?;
-    ensure!(output == "OK\n 200", "with 100 idle connections: {output:?}");
+    ensure!(output == HEALTHY_RESPONSE, "with {IDLE_CONNECTIONS} idle connections: {output:?}");
 
     vipcast.terminate(TIMEOUT)?;
     drop(idle);

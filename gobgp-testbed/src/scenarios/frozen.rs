@@ -74,7 +74,7 @@ fn beyond_the_hold_time(cluster: &mut Cluster) -> Result<()> {
     pair.n1.freeze()?;
     let takeover = pair.wait_takeover(cluster)?;
     for router in &pair.routers {
-        wait::until(&format!("{} to close its session with n1", router.kind()), Duration::from_secs(30), || {
+        wait::until(&format!("{} to close its session with n1", router.kind()), TIMEOUT, || {
             let session = router.session(node_address(1))?;
             ensure!(!session.established, "the session is {session:?}");
             Ok(())

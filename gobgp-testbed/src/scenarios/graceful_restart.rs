@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::control::Control;
-use super::expect::{MAIN_SLICE, NetworkChange, dual_stack, wait_first_reply};
+use super::expect::{LO, MAIN_SLICE, NetworkChange, dual_stack, wait_first_reply};
 use super::{Run, Scenario, TIMEOUT, services};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -39,6 +39,12 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LONG_RESTART_TIME: u16 = 120;
 /// A restart time in seconds that expires while the scenario waits.
 const SHORT_RESTART_TIME: u16 = 1;
+/// The value of `--log` at which vipcast logs End-of-RIB.
+const DEBUG_LEVEL: i8 = -4;
+/// The host number of the second client on the client network.
+const SECOND_CLIENT_HOST: u8 = 11;
+const BGP_PORT: u16 = 179;
+const PING_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether a router's kernel has the routes to some addresses.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,7 +73,7 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     let web_addresses = [IpAddr::V4(VIP), IpAddr::V6(VIP6)];
     let deleted_addresses = [DELETED_ADDRESS.parse()?];
     let all_addresses = [&web_addresses[..], &deleted_addresses].concat();
-    let mut vipcast = fixture.start(LONG_RESTART_TIME)?;
+    let mut vipcast = fixture.start_until_end_of_rib(LONG_RESTART_TIME)?;
     fixture.wait_routes(&all_addresses, Routes::Present)?;
 
     // One client forwards through each router.
@@ -79,7 +85,7 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     // The routers keep the routes after a crash and after a shutdown.
     vipcast.kill();
     fixture.expect_routes_kept("after SIGKILL", &web_addresses)?;
-    vipcast = fixture.start(LONG_RESTART_TIME)?;
+    vipcast = fixture.start_until_end_of_rib(LONG_RESTART_TIME)?;
     vipcast.terminate(TIMEOUT)?;
     obsolete.delete()?;
     fixture.expect_routes_kept("after SIGTERM", &all_addresses)?;
@@ -98,11 +104,11 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     fixture.wait_routes(&web_addresses, Routes::Absent)?;
     vipcast.terminate(TIMEOUT)?;
     for vip in &web_addresses {
-        fixture.cluster.site.node(1)?.expect_unbound("lo", *vip)?;
+        fixture.cluster.site.node(1)?.expect_unbound(LO, *vip)?;
     }
 
     // A node that does not return loses its routes after the restart time.
-    vipcast = fixture.start(SHORT_RESTART_TIME)?;
+    vipcast = fixture.start_until_end_of_rib(SHORT_RESTART_TIME)?;
     fixture.wait_routes(&web_addresses, Routes::Present)?;
     vipcast.terminate(TIMEOUT)?;
     fixture.wait_routes(&web_addresses, Routes::Absent)?;
@@ -111,7 +117,7 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
 
 /// Creates a second client, whose default router is FRR.
 fn client_behind_frr(lab: &Lab) -> Result<Host> {
-    let client = lab.host("client2", &[(Net::Client, 11)])?;
+    let client = lab.host("client2", &[(Net::Client, SECOND_CLIENT_HOST)])?;
     client.ip(&format!("route add default via {}", Net::Client.v4(RouterKind::Frr.number())))?;
     client.ip(&format!("route add default via {}", Net::Client.v6(RouterKind::Frr.number())))?;
     Ok(client)
@@ -122,7 +128,7 @@ fn start_probes(clients: [&Host; 2], vips: [IpAddr; 2]) -> Result<Vec<Probe>> {
     let mut probes = Vec::new();
     for client in clients {
         for vip in vips {
-            probes.push(Probe::start(client, vip, Duration::from_millis(5))?);
+            probes.push(Probe::start(client, vip, PING_INTERVAL)?);
         }
     }
     for probe in &probes {
@@ -145,20 +151,21 @@ impl<'a> Fixture<'a> {
     }
 
     /// Starts vipcast and waits until both routers have its End-of-RIB.
-    fn start(&mut self, restart_time: u16) -> Result<Rc<Process>> {
-        let vipcast = self.spawn(restart_time)?;
+    fn start_until_end_of_rib(&mut self, restart_time: u16) -> Result<Rc<Process>> {
+        let vipcast = self.start(restart_time)?;
         for router in &self.routers {
             vipcast.wait_log(&event("end_of_rib").field("peer", peer(router)), TIMEOUT)?;
         }
         Ok(vipcast)
     }
 
-    /// Checks that the stale routes outlast the new sessions for as long as vipcast cannot list the Services.
+    /// Starts vipcast while the API is blocked, and checks that the stale routes outlast the new sessions for as long
+    /// as it cannot list the Services. The API is reachable again on return.
     fn start_without_api(&mut self, stale: &[IpAddr]) -> Result<Rc<Process>> {
         let reject = format!("tcp dport {} reject with tcp reset", apiserver::PORT);
         let chain = format!("chain output {{ type filter hook output priority 0; {reject}; }}");
         let _outage = NetworkChange::table(self.cluster.site.node(1)?, &chain)?;
-        let vipcast = self.spawn(LONG_RESTART_TIME)?;
+        let vipcast = self.start(LONG_RESTART_TIME)?;
         for router in &self.routers {
             let established = event("session_state").field("peer", peer(router)).field("to", "Established");
             vipcast.wait_log(&established, TIMEOUT)?;
@@ -168,9 +175,9 @@ impl<'a> Fixture<'a> {
         Ok(vipcast)
     }
 
-    /// Starts vipcast at the debug level, at which it logs End-of-RIB.
-    fn spawn(&mut self, restart_time: u16) -> Result<Rc<Process>> {
-        let spec = self.spec.clone().flag("bgpGracefulRestart", restart_time).flag("log", -4);
+    /// Starts vipcast with this restart time in seconds, and does not wait for it.
+    fn start(&mut self, restart_time: u16) -> Result<Rc<Process>> {
+        let spec = self.spec.clone().flag("bgpGracefulRestart", restart_time).flag("log", DEBUG_LEVEL);
         self.cluster.site.vipcast(1, &spec)
     }
 
@@ -212,5 +219,5 @@ fn documented_config(page: &str, kind: RouterKind, title: &str) -> Result<Router
 
 /// The router's name in vipcast's log.
 fn peer(router: &Router) -> String {
-    format!("{}:179", router.kind().address())
+    format!("{}:{BGP_PORT}", router.kind().address())
 }

@@ -8,9 +8,10 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::control::Control;
-use super::expect::{neighbor_host, print_timing};
+use super::expect::{STATUS_PORT, neighbor_host, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
+use crate::host::Host;
 use crate::lab::Net;
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
@@ -28,16 +29,25 @@ pub(super) const HOOKS: Scenario = Scenario {
     run: Run::Site(run),
 };
 
-/// Records the event and the process ID in the file `$1`, and hangs on n3 after a gain.
+/// Appends a record such as "n1 loss VIP PID" to the file `$1`, and hangs on n3 after a gain. `$2` is the event.
 const SCRIPT: &str = r#"echo "$VIPCAST_NODE $2 $VIPCAST_VIP$bgp_peerpass $$" >>"$1"
 [ "$VIPCAST_NODE $2" != "n3 gain" ] || exec sleep 600"#;
 /// A gap between replies that a busy machine can cause.
 const MAX_GAP: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_millis(10);
+/// The value of `--hookTimeout`, in seconds.
+const HOOK_TIMEOUT: u8 = 3;
+/// The value of `--log` for the debug level.
+const DEBUG_LEVEL: i8 = -4;
+/// The floating IP is a reservation of a single address.
+const RESERVATION_LENGTH: u8 = 32;
+/// The status with which the provider fails.
+const SERVICE_UNAVAILABLE: u16 = 503;
 
 /// A member in ARP mode whose hooks append to `record_file`. The priorities rank n1 first and n3 second.
 fn spec(site: &Site, number: u8, record_file: &Path) -> VipcastSpec {
     let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record_file, "{{event}}"]);
-    // The script records `$bgp_peerpass`, so `hook_pids` finds no line if a hook inherits the password.
+    // The script records `$bgp_peerpass`, so no record matches if a hook inherits the password.
     site.spec(number, &[])
         .without("bgp")
         .switch("arp")
@@ -45,19 +55,19 @@ fn spec(site: &Site, number: u8, record_file: &Path) -> VipcastSpec {
         .flag("address", lan::vip())
         .member_election(number)
         .lease_timer_only()
-        .flag("log", -4)
+        .flag("log", DEBUG_LEVEL)
         .flag("nodePriority", "n1=200,n3=150")
         .env("bgp_peerpass", "not-for-hooks")
         .flag("gainHookCommand", &command)
         .flag("lossHookCommand", &command)
-        .flag("hookTimeout", 3)
+        .flag("hookTimeout", HOOK_TIMEOUT)
 }
 
 /// The preferred node n1 assigns a floating IP through an HTTPS hook. All other hooks run [`SCRIPT`].
 fn run(site: &mut Site) -> Result<()> {
     let vip = lan::vip();
-    let api = Metal::start(site, &metal::state(0, &[(&vip.to_string(), 32)]))?;
-    api.set_faults(&[metal::Fault::always("POST", Effect::Status(503, TOKEN))])?;
+    let api = Metal::start(site, &metal::state(0, &[(&vip.to_string(), RESERVATION_LENGTH)]))?;
+    api.set_faults(&[metal::Fault::always("POST", Effect::Status(SERVICE_UNAVAILABLE, TOKEN))])?;
     let record_file = site.node(1)?.file("hooks.txt");
     let headers = site.node(1)?.file("headers");
     fs::write(&record_file, "")?;
@@ -78,7 +88,7 @@ fn run(site: &mut Site) -> Result<()> {
         nodes.start(site, number, spec)?;
     }
 
-    let probe = Probe::start(&neighbor_host(site)?, vip, Duration::from_millis(10))?;
+    let probe = Probe::start(&neighbor_host(site)?, vip, PING_INTERVAL)?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
     expect_retries(site, &nodes, &api)?;
     expect_handovers(site, &nodes, &probe, &record_file)?;
@@ -92,11 +102,12 @@ fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record_file: &Pat
     fs::write(record_file, "")?;
     let stopped = clock::now();
     nodes.vipcast(1)?.terminate(TIMEOUT)?;
-    hook_pids(record_file, "n1 loss")?;
+    expect_recorded(record_file, "n1 loss")?;
     probe.wait_reply(3, stopped, TIMEOUT)?;
-    nodes.vipcast(3)?.wait_log(&event("hook_failed").mentions("timed out after 3 s"), TIMEOUT)?;
+    let timed_out = event("hook_failed").mentions(format!("timed out after {HOOK_TIMEOUT} s"));
+    nodes.vipcast(3)?.wait_log(&timed_out, TIMEOUT)?;
     wait::until("the retry of the gain hook", TIMEOUT, || {
-        let attempts = hook_pids(record_file, "n3 gain")?;
+        let attempts = expect_recorded(record_file, "n3 gain")?;
         ensure!(attempts.len() > 1, "none yet");
         Ok(())
     })?;
@@ -107,11 +118,11 @@ fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record_file: &Pat
     n3_control.run_ok(&["drain"])?;
     probe.wait_reply(2, drained, TIMEOUT)?;
     wait::until("the loss hook to replace the gain hook", TIMEOUT, || {
-        hook_pids(record_file, "n3 loss")?;
-        let mut running = hook_pids(record_file, "n3 gain")?;
+        expect_recorded(record_file, "n3 loss")?;
+        let mut running = expect_recorded(record_file, "n3 gain")?;
         running.retain(|pid| Path::new("/proc").join(pid).exists());
         ensure!(running.is_empty(), "the processes {running:?} remain");
-        hook_pids(record_file, "n2 gain")
+        expect_recorded(record_file, "n2 gain")
     })?;
 
     let outage = probe.longest_gap(stopped, clock::now())?;
@@ -125,20 +136,18 @@ fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record_file: &Pat
 /// token, which must appear in no output.
 fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
     let node = site.node(1)?;
-    let control = Control::of(site.node(1)?);
+    let control = Control::of(node);
     control.wait(Duration::ZERO, "/hooks/failing/0/reason", &json!("HTTP 503 Service Unavailable"))?;
-    let get_page =
-        |path: &str| node.exec("curl", &["-sSf", "--max-time", "10", &format!("http://127.0.0.1:2112{path}")]);
     let metrics = wait::until("the metric", TIMEOUT, || {
-        let text = get_page("/metrics")?;
+        let text = get_page(node, "/metrics")?;
         ensure!(text.contains("\nvipcast_hooks_failing 1\n"), "vipcast_hooks_failing is not 1");
         Ok(text)
     })?;
-    wait_alert(&site.lab.nodes, "VipcastHookFailing", "instance", &["n1:2112"], TIMEOUT)?;
-    let outputs = [metrics, get_page("/")?, get_page("/status")?, control.run(&["status"])?.out];
+    wait_alert(&site.lab.nodes, "VipcastHookFailing", "instance", &[&format!("n1:{STATUS_PORT}")], TIMEOUT)?;
+
     // The metrics only count failures. The other outputs show the reason.
-    let [_metrics, reports @ ..] = &outputs;
-    ensure!(reports.iter().all(|text| text.contains("HTTP 503")), "the outputs are {outputs:#?}");
+    let reports = [get_page(node, "/")?, get_page(node, "/status")?, control.run(&["status"])?.out];
+    ensure!(reports.iter().all(|text| text.contains("HTTP 503")), "the reports are {reports:#?}");
 
     // The hook succeeds once the provider recovers.
     api.set_faults(&[])?;
@@ -148,32 +157,38 @@ fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
     // The token is masked in every output.
     nodes.vipcast(1)?.wait_log(&event("hook_output").mentions("***"), TIMEOUT)?;
     let log = nodes.vipcast(1)?.output();
-    let leak = outputs.into_iter().chain([log]).find(|text| text.contains(TOKEN));
+    let leak = reports.into_iter().chain([metrics, log]).find(|text| text.contains(TOKEN));
     ensure!(leak.is_none(), "the token is in {leak:?}");
     Ok(())
 }
 
-/// n1 fails back and is killed. Without heartbeats, n2 and n3 see its lease expire at the same time.
+/// Fetches a page from vipcast's status port on a node.
+fn get_page(node: &Host, path: &str) -> Result<String> {
+    node.exec("curl", &["-sSf", "--max-time", "10", &format!("http://127.0.0.1:{STATUS_PORT}{path}")])
+}
+
+/// n1 fails back and is killed. Without heartbeats, n2 and n3 see its lease expire at the same time, and n3
+/// must claim it first because of its priority.
 fn expect_priority_after_expiry(site: &mut Site, nodes: &mut Nodes, record_file: &Path) -> Result<()> {
     let n1_spec = spec(site, 1, record_file).flag("failbackDelay", 0);
     nodes.start(site, 1, n1_spec)?;
     wait::until("n1 to gain the VIP again", TIMEOUT, || {
-        hook_pids(record_file, "n1 gain")?;
-        hook_pids(record_file, "n2 loss")
+        expect_recorded(record_file, "n1 gain")?;
+        expect_recorded(record_file, "n2 loss")
     })?;
     Control::of(site.node(2)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3"]))?;
 
     fs::write(record_file, "")?;
     nodes.inject(site, 1, Fault::Killed)?;
     wait::until("a successor's gain hook", TIMEOUT, || {
-        hook_pids(record_file, "n3 gain").or_else(|_| hook_pids(record_file, "n2 gain"))
+        expect_recorded(record_file, "n3 gain").or_else(|_| expect_recorded(record_file, "n2 gain"))
     })?;
-    timing!(hook_pids(record_file, "n3 gain").is_ok(), "n2 claimed the lease before n3");
+    timing!(expect_recorded(record_file, "n3 gain").is_ok(), "n2 claimed the lease before n3");
     Ok(())
 }
 
-/// The processes that have run the script for `node_and_event`, such as "n1 loss". Fails if there is none.
-fn hook_pids(record_file: &Path, node_and_event: &str) -> Result<Vec<String>> {
+/// Expects a record of [`SCRIPT`] for `node_and_event`, such as "n1 loss". Returns the process IDs of all such records.
+fn expect_recorded(record_file: &Path, node_and_event: &str) -> Result<Vec<String>> {
     let text = fs::read_to_string(record_file)?;
     let prefix = format!("{node_and_event} {} ", lan::vip());
     let pids: Vec<String> = text.lines().filter_map(|line| line.strip_prefix(&prefix)).map(str::to_owned).collect();

@@ -10,6 +10,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
+use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -80,7 +81,7 @@ fn lifecycle(cluster: &mut Cluster) -> Result<()> {
 /// A health check without a configured CA does not trust the API server, although the kubeconfig has the cluster's CA.
 fn https(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let local_url = format!("https://{}:6443/readyz", management_address(1));
+    let local_url = format!("https://{}:{PORT}/readyz", management_address(1));
     let spec = cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, local_url);
     let vipcast = start_pod(cluster, 1, spec, ServerTrust::ClusterCa)?;
 
@@ -98,7 +99,7 @@ fn name_resolves_to_vip(cluster: &mut Cluster) -> Result<()> {
 
     // Simulate an address left by a former leader, so that a request to the VIP would succeed.
     cluster.site.node(1)?.ip(&format!("address add {VIP}/32 dev lo"))?;
-    let url = format!("https://{ENDPOINT}:6443/readyz");
+    let url = format!("https://{ENDPOINT}:{PORT}/readyz");
     let spec = cluster
         .spec(1, &[&bird])?
         .flag(HEALTH_CHECK_FLAG, url)

@@ -45,10 +45,15 @@ pub(super) const INCOMING: &[Scenario] = &[
 
 const PASSWORD: &str = "correct-horse";
 const WRONG_PASSWORD: &str = "battery-staple";
+/// Turns TCP-MD5 off.
+const NO_PASSWORD: &str = "";
+/// The peer options with which vipcast only accepts connections.
+const ALL_PASSIVE: &str = "*;connect=passive";
 
 /// The host number of a host that is not a configured peer.
 const UNKNOWN_HOST: u8 = 60;
 
+const BGP_PORT: u16 = 179;
 /// Non-default BGP ports.
 const VIPCAST_PORT: u16 = 1790;
 const ROUTER_PORT: u16 = 1791;
@@ -59,12 +64,12 @@ fn active_conf(kind: RouterKind) -> RouterConfig {
     RouterConfig { neighbors, ..RouterConfig::new(kind) }
 }
 
+/// Like [`active_conf`], with this TCP-MD5 password or none.
 fn with_password(kind: RouterKind, password: Option<&str>) -> RouterConfig {
     let mut conf = active_conf(kind);
     for neighbor in &mut conf.neighbors {
         neighbor.password = password.map(str::to_owned);
     }
-
     conf
 }
 
@@ -83,9 +88,10 @@ fn node_port(port: u16) -> SocketAddr {
 
 /// vipcast accepts connections from four routers, never connects itself, and refuses unknown hosts.
 fn passive(site: &mut Site) -> Result<()> {
-    let vipcast = site.vipcast(1, &spec(site, &RouterKind::ALL, "", "*;connect=passive"))?;
+    let vipcast = site.vipcast(1, &spec(site, &RouterKind::ALL, NO_PASSWORD, ALL_PASSIVE))?;
     let sessions: Vec<SessionWatch<'_>> =
         RouterKind::ALL.into_iter().map(|kind| SessionWatch::from_start(&vipcast, kind.address())).collect();
+    // In the state Active, a session listens for its peer.
     for session in &sessions {
         session.wait_change(&["to=Active"])?;
     }
@@ -106,6 +112,7 @@ fn passive(site: &mut Site) -> Result<()> {
         restart_router(router, session)?;
     }
 
+    // A session that connects by itself passes through the state Connect.
     for session in &sessions {
         let attempt = session.changes().into_iter().find(|line| line.contains("to=Connect"));
         ensure!(attempt.is_none(), "vipcast connected to a passive peer: {attempt:?}");
@@ -117,7 +124,7 @@ fn passive(site: &mut Site) -> Result<()> {
 fn expect_unknown_peer_refused(site: &mut Site, vipcast: &Process) -> Result<()> {
     let unknown = site.host("stranger", UNKNOWN_HOST)?;
     let mut session =
-        Session::dial(&unknown, SocketAddr::new(IpAddr::V4(Net::Data.v4(UNKNOWN_HOST)), 0), node_port(179))?;
+        Session::dial(&unknown, SocketAddr::new(IpAddr::V4(Net::Data.v4(UNKNOWN_HOST)), 0), node_port(BGP_PORT))?;
     session.expect(&REJECTED.notification(&[]))?;
     let end = session.next(TIMEOUT)?;
     ensure!(end == Event::End(End::Closed), "the unknown peer's connection ended with {end:?}");
@@ -129,7 +136,7 @@ fn expect_unknown_peer_refused(site: &mut Site, vipcast: &Process) -> Result<()>
 fn expect_second_connection_refused(routers: &[Rc<Router>], sessions: &[SessionWatch<'_>]) -> Result<()> {
     for (router, session) in routers.iter().zip(sessions) {
         let from = SocketAddr::new(router.kind().address(), 0);
-        let mut second = Session::dial(router.host(), from, node_port(179))?;
+        let mut second = Session::dial(router.host(), from, node_port(BGP_PORT))?;
         second.expect(&COLLISION.notification(&[]))?;
         let lost = session.changes().into_iter().find(|line| line.contains("from=Established"));
         ensure!(lost.is_none(), "a second connection reset the session: {lost:?}");
@@ -151,9 +158,10 @@ fn restart_router(router: &Router, session: &SessionWatch<'_>) -> Result<()> {
 /// Only routers with the correct password connect. The others connect once their password is fixed.
 fn passwords(site: &mut Site) -> Result<()> {
     let kinds = [RouterKind::Openbgpd, RouterKind::Frr, RouterKind::Bird, RouterKind::Gobgpd];
-    let vipcast = site.vipcast(1, &spec(site, &kinds, PASSWORD, "*;connect=passive"))?;
+    let vipcast = site.vipcast(1, &spec(site, &kinds, PASSWORD, ALL_PASSIVE))?;
     let node = site.node(1)?.clone();
-    let session = |kind: RouterKind| SessionWatch::from_start(&vipcast, kind.address());
+
+    // Two routers have the correct password, FRR has a wrong one, and BIRD has none.
     let openbgpd = site.router(RouterKind::Openbgpd, with_password(RouterKind::Openbgpd, Some(PASSWORD)))?;
     let frr = site.router(RouterKind::Frr, with_password(RouterKind::Frr, Some(WRONG_PASSWORD)))?;
     let bird = site.router(RouterKind::Bird, with_password(RouterKind::Bird, None))?;
@@ -168,7 +176,7 @@ fn passwords(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
     for kind in [RouterKind::Frr, RouterKind::Bird] {
-        session(kind).never_up()?;
+        SessionWatch::from_start(&vipcast, kind.address()).never_up()?;
     }
 
     for router in [&frr, &bird] {
@@ -183,7 +191,8 @@ fn passwords(site: &mut Site) -> Result<()> {
 fn other_ports(site: &mut Site) -> Result<()> {
     let active_kinds = [RouterKind::Bird, RouterKind::Frr];
     let passive_kinds = [RouterKind::Gobgpd, RouterKind::Openbgpd];
-    let mut spec = spec(site, &active_kinds, "", &passive_options(&active_kinds)).flag("bgpListenPort", VIPCAST_PORT);
+    let mut spec =
+        spec(site, &active_kinds, NO_PASSWORD, &passive_options(&active_kinds)).flag("bgpListenPort", VIPCAST_PORT);
     let mut routers = Vec::new();
     for kind in active_kinds {
         let mut conf = active_conf(kind);
@@ -196,6 +205,7 @@ fn other_ports(site: &mut Site) -> Result<()> {
     for kind in passive_kinds {
         let neighbors = vec![Neighbor::new(node_address(1))];
         routers.push(site.router(kind, RouterConfig { neighbors, port: ROUTER_PORT, ..RouterConfig::new(kind) })?);
+        // The port follows the empty password and multihop fields.
         spec = spec.peer_text(format!("{}:{}:::{ROUTER_PORT}", kind.address(), kind.asn()));
     }
 
@@ -204,10 +214,11 @@ fn other_ports(site: &mut Site) -> Result<()> {
         wait_equal(router, &[1])?;
     }
 
+    // `--bgpListenPort` replaces the default port.
     let from = SocketAddr::new(RouterKind::Bird.address(), 0);
     let bird = site.router_host(RouterKind::Bird)?;
-    let closed = Session::dial(&bird, from, node_port(179));
-    ensure!(closed.is_err(), "port 179 has a listener");
+    let closed = Session::dial(&bird, from, node_port(BGP_PORT));
+    ensure!(closed.is_err(), "port {BGP_PORT} has a listener");
     vipcast.alive()
 }
 

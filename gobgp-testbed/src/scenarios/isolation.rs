@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use super::TIMEOUT;
 use super::expect::{LO, VIP_ADDRESS};
 use super::offset::{Offset, Tolerance};
-use super::pair::Pair;
+use super::pair::{Pair, Takeover};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field, log_time};
 use crate::lab::{Cut, Net};
@@ -20,6 +20,9 @@ const LONG_HOLD: u16 = 60;
 
 /// The lab's usual hold time, for a scenario in which the sessions stay up.
 const DEFAULT_HOLD: u16 = 9;
+/// The minimum hold time, so that a one-way link closes the sessions soon.
+const SHORT_HOLD: u16 = 3;
+const BGP_PORT: u16 = 179;
 /// Timing tolerance for a loaded machine.
 const SLACK: Duration = Duration::from_secs(1);
 /// How much earlier than the stored lease the holder's own deadline may be. A renewal whose response is lost extends
@@ -47,6 +50,14 @@ pub(super) fn expect_reset_by_session(line: &str) -> Result<()> {
     Ok(())
 }
 
+/// Ends the partition, and checks that n1 learns of its successor and stays a follower.
+fn heal_and_expect_follower(cluster: &Cluster, pair: &Pair, takeover: &Takeover) -> Result<()> {
+    let mark = pair.n1.log().mark();
+    cluster.site.lab.heal_all()?;
+    pair.n1.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
+    pair.expect_settled(cluster, takeover)
+}
+
 /// Partitions the leader from both networks. It cannot withdraw, so the stale route remains until the hold timer
 /// expires.
 pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
@@ -61,8 +72,8 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
 
     // At its deadline, n1 resets every session, gives up the lease and unbinds the VIP.
     for kind in RouterKind::ALL {
-        let line =
-            pair.n1.wait_log_since(mark, &session_reset().field("peer", format!("{}:179", kind.address())), TIMEOUT)?;
+        let peer = format!("{}:{BGP_PORT}", kind.address());
+        let line = pair.n1.wait_log_since(mark, &session_reset().field("peer", peer), TIMEOUT)?;
         Offset::of(log_time(&line)?, deadline).expect_within(LOG_TOLERANCE, "a connection was reset")?;
         expect_reset_by_session(&line)?;
     }
@@ -82,11 +93,7 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     // All four routers still have the former leader's route, but the MED fence makes it lose.
     pair.wait_tables(&[pair.stale_route(), takeover.route()])?;
 
-    // After the partition, n1 becomes a follower.
-    let mark = pair.n1.log().mark();
-    cluster.site.lab.heal_all()?;
-    pair.n1.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
-    pair.expect_settled(cluster, &takeover)
+    heal_and_expect_follower(cluster, &pair, &takeover)
 }
 
 /// Partitions the leader from the API only. It withdraws its routes and keeps its sessions.
@@ -108,10 +115,7 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
     let takeover = pair.wait_takeover(cluster)?;
     println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_reply)?);
 
-    let healed = pair.n1.log().mark();
-    cluster.site.lab.heal_all()?;
-    pair.n1.wait_log_since(healed, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
-    pair.expect_settled(cluster, &takeover)?;
+    heal_and_expect_follower(cluster, &pair, &takeover)?;
     pair.n1.never_logged_since(mark, &event("session_state"))
 }
 
@@ -137,10 +141,7 @@ pub(super) fn inbound_dropped(cluster: &mut Cluster) -> Result<()> {
     ensure!(log_time(&unbound)? >= log_time(&reset)?, "unbound before the reset: {unbound}\n{reset}");
 
     let takeover = pair.wait_takeover(cluster)?;
-    let mark = pair.n1.log().mark();
-    cluster.site.lab.heal_all()?;
-    pair.n1.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
-    pair.expect_settled(cluster, &takeover)
+    heal_and_expect_follower(cluster, &pair, &takeover)
 }
 
 /// Drops the leader's outbound data traffic while it keeps renewing the lease.
@@ -155,8 +156,7 @@ pub(super) fn one_way_in(cluster: &mut Cluster) -> Result<()> {
 
 /// A hold timer closes the sessions, and the leader then hands over to the node that still has sessions.
 fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
-    const HOLD: u16 = 3;
-    let pair = Pair::start_without_heartbeats(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], HOLD)?;
+    let pair = Pair::start_without_heartbeats(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], SHORT_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();

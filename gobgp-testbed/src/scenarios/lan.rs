@@ -19,17 +19,17 @@ pub(super) const LAN: &[Scenario] = &[
         name: "70-lan-stopped",
         description: "SIGTERM on the leader loses no ping at 500 per second, on the LAN or behind a router; no traffic \
              returns",
-        run: Run::Cluster(|cluster| run(cluster, Failure::Stopped, MAX_SHUTDOWN_OUTAGE, SHUTDOWNS)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::Stopped, MAX_SHUTDOWN_OUTAGE)),
     },
     Scenario {
         name: "70-lan-killed",
         description: "SIGKILL on the leader: the address expires in its kernel before another node binds it",
-        run: Run::Cluster(|cluster| run(cluster, Failure::Killed, MAX_OUTAGE, 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::Killed, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-frozen",
         description: "the leader is frozen for 12 s: the address expires and the resumed process does not reclaim it",
-        run: Run::Cluster(|cluster| run(cluster, Failure::Frozen, MAX_OUTAGE, 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::Frozen, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-resumed",
@@ -39,27 +39,27 @@ pub(super) const LAN: &[Scenario] = &[
     Scenario {
         name: "70-lan-api-lost",
         description: "a leader partitioned from the API releases the VIP before another node takes over",
-        run: Run::Cluster(|cluster| run(cluster, Failure::ApiLost, MAX_OUTAGE, 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::ApiLost, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-no-carrier",
         description: "carrier loss on the leader with the API reachable: another node takes over immediately",
-        run: Run::Cluster(|cluster| run(cluster, Failure::NoCarrier, MAX_OUTAGE, 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::NoCarrier, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-server-dead",
         description: "the leader's API server hangs: another node takes over and no ping is lost",
-        run: Run::Cluster(|cluster| run(cluster, Failure::ServerDead, MAX_OUTAGE, 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::ServerDead, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-server-killed",
         description: "the leader's API server is killed: another node takes over and no ping is lost",
-        run: Run::Cluster(|cluster| run(cluster, Failure::ServerKilled, MAX_OUTAGE, 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::ServerKilled, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-power-loss",
         description: "the leader's node fails: a successor takes over before the lease expires",
-        run: Run::Cluster(|cluster| run(cluster, Failure::PowerLoss, MAX_POWER_LOSS_OUTAGE, 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::PowerLoss, MAX_POWER_LOSS_OUTAGE)),
     },
 ];
 
@@ -73,10 +73,16 @@ const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(100);
 const SHUTDOWNS: usize = 3;
 /// Longer than the kernel keeps an address whose lifetime is not renewed.
 const ADDRESS_EXPIRY: Duration = Duration::from_secs(5);
+/// A freeze that is shorter than the lease.
+const SHORT_FREEZE: Duration = Duration::from_secs(2);
+/// A gap between replies that a busy machine can cause, although the VIP stays bound.
+const MAX_GAP: Duration = Duration::from_millis(200);
 
-/// Injects `failure` repeatedly and bounds the outage. Dual ownership is tolerated only briefly, during a handover.
-fn run(cluster: &mut Cluster, failure: Failure, max_outage: Duration, times: usize) -> Result<()> {
-    let mut lan = Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), vec![("vip_loglevel", "-4".to_owned())])?;
+/// Injects `failure` on the leader and bounds the outage. Dual ownership is tolerated only briefly, during a handover.
+fn run(cluster: &mut Cluster, failure: Failure, max_outage: Duration) -> Result<()> {
+    let debug_logging = vec![("vip_loglevel", "-4".to_owned())];
+    let mut lan = Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), debug_logging)?;
+    let times = if failure == Failure::Stopped { SHUTDOWNS } else { 1 };
     for _ in 0..times {
         let impact = lan.fail(failure)?;
         println!("    figure: {failure}: {impact}");
@@ -102,9 +108,9 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
 
-    // A freeze that is shorter than the lease.
+    // The kernel keeps answering while the process is frozen.
     lan.speaker(holder)?.freeze()?;
-    sleep(Duration::from_secs(2));
+    sleep(SHORT_FREEZE);
     lan.speaker(holder)?.thaw()?;
     expect_serving(&probe, holder, from)?;
 
@@ -125,7 +131,7 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
         "n{final_holder} is the leader; replies came from {replies:?}"
     );
     ensure!(dual_owned.is_zero(), "dual ownership for {dual_owned:?}");
-    timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     Ok(())
 }
 

@@ -17,6 +17,16 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// How many routes BIRD sends to the nodes in [`sigterm_under_flood`], and how often it sends them again.
+const FLOOD_ROUTES: u32 = 20_000;
+const FLOOD_FLAPS: usize = 2;
+/// The bound for a router to notice a closed connection. It is well below the hold time.
+const CLOSE_BOUND: Duration = Duration::from_secs(2);
+/// The bound for a restarted leader to advertise again. Another node would have to wait for the lease to expire.
+const RESUME_BOUND: Duration = Duration::from_secs(3);
+/// The exit code after a forced shutdown: 128 + SIGTERM.
+const FORCED_EXIT_CODE: i32 = 143;
+
 /// gobgpd, BIRD and one vipcast per requested node. The first vipcast is the leader.
 struct Fixture {
     gobgpd: Rc<Router>,
@@ -24,37 +34,49 @@ struct Fixture {
     vipcasts: Vec<Rc<Process>>,
 }
 
-fn fixture(cluster: &mut Cluster, nodes: &[u8], bird: RouterConfig) -> Result<Fixture> {
-    fixture_with(cluster, nodes, bird, |spec| spec)
-}
-
-/// Starts the nodes in order, each with `configure` applied, and waits for their sessions.
-fn fixture_with(
-    cluster: &mut Cluster,
-    nodes: &[u8],
-    bird: RouterConfig,
-    configure: fn(VipcastSpec) -> VipcastSpec,
-) -> Result<Fixture> {
-    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let bird = cluster.site.router(RouterKind::Bird, bird)?;
-    let mut vipcasts = Vec::new();
-    for number in nodes {
-        let spec = configure(cluster.spec(*number, &[&gobgpd, &bird])?);
-        vipcasts.push(cluster.site.vipcast(*number, &spec)?);
-        if vipcasts.len() == 1 {
-            let holder = cluster.site.node(*number)?.name().to_owned();
-            cluster.wait_holder(&holder, TIMEOUT)?;
-        }
-        gobgpd.wait_established(node_address(*number), TIMEOUT)?;
-        bird.wait_established(node_address(*number), TIMEOUT)?;
+impl Fixture {
+    /// Starts the nodes with the default configuration.
+    fn start(cluster: &mut Cluster, nodes: &[u8]) -> Result<Self> {
+        Self::start_with(cluster, nodes, RouterConfig::new(RouterKind::Bird), |spec| spec)
     }
 
-    Ok(Fixture { gobgpd, bird, vipcasts })
+    /// Starts the nodes in order, each with `configure` applied, and waits for their sessions.
+    fn start_with(
+        cluster: &mut Cluster,
+        nodes: &[u8],
+        bird: RouterConfig,
+        configure: fn(VipcastSpec) -> VipcastSpec,
+    ) -> Result<Self> {
+        let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+        let bird = cluster.site.router(RouterKind::Bird, bird)?;
+        let mut vipcasts = Vec::new();
+        for &number in nodes {
+            let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);
+            vipcasts.push(cluster.site.vipcast(number, &spec)?);
+            // The first node must lead before it has a rival.
+            if vipcasts.len() == 1 {
+                cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
+            }
+            gobgpd.wait_established(node_address(number), TIMEOUT)?;
+            bird.wait_established(node_address(number), TIMEOUT)?;
+        }
+        Ok(Self { gobgpd, bird, vipcasts })
+    }
+
+    fn first_leader(&self) -> Result<&Process> {
+        self.vipcasts.first().map(Rc::as_ref).context("no vipcast was started")
+    }
+}
+
+/// The route of a later term must beat that of an earlier one.
+fn expect_lower_med(later: u32, earlier: u32) -> Result<()> {
+    ensure!(later < earlier, "the later term's MED {later} is not below {earlier}");
+    Ok(())
 }
 
 /// Of three nodes, only the leader binds and advertises the VIP, and the client reaches its API server.
 pub(super) fn main_job(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, &[1, 2, 3], RouterConfig::new(RouterKind::Bird))?;
+    let fixture = Fixture::start(cluster, &[1, 2, 3])?;
     let med = wait_only_route(&fixture.gobgpd, 1)?;
     ensure!(wait_only_route(&fixture.bird, 1)? == med, "BIRD and gobgpd got different MEDs");
 
@@ -88,7 +110,7 @@ fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) 
 
 /// Both nodes shut down, the leader first.
 pub(super) fn sigterm(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, &[1, 2], RouterConfig::new(RouterKind::Bird))?;
+    let fixture = Fixture::start(cluster, &[1, 2])?;
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
     shut_down_in_turn(cluster, &fixture, first_med)
 }
@@ -99,7 +121,7 @@ fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first_med: u32) -> Re
     shut_down(cluster, fixture, n1, 1)?;
     let second_med = wait_only_route(&fixture.gobgpd, 2)?;
     wait_only_route(&fixture.bird, 2)?;
-    ensure!(second_med < first_med, "the later term's MED {second_med} is not below {first_med}");
+    expect_lower_med(second_med, first_med)?;
     cluster.site.node(2)?.expect_bound(LO, VIP_ADDRESS)?;
 
     // No candidate remains, so the Lease stays released.
@@ -108,15 +130,14 @@ fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first_med: u32) -> Re
     Ok(())
 }
 
-/// Like [`sigterm`], while BIRD sends the nodes 20,000 routes.
+/// Like [`sigterm`], while BIRD sends the nodes a large table.
 pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
-    let mut conf = RouterConfig::new(RouterKind::Bird);
-    conf.flood = 20_000;
-    let fixture = fixture(cluster, &[1, 2], conf)?;
+    let conf = RouterConfig { flood: FLOOD_ROUTES, ..RouterConfig::new(RouterKind::Bird) };
+    let fixture = Fixture::start_with(cluster, &[1, 2], conf, |spec| spec)?;
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
     // Flap the whole table so that the leader's socket has unread input throughout the shutdown.
-    for _ in 0..2 {
+    for _ in 0..FLOOD_FLAPS {
         fixture.bird.withdraw_flood()?;
         fixture.bird.advertise_flood()?;
     }
@@ -126,25 +147,24 @@ pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits for n1's route to disappear with its TCP connection, well before the hold timer expires.
 fn wait_session_closed(router: &Router) -> Result<()> {
-    wait::promptly("n1's route to be removed", Duration::from_secs(2), || {
+    wait::promptly("n1's route to be removed", CLOSE_BOUND, || {
         router.wait_gone(PREFIX, Some(node_address(1)), Duration::ZERO)
     })
 }
 
 /// After SIGKILL the kernel closes the leader's sessions, but its address stays until vipcast runs there again.
 pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, &[1, 2, 3], RouterConfig::new(RouterKind::Bird))?;
+    let fixture = Fixture::start(cluster, &[1, 2, 3])?;
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
-    let n1 = fixture.vipcasts.first().context("no vipcast")?;
-    n1.kill();
+    fixture.first_leader()?.kill();
     wait_session_closed(&fixture.gobgpd)?;
     cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
 
     let next = cluster.wait_holder_other_than(1, TIMEOUT)?;
     let second_med = wait_only_route(&fixture.gobgpd, next)?;
     wait_only_route(&fixture.bird, next)?;
-    ensure!(second_med < first_med, "the later term's MED {second_med} is not below {first_med}");
+    expect_lower_med(second_med, first_med)?;
 
     // The killed leader's address stays bound until vipcast restarts there as a follower.
     cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
@@ -158,10 +178,10 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
 /// Without heartbeats, a killed leader that is back within its lease resumes at once, in a later term.
 pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
     let fixture =
-        fixture_with(cluster, &[1, 2, 3], RouterConfig::new(RouterKind::Bird), VipcastSpec::lease_timer_only)?;
+        Fixture::start_with(cluster, &[1, 2, 3], RouterConfig::new(RouterKind::Bird), VipcastSpec::lease_timer_only)?;
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
-    fixture.vipcasts.first().context("no vipcast")?.kill();
+    fixture.first_leader()?.kill();
     wait_session_closed(&fixture.gobgpd)?;
 
     let started = clock::now();
@@ -170,19 +190,18 @@ pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
     let elapsed = clock::since(started);
     println!("    figure: restart to the route's return in BIRD {} ms", elapsed.as_millis());
 
-    // Another node would have to wait for the lease to expire. Measure on BIRD, because gobgpd refuses a peer for 5 s
-    // after a lost session.
-    timing!(elapsed < Duration::from_secs(3), "the route took {elapsed:?} to return");
+    // Measure on BIRD, because gobgpd refuses a peer for 5 s after a lost session.
+    timing!(elapsed < RESUME_BOUND, "the route took {elapsed:?} to return");
     ensure!(wait_only_route(&fixture.gobgpd, 1)? == second_med, "BIRD and gobgpd got different MEDs");
-    ensure!(second_med < first_med, "the later term's MED {second_med} is not below {first_med}");
+    expect_lower_med(second_med, first_med)?;
     cluster.wait_holder("n1", Duration::ZERO)?;
     Ok(())
 }
 
 /// A frozen router delays the graceful shutdown. A second SIGTERM exits immediately.
 pub(super) fn second_signal(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, &[1], RouterConfig::new(RouterKind::Bird))?;
-    let vipcast = fixture.vipcasts.first().context("no vipcast")?;
+    let fixture = Fixture::start(cluster, &[1])?;
+    let vipcast = fixture.first_leader()?;
 
     fixture.gobgpd.freeze()?;
     vipcast.term()?;
@@ -190,8 +209,7 @@ pub(super) fn second_signal(cluster: &mut Cluster) -> Result<()> {
 
     vipcast.term()?;
     let status = vipcast.wait_exit(TIMEOUT)?;
-    // 143 is 128 + SIGTERM.
-    ensure!(status.code() == Some(143), "vipcast ended with {status}");
+    ensure!(status.code() == Some(FORCED_EXIT_CODE), "vipcast ended with {status}");
     vipcast.wait_log(&event("shutdown_forced"), TIMEOUT)?;
     fixture.gobgpd.thaw()
 }

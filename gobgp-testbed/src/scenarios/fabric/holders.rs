@@ -26,8 +26,13 @@ use crate::{clock, wait};
 
 /// How long replies are observed after a move. Misrouted traffic would show immediately.
 const OBSERVATION: Duration = Duration::from_secs(1);
+/// The interval between pings to the VIP.
+const PING_INTERVAL: Duration = Duration::from_millis(5);
 /// The number of takeovers that the fence allows for.
 const MARGIN: u8 = 4;
+/// Numbers of takeovers: one more than the fence allows for, and a few that leave some of the margin.
+pub(super) const UNTIL_EXHAUSTED: u8 = MARGIN + 1;
+pub(super) const WITHIN_MARGIN: u8 = 2;
 /// The value of `--bgpASPathFence`: each successor's path is this many ASes shorter.
 const FENCE_STEP: u8 = 3;
 /// How many ASes the first leader prepends.
@@ -35,14 +40,17 @@ const FULL_PREPEND: u8 = MARGIN * FENCE_STEP;
 /// The AS path length of the first leader, which includes its own AS, and that of its successor.
 const FULL_LENGTH: usize = FULL_PREPEND as usize + 1;
 const SUCCESSOR_LENGTH: usize = FULL_LENGTH - FENCE_STEP as usize;
+/// The AS path length without the fence.
+const UNFENCED_LENGTH: usize = 1;
 
 /// Partitions one leader after another, all within one hold time.
-pub(super) fn fence(cluster: &mut Cluster, kind: RouterKind, takeovers: u8) -> Result<()> {
+pub(super) fn successive_takeovers(cluster: &mut Cluster, kind: RouterKind, takeovers: u8) -> Result<()> {
     let fabric = Fabric::build(&mut cluster.site, kind, LONG_HOLD, None)?;
     let mut vipcasts = Vec::new();
     for node in 1..=3 {
         let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpASPathFence", FENCE_STEP);
         vipcasts.push(cluster.site.vipcast(node, &spec.flag("bgpHoldTimer", LONG_HOLD))?);
+        // n1 must lead before it has a rival.
         if node == 1 {
             cluster.wait_holder("n1", TIMEOUT)?;
         }
@@ -77,7 +85,7 @@ pub(super) fn fence(cluster: &mut Cluster, kind: RouterKind, takeovers: u8) -> R
 fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, takeover_number: u8) -> Result<u8> {
     let is_exhausted = takeover_number > MARGIN;
     let prepend = FULL_PREPEND.saturating_sub(FENCE_STEP * takeover_number);
-    let probe = Probe::start(&cluster.site.lab.client, VIP.into(), Duration::from_millis(5))?;
+    let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
 
     let cut = clock::now();
@@ -141,7 +149,7 @@ fn wait_successor(cluster: &Cluster, node: u8) -> Result<(u8, Lease)> {
 const SHORT_HOLD: u16 = 3;
 
 /// After one takeover, the full margin is restored first in the advertised path and then in the Lease.
-pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn margin_restored(cluster: &mut Cluster) -> Result<()> {
     let router = cluster
         .site
         .router(RouterKind::Bird, RouterConfig { hold: SHORT_HOLD, ..RouterConfig::new(RouterKind::Bird) })?;
@@ -203,7 +211,7 @@ fn node_asn(node: u8) -> u32 {
     NODE_AS + 10 * u32::from(node)
 }
 
-/// The value of `--bgpASPathFence`.
+/// The value of `--bgpASPathFence`. By default, the fence turns on once a node sees a candidate in another AS.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FenceSetting {
     Off,
@@ -212,18 +220,10 @@ enum FenceSetting {
 }
 
 /// The leader is partitioned and its successor is in another AS. Runs with the fence off, by default and configured.
-pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn successor_in_other_as(cluster: &mut Cluster) -> Result<()> {
     for fence in [FenceSetting::Off, FenceSetting::Default, FenceSetting::Configured] {
         cluster.reset()?;
-        let mut routers = Vec::new();
-        for kind in [RouterKind::Bird, RouterKind::Frr] {
-            let neighbor = |node| Neighbor { asn: node_asn(node), ..Neighbor::new(node_address(node)) };
-            let neighbors = [1, 2].map(neighbor).to_vec();
-            routers.push(
-                cluster.site.router(kind, RouterConfig { hold: LONG_HOLD, neighbors, ..RouterConfig::new(kind) })?,
-            );
-        }
-
+        let routers = start_routers_for_two_ases(cluster)?;
         let n2 = start_in_two_ases(cluster, &routers, fence)?;
         if fence == FenceSetting::Default {
             n2.wait_log(&event("path_fence_enabled").field("node", "n1"), TIMEOUT)?;
@@ -233,8 +233,9 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
         partition_node(cluster, 1)?;
         wait_successor(cluster, 1)?;
         if fence == FenceSetting::Off {
+            // Routers do not compare the MEDs of different ASes, so the dead route stays the best.
             wait::holds("both routers on the dead path", CONVERGENCE, || {
-                routers.iter().try_for_each(|router| expect_path_length(router, 1, 1))
+                routers.iter().try_for_each(|router| expect_path_length(router, 1, UNFENCED_LENGTH))
             })?;
             continue;
         }
@@ -245,6 +246,17 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Starts BIRD and FRR as peers of n1 and n2, each of which has its own AS.
+fn start_routers_for_two_ases(cluster: &mut Cluster) -> Result<Vec<Rc<Router>>> {
+    let neighbors = [1, 2].map(|node| Neighbor { asn: node_asn(node), ..Neighbor::new(node_address(node)) });
+    let mut routers = Vec::new();
+    for kind in [RouterKind::Bird, RouterKind::Frr] {
+        let conf = RouterConfig { hold: LONG_HOLD, neighbors: neighbors.to_vec(), ..RouterConfig::new(kind) };
+        routers.push(cluster.site.router(kind, conf)?);
+    }
+    Ok(routers)
 }
 
 /// Starts vipcast on n1, which leads, and on n2. Returns the process on n2.

@@ -38,16 +38,19 @@ struct Case {
 }
 
 const CASES: &[Case] = &[
+    // Between two vipcast leaders, the later term has the lower MED and the higher LOCAL_PREF.
     Case { peering: Peering::Ebgp, predecessor: VIPCAST_METRICS, successor: SUCCESSOR_METRICS, switches: true },
     Case { peering: Peering::Ibgp, predecessor: VIPCAST_METRICS, successor: SUCCESSOR_METRICS, switches: true },
+    // Over eBGP, kube-vip wins in either order, because a missing MED counts as 0.
     Case { peering: Peering::Ebgp, predecessor: NO_METRICS, successor: SUCCESSOR_METRICS, switches: false },
     Case { peering: Peering::Ebgp, predecessor: VIPCAST_METRICS, successor: NO_METRICS, switches: true },
+    // Over iBGP, vipcast wins in either order, because its LOCAL_PREF is above the default and precedes the MED.
     Case { peering: Peering::Ibgp, predecessor: NO_METRICS, successor: SUCCESSOR_METRICS, switches: true },
     Case { peering: Peering::Ibgp, predecessor: VIPCAST_METRICS, successor: NO_METRICS, switches: false },
 ];
 
 /// For each case, partitions n1 so that its route stays, starts n2, and checks which route BIRD and FRR use.
-pub(super) fn reach(site: &mut Site) -> Result<()> {
+pub(super) fn run(site: &mut Site) -> Result<()> {
     for &Case { peering, predecessor, successor, switches } in CASES {
         site.reset()?;
         let routers = start_routers(site, peering)?;
@@ -68,11 +71,11 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
         }
 
         let best_node = if switches { 2 } else { 1 };
-        let expect_best_node = || routers.iter().try_for_each(|router| expect_single_path(router, best_node));
         let condition = format!("{peering:?}, {successor:?} after {predecessor:?}: a single path through n{best_node}");
-        wait::until(&condition, TIMEOUT, expect_best_node)?;
+        wait::until(&condition, TIMEOUT, || expect_single_paths(&routers, best_node))?;
         if !switches {
-            wait::holds(&condition, CONVERGENCE, expect_best_node)?;
+            // The routers used n1 before, so only time shows that they stay with it.
+            wait::holds(&condition, CONVERGENCE, || expect_single_paths(&routers, best_node))?;
         }
     }
     Ok(())
@@ -102,6 +105,10 @@ fn start_node(site: &mut Site, node: u8, routers: &[Rc<Router>], metrics: &str) 
         spec = spec.flag("vipOptions", format!("*;{metrics}"));
     }
     site.vipcast(node, &spec).map(drop)
+}
+
+fn expect_single_paths(routers: &[Rc<Router>], node: u8) -> Result<()> {
+    routers.iter().try_for_each(|router| expect_single_path(router, node))
 }
 
 /// Fails unless the router's best path and the only next hop in its kernel both lead to `node`.

@@ -16,7 +16,7 @@ struct InvalidFile {
     errors: Vec<&'static str>,
 }
 
-/// Valid YAML with unknown keys and invalid values.
+/// Valid YAML with unknown keys and invalid values. Two of them contain a password, which no error may quote.
 fn config_with_schema_errors() -> String {
     format!(
         "\
@@ -37,17 +37,17 @@ election: {{leaseDurationSeconds: 3, renewDeadlineSeconds: 3}}
 fn invalid_files() -> Vec<InvalidFile> {
     vec![
         InvalidFile {
-            name: "a.yaml",
+            name: "unclosed.yaml",
             text: "vips: [10.88.0.40\n".to_owned(),
             errors: vec![":1:7: is not YAML: unclosed bracket '['"],
         },
         InvalidFile {
-            name: "b.json",
+            name: "trailing-comma.json",
             text: "{\n  \"vip\": \"10.88.0.40\",\n}".to_owned(),
             errors: vec![":3:1: is not JSON: key must be a string"],
         },
         InvalidFile {
-            name: "c.yaml",
+            name: "duplicate-keys.yaml",
             text: format!(
                 "enableBGP: true\nenableBGP: false\npassword: {SIMPLE_PASSWORD}\npassword: {SIMPLE_PASSWORD}\n"
             ),
@@ -57,7 +57,7 @@ fn invalid_files() -> Vec<InvalidFile> {
             ],
         },
         InvalidFile {
-            name: "d.yaml",
+            name: "schema.yaml",
             text: config_with_schema_errors(),
             errors: vec![
                 ":5:3 bgp.localAs: unknown key; did you mean localAS?",
@@ -90,6 +90,7 @@ pub(super) fn config_errors(site: &mut Site) -> Result<()> {
     expect_file_rejected(&node, &absent, &[error])
 }
 
+/// Checks that vipcast exits with exactly these errors, and prints no password.
 fn expect_file_rejected(node: &Host, path: &str, errors: &[String]) -> Result<()> {
     let spec = VipcastSpec::manager().flag("config-file", path);
     let output = expect_rejected(node, &spec, &error_report(errors))?;

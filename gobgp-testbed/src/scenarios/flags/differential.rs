@@ -20,16 +20,31 @@ use crate::{lan, paths, wait};
 /// One altname within the 15-byte limit of primary names, and one beyond it.
 const ALTNAMES: &str = "altname enp0s31f6 altname enx020000004d0b-uplink";
 
-/// Each case is a list of variables and arguments. Settings share a case to keep the scenario short.
-const ARP_CASES: [&str; 2] = [
-    "vip_nodename=cp_1 address=api.lab.test. dns_mode=IPv4 prometheus_server=:0 bgp_as=0 vip_interface=enp0s31f6 \
-     vip_loglevel=5 bgp_peeras=0 bgp_routerid=none bgp_hold_time=1 bgp_peers=router:65001 bgp_sourceif=absent0 \
-     bgp_sourceip=none zebra_enable=true",
-    "vip_interface=enx020000004d0b-uplink address=api_1.lab.test dns_mode=any dhcp_mode=none prometheus_server=2112 \
-     vip_arpRate=-1 vip_routingtableid=0 vip_routingtabletype=9 vip_routingprotocol=999 svc_election=yes lb_port=0 \
-     vip_leaseduration=+5 vip_leasename=kubevip-lock control_plane_health_check_period_seconds=0 --arp true",
-];
-/// The variables of the case in BGP mode, without its peer.
+// Each case is a list of variables and arguments that kube-vip accepts. Settings share a case to keep the scenario
+// short.
+
+/// Unusual names, and invalid BGP settings that ARP mode does not use.
+const UNUSED_BGP_CASE: &str = concat!(
+    // A node name with an underscore, an absolute host name, and the short altname.
+    "vip_nodename=cp_1 address=api.lab.test. dns_mode=IPv4 vip_interface=enp0s31f6 ",
+    // The metrics port 0, and the debug level of old kube-vip versions.
+    "prometheus_server=:0 vip_loglevel=5 ",
+    "bgp_as=0 bgp_peeras=0 bgp_routerid=none bgp_hold_time=1 bgp_peers=router:65001 bgp_sourceif=absent0 ",
+    "bgp_sourceip=none zebra_enable=true",
+);
+/// More unusual names, and odd values of the other features.
+const ODD_VALUES_CASE: &str = concat!(
+    // The long altname, and a host name with an underscore.
+    "vip_interface=enx020000004d0b-uplink address=api_1.lab.test ",
+    // Settings of features that are off.
+    "dhcp_mode=none vip_routingtableid=0 vip_routingtabletype=9 vip_routingprotocol=999 svc_election=yes lb_port=0 ",
+    // Values with an unusual spelling or outside the useful range.
+    "dns_mode=any prometheus_server=2112 vip_arpRate=-1 vip_leaseduration=+5 vip_leasename=kubevip-lock ",
+    "control_plane_health_check_period_seconds=0 ",
+    // A switch takes no separate value, so `true` is a stray argument.
+    "--arp true",
+);
+/// The case in BGP mode, without its peer: zeros for unset values, and an altname as the source interface.
 const BGP_CASE: &str = "bgp_keepalive_interval=0 bgp_peeras=0 bgp_sourceif=enp0s31f6 mpbgp_ipv4=none \
                         control_plane_health_check_timeout_seconds=9";
 
@@ -61,17 +76,21 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = cluster.site.node(1)?.clone();
     let device = Net::Data.device();
-    let altnames = |verb: &str| format!("link property {verb} dev {device} {ALTNAMES}");
-    let _altnames = NetworkChange::ip(&node, &altnames("add"), &altnames("del"))?;
+    let _altnames = NetworkChange::ip(
+        &node,
+        &format!("link property add dev {device} {ALTNAMES}"),
+        &format!("link property del dev {device} {ALTNAMES}"),
+    )?;
     node.set_hosts_file(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
 
     let arp = kubevip::arp_environment(cluster, 1)?;
     let bgp = kubevip::bgp_environment(cluster, 1, &bird)?;
-    for case in ARP_CASES {
+    for case in [UNUSED_BGP_CASE, ODD_VALUES_CASE] {
         run_both(cluster, &arp, case, |phase| wait_binding(&node, device, lan::vip(), phase))?;
     }
     run_both(cluster, &arp, "vip_interface=lo", |phase| wait_binding(&node, "lo", lan::vip(), phase))?;
 
+    // The peer has the AS 0, which accepts any, and the port 0, which selects the default.
     let any_peer_as_case = format!("{BGP_CASE} bgp_peers={}:0::false:0", bird.kind().address());
     run_both(cluster, &bgp, &any_peer_as_case, |phase| {
         wait_binding(&node, "lo", VIP.into(), phase)?;
@@ -130,7 +149,7 @@ fn start(cluster: &Cluster, number: u8, program: Program, base: &Environment, ca
     };
 
     node.spawn(program.name(), &path, |command| {
-        command.arg("manager").env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(base.clone());
+        command.arg("manager").env_clear().env("PATH", paths::SYSTEM_PATH).envs(base.clone());
         command.env("control_socket", socket(program.name(), node)).env("log_format", "json");
         for setting in case.split_whitespace() {
             match setting.split_once('=') {

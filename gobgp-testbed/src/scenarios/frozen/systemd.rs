@@ -12,6 +12,9 @@ use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 use crate::wait;
 
+/// The unit's `WatchdogSec`, which systemd passes in `WATCHDOG_USEC`.
+const WATCHDOG_PERIOD: Duration = Duration::from_millis(300);
+
 /// systemd receives the ready, watchdog and stopping notifications. A hung process sends none, so systemd restarts it.
 pub(super) fn supervised(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
@@ -19,16 +22,17 @@ pub(super) fn supervised(site: &mut Site) -> Result<()> {
     let socket = UnixDatagram::bind(&path)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
 
-    let spec = site.spec(1, &[&gobgpd]).env("NOTIFY_SOCKET", path.display()).env("WATCHDOG_USEC", 300_000);
+    let spec =
+        site.spec(1, &[&gobgpd]).env("NOTIFY_SOCKET", path.display()).env("WATCHDOG_USEC", WATCHDOG_PERIOD.as_micros());
     let vipcast = site.vipcast(1, &spec)?;
     let initial = [receive(&socket)?, receive(&socket)?, receive(&socket)?];
     ensure!(initial == ["READY=1", "WATCHDOG=1", "WATCHDOG=1"], "systemd received {initial:?}");
     vipcast.wait_log(&event("route_advertised"), TIMEOUT)?;
 
-    // Watchdog notifications stop when the runtime hangs. The read timeout is two watchdog periods.
+    // Watchdog notifications stop when the runtime hangs.
     vipcast.signal(HANG_SIGNAL)?;
     vipcast.wait_log(&event("fault_hang"), TIMEOUT)?;
-    socket.set_read_timeout(Some(Duration::from_millis(600)))?;
+    socket.set_read_timeout(Some(WATCHDOG_PERIOD * 2))?;
 
     // Notifications sent before the hang may still be queued.
     wait::until("notifications to systemd to stop", TIMEOUT, || match receive(&socket) {

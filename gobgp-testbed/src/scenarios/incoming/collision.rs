@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{active_conf, spec};
+use super::{BGP_PORT, NO_PASSWORD, active_conf, spec};
 use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::router::{Router, RouterKind};
@@ -26,13 +26,13 @@ enum Direction {
 }
 
 impl Direction {
-    fn of(line: &str) -> Option<Self> {
-        if line.contains("connection=\"outgoing\"") {
-            Some(Self::Outgoing)
-        } else if line.contains("connection=\"incoming\"") {
-            Some(Self::Incoming)
-        } else {
-            None
+    const BOTH: [Self; 2] = [Self::Outgoing, Self::Incoming];
+
+    /// The field that marks the state changes of this connection in the log.
+    const fn log_field(self) -> &'static str {
+        match self {
+            Self::Outgoing => "connection=\"outgoing\"",
+            Self::Incoming => "connection=\"incoming\"",
         }
     }
 }
@@ -64,6 +64,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     }
 
     println!("    {by_identifier} decided by Identifier, {by_session} by a session that was up already");
+    // Which of the two decides a round is a race, but the comparison of Identifiers must have been tested.
     ensure!(by_identifier > 0, "no collision was decided by Identifier");
     Ok(())
 }
@@ -77,18 +78,18 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Direction) -> Res
     // Let TCP handshakes complete but drop all payload, so that both connections reach OpenSent.
     let chains = ["input", "output"].map(|hook| {
         format!(
-            "chain {hook} {{ type filter hook {hook} priority 0; tcp dport 179 tcp flags & psh == psh drop; \
-             tcp sport 179 tcp flags & psh == psh drop; }}"
+            "chain {hook} {{ type filter hook {hook} priority 0; tcp dport {BGP_PORT} tcp flags & psh == psh drop; \
+             tcp sport {BGP_PORT} tcp flags & psh == psh drop; }}"
         )
     });
     let drop_payload = NetworkChange::table(&node, &chains.join("; "))?;
 
-    let vipcast = site.vipcast(1, &spec(site, &ROUTER_KINDS, "", "*;connect=both").flag("bgpRouterID", id))?;
+    let vipcast = site.vipcast(1, &spec(site, &ROUTER_KINDS, NO_PASSWORD, "*;connect=both").flag("bgpRouterID", id))?;
     let sessions: Vec<SessionWatch<'_>> =
         routers.iter().map(|router| SessionWatch::from_start(&vipcast, router.kind().address())).collect();
     for session in &sessions {
-        for connection in ["outgoing", "incoming"] {
-            session.wait_change(&[&format!("connection=\"{connection}\""), "to=OpenSent"])?;
+        for direction in Direction::BOTH {
+            session.wait_change(&[direction.log_field(), "to=OpenSent"])?;
         }
     }
 
@@ -114,9 +115,9 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Direction) -> Res
 /// Checks the state changes against RFC 4271: the preferred connection survives, unless the other was already
 /// established when the OPEN arrived.
 fn check_collision(changes: &[String], preferred: Direction) -> Result<Resolution> {
-    let mut established = vec![Direction::Outgoing, Direction::Incoming];
+    let mut established = Direction::BOTH.to_vec();
     established.retain(|direction| {
-        let last_change = changes.iter().rfind(|line| Direction::of(line) == Some(*direction));
+        let last_change = changes.iter().rfind(|line| line.contains(direction.log_field()));
         last_change.is_some_and(|line| line.contains("to=Established"))
     });
     let &[survivor] = established.as_slice() else {
@@ -135,7 +136,7 @@ fn check_collision(changes: &[String], preferred: Direction) -> Result<Resolutio
 
 /// The index of the connection's first state change that contains `fragment`.
 fn first_change_index(changes: &[String], direction: Direction, fragment: &str) -> Option<usize> {
-    changes.iter().position(|line| Direction::of(line) == Some(direction) && line.contains(fragment))
+    changes.iter().position(|line| line.contains(direction.log_field()) && line.contains(fragment))
 }
 
 /// Waits until exactly one TCP connection with the router is left on the node.

@@ -31,6 +31,13 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
 const BACKEND_NAME: &str = "neighbour";
 /// Margin for a loaded machine, included in each of the following bounds.
 const MARGIN_MS: u64 = 550;
+/// The time allowed for the default lease of 2 s to expire and be replaced.
+const EXPIRY_MS: u64 = 2100;
+/// The restart delay of the systemd unit in docs/examples.
+const RESTART_DELAY_MS: u64 = 500;
+const RESTART_DELAY: Duration = Duration::from_millis(RESTART_DELAY_MS);
+/// A further allowance for the restart of a majority.
+const MAJORITY_MARGIN_MS: u64 = 500;
 /// Bound when all members start.
 const MAX_STARTUP_OUTAGE: Duration = Duration::from_millis(1200 + MARGIN_MS);
 /// Bound when the leader receives SIGTERM.
@@ -38,15 +45,23 @@ const MAX_STOP_OUTAGE: Duration = Duration::from_millis(50 + MARGIN_MS);
 /// Bound when the leader is partitioned, or killed and restarted.
 const MAX_FAILOVER_OUTAGE: Duration = Duration::from_millis(950 + MARGIN_MS);
 /// Bound when the leader dies and its lease has to expire.
-const MAX_EXPIRY_OUTAGE: Duration = Duration::from_millis(2100 + MARGIN_MS);
-/// The restart delay of the systemd unit in docs/examples.
-const RESTART_DELAY: Duration = Duration::from_millis(500);
+const MAX_EXPIRY_OUTAGE: Duration = Duration::from_millis(EXPIRY_MS + MARGIN_MS);
 /// Bound when a majority is killed and restarted. The restarted members abstain for one lease duration. If the leader
 /// died in the middle of a renewal, the surviving member learns of that renewal only afterwards, and waits a second
 /// lease duration for it to expire.
-const MAX_MAJORITY_RESTART_OUTAGE: Duration = Duration::from_millis(500 + 2 * 2100 + 500 + MARGIN_MS);
+const MAX_MAJORITY_RESTART_OUTAGE: Duration =
+    Duration::from_millis(RESTART_DELAY_MS + 2 * EXPIRY_MS + MAJORITY_MARGIN_MS + MARGIN_MS);
 /// How long members that have lost their state get to elect a leader, before the outage is measured.
 const REELECTION_TIME: Duration = Duration::from_secs(4);
+/// How long the load balancer is watched while its backend's name does not resolve.
+const UNRESOLVED_OBSERVATION: Duration = Duration::from_secs(2);
+/// How long a new leader is watched while its predecessor is cut off, and after that has rejoined.
+const PARTITION_OBSERVATION: Duration = Duration::from_secs(5);
+const REJOIN_OBSERVATION: Duration = Duration::from_secs(2);
+/// The pings of this period show which node answers now.
+const RECENT_PINGS: Duration = Duration::from_millis(200);
+/// The start of [`SECRET`], which would also appear in a log line that truncates or escapes it.
+const SECRET_PREFIX: &str = "a secret that";
 
 /// A number that no node has. As the former leader, it lets a reply from any node count.
 const NO_NODE: u8 = 0;
@@ -60,7 +75,7 @@ struct Fixture {
     probe: Probe,
 }
 
-/// Injects one fault after another. Each step returns the leader that the next one starts with.
+/// Injects one fault after another. A step returns the leader if the next one needs it.
 pub(super) fn three_members(site: &mut Site) -> Result<()> {
     let neighbor = neighbor_host(site)?;
     let monitor = AddressMonitor::watch(&site.lab)?;
@@ -99,7 +114,7 @@ pub(super) fn three_members(site: &mut Site) -> Result<()> {
     print_timing("dual ownership", dual_owned);
     ensure!(dual_owned <= MAX_HANDOVER_OVERLAP, "two owners for {dual_owned:?}");
     for process in &fixture.processes {
-        ensure!(!process.output().contains("a secret that"), "the secret is in the log");
+        ensure!(!process.output().contains(SECRET_PREFIX), "the secret is in the log");
     }
     Ok(())
 }
@@ -126,7 +141,7 @@ impl Fixture {
         for node in &site.lab.nodes {
             node.set_hosts_file("")?;
         }
-        sleep(Duration::from_secs(2));
+        sleep(UNRESOLVED_OBSERVATION);
         self.expect_served("without names", removed, MAX_STOP_OUTAGE)
     }
 
@@ -139,7 +154,7 @@ impl Fixture {
         let lost = self.probe.lost(stopped)?;
         ensure!(lost == 0, "{lost} pings were lost");
 
-        self.restart(site, leader)?;
+        self.respawn(site, leader)?;
         self.wait_candidates(site, successor)?;
         self.expect_served("stopped", stopped, MAX_STOP_OUTAGE)?;
         Ok(successor)
@@ -154,7 +169,7 @@ impl Fixture {
         print_timing("outage after SIGKILL", outage);
         timing!(outage < MAX_EXPIRY_OUTAGE, "the outage lasted {outage:?}");
 
-        self.restart(site, leader)?;
+        self.respawn(site, leader)?;
         self.wait_candidates(site, successor)?;
         self.expect_served("killed", killed, MAX_EXPIRY_OUTAGE)?;
         Ok(successor)
@@ -184,11 +199,14 @@ impl Fixture {
         print_timing("outage after partition", outage);
         timing!(outage < MAX_FAILOVER_OUTAGE, "the outage after the partition lasted {outage:?}");
 
-        let expect_stable = || self.expect_only_responder(successor);
-        wait::holds("the address to stay while a follower is cut off", Duration::from_secs(5), expect_stable)?;
+        wait::holds("the address to stay while a follower is cut off", PARTITION_OBSERVATION, || {
+            self.expect_only_responder(successor)
+        })?;
         self.expect_served("cut off", cut, MAX_FAILOVER_OUTAGE)?;
         site.lab.heal_all()?;
-        wait::holds("the address to stay when the follower rejoins", Duration::from_secs(2), expect_stable)
+        wait::holds("the address to stay when the follower rejoins", REJOIN_OBSERVATION, || {
+            self.expect_only_responder(successor)
+        })
     }
 
     /// Without a quorum no member has the VIP. One takes it when the partition heals.
@@ -207,7 +225,7 @@ impl Fixture {
         let killed = clock::now();
         self.process(leader)?.kill();
         sleep(RESTART_DELAY);
-        self.restart(site, leader)?;
+        self.respawn(site, leader)?;
         self.wait_candidates(site, leader)?;
         self.expect_served("killed and started again", killed, MAX_FAILOVER_OUTAGE)
     }
@@ -219,8 +237,8 @@ impl Fixture {
         self.process(leader)?.kill();
         self.process(follower)?.kill();
         sleep(RESTART_DELAY);
-        self.restart(site, leader)?;
-        self.restart(site, follower)?;
+        self.respawn(site, leader)?;
+        self.respawn(site, follower)?;
 
         sleep(REELECTION_TIME);
         self.expect_served("two killed and started again", killed, MAX_MAJORITY_RESTART_OUTAGE)
@@ -231,7 +249,7 @@ impl Fixture {
         let killed = clock::now();
         self.kill_all();
         sleep(RESTART_DELAY);
-        (1..=3).try_for_each(|number| self.restart(site, number))?;
+        (1..=3).try_for_each(|number| self.respawn(site, number))?;
 
         sleep(REELECTION_TIME);
         self.expect_served("all killed and started again", killed, MAX_EXPIRY_OUTAGE + RESTART_DELAY)
@@ -242,7 +260,7 @@ impl Fixture {
         self.kill_all();
         wait_no_owner(&site.lab.nodes)?;
         let restarted = clock::now();
-        (1..=3).try_for_each(|number| self.restart(site, number))?;
+        (1..=3).try_for_each(|number| self.respawn(site, number))?;
 
         let first_reply = self.probe.wait_reply(PREFERRED, restarted, TIMEOUT)?;
         print_timing("all restarted: answering after", first_reply.saturating_sub(restarted));
@@ -260,7 +278,7 @@ impl Fixture {
     }
 
     /// Starts a new process for a member that has exited.
-    fn restart(&mut self, site: &mut Site, number: u8) -> Result<()> {
+    fn respawn(&mut self, site: &mut Site, number: u8) -> Result<()> {
         let restarted = start_member(site, number)?;
         *self.processes.get_mut(usize::from(number) - 1).context("no such node")? = restarted;
         Ok(())
@@ -280,7 +298,7 @@ impl Fixture {
 
     /// Fails unless the most recent pings were answered, and all by `node`.
     fn expect_only_responder(&self, node: u8) -> Result<()> {
-        let replies = self.probe.replies_by_node(clock::now().saturating_sub(Duration::from_millis(200)))?;
+        let replies = self.probe.replies_by_node(clock::now().saturating_sub(RECENT_PINGS))?;
         ensure!(replies.keys().copied().eq([Some(node)]), "replies came from {replies:?}");
         Ok(())
     }

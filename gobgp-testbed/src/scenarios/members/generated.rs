@@ -1,5 +1,7 @@
 //! Members that run from the output of `vipcast manifest` and `vipcast sample`.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result};
 
 use super::{MEMBER_PORT, PING_INTERVAL, PREFERRED, SECRET, wait_other_responder};
@@ -10,54 +12,68 @@ use crate::lab::Net;
 use crate::lan::vip;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
+use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NEIGHBOR, management_address, neighbor_host};
 use crate::scenarios::manifests::{documents, run};
 use crate::site::Site;
 
+/// The path of the key file on each node.
+const KEY_FILE: &str = "/etc/kube-vip/members.key";
+
 /// Runs the members from generated configuration files and manifests only.
 pub(super) fn generated_manifests(site: &mut Site) -> Result<()> {
-    const KEY: &str = "/etc/kube-vip/members.key";
     let neighbor = neighbor_host(site)?;
     let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
     let started = clock::now();
-    let member = |number: u8| format!("n{number}:{}:{MEMBER_PORT}", management_address(number));
-    let mut pods = Vec::new();
+    let mut pods = BTreeMap::new();
     for number in 1..=3 {
-        let node = site.node(number)?.clone();
-        let others: Vec<String> = (1..=3).filter(|other| *other != number).map(member).collect();
-        let args = format!(
-            "--arp --interface {} --vip {} --localPeer {} --remotePeers {} --startAsLeader={} --memberKeyFile {KEY}",
-            Net::Data.device(),
-            vip(),
-            member(number),
-            others.join(","),
-            number == PREFERRED,
-        );
-        let kubelet = Kubelet::new(&node)?;
-        kubelet.write(KEY, SECRET)?;
-
-        // n1 gets its settings from the manifest, and the others from a generated file.
-        let manifest = if number == 1 {
-            stdout_of(&node, &format!("manifest pod {args}"))?
-        } else {
-            let file = stdout_of(
-                &node,
-                &format!("sample config {args} --lbPort 443 --lbBackends {}:80", Net::Data.v4(NEIGHBOR)),
-            )?;
-            kubelet.write("/etc/kube-vip/config.yaml", &file)?;
-            stdout_of(&node, "sample manifest")?
-        };
-        pods.push(kubelet.start(documents(&manifest)?.first().context("no manifest is printed")?)?);
+        pods.insert(number, start_pod(site.node(number)?, number)?);
     }
 
     // The preferred member leads, and another takes over when it is killed.
     probe.wait_reply(PREFERRED, started, TIMEOUT)?;
-    let preferred = pods.get(1).context("no second pod")?;
+    let preferred = pods.get(&PREFERRED).context("the preferred member has no pod")?;
     preferred.wait_log(&event("balancer_listening"), TIMEOUT)?;
     let killed = clock::now();
     preferred.kill();
     wait_other_responder(&probe, PREFERRED, killed).map(drop)
+}
+
+/// Starts a member's pod. n1 gets its settings from the manifest. The others get them from a generated file, which also
+/// configures a load balancer.
+fn start_pod(node: &Host, number: u8) -> Result<Process> {
+    let args = member_args(number);
+    let kubelet = Kubelet::new(node)?;
+    kubelet.write(KEY_FILE, SECRET)?;
+
+    let manifest = if number == 1 {
+        stdout_of(node, &format!("manifest pod {args}"))?
+    } else {
+        let backend = Net::Data.v4(NEIGHBOR);
+        let file = stdout_of(node, &format!("sample config {args} --lbPort 443 --lbBackends {backend}:80"))?;
+        kubelet.write("/etc/kube-vip/config.yaml", &file)?;
+        stdout_of(node, "sample manifest")?
+    };
+    kubelet.start(documents(&manifest)?.first().context("no manifest is printed")?)
+}
+
+/// The flags that make node `number` a member in ARP mode.
+fn member_args(number: u8) -> String {
+    let others: Vec<String> = (1..=3).filter(|other| *other != number).map(member_peer).collect();
+    format!(
+        "--arp --interface {} --vip {} --localPeer {} --remotePeers {} --startAsLeader={} --memberKeyFile {KEY_FILE}",
+        Net::Data.device(),
+        vip(),
+        member_peer(number),
+        others.join(","),
+        number == PREFERRED,
+    )
+}
+
+/// A member in the form `name:address:port`.
+fn member_peer(number: u8) -> String {
+    format!("n{number}:{}:{MEMBER_PORT}", management_address(number))
 }
 
 /// Runs vipcast with space-separated arguments, and returns its standard output.

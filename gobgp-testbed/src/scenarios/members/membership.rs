@@ -13,7 +13,7 @@ use super::{
 };
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{Net, node_host_number, node_ipv4};
+use crate::lab::{Net, node_address6, node_host_number, node_ipv4};
 use crate::lan::{AddressMonitor, vip};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
@@ -27,6 +27,17 @@ use crate::{clock, wait};
 
 /// Pings that may be lost over several handovers, equivalent to 100 ms.
 const MAX_LOST_PINGS: usize = 50;
+/// Dual ownership in total, over the handovers that the rolling restarts cause.
+const MAX_TOTAL_OVERLAP: Duration = MAX_HANDOVER_OVERLAP.saturating_mul(3);
+/// How long a minority is watched. It is longer than a lease, after which a member could claim the VIP.
+const OBSERVATION: Duration = Duration::from_secs(3);
+
+/// The member list of [`five_members`].
+const FIVE_MEMBERS: [u8; 5] = [1, 2, 3, 4, 5];
+/// The member lists before, during and after the replacement of n3 with n4.
+const OLD_MEMBERS: [u8; 3] = [1, 2, 3];
+const JOINT_MEMBERS: [u8; 4] = [1, 2, 3, 4];
+const NEW_MEMBERS: [u8; 3] = [1, 2, 4];
 
 /// A set of members on the LAN that can be restarted with a different member list.
 struct Members {
@@ -38,10 +49,11 @@ struct Members {
 }
 
 impl Members {
-    /// Prepares `count` hosts without starting any member.
-    fn new(site: &mut Site, count: u8, address_of: fn(u8) -> String) -> Result<Self> {
+    /// Prepares a host for each node in `member_list`, without starting any member.
+    fn new(site: &mut Site, member_list: &[u8], address_of: fn(u8) -> String) -> Result<Self> {
         let mut hosts = site.lab.nodes.clone();
-        for number in 4..=count {
+        let lab_nodes = hosts.len();
+        for &number in member_list.iter().skip(lab_nodes) {
             hosts.push(site.host(&format!("n{number}"), node_host_number(number))?);
         }
         Ok(Self { hosts, address_of, running: BTreeMap::new() })
@@ -69,7 +81,7 @@ impl Members {
     }
 
     /// Performs the documented rolling restart, in `order`, with `member_list` as the new member list.
-    fn restart(&mut self, order: &[u8], member_list: &[u8]) -> Result<()> {
+    fn rolling_restart(&mut self, order: &[u8], member_list: &[u8]) -> Result<()> {
         for &number in order {
             self.start(number, member_list)?;
             wait_ready(self.host(number)?)?;
@@ -86,25 +98,26 @@ impl Members {
     }
 }
 
+fn host_name(number: u8) -> String {
+    format!("n{number}.example")
+}
+
 /// Five members that know each other by host name keep the VIP up for as long as three of them run.
 pub(super) fn five_members(site: &mut Site) -> Result<()> {
-    let mut members = Members::new(site, 5, |number| format!("n{number}.example"))?;
-    let host_name = members.address_of;
-    let hosts_file: String =
-        (1..=5).map(|number| format!("{} {}\n", Net::Data.v6(node_host_number(number)), host_name(number))).collect();
+    let mut members = Members::new(site, &FIVE_MEMBERS, host_name)?;
+    let hosts_file = FIVE_MEMBERS.map(|number| format!("{} {}\n", node_address6(number), host_name(number))).concat();
     for host in &members.hosts {
         host.set_hosts_file(&hosts_file)?;
     }
 
-    for number in 1..=5 {
-        members.start(number, &[1, 2, 3, 4, 5])?;
+    for number in FIVE_MEMBERS {
+        members.start(number, &FIVE_MEMBERS)?;
     }
-
     members.wait_owner()?;
 
     // A member closes the connection of a host that is not in its list.
     let received = neighbor_host(site)?.in_namespace(|| {
-        let mut stream = TcpStream::connect((Net::Data.v6(node_host_number(1)), MEMBER_PORT))?;
+        let mut stream = TcpStream::connect((node_address6(1), MEMBER_PORT))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(stream.read(&mut [0])?)
     })?;
@@ -123,24 +136,25 @@ pub(super) fn five_members(site: &mut Site) -> Result<()> {
     // Two of five are not a majority.
     members.running.pop_first();
     wait_no_owner(&members.hosts)?;
-    wait::holds("all nodes to unbind the VIP", Duration::from_secs(3), || expect_no_owner(&members.hosts))
+    wait::holds("the VIP to stay unbound", OBSERVATION, || expect_no_owner(&members.hosts))
 }
 
 /// Replaces n3 with n4 as documented: a rolling restart adds n4 to the member list, and a second one removes n3.
 pub(super) fn member_replacement(site: &mut Site) -> Result<()> {
     let neighbor = neighbor_host(site)?;
-    let mut members = Members::new(site, 4, |number| node_ipv4(number).to_string())?;
+    let mut members = Members::new(site, &JOINT_MEMBERS, |number| node_ipv4(number).to_string())?;
     let monitor = AddressMonitor::watch(&site.lab)?;
     let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
-    for number in 1..=3 {
-        members.start(number, &[1, 2, 3])?;
+    for number in OLD_MEMBERS {
+        members.start(number, &OLD_MEMBERS)?;
     }
 
     let started = probe.wait_reply(PREFERRED, Duration::ZERO, TIMEOUT)?;
 
-    members.restart(&[4, 1, 2, 3], &[1, 2, 3, 4])?;
+    // The new member starts first, and the old one is drained before it leaves the list.
+    members.rolling_restart(&[4, 1, 2, 3], &JOINT_MEMBERS)?;
     Control::of(members.host(3)?).drain()?;
-    members.restart(&[1, 2, 4], &[1, 2, 4])?;
+    members.rolling_restart(&NEW_MEMBERS, &NEW_MEMBERS)?;
     members.stop(3)?;
     members.wait_owner()?;
 
@@ -148,8 +162,7 @@ pub(super) fn member_replacement(site: &mut Site) -> Result<()> {
     let dual_owned = monitor.dual_owned(started)?;
     print_timing("outage during member replacement", probe.longest_gap(started, clock::now())?);
 
-    // The rolling restarts cause several handovers.
-    ensure!(dual_owned <= MAX_HANDOVER_OVERLAP * 3, "dual ownership for {dual_owned:?}");
+    ensure!(dual_owned <= MAX_TOTAL_OVERLAP, "dual ownership for {dual_owned:?}");
     timing!(lost <= MAX_LOST_PINGS, "{lost} pings were lost");
 
     // Do not leave the address behind for the next scenario.

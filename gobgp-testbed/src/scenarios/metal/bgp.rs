@@ -20,6 +20,11 @@ const PASSWORD: &str = "md5-of-the-project";
 
 /// With the three nodes, enough devices for three pages of the API's list.
 const OTHER_DEVICES: usize = 60;
+const DEVICE_PAGES: usize = 3;
+/// The router's hop limit for the session, which crosses one other router.
+const MULTIHOP_TTL: u8 = 5;
+/// The time within which vipcast must exit on SIGTERM.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest retry interval after an error that needs operator action.
 const RETRY_BOUND: Duration = Duration::from_secs(30);
 
@@ -27,8 +32,11 @@ const RETRY_BOUND: Duration = Duration::from_secs(30);
 pub(super) fn discovered(site: &mut Site) -> Result<()> {
     let (_middle, far_router) = site.lab.far_host()?;
     let peer = IpAddr::V4(Net::Far.v4(1));
-    let node_neighbor =
-        Neighbor { password: Some(PASSWORD.to_owned()), multihop: Some(5), ..Neighbor::new(node_address(1)) };
+    let node_neighbor = Neighbor {
+        password: Some(PASSWORD.to_owned()),
+        multihop: Some(MULTIHOP_TTL),
+        ..Neighbor::new(node_address(1))
+    };
     let kind = RouterKind::Gobgpd;
     let router =
         site.router_on(&far_router, kind, RouterConfig { neighbors: vec![node_neighbor], ..RouterConfig::new(kind) })?;
@@ -52,9 +60,9 @@ pub(super) fn discovered(site: &mut Site) -> Result<()> {
 
     let requests = metal.requests();
     let pages = requests.iter().filter(|line| line.contains("/devices?per_page=")).count();
-    ensure!(pages == 3, "expected three pages for 63 devices: {requests:#?}");
+    ensure!(pages == DEVICE_PAGES, "expected {DEVICE_PAGES} pages of devices: {requests:#?}");
     expect_not_logged(&vipcast, &[TOKEN, PASSWORD])?;
 
-    vipcast.terminate(Duration::from_secs(10))?;
+    vipcast.terminate(EXIT_TIMEOUT)?;
     wait_paths(&router, PREFIX, &[])
 }

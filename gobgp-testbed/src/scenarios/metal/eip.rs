@@ -22,6 +22,8 @@ use crate::{clock, wait};
 const RECHECK_BOUND: Duration = Duration::from_secs(40);
 /// Delays a DELETE until its sender has timed out and the next leader has the address.
 const DELETE_DELAY: Duration = Duration::from_secs(12);
+/// How long a resumed former leader is watched.
+const OBSERVATION: Duration = Duration::from_secs(5);
 
 // The API's status codes for a DELETE.
 const NO_CONTENT: u16 = 204;
@@ -93,6 +95,7 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     ensure!(status.success(), "vipcast ended with {status}");
     cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
     expect_assigned(&metal, 2, &n2_assignment)?;
+    // n1's only change was its own assignment.
     let n1_mutations = mutations(&metal, 1);
     ensure!(n1_mutations.len() == 1, "n1 made a change after handing over: {n1_mutations:?}");
 
@@ -135,7 +138,7 @@ pub(super) fn stale_leaders(cluster: &mut Cluster) -> Result<()> {
     let before_thaw = mutations(&metal, 2);
     n2.thaw()?;
     wait_unbound(cluster, 2)?;
-    wait::holds("the address to stay at n1", Duration::from_secs(5), || expect_assigned(&metal, 1, &assignment))?;
+    wait::holds("the address to stay at n1", OBSERVATION, || expect_assigned(&metal, 1, &assignment))?;
     let after_thaw = mutations(&metal, 2);
     ensure!(after_thaw == before_thaw, "the former leader made a change: {after_thaw:?}");
 

@@ -16,6 +16,14 @@ use crate::wait;
 
 /// The request timeout plus a margin.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
+/// A response time beyond the request timeout of 10 s.
+const SLOW_RESPONSE: Duration = Duration::from_secs(12);
+/// Most of the 3 s in `Retry-After`. The rest allows for the time until the scenario sees the error.
+const RETRY_AFTER_OBSERVATION: Duration = Duration::from_millis(2500);
+
+/// Placeholders in an expected message, for the project ID and for any number.
+const PROJECT_PLACEHOLDER: &str = "{project}";
+const NUMBER_PLACEHOLDER: char = '#';
 
 /// A cause of an error, and the message that vipcast must log for it.
 struct Case {
@@ -23,13 +31,13 @@ struct Case {
     fault: Option<Fault>,
     /// Breaks the configuration, if the error is caused by a flag.
     configure: fn(VipcastSpec) -> VipcastSpec,
-    /// `P` stands for the project ID, and `#` for a number.
+    /// May contain [`PROJECT_PLACEHOLDER`] and [`NUMBER_PLACEHOLDER`].
     message: &'static str,
 }
 
-const TOKEN_REJECTED: &str = "failed to list the devices of project P: the API rejected the token (401: Invalid \
-    authentication token); set a valid one with --metalKeyFile, --metalKey, \
-    --provider-config or PACKET_AUTH_TOKEN";
+const TOKEN_REJECTED: &str = "failed to list the devices of project {project}: the API rejected the token (401: \
+    Invalid authentication token); set a valid one with --metalKeyFile, --metalKey, --provider-config or \
+    PACKET_AUTH_TOKEN";
 
 /// Errors caused by the flags.
 const FLAG_ERRORS: &[Case] = &[
@@ -61,8 +69,8 @@ const FLAG_ERRORS: &[Case] = &[
     Case {
         fault: None,
         configure: |spec| spec.flag("metalCA", "/nowhere/ca.crt"),
-        message: "failed to list the devices of project P: --metalCA (metal_ca) /nowhere/ca.crt: no such file; check \
-               the path and that it is mounted into the pod",
+        message: "failed to list the devices of project {project}: --metalCA (metal_ca) /nowhere/ca.crt: no such \
+             file; check the path and that it is mounted into the pod",
     },
 ];
 
@@ -74,29 +82,29 @@ const API_ERRORS: &[Case] = &[
     Case {
         fault: Some(Fault::always(LIST_DEVICES, Effect::Status(403, "You are not authorized"))),
         configure: |spec| spec,
-        message: "failed to list the devices of project P: permission denied (403: You are not authorized); use a \
-             read-write user or project token",
+        message: "failed to list the devices of project {project}: permission denied (403: You are not authorized); \
+             use a read-write user or project token",
     },
     Case {
         fault: Some(Fault::always(LIST_DEVICES, Effect::Status(503, "maintenance"))),
         configure: |spec| spec,
-        message: "failed to list the devices of project P: API server error (503: maintenance)",
+        message: "failed to list the devices of project {project}: API server error (503: maintenance)",
     },
     Case {
         fault: Some(Fault { times: Some(1), ..Fault::always(LIST_DEVICES, Effect::RateLimit(2)) }),
         configure: |spec| spec,
-        message: "failed to list the devices of project P: API rate limit exceeded (429: Too many requests); retrying \
-             in 2 s",
+        message: "failed to list the devices of project {project}: API rate limit exceeded (429: Too many requests); \
+             retrying in 2 s",
     },
     Case {
         fault: Some(Fault::always(LIST_DEVICES, Effect::InvalidJson)),
         configure: |spec| spec,
-        message: "failed to list the devices of project P: invalid API response of # bytes (line 1, column #)",
+        message: "failed to list the devices of project {project}: invalid API response of # bytes (line 1, column #)",
     },
     Case {
-        fault: Some(Fault::always(LIST_DEVICES, Effect::Delay(Duration::from_secs(12)))),
+        fault: Some(Fault::always(LIST_DEVICES, Effect::Delay(SLOW_RESPONSE))),
         configure: |spec| spec,
-        message: "failed to list the devices of project P: timed out after 10s",
+        message: "failed to list the devices of project {project}: timed out after 10s",
     },
 ];
 
@@ -107,10 +115,10 @@ struct Interruption {
 }
 
 const INTERRUPTIONS: &[Interruption] = &[
-    Interruption { effect: Effect::Disconnect, prefix: "failed to list the devices of project P: " },
+    Interruption { effect: Effect::Disconnect, prefix: "failed to list the devices of project {project}: " },
     Interruption {
         effect: Effect::Truncate,
-        prefix: "failed to list the devices of project P: failed to read the response: ",
+        prefix: "failed to list the devices of project {project}: failed to read the response: ",
     },
 ];
 
@@ -150,9 +158,9 @@ fn expect_error(site: &mut Site, metal: &Metal, case: &Case) -> Result<()> {
     let mut output = first_error(site, metal, case.fault.as_slice(), case.configure)?;
 
     // Ignore the response's length and the position of the syntax error.
-    if case.message.contains('#') {
-        output = without_numbers(&output, PROJECT);
-        expected = without_numbers(&expected, PROJECT);
+    if case.message.contains(NUMBER_PLACEHOLDER) {
+        output = without_numbers(&output);
+        expected = without_numbers(&expected);
     }
     ensure!(output == expected, "got\n{output:?}\ninstead of\n{expected:?}");
     Ok(())
@@ -163,13 +171,13 @@ fn expect_interruption(site: &mut Site, metal: &Metal, interruption: &Interrupti
     let fault = Fault::always(LIST_DEVICES, interruption.effect);
     let output = first_error(site, metal, &[fault], |spec| spec)?;
 
-    println!("    cut off: {}", output.trim_start_matches("failed to list the devices of project "));
+    println!("    interrupted response: {}", output.trim_start_matches("failed to list the devices of project "));
     ensure!(output.starts_with(&expected) && output.len() > expected.len(), "got {output:?}");
     Ok(())
 }
 
 fn with_project_id(template: &str) -> String {
-    template.replace(" P:", &format!(" {PROJECT}:"))
+    template.replace(PROJECT_PLACEHOLDER, PROJECT)
 }
 
 /// Starts vipcast and returns the message of its first Elastic IP error.
@@ -192,9 +200,10 @@ fn first_error(
     field(&line, "message").context(line)
 }
 
-/// Removes all digits and `#` placeholders, except those in `keep`.
-fn without_numbers(text: &str, keep: &str) -> String {
-    text.replace(keep, "P").chars().filter(|c| !c.is_ascii_digit() && *c != '#').collect()
+/// Removes all digits and [`NUMBER_PLACEHOLDER`]s. The project ID is masked first, so that its digits still count.
+fn without_numbers(text: &str) -> String {
+    let masked = text.replace(PROJECT, PROJECT_PLACEHOLDER);
+    masked.chars().filter(|c| !c.is_ascii_digit() && *c != NUMBER_PLACEHOLDER).collect()
 }
 
 /// After a 429 with `Retry-After: 3`, vipcast sends no request during that time and then recovers.
@@ -205,13 +214,14 @@ fn expect_retry_after_honored(site: &mut Site, metal: &Metal) -> Result<()> {
     vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), ERROR_TIMEOUT)?;
 
     let mark = vipcast.log().mark();
-    wait::holds("no request before Retry-After", Duration::from_millis(2500), || {
+    wait::holds("no request before Retry-After", RETRY_AFTER_OBSERVATION, || {
         let requests = metal.requests().split_off(earlier_requests);
         ensure!(requests.len() == 1, "the requests are {requests:#?}");
         Ok(())
     })?;
     vipcast.wait_log_since(mark, &event("metal_device_found").field("device", device(1)), ERROR_TIMEOUT)?;
 
+    // The node cannot reach Kubernetes, so it never leads and must leave the address alone.
     let (status, list) = metal.request("GET", &format!("/projects/{PROJECT}/ips"), None)?;
     let is_unassigned = list.pointer("/ip_addresses/0/assignments") == Some(&json!([]));
     ensure!(status == 200 && is_unassigned, "a node without the lease assigned {VIP}: {list}");
