@@ -55,17 +55,19 @@ fn start_with_two_successors(cluster: &mut Cluster) -> Result<HandoverFixture<'_
     Ok(fixture)
 }
 
-/// Asserts that n1 handed over to n3 without loss.
+/// Asserts that n1 offered the lease to the failed n2, and then handed over to n3 without loss.
 ///
 /// An offer expires after a fixed time, which a busy API server can exceed. The leader then releases the lease, which
 /// leaves a gap, so that case is a missed timing bound.
 fn expect_handover_to_n3(fixture: &HandoverFixture<'_>, impacts: &[Impact]) -> Result<()> {
     ensure!(fixture.leader == 3, "n{} leads", fixture.leader);
-    let has_expired = !fixture.vipcast(1)?.logged(&event("handover_no_successor")).is_empty();
+    let old_leader = fixture.vipcast(1)?;
+    let has_expired = !old_leader.logged(&event("handover_no_successor")).is_empty();
     timing!(!has_expired, "n3 did not accept the offer before it expired");
     if has_expired {
         return Ok(());
     }
+    old_leader.wait_log(&event("handover_offered").field("to", "n2"), Duration::ZERO)?;
     impacts.iter().try_for_each(|impact| impact.expect_none(RouterKind::Bird))
 }
 
@@ -74,9 +76,6 @@ pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = start_with_two_successors(cluster)?;
     fixture.vipcast(2)?.kill();
     let impacts = fixture.hand_over("SIGTERM with a dead candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
-
-    let output = fixture.vipcast(1)?.output();
-    ensure!(output.contains("n2"), "n1 logged {output}");
     expect_handover_to_n3(&fixture, &impacts)
 }
 
