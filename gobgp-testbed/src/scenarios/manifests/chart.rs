@@ -53,7 +53,7 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
 
     // Invalid values fail with an error that contains this text.
     for (values, expected) in [
-        ("config.vipz[0]=192.0.2.75", "vipz"),
+        ("config.vipz[0]=192.0.2.75", "additional properties 'vipz' not allowed"),
         ("config.vips={192.0.2.75},staticPodVIP=192.0.2.75", "remove config.vips"),
         ("podMonitor.enabled=true,config.control.http=off", "needs a port to scrape"),
         ("podMonitor.enabled=true,config.control.http=127.0.0.1:2112", "cannot scrape a loopback address"),
@@ -138,8 +138,8 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
 
     let chart_rules = cluster_rules(&objects)?;
     let mut missing = cluster_rules(&generated)?;
-    // The chart's rule for Nodes also has `patch`.
-    missing.retain(|rule| !chart_rules.contains(rule) && rule.get("resources") != Some(&json!(["nodes"])));
+    missing.iter_mut().try_for_each(allow_node_labeling)?;
+    missing.retain(|rule| !chart_rules.contains(rule));
     ensure!(missing.is_empty(), "the chart's ClusterRole lacks {missing:?}");
 
     let config = find_kind(&objects, "ConfigMap")?.pointer("/data/config.yaml").and_then(Value::as_str);
@@ -147,6 +147,16 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
     fs::write(&file, config.context("no config.yaml")?)?;
     let (from_file, _) = run(host, &["manifest", "rbac", "--config-file", &file.display().to_string()])?;
     ensure!(documents(&from_file)? == generated, "the chart's configuration does not select MetalLB's objects");
+    Ok(())
+}
+
+/// Adds `patch` to the rule for Nodes. The chart always grants it, and `manifest rbac` only with
+/// `--enableNodeLabeling`.
+fn allow_node_labeling(rule: &mut Value) -> Result<()> {
+    if rule.get("resources") == Some(&json!(["nodes"])) {
+        let verbs = rule.get_mut("verbs").and_then(Value::as_array_mut).context("no verbs")?;
+        verbs.push(json!("patch"));
+    }
     Ok(())
 }
 
