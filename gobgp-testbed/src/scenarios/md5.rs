@@ -5,12 +5,11 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 
-use super::TIMEOUT;
 use super::expect::{NetworkChange, SessionWatch, expect_not_logged, wait_equal};
+use super::{BGP_PORT, TIMEOUT};
 use crate::events::field;
 use crate::lab::{node_address, node_address6};
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
-use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::Site;
 use crate::wait;
@@ -38,35 +37,41 @@ const PORT_CLOSED: &str = "connection timed out after 5 s; MD5: an unsigned SYN 
 const UNSIGNED_RESETS: &str = " segments without a signature came from this peer or 10.77.0.2:179; an unsigned SYN was \
      refused: the port is closed, or a firewall rejects the connection";
 
+/// The passwords with which a node peers with every router.
+#[derive(Clone, Copy)]
+struct NodePasswords {
+    /// An empty password turns TCP-MD5 off.
+    ipv4: &'static str,
+    /// `None` if the node has no IPv6 peers.
+    ipv6: Option<&'static str>,
+}
+
+/// A neighbor entry with the right password.
+fn protected_neighbor(address: IpAddr) -> Neighbor {
+    Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(address) }
+}
+
 /// Configures a password for nodes 1 to 3 over IPv4 and for node 2 over IPv6. Node 1 has none over IPv6.
 fn router_config(kind: RouterKind) -> RouterConfig {
-    let neighbor =
-        |password: Option<&str>, address| Neighbor { password: password.map(str::to_owned), ..Neighbor::new(address) };
     let neighbors = vec![
-        neighbor(Some(PASSWORD), node_address(1)),
-        neighbor(Some(PASSWORD), node_address(2)),
-        neighbor(Some(PASSWORD), node_address(3)),
-        neighbor(None, node_address6(1)),
-        neighbor(Some(PASSWORD), node_address6(2)),
+        protected_neighbor(node_address(1)),
+        protected_neighbor(node_address(2)),
+        protected_neighbor(node_address(3)),
+        Neighbor::new(node_address6(1)),
+        protected_neighbor(node_address6(2)),
     ];
     RouterConfig { neighbors, ..RouterConfig::new(kind) }
 }
 
-/// Configures all four routers as peers, with `ipv4_password` and `ipv6_password` as the passwords for each family.
-fn spec(site: &Site, number: u8, ipv4_password: &str, ipv6_password: Option<&str>) -> VipcastSpec {
+/// Starts a node that has all four routers as peers.
+fn start_node(site: &mut Site, number: u8, passwords: NodePasswords) -> Result<Rc<Process>> {
     let mut spec = site.spec(number, &[]);
     for kind in RouterKind::ALL {
-        spec = spec.md5_peer(kind.address(), kind.asn(), ipv4_password);
-        if let Some(password) = ipv6_password {
+        spec = spec.md5_peer(kind.address(), kind.asn(), passwords.ipv4);
+        if let Some(password) = passwords.ipv6 {
             spec = spec.md5_peer(kind.address6(), kind.asn(), password);
         }
     }
-
-    spec
-}
-
-fn start(site: &mut Site, number: u8, ipv4_password: &str, ipv6_password: Option<&str>) -> Result<Rc<Process>> {
-    let spec = spec(site, number, ipv4_password, ipv6_password);
     site.vipcast(number, &spec)
 }
 
@@ -78,38 +83,34 @@ pub(super) fn passwords(site: &mut Site) -> Result<()> {
         routers.push(site.router(kind, router_config(kind))?);
     }
 
-    let n1 = start(site, 1, PASSWORD, Some(PASSWORD))?;
-    let n2 = start(site, 2, WRONG_PASSWORD, Some(PASSWORD))?;
-    let n3 = start(site, 3, "", None)?;
+    let n1 = start_node(site, 1, NodePasswords { ipv4: PASSWORD, ipv6: Some(PASSWORD) })?;
+    let n2 = start_node(site, 2, NodePasswords { ipv4: WRONG_PASSWORD, ipv6: Some(PASSWORD) })?;
+    let n3 = start_node(site, 3, NodePasswords { ipv4: "", ipv6: None })?;
     for router in &routers {
         router.wait_established(node_address(1), TIMEOUT)?;
         router.wait_established(node_address6(2), TIMEOUT)?;
     }
 
+    // Each kind of misconfiguration has its own diagnosis.
+    let mut misconfigured = Vec::new();
     for kind in RouterKind::ALL {
-        // Each kind of misconfiguration has its own diagnosis.
         let local_only = SessionWatch::from_start(&n1, kind.address6());
         let mismatch = SessionWatch::from_start(&n2, kind.address());
         let router_only = SessionWatch::from_start(&n3, kind.address());
         expect_reason("set only in vipcast", kind, &local_only, PEER_HAS_NO_PASSWORD)?;
         expect_reason("mismatch", kind, &mismatch, PASSWORD_MISMATCH)?;
         expect_reason("set only on the router", kind, &router_only, NO_LOCAL_PASSWORD)?;
+        misconfigured.extend([local_only, mismatch, router_only]);
     }
 
     for router in &routers {
         expect_only_matching_sessions(router)?;
     }
-
-    // None of the misconfigured sessions was ever up.
-    for kind in RouterKind::ALL {
-        SessionWatch::from_start(&n1, kind.address6()).never_up()?;
-        SessionWatch::from_start(&n2, kind.address()).never_up()?;
-        SessionWatch::from_start(&n3, kind.address()).never_up()?;
-    }
-
+    misconfigured.iter().try_for_each(SessionWatch::never_up)?;
     expect_passwords_not_logged(&[&n1, &n2, &n3])
 }
 
+/// Waits for a failed attempt, and compares its reason. `case` and `kind` only label the error.
 fn expect_reason(case: &str, kind: RouterKind, session: &SessionWatch<'_>, expected: &str) -> Result<()> {
     let reason = session.wait_failure()?;
     ensure!(reason == expected, "password {case}, {kind}: {reason:?}");
@@ -138,6 +139,7 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
     let kinds = [RouterKind::Gobgpd, RouterKind::Bird];
     let mut spec = site.spec(1, &[]);
     for kind in kinds {
+        // The host exists, but its router does not run yet.
         site.router_host(kind)?;
         spec = spec.md5_peer(kind.address(), kind.asn(), PASSWORD);
     }
@@ -150,7 +152,7 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
     expect_unsigned_resets_reported(site, &vipcast, RouterKind::Gobgpd)?;
 
     // Once the routers start, the sessions come up with the password.
-    let neighbors = vec![Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(1)) }];
+    let neighbors = vec![protected_neighbor(node_address(1))];
     for kind in kinds {
         let router = site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
         router.wait_established(node_address(1), TIMEOUT)?;
@@ -162,9 +164,10 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
 /// While a firewall on the router's host resets connections, the log gives the number of unsigned segments.
 fn expect_unsigned_resets_reported(site: &mut Site, vipcast: &Process, kind: RouterKind) -> Result<()> {
     let session = SessionWatch::new(vipcast, kind.address());
-    let reject = "chain input { type filter hook input priority 0; tcp dport 179 reject with tcp reset; }";
+    let reject =
+        format!("chain input {{ type filter hook input priority 0; tcp dport {BGP_PORT} reject with tcp reset; }}");
     let host = site.router_host(kind)?;
-    let _firewall = NetworkChange::table(&host, reject)?;
+    let _firewall = NetworkChange::table(&host, &reject)?;
 
     wait::until("the log to report unsigned resets", TIMEOUT, || {
         let logged = session.changes().iter().find_map(|line| diagnosis(line)).context("nothing was logged")?;

@@ -5,10 +5,12 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 
+use super::BGP_PORT;
 use super::expect::{NetworkChange, SessionWatch};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::Site;
 
@@ -18,11 +20,12 @@ const WRONG_PASSWORD: &str = "battery-staple";
 const ROUTERS: [RouterKind; 2] = [RouterKind::Bird, RouterKind::Frr];
 /// A host number that no host has.
 const UNUSED_HOST: u8 = 250;
+/// A port on which no router listens.
+const UNUSED_PORT: u16 = 1790;
 /// Host number of the first case. Later cases use consecutive numbers.
 const FIRST_HOST: u8 = 101;
 /// `Site::spec` takes a node number, and node N has the router ID of host N + 10.
 const NODE_HOST_OFFSET: u8 = 10;
-const BGP_PORT: u16 = 179;
 
 /// One value for each of the kernel's TCP MD5 counters.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,6 +98,8 @@ const NO_ANSWER: &str = "connection timed out after # s; MD5: no SYN was answere
      or the peer is down or filtered";
 const PORT_CLOSED: &str = "connection timed out after # s; MD5: an unsigned SYN was refused: the port is closed, or a \
      firewall rejects the connection";
+const REFUSED: &str = "connect: Connection refused (os error #)";
+const UNREACHABLE: &str = "connect: No route to host (os error #)";
 
 const CASES: &[Case] = &[
     Case { name: "different router password", router_password: Some(WRONG_PASSWORD), message: NO_ANSWER, ..BASE_CASE },
@@ -112,13 +117,13 @@ const CASES: &[Case] = &[
              filtered",
         ..BASE_CASE
     },
-    Case { name: "port closed", wrong_target: Some(WrongTarget::Port(1790)), message: PORT_CLOSED, ..BASE_CASE },
+    Case { name: "port closed", wrong_target: Some(WrongTarget::Port(UNUSED_PORT)), message: PORT_CLOSED, ..BASE_CASE },
     Case {
         name: "port closed, no passwords",
         local_password: "",
         router_password: None,
-        wrong_target: Some(WrongTarget::Port(1790)),
-        message: "connect: Connection refused (os error #)",
+        wrong_target: Some(WrongTarget::Port(UNUSED_PORT)),
+        message: REFUSED,
         ..BASE_CASE
     },
     Case { name: "firewall: drop", firewall: Some("drop"), message: NO_ANSWER, ..BASE_CASE },
@@ -133,21 +138,16 @@ const CASES: &[Case] = &[
     Case {
         name: "firewall: port unreachable",
         firewall: Some("reject with icmpx port-unreachable"),
-        message: "connect: Connection refused (os error #)",
+        message: REFUSED,
         ..BASE_CASE
     },
     Case {
         name: "firewall: prohibited",
         firewall: Some("reject with icmpx admin-prohibited"),
-        message: "connect: No route to host (os error #)",
+        message: UNREACHABLE,
         ..BASE_CASE
     },
-    Case {
-        name: "router down",
-        wrong_target: Some(WrongTarget::Host(UNUSED_HOST)),
-        message: "connect: No route to host (os error #)",
-        ..BASE_CASE
-    },
+    Case { name: "router down", wrong_target: Some(WrongTarget::Host(UNUSED_HOST)), message: UNREACHABLE, ..BASE_CASE },
 ];
 
 /// A running case.
@@ -189,30 +189,37 @@ pub(super) fn md5(site: &mut Site) -> Result<()> {
 /// Starts the vipcast of a case on a new host with this number.
 fn start_trial<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>> {
     let host = site.lab.host(&format!("m{number}"), &[(Net::Data, number)])?;
-    let mut spec = site.spec(number - NODE_HOST_OFFSET, &[]);
-    for kind in ROUTERS {
-        spec = match case.wrong_target {
-            None => spec.md5_peer(kind.address(), kind.asn(), case.local_password),
-            Some(WrongTarget::Port(port)) => {
-                spec.peer_text(format!("{}:{}:{}:false:{port}", kind.address(), kind.asn(), case.local_password))
-            }
-            Some(WrongTarget::Host(unused)) if kind == ROUTERS[0] => {
-                spec.md5_peer(IpAddr::V4(Net::Data.v4(unused)), kind.asn(), case.local_password)
-            }
-            Some(WrongTarget::Host(_)) => spec,
-        };
-    }
-
+    let spec = with_peers(site.spec(number - NODE_HOST_OFFSET, &[]), case);
     let before = counters(&host)?;
     let vipcast = spec.start(&host)?;
     Ok(Trial { case, vipcast, before, host })
+}
+
+/// Adds the peers of a case: both routers, or only the unused host, which then has the first router's AS.
+fn with_peers(mut spec: VipcastSpec, case: &Case) -> VipcastSpec {
+    let password = case.local_password;
+    match case.wrong_target {
+        None => {
+            for kind in ROUTERS {
+                spec = spec.md5_peer(kind.address(), kind.asn(), password);
+            }
+        }
+        Some(WrongTarget::Port(port)) => {
+            for kind in ROUTERS {
+                spec = spec.peer_text(format!("{}:{}:{password}:false:{port}", kind.address(), kind.asn()));
+            }
+        }
+        Some(WrongTarget::Host(unused)) => {
+            spec = spec.md5_peer(IpAddr::V4(Net::Data.v4(unused)), ROUTERS[0].asn(), password);
+        }
+    }
+    spec
 }
 
 /// Checks the logged diagnosis, and which counters have increased.
 fn check_trial(trial: &Trial<'_>) -> Result<()> {
     let Trial { case, vipcast, before, host } = trial;
     match case.wrong_target {
-        // The unused host replaces the first router, and is the only peer.
         Some(WrongTarget::Host(unused)) => {
             let diagnosis = wait_diagnosis(vipcast, IpAddr::V4(Net::Data.v4(unused)), BGP_PORT)?;
             expect_message(case, ROUTERS[0], &diagnosis)?;
@@ -251,6 +258,7 @@ fn expect_message(case: &Case, kind: RouterKind, diagnosis: &str) -> Result<()> 
 /// Replaces standalone numbers with `#`.
 fn without_numbers(text: &str) -> String {
     let words = text.split(' ').map(|word| {
+        // An error number is followed by a parenthesis.
         let digits = word.trim_end_matches(')');
         let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         if is_number { word.replace(digits, "#") } else { word.to_owned() }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::expect::{NetworkChange, PREFIX6, SessionWatch, external, wait_paths};
-use super::{Run, Scenario, TIMEOUT};
+use super::{BGP_PORT, Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
@@ -24,7 +24,7 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
     Scenario {
         name: "37-next-hop",
         description: "next hops: self, fixed for one family, fixed for both, and per peer",
-        run: Run::Site(fixed),
+        run: Run::Site(per_peer),
     },
     Scenario {
         name: "37-mpbgp-nexthop",
@@ -59,11 +59,12 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
 const SECONDARY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 
 /// Both VIPs, with all four routers as peers over IPv4.
-fn spec(site: &Site, number: u8) -> VipcastSpec {
+fn dual_stack_spec(site: &Site, number: u8) -> VipcastSpec {
     let spec = site.spec(number, &[]).flag("address", format!("{VIP},{VIP6}"));
     RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), kind.asn()))
 }
 
+/// The node's eBGP route to `prefix` with this next hop.
 fn path_via(prefix: &str, next_hop: impl Into<IpAddr>) -> BgpPath {
     BgpPath { prefix: prefix.to_owned(), ..external(next_hop.into(), None) }
 }
@@ -80,6 +81,7 @@ impl NextHops {
         Self { ipv4: node_address(number), ipv6: node_address6(number) }
     }
 
+    /// Waits until the router has one route to each VIP, with these next hops.
     fn wait_at(self, router: &Router) -> Result<()> {
         wait_paths(router, PREFIX, &[path_via(PREFIX, self.ipv4)])?;
         wait_paths(router, PREFIX6, &[path_via(PREFIX6, self.ipv6)])
@@ -98,7 +100,7 @@ fn peer_option(router: &Router, option: &str) -> String {
 }
 
 /// Each peer has a different setting: `self`, a fixed IPv4 next hop, a fixed IPv6 next hop, or both.
-fn fixed(site: &mut Site) -> Result<()> {
+fn per_peer(site: &mut Site) -> Result<()> {
     let gobgpd = start_router_with_families(site, RouterKind::Gobgpd, &Family::BOTH)?;
     let bird = start_router_with_families(site, RouterKind::Bird, &Family::BOTH)?;
     let frr = start_router_with_families(site, RouterKind::Frr, &Family::BOTH)?;
@@ -113,7 +115,7 @@ fn fixed(site: &mut Site) -> Result<()> {
         peer_option(&frr, &format!("next-hop={}", n2_hops.ipv6)),
         peer_option(&openbgpd, &format!("next-hop={} {}", n2_hops.ipv4, n2_hops.ipv6)),
     ];
-    let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
+    let spec = dual_stack_spec(site, 1).flag("bgpPeerOptions", options.join(","));
     site.vipcast(1, &spec)?;
 
     n1_hops.wait_at(&gobgpd)?;
@@ -134,9 +136,9 @@ fn mpbgp(site: &mut Site) -> Result<()> {
         routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
-    let fixed = spec(site, 1).env("mpbgp_nexthop", "fixed").env("mpbgp_ipv6", node_address6(2));
-    let by_address = spec(site, 1).env("mpbgp_nexthop", "auto_sourceip").flag("sourceIP", SECONDARY);
-    let by_interface = spec(site, 1).env("mpbgp_nexthop", "auto_sourceif").flag("sourceIF", device);
+    let fixed = dual_stack_spec(site, 1).env("mpbgp_nexthop", "fixed").env("mpbgp_ipv6", node_address6(2));
+    let by_address = dual_stack_spec(site, 1).env("mpbgp_nexthop", "auto_sourceip").flag("sourceIP", SECONDARY);
+    let by_interface = dual_stack_spec(site, 1).env("mpbgp_nexthop", "auto_sourceif").flag("sourceIF", device);
 
     let n1_hops = NextHops::of_node(1);
     let cases = [
@@ -166,7 +168,7 @@ fn renumbered(site: &mut Site) -> Result<()> {
         routers.push(site.router(kind, RouterConfig::new(kind))?);
     }
 
-    let vipcast = site.vipcast(1, &spec(site, 1))?;
+    let vipcast = site.vipcast(1, &dual_stack_spec(site, 1))?;
     wait_next_hops(&routers, node_address6(1))?;
     let sessions: Vec<SessionWatch<'_>> =
         RouterKind::ALL.into_iter().map(|kind| SessionWatch::new(&vipcast, kind.address())).collect();
@@ -209,7 +211,7 @@ fn one_family(site: &mut Site) -> Result<()> {
         peer_option(&frr, "families=ipv4 ipv6"),
         peer_option(&openbgpd, "families=ipv4 ipv6"),
     ];
-    let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
+    let spec = dual_stack_spec(site, 1).flag("bgpPeerOptions", options.join(","));
     let vipcast = site.vipcast(1, &spec)?;
 
     expect_only_family(&vipcast, &gobgpd, Family::V4)?;
@@ -227,7 +229,7 @@ fn expect_only_family(vipcast: &Process, router: &Router, carried: Family) -> Re
     router.wait_established(node_address(1), TIMEOUT)?;
     wait_paths(router, &advertised.prefix, std::slice::from_ref(&advertised))?;
 
-    let peer = format!("{}:179", router.kind().address());
+    let peer = format!("{}:{BGP_PORT}", router.kind().address());
     let pattern = event("route_not_advertised").field("peer", peer).field("prefix", missing);
     vipcast.wait_log(&pattern.field_has("reason", "address family"), TIMEOUT)?;
     let paths = router.paths(missing)?;
@@ -242,10 +244,12 @@ fn required_families(site: &mut Site) -> Result<()> {
     let openbgpd = start_router_with_families(site, RouterKind::Openbgpd, &[Family::V6])?;
 
     let options = [&bird, &frr, &openbgpd].map(|router| peer_option(router, "require-families"));
-    let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
+    let spec = dual_stack_spec(site, 1).flag("bgpPeerOptions", options.join(","));
     let vipcast = site.vipcast(1, &spec)?;
 
     bird.wait_established(node_address(1), TIMEOUT)?;
+
+    // FRR logs the missing capability: multiprotocol (code 1, length 4) for AFI 2 and SAFI 1, which is IPv6 unicast.
     expect_refused(&vipcast, &frr, "2/7 (OPEN Message Error/Unsupported Capability) 6 bytes 01 04 00 02 00 01")?;
     expect_refused(&vipcast, &openbgpd, "received notification: error in OPEN message, unsupported capability")
 }
@@ -262,9 +266,13 @@ fn expect_refused(vipcast: &Process, router: &Router, line: &str) -> Result<()> 
     session.never_up()
 }
 
+/// OpenBGPD 7.7 does not accept IPv4 routes with an IPv6 next hop.
+fn supports_rfc8950(kind: RouterKind) -> bool {
+    kind != RouterKind::Openbgpd
+}
+
 /// Over IPv6-only sessions, the IPv4 VIP has an IPv6 next hop if the router supports it, and traffic reaches the node.
 fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
-    let supports_rfc8950 = |kind| kind != RouterKind::Openbgpd;
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
         let neighbor = Neighbor { extended_next_hop: supports_rfc8950(kind), ..Neighbor::new(node_address6(1)) };
@@ -278,7 +286,7 @@ fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
 
     for router in &routers {
-        // OpenBGPD 7.7 lacks RFC 8950, so it gets the interface's IPv4 address, as without the option.
+        // A router without RFC 8950 gets the interface's IPv4 address, as without the option.
         let next_hop = if supports_rfc8950(router.kind()) { node_address6(1) } else { node_address(1) };
         NextHops { ipv4: next_hop, ipv6: node_address6(1) }.wait_at(router)?;
 

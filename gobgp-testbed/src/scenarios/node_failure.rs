@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::pair::{self, Pair, Takeover};
+use super::preflight::EXIT_ERRORS;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -47,7 +48,7 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let predicted = predicted_outage(&node, &spec, NODE_FAILURE_ROW)?;
+    let predicted = predicted_outage(&outages(&node, &spec)?, NODE_FAILURE_ROW)?;
 
     let failed_at = clock::now();
 
@@ -75,7 +76,7 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let predicted = predicted_outage(&node, &spec, NODE_FAILURE_ROW)?;
+    let predicted = predicted_outage(&outages(&node, &spec)?, NODE_FAILURE_ROW)?;
     let frozen = clock::now();
     pair.n1.freeze()?;
     cluster.server(1)?.process()?.freeze()?;
@@ -98,13 +99,12 @@ pub(super) fn outages(node: &Host, spec: &VipcastSpec) -> Result<Outages> {
     let process = spec.clone().check().switch("offline").start_as("check", node)?;
     let status = process.wait_exit(TIMEOUT)?;
     let output = process.output();
-    ensure!(status.code() != Some(1), "vipcast check ended with {status}:\n{output}");
+    ensure!(status.code() != Some(EXIT_ERRORS), "vipcast check ended with {status}:\n{output}");
     outages::parse(&output)
 }
 
 /// Returns the predicted outage for one kind of failure.
-fn predicted_outage(node: &Host, spec: &VipcastSpec, failure: &str) -> Result<Duration> {
-    let outages = outages(node, spec)?;
+pub(super) fn predicted_outage(outages: &Outages, failure: &str) -> Result<Duration> {
     let predicted = outages.get(failure).with_context(|| format!("no {failure:?} in {outages:?}"))?;
     predicted.with_context(|| format!("{failure:?} is unbounded"))
 }

@@ -1,11 +1,10 @@
 //! Scenario 48: compares the predictions of `vipcast check` with measured outages.
 
-use std::time::Duration;
+use anyhow::{Result, ensure};
 
-use anyhow::{Context, Result, ensure};
-
-use super::node_failure::{expect_outage_within, outages};
+use super::node_failure::{expect_outage_within, outages, predicted_outage};
 use super::pair::{self, Pair};
+use super::preflight::{EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS};
 use super::{Run, Scenario, TIMEOUT};
 use crate::clock;
 use crate::cluster::Cluster;
@@ -34,47 +33,49 @@ const HOLD: u16 = 12;
 /// A command line and the expected result of `vipcast check`.
 struct Case {
     spec: VipcastSpec,
-    /// 0 if all is well, 1 for errors, and 2 for warnings only.
     exit_code: i32,
     /// Must appear in the output.
     fragment: &'static str,
 }
 
-/// Checks the exit code and output of `vipcast check` for each command line.
-fn check(site: &mut Site) -> Result<()> {
-    let node = site.node(1)?.clone();
-    let cases = [
-        Case { spec: valid_spec(), exit_code: 0, fragment: "errors 0, warnings 0" },
+/// A valid configuration, an invalid one, and four whose timers work but prolong an outage or risk a session.
+fn cases() -> Vec<Case> {
+    vec![
+        Case { spec: valid_spec(), exit_code: EXIT_PASSED, fragment: "errors 0, warnings 0" },
         Case {
             spec: valid_spec().flag("leaseDuration", 5).flag("leaseRenewDuration", 5),
-            exit_code: 1,
+            exit_code: EXIT_ERRORS,
             fragment: "5 s is not shorter than the 5 s of --leaseDuration",
         },
         Case {
             spec: valid_spec().lease_timer_only().flag("bgpHoldTimer", 90),
-            exit_code: 2,
+            exit_code: EXIT_WARNINGS,
             fragment: "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which \
                  exceeds the lease of 5 s and, without heartbeats, causes an outage of up to 91.6 s",
         },
         Case {
             spec: valid_spec().flag("bgpHoldTimer", 9).flag("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-multiplier=100"),
-            exit_code: 2,
+            exit_code: EXIT_WARNINGS,
             fragment: "10.77.0.1:179: the BFD detection time of 100 s (100 x 1 s) is not shorter than the 9 s",
         },
         Case {
             spec: valid_spec().flag("bgpHoldTimer", 9).flag("bgpKeepAliveInterval", 6),
-            exit_code: 2,
+            exit_code: EXIT_WARNINGS,
             fragment: "6 s is more than a third of the 9 s",
         },
         Case {
             spec: valid_spec().lease_timer_only().switch("bgpStandby"),
-            exit_code: 2,
+            exit_code: EXIT_WARNINGS,
             fragment: "without BFD, this router switches to a standby route only after",
         },
-    ];
+    ]
+}
 
+/// Checks the exit code and output of `vipcast check` for each command line.
+fn check(site: &mut Site) -> Result<()> {
+    let node = site.node(1)?.clone();
     let before = node.addresses("lo")?;
-    for Case { spec, exit_code, fragment } in cases {
+    for Case { spec, exit_code, fragment } in cases() {
         let process = spec.start_as("check", &node)?;
         let status = process.wait_exit(TIMEOUT)?;
         let output = process.output();
@@ -83,7 +84,7 @@ fn check(site: &mut Site) -> Result<()> {
 
         // A configuration with errors gets no table of outages.
         let has_table = output.contains("max outage");
-        ensure!(has_table == (exit_code != 1), "{:?} printed\n{output}", spec.args());
+        ensure!(has_table == (exit_code != EXIT_ERRORS), "{:?} printed\n{output}", spec.args());
     }
 
     ensure!(node.addresses("lo")? == before, "an address was bound");
@@ -109,15 +110,13 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[RouterKind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
     let outages = outages(&node, &pair::node_spec(cluster, 1, &pair.routers, HOLD)?)?;
-    let predicted_outage = |failure: &str| -> Result<Duration> {
-        outages.get(failure).copied().flatten().with_context(|| format!("no {failure:?} in {outages:?}"))
-    };
 
     // The leader loses the API.
     let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let takeover = pair.wait_takeover(cluster)?;
-    expect_outage_within("API lost", &pair, cut_at, &takeover, predicted_outage("API unreachable from the leader")?)?;
+    let predicted = predicted_outage(&outages, "API unreachable from the leader")?;
+    expect_outage_within("API lost", &pair, cut_at, &takeover, predicted)?;
 
     // The leader is killed.
     drop(pair);
@@ -126,6 +125,7 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let killed = clock::now();
     pair.n1.kill();
     let takeover = pair.wait_takeover(cluster)?;
-    expect_outage_within("killed", &pair, killed, &takeover, predicted_outage("vipcast killed")?)?;
+    let predicted = predicted_outage(&outages, "vipcast killed")?;
+    expect_outage_within("killed", &pair, killed, &takeover, predicted)?;
     pair.expect_no_failback(&takeover)
 }

@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-pub(super) use findings::{Finding, Verdict, inspect};
+pub(super) use findings::{EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS, Finding, Verdict, inspect};
 
 use self::findings::{Findings, inspect_unprivileged};
 use super::expect::management_address;
 use super::services::pool::{POOL, make_pool};
-use super::{Run, Scenario};
+use super::{BGP_PORT, Run, Scenario};
 use crate::cluster::Cluster;
+use crate::host::Host;
 use crate::lab::{NODE_AS, node_address, node_ipv4};
+use crate::parts::apiserver;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::paths;
@@ -49,11 +51,8 @@ pub(super) const PREFLIGHT: &[Scenario] = &[
 
 /// gobgpd takes up to 14 s to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
-
-// The exit codes of `vipcast check`.
-const EXIT_PASSED: i32 = 0;
-const EXIT_ERRORS: i32 = 1;
-const EXIT_WARNINGS: i32 = 2;
+/// A BGP password that no router has.
+const PASSWORD: &str = "secret";
 
 fn expect_exit_code(findings: &Findings, expected: i32) -> Result<()> {
     ensure!(findings.exit_code == expected, "expected exit code {expected}: {findings:#?}");
@@ -109,6 +108,7 @@ fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
         ("user", Verdict::Unknown),
         ("capabilities", Verdict::Unknown),
         ("credentials", Verdict::Unknown),
+        ("health check", Verdict::Unknown),
     ]);
 
     // The checks that query the API are omitted without credentials.
@@ -116,7 +116,6 @@ fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
         expected.remove(check);
     }
 
-    expected.insert("health check", Verdict::Unknown);
     expect_verdicts(&findings, EXIT_WARNINGS, &expected)?;
     check_with_pool(cluster, spec)
 }
@@ -157,7 +156,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let user = cluster.pki.client("nobody", None)?;
     let file = cluster.site.node(1)?.file("nobody.conf");
-    cluster.pki.kubeconfig(&file, &format!("https://{}:6443", management_address(1)), &user)?;
+    cluster.pki.kubeconfig(&file, &format!("https://{}:{}", management_address(1), apiserver::PORT), &user)?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
 
     let spec = cluster
@@ -167,7 +166,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
         .flag("address", "10.77.0.200")
         // A closed port, a router without the password, and a router that needs multihop.
         .peer_text("10.77.0.1:65001:::1179".to_owned())
-        .peer_text(format!("{}:65001:secret:false", gobgpd.kind().address()))
+        .peer_text(format!("{}:65001:{PASSWORD}:false", gobgpd.kind().address()))
         .peer_text("10.80.0.2:65001".to_owned());
 
     let findings = inspect(cluster.site.node(1)?, &spec)?;
@@ -183,16 +182,20 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     let peer = gobgpd.kind();
     check_services_without_permissions(cluster, spec.clone().without_peers().plain_peer(peer.address(), peer.asn()))?;
 
-    // The text output has the remedies, and no password.
-    let node = cluster.site.node(1)?;
+    expect_remedies(cluster.site.node(1)?, spec)?;
+    let _ = fs::remove_file(file);
+    Ok(())
+}
+
+/// The text output has the remedies, and not the peer's password.
+fn expect_remedies(node: &Host, spec: VipcastSpec) -> Result<()> {
     let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").args()).output()?;
     let report = String::from_utf8(output.stdout)?;
     for fragment in ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --multihop"] {
         ensure!(report.contains(fragment), "without {fragment:?}:\n{report}");
     }
 
-    ensure!(!report.contains("secret"), "the password is shown:\n{report}");
-    let _ = fs::remove_file(file);
+    ensure!(!report.contains(PASSWORD), "the password is shown:\n{report}");
     Ok(())
 }
 
@@ -216,21 +219,42 @@ fn routers(site: &mut Site) -> Result<()> {
         site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
     }
 
-    for number in 1..=3 {
-        let asn = |kind: RouterKind| if number == 2 { kind.asn() + 1 } else { kind.asn() };
-        let spec = site.spec(number, &[]);
-        let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), asn(kind)));
-        let findings = inspect(site.node(number)?, &spec)?;
-        for kind in RouterKind::ALL {
-            let (verdict, text) = match number {
-                1 => (Verdict::Good, format!("is reachable from {}, and is in AS {}", node_address(1), kind.asn())),
-                2 => (Verdict::Wrong, format!("is in AS {}, not {}", kind.asn(), asn(kind))),
-                _ => (Verdict::Wrong, "accepted the connection and closed it immediately".to_owned()),
-            };
-            expect_finding(&findings, &format!("peer {}:179", kind.address()), verdict, &text)?;
-        }
+    let findings = inspect_with_all_routers(site, 1, RouterKind::asn)?;
+    for kind in RouterKind::ALL {
+        let text = format!("is reachable from {}, and is in AS {}", node_address(1), kind.asn());
+        expect_finding(&findings, &peer_check(kind), Verdict::Good, &text)?;
+    }
+
+    let findings = inspect_with_all_routers(site, 2, wrong_asn)?;
+    for kind in RouterKind::ALL {
+        let text = format!("is in AS {}, not {}", kind.asn(), wrong_asn(kind));
+        expect_finding(&findings, &peer_check(kind), Verdict::Wrong, &text)?;
+    }
+
+    let findings = inspect_with_all_routers(site, 3, RouterKind::asn)?;
+    for kind in RouterKind::ALL {
+        let text = "accepted the connection and closed it immediately";
+        expect_finding(&findings, &peer_check(kind), Verdict::Wrong, text)?;
     }
     Ok(())
+}
+
+fn wrong_asn(kind: RouterKind) -> u32 {
+    kind.asn() + 1
+}
+
+/// Runs `vipcast check` on a node that expects each router in the AS that `peer_asn` returns.
+fn inspect_with_all_routers(site: &Site, number: u8, peer_asn: fn(RouterKind) -> u32) -> Result<Findings> {
+    let mut spec = site.spec(number, &[]);
+    for kind in RouterKind::ALL {
+        spec = spec.plain_peer(kind.address(), peer_asn(kind));
+    }
+    inspect(site.node(number)?, &spec)
+}
+
+/// The name of the check that probes a router.
+fn peer_check(kind: RouterKind) -> String {
+    format!("peer {}:{BGP_PORT}", kind.address())
 }
 
 /// gobgpd on the node has a session with the router. A probe from the same address could disturb it, so `check` sends
@@ -249,7 +273,7 @@ fn other_speaker(cluster: &mut Cluster) -> Result<()> {
     bird.wait_established(node_address(1), CONNECT_TIMEOUT)?;
 
     let findings = inspect(cluster.site.node(1)?, &cluster.spec(1, &[&bird])?)?;
-    let check = format!("peer {}:179", RouterKind::Bird.address());
+    let check = peer_check(RouterKind::Bird);
     expect_finding(&findings, &check, Verdict::Wrong, "already has a session with gobgpd on this host; not probed")?;
     expect_exit_code(&findings, EXIT_ERRORS)?;
     ensure!(bird.session(node_address(1))?.established, "the session was disturbed");

@@ -11,9 +11,9 @@ use anyhow::{Result, ensure};
 pub(super) use error_wait::bird_error_wait;
 
 use super::TIMEOUT;
-use super::expect::{SessionWatch, external, fence, print_timing, wait_paths};
+use super::expect::{LO, SessionWatch, VIP_ADDRESS, external, fence, print_timing, wait_paths};
 use crate::cluster::Cluster;
-use crate::lab::{Cut, Net, VIP, node_address};
+use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -24,21 +24,15 @@ use crate::{clock, wait};
 
 /// Longer than the longest wait between two attempts to connect (10 s), with room for a slow machine.
 const RECONNECT_BOUND: Duration = Duration::from_secs(25);
+/// Longer than the hold time of 9 s, so that a session without KEEPALIVEs would end.
+const PAST_HOLD_TIME: Duration = Duration::from_secs(12);
+/// The peers of the node whose link flaps.
+const FLAP_ROUTERS: [RouterKind; 2] = [RouterKind::Gobgpd, RouterKind::Bird];
 
-fn start_leader(cluster: &mut Cluster, spec: &VipcastSpec) -> Result<Rc<Process>> {
-    let vipcast = cluster.site.vipcast(1, spec)?;
-    cluster.wait_holder("n1", TIMEOUT)?;
-    Ok(vipcast)
-}
-
-fn expect_route_via_n1(cluster: &Cluster, router: &Router) -> Result<()> {
-    wait_paths(router, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])
-}
-
-/// Restarts each router in turn. Its session and route recover, and the other sessions are unaffected.
-pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
+/// Starts a router of each of these kinds, and n1 as the leader. Returns when every router has the route.
+fn start_with_routers(cluster: &mut Cluster, kinds: &[RouterKind]) -> Result<(Vec<Rc<Router>>, Rc<Process>)> {
     let mut routers = Vec::new();
-    for kind in RouterKind::ALL {
+    for &kind in kinds {
         routers.push(cluster.site.router(kind, RouterConfig::new(kind))?);
     }
 
@@ -46,9 +40,24 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.spec(1, &peers)?;
     let vipcast = start_leader(cluster, &spec)?;
     for router in &routers {
-        expect_route_via_n1(cluster, router)?;
+        wait_route_via_n1(cluster, router)?;
     }
+    Ok((routers, vipcast))
+}
 
+fn start_leader(cluster: &mut Cluster, spec: &VipcastSpec) -> Result<Rc<Process>> {
+    let vipcast = cluster.site.vipcast(1, spec)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    Ok(vipcast)
+}
+
+fn wait_route_via_n1(cluster: &Cluster, router: &Router) -> Result<()> {
+    wait_paths(router, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])
+}
+
+/// Restarts each router in turn. Its session and route recover, and the other sessions are unaffected.
+pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
+    let (routers, vipcast) = start_with_routers(cluster, &RouterKind::ALL)?;
     for router in &routers {
         for stop in [Stop::Killed, Stop::Graceful] {
             restart_router(cluster, &vipcast, router, stop)?;
@@ -84,35 +93,23 @@ fn restart_router(cluster: &Cluster, vipcast: &Process, router: &Router, stop: S
     let restarted = clock::now();
     router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND)?;
     print_timing(&format!("{kind}, {stop:?}: restart to route"), clock::since(restarted));
-    expect_route_via_n1(cluster, router)?;
+    wait_route_via_n1(cluster, router)?;
     other_sessions.iter().try_for_each(SessionWatch::expect_unchanged)
 }
 
 /// The leader's data link flaps briefly several times, then stays down until the sessions time out.
 pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
-    let kinds = [RouterKind::Gobgpd, RouterKind::Bird];
-    let mut routers = Vec::new();
-    for kind in kinds {
-        routers.push(cluster.site.router(kind, RouterConfig::new(kind))?);
-    }
-
-    let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
-    let spec = cluster.spec(1, &peers)?;
-    let vipcast = start_leader(cluster, &spec)?;
-    for router in &routers {
-        expect_route_via_n1(cluster, router)?;
-    }
-
-    let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), Duration::from_millis(5))?;
+    let (routers, vipcast) = start_with_routers(cluster, &FLAP_ROUTERS)?;
+    let probe = Probe::start(&cluster.site.lab.client, VIP_ADDRESS, Duration::from_millis(5))?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     expect_short_flaps_survived(cluster, &vipcast, &probe)?;
     for router in &routers {
-        expect_route_via_n1(cluster, router)?;
+        wait_route_via_n1(cluster, router)?;
     }
 
     // The link stays down until the hold timers expire.
     let node = cluster.site.node(1)?;
-    let watches = kinds.map(|kind| SessionWatch::new(&vipcast, kind.address()));
+    let watches = FLAP_ROUTERS.map(|kind| SessionWatch::new(&vipcast, kind.address()));
     cluster.site.lab.drop_carrier(node, Net::Data)?;
     for (router, watch) in routers.iter().zip(&watches) {
         router.wait_gone(PREFIX, None, Duration::from_secs(40))?;
@@ -125,7 +122,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND)?;
         print_timing(&format!("carrier back to the route in {}", router.kind()), clock::since(carrier_restored_at));
-        expect_route_via_n1(cluster, router)?;
+        wait_route_via_n1(cluster, router)?;
     }
 
     probe.wait_reply(1, carrier_restored_at, TIMEOUT)?;
@@ -136,7 +133,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
 fn expect_short_flaps_survived(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()> {
     const FLAPS: u32 = 5;
     let node = cluster.site.node(1)?;
-    let watches = [RouterKind::Gobgpd, RouterKind::Bird].map(|kind| SessionWatch::new(vipcast, kind.address()));
+    let watches = FLAP_ROUTERS.map(|kind| SessionWatch::new(vipcast, kind.address()));
     for _ in 0..FLAPS {
         cluster.site.lab.drop_carrier(node, Net::Data)?;
         let down = clock::now();
@@ -176,14 +173,14 @@ pub(super) fn dead_peer(cluster: &mut Cluster) -> Result<()> {
     let spec = spec.plain_peer(absent, 65099);
 
     let vipcast = start_leader(cluster, &spec)?;
-    expect_route_via_n1(cluster, &healthy)?;
-    expect_route_via_n1(cluster, &dying)?;
+    wait_route_via_n1(cluster, &healthy)?;
+    wait_route_via_n1(cluster, &dying)?;
     let watch = SessionWatch::new(&vipcast, healthy.kind().address());
     for dead in [blackholed.kind().address(), absent] {
         SessionWatch::from_start(&vipcast, dead).wait_failure()?;
     }
 
-    wait::holds("the healthy peer's session to stay up", Duration::from_secs(12), || {
+    wait::holds("the healthy peer's session to stay up", PAST_HOLD_TIME, || {
         ensure!(healthy.session(node_address(1))?.established, "the session is down");
         watch.expect_unchanged()
     })?;
@@ -211,7 +208,8 @@ fn shut_down_with_dead_peer(cluster: &Cluster, healthy: &Router, vipcast: &Proce
     // The drain may take 2.5 s and the release of the Lease 2 s.
     timing!(time_to_exit < Duration::from_secs(6), "the drain took {time_to_exit:?}");
 
-    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
+    cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
+    // A released Lease has an empty holder.
     cluster.wait_holder("", Duration::ZERO)?;
     let last_error = healthy.session(node_address(1))?.last_error;
     ensure!(last_error == "Received: Administrative shutdown", "BIRD's last error is {last_error:?}");

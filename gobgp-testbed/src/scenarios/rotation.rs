@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::TIMEOUT;
 use super::expect::{MountedFile, SessionWatch, expect_not_logged, print_timing};
+use super::{BGP_PORT, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
@@ -74,6 +74,12 @@ struct Reconnect<'a> {
     started: Duration,
 }
 
+impl Reconnect<'_> {
+    fn is_complete(&self) -> bool {
+        has_new_session(self.watch) && self.peering.expect_route().is_ok()
+    }
+}
+
 /// Applies `action` to every peering, waits for each to have a new session and its route, and prints the time taken.
 fn expect_reconnect(label: &str, peerings: &[Peering], action: impl Fn(&Peering) -> Result<()>) -> Result<()> {
     let watches: Vec<SessionWatch<'_>> = peerings.iter().map(Peering::watch).collect();
@@ -84,11 +90,9 @@ fn expect_reconnect(label: &str, peerings: &[Peering], action: impl Fn(&Peering)
         pending.push(Reconnect { peering, watch, started });
     }
 
+    // Each poll removes the peerings that have recovered, so that each gets its own time.
     wait::until(&format!("new sessions after: {label}"), RECONNECT_TIMEOUT, || {
-        let is_done = |reconnect: &mut Reconnect<'_>| {
-            has_new_session(reconnect.watch) && reconnect.peering.expect_route().is_ok()
-        };
-        for Reconnect { peering, started, .. } in pending.extract_if(.., is_done) {
+        for Reconnect { peering, started, .. } in pending.extract_if(.., |reconnect| reconnect.is_complete()) {
             print_timing(&format!("{label} to the route back in {}", peering.router.kind()), clock::since(started));
         }
 
@@ -164,6 +168,7 @@ fn expect_invalid_content_ignored(peerings: &[Peering]) -> Result<()> {
     let mark = peering.vipcast.log().mark();
     // TCP-MD5 keys have at most 80 bytes.
     let too_long = [b'x'; 81];
+    // Each content, and a part of the reason that must be logged for it.
     let cases: [(&[u8], &str); 4] =
         [(b"\n", "empty"), (b"fourth\0word", "NUL"), (&too_long, "81 bytes"), (b"\xff", "UTF-8")];
     for (content, reason) in cases {
@@ -196,11 +201,12 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
         router.wait_best(PREFIX, node, TIMEOUT)?;
     }
 
+    // The file changes first. Both sessions continue with the old password.
     let watches: Vec<SessionWatch<'_>> = KINDS.map(|kind| SessionWatch::new(&vipcast, kind.address())).into();
     let mark = vipcast.log().mark();
     secret.write(SECOND)?;
     for kind in KINDS {
-        let pending = event("password_pending").field("peer", format!("{}:179", kind.address()));
+        let pending = event("password_pending").field("peer", format!("{}:{BGP_PORT}", kind.address()));
         vipcast.wait_log_since(mark, &pending, TIMEOUT)?;
     }
 

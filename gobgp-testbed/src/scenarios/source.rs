@@ -1,33 +1,31 @@
 //! Scenario 12: a VIP is never the source of BGP or API connections.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
-use super::TIMEOUT;
-use super::expect::{PREFIX6, counted_packets, management_address};
+use super::expect::{LO, PREFIX6, counted_packets, management_address};
+use super::{BGP_PORT, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::apiserver;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
-use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::wait;
 
-const BGP_PORT: u16 = 179;
-
 /// The VIPs are bound only to `lo`, which is the default.
 pub(super) fn only_on_lo(cluster: &mut Cluster) -> Result<()> {
-    expect_vip_never_source(cluster, "lo", |_| Ok(()))?;
-    let mut on_lo: Vec<IpAddr> = cluster.site.node(1)?.addresses("lo")?;
+    expect_vip_never_source(cluster, LO, |_| Ok(()))?;
+    let mut on_lo: Vec<IpAddr> = cluster.site.node(1)?.addresses(LO)?;
     on_lo.sort();
-    let expected_text = ["10.88.0.40", "127.0.0.1", "::1", "fd88::40"];
-    let expected = expected_text.into_iter().map(str::parse).collect::<Result<Vec<IpAddr>, _>>()?;
+    let mut expected: [IpAddr; 4] = [VIP.into(), VIP6.into(), Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    expected.sort();
     ensure!(on_lo == expected, "lo has {on_lo:?}");
     Ok(())
 }
@@ -35,39 +33,39 @@ pub(super) fn only_on_lo(cluster: &mut Cluster) -> Result<()> {
 /// The VIPs are global addresses on the uplink, as kube-vip leaves them, and the routes to the router prefer them. A
 /// socket that lets the kernel choose gets a VIP as its source.
 pub(super) fn preferred_on_the_uplink(cluster: &mut Cluster) -> Result<()> {
-    let outcome = expect_vip_never_source(cluster, "data0", prefer_vips);
+    let outcome = expect_vip_never_source(cluster, Net::Data.device(), prefer_vips);
+
+    // Ignore errors, because the scenario may have failed before adding everything.
     let node = cluster.site.node(1)?;
-    for args in ["route del 10.77.0.1/32", "-6 route del fd77::1/128"] {
-        // Ignore errors, because the scenario may have failed before adding the route.
-        let _ = node.ip(args);
+    for (router, vip) in router_and_vip_by_family() {
+        let _ = node.ip(&format!("route del {router}"));
+        let _ = node.ip(&format!("address del {vip} dev {}", Net::Data.device()));
     }
-
-    for address in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
-        let _ = node.ip(&format!("address del {address} dev data0"));
-    }
-
     outcome
+}
+
+/// gobgpd's address and the VIP, in IPv4 and in IPv6.
+fn router_and_vip_by_family() -> [(IpAddr, IpAddr); 2] {
+    [(RouterKind::Gobgpd.address(), VIP.into()), (RouterKind::Gobgpd.address6(), VIP6.into())]
 }
 
 /// Makes the VIPs the preferred source addresses toward gobgpd, and verifies that the kernel would use them.
 fn prefer_vips(node: &Host) -> Result<()> {
-    node.ip(&format!("address add {VIP}/32 dev data0"))?;
-    node.ip(&format!("address add {VIP6}/128 dev data0 nodad"))?;
-    node.ip(&format!("route add 10.77.0.1/32 dev data0 src {VIP}"))?;
-    node.ip(&format!("-6 route add fd77::1/128 dev data0 src {VIP6}"))?;
-    for (peer, vip) in [("10.77.0.1", VIP.to_string()), ("fd77::1", VIP6.to_string())] {
-        let route: Value = serde_json::from_str(&node.ip(&format!("-j route get {peer}"))?)?;
-        let source = route.pointer("/0/prefsrc").and_then(Value::as_str);
-        ensure!(
-            source == Some(&vip),
-            "the kernel would go to {peer} from {source:?}, so the set-up does not prefer the VIP"
-        );
+    let device = Net::Data.device();
+    node.ip(&format!("address add {VIP}/32 dev {device}"))?;
+    node.ip(&format!("address add {VIP6}/128 dev {device} nodad"))?;
+    for (router, vip) in router_and_vip_by_family() {
+        node.ip(&format!("route add {router} dev {device} src {vip}"))?;
+
+        let route: Value = serde_json::from_str(&node.ip(&format!("-j route get {router}"))?)?;
+        let source = route.text_at("/0/prefsrc");
+        ensure!(source == vip.to_string(), "the set-up failed: the kernel would reach {router} from {source:?}");
     }
     Ok(())
 }
 
 /// Makes n1 the leader with both VIPs on `interface`, then restarts its router and kills its API server, so that every
-/// connection is re-established while the VIPs are bound.
+/// connection is re-established while the VIPs are bound. `prepare` changes the node before vipcast starts.
 fn expect_vip_never_source(
     cluster: &mut Cluster,
     interface: &str,
@@ -80,11 +78,11 @@ fn expect_vip_never_source(
     let mut conf = RouterConfig::new(RouterKind::Gobgpd);
     conf.neighbors.push(Neighbor::new(node_address6(1)));
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, conf)?;
-    let spec: VipcastSpec = cluster
+    let spec = cluster
         .spec(1, &[&gobgpd])?
         .flag("address", format!("{VIP},{VIP6}"))
         .flag("interface", interface)
-        .plain_peer(IpAddr::V6(Net::Data.v6(1)), gobgpd.kind().asn());
+        .plain_peer(gobgpd.kind().address6(), gobgpd.kind().asn());
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_routes(&gobgpd)?;
     for vip in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
@@ -97,18 +95,11 @@ fn expect_vip_never_source(
     wait_routes(&gobgpd)?;
     cluster.server(1)?.kill();
 
-    let uplink4 = node_address(1);
-    let uplink6 = node_address6(1);
-    let management = IpAddr::V4(management_address(1));
-    let expected = BTreeSet::from([(uplink4, BGP_PORT), (uplink6, BGP_PORT), (management, apiserver::PORT)]);
-    let expect_own_sources = || {
-        let actual = connections(&node, &vipcast)?;
-        ensure!(actual == expected, "the local addresses and remote ports are {actual:?}");
-        Ok(())
-    };
-    wait::until("vipcast's connections from the node's own addresses", TIMEOUT, expect_own_sources)?;
-    wait::holds("the connections to stay the same", Duration::from_secs(2), expect_own_sources)?;
-    for peer in [uplink4, uplink6] {
+    wait::until("vipcast's connections from the node's own addresses", TIMEOUT, || {
+        expect_own_sources(&node, &vipcast)
+    })?;
+    wait::holds("the connections to stay the same", Duration::from_secs(2), || expect_own_sources(&node, &vipcast))?;
+    for peer in [node_address(1), node_address6(1)] {
         ensure!(gobgpd.session(peer)?.established, "gobgpd has no session with {peer}");
     }
 
@@ -117,6 +108,18 @@ fn expect_vip_never_source(
     println!("    figure: packets to BGP or API ports from a VIP on {interface}: {packets}");
     ensure!(packets == 0, "{packets} packets went to a BGP or API port from a VIP");
     vipcast.alive()
+}
+
+/// Checks that the BGP connections leave from n1's uplink addresses, and those to the API from its management address.
+fn expect_own_sources(node: &Host, vipcast: &Process) -> Result<()> {
+    let expected = BTreeSet::from([
+        (node_address(1), BGP_PORT),
+        (node_address6(1), BGP_PORT),
+        (management_address(1).into(), apiserver::PORT),
+    ]);
+    let actual = connections(node, vipcast)?;
+    ensure!(actual == expected, "the local addresses and remote ports are {actual:?}");
+    Ok(())
 }
 
 /// Waits for both sessions and both routes, each with the node's own address as the next hop.

@@ -27,6 +27,10 @@ const TOO_FAR: &str = "connection timed out after # s; ttl-security is on: # seg
      the peer does not use ttl-security, or is not directly connected, or its port is closed (a reset has the default \
      TTL); the peer is not directly connected, so it is more than # hop away";
 
+// The hop limits for a directly connected peer, and for one behind a router.
+const ONE_HOP: u8 = 1;
+const TWO_HOPS: u8 = 2;
+
 fn gtsm_neighbor(address: IpAddr, hops: u8) -> Neighbor {
     Neighbor { ttl_security: Some(hops), ..Neighbor::new(address) }
 }
@@ -35,12 +39,13 @@ fn with_ttl_security(spec: VipcastSpec, hops: u8) -> VipcastSpec {
     spec.flag("bgpPeerOptions", format!("*;ttl-security={hops}"))
 }
 
-/// Excludes gobgpd, whose listener always answers with hop limit 64 over IPv6.
-fn ipv6_routers() -> impl Iterator<Item = RouterKind> {
-    RouterKind::ALL.into_iter().filter(|kind| *kind != RouterKind::Gobgpd)
+/// gobgpd's listener always answers with hop limit 64 over IPv6.
+fn supports_gtsm_over_ipv6(kind: RouterKind) -> bool {
+    kind != RouterKind::Gobgpd
 }
 
-/// Waits for a failed attempt and returns its reason, with each number replaced by `#`.
+/// Waits for a failed attempt and returns its reason, with each number replaced by `#`. This can take longer than
+/// [`SessionWatch::wait_failure`] allows.
 fn wait_diagnosis(session: &SessionWatch<'_>) -> Result<String> {
     let text = wait::until("an attempt to fail", DETECTION_BOUND, || {
         let failure = session.changes().into_iter().find(|line| line.contains("to=Idle"));
@@ -61,23 +66,24 @@ fn mask_number(token: &str) -> &str {
 /// tested, because rejecting it is up to the router, and BIRD checks only after accepting the connection.
 pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
     let ipv6 = node_address6(1);
-    let neighbors = vec![gtsm_neighbor(node_address(1), 1), gtsm_neighbor(ipv6, 1), Neighbor::new(node_address(2))];
+    let neighbors =
+        vec![gtsm_neighbor(node_address(1), ONE_HOP), gtsm_neighbor(ipv6, ONE_HOP), Neighbor::new(node_address(2))];
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
         routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
     let peers: Vec<_> = routers.iter().map(AsRef::as_ref).collect();
-    let mut n1_spec = with_ttl_security(site.spec(1, &peers), 1);
-    for kind in ipv6_routers() {
+    let mut n1_spec = with_ttl_security(site.spec(1, &peers), ONE_HOP);
+    for kind in RouterKind::ALL.into_iter().filter(|kind| supports_gtsm_over_ipv6(*kind)) {
         n1_spec = n1_spec.plain_peer(kind.address6(), kind.asn());
     }
 
     site.vipcast(1, &n1_spec)?;
-    let n2 = site.vipcast(2, &with_ttl_security(site.spec(2, &peers), 1))?;
+    let n2 = site.vipcast(2, &with_ttl_security(site.spec(2, &peers), ONE_HOP))?;
     for router in &routers {
         router.wait_established(node_address(1), TIMEOUT)?;
-        if ipv6_routers().any(|kind| kind == router.kind()) {
+        if supports_gtsm_over_ipv6(router.kind()) {
             router.wait_established(ipv6, TIMEOUT)?;
         }
 
@@ -94,18 +100,18 @@ pub(super) fn hops(site: &mut Site) -> Result<()> {
     let (_middle, far_router) = site.lab.far_host()?;
     let address = IpAddr::V4(Net::Far.v4(1));
     for kind in [RouterKind::Frr, RouterKind::Bird] {
-        let neighbors = vec![gtsm_neighbor(node_address(1), 2)];
+        let neighbors = vec![gtsm_neighbor(node_address(1), TWO_HOPS)];
         let router = site.router_on(&far_router, kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
         let spec = site.spec(1, &[]).plain_peer(address, kind.asn());
-        let one_hop = site.vipcast(1, &with_ttl_security(spec.clone(), 1))?;
+        let one_hop = site.vipcast(1, &with_ttl_security(spec.clone(), ONE_HOP))?;
         let session = SessionWatch::from_start(&one_hop, address);
         let diagnosis = wait_diagnosis(&session)?;
         ensure!(diagnosis == TOO_FAR, "{kind}: {diagnosis:?}");
         session.never_up()?;
         one_hop.terminate(TIMEOUT)?;
 
-        let two_hops = site.vipcast(1, &with_ttl_security(spec, 2))?;
+        let two_hops = site.vipcast(1, &with_ttl_security(spec, TWO_HOPS))?;
         wait_paths(&router, PREFIX, &[external(node_address(1), None)])?;
         two_hops.terminate(TIMEOUT)?;
         router.stop()?;

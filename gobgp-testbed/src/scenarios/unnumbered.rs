@@ -4,13 +4,13 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::TIMEOUT;
-use super::expect::{NetworkChange, PREFIX6, SessionWatch, external, print_timing, wait_paths};
+use super::expect::{NetworkChange, PREFIX6, SessionWatch, external, print_timing, wait_first_reply, wait_paths};
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{NODE_AS, Net, VIP, VIP6};
+use crate::lab::{Net, VIP, VIP6};
 use crate::parts::probe::Probe;
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
@@ -51,36 +51,46 @@ fn discover_and_replace_router(site: &mut Site, kind: RouterKind) -> Result<()> 
     expect_routes(site, &router, &node, node_ip)?;
     print_timing(&format!("{kind} start to both routes and pings"), clock::since(started));
 
-    // Replace the router: it gets a new MAC and link-local address, and the old one sends no goodbye.
-    let old_address = link_local(&host, CABLE)?;
-    host.ip(&format!("link set {CABLE} down"))?;
-    let blackhole = NetworkChange::table(
-        &host,
-        &format!("chain output {{ type filter hook output priority 0; ip6 saddr {old_address} drop; }}"),
-    )?;
-    router.kill();
-    let new_mac = if kind == RouterKind::Frr { "02:00:00:00:77:01" } else { "02:00:00:00:77:02" };
-    host.ip(&format!("link set {CABLE} address {new_mac}"))?;
-    host.ip(&format!("link set {CABLE} up"))?;
-    let new_address = link_local(&host, CABLE)?;
-    ensure!(old_address != new_address, "the router is still {old_address}");
-
-    let replaced_at = clock::now();
-    router.restart()?;
-    expect_routes(site, &router, &node, node_ip)?;
-    print_timing(
-        &format!("{kind} replacement ({old_address} to {new_address}) to both routes and pings"),
-        clock::since(replaced_at),
-    );
-    drop(blackhole);
+    replace_router(site, &router, &node, node_ip)?;
     let discoveries = vipcast.logged(&event("router_discovered")).len();
     ensure!(discoveries == 2, "a router was found {discoveries} times");
 
+    // Leave the node as it was for the next kind of router.
     vipcast.terminate(TIMEOUT)?;
     router.wait_gone(PREFIX, None, TIMEOUT)?;
     router.stop()?;
     node.ip(&format!("link del {CABLE}"))?;
     site.reset()
+}
+
+/// Replaces the router with one that has another link-local address. The old one disappears without closing its
+/// connection, and the routes must return.
+fn replace_router(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) -> Result<()> {
+    let kind = router.kind();
+    let host = router.host();
+    let old_address = link_local(host, CABLE)?;
+    host.ip(&format!("link set {CABLE} down"))?;
+    let _blackhole = NetworkChange::table(
+        host,
+        &format!("chain output {{ type filter hook output priority 0; ip6 saddr {old_address} drop; }}"),
+    )?;
+    router.kill();
+
+    // The link-local address derives from the MAC address.
+    let new_mac = if kind == RouterKind::Frr { "02:00:00:00:77:01" } else { "02:00:00:00:77:02" };
+    host.ip(&format!("link set {CABLE} address {new_mac}"))?;
+    host.ip(&format!("link set {CABLE} up"))?;
+    let new_address = link_local(host, CABLE)?;
+    ensure!(old_address != new_address, "the router is still {old_address}");
+
+    let replaced_at = clock::now();
+    router.restart()?;
+    expect_routes(site, router, node, node_ip)?;
+    print_timing(
+        &format!("{kind} replacement ({old_address} to {new_address}) to both routes and pings"),
+        clock::since(replaced_at),
+    );
+    Ok(())
 }
 
 /// Starts a router that peers with the link-local address `node` over the cable.
@@ -105,16 +115,13 @@ fn expect_routes(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) -
         })?;
     }
 
-    // Add return routes through the router's link-local address.
+    // Add return routes to the client's network through the router's link-local address.
     let router_ip = link_local(router.host(), CABLE)?;
     node.ip(&format!("route replace 10.79.0.0/24 via inet6 {router_ip} dev {CABLE}"))?;
     node.ip(&format!("-6 route replace fd79::/64 via {router_ip} dev {CABLE}"))?;
     for vip in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
         let ping = Probe::start(&site.lab.client, vip, Duration::from_millis(50))?;
-        wait::until(&format!("{vip} to answer the client"), TIMEOUT, || {
-            ensure!(!ping.replies()?.is_empty(), "no reply yet");
-            Ok(())
-        })?;
+        wait_first_reply(&ping).with_context(|| format!("{vip} does not answer the client"))?;
     }
     Ok(())
 }
@@ -139,7 +146,9 @@ pub(super) fn several(site: &mut Site) -> Result<()> {
         routers.push(site.router_host(kind)?);
     }
 
-    let spec = site.spec(1, &[]).peer_text(format!("unnumbered:{}:{NODE_AS}1", Net::Data.device()));
+    // The AS does not matter, because no routing daemon runs on these hosts.
+    let peer = format!("unnumbered:{}:{}", Net::Data.device(), RouterKind::Bird.asn());
+    let spec = site.spec(1, &[]).peer_text(peer);
     let vipcast = site.vipcast(1, &spec)?;
     let session = SessionWatch::on_interface(&vipcast, Net::Data.device());
 

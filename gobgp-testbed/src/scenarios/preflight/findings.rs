@@ -11,6 +11,11 @@ use crate::json::Lookup as _;
 use crate::parts::vipcast::VipcastSpec;
 use crate::paths;
 
+// The exit codes of `vipcast check`.
+pub(in crate::scenarios) const EXIT_PASSED: i32 = 0;
+pub(in crate::scenarios) const EXIT_ERRORS: i32 = 1;
+pub(in crate::scenarios) const EXIT_WARNINGS: i32 = 2;
+
 /// The result of `vipcast check`.
 #[derive(Debug)]
 pub(in crate::scenarios) struct Findings {
