@@ -36,7 +36,7 @@ pub(super) const MANIFESTS: &[Scenario] = &[
     Scenario {
         name: "55-printed",
         description: "the generated static pod runs with its capabilities, probes and documented secret files",
-        run: Run::Cluster(generated::generated),
+        run: Run::Cluster(generated::bgp_mode),
     },
     Scenario {
         name: "55-arp",
@@ -56,9 +56,15 @@ pub(super) const MANIFESTS: &[Scenario] = &[
     },
 ];
 
-/// A directory of golden files.
-fn golden(directory: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(directory)
+// HTTP status codes.
+const OK: u16 = 200;
+pub(super) const CREATED: u16 = 201;
+pub(super) const CONFLICT: u16 = 409;
+const UNPROCESSABLE: u16 = 422;
+
+/// A file or directory below tests/golden.
+fn golden(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(path)
 }
 
 /// The documents of a YAML file.
@@ -66,10 +72,15 @@ pub(super) fn documents(text: &str) -> Result<Vec<Value>> {
     Ok(serde_saphyr::from_multiple(text)?)
 }
 
+/// The first document of a YAML file.
+pub(super) fn first_document(text: &str) -> Result<Value> {
+    documents(text)?.into_iter().next().context("the YAML text has no document")
+}
+
 /// Runs vipcast to completion on `host` and returns its stdout and stderr.
 pub(super) fn run(host: &Host, args: &[&str]) -> Result<(String, String)> {
     let mut command = host.command(paths::vipcast()?);
-    let output = command.args(args).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output()?;
+    let output = command.args(args).env_clear().env("PATH", paths::SYSTEM_PATH).output()?;
     let log_text = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(output.status.success(), "vipcast {args:?} ended with {}: {log_text}", output.status);
     Ok((String::from_utf8(output.stdout)?, log_text))
@@ -82,6 +93,7 @@ pub(super) fn collection(object: &Value) -> Result<String> {
         "v1" => "/api/v1".to_owned(),
         group => format!("/apis/{group}"),
     };
+    // This rule is enough for the kinds that the manifests contain.
     let plural = format!("{}s", kind.to_lowercase());
     Ok(match object.pointer("/metadata/namespace").and_then(Value::as_str) {
         Some(namespace) => format!("{group}/namespaces/{namespace}/{plural}"),
@@ -94,7 +106,8 @@ fn name(object: &Value) -> &str {
     object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Returns credentials for a service account in kube-system, creating it if necessary.
+/// Returns credentials for a service account in kube-system, creating it if necessary. They point to the API server on
+/// node `number`.
 pub(super) fn account(cluster: &Cluster, name: &str, number: u8) -> Result<Account> {
     let api = cluster.api(1)?;
     make_account(&api, name)?;

@@ -11,8 +11,12 @@ use crate::host::Host;
 use crate::parts::prometheus::RULES;
 use crate::paths;
 
+// JSON pointers into the DaemonSet.
 const CONTAINER: &str = "/spec/template/spec/containers/0";
 const AFFINITY: &str = "/spec/template/spec/affinity";
+
+/// Values for a control-plane VIP. Services are enabled by default.
+const WITH_VIP: &str = "config.vips={192.0.2.75}";
 
 /// Values that enable every optional part of the DaemonSet and its permissions.
 pub(super) const ALL_VALUES: &str = "config.vips={192.0.2.75},config.services.enabled=false,labelNamespace=true,\
@@ -31,6 +35,7 @@ pub(super) fn render(host: &Host, chart: &Path, values: &str) -> Result<Vec<Valu
     let chart = chart.display().to_string();
     let args = ["template", "vipcast", &chart, "--namespace", "kube-system", "--set", values];
     let mut objects = documents(&host.exec(paths::cached("helm")?, &args)?)?;
+    // A template that renders nothing leaves an empty document.
     objects.retain(|object| !object.is_null());
     Ok(objects)
 }
@@ -45,60 +50,88 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
     let chart = docs("chart");
     host.exec(paths::cached("helm")?, &["lint", "--strict", &chart.display().to_string()])?;
 
-    let defaults = render(host, &chart, "livenessProbe.enabled=false")?;
-    for kind in ["DaemonSet", "ServiceAccount", "ClusterRole", "ClusterRoleBinding"] {
-        let rendered = find_kind(&defaults, kind)?;
-        ensure!(rendered == find_kind(base, kind)?, "the chart's {kind} differs from that of kustomize: {rendered:#}");
-    }
-
-    // Invalid values fail with an error that contains this text.
-    for (values, expected) in [
-        ("config.vipz[0]=192.0.2.75", "additional properties 'vipz' not allowed"),
-        ("config.vips={192.0.2.75},staticPodVIP=192.0.2.75", "remove config.vips"),
-        ("podMonitor.enabled=true,config.control.http=off", "needs a port to scrape"),
-        ("podMonitor.enabled=true,config.control.http=127.0.0.1:2112", "cannot scrape a loopback address"),
-        ("podMonitor.enabled=true,extraEnv[0].name=prometheus_server", "set config.control.http instead"),
-    ] {
-        let error = render(host, &chart, values).err().with_context(|| format!("Helm accepted {values}"))?;
-        ensure!(error.to_string().contains(expected), "unexpected error for {values}: {error}");
-    }
-
-    // A pool that only an override names is readable too.
-    let objects = render(host, &chart, "config.overrides[0].nodes=n1,config.overrides[0].services.pool=lb/edge")?;
-    let rules = cluster_rules(&objects)?;
-    let pools = json!(["kubevip", "edge"]);
-    ensure!(rules.iter().any(|rule| rule.get("resourceNames") == Some(&pools)), "no rule for both pools: {rules:?}");
-
-    check_scheduling(host, &chart)?;
+    check_defaults(host, &chart, base)?;
+    check_invalid_values(host, &chart)?;
+    check_pool_permissions(host, &chart)?;
+    check_affinity(host, &chart)?;
+    check_liveness_probe(host, &chart)?;
     check_monitoring(host, &chart)?;
     check_metallb(host, &chart)?;
     check_subchart(host, &chart)
 }
 
-/// No pod is scheduled where it could never become ready, and no probe kills one that waits for its configuration.
-fn check_scheduling(host: &Host, chart: &Path) -> Result<()> {
-    let liveness = format!("{CONTAINER}/livenessProbe");
-    let liveness_command = format!("{liveness}/exec");
-    let expect_present = |values: &str, field: &str| {
-        ensure!(daemon_set_field(host, chart, values, field)?.is_some(), "with {values}, {field} is missing");
-        Ok(())
-    };
-    let expect_absent = |values: &str, field: &str| {
-        let actual = daemon_set_field(host, chart, values, field)?;
-        ensure!(actual.is_none(), "with {values}, {field} is {actual:?}");
-        Ok(())
-    };
+/// With default values, the chart renders the same objects as kustomize.
+fn check_defaults(host: &Host, chart: &Path, base: &[Value]) -> Result<()> {
+    // The base has no liveness probe, because it cannot tell whether its configuration file will delay start-up.
+    let defaults = render(host, chart, "livenessProbe.enabled=false")?;
+    for kind in ["DaemonSet", "ServiceAccount", "ClusterRole", "ClusterRoleBinding"] {
+        let rendered = find_kind(&defaults, kind)?;
+        ensure!(rendered == find_kind(base, kind)?, "the chart's {kind} differs from that of kustomize: {rendered:#}");
+    }
+    Ok(())
+}
 
-    expect_present("livenessProbe.periodSeconds=5", &liveness_command)?;
-    expect_absent("livenessProbe.httpGet.port=2112", &liveness_command)?;
+/// Helm rejects unknown keys and contradictory values.
+fn check_invalid_values(host: &Host, chart: &Path) -> Result<()> {
+    // The error also quotes the command line, so the expected text must not be a part of the values.
+    let cases = [
+        ("config.vipz[0]=192.0.2.75", "additional properties 'vipz' not allowed"),
+        ("config.vips={192.0.2.75},staticPodVIP=192.0.2.75", "remove config.vips"),
+        ("podMonitor.enabled=true,config.control.http=off", "needs a port to scrape"),
+        ("podMonitor.enabled=true,config.control.http=127.0.0.1:2112", "cannot scrape a loopback address"),
+        ("podMonitor.enabled=true,extraEnv[0].name=prometheus_server", "set config.control.http instead"),
+    ];
+    for (values, expected) in cases {
+        let error = render(host, chart, values).err().with_context(|| format!("Helm accepted {values}"))?;
+        ensure!(error.to_string().contains(expected), "unexpected error for {values}: {error}");
+    }
+    Ok(())
+}
 
-    expect_present(r"config.vips={192.0.2.75},config.services=null,nodeSelector.kubernetes\.io/os=linux", AFFINITY)?;
-    expect_present("config.vips={192.0.2.75},config.services=null", AFFINITY)?;
-    expect_absent("config.vips={192.0.2.75},config.services=null,nodeSelector.role=edge", AFFINITY)?;
-    expect_absent("config.vips={192.0.2.75}", AFFINITY)?;
+/// vipcast may read the default pool, and one that only an override names.
+fn check_pool_permissions(host: &Host, chart: &Path) -> Result<()> {
+    let objects = render(host, chart, "config.overrides[0].nodes=n1,config.overrides[0].services.pool=lb/edge")?;
+    let rules = cluster_rules(&objects)?;
+    let pools = json!(["kubevip", "edge"]);
+    ensure!(rules.iter().any(|rule| rule.get("resourceNames") == Some(&pools)), "no rule for both pools: {rules:?}");
+    Ok(())
+}
 
-    expect_present("config.vips={192.0.2.75}", &liveness)?;
-    expect_absent("config.provider.annotations=example.com", &liveness)
+/// An affinity for control-plane nodes keeps the pods off workers where they could never become ready.
+fn check_affinity(host: &Host, chart: &Path) -> Result<()> {
+    // A worker has no API server, so without Services it has nothing to serve.
+    let without_services = format!("{WITH_VIP},config.services=null");
+    expect_present(host, chart, &without_services, AFFINITY)?;
+    expect_absent(host, chart, WITH_VIP, AFFINITY)?;
+
+    // The user's own choice of nodes replaces the affinity. A selector for the platform still matches workers.
+    expect_absent(host, chart, &format!("{without_services},nodeSelector.role=edge"), AFFINITY)?;
+    expect_present(host, chart, &format!(r"{without_services},nodeSelector.kubernetes\.io/os=linux"), AFFINITY)
+}
+
+/// The liveness probe follows the user's fields, and never kills a pod that waits for its configuration.
+fn check_liveness_probe(host: &Host, chart: &Path) -> Result<()> {
+    let probe = format!("{CONTAINER}/livenessProbe");
+    let command = format!("{probe}/exec");
+
+    // A probe has one handler, so the user's replaces the built-in command. Other fields leave it in place.
+    expect_absent(host, chart, "livenessProbe.httpGet.port=2112", &command)?;
+    expect_present(host, chart, "livenessProbe.periodSeconds=5", &command)?;
+
+    // With a provider, start-up waits for the Node's annotations before it opens the control socket.
+    expect_absent(host, chart, "config.provider.annotations=example.com", &probe)?;
+    expect_present(host, chart, WITH_VIP, &probe)
+}
+
+fn expect_present(host: &Host, chart: &Path, values: &str, pointer: &str) -> Result<()> {
+    ensure!(daemon_set_field(host, chart, values, pointer)?.is_some(), "with {values}, {pointer} is missing");
+    Ok(())
+}
+
+fn expect_absent(host: &Host, chart: &Path, values: &str, pointer: &str) -> Result<()> {
+    let actual = daemon_set_field(host, chart, values, pointer)?;
+    ensure!(actual.is_none(), "with {values}, {pointer} is {actual:?}");
+    Ok(())
 }
 
 /// Renders the chart, and returns the DaemonSet's field at this JSON pointer.
@@ -109,6 +142,7 @@ fn daemon_set_field(host: &Host, chart: &Path, values: &str, pointer: &str) -> R
 
 /// The PodMonitor scrapes the port that vipcast listens on, and Helm leaves the rules' own templates alone.
 fn check_monitoring(host: &Host, chart: &Path) -> Result<()> {
+    // Beside static pods, which have the default port, the chart's pods use the next one.
     for (values, port) in [("staticPodVIP=192.0.2.75", 2113), ("config.control.http=[::]:9100", 9100)] {
         let objects = render(host, chart, &format!("podMonitor.enabled=true,prometheusRule.enabled=true,{values}"))?;
         let name = find_kind(&objects, "PodMonitor")?.pointer("/spec/podMetricsEndpoints/0/port");
@@ -142,6 +176,7 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
     missing.retain(|rule| !chart_rules.contains(rule));
     ensure!(missing.is_empty(), "the chart's ClusterRole lacks {missing:?}");
 
+    // The chart's configuration file must have the same effect as the flag.
     let config = find_kind(&objects, "ConfigMap")?.pointer("/data/config.yaml").and_then(Value::as_str);
     let file = host.file("chart-config.yaml");
     fs::write(&file, config.context("no config.yaml")?)?;

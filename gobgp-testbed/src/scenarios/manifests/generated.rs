@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{documents, kubelet, run};
+use super::{first_document, kubelet, run};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
@@ -20,10 +20,17 @@ use crate::site::PREFIX;
 use crate::{clock, lan, wait};
 
 const PASSWORD: &str = "Sesame: open, please";
+/// A part of [`PASSWORD`] that no quoting or escaping changes.
+const PASSWORD_FRAGMENT: &str = "Sesame";
+/// The file from which the pod reads the password for BIRD.
 const SECRET_FILE: &str = "/etc/kubernetes/vipcast/bgp-10.77.0.2";
 
 /// The pod's readiness probe.
 const READINESS_PROBE: [&str; 3] = ["/vipcast", "status", "--ready"];
+/// The pod's liveness probe.
+const LIVENESS_PROBE: [&str; 2] = ["/vipcast", "status"];
+/// How long Kubernetes waits by default for a pod to stop.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// A running static pod, and the kubelet that started it.
 struct Pod {
@@ -31,45 +38,42 @@ struct Pod {
     process: Process,
 }
 
+impl Pod {
+    fn probe_readiness(&self) -> Result<()> {
+        self.kubelet.exec(&self.process, &READINESS_PROBE).map(drop)
+    }
+
+    fn wait_ready(&self) -> Result<()> {
+        wait::until("the readiness probe", TIMEOUT, || self.probe_readiness())
+    }
+}
+
+/// The pod of a node, from a list that starts with n1's.
+fn pod_on(pods: &[Pod], node: u8) -> Result<&Pod> {
+    pods.get(usize::from(node) - 1).context("no such node")
+}
+
 /// Generates a static pod with a BGP password, and checks that the output names the secret file but not the password.
 fn generate_pod(cluster: &Cluster) -> Result<Value> {
-    let (yaml, output) = run(
-        &cluster.site.lab.ops,
-        &[
-            "manifest",
-            "pod",
-            "--interface",
-            "lo",
-            "--address",
-            "10.88.0.40",
-            "--controlplane",
-            "--bgp",
-            "--leaderElection",
-            "--localAS",
-            "65000",
-            "--bgppeers",
-            "10.77.0.1:65001::false",
-            "--peerAddress",
-            "10.77.0.2",
-            "--peerAS",
-            "65002",
-            "--peerPass",
-            PASSWORD,
-            "--bgpPeerOptions",
-            "10.77.0.1;bfd",
-        ],
-    )?;
-    ensure!(!(yaml.clone() + &output).contains("Sesame"), "a password is printed:\n{yaml}\n{output}");
+    // gobgpd is a peer with BFD, and BIRD is one with a password.
+    let command = "manifest pod --interface lo --address 10.88.0.40 --controlplane --bgp --leaderElection \
+        --localAS 65000 --bgppeers 10.77.0.1:65001::false --peerAddress 10.77.0.2 --peerAS 65002";
+    let mut args: Vec<&str> = command.split_whitespace().collect();
+    args.extend(["--peerPass", PASSWORD, "--bgpPeerOptions", "10.77.0.1;bfd"]);
+    let (yaml, output) = run(&cluster.site.lab.ops, &args)?;
+
+    let shows_password = yaml.contains(PASSWORD_FRAGMENT) || output.contains(PASSWORD_FRAGMENT);
+    ensure!(!shows_password, "a password is printed:\n{yaml}\n{output}");
     ensure!(
         output.contains(&format!("sudo install -m 0600 /dev/stdin {SECRET_FILE} ")),
         "the output does not name the secret file:\n{output}"
     );
-    documents(&yaml)?.into_iter().next().context("nothing printed")
+    first_document(&yaml)
 }
 
 /// Generates the manifest on a host outside the cluster and runs it on three nodes, with the secret file that stderr
 /// describes. Probes and stops the pods as the kubelet would.
-pub(super) fn generated(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn bgp_mode(cluster: &mut Cluster) -> Result<()> {
     let manifest = generate_pod(cluster)?;
 
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
@@ -80,16 +84,9 @@ pub(super) fn generated(cluster: &mut Cluster) -> Result<()> {
 
     let bird = cluster.site.router(RouterKind::Bird, conf)?;
 
-    // A pod starts only once its secret file exists.
     let mut pods = Vec::new();
     for number in 1..=3 {
-        let kubelet = kubelet(cluster, number)?;
-        let start_error = kubelet.start(&manifest).err();
-        let error_text = start_error.map(|error| error.to_string()).unwrap_or_default();
-        ensure!(error_text.contains("is not a directory"), "the pod started without its secrets: {error_text:?}");
-        kubelet.write(SECRET_FILE, &format!("{PASSWORD}\n"))?;
-        let process = kubelet.start(&manifest)?;
-        pods.push(Pod { kubelet, process });
+        pods.push(start_with_secret(cluster, number, &manifest)?);
     }
 
     // The leader advertises to both routers, and every pod is ready.
@@ -97,17 +94,27 @@ pub(super) fn generated(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     cluster.site.node(leader)?.expect_bound("lo", IpAddr::V4(VIP))?;
-    for Pod { kubelet, process } in &pods {
-        let ready = || kubelet.exec(process, &READINESS_PROBE);
-        wait::until("the readiness probe", TIMEOUT, ready)?;
-        process.wait_log(&event("bfd_realtime"), TIMEOUT).context("SYS_NICE is not enough")?;
-        ensure!(!process.output().contains("Sesame"), "a password is in the log");
+    for pod in &pods {
+        pod.wait_ready()?;
+        pod.process.wait_log(&event("bfd_realtime"), TIMEOUT).context("SYS_NICE is not enough")?;
+        ensure!(!pod.process.output().contains(PASSWORD_FRAGMENT), "a password is in the log");
     }
 
-    let Pod { kubelet, process } = pods.get(usize::from(leader) - 1).context("no such node")?;
-    check_inside_pod(kubelet, process)?;
-    stop_leader(cluster, leader, process)?;
+    let leader_pod = pod_on(&pods, leader)?;
+    check_inside_pod(leader_pod)?;
+    stop_leader(cluster, leader, &leader_pod.process)?;
     expect_unready_without_api(cluster, &pods)
+}
+
+/// Checks that the pod does not start without its secret file. Then writes the file and starts the pod.
+fn start_with_secret(cluster: &Cluster, number: u8, manifest: &Value) -> Result<Pod> {
+    let kubelet = kubelet(cluster, number)?;
+    let error = kubelet.start(manifest).err().context("the pod started without its secrets")?;
+    ensure!(error.to_string().contains("is not a directory"), "the pod failed for another reason: {error}");
+
+    kubelet.write(SECRET_FILE, &format!("{PASSWORD}\n"))?;
+    let process = kubelet.start(manifest)?;
+    Ok(Pod { kubelet, process })
 }
 
 /// Runs the pod generated by the first command in kube-vip's documentation.
@@ -117,7 +124,7 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     let args = ["manifest", "pod", "--interface", device, "--vip", &vip, "--arp", "--leaderElection"];
     let (yaml, output) = run(&cluster.site.lab.ops, &args)?;
     ensure!(output.is_empty(), "unexpected output: {output}");
-    let manifest = documents(&yaml)?.into_iter().next().context("nothing printed")?;
+    let manifest = first_document(&yaml)?;
 
     let neighbor = neighbor_host(&mut cluster.site)?;
     let probe = Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?;
@@ -125,25 +132,26 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     for number in 1..=3 {
         let kubelet = kubelet(cluster, number)?;
         let process = kubelet.start(&manifest)?;
-        wait::until("the readiness probe", TIMEOUT, || kubelet.exec(&process, &READINESS_PROBE))?;
-        pods.push(Pod { kubelet, process });
+        let pod = Pod { kubelet, process };
+        pod.wait_ready()?;
+        pods.push(pod);
     }
 
     let leader = cluster.wait_leader(TIMEOUT)?;
     probe.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
-    let Pod { process, .. } = pods.get(usize::from(leader) - 1).context("no such node")?;
-    stop_leader(cluster, leader, process)?;
-    probe.wait_reply(cluster.wait_leader(TIMEOUT)?, clock::now(), TIMEOUT).map(drop)
+    stop_leader(cluster, leader, &pod_on(&pods, leader)?.process)?;
+    let successor = cluster.wait_leader(TIMEOUT)?;
+    probe.wait_reply(successor, clock::now(), TIMEOUT).map(drop)
 }
 
 /// `vipcast check` inside a running pod recognises the daemon's session, although the daemon was started as
 /// `/kube-vip`.
-fn check_inside_pod(kubelet: &Kubelet, process: &Process) -> Result<()> {
+fn check_inside_pod(pod: &Pod) -> Result<()> {
     let args = ["--bgp", "--leaderElection", "--interface=lo", "--address=10.88.0.40", "--bgppeers=10.77.0.1:65001"];
     let command = [&["/vipcast", "check"][..], &args].concat();
 
     // A warning makes the command fail, and the error carries its output.
-    let result = kubelet.exec(process, &command);
+    let result = pod.kubelet.exec(&pod.process, &command);
     let output = result.err().context("the check did not warn about the running vipcast")?.to_string();
     ensure!(output.contains("has a session with the running vipcast"), "the output is {output}");
     Ok(())
@@ -152,7 +160,7 @@ fn check_inside_pod(kubelet: &Kubelet, process: &Process) -> Result<()> {
 /// Stops the leader within the pod's termination grace period and waits for a successor.
 fn stop_leader(cluster: &Cluster, leader: u8, process: &Process) -> Result<()> {
     process.term()?;
-    let status = process.wait_exit(Duration::from_secs(30))?;
+    let status = process.wait_exit(GRACE_PERIOD)?;
     ensure!(status.code() == Some(0), "vipcast ended with {status}");
     cluster.wait_holder_other_than(leader, TIMEOUT).map(drop)
 }
@@ -163,14 +171,15 @@ fn expect_unready_without_api(cluster: &mut Cluster, pods: &[Pod]) -> Result<()>
         server.kill();
     }
 
+    // The former leader has exited.
     let running = pods.iter().filter(|pod| pod.process.alive().is_ok());
-    for Pod { kubelet, process } in running {
+    for pod in running {
         wait::until("the readiness probe to fail", TIMEOUT, || {
-            let output = kubelet.exec(process, &READINESS_PROBE).err().context("the node is still ready")?;
+            let output = pod.probe_readiness().err().context("the node is still ready")?;
             ensure!(format!("{output:#}").contains("is not ready (state: unhealthy)"), "the output is {output:#}");
             Ok(())
         })?;
-        kubelet.exec(process, &["/vipcast", "status"]).context("the liveness probe")?;
+        pod.kubelet.exec(&pod.process, &LIVENESS_PROBE).context("the liveness probe")?;
     }
     Ok(())
 }

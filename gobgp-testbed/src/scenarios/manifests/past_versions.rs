@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result};
 
-use super::{account, documents, golden, kubelet};
+use super::{account, first_document, golden, kubelet};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
@@ -47,7 +47,7 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
     service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     for file in PAST_VERSIONS {
         let text = fs::read_to_string(golden(&format!("inputs/{file}.yaml")))?;
-        let object = documents(&text)?.into_iter().next().context("an empty file")?;
+        let object = first_document(&text)?;
         let kubelet = prepare_node(cluster, &text)?;
         let process = kubelet.start(&object).with_context(|| file.to_owned())?;
         let outcome = expect_announced_until_exit(cluster, &text, &process, &gobgpd, &bird);

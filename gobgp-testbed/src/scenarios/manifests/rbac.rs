@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{account, collection, documents, name, run};
+use super::{CONFLICT, CREATED, OK, account, collection, documents, first_document, name, run};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::api::Api;
+use crate::parts::api::{Api, NODES};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
@@ -17,12 +17,13 @@ use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
+const NODE_COUNT: u8 = 3;
 /// Appears in vipcast's log when the API server denies a request.
 const DENIAL_MARKER: &str = "(403 ";
 /// Long enough for every kind of request to be made.
 const ALL_REQUESTS_SENT: Duration = Duration::from_secs(5);
 
-/// One verb of a rule.
+/// One verb of a rule in the role.
 #[derive(Clone, Debug)]
 struct Permission {
     /// The index of the rule in the role.
@@ -31,6 +32,13 @@ struct Permission {
     verb: usize,
     /// The API server's error message when this permission is missing.
     denial: String,
+}
+
+impl Permission {
+    /// The service account that has every permission but this one.
+    fn account_without(&self) -> String {
+        format!("minus-{}-{}", self.rule, self.verb)
+    }
 }
 
 /// With the full role, three nodes elect a leader and hand over on a cordon without any denied request. Removing any
@@ -44,7 +52,7 @@ pub(super) fn permissions(cluster: &mut Cluster) -> Result<()> {
     }
 
     let role = objects.iter().find(|object| object.get("kind") == Some(&"ClusterRole".into())).context("no role")?;
-    for number in 1..=3 {
+    for number in 1..=NODE_COUNT {
         create_node(&api, number)?;
     }
 
@@ -53,8 +61,8 @@ pub(super) fn permissions(cluster: &mut Cluster) -> Result<()> {
     // Restore the role that the other scenarios use.
     api.delete("/apis/rbac.authorization.k8s.io/v1/clusterroles/system:kube-vip-role")?;
     api.delete("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:kube-vip-binding")?;
-    for number in 1..=3 {
-        api.delete(&format!("/api/v1/nodes/n{number}"))?;
+    for number in 1..=NODE_COUNT {
+        api.delete(&format!("{NODES}/n{number}"))?;
     }
 
     api.grant_kube_vip_role()?;
@@ -64,14 +72,14 @@ pub(super) fn permissions(cluster: &mut Cluster) -> Result<()> {
 /// Creates or replaces an object. kube-vip's role has the same name and may already exist.
 fn apply(api: &Api, object: &Value) -> Result<()> {
     let (code, _) = api.request("POST", &collection(object)?, Some(object))?;
-    if code == 409 {
+    if code == CONFLICT {
         let (code, response) =
             api.request("PUT", &format!("{}/{}", collection(object)?, name(object)), Some(object))?;
-        ensure!(code == 200, "PUT {}: {code} {response}", name(object));
+        ensure!(code == OK, "PUT {}: {code} {response}", name(object));
         return Ok(());
     }
 
-    ensure!(code == 201, "POST {}: {code}", name(object));
+    ensure!(code == CREATED, "POST {}: {code}", name(object));
     Ok(())
 }
 
@@ -82,49 +90,37 @@ fn create_node(api: &Api, number: u8) -> Result<()> {
         "vipcast.test/src-ip": node_address(number).to_string(),
     });
     let metadata = json!({"name": format!("n{number}"), "annotations": annotations});
-    api.create("/api/v1/nodes", &json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}))
+    api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}))
 }
 
 /// Starts the DaemonSet's pod on a node with the given service account and lease name.
 fn start_pod(cluster: &Cluster, number: u8, user: &str, lease: &str) -> Result<Process> {
-    let (yaml, _) = run(
-        &cluster.site.lab.ops,
-        &[
-            "manifest",
-            "daemonset",
-            "--inCluster",
-            "--interface",
-            "lo",
-            "--address",
-            "10.88.0.40",
-            "--controlplane",
-            "--bgp",
-            "--leaderElection",
-            "--localAS",
-            "65000",
-            "--annotations",
-            "vipcast.test",
-            "--drainOnCordon",
-            "--leaseName",
-            lease,
-        ],
-    )?;
+    // `--annotations` and `--drainOnCordon` make the pod use its permissions for Nodes.
+    let command = format!(
+        "manifest daemonset --inCluster --interface lo --address 10.88.0.40 --controlplane --bgp --leaderElection \
+         --localAS 65000 --annotations vipcast.test --drainOnCordon --leaseName {lease}"
+    );
+    let args: Vec<&str> = command.split_whitespace().collect();
+    let (yaml, _) = run(&cluster.site.lab.ops, &args)?;
+
     let kubelet = Kubelet::new(cluster.site.node(number)?)?.account(account(cluster, user, number)?);
-    kubelet.start(documents(&yaml)?.first().context("nothing printed")?)
+    kubelet.start(&first_document(&yaml)?)
 }
 
 /// Elects a leader and hands over on a cordon. No request may be denied.
 fn expect_sufficient(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let pods =
-        (1..=3).map(|number| start_pod(cluster, number, "kube-vip", "plndr-cp-lock")).collect::<Result<Vec<_>>>()?;
+    let pods = (1..=NODE_COUNT)
+        .map(|number| start_pod(cluster, number, "kube-vip", "plndr-cp-lock"))
+        .collect::<Result<Vec<_>>>()?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     let process = pods.get(usize::from(leader) - 1).context("no such node")?;
-    process.wait_log(&event("candidates_changed"), TIMEOUT)?;
 
+    // The leader needs a successor before it can hand over.
+    process.wait_log(&event("candidates_changed"), TIMEOUT)?;
     let cordon = json!([{"op": "add", "path": "/spec/unschedulable", "value": true}]);
-    cluster.api(1)?.patch(&format!("/api/v1/nodes/n{leader}"), &cordon)?;
+    cluster.api(1)?.patch(&format!("{NODES}/n{leader}"), &cordon)?;
     let successor = cluster.wait_holder_other_than(leader, TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(successor), TIMEOUT)?;
 
@@ -142,32 +138,35 @@ fn expect_minimal(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> 
     // This version never reads its Node. The role allows it so that a rollback works: earlier releases read their Node
     // before watching it.
     permissions.retain(|permission| permission.denial != "cannot get resource \"nodes\"");
-    for (index, permission) in permissions.iter().enumerate() {
-        grant_without(api, role, permission, &format!("minus-{index}"))?;
+    for permission in &permissions {
+        grant_without(api, role, permission)?;
     }
 
-    // Each of the three nodes tests one permission at a time.
-    for (batch_index, batch) in permissions.chunks(3).enumerate() {
+    // Each node tests one permission at a time.
+    for batch in permissions.chunks(NODE_COUNT.into()) {
         let mut running = Vec::new();
-        for ((index, permission), number) in batch.iter().enumerate().zip(1..) {
-            let user = format!("minus-{}", batch_index * 3 + index);
+        for (permission, number) in batch.iter().zip(1..) {
+            // With a Lease of its own, each pod has to create and renew it.
+            let user = permission.account_without();
             running.push((permission, start_pod(cluster, number, &user, &user)?));
         }
         for (permission, process) in &running {
-            wait::until(&format!("vipcast to log {}", permission.denial), TIMEOUT, || {
-                // The log escapes nested quotes.
-                ensure!(
-                    process.output().replace('\\', "").contains(&permission.denial),
-                    "no denial was logged:\n{}",
-                    process.log().tail(30)
-                );
-                Ok(())
-            })?;
+            wait_denial(process, permission)?;
         }
     }
 
     println!("    figure: {} permissions granted, all required", permissions.len());
     Ok(())
+}
+
+/// Waits until vipcast logs that the API server has denied it this permission.
+fn wait_denial(vipcast: &Process, permission: &Permission) -> Result<()> {
+    wait::until(&format!("vipcast to log {}", permission.denial), TIMEOUT, || {
+        // The log escapes nested quotes.
+        let log = vipcast.output().replace('\\', "");
+        ensure!(log.contains(&permission.denial), "no denial was logged:\n{}", vipcast.log().tail(30));
+        Ok(())
+    })
 }
 
 /// Lists every verb of every rule.
@@ -187,14 +186,16 @@ fn list_permissions(role: &Value) -> Result<Vec<Permission>> {
     Ok(permissions)
 }
 
-/// Grants `user` a copy of the role without `permission`.
-fn grant_without(api: &Api, role: &Value, permission: &Permission, user: &str) -> Result<()> {
+/// Binds a copy of the role without `permission` to [`Permission::account_without`].
+fn grant_without(api: &Api, role: &Value, permission: &Permission) -> Result<()> {
+    let user = permission.account_without();
     let mut role = role.clone();
-    *role.pointer_mut("/metadata/name").context("no name")? = user.into();
+    *role.pointer_mut("/metadata/name").context("no name")? = json!(user);
     let rules = role.get_mut("rules").and_then(Value::as_array_mut).context("no rules")?;
     let verbs_field = rules.get_mut(permission.rule).and_then(|rule| rule.get_mut("verbs"));
     let verbs = verbs_field.and_then(Value::as_array_mut).context("no verbs")?;
     verbs.remove(permission.verb);
+    // The API server rejects a rule without verbs.
     if verbs.is_empty() {
         rules.remove(permission.rule);
     }

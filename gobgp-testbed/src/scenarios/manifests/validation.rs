@@ -5,19 +5,15 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{chart, collection, documents, golden, make_account, name};
+use super::{
+    CONFLICT, CREATED, OK, UNPROCESSABLE, chart, collection, documents, first_document, golden, make_account, name,
+};
 use crate::cluster::Cluster;
 use crate::parts::api::Api;
 use crate::paths;
 
 /// Query for a server-side dry run that rejects unknown fields.
 const DRY_RUN: &str = "?dryRun=All&fieldValidation=Strict";
-
-// HTTP status codes.
-const OK: u16 = 200;
-const CREATED: u16 = 201;
-const CONFLICT: u16 = 409;
-const UNPROCESSABLE: u16 = 422;
 
 /// The API server accepts every golden manifest. The DaemonSet can replace kube-vip's unless the selectors differ.
 pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
@@ -44,6 +40,8 @@ pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
     }
 
     println!("    figure: {count} objects accepted by the API server");
+
+    // A DaemonSet's selector is immutable, and vipcast keeps that of current kube-vip versions.
     expect_replacement(&api, "1.2.3-daemonset", OK)?;
     expect_replacement(&api, "0.3.7-daemonset", UNPROCESSABLE)
 }
@@ -93,7 +91,7 @@ fn has_kube_vip_name(object: &Value) -> bool {
 /// Returns the first object in a golden file.
 fn read_golden_object(path: &str) -> Result<Value> {
     let yaml = fs::read_to_string(golden(path))?;
-    documents(&yaml)?.into_iter().next().context("an empty file")
+    first_document(&yaml)
 }
 
 /// Creates the kube-vip DaemonSet of a golden input, and checks the status code for replacing it with vipcast's.
