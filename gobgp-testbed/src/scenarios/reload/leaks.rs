@@ -7,28 +7,28 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::node::{NO_OPTIONS, NODE, Node, config_file};
-use super::{FIRST_VIP, SECOND_VIP, WITH_BFD};
+use super::{FIRST_VIP, SECOND_VIP, WITH_BFD, start_frr_with_bfd};
 use crate::lab::node_address;
-use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::bfd::FAST;
 use crate::scenarios::expect::print_timing;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
+/// How often each of the four files is loaded.
+const ROUNDS: u32 = 75;
+
 /// Cycles through four files that add and remove peers, VIPs and BFD, and compares the resources before and after.
 pub(super) fn repeated_reloads(site: &mut Site) -> Result<()> {
-    const ROUNDS: u32 = 75;
-    let address = node_address(NODE);
-    let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
-    let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
+    let frr = start_frr_with_bfd(site)?;
     let routers = [frr, site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?];
     let with_both_peers = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, NO_OPTIONS)]);
     let configs = [
         config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD)]),
         config_file(&[FIRST_VIP, SECOND_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, ", connect: passive")]),
         config_file(&[FIRST_VIP], &[(RouterKind::Frr, ", med: 5"), (RouterKind::Bird, ", bfd: {}")]),
+        // Each round ends with the initial file, so that the resources are comparable.
         with_both_peers.clone(),
     ];
     let node = Node::start(site, &with_both_peers)?;
@@ -43,7 +43,7 @@ pub(super) fn repeated_reloads(site: &mut Site) -> Result<()> {
     }
 
     let reloads = ROUNDS * u32::try_from(configs.len())?;
-    print_timing("time per reload, over 300", clock::since(start) / reloads);
+    print_timing(&format!("time per reload, over {reloads}"), clock::since(start) / reloads);
     wait_routes_and_bfd(&routers, &node)?;
     wait::until("descriptors and threads to be as before", TIMEOUT, || {
         let after = count_resources(&node.vipcast)?;
@@ -59,6 +59,7 @@ fn wait_routes_and_bfd(routers: &[Rc<Router>], node: &Node) -> Result<()> {
     for router in routers {
         router.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
     }
+    // The status is sorted by address, so FRR follows BIRD.
     node.wait_status_field("/peers/1/bfd/state", &json!("Up"))
 }
 
@@ -75,6 +76,7 @@ fn count_resources(process: &Process) -> Result<Resources> {
     let descriptors = std::fs::read_dir(proc_dir.join("fd"))?.count();
     let mut threads = Vec::new();
     for task in std::fs::read_dir(proc_dir.join("task"))? {
+        // A thread may exit between the listing and the read.
         let name = std::fs::read_to_string(task?.path().join("comm")).unwrap_or_default();
         let name = name.trim();
         if !name.starts_with("tokio") {
