@@ -1,6 +1,8 @@
 //! Scenarios 80: Services of type LoadBalancer, announced by BGP or in the LAN.
 
 mod bgp;
+mod bgp_edits;
+mod coexistence;
 mod conflicts;
 mod conntrack;
 mod dns;
@@ -27,14 +29,14 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use anyhow::Result;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::expect::{MAIN_SLICE, management_address};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::lab::Net;
 use crate::parts::api::{Api, NODES};
-use crate::parts::router::Router;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -45,7 +47,7 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-bgp",
         description: "every node advertises a Service and follows its endpoints and annotations, without affecting \
              sessions or other routes",
-        run: Run::Cluster(bgp::advertise),
+        run: Run::Cluster(bgp_edits::run),
     },
     Scenario {
         name: "80-services-local",
@@ -185,12 +187,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-left",
         description: "Service addresses left by kube-vip 0.8 are recognised and removed from nodes that do not serve \
              them (ARP and BGP)",
-        run: Run::Cluster(lifecycle::leftovers),
+        run: Run::Cluster(coexistence::leftovers),
     },
     Scenario {
         name: "80-services-beside",
         description: "vipcast takes over the Services lease from kube-vip and ignores Services of MetalLB's class",
-        run: Run::Cluster(lifecycle::beside_other_controllers),
+        run: Run::Cluster(coexistence::beside_other_controllers),
     },
     Scenario {
         name: "80-services-egress-owner",
@@ -262,6 +264,11 @@ fn host_prefix(address: &str) -> String {
     format!("{address}/{}", if address.contains(':') { 128 } else { 32 })
 }
 
+/// Starts a router that uses the routes of all nodes at once (ECMP).
+fn start_multipath_router(cluster: &mut Cluster, kind: RouterKind) -> Result<Rc<Router>> {
+    cluster.site.router(kind, RouterConfig { multipath: true, ..RouterConfig::new(kind) })
+}
+
 /// Configures a node that serves only Services, with the given routers as peers.
 pub(super) fn spec(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
     let spec = cluster
@@ -282,6 +289,12 @@ fn lan_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
     Ok(spec.switch("arp").switch("services").flag("interface", Net::Data.device()))
 }
 
+/// Starts a node with [`lan_spec`].
+fn start_lan_node(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
+    let spec = lan_spec(cluster, number)?;
+    cluster.site.vipcast(number, &spec)
+}
+
 /// Starts these nodes with [`spec`].
 fn start_bgp_nodes(cluster: &mut Cluster, nodes: &[u8], routers: &[&Router]) -> Result<Vec<Rc<Process>>> {
     let mut vipcasts = Vec::new();
@@ -300,6 +313,11 @@ fn ready_service(api: &Api, name: &str, address: IpAddr, annotations: &[(&str, &
     let service = Service::create(api, name, &annotations, &json!({}))?;
     service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     Ok(service)
+}
+
+/// Sets annotations of a Service, and removes those whose value is `null`.
+fn annotate(service: &Service, annotations: &Value) -> Result<()> {
+    service.patch(&json!({"metadata": {"annotations": annotations}}))
 }
 
 /// Creates the Nodes `n1` to `n3`, ready and labelled `rack=rN`.

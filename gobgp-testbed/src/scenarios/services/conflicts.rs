@@ -1,11 +1,14 @@
 //! Service addresses that are already in use on the LAN.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, Result, ensure};
 
 use super::observe::{owners, wait_bound_on, wait_owner};
 use super::{CONTROL_PLANE_HOST, SERVICES_LEASE, lan_address, lan_spec, ready_service};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::service::Service;
 use crate::scenarios::TIMEOUT;
@@ -17,8 +20,7 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     let other_host = neighbor_host(&mut cluster.site)?;
     let control_plane_vip = lan_address(CONTROL_PLANE_HOST);
     let foreign_ip = lan_address(78);
-    let occupy_address = || NetworkChange::address(&other_host, &format!("{foreign_ip}/24"), Net::Data.device());
-    let conflict = occupy_address()?;
+    let conflict = occupy(&other_host, foreign_ip)?;
     let api = cluster.api(1)?;
     api.grant_events()?;
 
@@ -41,7 +43,8 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     wait_refused(&foreign_service, "--arpTakeAddress")?;
     wait_refused(&vip_service, "in use by another vipcast on this node")?;
 
-    // The next leader, on another node, finds both addresses in use on the LAN.
+    // The next leader, on another node, finds both addresses in use on the LAN, and logs who answers for them. All MAC
+    // addresses in the lab start with 02:00.
     let n2 = lan_spec(cluster, 2)?.start_as("services", cluster.site.node(2)?)?;
     n1.kill();
     for address in [control_plane_vip, foreign_ip] {
@@ -63,10 +66,19 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
         service.delete()?;
     }
 
-    // The node has bound the address before, but the other host has taken it back since.
+    expect_probed_again(cluster, &other_host, foreign_ip)
+}
+
+/// Gives a host the address until the result is dropped.
+fn occupy(host: &Host, address: IpAddr) -> Result<NetworkChange> {
+    NetworkChange::address(host, &format!("{address}/24"), Net::Data.device())
+}
+
+/// The node has bound the address before, but the other host has taken it back since.
+fn expect_probed_again(cluster: &Cluster, other_host: &Host, foreign_ip: IpAddr) -> Result<()> {
     wait_bound_on(cluster, foreign_ip, &[])?;
-    let _conflict = occupy_address()?;
-    let later_service = ready_service(&api, "later", foreign_ip, &[])?;
+    let _conflict = occupy(other_host, foreign_ip)?;
+    let later_service = ready_service(&cluster.api(1)?, "later", foreign_ip, &[])?;
     wait_refused(&later_service, "--arpTakeAddress")?;
     ensure!(owners(cluster, foreign_ip)?.is_empty(), "a node has bound {foreign_ip}");
     later_service.delete()

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use anyhow::{Result, ensure};
 
 use super::observe::wait_host;
-use super::{WEB_HOST, lan_address, lan_spec};
+use super::{WEB_HOST, lan_address, start_lan_node};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -35,20 +35,21 @@ pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
 
     // The kernel tracks connections only while some rule needs it.
     let _tracking = NetworkChange::table(&node, "chain output { type filter hook output priority 0; ct state new; }")?;
-    let addresses = format!("{},{}", vips[0], vips[1]);
 
+    let addresses = format!("{},{}", vips[0], vips[1]);
+    let flushed_ports = format!("udp:{FLUSHED_PORT}");
     let annotations = [
         (ADDRESSES, addresses.as_str()),
         ("kube-vip.io/flush-conntrack", "true"),
-        ("kube-vip.io/egress-source-ports", "udp:5060"),
+        ("kube-vip.io/egress-source-ports", flushed_ports.as_str()),
     ];
     let web = Service::create(&api, "web", &annotations, &dual_stack())?;
     web.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     web.set_endpoints6("six", &[ready_on("n3")])?;
 
-    let n1 = cluster.site.vipcast(1, &lan_spec(cluster, 1)?)?;
+    let n1 = start_lan_node(cluster, 1)?;
     wait_host(&web, 1)?;
-    cluster.site.vipcast(2, &lan_spec(cluster, 2)?)?.wait_log(&event("placement_active"), TIMEOUT)?;
+    start_lan_node(cluster, 2)?.wait_log(&event("placement_active"), TIMEOUT)?;
 
     // Create one entry on n2 for each family and port.
     let socket = node.in_namespace(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
@@ -56,21 +57,22 @@ pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
         socket.send_to(b"x", (vip, port))?;
     }
 
-    let source = format!("sport={} dport=", socket.local_addr()?.port());
+    let source_port = socket.local_addr()?.port();
+    expect_entries(&node, source_port, Entries { flushed_port: 2, kept_port: 2 })?;
 
-    expect_entries(&node, &source, Entries { flushed_port: 2, kept_port: 2 })?;
+    // n2 takes the Service over.
     n1.term()?;
-    wait::until("the entries for port 5060 to be deleted", TIMEOUT, || {
-        expect_entries(&node, &source, Entries { flushed_port: 0, kept_port: 2 })
+    wait::until("the entries for the selected port to be deleted", TIMEOUT, || {
+        expect_entries(&node, source_port, Entries { flushed_port: 0, kept_port: 2 })
     })?;
     expect_metrics(&node, &["vipcast_conntrack_entries_deleted_total 2"])
 }
 
-/// Checks the numbers of conntrack entries in which `source` precedes the destination port.
-fn expect_entries(node: &Host, source: &str, expected: Entries) -> Result<()> {
+/// Checks the numbers of conntrack entries from this source port.
+fn expect_entries(node: &Host, source_port: u16, expected: Entries) -> Result<()> {
     let table = node.exec("cat", &["/proc/thread-self/net/nf_conntrack"])?;
-    let flushed_port = table.matches(&format!("{source}{FLUSHED_PORT} ")).count();
-    let kept_port = table.matches(&format!("{source}{KEPT_PORT} ")).count();
+    let flushed_port = table.matches(&format!("sport={source_port} dport={FLUSHED_PORT} ")).count();
+    let kept_port = table.matches(&format!("sport={source_port} dport={KEPT_PORT} ")).count();
     let actual = Entries { flushed_port, kept_port };
     ensure!(actual == expected, "the conntrack table is {table}");
     Ok(())

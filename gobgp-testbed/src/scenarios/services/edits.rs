@@ -1,6 +1,5 @@
 //! Pool addresses survive restarts and edits, and unusable addresses are never assigned.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -14,10 +13,10 @@ use crate::events::event;
 use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::api::Api;
-use crate::parts::service::{ADDRESSES, SERVICES as DEFAULT_NAMESPACE, Service, ready_on};
+use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, timed};
-use crate::wait;
+use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, print_timing};
+use crate::{clock, wait};
 
 const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
 /// The pool's only IPv6 address.
@@ -29,6 +28,8 @@ const POOL_SECOND: u8 = 131;
 const POOL_THIRD: u8 = 132;
 const POOL_FOURTH: u8 = 133;
 const POOL_LAST: u8 = 139;
+/// The host number of the LAN's broadcast address.
+const BROADCAST: u8 = 255;
 
 /// An address in the nodes' LAN, as it appears in a Service.
 fn lan_ip(host: u8) -> String {
@@ -43,6 +44,13 @@ fn ports(port: u16) -> Value {
 fn manifest(metadata: &Value, port: u16) -> Value {
     let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports(port)});
     json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
+}
+
+/// Creates a pool with one entry per line: a single address, a range with spaces, and an IPv6 address.
+fn create_pool(api: &Api) -> Result<()> {
+    let range = format!("{} - {}", lan_ip(POOL_SECOND), lan_ip(POOL_LAST));
+    let pool = json!({"range-global": format!("{}\n{range}\n{IPV6_ADDRESS}\n", lan_ip(POOL_FIRST))});
+    api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"}, "data": pool}))
 }
 
 /// Waits until the annotation and the status both have these addresses.
@@ -66,17 +74,17 @@ fn wait_refused(service: &Service, address: &str, reason: &str) -> Result<()> {
 pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     api.grant_events()?;
-    let range = format!("{} - {}", lan_ip(POOL_SECOND), lan_ip(POOL_LAST));
-    let pool = json!({"range-global": format!("{}\n{range}\n{IPV6_ADDRESS}\n", lan_ip(POOL_FIRST))});
-    api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"}, "data": pool}))?;
+    create_pool(&api)?;
 
     // A waiting Service gets its address as soon as there is a leader.
     let spec = lan_spec(cluster, 1)?.flag("servicesPool", "kubevip");
     let older = Service::create(&api, "older", &[], &json!({"ports": ports(81)}))?;
     let first_process = cluster.site.vipcast(1, &spec)?;
     wait::until("the Services lease", TIMEOUT, || api.lease_at(SERVICES_LEASE)?.context("no Lease"))?;
-    let elapsed =
-        timed("lease creation to first allocation", || Ok(()), || wait_allocated(&older, &[&lan_ip(POOL_FIRST)]))?;
+    let lease_created = clock::now();
+    wait_allocated(&older, &[&lan_ip(POOL_FIRST)])?;
+    let elapsed = clock::since(lease_created);
+    print_timing("lease creation to first allocation", elapsed);
     timing!(elapsed < Duration::from_secs(1), "the first allocation took {elapsed:?}");
 
     let web = Service::create(&api, "web", &[], &json!({}))?;
@@ -92,12 +100,11 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     first_process.term()?;
     first_process.wait_exit(TIMEOUT)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let ip: IpAddr = address.parse()?;
     vipcast.wait_log(&event("garp_sent"), TIMEOUT)?;
 
     // Replacing the Service drops its annotation, but it keeps the address.
     let original = manifest(&json!({"name": "web"}), 80);
-    let (code, response) = api.request("PUT", &format!("{DEFAULT_NAMESPACE}/web"), Some(&original))?;
+    let (code, response) = api.request("PUT", &format!("{SERVICES}/web"), Some(&original))?;
     ensure!(code == 200, "PUT web: {code} {response}");
     wait_allocated(&web, &[&address])?;
 
@@ -114,7 +121,7 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     expect_unusable_addresses_avoided(cluster, &api)?;
     expect_strict_mode_enforced(&api)?;
     web.wait_status(&[&address], TIMEOUT)?;
-    vipcast.never_logged(&event("address_unbound").vip(ip))?;
+    vipcast.never_logged(&event("address_unbound").vip(&address))?;
     api.delete(&format!("{POOL}/kubevip"))
 }
 
@@ -122,11 +129,11 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
 fn expect_unusable_addresses_avoided(cluster: &mut Cluster, api: &Api) -> Result<()> {
     Service::create(api, "foreign", &[], &json!({"loadBalancerClass": "metallb.io/metallb"}))?;
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": lan_ip(POOL_FIRST), "ipMode": "VIP"}]}}});
-    api.merge(&format!("{DEFAULT_NAMESPACE}/foreign/status"), &status)?;
+    api.merge(&format!("{SERVICES}/foreign/status"), &status)?;
     let duplicate = Service::at(api, "taken", &lan_ip(POOL_FIRST))?;
     wait_refused(&duplicate, &lan_ip(POOL_FIRST), "is assigned to default/foreign by another load balancer")?;
-    let broadcast = Service::at(api, "broadcast", &lan_ip(255))?;
-    wait_refused(&broadcast, &lan_ip(255), "is the broadcast address of a node's subnet")?;
+    let broadcast = Service::at(api, "broadcast", &lan_ip(BROADCAST))?;
+    wait_refused(&broadcast, &lan_ip(BROADCAST), "is the broadcast address of a node's subnet")?;
 
     // The allocator skips an address that a host on the LAN answers for.
     let neighbor = neighbor_host(&mut cluster.site)?;
@@ -149,7 +156,9 @@ fn expect_strict_mode_enforced(api: &Api) -> Result<()> {
     let reason = "is outside pool range-global (strict mode)";
     let remedy = "add it to the pool or choose a different address";
     existing.wait_event(&format!("Warning Refused: {outside_ip} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
-    wait_refused(&Service::at(api, "outside", &lan_ip(POOL_LAST + 2))?, &lan_ip(POOL_LAST + 2), reason)?;
+    let new_outside_ip = lan_ip(POOL_LAST + 2);
+    let newcomer = Service::at(api, "outside", &new_outside_ip)?;
+    wait_refused(&newcomer, &new_outside_ip, reason)?;
 
     // Sharing across namespaces needs an annotation on the Service that has the address.
     let owner = format!("{KUBE_SYSTEM_SERVICES}/owner");

@@ -23,13 +23,12 @@ use crate::wait;
 /// The UDP port on which nodes forward egress traffic to the owner of the address.
 const TUNNEL_PORT: u16 = 7480;
 
+/// The host number of the first pod on a node. Further pods follow it.
+const FIRST_POD: u8 = 5;
+
 /// The addresses that the CNI plugin masquerades with.
 fn node_addresses(number: u8) -> [IpAddr; 2] {
     [node_address(number), node_address6(number)]
-}
-
-fn annotate(service: &Service, annotations: &Value) -> Result<()> {
-    service.patch(&json!({"metadata": {"annotations": annotations}}))
 }
 
 /// Waits until a datagram of `length` bytes reaches the server from the address `expected`.

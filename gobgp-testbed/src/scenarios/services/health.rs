@@ -8,14 +8,14 @@ use serde_json::json;
 use super::observe::{owners, wait_bound_on, wait_host, wait_nodes};
 use super::{
     CONTROL_PLANE_HOST, OTHER_IP, SELECTOR, WEB_HOST, WEB_IP, create_nodes, host_prefix, lan_address, lan_spec,
-    ready_service, spec, stop_forwarding,
+    ready_service, spec, start_multipath_router, stop_forwarding,
 };
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::outcome::timing;
 use crate::parts::api::{Api, NODES};
 use crate::parts::kubeproxy;
-use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::router::RouterKind;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{management_address, print_timing};
@@ -36,6 +36,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
 
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
+        // vipcast starts only after kube-proxy is healthy, and n1 first, so that n1 gets both addresses.
         wait::until("kube-proxy", TIMEOUT, || {
             cluster.site.node(number)?.exec("curl", &["-fsS", "127.0.0.1:10256/healthz"])
         })?;
@@ -83,9 +84,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
 
 /// Without an election, an unhealthy node withdraws only while a healthier one advertises.
 pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster
-        .site
-        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
+    let bird = start_multipath_router(cluster, RouterKind::Bird)?;
     let api = cluster.api(1)?;
     create_nodes(&api)?;
     let web = ready_service(&api, "web", WEB_IP.parse()?, &[])?;
@@ -110,6 +109,7 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
         set_condition(&api, number, "Ready", "True")?;
     }
 
+    // The exclusion label has the same effect.
     exclude_node(&api, 2)?;
     wait_nodes(&bird, WEB_IP, &[1])?;
     include_node(&api, 2)?;
@@ -128,10 +128,10 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
         ensure!(paths.len() == 1, "the router has {paths:?}");
         Ok(())
     })?;
-    vipcasts
-        .first()
-        .context("no vipcast")?
-        .never_logged(&event("route_withdrawn").field("prefix", host_prefix(OTHER_IP)))?;
+
+    // Only n1 matches the other Service's selector, so it never withdrew that route.
+    let n1 = vipcasts.first().context("no vipcast")?;
+    n1.never_logged(&event("route_withdrawn").field("prefix", host_prefix(OTHER_IP)))?;
     stop_forwarding(cluster)?;
     web.delete()
 }

@@ -14,13 +14,16 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::Net;
 use crate::lan::AddressMonitor;
-use crate::parts::api::LEASE;
+use crate::parts::api::{Api, LEASE};
 use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, dual_stack, neighbor_host, policy_local, print_timing, wait_first_reply};
 use crate::{clock, wait};
+
+/// The number of Services that `--servicesElection` spreads over the nodes.
+const SPREAD_COUNT: u8 = 16;
 
 /// One node serves both addresses of a dual-stack Service, through the loss of the control-plane lease, a crash and a
 /// change of address.
@@ -56,12 +59,7 @@ pub(super) fn one_owner(cluster: &mut Cluster) -> Result<()> {
     let probe = Probe::start(&neighbor, address, Duration::from_millis(5))?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
 
-    // Losing the control-plane lease may interrupt its VIP, but not the Service's address.
-    let from = clock::now();
-    api.delete(LEASE)?;
-    wait::until("the control-plane Lease to be recreated", TIMEOUT, || cluster.lease()?.context("there is no Lease"))?;
-    wait_owner(cluster, control_plane_vip)?;
-    ensure!(probe.lost(from)? == 0, "{} pings to the Service were lost", probe.lost(from)?);
+    expect_control_plane_lease_independent(cluster, &probe)?;
 
     let reason = "externalTrafficPolicy is Local and the endpoints are on n9; run vipcast there, or move the pods";
     unservable.wait_event(&format!("Warning NotServed: no node can serve {unservable_ip}: {reason}"), TIMEOUT)?;
@@ -85,6 +83,16 @@ pub(super) fn one_owner(cluster: &mut Cluster) -> Result<()> {
     change_ipv4_address(cluster, &web, [address, ipv6], next)
 }
 
+/// Losing the control-plane lease may interrupt its VIP, but not the Service's address, which `probe` pings.
+fn expect_control_plane_lease_independent(cluster: &Cluster, probe: &Probe) -> Result<()> {
+    let from = clock::now();
+    cluster.api(1)?.delete(LEASE)?;
+    wait::until("the control-plane Lease to be recreated", TIMEOUT, || cluster.lease()?.context("there is no Lease"))?;
+    wait_owner(cluster, lan_address(CONTROL_PLANE_HOST))?;
+    ensure!(probe.lost(from)? == 0, "{} pings to the Service were lost", probe.lost(from)?);
+    Ok(())
+}
+
 /// Replaces the Service's IPv4 address, which must go to the node that has its IPv6 address. Then deletes the Service.
 fn change_ipv4_address(cluster: &Cluster, web: &Service, [old_ip, ipv6]: [IpAddr; 2], owner: u8) -> Result<()> {
     let new_ip = lan_address(79);
@@ -106,17 +114,8 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     let vips = [lan_address(CONTROL_PLANE_HOST), lan_address(WEB_HOST), Net::Management.v4(77).into()];
     let [control_plane_vip, address, other_lan_ip] = vips;
     let api = cluster.api(1)?;
-    let other_lan_ip = other_lan_ip.to_string();
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
-    let other_lan_annotations =
-        [(ADDRESSES, other_lan_ip.as_str()), ("kube-vip.io/serviceInterface", Net::Management.device())];
-    let services = [
-        Service::at(&api, "web", &address.to_string())?,
-        Service::create(&api, "apart", &other_lan_annotations, &json!({}))?,
-    ];
-    for service in &services {
-        service.set_endpoints(MAIN_SLICE, &[ready_on("n1"), ready_on("n2")])?;
-    }
+    let services = create_services_on_two_lans(&api, address, other_lan_ip)?;
 
     let n1 = start_with_control_plane(cluster, 1, control_plane_vip)?;
     for address in [control_plane_vip, address] {
@@ -164,6 +163,18 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     services.iter().try_for_each(Service::delete)
 }
 
+/// Creates a ready Service on the default interface, and one that names the management interface.
+fn create_services_on_two_lans(api: &Api, address: IpAddr, management_ip: IpAddr) -> Result<[Service; 2]> {
+    let management_ip = management_ip.to_string();
+    let annotations = [(ADDRESSES, management_ip.as_str()), ("kube-vip.io/serviceInterface", Net::Management.device())];
+    let services =
+        [Service::at(api, "web", &address.to_string())?, Service::create(api, "apart", &annotations, &json!({}))?];
+    for service in &services {
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n1"), ready_on("n2")])?;
+    }
+    Ok(services)
+}
+
 /// Starts a node that serves Services and the control-plane VIP `vip`.
 fn start_with_control_plane(cluster: &mut Cluster, number: u8, vip: IpAddr) -> Result<Rc<Process>> {
     let spec = lan_spec(cluster, number)?.switch("controlplane").flag("address", vip);
@@ -174,6 +185,7 @@ fn start_with_control_plane(cluster: &mut Cluster, number: u8, vip: IpAddr) -> R
 fn wait_candidate(holder: &Process, mark: u64, node: &str) -> Result<()> {
     wait::until(&format!("{node} to be reported healthy for both leases"), TIMEOUT, || {
         let reports = holder.logged_since(mark, &event("candidates_changed").field_has("nodes", node));
+        // Each lease logs its own report.
         ensure!(reports.len() >= 2, "the node is not reported for both leases yet");
         Ok(())
     })
@@ -181,51 +193,67 @@ fn wait_candidate(holder: &Process, mark: u64, node: &str) -> Result<()> {
 
 /// With `--servicesElection`, Services spread over nodes that join, and one with policy Local follows its endpoint.
 pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
-    const SERVICE_COUNT: u8 = 16;
-    const IDLE_SECONDS: u64 = 5;
-
     let api = cluster.api(1)?;
-    let address = |number: u8| lan_address(100 + number);
     let mut services = Vec::new();
-    for number in 0..SERVICE_COUNT {
-        let service = Service::at(&api, &format!("web-{number}"), &address(number).to_string())?;
+    for number in 0..SPREAD_COUNT {
+        let service = Service::at(&api, &format!("web-{number}"), &spread_address(number).to_string())?;
         service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
         services.push(service);
     }
 
     let local_address = lan_address(99);
-    let first_address = address(0);
     let local_service = Service::create(&api, "local", &[(ADDRESSES, &local_address.to_string())], &policy_local())?;
     local_service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
+
+    // n1 starts alone, so that the other nodes get their Services by rebalancing.
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection");
         cluster.site.vipcast(number, &spec)?;
         if number == 1 {
-            wait_owner(cluster, first_address)?;
+            wait_owner(cluster, spread_address(0))?;
         }
     }
 
     let start = clock::now();
-    wait::until("each node to serve some Services", TIMEOUT * 3, || {
-        let owners = (0..SERVICE_COUNT).map(|number| owners(cluster, address(number))).collect::<Result<Vec<_>>>()?;
-        let counts = [1, 2, 3].map(|node| owners.iter().filter(|nodes| nodes[..] == [node]).count());
-        ensure!(counts.iter().all(|count| *count > 0), "the nodes serve {counts:?} Services");
-        ensure!(counts.iter().sum::<usize>() == usize::from(SERVICE_COUNT), "only {counts:?} have one owner");
-        println!("    figure: Services on n1, n2, n3: {counts:?}");
-        Ok(())
-    })?;
+    let counts = wait::until("each node to serve some Services", TIMEOUT * 3, || expect_spread(cluster))?;
+    println!("    figure: Services on n1, n2, n3: {counts:?}");
     print_timing("spread over the nodes after", clock::since(start));
     wait_bound_on(cluster, local_address, &[3])?;
-
-    let requests_before = total_requests(cluster)?;
-    sleep(Duration::from_secs(IDLE_SECONDS));
-    let requests_after = total_requests(cluster)?;
-    println!("    figure: total API requests per second: {}", (requests_after - requests_before) / IDLE_SECONDS);
+    print_idle_request_rate(cluster)?;
 
     local_service.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
     wait::until("the address to follow the endpoint", TIMEOUT * 2, || expect_bound_on(cluster, local_address, &[2]))?;
     local_service.delete()?;
     services.iter().try_for_each(Service::delete)
+}
+
+/// The address of one of the [`SPREAD_COUNT`] Services.
+fn spread_address(number: u8) -> IpAddr {
+    lan_address(100 + number)
+}
+
+/// Checks that every Service has one owner and every node has a Service. Returns the number on each node.
+fn expect_spread(cluster: &Cluster) -> Result<[usize; 3]> {
+    let mut all_owners = Vec::new();
+    for number in 0..SPREAD_COUNT {
+        all_owners.push(owners(cluster, spread_address(number))?);
+    }
+
+    let counts = [1, 2, 3].map(|node| all_owners.iter().filter(|nodes| nodes[..] == [node]).count());
+    ensure!(counts.iter().all(|count| *count > 0), "the nodes serve {counts:?} Services");
+    ensure!(counts.iter().sum::<usize>() == usize::from(SPREAD_COUNT), "only {counts:?} have one owner");
+    Ok(counts)
+}
+
+/// Measures the load on the API while nothing changes.
+fn print_idle_request_rate(cluster: &Cluster) -> Result<()> {
+    const IDLE_SECONDS: u64 = 5;
+
+    let requests_before = total_requests(cluster)?;
+    sleep(Duration::from_secs(IDLE_SECONDS));
+    let requests_after = total_requests(cluster)?;
+    println!("    figure: total API requests per second: {}", (requests_after - requests_before) / IDLE_SECONDS);
+    Ok(())
 }
 
 /// The number of requests that all API servers have handled.

@@ -74,12 +74,17 @@ fn run_with_namespaced_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Ro
 
     // A denial that is retried until the grace period ends is logged as a failed call.
     vipcast.never_logged(&event("api_call_failed").field_has("reason", "[nodes]"))?;
+
+    // Without endpoints, only policy Cluster is served. Each missing write permission is logged with its rule.
     wait_nodes(bird, WEB_IP, &[1])?;
     wait_nodes(bird, OTHER_IP, &[])?;
     idle.wait_status(&[WEB_IP], TIMEOUT)?;
     vipcast.wait_log(&event("service_status_failed").mentions("resources: [services], verbs: [update]"), TIMEOUT)?;
     vipcast.wait_log(&event("events_denied").mentions("resources: [events], verbs: [create]"), TIMEOUT)?;
-    expect_check(cluster, &spec, &[("svc_namespace", "default")], "wrong", SLICE_RULE)?;
+
+    // `vipcast check` suggests the same rule.
+    let check = permissions_check(cluster, &spec, &[("svc_namespace", "default")])?;
+    ensure!(check.text_at("/verdict") == "wrong" && check.to_string().contains(SLICE_RULE), "the check is {check:#}");
     vipcast.terminate(TIMEOUT)
 }
 
@@ -105,14 +110,14 @@ fn run_with_legacy_cluster_role(
     wait_nodes(bird, WEB_IP, &[])?;
     vipcast.wait_log(&event("endpoints_fallback").level("INFO").mentions(SLICE_RULE), TIMEOUT)?;
     vipcast.wait_log(&event("api_endpoints").mentions(management_address(2)), TIMEOUT)?;
-    expect_check(cluster, &spec, &[], "good", "\"remedy\":null")?;
 
-    // These 500 fill the first page of the list, so the Service's slice is on the second.
-    for number in 0..500 {
-        let metadata = json!({"name": format!("filler-{number}"), "labels": {"filler": "true"}});
-        api.create(SLICES, &json!({"metadata": metadata, "addressType": "IPv4", "endpoints": []}))?;
-    }
+    // The fallback to Endpoints is no reason for a warning.
+    let check = permissions_check(cluster, &spec, &[])?;
+    let has_no_remedy = check.get("remedy") == Some(&Value::Null);
+    ensure!(check.text_at("/verdict") == "good" && has_no_remedy, "the check is {check:#}");
 
+    // Once EndpointSlices are readable, the routes follow them instead of the Endpoints.
+    fill_first_page_of_slices(&api)?;
     idle.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     grant(&api, ALL_NAMESPACES, "discovery.k8s.io", &["endpointslices"], &["list", "watch"])?;
     wait_nodes(bird, WEB_IP, &[1])?;
@@ -123,6 +128,8 @@ fn run_with_legacy_cluster_role(
     wait_nodes(bird, WEB_IP, &[])?;
     let watches = api.open_watches("nodes")?.saturating_sub(other_watches);
     ensure!(watches == 1, "Services and --drainOnCordon use {watches} Node watches");
+
+    // None of this was logged as a denial.
     for warning in
         [event("api_call_failed").field_has("reason", "(403 "), event("list_denied"), event("endpoints_denied")]
     {
@@ -130,6 +137,17 @@ fn run_with_legacy_cluster_role(
     }
 
     vipcast.terminate(TIMEOUT)
+}
+
+/// Creates enough EndpointSlices to fill the first page of a list, so that the Service's slice is on the second.
+fn fill_first_page_of_slices(api: &Api) -> Result<()> {
+    const PAGE_SIZE: u32 = 500;
+
+    for number in 0..PAGE_SIZE {
+        let metadata = json!({"name": format!("filler-{number}"), "labels": {"filler": "true"}});
+        api.create(SLICES, &json!({"metadata": metadata, "addressType": "IPv4", "endpoints": []}))?;
+    }
+    Ok(())
 }
 
 /// Binds a role with one rule to [`USER`], and waits until the authorizer applies it.
@@ -160,15 +178,13 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
     })
 }
 
-/// Fails unless the `permissions` result of `vipcast check` has this verdict and contains `text`.
-fn expect_check(cluster: &Cluster, spec: &VipcastSpec, env: &[(&str, &str)], verdict: &str, text: &str) -> Result<()> {
+/// Runs `vipcast check` on n1 with this environment, and returns its check of the permissions.
+fn permissions_check(cluster: &Cluster, spec: &VipcastSpec, env: &[(&str, &str)]) -> Result<Value> {
     let arguments = spec.clone().check().switch("json").args();
     let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
     let output = command.args(arguments).envs(env.iter().copied()).output()?;
 
     let report: Value = serde_json::from_slice(&output.stdout)?;
     let check = report.items_at("/checks").iter().find(|check| check.text_at("/check") == "permissions");
-    let check = check.with_context(|| format!("{report:#}"))?;
-    ensure!(check.text_at("/verdict") == verdict && check.to_string().contains(text), "the report is {report:#}");
-    Ok(())
+    check.cloned().with_context(|| format!("no check of the permissions in {report:#}"))
 }

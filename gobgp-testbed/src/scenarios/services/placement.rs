@@ -1,32 +1,27 @@
 //! Placement of Service addresses by endpoints, networks and labels.
 
 use std::net::IpAddr;
-use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::{owners, wait_bound_on, wait_host, wait_owner};
-use super::{CONTROL_PLANE_HOST, SELECTOR, WEB_HOST, create_nodes, lan_address, lan_spec, ready_service};
+use super::{
+    CONTROL_PLANE_HOST, SELECTOR, WEB_HOST, create_nodes, lan_address, lan_spec, ready_service, start_lan_node,
+};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::Net;
 use crate::lan::AddressMonitor;
 use crate::parts::api::{Api, LEASES, NODES};
+use crate::parts::apiserver;
 use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on, terminating_on};
-use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, policy_local, print_timing, wait_warning};
 use crate::{clock, wait};
-
-/// Starts a node in ARP mode.
-fn start_node(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
-    let spec = lan_spec(cluster, number)?;
-    cluster.site.vipcast(number, &spec)
-}
 
 /// A rollout of a Service with policy Local, and a restart of the only node that can serve it.
 pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
@@ -36,10 +31,10 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
     let web = Service::create(&api, "web", &[(ADDRESSES, &address.to_string())], &policy_local())?;
 
-    start_node(cluster, 1)?.wait_log(&event("placement_active"), TIMEOUT)?;
+    start_lan_node(cluster, 1)?.wait_log(&event("placement_active"), TIMEOUT)?;
     web.wait_status(&[&address.to_string()], TIMEOUT)?;
-    start_node(cluster, 2)?;
-    let n3 = start_node(cluster, 3)?;
+    start_lan_node(cluster, 2)?;
+    let n3 = start_lan_node(cluster, 3)?;
 
     web.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
     wait_host(&web, 2)?;
@@ -63,7 +58,7 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     let from = clock::now();
     n3.term()?;
     n3.wait_exit(TIMEOUT)?;
-    start_node(cluster, 3)?.wait_log(&event("garp_sent"), TIMEOUT)?;
+    start_lan_node(cluster, 3)?.wait_log(&event("garp_sent"), TIMEOUT)?;
     wait::holds("the address to outlive its old lifetime", Duration::from_secs(5), || {
         ensure!(owners(cluster, address)? == [3], "n3 is not the only owner");
         Ok(())
@@ -84,11 +79,10 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     let nodes = cluster.site.lab.nodes.clone();
     let other_speaker = neighbor_host(&mut cluster.site)?;
     // Only n1 and n2 are in the second subnet.
-    let _attached = nodes
-        .iter()
-        .zip(1..=2)
-        .map(|(node, number)| attach_to_second_subnet(node, number))
-        .collect::<Result<Vec<_>>>()?;
+    let mut attachments = Vec::new();
+    for (node, number) in nodes.iter().zip(1..=2) {
+        attachments.push(attach_to_second_subnet(node, number)?);
+    }
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection").switch("servicesShareControlPlaneVIP");
         let spec = spec.switch("controlplane").flag("address", control_plane_vip);
@@ -96,54 +90,66 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     }
 
     // No node matches this selector. The Service is checked last, so that it has had time to be served by mistake.
-    let unmatched_service = ready_service(&api, "nowhere", Net::Data.v4(80).into(), &[(SELECTOR, "rack=r9")])?;
+    let unmatched_ip = lan_address(80);
+    let unmatched_service = ready_service(&api, "nowhere", unmatched_ip, &[(SELECTOR, "rack=r9")])?;
 
-    // Addresses in the second subnet go only to the nodes that are attached to it.
-    let in_second_subnet = |host_number: u8| IpAddr::from([10, 76, 0, 100 + host_number]);
-    for host_number in 0..6 {
-        ready_service(&api, &format!("lan-{host_number}"), in_second_subnet(host_number), &[])?;
-    }
-
-    wait::until("the addresses to be spread over the attached nodes", TIMEOUT, || {
-        let mut all_owners =
-            (0..6).map(|host_number| owners(cluster, in_second_subnet(host_number))).collect::<Result<Vec<_>>>()?;
-        all_owners.sort();
-        ensure!(all_owners.concat() == [1, 1, 1, 2, 2, 2], "the owners are {all_owners:?}");
-        Ok(())
-    })?;
-
-    // Annotations choose the interface and the node.
-    let management_ip = IpAddr::V4(Net::Management.v4(77));
-    let auto_interface_service =
-        ready_service(&api, "auto", management_ip, &[("kube-vip.io/serviceInterface", "auto"), (SELECTOR, "rack=r3")])?;
-    wait_host(&auto_interface_service, 3)?;
-    cluster.site.node(3)?.expect_bound(Net::Management.device(), management_ip)?;
-    let preferred =
-        ready_service(&api, "preferred", Net::Data.v4(81).into(), &[("vipcast.io/preferred-nodes", "n2,n3")])?;
-    wait_host(&preferred, 2)?;
-
-    // A Service may share the control-plane VIP, but not the API server's port.
-    let shared = ready_service(&api, "shared", control_plane_vip, &[])?;
-    shared.wait_status(&[&control_plane_vip.to_string()], TIMEOUT)?;
-    let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": 6443}]});
-    let api_port_service = Service::create(&api, "clash", &[(ADDRESSES, &control_plane_vip.to_string())], &ports)?;
-    wait_warning(|| api_port_service.events(), "port 6443/TCP")?;
-
+    expect_placed_by_subnet(cluster, &api)?;
+    expect_placed_by_annotations(cluster, &api)?;
+    expect_control_plane_vip_shared(&api, control_plane_vip)?;
     expect_inherited_address(cluster, &api, &other_speaker)?;
 
     wait_warning(|| unmatched_service.events(), &format!("no node matches {SELECTOR}"))?;
-    unmatched_service.wait_status(&[&Net::Data.v4(80).to_string()], TIMEOUT)?;
+    unmatched_service.wait_status(&[&unmatched_ip.to_string()], TIMEOUT)?;
     let is_served = unmatched_service.events()?.iter().any(|event| event.starts_with("Normal Served"));
     ensure!(!is_served, "the Service is reported as served");
     ensure!(owners(cluster, control_plane_vip)?.len() == 1, "the control-plane VIP does not have one owner");
     expect_owner_references(&api)
 }
 
+/// Addresses in the second subnet are spread evenly over the two nodes that are attached to it.
+fn expect_placed_by_subnet(cluster: &Cluster, api: &Api) -> Result<()> {
+    let addresses = [100, 101, 102, 103, 104, 105].map(second_subnet_address);
+    for (index, address) in addresses.into_iter().enumerate() {
+        ready_service(api, &format!("lan-{index}"), address, &[])?;
+    }
+
+    wait::until("the addresses to be spread over the attached nodes", TIMEOUT, || {
+        let mut all_owners = addresses.iter().map(|address| owners(cluster, *address)).collect::<Result<Vec<_>>>()?;
+        all_owners.sort();
+        ensure!(all_owners.concat() == [1, 1, 1, 2, 2, 2], "the owners are {all_owners:?}");
+        Ok(())
+    })
+}
+
+/// Annotations choose the interface and the node.
+fn expect_placed_by_annotations(cluster: &Cluster, api: &Api) -> Result<()> {
+    let management_ip = IpAddr::V4(Net::Management.v4(77));
+    let annotations = [("kube-vip.io/serviceInterface", "auto"), (SELECTOR, "rack=r3")];
+    let selected = ready_service(api, "auto", management_ip, &annotations)?;
+    wait_host(&selected, 3)?;
+    cluster.site.node(3)?.expect_bound(Net::Management.device(), management_ip)?;
+
+    let preferred = ready_service(api, "preferred", lan_address(81), &[("vipcast.io/preferred-nodes", "n2,n3")])?;
+    wait_host(&preferred, 2)
+}
+
+/// A Service may share the control-plane VIP, but not the API server's port.
+fn expect_control_plane_vip_shared(api: &Api, vip: IpAddr) -> Result<()> {
+    let shared = ready_service(api, "shared", vip, &[])?;
+    shared.wait_status(&[&vip.to_string()], TIMEOUT)?;
+
+    let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": apiserver::PORT}]});
+    let clashing = Service::create(api, "clash", &[(ADDRESSES, &vip.to_string())], &ports)?;
+    wait_warning(|| clashing.events(), &format!("port {}/TCP", apiserver::PORT))
+}
+
 /// Another load balancer wrote a Service's status. vipcast takes the address once that speaker stops answering.
 fn expect_inherited_address(cluster: &Cluster, api: &Api, other_speaker: &Host) -> Result<()> {
-    let speaker = attach_to_second_subnet(other_speaker, 90)?;
+    const INHERITED_HOST: u8 = 90;
+
+    let speaker = attach_to_second_subnet(other_speaker, INHERITED_HOST)?;
     let inherited = Service::create(api, "inherited", &[], &json!({}))?;
-    let address = IpAddr::from([10, 76, 0, 90]);
+    let address = second_subnet_address(INHERITED_HOST);
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}});
     api.merge(&format!("{SERVICES}/inherited/status"), &status)?;
     inherited.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
@@ -156,9 +162,14 @@ fn expect_inherited_address(cluster: &Cluster, api: &Api, other_speaker: &Host) 
     Ok(())
 }
 
-/// Gives a host an address in a second subnet of the data network, until the result is dropped.
+/// An address in a second subnet of the data network.
+fn second_subnet_address(host_number: u8) -> IpAddr {
+    IpAddr::from([10, 76, 0, host_number])
+}
+
+/// Gives a host an address in the second subnet, until the result is dropped.
 fn attach_to_second_subnet(host: &Host, host_number: u8) -> Result<NetworkChange> {
-    NetworkChange::address(host, &format!("10.76.0.{host_number}/24"), Net::Data.device())
+    NetworkChange::address(host, &format!("{}/24", second_subnet_address(host_number)), Net::Data.device())
 }
 
 /// The Leases of a node belong to its Node object, so that Kubernetes deletes them with it.

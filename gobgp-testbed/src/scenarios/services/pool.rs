@@ -1,6 +1,7 @@
 //! Pool allocation stays unique when the allocator moves between nodes.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
@@ -56,6 +57,11 @@ fn cloud_provider_service(api: &Api) -> Result<Service> {
     Ok(service)
 }
 
+/// Creates a Service without a requested address for each of these numbers.
+fn create_services(api: &Api, numbers: Range<u8>) -> Result<Vec<Service>> {
+    numbers.map(|number| Service::create(api, &format!("web-{number}"), &[], &json!({}))).collect()
+}
+
 /// Forty Services fill the pool while the allocator changes twice. A further one waits for a free address.
 pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
@@ -67,31 +73,30 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     wait_services_leader(&api, "n1")?;
     let n2 = start_allocator(cluster, &gobgpd, 2)?;
     n1.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
-    let create = |number: u8| Service::create(&api, &format!("web-{number}"), &[], &json!({}));
 
     // Create Services during a handover. The next allocator must not reuse assigned or in-flight addresses.
     let mut services = vec![cloud_provider_service(&api)?];
-    services.extend((1..10).map(create).collect::<Result<Vec<_>>>()?);
+    services.extend(create_services(&api, 1..10)?);
     n1.term()?;
-    services.extend((10..20).map(create).collect::<Result<Vec<_>>>()?);
+    services.extend(create_services(&api, 10..20)?);
     n1.wait_exit(TIMEOUT)?;
     wait_services_leader(&api, "n2")?;
     start_allocator(cluster, &gobgpd, 1)?;
     wait_unique_addresses(&services)?;
 
     // The same with a crash.
-    services.extend((20..30).map(create).collect::<Result<Vec<_>>>()?);
+    services.extend(create_services(&api, 20..30)?);
     n2.kill();
-    services.extend((30..40).map(create).collect::<Result<Vec<_>>>()?);
+    services.extend(create_services(&api, 30..40)?);
     wait_unique_addresses(&services)?;
 
     // The pool is full, so one more Service has to wait.
-    let waiting_service = create(40)?;
+    let waiting_service = Service::create(&api, "web-40", &[], &json!({}))?;
     waiting_service.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", TIMEOUT)?;
     let running_nodes = [cluster.site.node(1)?.clone()];
     wait_alert(&running_nodes, "VipcastPoolExhausted", "pool", &["range-global"], TIMEOUT)?;
 
-    // It gets the address that a deletion frees.
+    // It gets the address that a deletion frees. The deleted Service is the cloud provider's, which has a finalizer.
     let deleted = services.swap_remove(0);
     let freed_address = assigned_address(&deleted)?;
     ensure!(freed_address == PREASSIGNED, "the address changed from {PREASSIGNED} to {freed_address}");
@@ -102,6 +107,7 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     })?;
     waiting_service.wait_status(&[&freed_address], TIMEOUT * 6)?;
 
+    // One free address is still too few.
     waiting_service.delete()?;
     wait_alert(&running_nodes, "VipcastPoolNearlyFull", "pool", &["range-global"], TIMEOUT)?;
     api.delete(&format!("{POOL}/kubevip"))?;

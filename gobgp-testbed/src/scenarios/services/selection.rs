@@ -23,39 +23,55 @@ const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
 /// The API path of the Services in another namespace.
 const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
 
-/// The address of the Service with this number.
+// The Services, by the last number of their address.
+/// Has no class, and sets `LOCAL_PREF`.
+const PLAIN: u8 = 1;
+/// Has the default class, and names an interface and a lease.
+const DEFAULT_CLASS: u8 = 2;
+const OTHER_CLASS: u8 = 3;
+/// Is annotated as ignored.
+const IGNORED: u8 = 4;
+/// Has Endpoints but no EndpointSlice.
+const ENDPOINTS_ONLY: u8 = 5;
+/// Is in kube-system, and needs no endpoints.
+const OTHER_NAMESPACE: u8 = 6;
+
+const SERVED_BY_DEFAULT: &[u8] = &[PLAIN, DEFAULT_CLASS, OTHER_NAMESPACE];
+/// The `LOCAL_PREF` that [`PLAIN`] requests.
+const LOCAL_PREF: u32 = 150;
+
 fn service_ip(number: u8) -> String {
     format!("10.90.0.{number}")
 }
 
-/// Creates six Services, and returns those in the namespace `default`. They are numbered by address:
-///
-/// 1. has no class, and sets `LOCAL_PREF`;
-/// 2. has the default class, and names an interface and a lease;
-/// 3. has another class;
-/// 4. is annotated as ignored;
-/// 5. has Endpoints but no EndpointSlice;
-/// 6. is in another namespace, and needs no endpoints.
+/// Creates the six Services, and returns those in the namespace `default`.
 fn create_services(api: &Api) -> Result<Vec<Service>> {
     let default_class = "kube-vip.io/kube-vip-class";
     let lan_annotations = [("kube-vip.io/serviceInterface", Net::Data.device()), ("kube-vip.io/leaseName", "shared")];
     let with_slices = [
-        create_service(api, "plain", 1, &[("vipcast.io/options", "local-pref=150")], Value::Null)?,
-        create_service(api, "ours", 2, &lan_annotations, json!(default_class))?,
-        create_service(api, "other", 3, &[], json!("example.com/other"))?,
-        create_service(api, "ignored", 4, &[("kube-vip.io/ignore", "true")], Value::Null)?,
+        create_service(
+            api,
+            "plain",
+            PLAIN,
+            &[("vipcast.io/options", &format!("local-pref={LOCAL_PREF}"))],
+            Value::Null,
+        )?,
+        create_service(api, "ours", DEFAULT_CLASS, &lan_annotations, json!(default_class))?,
+        create_service(api, "other", OTHER_CLASS, &[], json!("example.com/other"))?,
+        create_service(api, "ignored", IGNORED, &[("kube-vip.io/ignore", "true")], Value::Null)?,
     ];
     for service in &with_slices {
         service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     }
 
-    let without_slice = create_service(api, "by-endpoints", 5, &[], Value::Null)?;
+    let without_slice = create_service(api, "by-endpoints", ENDPOINTS_ONLY, &[], Value::Null)?;
     let subsets =
         json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"name": "http", "port": 8080}]}]);
     let meta = json!({"name": "by-endpoints"});
     api.create(ENDPOINTS, &json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": meta, "subsets": subsets}))?;
 
-    let other_annotations = json!({ADDRESSES: service_ip(6), "kube-vip.io/allow-reconcile-without-endpoints": "true"});
+    let other_annotations =
+        json!({ADDRESSES: service_ip(OTHER_NAMESPACE), "kube-vip.io/allow-reconcile-without-endpoints": "true"});
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
     let meta = json!({"name": "elsewhere", "annotations": other_annotations});
     api.create(KUBE_SYSTEM_SERVICES, &json!({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": spec}))?;
@@ -80,7 +96,8 @@ impl Case {
         Self { option, spec, served }
     }
 
-    /// Starts vipcast, and waits until the router has exactly the expected routes.
+    /// Starts vipcast, and waits until the router has exactly the expected routes. If [`PLAIN`] is among them, checks
+    /// its `LOCAL_PREF`.
     fn start(&self, cluster: &mut Cluster, bird: &Router) -> Result<Rc<Process>> {
         let Self { option, spec, served } = self;
         let vipcast = cluster.site.vipcast(1, spec)?;
@@ -90,8 +107,8 @@ impl Case {
             Ok(())
         })?;
 
-        if let Some(path) = bird.best(&host_prefix(&service_ip(1)))? {
-            ensure!(path.local_pref == Some(150), "with {option} the first Service has {path:?}");
+        if let Some(path) = bird.best(&host_prefix(&service_ip(PLAIN)))? {
+            ensure!(path.local_pref == Some(LOCAL_PREF), "with {option} the first Service has {path:?}");
         }
         Ok(vipcast)
     }
@@ -99,7 +116,7 @@ impl Case {
 
 fn advertised_services(bird: &Router) -> Result<Vec<u8>> {
     let mut advertised = Vec::new();
-    for number in 1..=6 {
+    for number in PLAIN..=OTHER_NAMESPACE {
         if !bird.paths(&host_prefix(&service_ip(number)))?.is_empty() {
             advertised.push(number);
         }
@@ -125,7 +142,8 @@ pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     let base = spec(cluster, 1, &[])?.plain_peer(RouterKind::Bird.address(), NODE_AS);
 
     // This runs first, while no process has written a status.
-    let no_updates = Case::new("--disableServiceUpdates", base.clone().switch("disableServiceUpdates"), &[1, 2, 6]);
+    let no_updates =
+        Case::new("--disableServiceUpdates", base.clone().switch("disableServiceUpdates"), SERVED_BY_DEFAULT);
     let vipcast = no_updates.start(cluster, &bird)?;
     wait::holds("the status to be left alone", Duration::from_secs(1), || {
         let status = plain.object()?.pointer("/status/loadBalancer/ingress").cloned();
@@ -135,11 +153,15 @@ pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     stop(&vipcast)?;
 
     let cases = [
-        Case::new("--lbClassOnly", base.clone().switch("lbClassOnly"), &[2]),
-        Case::new("--lbClassName", base.clone().flag("lbClassName", "example.com/other"), &[1, 3, 6]),
-        Case::new("lb_class_legacy_handling", base.clone().env("lb_class_legacy_handling", "false"), &[2]),
-        Case::new("svc_namespace", base.clone().env("svc_namespace", "kube-system"), &[6]),
-        Case::new("--enableEndpoints", base.clone().switch("enableEndpoints"), &[5, 6]),
+        Case::new("--lbClassOnly", base.clone().switch("lbClassOnly"), &[DEFAULT_CLASS]),
+        Case::new(
+            "--lbClassName",
+            base.clone().flag("lbClassName", "example.com/other"),
+            &[PLAIN, OTHER_CLASS, OTHER_NAMESPACE],
+        ),
+        Case::new("lb_class_legacy_handling", base.clone().env("lb_class_legacy_handling", "false"), &[DEFAULT_CLASS]),
+        Case::new("svc_namespace", base.clone().env("svc_namespace", "kube-system"), &[OTHER_NAMESPACE]),
+        Case::new("--enableEndpoints", base.clone().switch("enableEndpoints"), &[ENDPOINTS_ONLY, OTHER_NAMESPACE]),
     ];
     for case in &cases {
         let vipcast = case.start(cluster, &bird)?;
@@ -148,9 +170,9 @@ pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
 
     // Each address is bound on the interface that its Service names, or else on the default one.
     let binding_spec = base.switch("servicesElection").switch("bgpAttachIPToInterface");
-    let vipcast = Case::new("--servicesElection", binding_spec, &[1, 2, 6]).start(cluster, &bird)?;
-    node.expect_bound(Net::Data.device(), service_ip(2).parse()?)?;
-    node.expect_bound(LO, service_ip(1).parse()?)?;
+    let vipcast = Case::new("--servicesElection", binding_spec, SERVED_BY_DEFAULT).start(cluster, &bird)?;
+    node.expect_bound(Net::Data.device(), service_ip(DEFAULT_CLASS).parse()?)?;
+    node.expect_bound(LO, service_ip(PLAIN).parse()?)?;
     stop(&vipcast)?;
 
     services.iter().try_for_each(Service::delete)?;

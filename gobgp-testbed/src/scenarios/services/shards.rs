@@ -97,12 +97,11 @@ fn wait_form(api: &Api, form: PlanForm) -> Result<()> {
     })
 }
 
-/// Waits until every address has had one owner for a second. The local table lists an address however it is bound.
+/// Waits until every address has had one owner for a second.
 fn wait_single_owners(cluster: &Cluster) -> Result<()> {
     wait::until("one owner per address", TIMEOUT * 2, || {
         wait::holds("one owner per address", Duration::from_secs(1), || {
-            let table = |number| cluster.site.node(number)?.ip("-4 route show table local");
-            let tables = [table(1)?, table(2)?];
+            let tables = [local_routes(cluster, 1)?, local_routes(cluster, 2)?];
             for address in (0..SERVICE_COUNT).map(arp::address) {
                 let route = format!("local {address} ");
                 let owners = tables.iter().filter(|table| table.contains(&route)).count();
@@ -111,4 +110,9 @@ fn wait_single_owners(cluster: &Cluster) -> Result<()> {
             Ok(())
         })
     })
+}
+
+/// A node's local routing table, which lists a VIP whether it is bound as an address or as a route.
+fn local_routes(cluster: &Cluster, number: u8) -> Result<String> {
+    cluster.site.node(number)?.ip("-4 route show table local")
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::owners;
@@ -28,6 +28,7 @@ const MAX_OVERLAP: Duration = Duration::from_millis(2500);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Release {
+    /// Decides who serves an address by leases alone, without a placement plan.
     Previous,
     Current,
 }
@@ -101,13 +102,8 @@ fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> Vi
                 vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
             }
             wait_settled(cluster, &addresses, &[number])?;
-            for address in addresses {
-                longest_overlap = longest_overlap.max(monitor.dual_owned_for(address, from)?);
-                ensure!(
-                    longest_overlap < MAX_OVERLAP,
-                    "{phase} of n{number}: two nodes had {address} for {longest_overlap:?}"
-                );
-            }
+            let overlap = expect_brief_overlap(&monitor, &addresses, from);
+            longest_overlap = longest_overlap.max(overlap.with_context(|| format!("{phase} of n{number}"))?);
         }
 
         let mut outage = Duration::ZERO;
@@ -119,6 +115,17 @@ fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> Vi
         timing!(outage < Duration::from_millis(500), "the {phase} caused an outage of {outage:?}");
     }
     Ok(())
+}
+
+/// Checks the dual ownership of each address since `from`, and returns the longest.
+fn expect_brief_overlap(monitor: &AddressMonitor, addresses: &[IpAddr], from: Duration) -> Result<Duration> {
+    let mut longest = Duration::ZERO;
+    for &address in addresses {
+        let overlap = monitor.dual_owned_for(address, from)?;
+        ensure!(overlap < MAX_OVERLAP, "two nodes had {address} for {overlap:?}");
+        longest = longest.max(overlap);
+    }
+    Ok(longest)
 }
 
 /// Creates a Service for each address. The second has the traffic policy `Local`.

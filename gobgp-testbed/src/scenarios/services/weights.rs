@@ -6,11 +6,12 @@ use std::ops::RangeInclusive;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::{annotate, start_multipath_router};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::NODE_AS;
 use crate::parts::metallb::{Crds, Installation, object};
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::{Router, RouterKind};
 use crate::parts::service::{Service, not_ready_on, ready_on};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, policy_local};
@@ -24,8 +25,7 @@ const QUARTER_OF_FLOWS: RangeInclusive<u64> = 400..=600;
 
 /// The weights, and the flows with them, follow the numbers of ready pods until the annotation is removed.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let frr =
-        cluster.site.router(RouterKind::Frr, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Frr) })?;
+    let frr = start_multipath_router(cluster, RouterKind::Frr)?;
     // There is only one client, so ECMP must hash on ports as well as addresses.
     frr.host().sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
     cluster.site.lab.client_via(RouterKind::Frr.number())?;
@@ -48,6 +48,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         let spec = installation.spec(cluster, number)?;
         cluster.site.vipcast(number, &spec)?;
     }
+    // FRR scales the weights to percentages.
     wait_weights(&frr, &[25, 75])?;
 
     let nodes = [cluster.site.node(1)?, cluster.site.node(2)?];
@@ -55,9 +56,10 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     println!("    of {FLOWS} flows, the node with one pod got {n1_flows} and the node with three got {n2_flows}");
     ensure!(QUARTER_OF_FLOWS.contains(&n1_flows), "the node with one of four pods got {n1_flows} of {FLOWS} flows");
 
+    // Four pods against one, and then no weights at all.
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n2")])?;
     wait_weights(&frr, &[80, 20])?;
-    web.patch(&json!({"metadata": {"annotations": {WEIGHTED_ANNOTATION: null}}}))?;
+    annotate(&web, &json!({WEIGHTED_ANNOTATION: null}))?;
     wait_weights(&frr, &[1, 1])?;
     web.delete()
 }
@@ -85,6 +87,7 @@ fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
     // The neighbour queue would overflow if the client had yet to resolve its router.
     client.exec("ping", &["-qc", "1", &RouterKind::Frr.address().to_string()])?;
     client.in_namespace(|| {
+        // The flows differ in their source port.
         for port in (20_000..).take(usize::try_from(FLOWS)?) {
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?.send_to(b"flow", (ADDRESS, 80))?;
         }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::tunnel::expect_only_nodes_may_forward;
-use super::{TUNNEL_PORT, annotate, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
+use super::{FIRST_POD, TUNNEL_PORT, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
 use crate::cluster::Cluster;
 use crate::heartbeats::{Role, wait_ready};
 use crate::host::Host;
@@ -20,17 +20,18 @@ use crate::parts::source_server::{self, Flow, PORT};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, print_timing};
-use crate::scenarios::services::SELECTOR;
 use crate::scenarios::services::observe::{status_document, wait_host};
+use crate::scenarios::services::{SELECTOR, annotate};
 use crate::{clock, paths, wait};
 
 /// In BGP mode, other nodes forward their pods' egress traffic to the owner.
 pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     let fixture = EgressFixture::start(cluster, AnnounceMode::Bgp)?;
-    let start_pod = |node, host_number| fixture.network.pod(cluster, node, host_number);
-    let local_pod = start_pod(2, 5)?;
-    let remote_pod = start_pod(3, 5)?;
-    let bystander = start_pod(3, 6)?;
+
+    // The first two pods belong to the Service, on its owner and on another node.
+    let local_pod = fixture.network.pod(cluster, 2, FIRST_POD)?;
+    let remote_pod = fixture.network.pod(cluster, 3, FIRST_POD)?;
+    let bystander = fixture.network.pod(cluster, 3, FIRST_POD + 1)?;
     let n2 = cluster.site.node(2)?.clone();
     let n3 = cluster.site.node(3)?.clone();
 
@@ -102,7 +103,8 @@ fn wait_dropped(pod: &Pod, situation: &str) -> Result<()> {
 /// Powers off the owner, n2. The pod soon connects again, and has never left with any address but the Service's.
 fn expect_power_loss_survived(cluster: &Cluster, fixture: &EgressFixture, owner: &Process, pod: &Pod) -> Result<()> {
     let n2 = cluster.site.node(2)?;
-    wait_ready(owner, Role::ServiceOwner, 2, TIMEOUT)?;
+    let successor_count = 2;
+    wait_ready(owner, Role::ServiceOwner, successor_count, TIMEOUT)?;
     let from = clock::now();
 
     // A running owner would notice that its first link is gone, and give up fast failover over the second.
@@ -112,8 +114,9 @@ fn expect_power_loss_survived(cluster: &Cluster, fixture: &EgressFixture, owner:
 
     let target = SocketAddr::new(server()[0], PORT);
     wait::until("a new connection", TIMEOUT, || source_server::connect(&pod.host, target, Duration::from_millis(50)))?;
-    print_timing("new connections after the owner's power loss", clock::since(from));
-    timing!(clock::since(from) < Duration::from_secs(4), "failover took {:?}", clock::since(from));
+    let elapsed = clock::since(from);
+    print_timing("new connections after the owner's power loss", elapsed);
+    timing!(elapsed < Duration::from_secs(4), "failover took {elapsed:?}");
 
     wait_sources(pod, fixture.vips)?;
     let sources = fixture.source_server.take_sources();
@@ -133,26 +136,30 @@ fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
 /// Only the owner's firewall drops the tunnel's packets. The forwarding node notices it nevertheless.
 fn expect_blocked_tunnel_reported(cluster: &Cluster, web: &Service, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let forwarder = cluster.site.node(3)?;
-    let check_readiness =
-        || forwarder.exec(paths::vipcast()?, &["status", "--cluster", "--node", "127.0.0.1", "--ready"]);
-    wait::until("all VIPs to be up", TIMEOUT, check_readiness)?;
+    wait::until("all VIPs to be up", TIMEOUT, || expect_all_vips_up(forwarder))?;
 
     let chain = format!("chain input {{ type filter hook input priority 100; udp dport {TUNNEL_PORT} drop; }}");
     let firewall = NetworkChange::table(cluster.site.node(2)?, &chain)?;
     wait_dropped(pod, "by the firewall")?;
     for (node, peer) in [("n2", "n3"), ("n3", "n2")] {
         let problem = format!("no egress tunnel packets arrive from node {peer}");
-        let remedy = "allow UDP port 7480 in both directions, and run this version of vipcast on that node";
+        let remedy =
+            format!("allow UDP port {TUNNEL_PORT} in both directions, and run this version of vipcast on that node");
         web.wait_event(&format!("Warning NodeProblem: node {node}: {problem}; {remedy}"), TIMEOUT)?;
     }
     wait_alert(&cluster.site.lab.nodes, "VipcastEgressBlocked", "instance", &["n3:2112"], TIMEOUT)?;
-    let error = check_readiness().err().context("status --cluster --ready succeeds")?;
+    let error = expect_all_vips_up(forwarder).err().context("status --cluster --ready succeeds")?;
     ensure!(error.to_string().contains("2 of 2 VIPs are not up"), "the error is {error}");
 
     // The probes alone end the report, without traffic from the pod.
     drop(firewall);
     wait::until("the tunnel to be reported as working", TIMEOUT, || expect_status(forwarder, vips))?;
     wait_sources(pod, vips)
+}
+
+/// Runs `vipcast status --cluster --ready` on a node. The error includes its output.
+fn expect_all_vips_up(node: &Host) -> Result<()> {
+    node.exec(paths::vipcast()?, &["status", "--cluster", "--node", "127.0.0.1", "--ready"]).map(drop)
 }
 
 /// Egress still works if the nodes drop every packet with one of KubeSpan's marks (0x20 and 0x40). KubeSpan would not
@@ -200,17 +207,21 @@ fn expect_removed_state_restored(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> R
 
 /// TCP works even if both ends ignore ICMP errors, and UDP datagrams are fragmented.
 fn expect_large_packets_pass(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    const TRANSFER_MEBIBYTES: u32 = 1;
+    /// Several times the MTU.
+    const DATAGRAM_BYTES: usize = 4000;
+
     let filter = "chain input { type filter hook input priority 0; icmp type destination-unreachable drop; \
                   icmpv6 type packet-too-big drop; }";
     let filters = [NetworkChange::table(&pod.host, filter)?, NetworkChange::table(&cluster.site.lab.client, filter)?];
     for server in server() {
-        source_server::transfer(&pod.host, server, 1)?;
+        source_server::transfer(&pod.host, server, TRANSFER_MEBIBYTES)?;
     }
 
     drop(filters);
     for (server, vip) in server().into_iter().zip(vips) {
         let flow = Flow::open(&pod.host, server)?;
-        wait_flow(&flow, 4000, vip)?;
+        wait_flow(&flow, DATAGRAM_BYTES, vip)?;
     }
     Ok(())
 }

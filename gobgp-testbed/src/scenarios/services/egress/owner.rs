@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::{annotate, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
+use super::{FIRST_POD, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
 use crate::cluster::Cluster;
 use crate::parts::egress::{AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_not_ready_endpoints, set_ready_endpoints};
@@ -13,18 +13,22 @@ use crate::parts::service::Service;
 use crate::parts::source_server::{self, Flow, PORT};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::monitoring::expect_metrics;
+use crate::scenarios::services::annotate;
 use crate::wait;
 
 const DESTINATION_PORTS: &str = "kube-vip.io/egress-destination-ports";
+/// The length of the datagrams that show a flow's source address.
+const DATAGRAM_BYTES: usize = 1;
 
 /// Tests kube-vip's egress annotations in ARP mode, with the port filter enabled.
 pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
     let fixture = EgressFixture::start(cluster, AnnounceMode::Arp)?;
-    let start_pod = |node, host_number| fixture.network.pod(cluster, node, host_number);
-    let first_pod = start_pod(2, 5)?;
-    let second_pod = start_pod(2, 6)?;
-    let bystander = start_pod(2, 7)?;
-    let remote_pod = start_pod(3, 5)?;
+
+    // The bystander never belongs to the Service.
+    let first_pod = fixture.network.pod(cluster, 2, FIRST_POD)?;
+    let second_pod = fixture.network.pod(cluster, 2, FIRST_POD + 1)?;
+    let bystander = fixture.network.pod(cluster, 2, FIRST_POD + 2)?;
+    let remote_pod = fixture.network.pod(cluster, 3, FIRST_POD)?;
     let n2 = cluster.site.node(2)?.clone();
 
     // A table as kube-vip leaves it, which `egress_clean` must remove.
@@ -55,9 +59,7 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
     ensure!(!n2.exec("nft", &["list", "tables"])?.contains("kube_vip"), "kube-vip's table remains");
     expect_metrics(&n2, &[r#"vipcast_egress_pods{address="10.77.0.76",service="default/web",state="translated"} 2"#])?;
 
-    let check = fixture.spec(cluster, 2)?.check().start_as("check", &n2)?;
-    check.wait_exit(TIMEOUT)?;
-    ensure!(check.output().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.output());
+    expect_kernel_support_reported(cluster, &fixture)?;
     expect_internal_traffic_untranslated(cluster, &first_pod, &remote_pod, fixture.vips)?;
 
     expect_destinations_selected(&web, &first_pod, &flows[0], fixture.vips)?;
@@ -75,10 +77,18 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
     wait_clean(cluster.site.node(3)?, &[])
 }
 
+/// `vipcast check` on the owner confirms that the kernel supports egress.
+fn expect_kernel_support_reported(cluster: &Cluster, fixture: &EgressFixture) -> Result<()> {
+    let check = fixture.spec(cluster, 2)?.check().start_as("check", cluster.site.node(2)?)?;
+    check.wait_exit(TIMEOUT)?;
+    ensure!(check.output().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.output());
+    Ok(())
+}
+
 /// Waits until the flow of each address family leaves with that family's source.
 fn wait_flows(flows: &[Flow; 2], sources: [IpAddr; 2]) -> Result<()> {
     for (flow, source) in flows.iter().zip(sources) {
-        wait_flow(flow, 1, source)?;
+        wait_flow(flow, DATAGRAM_BYTES, source)?;
     }
     Ok(())
 }
@@ -87,12 +97,13 @@ fn wait_flows(flows: &[Flow; 2], sources: [IpAddr; 2]) -> Result<()> {
 fn expect_destinations_selected(web: &Service, pod: &Pod, udp_flow: &Flow, vips: [IpAddr; 2]) -> Result<()> {
     let [vip4, vip6] = vips;
     let [node4, node6] = node_addresses(2);
+    // Each annotation leaves only one family translated. The server is in 10.79.0.0/25, and not in fd80::/64.
     let cases = [
-        (("kube-vip.io/egress-denied-networks", "10.79.0.0/25, 10.79.0.10/32"), [node4, vip6]),
-        (("kube-vip.io/egress-allowed-networks", "10.79.0.0/24,fd80::/64"), [vip4, node6]),
-        (("kube-vip.io/egress-ipv6", "true"), [node4, vip6]),
+        ("kube-vip.io/egress-denied-networks", "10.79.0.0/25, 10.79.0.10/32", [node4, vip6]),
+        ("kube-vip.io/egress-allowed-networks", "10.79.0.0/24,fd80::/64", [vip4, node6]),
+        ("kube-vip.io/egress-ipv6", "true", [node4, vip6]),
     ];
-    for ((key, value), expected) in cases {
+    for (key, value, expected) in cases {
         annotate(web, &json!({key: value}))?;
         wait_sources(pod, expected)?;
         annotate(web, &json!({key: null}))?;
@@ -101,7 +112,7 @@ fn expect_destinations_selected(web: &Service, pod: &Pod, udp_flow: &Flow, vips:
     // Only the UDP port is selected, so TCP connections leave with the node's addresses.
     annotate(web, &json!({DESTINATION_PORTS: format!("udp:{PORT},tcp:443")}))?;
     wait_sources(pod, node_addresses(2))?;
-    wait_flow(udp_flow, 1, vip4)?;
+    wait_flow(udp_flow, DATAGRAM_BYTES, vip4)?;
 
     // A port without a protocol is malformed, so the previous selection stays in force.
     annotate(web, &json!({DESTINATION_PORTS: PORT.to_string()}))?;
@@ -110,8 +121,11 @@ fn expect_destinations_selected(web: &Service, pod: &Pod, udp_flow: &Flow, vips:
         &format!("Warning Refused: {DESTINATION_PORTS}: \"{PORT}\" is invalid and has no effect; {expected}"),
         TIMEOUT,
     )?;
-    let sources =
-        wait::until("replies", TIMEOUT, || Ok([source_server::source(&pod.host, server()[0])?, udp_flow.source(1)?]))?;
+    let sources = wait::until("replies", TIMEOUT, || {
+        let tcp_source = source_server::source(&pod.host, server()[0])?;
+        let udp_source = udp_flow.source(DATAGRAM_BYTES)?;
+        Ok([tcp_source, udp_source])
+    })?;
     ensure!(sources == [node4, vip4], "a malformed annotation changed the sources to {sources:?}");
     annotate(web, &json!({DESTINATION_PORTS: null}))
 }
