@@ -65,7 +65,8 @@ impl KeepaliveGaps {
 /// One peer sends a full table while another only listens. vipcast must send KEEPALIVEs to both on time, and must not
 /// store the routes.
 pub(super) fn full_table(site: &mut Site) -> Result<()> {
-    let fixture = ConformanceFixture::new(site, 2)?;
+    let peer_count = 2;
+    let fixture = ConformanceFixture::new(site, peer_count)?;
     let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
     let spec = spec.peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(AS.into(), FIRST_PORT + 1));
     let vipcast = site.vipcast(1, &spec)?;
@@ -86,16 +87,8 @@ pub(super) fn full_table(site: &mut Site) -> Result<()> {
     let rss_before = vipcast.memory_kib("VmRSS")?;
     let peak_before = vipcast.memory_kib("VmHWM")?;
 
-    let table_sent = AtomicBool::new(false);
     let start = clock::now();
-    let (bytes, gaps, bystander_gaps) = thread::scope(|scope| -> Result<_> {
-        let monitor = scope.spawn(|| monitor_other_peer(bystander, &table_sent));
-        let result = send_table(sender);
-        table_sent.store(true, Ordering::SeqCst);
-        let monitor_result = monitor.join().map_err(|_| anyhow!("the bystander panicked"))?;
-        let (bytes, gaps) = result?;
-        Ok((bytes, gaps, monitor_result?))
-    })?;
+    let (transfer, bystander_gaps) = send_table_beside(sender, bystander)?;
     let elapsed = clock::since(start);
 
     // A response proves that vipcast has read the whole table. Only KEEPALIVEs came before it, so nothing was
@@ -107,22 +100,41 @@ pub(super) fn full_table(site: &mut Site) -> Result<()> {
 
     println!(
         "    figure: {ROUTES} routes and the churn of {CHURN}: {:.1} MB in {:.1} s",
-        f64::from(u32::try_from(bytes)?) / 1e6,
+        f64::from(u32::try_from(transfer.bytes)?) / 1e6,
         elapsed.as_secs_f64()
     );
     println!(
         "    figure: memory before {rss_before} KiB (peak {peak_before}), after {rss_after} KiB (peak {peak_after})"
     );
 
-    gaps.expect_timely("the flooding peer")?;
+    transfer.gaps.expect_timely("the flooding peer")?;
     bystander_gaps.expect_timely("another peer")?;
     let growth = peak_after.saturating_sub(rss_before);
     ensure!(growth <= MAX_GROWTH_KIB, "the memory grew by {growth} KiB");
     Ok(())
 }
 
-/// Sends the table and its churn while recording KEEPALIVEs. Returns the number of bytes sent and the gaps.
-fn send_table(session: &mut Session) -> Result<(usize, KeepaliveGaps)> {
+/// What the flooding peer has sent, and the KEEPALIVEs that it received meanwhile.
+struct Transfer {
+    bytes: usize,
+    gaps: KeepaliveGaps,
+}
+
+/// Sends the table on one session, while a second thread records the KEEPALIVEs of the other.
+fn send_table_beside(sender: &mut Session, bystander: &mut Session) -> Result<(Transfer, KeepaliveGaps)> {
+    let table_sent = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let monitor = scope.spawn(|| monitor_other_peer(bystander, &table_sent));
+        // The monitor must be stopped even if sending fails.
+        let transfer = send_table(sender);
+        table_sent.store(true, Ordering::SeqCst);
+        let bystander_gaps = monitor.join().map_err(|_| anyhow!("the bystander panicked"))?;
+        Ok((transfer?, bystander_gaps?))
+    })
+}
+
+/// Sends the table and its churn while recording KEEPALIVEs.
+fn send_table(session: &mut Session) -> Result<Transfer> {
     const ROUTES_PER_BATCH: u16 = 20_000;
     let mut table = TableGenerator::new();
     let mut gaps = KeepaliveGaps::default();
@@ -144,7 +156,7 @@ fn send_table(session: &mut Session) -> Result<(usize, KeepaliveGaps)> {
         ensure!(clock::since(sent_at) < TIMEOUT, "no KEEPALIVE came after the table");
     }
 
-    Ok((total, gaps))
+    Ok(Transfer { bytes: total, gaps })
 }
 
 /// Sends `bytes` in chunks and records KEEPALIVEs in between.

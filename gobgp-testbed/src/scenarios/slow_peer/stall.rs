@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::events::event;
@@ -22,6 +22,8 @@ use crate::{clock, wait};
 
 /// Tolerance for observing the end of [`ADVERTISE_WINDOW`].
 const SLACK: Duration = Duration::from_millis(500);
+/// Long enough that the hold timer cannot be what closes the session.
+const HOLD_SECONDS: u16 = 90;
 /// The sysctl with the minimum, default and maximum size of a TCP send buffer.
 const SEND_BUFFER: &str = "net.ipv4.tcp_wmem";
 /// A stable send queue above this size indicates a stalled connection.
@@ -39,11 +41,10 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
     let original_buffer_sizes = node.exec("sysctl", &["-n", SEND_BUFFER])?;
     node.sysctl(&[&format!("{SEND_BUFFER}=4096 16384 16384")])?;
 
-    // Use a long hold time, so that the hold timer cannot be what closes the session.
-    let spec = cluster.spec(1, &[&gobgpd])?.flag("bgpHoldTimer", 90).flag("address", format!("{VIP},{VIP6}"));
+    let spec = cluster.spec(1, &[&gobgpd])?.flag("bgpHoldTimer", HOLD_SECONDS).flag("address", format!("{VIP},{VIP6}"));
     let vipcast = cluster.site.vipcast(1, &spec.peer_text(peer(AS.into(), FIRST_PORT)))?;
     let mut session = listener.accept(TIMEOUT)?;
-    session.establish(&open_with(AS, 90, &capabilities(AS.into())))?;
+    session.establish(&open_with(AS, HOLD_SECONDS, &capabilities(AS.into())))?;
     read_routes(&mut session)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let queued = fill_send_queue(&node, &mut session)?;
@@ -54,11 +55,8 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
 
-    // The peer keeps sending KEEPALIVEs without reading, so only a reset can end the session.
-    let time_to_reset = wait::until("the reset", ADVERTISE_WINDOW * 3, || match session.send(KEEPALIVE) {
-        Ok(()) => Err(anyhow!("the connection is still open")),
-        Err(_) => Ok(clock::since(cut)),
-    })?;
+    wait_reset(&mut session)?;
+    let time_to_reset = clock::since(cut);
     print_timing("API partition to reset of a zero-window peer", time_to_reset);
 
     // The healthy peer gets a withdrawal and keeps its session.
@@ -76,6 +74,15 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
     vipcast.alive()
 }
 
+/// Sends KEEPALIVEs without reading, until that fails. Only a reset can end the session in this way.
+fn wait_reset(session: &mut Session) -> Result<()> {
+    wait::until("the reset", ADVERTISE_WINDOW * 3, || {
+        let send_result = session.send(KEEPALIVE);
+        ensure!(send_result.is_err(), "the connection is still open");
+        Ok(())
+    })
+}
+
 /// The stalled peer must not delay the withdrawal to the healthy peer beyond the grant deadline.
 fn expect_timely_withdrawal(capture: &Capture, cut: Duration) -> Result<()> {
     let healthy = RouterKind::Gobgpd.address();
@@ -90,8 +97,13 @@ fn expect_timely_withdrawal(capture: &Capture, cut: Duration) -> Result<()> {
 /// Sends ROUTE-REFRESH requests without reading the responses until vipcast's send queue stalls. Returns the queue's
 /// length.
 fn fill_send_queue(node: &Host, session: &mut Session) -> Result<u64> {
-    // For IPv4 unicast: AFI 1, SAFI 1.
-    let requests = wire::route_refresh(1, 1).repeat(200);
+    const AFI_IPV4: u16 = 1;
+    const SAFI_UNICAST: u8 = 1;
+    const REQUESTS_PER_WRITE: usize = 200;
+    /// How long the queue's length must stay the same.
+    const STALL_TIME: Duration = Duration::from_millis(300);
+
+    let requests = wire::route_refresh(AFI_IPV4, SAFI_UNICAST).repeat(REQUESTS_PER_WRITE);
     let filter = format!("dport = :{FIRST_PORT}");
     let start = clock::now();
     let mut previous_bytes = 0;
@@ -104,7 +116,7 @@ fn fill_send_queue(node: &Host, session: &mut Session) -> Result<u64> {
         if queued_bytes != previous_bytes {
             previous_bytes = queued_bytes;
             changed_at = clock::now();
-        } else if queued_bytes > FULL_SEND_QUEUE && clock::since(changed_at) > Duration::from_millis(300) {
+        } else if queued_bytes > FULL_SEND_QUEUE && clock::since(changed_at) > STALL_TIME {
             return Ok(queued_bytes);
         }
         ensure!(clock::since(start) < TIMEOUT * 2, "vipcast still sends; {queued_bytes} bytes wait");

@@ -3,35 +3,29 @@
 use std::ops::Range;
 
 use crate::parts::scripted::wire::{attribute, update};
+use crate::random::Random;
 use crate::scenarios::conformance::AS;
-use crate::scenarios::conformance::update::{next_hop, origin};
+use crate::scenarios::conformance::update::{AS_PATH, OPTIONAL, OPTIONAL_TRANSITIVE, WELL_KNOWN, next_hop, origin};
 
-// Flags and codes of path attributes (RFC 4271 §4.3, RFC 1997).
-const OPTIONAL: u8 = 0x80;
-const TRANSITIVE: u8 = 0x40;
-const AS_PATH: u8 = 2;
+// Type codes of path attributes (RFC 4271 §4.3, RFC 1997).
 const MED: u8 = 4;
 const COMMUNITIES: u8 = 8;
 /// The type of an ordered segment of an AS path.
 const AS_SEQUENCE: u8 = 2;
 
+/// The ASes that paths lead through, with two and with four octets.
+const TRANSIT_ASES: [u32; 8] = [174, 1299, 2914, 3356, 6939, 131_072, 262_144, 393_216];
+/// Any seed will do. It is fixed so that every run sends the same table.
+const SEED: u64 = 1;
+
 /// Generates UPDATEs from a fixed seed, each with a path of two to seven ASes, communities and one to ten prefixes.
 pub(super) struct TableGenerator {
-    rng_state: u64,
+    random: Random,
 }
 
 impl TableGenerator {
     pub(super) const fn new() -> Self {
-        Self { rng_state: 0x9e37_79b9_7f4a_7c15 }
-    }
-
-    /// Returns a pseudo-random number below `limit`.
-    fn random_below(&mut self, limit: u64) -> u64 {
-        // xorshift64. The quality of the distribution does not matter.
-        self.rng_state ^= self.rng_state << 13;
-        self.rng_state ^= self.rng_state >> 7;
-        self.rng_state ^= self.rng_state << 17;
-        self.rng_state % limit
+        Self { random: Random::new(SEED) }
     }
 
     fn attributes(&mut self) -> Vec<u8> {
@@ -41,26 +35,27 @@ impl TableGenerator {
         [origin(), path, next_hop(), med, communities].concat()
     }
 
+    /// The peer's own AS, followed by up to six others.
     fn random_path(&mut self) -> Vec<u8> {
-        let hops = 1 + self.random_below(6);
-        let count = u8::try_from(1 + hops).unwrap_or(u8::MAX);
-        let mut segment = vec![AS_SEQUENCE, count];
+        let length: u8 = self.random.pick([2, 3, 4, 5, 6, 7]);
+        let mut segment = vec![AS_SEQUENCE, length];
         segment.extend(u32::from(AS).to_be_bytes());
-        for _ in 0..hops {
-            let asn = 1 + self.random_below(400_000);
-            segment.extend(u32::try_from(asn).unwrap_or(1).to_be_bytes());
+        for _ in 1..length {
+            let asn: u32 = self.random.pick(TRANSIT_ASES);
+            segment.extend(asn.to_be_bytes());
         }
-        attribute(TRANSITIVE, AS_PATH, &segment)
+        attribute(WELL_KNOWN, AS_PATH, &segment)
     }
 
-    /// Up to five communities of four bytes each.
+    /// Up to five communities of four bytes each. Their values do not matter.
     fn random_communities(&mut self) -> Vec<u8> {
-        let count = self.random_below(6);
+        let count: u8 = self.random.pick([0, 1, 2, 3, 4, 5]);
         if count == 0 {
+            // An empty attribute would be malformed (RFC 7606 §7.8).
             return Vec::new();
         }
-        let bytes: Vec<u8> = (0..4 * count).map(|n| u8::try_from(n).unwrap_or(0)).collect();
-        attribute(OPTIONAL | TRANSITIVE, COMMUNITIES, &bytes)
+        let bytes: Vec<u8> = (0..4 * count).collect();
+        attribute(OPTIONAL_TRANSITIVE, COMMUNITIES, &bytes)
     }
 
     /// Encodes UPDATEs that advertise the prefixes with these numbers.
@@ -68,7 +63,7 @@ impl TableGenerator {
         let mut bytes = Vec::new();
         let mut next = numbers.start;
         while next < numbers.end {
-            let count = u32::try_from(1 + self.random_below(10)).unwrap_or(1);
+            let count = self.random.pick([1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
             let end = (next + count).min(numbers.end);
             bytes.extend(update(&[], &self.attributes(), &prefixes(next..end)));
             next = end;
@@ -81,11 +76,12 @@ impl TableGenerator {
 fn prefixes(numbers: Range<u32>) -> Vec<u8> {
     // The upper 24 bits of 16.0.0.0.
     const FIRST_NETWORK: u32 = 16 << 16;
+    const PREFIX_LENGTH: u8 = 24;
 
     let mut bytes = Vec::new();
     for number in numbers {
         let [_, a, b, c] = (FIRST_NETWORK + number).to_be_bytes();
-        bytes.extend([24, a, b, c]);
+        bytes.extend([PREFIX_LENGTH, a, b, c]);
     }
     bytes
 }
