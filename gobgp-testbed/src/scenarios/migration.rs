@@ -30,7 +30,7 @@ pub(super) const MIGRATION: &[Scenario] = &[
         name: "58-rolling",
         description: "rolling migration from kube-vip (15/10/2) to vipcast (5/3/1) and back: the route follows the \
              leader",
-        run: Run::Cluster(rolling),
+        run: Run::Cluster(rolling_bgp),
     },
     Scenario {
         name: "58-lan-rolling",
@@ -56,7 +56,7 @@ const MAX_OUTAGE: Duration = Duration::from_secs(6);
 const MAX_OVERLAP: Duration = Duration::from_secs(1);
 
 /// Starts kube-vip on a node with the given environment.
-fn kube_vip(cluster: &Cluster, number: u8, environment: kubevip::Environment) -> Result<Rc<Process>> {
+fn start_kube_vip(cluster: &Cluster, number: u8, environment: kubevip::Environment) -> Result<Rc<Process>> {
     Ok(Rc::new(kubevip::start(cluster.site.node(number)?, &cached("kube-vip")?, environment)?))
 }
 
@@ -77,9 +77,11 @@ enum Mode<'a> {
 impl Mode<'_> {
     fn start(self, cluster: &mut Cluster, number: u8, program: Program) -> Result<Rc<Process>> {
         match (program, self) {
-            (Program::KubeVip, Self::Arp) => kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?),
+            (Program::KubeVip, Self::Arp) => {
+                start_kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)
+            }
             (Program::KubeVip, Self::Bgp { bird }) => {
-                kube_vip(cluster, number, kubevip::bgp_environment(cluster, number, bird)?)
+                start_kube_vip(cluster, number, kubevip::bgp_environment(cluster, number, bird)?)
             }
             (Program::Vipcast, Self::Arp) => start_vipcast_arp(cluster, number),
             (Program::Vipcast, Self::Bgp { bird }) => start_vipcast_bgp(cluster, number, bird),
@@ -100,6 +102,11 @@ fn bound_nodes(cluster: &Cluster) -> Result<Vec<IpAddr>> {
     Ok(hosts_with(&cluster.site.lab.nodes, lan::vip())?.into_iter().map(node_address).collect())
 }
 
+fn start_vipcast_arp(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
+    let spec = cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip());
+    cluster.site.vipcast(number, &spec)
+}
+
 fn start_vipcast_bgp(cluster: &mut Cluster, number: u8, bird: &Router) -> Result<Rc<Process>> {
     let spec = cluster.spec(number, &[bird])?;
     let process = cluster.site.vipcast(number, &spec)?;
@@ -107,12 +114,14 @@ fn start_vipcast_bgp(cluster: &mut Cluster, number: u8, bird: &Router) -> Result
     Ok(process)
 }
 
-fn rolling(cluster: &mut Cluster) -> Result<()> {
+/// BIRD's route must follow the leader in both directions.
+fn rolling_bgp(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let client = cluster.site.lab.client.clone();
     migrate_and_roll_back(cluster, &client, VIP.into(), Mode::Bgp { bird: &bird })
 }
 
+/// Only the leader may have the address, apart from the overlap of a handover.
 fn rolling_arp(cluster: &mut Cluster) -> Result<()> {
     let neighbor = neighbor_host(&mut cluster.site)?;
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
@@ -158,9 +167,4 @@ fn wait_settled(cluster: &Cluster, mode: Mode<'_>) -> Result<()> {
         ensure!(owners == [node_address(holder)], "n{holder} holds the Lease, {owners:?} have the address");
         Ok(())
     })
-}
-
-fn start_vipcast_arp(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
-    let spec = cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip());
-    cluster.site.vipcast(number, &spec)
 }

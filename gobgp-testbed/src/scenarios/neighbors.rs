@@ -19,9 +19,11 @@ use super::expect::{print_timing, wait_first_reply};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::{node_address, node_host_number};
 use crate::lan::{self, Failure, Lan, Speaker, vip6};
 use crate::outcome::timing;
+use crate::parts::probe::Probe;
 use crate::{clock, paths};
 
 /// Scenarios for address conflicts and interface changes.
@@ -130,15 +132,24 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     let expected = json!([announced_on_lan(lan::vip()), announced_on_lan(vip6())]);
     ensure!(status.get("vips") == Some(&expected), "the status is {status:#}");
 
-    // A handover after SIGTERM loses no ping in either family.
+    // `Lan::fail` measures only the IPv4 VIP.
     let ipv6 = lan.start_probe(vip6())?;
     wait_first_reply(&ipv6)?;
+    expect_lossless_handover(&mut lan, &ipv6)?;
+    expect_joint_failover(&mut lan, &ipv6)
+}
+
+/// A handover after SIGTERM loses no ping in either family.
+fn expect_lossless_handover(lan: &mut Lan<'_>, ipv6: &Probe) -> Result<()> {
     let from = clock::now();
     let impact = lan.fail(Failure::Stopped)?;
     println!("    figure: stopped: {impact}; lost by IPv6 {}", ipv6.lost(from)?);
     ensure!(impact.lost == 0 && ipv6.lost(from)? == 0, "pings were lost");
+    Ok(())
+}
 
-    // After SIGKILL, the kernel expires both addresses.
+/// After SIGKILL, the kernel expires both addresses before the successor binds them.
+fn expect_joint_failover(lan: &mut Lan<'_>, ipv6: &Probe) -> Result<()> {
     let from = clock::now();
     let ipv4_impact = lan.fail(Failure::Killed)?;
     println!("    figure: killed, IPv4: {ipv4_impact}");
@@ -181,12 +192,11 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
     ensure!(probe.lost(from)? == 0, "{} pings were lost", probe.lost(from)?);
 
     for number in 1..=3 {
-        // Populate the neighbor table, so that the check can report the owner's IP address.
-        let _ = lan
-            .cluster()
-            .site
-            .node(number)?
-            .exec("ping", &["-c", "1", "-W", "1", &node_address(successor).to_string()]);
+        // Populate the neighbor table, so that the check can report the owner's IP address. Only the ARP exchange
+        // matters, not the reply.
+        let node = lan.cluster().site.node(number)?;
+        let _ = node.exec("ping", &["-c", "1", "-W", "1", &node_address(successor).to_string()]);
+
         let finding = conflict_finding(&mut lan, number)?;
         let expected = if number == successor {
             "no address conflict".to_owned()
@@ -208,14 +218,20 @@ fn conflict_finding(lan: &mut Lan<'_>, number: u8) -> Result<String> {
     let environment = lan.environment(number)?;
     let mut command = lan.cluster().site.node(number)?.command(paths::vipcast()?);
     command.args(["check", "--json"]).envs(environment);
-    let check = find_check(command, |name| name == format!("{} in the LAN", lan::vip()))?;
+    let check = find_conflict_check(command)?;
     check.get("finding").and_then(Value::as_str).map(str::to_owned).context("the check has no finding")
+}
+
+/// Runs a `vipcast check --json` command and returns the check for other hosts that answer for the VIP.
+fn find_conflict_check(command: Command) -> Result<Value> {
+    let expected_name = format!("{} in the LAN", lan::vip());
+    find_check(command, |name| name == expected_name)
 }
 
 /// Runs a `vipcast check --json` command and returns the first check whose name matches.
 fn find_check(mut command: Command, matches_name: impl Fn(&str) -> bool) -> Result<Value> {
-    let document: Value = serde_json::from_slice(&command.output()?.stdout).context("check prints no document")?;
-    let checks = document.get("checks").and_then(Value::as_array).context("no checks")?;
-    let is_match = |check: &&Value| check.get("check").and_then(Value::as_str).is_some_and(&matches_name);
-    checks.iter().find(is_match).cloned().with_context(|| format!("not reported in {document:#}"))
+    let output = command.output()?;
+    let document: Value = serde_json::from_slice(&output.stdout).context("check prints no document")?;
+    let check = document.items_at("/checks").iter().find(|check| matches_name(check.text_at("/check")));
+    check.cloned().with_context(|| format!("not reported in {document:#}"))
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Output;
@@ -16,6 +16,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::lab::VIP;
+use crate::parts::apiserver;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::{clock, paths, wait};
@@ -29,6 +30,14 @@ pub(super) const OVERVIEW: Scenario = Scenario {
 
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";
 const SERVICE_ACCOUNTS: &str = "/api/v1/namespaces/kube-system/serviceaccounts";
+
+/// The address of a Service that has no endpoints and is therefore down.
+const UNSERVED_IP: &str = "10.90.2.1";
+
+/// The API server in the workstation's kubeconfig.
+fn api_server() -> SocketAddr {
+    (management_address(1), apiserver::PORT).into()
+}
 
 /// A host with kubectl, the plugin and a kubeconfig.
 struct Workstation {
@@ -47,18 +56,19 @@ impl Workstation {
         let plugins = host.file("plugins");
         let kubeconfig = host.file("viewer.conf");
         fs::create_dir_all(&plugins)?;
+        // An earlier run on this worker may have left the link.
         let _ = fs::remove_file(plugins.join("kubectl-vipcast"));
         symlink(paths::vipcast()?, plugins.join("kubectl-vipcast"))?;
 
         let user = cluster.pki.client("viewer", Some("vipcast-viewer"))?;
-        cluster.pki.kubeconfig(&kubeconfig, &format!("https://{}:6443", management_address(1)), &user)?;
+        cluster.pki.kubeconfig(&kubeconfig, &format!("https://{}", api_server()), &user)?;
         Ok(Self { host, plugins, kubeconfig, admin: cluster.admin_kubeconfig(1)? })
     }
 
     /// Runs `kubectl vipcast`.
     fn run(&self, args: &[&str]) -> Result<Output> {
         let mut command = self.host.command(paths::cached("kubectl")?);
-        command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.plugins.display()));
+        command.env("PATH", format!("{}:{}", self.plugins.display(), paths::SYSTEM_PATH));
         Ok(command.env("KUBECONFIG", &self.kubeconfig).arg("vipcast").args(args).output()?)
     }
 
@@ -74,7 +84,7 @@ impl Workstation {
         capture(command.args([verb, "-f"]).arg(&file)).map(drop)
     }
 
-    /// Waits until the JSON document has these values, and returns it.
+    /// Waits until the JSON document has these values at these JSON pointers, and returns it.
     fn wait_overview(&self, args: &[&str], expected: &[(&str, Value)]) -> Result<Value> {
         wait::until(&format!("the overview to have {expected:?}"), TIMEOUT, || {
             let output = self.run(&[&["-o", "json", "--timeout", "2"], args].concat())?;
@@ -96,7 +106,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     api.grant_events()?;
     make_pool(&api)?;
     Service::create(&api, "web", &[], &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
-    Service::at(&api, "empty", "10.90.2.1")?;
+    Service::at(&api, "empty", UNSERVED_IP)?;
     for number in 1..=3 {
         let spec = cluster
             .spec(number, &[&bird])?
@@ -126,6 +136,15 @@ fn run(cluster: &mut Cluster) -> Result<()> {
 
 /// The plugin reaches the status port of every node.
 fn expect_direct_access(workstation: &Workstation) -> Result<()> {
+    expect_overview(workstation)?;
+    expect_not_ready(workstation)?;
+    expect_watch(workstation)?;
+    expect_https_proxy(workstation)?;
+    expect_discovery_without_api(workstation)
+}
+
+/// The JSON document lists the three VIPs, the nodes and the pool.
+fn expect_overview(workstation: &Workstation) -> Result<()> {
     let pool = json!({
         "config_map": "kube-system/kubevip",
         "key": "range-global",
@@ -147,7 +166,7 @@ fn expect_direct_access(workstation: &Workstation) -> Result<()> {
         ("/vips/0", control_plane_vip),
         ("/vips/1/services", json!(["default/web"])),
         ("/vips/1/state", json!("up")),
-        ("/vips/2/address", json!("10.90.2.1")),
+        ("/vips/2/address", json!(UNSERVED_IP)),
         ("/vips/2/state", json!("down")),
         ("/nodes/2/state", json!("fit")),
         ("/nodes/2/vipcast", json!(env!("CARGO_PKG_VERSION"))),
@@ -160,29 +179,33 @@ fn expect_direct_access(workstation: &Workstation) -> Result<()> {
         let items = document.pointer(pointer).and_then(Value::as_array);
         ensure!(items.map(Vec::len) == Some(length), "{pointer} does not have {length} items in {document:#}");
     }
+    Ok(())
+}
 
-    // `--ready` fails because of the Service without endpoints, and the table says so.
+/// `--ready` fails because of the Service without endpoints, and the table says so.
+fn expect_not_ready(workstation: &Workstation) -> Result<()> {
     let started = clock::now();
     let output = workstation.run(&["status", "--ready"])?;
     print_timing("kubectl vipcast status with three nodes", clock::since(started));
     let table = String::from_utf8_lossy(&output.stdout);
     println!("{table}");
-    let is_explained = table.lines().any(|line| line.starts_with("  10.90.2.1: ") && line.contains("endpoint"));
+    let reason_prefix = format!("  {UNSERVED_IP}: ");
+    let is_explained = table.lines().any(|line| line.starts_with(&reason_prefix) && line.contains("endpoint"));
     ensure!(output.status.code() == Some(1) && is_explained, "the output is {output:?}");
+    Ok(())
+}
 
-    expect_watch(workstation)?;
-    expect_https_proxy(workstation)?;
-
-    // Without the API, the plugin discovers the other nodes through one seed node.
+/// Without the API, the plugin suggests `--node`, and discovers the other nodes through that seed node.
+fn expect_discovery_without_api(workstation: &Workstation) -> Result<()> {
+    // Nothing listens on port 1.
     let without_api = workstation.run(&["--server", &format!("https://{}:1", management_address(1))])?;
     ensure!(
         String::from_utf8_lossy(&without_api.stderr).contains("or --node NODE without the API"),
         "the error does not suggest --node: {without_api:?}"
     );
     let seed = management_address(2).to_string();
-    workstation
-        .wait_overview(&["--node", &seed], &[("/vips/0/owners", json!(["n1"])), ("/nodes/2/reachable", json!(true))])
-        .map(drop)
+    let expected = [("/vips/0/owners", json!(["n1"])), ("/nodes/2/reachable", json!(true))];
+    workstation.wait_overview(&["--node", &seed], &expected).map(drop)
 }
 
 /// `--watch` prints the overview repeatedly.
@@ -215,7 +238,7 @@ fn expect_https_proxy(workstation: &Workstation) -> Result<()> {
     connection.set_read_timeout(Some(TIMEOUT))?;
     let mut request = String::new();
     BufReader::new(connection).read_line(&mut request)?;
-    ensure!(request == format!("CONNECT {}:6443 HTTP/1.1\r\n", management_address(1)), "the proxy got {request:?}");
+    ensure!(request == format!("CONNECT {} HTTP/1.1\r\n", api_server()), "the proxy got {request:?}");
     Ok(())
 }
 

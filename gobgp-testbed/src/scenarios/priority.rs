@@ -29,6 +29,8 @@ pub(super) const PRIORITY: Scenario = Scenario {
 
 /// The `--failbackDelay` of n1.
 const FAILBACK_DELAY: Duration = Duration::from_secs(3);
+/// Long enough for a wrong fail-back to happen.
+const OBSERVATION: Duration = FAILBACK_DELAY.saturating_add(Duration::from_secs(1));
 /// A gap between replies that a busy machine can cause.
 const MAX_GAP: Duration = Duration::from_millis(500);
 
@@ -58,17 +60,12 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     nodes.start(&mut cluster.site, 1, n1_spec)?;
     expect_failback(&probe, "n1 started", started)?;
 
-    let offers = nodes.vipcast(2)?.logged(&event("handover_offered"));
-    let failback = event("handover_offered").field("to", "n1").mentions("fail-back");
-    let are_failbacks = offers.iter().all(|line| failback.matches(line));
-    ensure!(!offers.is_empty() && are_failbacks, "expected only fail-back offers to n1: {offers:?}");
-    let expected = json!({"value": 200, "failback_delay_seconds": FAILBACK_DELAY.as_secs(), "failback": null});
-    Control::of(cluster.site.node(1)?).wait(Duration::ZERO, "/priority", &expected)?;
+    expect_failback_reported(cluster, &nodes)?;
 
     // Health takes precedence over priority.
     health.set(Response::Unhealthy)?;
     let moved_at = probe.wait_reply(3, clock::now(), TIMEOUT)?;
-    wait::holds("n3 to keep the VIP while n1 is unhealthy", FAILBACK_DELAY + Duration::from_secs(1), || {
+    wait::holds("n3 to keep the VIP while n1 is unhealthy", OBSERVATION, || {
         ensure!(cluster.lease()?.context("there is no Lease")?.holder() == "n3", "the lease moved");
         Ok(())
     })?;
@@ -86,9 +83,22 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     expect_failover_by_priority(cluster, &nodes)
 }
 
+/// n2 has logged its offers as fail-backs, and n1's status has no fail-back pending.
+fn expect_failback_reported(cluster: &Cluster, nodes: &Nodes) -> Result<()> {
+    let offers = nodes.vipcast(2)?.logged(&event("handover_offered"));
+    let failback = event("handover_offered").field("to", "n1").mentions("fail-back");
+    let are_failbacks = offers.iter().all(|line| failback.matches(line));
+    ensure!(!offers.is_empty() && are_failbacks, "expected only fail-back offers to n1: {offers:?}");
+
+    let expected = json!({"value": 200, "failback_delay_seconds": FAILBACK_DELAY.as_secs(), "failback": null});
+    Control::of(cluster.site.node(1)?).wait(Duration::ZERO, "/priority", &expected)?;
+    Ok(())
+}
+
 /// Kills n1. The node with the next priority takes over, and does not offer the lease back.
 fn expect_failover_by_priority(cluster: &Cluster, nodes: &Nodes) -> Result<()> {
-    let successors = heartbeats::wait_ready(nodes.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
+    let successor_count = 2;
+    let successors = heartbeats::wait_ready(nodes.vipcast(1)?, Role::Leader, successor_count, TIMEOUT)?;
     timing!(successors == ["n3", "n2"], "the successors are {successors:?}");
 
     let marks = [nodes.vipcast(2)?.log().mark(), nodes.vipcast(3)?.log().mark()];
@@ -97,7 +107,7 @@ fn expect_failover_by_priority(cluster: &Cluster, nodes: &Nodes) -> Result<()> {
     timing!(successor == 3, "n{successor} claimed the lease before n3");
 
     // n1's candidate Lease reports it as healthy for another 25 s after it dies.
-    wait::holds("no offer to the dead n1", FAILBACK_DELAY + Duration::from_secs(1), || {
+    wait::holds("no offer to the dead n1", OBSERVATION, || {
         for (number, mark) in [2, 3].into_iter().zip(marks) {
             nodes.vipcast(number)?.never_logged_since(mark, &event("handover_offered"))?;
         }
@@ -105,6 +115,7 @@ fn expect_failover_by_priority(cluster: &Cluster, nodes: &Nodes) -> Result<()> {
     })
 }
 
+/// Every node gets the same list of priorities. n2 has the default.
 fn spec(cluster: &Cluster, router: &Router, number: u8) -> Result<VipcastSpec> {
     Ok(cluster.spec(number, &[router])?.flag("nodePriority", "n1=200,n3=150"))
 }

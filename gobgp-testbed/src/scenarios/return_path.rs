@@ -37,6 +37,13 @@ pub(super) const RETURN_PATH: Scenario = Scenario {
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The routing protocol number with which vipcast marks its rules and routes.
+const PROTOCOL: u8 = 118;
+/// A `--fwmarkMask` other than the default.
+const OTHER_MASK: &str = "0x7e";
+/// How `ip rule` prints the first interface's mark with the default mask.
+const DEFAULT_MARK: &str = "fwmark 0x1002/0x100e";
+
 /// A VIP of each family, and the name of the server that must answer there.
 #[derive(Clone, Copy)]
 struct Target {
@@ -60,33 +67,27 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     let Fixture { node, gateway, remote, .. } = fixture;
     let vips = addresses(VIP_NET, 40);
     let [ipv4, ipv6] = vips;
-    let control_plane_vips = [Target { vips, server: "host" }];
+    let control_plane_vips = Target { vips, server: "host" };
     let services = create_services(cluster)?;
     let control_plane = cluster.lan_spec(1, LAN)?.flag("address", format!("{ipv4},{ipv6}"));
     let initial_state = kernel_state(node)?;
 
-    // Without the option, only the gateway, which is on the same network, reaches the VIPs.
-    let vipcast = control_plane.start(node)?;
-    wait_servers(gateway, &control_plane_vips)?;
-    for vip in vips {
-        ensure!(responding_server(remote, vip).is_err(), "{vip} is reachable without the option");
-    }
-
-    ensure!(kernel_state(node)? == initial_state, "the kernel state changed without the option");
-    vipcast.terminate(TIMEOUT)?;
+    expect_unreachable_without_option(fixture, &control_plane, control_plane_vips, &initial_state)?;
 
     // The control plane and the Services have a process each, as with a static pod and a DaemonSet.
     let control_plane = control_plane.switch("symmetricReturnPath");
     let vipcast = control_plane.start(node)?;
     let services_process = services_spec(&control_plane).start_as("services", node)?;
+
+    // vipcast warns about the missing gateway on the second network until it has a default route.
     for (address, family) in addresses(VIP_NET, 1).into_iter().zip(["IPv4", "IPv6"]) {
         vipcast.wait_log(&event("return_path_no_gateway").field("interface", LAN).field("family", family), TIMEOUT)?;
         node.ip(&format!("route add default via {address} dev {LAN} metric 2000"))?;
     }
 
-    wait_servers(remote, &control_plane_vips)?;
+    wait_servers(remote, &[control_plane_vips])?;
     wait_servers(remote, &services)?;
-    wait_servers(gateway, &control_plane_vips)?;
+    wait_servers(gateway, &[control_plane_vips])?;
 
     // One process exits without removing what the other needs. The other is killed, and leaves its rules.
     vipcast.terminate(TIMEOUT)?;
@@ -95,27 +96,12 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     services_process.kill();
     ensure!(kernel_state(node)? != initial_state, "the killed process left no rules to clean up");
 
-    // The next process finds rules with its own priorities but other marks, as after an upgrade.
-    let other_marks = control_plane.clone().env("vip_fwmark_mask", "0x7e").start(node)?;
-    wait_servers(remote, &control_plane_vips)?;
-    other_marks.kill();
-
-    let vipcast = control_plane.start(node)?;
-    wait::until("the rules with the other marks to be replaced", TIMEOUT, || {
-        let state = kernel_state(node)?;
-        ensure!(
-            !state.contains("/0x7e") && state.matches("fwmark 0x1002/0x100e").count() == 2,
-            "the kernel state is {state}"
-        );
-        Ok(())
-    })?;
-
-    wait_servers(remote, &control_plane_vips)?;
+    let vipcast = restart_over_other_marks(fixture, &control_plane, control_plane_vips)?;
     expect_foreign_marks_ignored(node)?;
     expect_legacy_connection_adopted(fixture, ipv4)?;
     expect_removed_state_restored(node)?;
     expect_restoration_rate_limited(node, &vipcast)?;
-    wait_servers(remote, &control_plane_vips)?;
+    wait_servers(remote, &[control_plane_vips])?;
 
     // The last process removes everything.
     vipcast.terminate(TIMEOUT)?;
@@ -123,6 +109,44 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     let final_state = kernel_state(node)?;
     ensure!(final_state == initial_state, "the kernel state was\n{initial_state}\nand is\n{final_state}");
     Ok(())
+}
+
+/// Without the option, only the gateway, which is on the same network, reaches the VIPs.
+fn expect_unreachable_without_option(
+    fixture: &Fixture,
+    spec: &VipcastSpec,
+    target: Target,
+    initial_state: &str,
+) -> Result<()> {
+    let Fixture { node, gateway, remote, .. } = fixture;
+    let vipcast = spec.start(node)?;
+    wait_servers(gateway, &[target])?;
+    for vip in target.vips {
+        ensure!(responding_server(remote, vip).is_err(), "{vip} is reachable without the option");
+    }
+
+    ensure!(kernel_state(node)? == initial_state, "the kernel state changed without the option");
+    vipcast.terminate(TIMEOUT)
+}
+
+/// Kills a process that uses [`OTHER_MASK`], and returns its successor. That finds rules with its own priorities but
+/// other marks, as after an upgrade, and must replace them.
+fn restart_over_other_marks(fixture: &Fixture, spec: &VipcastSpec, target: Target) -> Result<Process> {
+    let Fixture { node, remote, .. } = fixture;
+    let other_marks = spec.clone().env("vip_fwmark_mask", OTHER_MASK).start(node)?;
+    wait_servers(remote, &[target])?;
+    other_marks.kill();
+
+    let vipcast = spec.start(node)?;
+    wait::until("the rules with the other marks to be replaced", TIMEOUT, || {
+        let state = kernel_state(node)?;
+        let has_other_mask = state.contains(&format!("/{OTHER_MASK}"));
+        let has_rule_per_family = state.matches(DEFAULT_MARK).count() == 2;
+        ensure!(!has_other_mask && has_rule_per_family, "the kernel state is {state}");
+        Ok(())
+    })?;
+    wait_servers(remote, &[target])?;
+    Ok(vipcast)
 }
 
 /// The marks of KubeSpan, wg-quick and Cilium's IPsec do not select a route of vipcast.
@@ -157,7 +181,13 @@ fn expect_legacy_connection_adopted(fixture: &Fixture, vip: IpAddr) -> Result<()
 /// Removes the rules and routes as systemd-networkd does. They return long before the periodic check.
 fn expect_removed_state_restored(node: &Host) -> Result<()> {
     let expected = kernel_state(node)?;
-    for removal in ["-4 rule flush protocol 118", "-6 rule flush protocol 118", "-4 route flush table 1180"] {
+    let removals = [
+        format!("-4 rule flush protocol {PROTOCOL}"),
+        format!("-6 rule flush protocol {PROTOCOL}"),
+        // The table with the route through the gateway.
+        "-4 route flush table 1180".to_owned(),
+    ];
+    for removal in &removals {
         let removed_at = clock::now();
         node.ip(removal)?;
         wait_state(node, &expected)?;
@@ -170,11 +200,14 @@ fn expect_removed_state_restored(node: &Host) -> Result<()> {
 fn expect_restoration_rate_limited(node: &Host, vipcast: &Process) -> Result<()> {
     /// How often vipcast restores its state without delay.
     const BURST: u64 = 8;
+    /// Deletes one of vipcast's policy rules, and fails if it has not been restored.
     const DELETE_RULE: &str = "-4 rule delete priority 1182";
 
     let expected = kernel_state(node)?;
     let started = clock::now();
     let mut removals = 0;
+
+    // In both phases, each poll plays the other program and deletes the rule.
     wait::until("vipcast to report the contest", TIMEOUT, || {
         if node.ip(DELETE_RULE).is_ok() {
             removals += 1;
@@ -185,6 +218,7 @@ fn expect_restoration_rate_limited(node: &Host, vipcast: &Process) -> Result<()>
         if node.ip(DELETE_RULE).is_ok() {
             removals += 1;
         }
+        // The first removal needs no restoration.
         let limit = 1 + BURST + clock::since(started).as_secs();
         ensure!(removals <= limit, "the rule was removed {removals} times");
         Ok(())
@@ -212,10 +246,14 @@ fn create_services(cluster: &Cluster) -> Result<Vec<Target>> {
     let api = cluster.api(1)?;
     let behind_default = [Net::Client.v4(2).into(), Net::Client.v6(2).into()];
     Ok(vec![
+        // A pod on n1, without and with masquerading.
         create_service(&api, 41, "pod", "Local", addresses(POD_NET, 2))?,
         create_service(&api, 42, "pod", "Cluster", addresses(POD_NET, 2))?,
+        // A host-network listener on n1.
         create_service(&api, 43, "host", "Local", addresses(VIP_NET, 2))?,
+        // Another node's pod, behind the gateway through which the request came.
         create_service(&api, 44, "hairpin", "Cluster", addresses(OTHER_POD_NET, 1))?,
+        // A backend behind the default router.
         create_service(&api, 45, "default", "Cluster", behind_default)?,
     ])
 }
@@ -266,14 +304,14 @@ fn wait_servers(client: &Host, targets: &[Target]) -> Result<()> {
     Ok(())
 }
 
-/// Everything that the option may change: vipcast's nftables tables, the policy rules, its default routes (which have
-/// protocol 118) and one sysctl.
+/// Everything that the option may change: vipcast's nftables tables, the policy rules, its default routes and one
+/// sysctl.
 fn kernel_state(node: &Host) -> Result<String> {
     let tables = node.exec("nft", &["list", "tables"])?;
     let mut state: Vec<String> = tables.lines().filter(|line| line.contains("vipcast")).map(str::to_owned).collect();
     for version in ["-4", "-6"] {
         state.push(node.ip(&format!("{version} rule show"))?);
-        state.push(node.ip(&format!("{version} route show table all proto 118 default"))?);
+        state.push(node.ip(&format!("{version} route show table all proto {PROTOCOL} default"))?);
     }
 
     state.push(node.exec("sysctl", &["-n", &format!("net.ipv4.conf.{LAN}.src_valid_mark")])?);

@@ -1,19 +1,18 @@
 //! Scenario 42-alone: the only vipcast among client-go candidates loses its local API server.
 
-use super::last_resort::wait_until_alone;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::expect::{LO, VIP_ADDRESS, print_timing};
+use super::last_resort::wait_until_alone;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::lab::{VIP, node_address};
+use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::api::Api;
 use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -66,7 +65,7 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     // The withdrawal must precede the release.
     let paths = bird.paths(PREFIX)?;
     ensure!(paths.is_empty(), "the lease was released, but BIRD still has {paths:?}");
-    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
+    cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
     print_timing("local API server killed to lease release", clock::since(killed));
 
     wait::until("client-go to hold the lease", TIMEOUT, || {

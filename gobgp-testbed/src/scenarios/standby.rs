@@ -15,7 +15,7 @@ use super::bfd::{FAST, direct_peer};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
-use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::wait;
@@ -62,6 +62,8 @@ const OUTAGE_BOUND: Duration = Duration::from_secs(2);
 const OBSERVATION: Duration = Duration::from_secs(1);
 /// The node's AS, plus five fence steps of three prepends each.
 const STANDBY_PATH_LENGTH: usize = 16;
+/// The least preferred MED.
+const STANDBY_MED: u32 = u32::MAX;
 
 /// Three nodes with standby routes and BFD behind one router.
 struct Fixture<'a> {
@@ -112,10 +114,7 @@ impl<'a> Fixture<'a> {
             ensure!(paths.len() == 3, "n{holder} holds the lease: {paths:?}");
             for path in &paths {
                 let is_leader = path.next_hop == node_address(holder);
-                let expected_length = if is_leader { 1 } else { STANDBY_PATH_LENGTH };
-                let has_worst_med = path.med == Some(u32::MAX);
-                let is_expected =
-                    path.best == is_leader && path.as_path.len() == expected_length && has_worst_med != is_leader;
+                let is_expected = if is_leader { is_leader_path(path) } else { is_standby_path(path) };
                 ensure!(is_expected, "n{holder} holds the lease: {paths:?}");
             }
             Ok(holder)
@@ -139,8 +138,19 @@ impl<'a> Fixture<'a> {
     }
 }
 
+/// The leader's path is in use, and has no prepends.
+fn is_leader_path(path: &BgpPath) -> bool {
+    path.best && path.as_path.len() == 1 && path.med != Some(STANDBY_MED)
+}
+
+/// A standby's path loses by both the length of its AS path and its MED.
+fn is_standby_path(path: &BgpPath) -> bool {
+    !path.best && path.as_path.len() == STANDBY_PATH_LENGTH && path.med == Some(STANDBY_MED)
+}
+
 /// Waits until a node other than `holder`, which may be unreachable, has the lease. Checks `invariant` on every poll.
 fn wait_other_holder(cluster: &Cluster, holder: u8, invariant: impl Fn() -> Result<()>) -> Result<u8> {
+    // Read the Lease from the API server of another node.
     let api_node = if holder == 1 { 2 } else { 1 };
     wait::until(&format!("a holder other than n{holder}"), TIMEOUT * 2, || {
         invariant()?;

@@ -27,18 +27,18 @@ pub(super) const TABLES: &[Scenario] = &[
         name: "72-table-bird",
         description: "a local BIRD advertises the route in table 198 while the API server is healthy; unrelated routes \
              are kept",
-        run: Run::Cluster(|cluster| run(cluster, start_bird)),
+        run: Run::Cluster(|cluster| with_unrelated_routes(cluster, start_bird)),
     },
     Scenario {
         name: "72-table-frr",
         description: "as above, with FRR, which prefers and advertises the connected address",
-        run: Run::Cluster(|cluster| run(cluster, start_frr)),
+        run: Run::Cluster(|cluster| with_unrelated_routes(cluster, start_frr)),
     },
     Scenario {
         name: "72-table-local",
         description: "--tableID, --tableType 2 and --routingProtocol apply to IPv4 and IPv6 routes through status, \
              drain, undrain and SIGTERM",
-        run: Run::Cluster(local),
+        run: Run::Cluster(local_routes),
     },
 ];
 
@@ -47,17 +47,25 @@ const TABLE: &str = "table 198";
 
 /// The routing protocol number of kube-vip's routes.
 const KUBE_VIP_PROTOCOL: u8 = 248;
+/// The routing protocol number of another program.
+const FOREIGN_PROTOCOL: u8 = 99;
 /// The destinations of a Service route left by kube-vip, and of another program's route.
 const KUBE_VIP_SERVICE_ROUTE: &str = "10.90.0.1";
 const FOREIGN_ROUTE: &str = "10.90.0.2";
 /// Time for three failed health checks.
 const UNHEALTHY_BOUND: Duration = Duration::from_secs(10);
 
+// The options of the scenario for local routes. None is a default.
+const CUSTOM_TABLE: u32 = 99;
+const CUSTOM_PROTOCOL: u8 = 200;
+/// The kernel's number for the route type `local`.
+const RTN_LOCAL: u8 = 2;
+
 /// Runs the scenario with two unrelated routes in the table, and empties the table afterwards.
-fn run(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
+fn with_unrelated_routes(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     node.ip(&format!("route add {KUBE_VIP_SERVICE_ROUTE}/32 dev lo {TABLE} proto {KUBE_VIP_PROTOCOL}"))?;
-    node.ip(&format!("route add {FOREIGN_ROUTE}/32 dev lo {TABLE} proto 99"))?;
+    node.ip(&format!("route add {FOREIGN_ROUTE}/32 dev lo {TABLE} proto {FOREIGN_PROTOCOL}"))?;
     let outcome = expect_daemon_follows_table(cluster, &node, daemon);
     let flush_result = node.ip(&format!("route flush {TABLE}"));
     outcome.and(flush_result.map(drop))
@@ -74,7 +82,7 @@ fn expect_daemon_follows_table(cluster: &mut Cluster, node: &Host, daemon: Daemo
     let vipcast = cluster.site.vipcast(1, &spec)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("from start to the route at the router", clock::since(start));
-    expect_table(node, &[&VIP.to_string(), KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
+    wait_table(node, &[&VIP.to_string(), KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
     node.expect_bound("lo", IpAddr::V4(VIP))?;
 
     // A periodic check could restore the route once by chance, but not twice.
@@ -92,12 +100,12 @@ fn expect_daemon_follows_table(cluster: &mut Cluster, node: &Host, daemon: Daemo
     cluster.server(1)?.restart()?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT * 4)?;
 
-    recover_after_kill(cluster, node, &gobgpd, &vipcast, &spec)
+    expect_cleanup_after_kill(cluster, node, &gobgpd, &vipcast, &spec)
 }
 
 /// An unhealthy vipcast removes the route that a killed one left. Other routes are removed only with
 /// `--cleanRoutingTable`.
-fn recover_after_kill(
+fn expect_cleanup_after_kill(
     cluster: &mut Cluster,
     node: &Host,
     gobgpd: &Router,
@@ -105,25 +113,27 @@ fn recover_after_kill(
     spec: &VipcastSpec,
 ) -> Result<()> {
     vipcast.kill();
-    expect_table(node, &[&VIP.to_string(), KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
+    wait_table(node, &[&VIP.to_string(), KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
 
     // Replace the route with one as kube-vip creates it, which has another scope.
     node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
     node.ip(&format!("route add {VIP}/32 dev lo {TABLE} proto {KUBE_VIP_PROTOCOL} scope global"))?;
+
+    // Nothing listens on this port.
     let failing_check = spec.clone().flag("controlPlaneHealthCheckAddress", "http://127.0.0.1:9/");
     let unhealthy = cluster.site.vipcast(1, &failing_check)?;
     wait_withdrawn(gobgpd)?;
-    expect_table(node, &[KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
+    wait_table(node, &[KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
     unhealthy.term()?;
     unhealthy.wait_exit(TIMEOUT)?;
 
     // `--cleanRoutingTable` also removes kube-vip's Service route, but not that of another protocol.
     let cleaning = cluster.site.vipcast(1, &spec.clone().switch("cleanRoutingTable"))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    expect_table(node, &[&VIP.to_string(), FOREIGN_ROUTE])?;
+    wait_table(node, &[&VIP.to_string(), FOREIGN_ROUTE])?;
     cleaning.term()?;
     cleaning.wait_exit(TIMEOUT)?;
-    expect_table(node, &[FOREIGN_ROUTE])
+    wait_table(node, &[FOREIGN_ROUTE])
 }
 
 /// Waits for failed health checks to remove the route.
@@ -132,11 +142,11 @@ fn wait_withdrawn(router: &Router) -> Result<()> {
 }
 
 /// Uses another table, route type and protocol. No routing daemon runs.
-fn local(cluster: &mut Cluster) -> Result<()> {
+fn local_routes(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let ipv6 = IpAddr::V6(Net::Data.v6(75));
     let spec = cluster.spec(1, &[])?.without("bgp").switch("table").flag("address", format!("{VIP},{ipv6}"));
-    let spec = spec.flag("tableID", 99).flag("tableType", 2).flag("routingProtocol", 200);
+    let spec = spec.flag("tableID", CUSTOM_TABLE).flag("tableType", RTN_LOCAL).flag("routingProtocol", CUSTOM_PROTOCOL);
 
     let control = Control::of(&node);
     let vips = [IpAddr::V4(VIP), ipv6];
@@ -144,7 +154,7 @@ fn local(cluster: &mut Cluster) -> Result<()> {
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_local_routes(&node, &vips)?;
     for index in 0..vips.len() {
-        let announced = json!([{"peer": "table 99", "since": MASKED}]);
+        let announced = json!([{"peer": format!("table {CUSTOM_TABLE}"), "since": MASKED}]);
         control.wait(started, &format!("/vips/{index}/announced_to"), &announced)?;
     }
 
@@ -159,8 +169,9 @@ fn local(cluster: &mut Cluster) -> Result<()> {
 
 fn wait_local_routes(node: &Host, expected: &[IpAddr]) -> Result<()> {
     wait::until(&format!("the local routes to be {expected:?}"), TIMEOUT, || {
-        let mut output = node.ip("-4 route show table 99 type local proto 200")?;
-        output += &node.ip("-6 route show table 99 type local proto 200")?;
+        let filter = format!("table {CUSTOM_TABLE} type local proto {CUSTOM_PROTOCOL}");
+        let mut output = node.ip(&format!("-4 route show {filter}"))?;
+        output += &node.ip(&format!("-6 route show {filter}"))?;
         let actual: Vec<IpAddr> = output.split_whitespace().filter_map(|field| field.parse().ok()).collect();
         ensure!(actual == expected, "the routes are {actual:?}");
         Ok(())
@@ -168,7 +179,7 @@ fn wait_local_routes(node: &Host, expected: &[IpAddr]) -> Result<()> {
 }
 
 /// Waits until the table has exactly these destinations, in any order.
-fn expect_table(node: &Host, expected: &[&str]) -> Result<()> {
+fn wait_table(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until("the routes of the table", TIMEOUT, || {
         let output = node.ip(&format!("-4 route show {TABLE}"))?;
         let destinations = output.lines().filter_map(|line| line.split(' ').next());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::{kube_vip, start_vipcast_arp};
+use super::{start_kube_vip, start_vipcast_arp};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -13,24 +13,28 @@ use crate::lab::{Net, node_address};
 use crate::outcome::timing;
 use crate::parts::kubevip;
 use crate::parts::probe::Probe;
-use crate::paths::cached;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
+use crate::scenarios::expect::{neighbor_host, print_timing};
 use crate::scenarios::neighbors::vip_status;
 use crate::{clock, lan, wait};
 
+// The MAC addresses by which vipcast names the nodes. The last byte is the host number.
+const N1_MAC: &str = "02:00:00:00:4d:0b";
+const N3_MAC: &str = "02:00:00:00:4d:0d";
+
+/// The host number of a client that joins the LAN during the conflict.
+const NEWCOMER: u8 = 71;
+
 /// Starts kube-vip in ARP mode and waits for it to lead.
 fn start_kube_vip_arp(cluster: &Cluster, number: u8) -> Result<Rc<Process>> {
-    let kube_vip = kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?;
+    let process = start_kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?;
     cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
-    Ok(kube_vip)
+    Ok(process)
 }
 
-/// Pings the VIP from a new host on the LAN.
-fn start_probe(cluster: &mut Cluster, name: &str, number: u8) -> Result<Probe> {
-    let host = cluster.site.host(name, number)?;
-    Probe::start(&host, lan::vip(), Duration::from_millis(10))
+fn ping_vip(client: &Host) -> Result<Probe> {
+    Probe::start(client, lan::vip(), Duration::from_millis(10))
 }
 
 /// kube-vip's address has no lifetime, so it stays on n3 when kube-vip is killed. vipcast on n2 takes over anyway,
@@ -43,7 +47,7 @@ pub(super) fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
 
     // Populate n2's neighbor table, so that it can report n3's IP address.
     n2.exec("ping", &["-c", "1", "-W", "1", &node_address(3).to_string()])?;
-    let neighbor = start_probe(cluster, "neighbour", 70)?;
+    let neighbor = ping_vip(&neighbor_host(&mut cluster.site)?)?;
     neighbor.wait_reply(3, Duration::ZERO, TIMEOUT)?;
 
     kube_vip.kill();
@@ -52,17 +56,19 @@ pub(super) fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
     print_timing("kube-vip exit to first reply from vipcast", moved_at - killed);
 
     // n2 reports n3's MAC address.
-    let conflict = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node \
-         where kube-vip crashed); remove the address from that host";
+    let conflict = format!(
+        "address conflict: {N3_MAC} (10.77.0.13) answers for the VIP (an unknown host, or a node where kube-vip \
+         crashed); remove the address from that host"
+    );
     wait::until("the status to name the other machine", TIMEOUT, || {
         let why_not = vip_status(&n2, "why_not")?;
         ensure!(why_not == conflict, "the reason is {why_not}");
         Ok(())
     })?;
-    vipcast.wait_log(&event("address_conflict").mentions("02:00:00:00:4d:0d"), TIMEOUT)?;
+    vipcast.wait_log(&event("address_conflict").mentions(N3_MAC), TIMEOUT)?;
 
     // Both nodes answer the ARP request of a host that has no cached entry.
-    let newcomer = start_probe(cluster, "newcomer", 71)?;
+    let newcomer = ping_vip(&cluster.site.host("newcomer", NEWCOMER)?)?;
     let newcomer_reply = newcomer.wait_reply(2, Duration::ZERO, TIMEOUT)?;
 
     // vipcast on n3 removes the leftover. Until then, both clients must have stayed with n2.
@@ -80,14 +86,11 @@ pub(super) fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
 fn expect_running_kube_vip_identified(cluster: &Cluster, leader: &Host) -> Result<()> {
     let mut environment = kubevip::arp_environment(cluster, 1)?;
     environment.push(("vip_leasename", "another-lock".to_owned()));
-    let _kube_vip = kubevip::start(cluster.site.node(1)?, &cached("kube-vip")?, environment)?;
+    let _kube_vip = start_kube_vip(cluster, 1, environment)?;
     wait::until("the status to name a live kube-vip", TIMEOUT, || {
         let why_not = vip_status(leader, "why_not")?;
         let text = why_not.as_str().unwrap_or_default();
-        ensure!(
-            text.contains("02:00:00:00:4d:0b") && text.contains("appears to run kube-vip"),
-            "the reason is {why_not}"
-        );
+        ensure!(text.contains(N1_MAC) && text.contains("appears to run kube-vip"), "the reason is {why_not}");
         Ok(())
     })
 }
@@ -95,7 +98,7 @@ fn expect_running_kube_vip_identified(cluster: &Cluster, leader: &Host) -> Resul
 /// vipcast replaces a killed kube-vip on the same node, and adopts its address without an outage.
 pub(super) fn leftover_on_same_node(cluster: &mut Cluster) -> Result<()> {
     let kube_vip = start_kube_vip_arp(cluster, 1)?;
-    let neighbor = start_probe(cluster, "neighbour", 70)?;
+    let neighbor = ping_vip(&neighbor_host(&mut cluster.site)?)?;
     neighbor.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
     kube_vip.kill();

@@ -16,70 +16,95 @@ use crate::wait;
 
 const INVALID_CONFIG: &str = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nlog: {level: loud}\n";
 
+/// The alerts whose faults other scenarios cause and check with `wait_alert`.
+const TESTED_ELSEWHERE: [&str; 6] = [
+    // In `fast::steady`, `fast::holdover` and `hooks`.
+    "VipcastFailoverDegraded",
+    "VipcastHoldover",
+    "VipcastHookFailing",
+    // In `services::egress` and `services::pool`.
+    "VipcastEgressBlocked",
+    "VipcastPoolNearlyFull",
+    "VipcastPoolExhausted",
+];
+
+/// `VipcastSessionFlaps` fires when a session has come up more than three times.
+const FLAPS: u32 = 4;
+
+/// Waits for alerts, and remembers which rules that has tested.
+struct AlertCoverage<'a> {
+    prometheus: &'a Prometheus,
+    tested: BTreeSet<&'static str>,
+}
+
+impl AlertCoverage<'_> {
+    fn wait_firing(&mut self, alert: &'static str) -> Result<()> {
+        self.tested.insert(alert);
+        self.prometheus.wait_firing(alert, TIMEOUT * 3)
+    }
+
+    /// Fails if docs/alerts.yaml has a rule that no scenario tests.
+    fn expect_complete(&self) -> Result<()> {
+        let defined: BTreeSet<&str> = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+        ensure!(self.tested == defined, "some alert rules are untested; tested: {:?}", self.tested);
+        Ok(())
+    }
+}
+
 /// No alert fires on a healthy cluster. Then each fault is added to the previous ones, and must fire its alert.
 pub(super) fn alerts(cluster: &mut Cluster) -> Result<()> {
     let Fixture { prometheus, bird, vipcasts, .. } = Fixture::new(cluster)?;
-    let expect_no_alerts = || {
-        let firing = prometheus.firing()?;
-        ensure!(firing.is_empty(), "alerts are firing: {firing:?}");
-        Ok(())
-    };
-    wait::until("the start-up alerts to resolve", TIMEOUT, expect_no_alerts)?;
-    wait::holds("no alert on a healthy cluster", Duration::from_secs(3), expect_no_alerts)?;
+    wait::until("the start-up alerts to resolve", TIMEOUT, || expect_no_alerts(&prometheus))?;
+    wait::holds("no alert on a healthy cluster", Duration::from_secs(3), || expect_no_alerts(&prometheus))?;
+    let mut coverage = AlertCoverage { prometheus: &prometheus, tested: TESTED_ELSEWHERE.into() };
 
-    let mut tested_alerts = BTreeSet::new();
-    let mut wait_firing = |alert: &str| {
-        tested_alerts.insert(alert.to_owned());
-        prometheus.wait_firing(alert, TIMEOUT * 3)
-    };
-
-    // The only router fails, and then flaps.
+    // The only router fails.
     bird.kill();
-    wait_firing("VipcastSessionDown")?;
-    wait_firing("VipcastVirtualIPIncomplete")?;
-    wait_firing("VipcastVirtualIPDown")?;
+    coverage.wait_firing("VipcastSessionDown")?;
+    coverage.wait_firing("VipcastVirtualIPIncomplete")?;
+    coverage.wait_firing("VipcastVirtualIPDown")?;
 
-    for _ in 0..4 {
+    // It flaps, and then stays up.
+    for _ in 0..FLAPS {
         bird.restart()?;
         bird.wait_established(node_address(1), TIMEOUT)?;
         bird.kill();
     }
-
     bird.restart()?;
-    wait_firing("VipcastSessionFlaps")?;
+    coverage.wait_firing("VipcastSessionFlaps")?;
 
+    // n2's configuration file becomes invalid.
     std::fs::write(cluster.site.node(2)?.file("vipcast.yaml"), INVALID_CONFIG)?;
-    wait_firing("VipcastConfigurationRefused")?;
+    coverage.wait_firing("VipcastConfigurationRefused")?;
 
     // n3 loses its API server and n2 is drained, which leaves the leader without a successor.
-    cluster.servers.last_mut().context("no API server")?.kill();
-    wait_firing("VipcastNodeUnfit")?;
-
+    cluster.server(3)?.kill();
+    coverage.wait_firing("VipcastNodeUnfit")?;
     Control::of(cluster.site.node(2)?).run(&["drain"])?;
-    wait_firing("VipcastNoSuccessor")?;
+    coverage.wait_firing("VipcastNoSuccessor")?;
 
+    // The whole API fails, and then n3's vipcast.
     for server in &mut cluster.servers {
         server.kill();
     }
-
-    wait_firing("VipcastNoHolder")?;
-
+    coverage.wait_firing("VipcastNoHolder")?;
     vipcasts.last().context("no vipcast")?.kill();
-    wait_firing("VipcastGone")?;
+    coverage.wait_firing("VipcastGone")?;
 
-    // The scenarios that cause these faults call `wait_alert`: 72-fast-steady, the holdover, hook and egress scenarios.
-    let tested_elsewhere = ["VipcastFailoverDegraded", "VipcastHoldover", "VipcastHookFailing", "VipcastEgressBlocked"];
-    tested_alerts.extend(tested_elsewhere.map(str::to_owned));
-    // So does the scenario for pools.
-    tested_alerts.extend(["VipcastPoolNearlyFull", "VipcastPoolExhausted"].map(str::to_owned));
-    let defined_alerts = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned);
-    ensure!(tested_alerts == defined_alerts.collect(), "some alert rules are untested; tested: {tested_alerts:?}");
+    coverage.expect_complete()?;
     expect_alert_without_election(cluster, &prometheus, &bird)
+}
+
+fn expect_no_alerts(prometheus: &Prometheus) -> Result<()> {
+    let firing = prometheus.firing()?;
+    ensure!(firing.is_empty(), "alerts are firing: {firing:?}");
+    Ok(())
 }
 
 /// Without leader election, the alert must fire although no lease metric shows the outage.
 fn expect_alert_without_election(cluster: &mut Cluster, prometheus: &Prometheus, bird: &Router) -> Result<()> {
     let spec = cluster.spec(3, &[bird])?.without("leaderElection").switch("leaderElection=false");
+    // A new address separates this alert from the one that is already firing.
     cluster.site.vipcast(3, &spec.flag("address", "10.88.0.41"))?;
     let alert = r#"ALERTS{alertname="VipcastVirtualIPDown",alertstate="firing",address="10.88.0.41"}"#;
     wait::until("the alert for an address without election", TIMEOUT, || {

@@ -31,6 +31,7 @@ const SESSION_DOWN: &str =
     "Warning SessionDown: the session with 10.77.0.1:179 went down: the peer closed the connection";
 const DEGRADED: &str =
     "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";
+/// All Events on n2 once its session is back, in the order of [`wait_events`].
 const AFTER_ROUTER_RESTART: &[&str] = &[HEALTHY, HEALTHY, SESSION_UP, SESSION_UP, SESSION_DOWN, DEGRADED];
 
 /// Checks what `kubectl describe` and `kubectl get nodes --selector` would show.
@@ -83,22 +84,24 @@ fn wait_labels(api: &Api, name: &str, expected: Value) -> Result<()> {
 
 /// Restarts the router of n2. Each step waits until n2 has recorded the last one and the leader has seen it.
 fn restart_follower_router(api: &Api, router: &Router, leader: &Process) -> Result<()> {
-    let wait_reported = |events: &[&str], candidates: &[&str]| {
-        wait_events(api, EVENTS, "Node", "n2", events)?;
-        wait::until(&format!("the leader's candidates to be {candidates:?}"), TIMEOUT, || {
-            let actual = leader.candidates();
-            ensure!(actual == candidates, "they are {actual:?}");
-            Ok(())
-        })
-    };
-    wait_reported(&[HEALTHY, SESSION_UP], &["n2"])?;
+    wait_reported(api, leader, &[HEALTHY, SESSION_UP], &["n2"])?;
     router.wait_established(node_address(2), TIMEOUT)?;
 
     router.kill();
-    wait_reported(&[HEALTHY, SESSION_UP, SESSION_DOWN, DEGRADED], &[])?;
+    wait_reported(api, leader, &[HEALTHY, SESSION_UP, SESSION_DOWN, DEGRADED], &[])?;
 
     router.restart()?;
-    wait_reported(AFTER_ROUTER_RESTART, &["n2"])
+    wait_reported(api, leader, AFTER_ROUTER_RESTART, &["n2"])
+}
+
+/// Waits until the Node n2 has these Events, and the leader has these candidates.
+fn wait_reported(api: &Api, leader: &Process, events: &[&str], candidates: &[&str]) -> Result<()> {
+    wait_events(api, EVENTS, "Node", "n2", events)?;
+    wait::until(&format!("the leader's candidates to be {candidates:?}"), TIMEOUT, || {
+        let actual = leader.candidates();
+        ensure!(actual == candidates, "they are {actual:?}");
+        Ok(())
+    })
 }
 
 /// Waits until an object has exactly these Events, sorted as text.

@@ -19,23 +19,18 @@ pub(super) fn pages(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::new(cluster)?;
     expect_dashboard_data(&fixture)?;
 
-    let expect_page = |number, path, expected: &str| -> Result<()> {
-        let page = fixture.page(number, path)?;
-        ensure!(page.contains(expected), "{path} lacks {expected:?}: {page}");
-        Ok(())
-    };
-    expect_page(1, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
-    expect_page(2, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
+    expect_page(&fixture, 1, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
+    expect_page(&fixture, 2, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
     expect_layout(&fixture)?;
 
     // A drained node is still ready. The status port offers no way to drain.
     Control::of(cluster.site.node(3)?).drain()?;
-    expect_page(3, "/", "<h1>n3</h1><p>drained</p>")?;
-    expect_page(3, "/readyz", "OK\n 200")?;
-    expect_page(1, "/status", "\"holder\": \"n1\"")?;
-    expect_page(1, "/readyz", "OK\n 200")?;
-    expect_page(1, "/healthz", "OK\n 200")?;
-    expect_page(1, "/drain", "\n 404")?;
+    expect_page(&fixture, 3, "/", "<h1>n3</h1><p>drained</p>")?;
+    expect_page(&fixture, 3, "/readyz", "OK\n 200")?;
+    expect_page(&fixture, 1, "/status", "\"holder\": \"n1\"")?;
+    expect_page(&fixture, 1, "/readyz", "OK\n 200")?;
+    expect_page(&fixture, 1, "/healthz", "OK\n 200")?;
+    expect_page(&fixture, 1, "/drain", "\n 404")?;
 
     // SIGUSR1 prints the status.
     let holder = fixture.vipcasts.first().context("no vipcast")?;
@@ -49,9 +44,16 @@ pub(super) fn pages(cluster: &mut Cluster) -> Result<()> {
     // A node whose API server is down is not ready.
     cluster.server(2)?.kill();
     wait::until("the second node to be unready", TIMEOUT * 2, || {
-        expect_page(2, "/readyz", "n2 is not ready (state: unhealthy)")?;
-        expect_page(2, "/readyz", "\n 503")
+        expect_page(&fixture, 2, "/readyz", "n2 is not ready (state: unhealthy)")?;
+        expect_page(&fixture, 2, "/readyz", "\n 503")
     })
+}
+
+/// Fails unless a node's page contains `expected`. The page ends with a space and the HTTP status code.
+fn expect_page(fixture: &Fixture, node: u8, path: &str, expected: &str) -> Result<()> {
+    let page = fixture.page(node, path)?;
+    ensure!(page.contains(expected), "{path} lacks {expected:?}: {page}");
+    Ok(())
 }
 
 /// Every query of the dashboard returns data.
@@ -60,6 +62,7 @@ fn expect_dashboard_data(fixture: &Fixture) -> Result<()> {
     let panels = dashboard.pointer("/panels").and_then(Value::as_array).context("no panels")?;
     let targets = panels.iter().filter_map(|panel| panel.get("targets")?.as_array()).flatten();
     for expression in targets.filter_map(|target| target.get("expr")?.as_str()) {
+        // Grafana would fill in this variable.
         let expression = expression.replace("$cluster", ".*");
         wait::until(&expression, TIMEOUT, || {
             ensure!(!fixture.prometheus.query(&expression)?.is_empty(), "the query returns no data");
@@ -89,6 +92,7 @@ fn expect_layout(fixture: &Fixture) -> Result<()> {
     let linked_page = fixture.monitor.exec("curl", &["--silent", "--show-error", link])?;
     ensure!(linked_page.contains("<h1>n1</h1>"), "{link} leads to {linked_page}");
 
+    // The screenshot is taken only on request, and asserts nothing.
     if let Some(file) = paths::screenshot() {
         browser::screenshot(&fixture.monitor, link, &file)?;
     }

@@ -20,12 +20,22 @@ use crate::scenarios::expect::{NetworkChange, neighbor_host};
 use crate::site::Site;
 use crate::{clock, lan, paths, wait};
 
+/// The interval of periodic announcements, which is the shortest that vipcast allows.
+const ARP_RATE_MS: u32 = 500;
+/// A burst has three announcements. At [`ARP_RATE_MS`], not even two periodic ones fit into this many seconds.
+const MAX_BURST_SECONDS: f64 = 0.45;
+/// More announcements than the initial burst has.
+const MIN_ANNOUNCEMENTS: usize = 6;
+/// How the MAC addresses of all hosts in the lab start.
+const LAB_MAC_PREFIX: &str = "02:00:";
+
+// Values of the sysctl `arp_ignore`.
+const ARP_REPLY_ALWAYS: u8 = 0;
+const ARP_REPLY_WITHIN_SUBNET: u8 = 2;
+
 /// Without leader election, a node still yields to a conflicting host and announces its VIPs periodically.
 pub(super) fn single_node(site: &mut Site) -> Result<()> {
-    /// More than the initial burst of three.
-    const MIN_ANNOUNCEMENTS: usize = 6;
-
-    // The default route uses another interface.
+    // Without `--interface`, vipcast must choose by subnet, because the default route uses another interface.
     let net = Net::Management;
     let node = site.node(1)?.clone();
     let neighbor = site.lab.ops.clone();
@@ -35,10 +45,10 @@ pub(super) fn single_node(site: &mut Site) -> Result<()> {
     let spec =
         VipcastSpec::start_command().switch("arp").switch("singleNode").flag("address", format!("{ipv4},{ipv6}"));
     expect_fix_suggested(&node, net.device(), &spec)?;
-    let vipcast = site.vipcast(1, &spec.env("vip_arpRate", 500))?;
+    let vipcast = site.vipcast(1, &spec.env("vip_arpRate", ARP_RATE_MS))?;
 
     // The conflict blocks only the IPv4 VIP. The log names the other host by its MAC address.
-    vipcast.wait_log(&event("address_change_failed").vip(ipv4).field_has("reason", "02:00:"), TIMEOUT)?;
+    vipcast.wait_log(&event("address_change_failed").vip(ipv4).field_has("reason", LAB_MAC_PREFIX), TIMEOUT)?;
     node.expect_unbound(net.device(), ipv4)?;
     wait::until("the other address", TIMEOUT, || node.expect_bound(net.device(), ipv6))?;
 
@@ -48,25 +58,35 @@ pub(super) fn single_node(site: &mut Site) -> Result<()> {
     let probe = Probe::start(&neighbor, ipv4, PING_INTERVAL)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
-    let file = capture.file().display().to_string();
-    wait::until("repeated announcements of all VIPs", TIMEOUT, || {
-        let text = neighbor.exec("tcpdump", &["-vntr", &file])?;
-        let patterns = [
-            format!("Request who-has {ipv4} tell {ipv4}"),
-            format!("Reply {ipv4} is-at 02:00"),
-            format!("tgt is {ipv6}, Flags [override]"),
-        ];
-        for pattern in patterns {
-            let count = text.lines().filter(|line| line.contains(&pattern)).count();
-            ensure!(count >= MIN_ANNOUNCEMENTS, "{pattern:?} occurs only {count} times in {text}");
-        }
-        Ok(())
-    })?;
+    wait_periodic_announcements(&neighbor, &capture, ipv4, ipv6)?;
 
     expect_reannounced(site, net, &capture, ipv4)?;
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     [ipv4, ipv6].iter().try_for_each(|address| node.expect_unbound(net.device(), *address))
+}
+
+/// Waits until the capture has repeated gratuitous ARP requests, ARP replies and neighbor advertisements.
+fn wait_periodic_announcements(neighbor: &Host, capture: &Capture, ipv4: IpAddr, ipv6: IpAddr) -> Result<()> {
+    let file = capture.file().display().to_string();
+    let patterns = [
+        gratuitous_request(ipv4),
+        format!("Reply {ipv4} is-at {LAB_MAC_PREFIX}"),
+        format!("tgt is {ipv6}, Flags [override]"),
+    ];
+    wait::until("repeated announcements of all VIPs", TIMEOUT, || {
+        let text = neighbor.exec("tcpdump", &["-vntr", &file])?;
+        for pattern in &patterns {
+            let count = text.lines().filter(|line| line.contains(pattern)).count();
+            ensure!(count >= MIN_ANNOUNCEMENTS, "{pattern:?} occurs only {count} times in {text}");
+        }
+        Ok(())
+    })
+}
+
+/// A gratuitous ARP request as tcpdump prints it.
+fn gratuitous_request(vip: IpAddr) -> String {
+    format!("Request who-has {vip} tell {vip}")
 }
 
 /// After a link flap, the node sends a burst of announcements instead of waiting for the next periodic one.
@@ -83,7 +103,7 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
     let carrier_up_at = clock::wall().as_secs_f64();
     site.lab.restore_carrier(node, net)?;
     let file = capture.file().display().to_string();
-    let request = format!("Request who-has {vip} tell {vip}");
+    let request = gratuitous_request(vip);
     wait::until("a burst of three announcements", TIMEOUT, || {
         let text = neighbor.exec("tcpdump", &["-ttnr", &file])?;
         let requests = text.lines().filter(|line| line.contains(&request));
@@ -91,7 +111,7 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
         let timestamps = requests.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok());
         let times: Vec<f64> = timestamps.filter(|time| *time > carrier_up_at).collect();
         let [first, _, third, ..] = times[..] else { bail!("announcements at {times:?}") };
-        timing!(third - first < 0.45, "the first three announcements were sent at {times:?}");
+        timing!(third - first < MAX_BURST_SECONDS, "the first three announcements were sent at {times:?}");
         Ok(())
     })
 }
@@ -99,14 +119,13 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
 /// Sets `arp_ignore` so that the kernel ignores requests for the VIP, and checks that the command suggested by `vipcast
 /// check` fixes it.
 fn expect_fix_suggested(node: &Host, device: &str, spec: &VipcastSpec) -> Result<()> {
-    // With 2, the kernel replies only to senders within the subnet of the requested address.
-    set_arp_ignore(node, device, 2)?;
+    set_arp_ignore(node, device, ARP_REPLY_WITHIN_SUBNET)?;
     let finding = check_arp(node, spec)?;
     let command = finding.get("command").and_then(Value::as_str).with_context(|| format!("no command in {finding}"))?;
 
     node.exec("sh", &["-c", command])?;
     let finding_after_fix = check_arp(node, spec)?;
-    set_arp_ignore(node, device, 0)?;
+    set_arp_ignore(node, device, ARP_REPLY_ALWAYS)?;
     ensure!(finding_after_fix.get("verdict") == Some(&json!("good")), "{finding}, then {finding_after_fix}");
     Ok(())
 }

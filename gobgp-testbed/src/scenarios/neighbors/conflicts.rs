@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{dual_stack_vips, find_check, start_nodes, vip_status};
+use super::{dual_stack_vips, find_conflict_check, start_nodes, vip_status};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -18,6 +18,11 @@ use crate::scenarios::expect::{NetworkChange, print_timing};
 use crate::scenarios::monitoring::expect_event;
 use crate::{clock, paths, wait};
 
+/// How long the VIP must stay unbound. It spans more than two leases of 5 s.
+const REFUSAL_OBSERVATION: Duration = Duration::from_secs(13);
+/// The period after a takeover in which a conflicting host could be a former leader whose address is about to expire.
+const FORMER_LEADER_EXPIRY: Duration = Duration::from_secs(6);
+
 /// A host on the LAN that vipcast does not know, and that uses a VIP as its own address.
 struct ConflictingHost {
     name: &'static str,
@@ -27,9 +32,9 @@ struct ConflictingHost {
 }
 
 /// Has the VIP before any node starts.
-const EXISTING_HOST: ConflictingHost = ConflictingHost { name: "stranger2", host_number: 72, mac: "02:00:00:00:4d:48" };
+const EXISTING_HOST: ConflictingHost = ConflictingHost { name: "existing", host_number: 72, mac: "02:00:00:00:4d:48" };
 /// Takes the VIP while a node serves it.
-const LATE_HOST: ConflictingHost = ConflictingHost { name: "thief", host_number: 73, mac: "02:00:00:00:4d:49" };
+const LATE_HOST: ConflictingHost = ConflictingHost { name: "latecomer", host_number: 73, mac: "02:00:00:00:4d:49" };
 
 impl ConflictingHost {
     /// Adds the VIP to the host until the returned guard is dropped.
@@ -46,11 +51,13 @@ impl ConflictingHost {
 /// No leader binds a VIP that another host answers for, until that host gives it up.
 pub(super) fn unknown_host(cluster: &mut Cluster) -> Result<()> {
     let (_host, address) = EXISTING_HOST.claim(cluster, lan::vip())?;
+
+    // The Lease has no holder yet, so `vipcast check` cannot take the host for a leader.
     let spec = cluster.lan_spec(1, Net::Data.device())?.flag("address", lan::vip());
     let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
     command.args(spec.check().switch("json").args());
-    let finding = find_check(command, |name| name == format!("{} in the LAN", lan::vip()))?;
-    ensure!(finding.get("verdict") == Some(&json!("warning")), "the lease has no holder: {finding}");
+    let finding = find_conflict_check(command)?;
+    ensure!(finding.get("verdict") == Some(&json!("warning")), "expected a warning: {finding}");
 
     let mut lan = start_nodes(cluster, Vec::new())?;
     expect_vip_refused(&mut lan, 1)?;
@@ -70,7 +77,7 @@ pub(super) fn unknown_host(cluster: &mut Cluster) -> Result<()> {
 fn expect_vip_refused(lan: &mut Lan<'_>, leader: u8) -> Result<()> {
     let conflict = event("address_change_failed").field_has("reason", EXISTING_HOST.mac);
     lan.speaker(leader)?.wait_log(&conflict, TIMEOUT)?;
-    wait::holds("the VIP to stay unbound", Duration::from_secs(13), || {
+    wait::holds("the VIP to stay unbound", REFUSAL_OBSERVATION, || {
         let nodes = &lan.cluster().site.lab.nodes;
         nodes.iter().try_for_each(|node| node.expect_unbound(Net::Data.device(), lan::vip()))
     })
@@ -90,8 +97,7 @@ pub(super) fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     cluster.api(1)?.grant_events()?;
     let mut lan = start_nodes(cluster, vec![("address", dual_stack_vips())])?;
 
-    // Wait out the period in which a conflicting host could be a former leader whose address is about to expire.
-    let holder = lan.settle(Duration::from_secs(6))?;
+    let holder = lan.settle(FORMER_LEADER_EXPIRY)?;
     let node = lan.cluster().site.node(holder)?.clone();
     let probe = lan.start_probe(lan::vip())?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
@@ -113,9 +119,10 @@ pub(super) fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     // The leader has defended the address, so the neighbors were diverted only briefly.
     drop(address);
     probe.wait_reply(holder, clock::now(), TIMEOUT)?;
-    print_timing("longest LAN outage", probe.longest_gap(from, clock::now())?);
+    let outage = probe.longest_gap(from, clock::now())?;
+    print_timing("longest LAN outage", outage);
     let replies = probe.replies_by_node(from)?;
-    timing!(probe.longest_gap(from, clock::now())? < Duration::from_secs(1), "replies came from {replies:?}");
+    timing!(outage < Duration::from_secs(1), "replies came from {replies:?}");
 
     // An IPv6 conflict is reported too.
     let (_host, _address) = LATE_HOST.claim(lan.cluster(), vip6())?;

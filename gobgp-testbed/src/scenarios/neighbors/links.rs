@@ -9,8 +9,8 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, node_ipv4};
 use crate::outcome::timing;
-use crate::parts::machine;
 use crate::parts::probe::Probe;
+use crate::parts::{apiserver, machine};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{management_address, neighbor_host, print_timing};
 use crate::{clock, lan, paths, wait};
@@ -91,9 +91,11 @@ fn serve_on_bridge(cluster: &mut Cluster, node: &Host) -> Result<()> {
 }
 
 /// Builds a VLAN on a bridge that holds a pod and a bond of two links to a switch, and pings the VIP from that VLAN.
+/// It then takes down the active link, and then both. The pod keeps the bridge's carrier up, so vipcast has to check
+/// the bond.
 const BOND_SCRIPT: &str = "\
 set -e
-heard() { ip netns exec lan ping -qc 1 -W 1 192.168.50.75 >/dev/null; }
+vip_answers() { ip netns exec lan ping -qc 1 -W 1 192.168.50.75 >/dev/null; }
 ip link set lo up
 ip link set eth0 up
 ip address add 10.0.2.15/24 dev eth0
@@ -123,27 +125,28 @@ ip link set br1.100 up
 export control_socket=/run/vipcast.sock
 $PROGRAM $ARGS &
 vipcast=$!
-until heard; do :; done
+until vip_answers; do :; done
 echo \"seen: $(ip -o -4 address show to 192.168.50.75 | awk '{ print $2, $4 }')\"
 active=$(cat /sys/class/net/bond1/bonding/active_slave)
 ip -n lan link set switch${active#port} down
 until [ \"$(cat /sys/class/net/bond1/bonding/active_slave)\" != $active ]; do sleep 0.1; done
-until heard; do :; done
+until vip_answers; do :; done
 echo 'seen: it answers by the other link'
 for link in 1 2; do ip -n lan link set switch$link down; done
 until $PROGRAM status --json | grep -q 'no carrier on bond1 of br1'; do sleep 0.1; done
 echo 'seen: no link is left'
 for link in 1 2; do ip -n lan link set switch$link up; done
-until heard; do :; done
+until vip_answers; do :; done
 kill $vipcast
 wait $vipcast
 echo \"seen: vipcast ended with $?\"
-heard || echo 'seen: nobody answers'
+vip_answers || echo 'seen: nobody answers'
 ";
 
 /// Runs [`BOND_SCRIPT`] in a virtual machine, and compares what it reports in lines that start with `seen:`.
 pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
-    let health_url = format!("https://{}:6443/readyz", management_address(1));
+    // The machine has no API server of its own, so it checks that of its host.
+    let health_url = format!("https://{}:{}/readyz", management_address(1), apiserver::PORT);
     let spec = cluster
         .lan_spec(1, "br1.100")?
         .flag("address", "192.168.50.75")

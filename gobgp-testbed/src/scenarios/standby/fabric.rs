@@ -17,19 +17,25 @@ use crate::scenarios::bfd::FAST;
 use crate::scenarios::expect::print_timing;
 use crate::{clock, wait};
 
+/// The number of prepends by which each takeover shortens the leader's AS path.
+const FENCE_STEP: u8 = 3;
+/// The length of the first leader's AS path at its leaf, the spine and the other leaf. It has twelve prepends, so even
+/// after two routers it is shorter than a standby's path with fifteen.
+const LEADER_PATH_LENGTHS: [usize; 3] = [13, 14, 15];
+
 /// Runs the leader in one rack and the standbys in the other, with the AS-path fence enabled.
 pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     cluster.reset()?;
     let fabric = Fabric::build(&mut cluster.site, kind, HOLD, Some(FAST))?;
     start_nodes(cluster, &fabric)?;
 
-    // Twelve prepends and two routers in between are still shorter than a standby's fifteen.
     let path_lengths = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
-    ensure!(path_lengths == [13, 14, 15], "the paths at leaf, spine and other leaf have {path_lengths:?} ASes");
+    ensure!(path_lengths == LEADER_PATH_LENGTHS, "the paths at leaf, spine and other leaf have {path_lengths:?} ASes");
 
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
+    // The leader reaches neither its leaf nor the API.
     let from = clock::now();
     let node = cluster.site.node(1)?.clone();
     for net in [Net::Data, Net::Management] {
@@ -49,7 +55,7 @@ pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
 fn start_nodes(cluster: &mut Cluster, fabric: &Fabric) -> Result<()> {
     for node in 1..=3 {
         let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpHoldTimer", HOLD);
-        cluster.site.vipcast(node, &spec.switch("bgpStandby").flag("bgpASPathFence", 3))?;
+        cluster.site.vipcast(node, &spec.switch("bgpStandby").flag("bgpASPathFence", FENCE_STEP))?;
         if node == 1 {
             cluster.wait_holder("n1", TIMEOUT)?;
         }

@@ -10,6 +10,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::Net;
 use crate::parts::api::Api;
+use crate::parts::apiserver;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::management_address;
 use crate::scenarios::preflight::Verdict;
@@ -33,7 +34,7 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
 
     // n2's status reports that the API rejects its certificate.
     let kubeconfig = cluster.site.node(2)?.file("expired.conf");
-    let server = format!("https://{}:6443", management_address(2));
+    let server = format!("https://{}:{}", management_address(2), apiserver::PORT);
     cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.expired_client("expired")?)?;
     let expired_spec = cluster.lan_spec(2, Net::Data.device())?.flag("k8sConfigPath", kubeconfig.display());
     cluster.site.vipcast(2, &expired_spec)?;
@@ -45,6 +46,7 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
     let report_result = wait_reason(&node, started, &[LEASE_CHECK, "no renewal seen for", "last update failed"])
         .and_then(|()| expect_check(&node, &spec, LEASE_CHECK, Verdict::Wrong, "dry-run write failed"));
 
+    // The webhook would break later scenarios, so remove it before returning an error.
     api.delete(&format!("{WEBHOOKS}/hangs"))?;
     drop(listener);
     report_result?;

@@ -41,15 +41,15 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     expect_http_ports_diagnosed(site, &etcd, started)?;
 
     // At first the client may write only kube-vip's keys, and `check` reports that vipcast needs more.
-    let grant = |prefix| etcd.ctl_as_root(&pki, &format!("role grant-permission client --prefix readwrite {prefix}"));
-    grant("kube-system-plndr-cp-lock/")?;
+    grant_prefix(&etcd, &pki, "kube-system-plndr-cp-lock/")?;
     let old_leader = start_kube_vip(site, 1, &etcd)?;
     wait_owner(site, 1)?;
 
     expect_check(site.node(2)?, &spec(2, &etcd), "etcd", Verdict::Wrong, "permission denied")?;
 
-    grant("/vipcast/leases/")?;
-    grant("plndr-cp-lock/")?;
+    // With access to the other prefixes, `check` passes and names the leader.
+    grant_prefix(&etcd, &pki, "/vipcast/leases/")?;
+    grant_prefix(&etcd, &pki, "plndr-cp-lock/")?;
     expect_check(site.node(2)?, &spec(2, &etcd), LEASE_CHECK, Verdict::Good, "kube-vip on n1")?;
 
     // vipcast follows a kube-vip leader until that exits.
@@ -86,6 +86,11 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     etcd.remove()
 }
 
+/// Allows the etcd client to read and write the keys with this prefix.
+fn grant_prefix(etcd: &Etcd, pki: &Pki, prefix: &str) -> Result<()> {
+    etcd.ctl_as_root(pki, &format!("role grant-permission client --prefix readwrite {prefix}")).map(drop)
+}
+
 /// The log, `status` and `check` name the cause and the remedy, with and without TLS.
 fn expect_http_ports_diagnosed(site: &mut Site, etcd: &Etcd, started: Duration) -> Result<()> {
     let text = "--listen-client-http-urls port, or a proxy), but the election requires gRPC; set --etcdEndpoints";
@@ -108,7 +113,7 @@ fn spec(number: u8, etcd: &Etcd) -> VipcastSpec {
 
 fn start_kube_vip(site: &Site, number: u8, etcd: &Etcd) -> Result<Process> {
     site.node(number)?.spawn("kube-vip", &paths::cached("kube-vip")?, |command| {
-        command.args(spec(number, etcd).args()).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        command.args(spec(number, etcd).args()).env_clear().env("PATH", paths::SYSTEM_PATH);
     })
 }
 
@@ -122,6 +127,7 @@ fn wait_owner(site: &Site, number: u8) -> Result<Duration> {
     let started = clock::now();
     let owners = wait::until(&format!("n{number} to bind the VIP"), TIMEOUT * 2, || {
         let owners = owners(site)?;
+        // Dual ownership ends the wait too, so that a later poll cannot miss it.
         ensure!(owners.contains(&number) || owners.len() > 1, "the owners are {owners:?}");
         Ok(owners)
     })?;
