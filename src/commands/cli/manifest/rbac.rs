@@ -1,5 +1,7 @@
 //! The service account and the minimal RBAC rules for a configuration, named as in kube-vip.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -202,7 +204,8 @@ fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     if options.is_on(&ENABLE_ENDPOINTS) {
         rules.push((namespace, ENDPOINTS));
     }
-    if let Some(pool) = options.first_value(&SERVICES_POOL) {
+    // Overrides in the configuration file may give nodes different pools, and all nodes share the account.
+    for pool in options.values(&SERVICES_POOL) {
         rules.push((pool_namespace(pool), POOL));
     }
     rules
@@ -211,6 +214,13 @@ fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
 /// The namespace in `[NAMESPACE/]NAME`.
 fn pool_namespace(pool: &str) -> &str {
     pool.split_once('/').map_or("kube-system", |(namespace, _)| namespace)
+}
+
+/// The names of the pool ConfigMaps of all nodes, without their namespaces.
+fn pool_names(options: &Options<'_>) -> Vec<String> {
+    let pools = options.values(&SERVICES_POOL);
+    let names: BTreeSet<&str> = pools.into_iter().filter_map(|pool| pool.rsplit('/').next()).collect();
+    names.into_iter().map(str::to_owned).collect()
 }
 
 /// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool.
@@ -263,14 +273,13 @@ fn object_meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
     ObjectMeta { name: Some(name.to_owned()), namespace: namespace.map(str::to_owned), ..ObjectMeta::default() }
 }
 
-/// Builds the policy rules, restricting ConfigMaps to the pool and CRDs to MetalLB's.
+/// Builds the policy rules, restricting ConfigMaps to the pools and CRDs to MetalLB's.
 fn policy_rules(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
-    let pool = options.first_value(&SERVICES_POOL).and_then(|name| name.rsplit('/').next());
     let mut policies = Vec::new();
     for rule in rules {
         let resource_names = if rule == POOL {
-            pool.map(|name| list(&[name]))
+            Some(pool_names(options))
         } else if rule == CRDS {
             Some(Kind::CONFIGURATION.map(Kind::definition).to_vec())
         } else {
