@@ -26,6 +26,9 @@ fn read(path: &Path) -> Result<String, ReadError> {
         "/etc/vipcast/example.yaml" => return Ok(include_str!("../../../../docs/examples/config.yaml").to_owned()),
         "/etc/vipcast/arp.yaml" => "vips: [10.0.0.40]\narp: {}\nnode: {kubeconfig: /k}\nhealth: {caFile: /ca}",
         "/etc/vipcast/services.yaml" => "services: {pool: kubevip}\narp: {}\ncontrol: {socket: /run/v/s}",
+        "/etc/vipcast/pools.yaml" => {
+            "services: {pool: kubevip}\narp: {}\noverrides: [{nodes: [n2], services: {pool: edge/rack2}}]"
+        }
         _ => return Err(ReadError::NotFound),
     };
     Ok(format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{body}\n"))
@@ -361,6 +364,19 @@ fn a_services_only_file_decides_features_probes_and_permissions() {
     assert_eq!(container["readinessProbe"]["exec"]["command"], probe);
     let by_flags = printed("manifest rbac --services --servicesPool kubevip");
     assert_eq!(printed("manifest rbac --config-file /etc/vipcast/services.yaml"), by_flags);
+}
+
+#[test]
+fn rbac_covers_the_pool_of_every_override() {
+    let Manifest { yaml, notes } = printed("manifest rbac --role --config-file /etc/vipcast/pools.yaml");
+    let documents: Vec<Value> = yaml.split("---\n").map(|text| serde_saphyr::from_str(text).unwrap()).collect();
+    for namespace in ["kube-system", "edge"] {
+        let mut roles = documents.iter().filter(|document| document["kind"] == "Role");
+        let role = roles.find(|role| role["metadata"]["namespace"] == namespace);
+        let rules = role.unwrap_or_else(|| panic!("no Role in {namespace}: {notes:?}"))["rules"].as_array().unwrap();
+        let rule = rules.iter().find(|rule| rule["resources"] == json!(["configmaps"])).unwrap();
+        assert_eq!(rule["resourceNames"], json!(["kubevip", "rack2"]), "{namespace}");
+    }
 }
 
 #[test]
