@@ -1,15 +1,11 @@
 //! Preflight checks of the servers that the node depends on: the one behind the VIP, the lease store and the Kubernetes
 //! API. This module decides which checks apply and finds an API server for them.
 
-use std::time::Duration;
-
+use super::permissions::REQUEST_TIMEOUT;
 use super::{Check, LeaseState, credentials, health, metallb, permissions, pool, service_features, store};
 use crate::base::publish;
 use crate::integrations::kube::{Endpoint, EndpointSettings, Vips, initial_endpoints};
 use crate::settings::{Config, Election, LeaseStoreKind};
-
-/// The timeout of an API request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The results of the checks in this module.
 pub(super) struct ApiChecks {
@@ -19,8 +15,9 @@ pub(super) struct ApiChecks {
 }
 
 pub(super) async fn run_checks(config: &Config) -> ApiChecks {
-    let mut checks: Vec<Check> = health::run_check(config).await.into_iter().collect();
+    let mut checks = Vec::from_iter(health::run_check(config).await);
     match &config.lease_store {
+        // Its Leases are checked below, once an API server has been found.
         LeaseStoreKind::Kubernetes => {}
         LeaseStoreKind::Etcd(etcd) => checks.extend(store::check_etcd(config, etcd, &vips(config)).await),
         LeaseStoreKind::Members(members) => checks.push(store::check_members(members).await),
@@ -60,9 +57,8 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
 
 /// Adds a check for each Lease in Kubernetes, and returns the state of the control plane's.
 async fn check_leases(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Check>) -> LeaseState {
-    let election = config.lease_in_kubernetes();
     let mut lease_state = LeaseState::Unknown;
-    if let Some(lease) = election {
+    if let Some(lease) = config.lease_in_kubernetes() {
         let (check, state) = store::check_lease(lease, &config.node_name, endpoint).await;
         checks.push(check);
         lease_state = state;
@@ -73,12 +69,9 @@ async fn check_leases(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Che
         && config.lease_store == LeaseStoreKind::Kubernetes
         && let Some(lease) = &services.lease
     {
-        let (check, state) = store::check_lease(lease, &config.node_name, endpoint).await;
+        // Validation ensures that this is not the control plane's Lease, so its state is of no interest.
+        let (check, _) = store::check_lease(lease, &config.node_name, endpoint).await;
         checks.push(check);
-        // Services may share the control-plane lease.
-        if lease_state == LeaseState::Unknown && Some(lease) == election {
-            lease_state = state;
-        }
     }
     lease_state
 }
