@@ -89,11 +89,15 @@ impl ObjectName {
     pub fn hash_with(&self, other: &str) -> u64 {
         const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
         const FNV_PRIME: u64 = 0x0100_0000_01b3;
+        /// 2^64 divided by the golden ratio, as in Fibonacci hashing.
+        const MIX_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
         let bytes = self.0.bytes().chain(" ".bytes()).chain(other.bytes());
         let hash = bytes.fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME));
         // Mix the result, because the last bytes affect few of its bits.
-        (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 8
+        let folded = hash ^ (hash >> 32);
+        // The low bits of a product depend on few bits of its input, so they are dropped.
+        folded.wrapping_mul(MIX_MULTIPLIER) >> 8
     }
 }
 

@@ -34,6 +34,8 @@ use crate::protocols::bgp;
 use crate::settings::Config;
 use wiring::start_components;
 
+/// With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the sessions.
+const WORKER_THREADS: usize = 2;
 /// The time from readiness until the memory that startup needed is released.
 const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(3);
 
@@ -77,9 +79,7 @@ pub(crate) fn run(config: Config, loader: ConfigLoader) -> ExitCode {
 }
 
 fn run_on_runtime(config: Config, loader: ConfigLoader) -> Result<(), Error> {
-    // With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the
-    // sessions.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
     let result = runtime.block_on(run_daemon(config, loader));
     // Dropping the runtime would wait for blocking tasks, which may hang.
     runtime.shutdown_background();
@@ -131,6 +131,7 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
             tracing::error!(event = "task_failed", "{error}");
             Err(error.into())
         }
+        // These two inject faults in test builds, and never return.
         () = hang_on_demand() => Ok(()),
         () = exit_when_leading(daemon.facts.subscribe()) => Ok(()),
     };
@@ -165,7 +166,7 @@ async fn wait_for_providers(
     let (wait_reason, wait_reason_rx) = publish::channel(String::new());
     let endpoints = serve_endpoints(&config, Arc::new(WaitingNode::new(&config, wait_reason_rx)));
     let config = tokio::select! {
-        config = startup::complete(loader, &mut reported, &wait_reason) => config,
+        config = startup::wait_for_config(loader, &mut reported, &wait_reason) => config,
         never = endpoints => match never {},
     };
     (config, reported)

@@ -173,12 +173,14 @@ impl Reloader {
 
     /// Checks whether the file has changed or a retry is due.
     async fn poll_trigger(&mut self, retry_at: Option<Instant>) -> Option<Trigger> {
-        if self.poll_file().await {
+        let has_changed = self.poll_file().await;
+        if has_changed {
             return Some(Trigger::File);
         }
         if is_retry_due(now(), self.file.as_ref(), retry_at) { Some(Trigger::Retry) } else { None }
     }
 
+    /// Reads the file, and returns whether it has new, settled content. That content then counts as loaded.
     async fn poll_file(&mut self) -> bool {
         let Some(mut file) = self.file.take() else { return false };
         // A hung network file system must not block a runtime worker.

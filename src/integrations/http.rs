@@ -15,6 +15,6 @@ pub(super) mod url;
 pub(crate) use client::Client;
 pub(super) use client::ClientOptions;
 pub(crate) use connector::Vips;
+pub(super) use error::{CONNECT_FAILED, error_chain, is_certificate_error};
 pub(crate) use error::{RequestError, SetupError};
-pub(super) use error::{error_chain, is_certificate_error};
-pub(crate) use url::BaseUrl;
+pub(crate) use url::{BaseUrl, percent_decode};

@@ -29,7 +29,8 @@ impl Cleanup {
         // The next leader reassigns the address from any device.
         if let Some(elastic_ips) = &mut self.elastic_ips {
             let detached = elastic_ips.wait_for(are_all_detached);
-            if timeout_at(now() + DETACH_TIMEOUT, detached).await.is_none() {
+            let result = timeout_at(now() + DETACH_TIMEOUT, detached).await;
+            if result.is_none() {
                 tracing::warn!(
                     event = "shutdown_elastic_ip_timeout",
                     "timed out releasing an Elastic IP; it stays assigned to this device"
@@ -39,14 +40,16 @@ impl Cleanup {
 
         if let Some(labels_removed) = &mut self.labels_removed {
             let removed = labels_removed.wait_for(|is_removed| *is_removed);
-            if timeout_at(now() + UNLABEL_TIMEOUT, removed).await.is_none() {
+            let result = timeout_at(now() + UNLABEL_TIMEOUT, removed).await;
+            if result.is_none() {
                 tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels");
             }
         }
 
         if let Some(hooks) = self.hooks {
             let finished = hooks.finish();
-            if timeout_at(now() + HOOKS_TIMEOUT, finished).await.is_none() {
+            let result = timeout_at(now() + HOOKS_TIMEOUT, finished).await;
+            if result.is_none() {
                 tracing::warn!(event = "shutdown_hooks_timeout", "timed out waiting for the loss hooks");
             }
         }

@@ -6,21 +6,22 @@ use crate::settings::{Config, Election, LeaseStoreKind, PeerSettings};
 
 /// Logs a one-line summary of the configuration. Fields that are `None` are left out.
 pub(super) fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
-    let election = describe_election(config);
+    // The election concerns only the control-plane VIPs.
+    let election = if config.vips.is_empty() { None } else { Some(describe_election(config)) };
     let services = describe_services(config);
-    let bgp = config.bgp.is_on.then_some(&config.bgp);
+    let bgp = if config.bgp.is_on { Some(&config.bgp) } else { None };
 
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         node = config.node_name,
         vips = comma_separated(config.vips.iter().map(ToString::to_string)),
         interface,
-        arp = config.arp.is_some().then_some("on"),
+        arp = config.arp.as_ref().map(|_| "on"),
         table = config.table.as_ref().map(|table| table.id),
         local_as = bgp.map(|bgp| bgp.local_as),
         router_id = bgp.map(|_| tracing::field::display(router_id)),
         peers = bgp.map(|bgp| comma_separated(bgp.peers.iter().map(PeerSettings::name))),
-        election = (!config.vips.is_empty()).then_some(election),
+        election,
         services,
         health_check = config.health.as_ref().map_or_else(|| "off".to_owned(), |check| check.target.url()),
         event = "starting",

@@ -31,13 +31,19 @@ const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Exceeds the sum of the timeouts within one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A backend, and the task that checks it.
+pub(super) struct CheckedBackend {
+    pub(super) backend: Arc<Backend>,
+    pub(super) health_check: AbortHandle,
+}
+
 /// Creates a backend, and starts the task that checks it.
 pub(super) fn start_checks(
     address: String,
     protocol: ProbeProtocol,
     vips: Vips,
     speaks_http: Arc<AtomicBool>,
-) -> (Arc<Backend>, AbortHandle) {
+) -> CheckedBackend {
     let (health, health_rx) = publish::channel(Health::UNKNOWN);
     let backend = Arc::new(Backend::new(address, health_rx));
 
@@ -52,7 +58,7 @@ pub(super) fn start_checks(
             );
         }
     });
-    (backend, task.abort_handle())
+    CheckedBackend { backend, health_check: task.abort_handle() }
 }
 
 /// The health check of one backend.

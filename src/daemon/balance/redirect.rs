@@ -47,9 +47,7 @@ pub(super) async fn sync_redirects(
                 Ok(()) => redirected = bound,
                 Err(error) => {
                     needs_retry = true;
-                    if log_throttle.should_log(now(), &error.to_string()) {
-                        log_redirect_failure(&error);
-                    }
+                    log_redirect_failure(&mut log_throttle, &error);
                 }
             }
         }
@@ -62,7 +60,11 @@ pub(super) async fn sync_redirects(
     }
 }
 
-fn log_redirect_failure(error: &impl Display) {
+fn log_redirect_failure(throttle: &mut LogThrottle, error: &impl Display) {
+    let should_log = throttle.should_log(now(), &error.to_string());
+    if !should_log {
+        return;
+    }
     tracing::error!(
         reason = %error,
         event = "balancer_redirect_failed",

@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use tokio::task::AbortHandle;
-
-use super::checks::start_checks;
+use super::checks::{CheckedBackend, start_checks};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::integrations::kube::Vips;
@@ -179,30 +177,27 @@ pub(crate) async fn follow(
     protocol: ProbeProtocol,
     vips: Vips,
 ) {
-    let mut checked_backends: BTreeMap<String, (Arc<Backend>, AbortHandle)> = BTreeMap::new();
+    let mut checked_backends: BTreeMap<String, CheckedBackend> = BTreeMap::new();
     // Shared, because one backend that answers HTTP reveals the protocol of all.
     let speaks_http = Arc::new(AtomicBool::new(protocol != ProbeProtocol::Unknown));
     loop {
         let addresses = desired_addresses.get_and_update();
-        checked_backends.retain(|address, (_, task)| {
-            let is_listed = addresses.contains(address);
-            if !is_listed {
-                task.abort();
-            }
-            is_listed
-        });
+        for (_, removed) in checked_backends.extract_if(.., |address, _| !addresses.contains(address)) {
+            removed.health_check.abort();
+        }
 
         let mut all = Vec::new();
         for address in addresses.iter() {
-            let (backend, _) = checked_backends
+            let checked = checked_backends
                 .entry(address.clone())
                 .or_insert_with(|| start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone()));
-            all.push(backend.clone());
+            all.push(checked.backend.clone());
         }
         *backends.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
 
         // If the addresses can no longer change, keep the current backends.
-        if desired_addresses.changed().await.is_err() {
+        let changed = desired_addresses.changed().await;
+        if changed.is_err() {
             std::future::pending::<()>().await;
         }
     }

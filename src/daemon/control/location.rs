@@ -14,6 +14,9 @@ use rustix::process::geteuid;
 
 /// How many bytes of the hash of the configured path name the fallback socket.
 const NAME_HASH_BYTES: usize = 8;
+/// The mode of a directory that only its owner can enter.
+pub(super) const PRIVATE_DIRECTORY_MODE: u32 = 0o700;
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
 /// The socket that a client should connect to: the configured one, unless only its fallback exists.
 pub(crate) fn find(configured: &Path) -> PathBuf {
@@ -25,7 +28,7 @@ pub(crate) fn find(configured: &Path) -> PathBuf {
 /// Creates the fallback directory and returns the path to bind.
 pub(super) fn prepare_fallback(configured: &Path) -> io::Result<PathBuf> {
     let directory = fallback_directory();
-    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    DirBuilder::new().recursive(true).mode(PRIVATE_DIRECTORY_MODE).create(&directory)?;
     if !is_private(&directory) {
         let message = format!("{} is not private to this user; remove it", directory.display());
         return Err(io::Error::new(ErrorKind::PermissionDenied, message));
@@ -48,7 +51,7 @@ fn fallback_path(configured: &Path) -> PathBuf {
 fn is_private(directory: &Path) -> bool {
     let Ok(metadata) = fs::symlink_metadata(directory) else { return false };
     let is_own = metadata.uid() == geteuid().as_raw();
-    let is_closed_to_others = metadata.mode() & 0o077 == 0;
+    let is_closed_to_others = metadata.mode() & GROUP_AND_OTHER_BITS == 0;
     metadata.is_dir() && is_own && is_closed_to_others
 }
 

@@ -13,6 +13,8 @@ use super::location;
 
 /// The listen backlog.
 const BACKLOG: i32 = 16;
+/// Connecting needs write permission, which only the owner has.
+const SOCKET_MODE: u32 = 0o600;
 
 /// Why the socket could not be opened.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +65,7 @@ impl BoundSocket {
     /// and a stale socket is replaced.
     pub(super) fn new(path: &Path) -> Result<Self, Error> {
         if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            let created = DirBuilder::new().recursive(true).mode(location::PRIVATE_DIRECTORY_MODE).create(directory);
             created.map_err(|error| setup_error("failed to create the directory of", path, &error))?;
         }
         ensure_replaceable(path)?;
@@ -80,7 +82,7 @@ impl BoundSocket {
     fn bind_and_rename(temporary: &Path, path: &Path) -> io::Result<Self> {
         let socket = unix_socket()?;
         socket.bind(&SockAddr::unix(temporary)?)?;
-        fs::set_permissions(temporary, Permissions::from_mode(0o600))?;
+        fs::set_permissions(temporary, Permissions::from_mode(SOCKET_MODE))?;
         let file = fs::metadata(temporary)?;
         socket.listen(BACKLOG)?;
         fs::rename(temporary, path)?;

@@ -6,13 +6,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::failure::{Failure, MAX_OUTPUT, secret_parts};
 use super::schedule::Call;
 use crate::base::files;
-use crate::integrations::http::Client;
+use crate::integrations::http::{Client, percent_decode};
 use crate::settings::hooks::{Hooks, HttpCall};
 
 const MAX_HEADERS_BYTES: u64 = 64 << 10;
@@ -154,14 +154,14 @@ fn escape_json_string(text: String) -> String {
 fn login(http: &HttpCall) -> Option<(String, String)> {
     let text = http.url.login.as_ref()?.expose();
     let (user, password) = text.split_once(':').unwrap_or((text, ""));
-    let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    Some((decode(user), decode(password)))
+    Some((percent_decode(user), percent_decode(password)))
 }
 
 /// What must not reach the log if the server echoes it.
 fn secrets_to_redact(http: &HttpCall, headers: &HeaderMap) -> Vec<String> {
     let mut secrets = Vec::new();
     for (name, value) in headers {
+        // Any other header may hold a token. Redacting the content type would only garble the output.
         if name != CONTENT_TYPE {
             secrets.extend(secret_parts(value.to_str().unwrap_or_default()));
         }

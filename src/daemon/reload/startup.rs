@@ -19,7 +19,7 @@ const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 const WARN_AFTER: Duration = Duration::from_secs(2);
 
 /// Waits until provider data completes the configuration. Publishes what is missing or invalid to `wait_reason`.
-pub(crate) async fn complete(
+pub(crate) async fn wait_for_config(
     loader: &ConfigLoader,
     reported: &mut publish::Receiver<Reported>,
     wait_reason: &publish::Sender<String>,
@@ -38,8 +38,8 @@ pub(crate) async fn complete(
             }
             Err(incomplete) => {
                 let reason = incomplete.to_string();
-                if now() >= warn_from && log_throttle.should_log(now(), &reason) {
-                    tracing::warn!(event = "startup_waiting", "waiting to start: {reason}");
+                if now() >= warn_from {
+                    log_waiting(&mut log_throttle, &reason);
                 }
                 wait_reason.send(reason);
             }
@@ -49,6 +49,13 @@ pub(crate) async fn complete(
             Ok(()) = reported.changed() => {}
             () = sleep_until(now() + POLL_INTERVAL) => {}
         }
+    }
+}
+
+fn log_waiting(throttle: &mut WaitLogThrottle, reason: &str) {
+    let should_log = throttle.should_log(now(), reason);
+    if should_log {
+        tracing::warn!(event = "startup_waiting", "waiting to start: {reason}");
     }
 }
 
@@ -69,6 +76,7 @@ fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incom
         // A host name may resolve to no usable VIP.
         Ok(Checked { config, .. }) if config.names.is_some() && config.vips.is_empty() => {}
         Ok(checked) if checked.config.is_complete(&reported.learned) => return Ok(checked),
+        // The configuration is valid so far, but some provider has not supplied its data.
         Ok(_) => {}
         Err(ConfigErrors(invalid)) => errors.extend(invalid.iter().map(ToString::to_string)),
     }
@@ -78,7 +86,7 @@ fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incom
     Err(Incomplete::Errors(errors))
 }
 
-/// Rate-limits a repeated log message.
+/// Rate-limits the message about the wait. Unlike `LogThrottle`, it repeats an unchanged one as a reminder.
 #[derive(Debug, Default)]
 struct WaitLogThrottle {
     /// When the last message was logged, and its text.
@@ -133,7 +141,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_configuration_comes_from_one_read() {
         let loader = readable_once("200");
-        let config = complete(&loader, &mut publish::channel(Reported::default()).1, &publish::Sender::default()).await;
+        let config =
+            wait_for_config(&loader, &mut publish::channel(Reported::default()).1, &publish::Sender::default()).await;
         assert_eq!(config.priority.value, 200);
     }
 

@@ -23,6 +23,9 @@ pub const BUILD: &str = match option_env!("VIPCAST_COMMIT") {
     Some(_) | None => "unknown",
 };
 
+/// The value of [`Peer::state`] for a working session.
+pub(crate) const ESTABLISHED: &str = "Established";
+
 /// The status of one node.
 ///
 /// A field that a later release added has a default, so that the documents of older daemons can be read. The status of
@@ -110,7 +113,7 @@ impl NodeStatus {
     /// Why the node is not ready, or `None` if it is.
     #[cfg(feature = "daemon")]
     pub(crate) fn unready_reason(&self) -> Option<String> {
-        (!self.is_ready()).then(|| self.unready_message())
+        if self.is_ready() { None } else { Some(self.unready_message()) }
     }
 
     /// A message that explains why the node is not ready.
@@ -434,7 +437,7 @@ pub struct Peer {
 impl Peer {
     /// Whether the BGP session is up.
     pub(crate) fn is_established(&self) -> bool {
-        self.state == "Established"
+        self.state == ESTABLISHED
     }
 }
 

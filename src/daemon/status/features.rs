@@ -61,6 +61,9 @@ impl FailingHook {
     }
 }
 
+/// The label of a line that continues the previous one.
+pub(super) const CONTINUATION: &str = "";
+
 /// A label, which is empty on a continuation line, and its text.
 pub(crate) type LabelledLine = (&'static str, String);
 
@@ -85,9 +88,10 @@ impl Priority {
             Some(seconds) => format!("fail-back after {seconds} s"),
             None => "no fail-back".to_owned(),
         };
+        // The label is not "priority", which would leave no space before the text.
         let mut lines = vec![("rank", format!("priority {}, {delay}", self.value))];
         if let Some(Failback { to, seconds_left }) = &self.failback {
-            lines.push(("", format!("failing back to {to} in {seconds_left:.0} s")));
+            lines.push((CONTINUATION, format!("failing back to {to} in {seconds_left:.0} s")));
         }
         lines
     }
@@ -98,12 +102,12 @@ impl Hooks {
         let succeeded = self.attempts_with("success");
         let failed = self.attempts_with("failure");
         let mut lines = vec![("hooks", format!("{succeeded} succeeded, {failed} failed, {} pending", self.pending))];
-        lines.extend(self.targets.iter().map(|(event, target)| ("", format!("on {event}: {target}"))));
-        lines.extend(self.failing.iter().take(MAX_SHOWN).map(|hook| ("", hook.describe())));
+        lines.extend(self.targets.iter().map(|(event, target)| (CONTINUATION, format!("on {event}: {target}"))));
+        lines.extend(self.failing.iter().take(MAX_SHOWN).map(|hook| (CONTINUATION, hook.describe())));
 
         let hidden = self.failing.len().saturating_sub(MAX_SHOWN);
         if hidden > 0 {
-            lines.push(("", format!("{hidden} more are failing; use --json for all")));
+            lines.push((CONTINUATION, format!("{hidden} more are failing; use --json for all")));
         }
         lines
     }

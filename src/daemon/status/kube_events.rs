@@ -69,15 +69,29 @@ impl EventRecorder {
 /// The changes between two observations that are relevant to the cluster.
 fn derive_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
     let mut notices = lease_notices(before, after, node);
-    if let Some(text) = health_message(&before.condition, &after.condition) {
-        let notice = if after.condition.health == NodeHealth::Healthy {
-            Notice::normal(Subject::node(node), "Fit", text)
-        } else {
-            Notice::warning(Subject::node(node), "Unfit", text)
-        };
-        notices.push((Topic::Health, notice));
+    notices.extend(health_notice(before, after, node));
+    notices.extend(session_notices(before, after, node));
+    notices.extend(incident_notices(before, after, node));
+    for (vip, text) in address_problems(before, after) {
+        notices.push((Topic::Address(vip), Notice::warning(Subject::node(node), "AddressProblem", text)));
     }
+    notices
+}
 
+/// A change of this node's health. In the released `reason` values, *fit* means healthy.
+fn health_notice(before: &Observation, after: &Observation, node: &str) -> Option<(Topic, Notice)> {
+    let text = health_message(&before.condition, &after.condition)?;
+    let notice = if after.condition.health == NodeHealth::Healthy {
+        Notice::normal(Subject::node(node), "Fit", text)
+    } else {
+        Notice::warning(Subject::node(node), "Unfit", text)
+    };
+    Some((Topic::Health, notice))
+}
+
+/// The BGP sessions that have gone down or come up.
+fn session_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
+    let mut notices = Vec::new();
     for (key, peer) in after.peers.iter() {
         let SessionMessages { down, up } = SessionMessages::new(key, before.peers.get(key), peer);
         if let Some(text) = down {
@@ -87,7 +101,12 @@ fn derive_notices(before: &Observation, after: &Observation, node: &str) -> Vec<
             notices.push((Topic::Session(key.clone()), Notice::normal(Subject::node(node), "SessionUp", text)));
         }
     }
+    notices
+}
 
+/// The failover incidents that have occurred again, which changes their count.
+fn incident_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
+    let mut notices = Vec::new();
     for (incident, occurrences) in &after.incidents {
         if before.incidents.get(incident) == Some(occurrences) {
             continue;
@@ -96,10 +115,6 @@ fn derive_notices(before: &Observation, after: &Observation, node: &str) -> Vec<
         let reason = incident_reason(*incident);
         let text = format!("lease {lease}: {}", incident.describe());
         notices.push((Topic::Failover(*incident), Notice::warning(Subject::node(node), reason, text)));
-    }
-
-    for (vip, text) in address_problems(before, after) {
-        notices.push((Topic::Address(vip), Notice::warning(Subject::node(node), "AddressProblem", text)));
     }
     notices
 }

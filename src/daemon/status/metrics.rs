@@ -24,6 +24,9 @@ use vips::{add_active_services, add_served, add_vips};
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
 const MAX_SERIES: usize = 1000;
 
+/// The value of a series whose information is in its labels.
+const INFO: f64 = 1.0;
+
 /// Renders the Prometheus text format.
 pub(crate) fn render(status: &NodeStatus) -> String {
     let scrape = Scrape(Registry::new());
@@ -77,6 +80,11 @@ impl Scrape {
         log_failure(name, counter);
     }
 
+    /// Adds a counter without labels.
+    pub(super) fn scalar_counter(&self, name: &str, help: &str, value: f64) {
+        self.counter(name, help, &[], [(vec![], value)]);
+    }
+
     /// Adds a gauge without labels.
     pub(super) fn scalar(&self, name: &str, help: &str, value: f64) {
         self.gauge(name, help, &[], [(vec![], value)]);
@@ -96,18 +104,18 @@ fn log_failure(name: &str, result: Result<()>) {
 }
 
 /// The sample value of a boolean.
-fn flag(is_set: bool) -> f64 {
+fn from_bool(is_set: bool) -> f64 {
     f64::from(u8::from(is_set))
 }
 
 /// The sample value of a length.
-pub(super) fn count(number: usize) -> f64 {
-    total(u64::try_from(number).unwrap_or(u64::MAX))
+pub(super) fn from_usize(number: usize) -> f64 {
+    from_u64(u64::try_from(number).unwrap_or(u64::MAX))
 }
 
-/// The sample value of a counter.
+/// The sample value of a counter or another integer.
 #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
-pub(super) fn total(number: u64) -> f64 {
+pub(super) fn from_u64(number: u64) -> f64 {
     number as f64
 }
 

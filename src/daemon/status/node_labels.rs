@@ -35,6 +35,19 @@ pub(crate) struct Subscriptions {
     pub(crate) services: publish::Receiver<DesiredServices>,
 }
 
+/// The kinds of label that this process manages. Another vipcast process on this node may manage the other kind.
+#[derive(Clone, Copy)]
+struct ManagedLabels {
+    control_plane: bool,
+    services: bool,
+}
+
+impl ManagedLabels {
+    fn contains(self, name: &str) -> bool {
+        (self.control_plane && name == HAS_IP) || (self.services && name.starts_with(SERVICE_PREFIX))
+    }
+}
+
 /// Starts labelling if it is enabled. The receiver reports whether all labels have been removed.
 pub(crate) fn watch(
     tasks: &mut Tasks,
@@ -48,14 +61,9 @@ pub(crate) fn watch(
     let route = kubernetes?.api.route("labels");
     let (all_removed, all_removed_rx) = publish::channel(true);
 
-    let has_vips = !config.vips.is_empty();
-    let has_services = config.services.is_some();
-    // Another vipcast process on this node may manage the other labels.
-    let is_managed =
-        move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE_PREFIX));
-
+    let managed = ManagedLabels { control_plane: !config.vips.is_empty(), services: config.services.is_some() };
     let node = config.node_name.clone();
-    tasks.spawn("node labeller", reconcile(route, node, is_managed, subscriptions, all_removed));
+    tasks.spawn("node labeller", reconcile(route, node, managed, subscriptions, all_removed));
     Some(all_removed_rx)
 }
 
@@ -63,7 +71,7 @@ pub(crate) fn watch(
 async fn reconcile(
     mut route: Route,
     node: String,
-    is_managed: impl Fn(&str) -> bool,
+    managed: ManagedLabels,
     Subscriptions { mut announcer, mut vips, mut services }: Subscriptions,
     all_removed: publish::Sender<bool>,
 ) -> Result<(), Error> {
@@ -81,7 +89,7 @@ async fn reconcile(
             Some(labels) => Ok(labels),
             None => {
                 next_read = now() + RESYNC_INTERVAL;
-                read_labels(&mut route, &node, &is_managed).await
+                read_labels(&mut route, &node, managed).await
             }
         };
         let outcome = match current {
@@ -94,7 +102,8 @@ async fn reconcile(
             Ok(()) => cached_labels = Some(desired_labels),
             Err(error) => {
                 next_read = now() + RETRY_INTERVAL;
-                if log_throttle.should_log(now(), &error.to_string()) {
+                let should_log = log_throttle.should_log(now(), &error.to_string());
+                if should_log {
                     tracing::warn!(
                         node,
                         reason = %error,
@@ -143,11 +152,11 @@ async fn patch_labels(
 }
 
 /// Reads the labels that this process manages.
-async fn read_labels(route: &mut Route, node: &str, is_managed: impl Fn(&str) -> bool) -> Result<Labels, CallError> {
+async fn read_labels(route: &mut Route, node: &str, managed: ManagedLabels) -> Result<Labels, CallError> {
     let response = route.call(REQUEST_TIMEOUT, |client| {
         let node = node.to_owned();
         async move { Api::<Node>::all(client).get_metadata(&node).await }
     });
     let labels = response.await?.metadata.labels.unwrap_or_default();
-    Ok(labels.into_iter().filter(|(name, _)| is_managed(name)).collect())
+    Ok(labels.into_iter().filter(|(name, _)| managed.contains(name)).collect())
 }

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
-use super::metrics::{Scrape, count, total};
+use super::metrics::{Scrape, from_u64, from_usize};
 use crate::base::clock::{now, wall};
 
 /// The boot time in seconds since the Unix epoch. It is computed once, so that a clock step does not look like a
@@ -21,15 +21,15 @@ pub(super) fn add(scrape: &Scrape) {
     else {
         return;
     };
-    let ticks_per_second = total(clock_ticks_per_second());
-    let page_size = count(page_size());
+    let ticks_per_second = from_u64(clock_ticks_per_second());
+    let page_size = from_usize(page_size());
 
-    let cpu_seconds = [(vec![], (user_ticks + system_ticks) / ticks_per_second)];
-    scrape.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], cpu_seconds);
+    let cpu_seconds = (user_ticks + system_ticks) / ticks_per_second;
+    scrape.scalar_counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", cpu_seconds);
 
-    let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    let max_fds = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, total);
-    scrape.scalar("process_open_fds", "Number of open file descriptors.", count(open));
+    let open_fds = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+    let max_fds = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, from_u64);
+    scrape.scalar("process_open_fds", "Number of open file descriptors.", from_usize(open_fds));
     scrape.scalar("process_max_fds", "Maximum number of open file descriptors.", max_fds);
 
     scrape.scalar("process_virtual_memory_bytes", "Virtual memory size in bytes.", virtual_bytes);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::features::LabelledLine;
+use super::features::{CONTINUATION, LabelledLine};
 #[cfg(feature = "daemon")]
 use crate::controller::effects::Effects;
 
@@ -67,10 +67,10 @@ impl ServiceFeatures {
 /// The first lines, of which only the very first has the label.
 fn truncated_lines(label: &'static str, lines: impl ExactSizeIterator<Item = String>) -> Vec<LabelledLine> {
     let hidden = lines.len().saturating_sub(MAX_SHOWN);
-    let labels = std::iter::once(label).chain(std::iter::repeat(""));
+    let labels = std::iter::once(label).chain(std::iter::repeat(CONTINUATION));
     let mut shown: Vec<LabelledLine> = labels.zip(lines.take(MAX_SHOWN)).collect();
     if hidden > 0 {
-        shown.push(("", format!("{hidden} more; use --json for all")));
+        shown.push((CONTINUATION, format!("{hidden} more; use --json for all")));
     }
     shown
 }

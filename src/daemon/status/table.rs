@@ -84,7 +84,7 @@ fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
         recipients.push((placeholder.to_owned(), "-".to_owned()));
     }
 
-    let bound = if vip.bound { "yes" } else { "no" };
+    let bound = yes_or_no(vip.bound);
     let mut rows = Vec::new();
     for (recipient, since) in recipients {
         if rows.is_empty() {
@@ -115,8 +115,12 @@ fn peer_label(name: &str, peers: &[Peer]) -> String {
 
 fn server_row(port: u16, server: &BalancerServer) -> Vec<String> {
     let BalancerServer { address, ready, open, total, failures, .. } = server;
-    let ready = if *ready { "yes" } else { "no" };
+    let ready = yes_or_no(*ready);
     vec![port.to_string(), address.clone(), ready.to_owned(), open.to_string(), total.to_string(), failures.to_string()]
+}
+
+const fn yes_or_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
 }
 
 fn add_events(text: &mut Text, events: &[Event]) {
@@ -136,12 +140,13 @@ fn add_events(text: &mut Text, events: &[Event]) {
 
 /// How long ago, in at most two units.
 pub(crate) fn age(since: &Since) -> String {
+    const SHOW_TENTHS_BELOW: f64 = 10.0;
     const MINUTE: u64 = 60;
     const HOUR: u64 = 60 * MINUTE;
     const DAY: u64 = 24 * HOUR;
 
     let seconds = since.seconds_ago;
-    if seconds < 10.0 {
+    if seconds < SHOW_TENTHS_BELOW {
         return format!("{seconds:.1} s");
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates, and is not negative")]

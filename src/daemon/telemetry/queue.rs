@@ -73,25 +73,21 @@ impl Queue {
         let mut reported_drops = 0;
         loop {
             let batch = self.next_batch();
-            // One write per line keeps lines whole in a pipe that has other writers.
-            let mut failed_writes = 0_usize;
-            for line in batch.split_inclusive('\n') {
-                if output.write_all(line.as_bytes()).is_err() {
-                    failed_writes += 1;
-                }
-            }
+            let failed_writes = write_lines(&mut output, &batch);
+            self.lock().dropped += failed_writes;
 
-            self.lock().dropped += failed_writes as u64;
+            // The report is a log line itself. It would loop if the output fails, and be lost if the queue is full.
             let dropped = self.dropped();
-            // Reporting to an output that fails would loop.
-            if failed_writes == 0 && dropped > reported_drops {
-                // The report is a log line itself, so it waits until the queue has room.
-                if self.lock().pending.len() < self.capacity / 2 {
-                    report(dropped - reported_drops);
-                    reported_drops = dropped;
-                }
+            if dropped > reported_drops && failed_writes == 0 && self.has_room() {
+                report(dropped - reported_drops);
+                reported_drops = dropped;
             }
         }
+    }
+
+    /// Whether the queue is less than half full.
+    fn has_room(&self) -> bool {
+        self.lock().pending.len() < self.capacity / 2
     }
 
     /// Marks the previous batch as written, waits for more lines, and takes all of them.
@@ -108,6 +104,18 @@ impl Queue {
     fn lock(&self) -> MutexGuard<'_, Buffer> {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the number of failed writes. One write per line keeps lines whole in a pipe that has other writers.
+fn write_lines(output: &mut impl Write, batch: &str) -> u64 {
+    let mut failed_writes = 0;
+    for line in batch.split_inclusive('\n') {
+        let result = output.write_all(line.as_bytes());
+        if result.is_err() {
+            failed_writes += 1;
+        }
+    }
+    failed_writes
 }
 
 #[cfg(test)]

@@ -9,6 +9,9 @@ use super::connector::ResolvesToVip;
 use super::tls::TlsError;
 use super::url::UrlError;
 
+/// hyper's message for any failure to open a connection. Only the causes that follow it help an operator.
+pub(crate) const CONNECT_FAILED: &str = "client error (Connect)";
+
 /// Why a client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetupError {
@@ -58,7 +61,7 @@ impl RequestError {
 
 impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.details().trim_start_matches("client error (Connect): "))
+        f.write_str(self.details().trim_start_matches(&format!("{CONNECT_FAILED}: ")))
     }
 }
 

@@ -7,6 +7,8 @@ use http::Uri;
 use secrecy::SecretString;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
 /// Appended to a SOCKS URL without a port (RFC 1928 §3).
 const DEFAULT_SOCKS_PORT: &str = ":1080";
 
@@ -61,7 +63,7 @@ impl BaseUrl {
             "" | ":" if scheme == "socks5" => DEFAULT_SOCKS_PORT,
             "" | ":" => "",
             port if uri.port_u16().is_some_and(|number| number != 0) => port,
-            _ => return None,
+            _invalid_port => return None,
         };
 
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
@@ -84,7 +86,7 @@ impl BaseUrl {
     }
 
     pub(crate) fn port(&self) -> u16 {
-        self.uri.port_u16().unwrap_or(if self.scheme() == "http" { 80 } else { 443 })
+        self.uri.port_u16().unwrap_or(if self.scheme() == "http" { HTTP_PORT } else { HTTPS_PORT })
     }
 
     /// The same server without a path prefix.
@@ -113,7 +115,8 @@ fn starts_with_ipv6(literal: &str) -> bool {
     address.parse::<Ipv6Addr>().is_ok()
 }
 
-fn percent_decode(text: &str) -> String {
+/// Decodes the user name or the password of a URL.
+pub(crate) fn percent_decode(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 

@@ -13,10 +13,8 @@ use kube::core::Status;
 
 use super::rbac;
 use super::startup::{NOT_READY, NOT_READY_REASON};
-use crate::integrations::http::{error_chain, is_certificate_error};
+use crate::integrations::http::{CONNECT_FAILED, error_chain, is_certificate_error};
 
-/// Marks the message of a failure to open a connection. hyper chooses this text.
-const CONNECT_FAILED: &str = "client error (Connect)";
 /// Marks the message for a 401, which [`status_error`] starts with this text.
 const AUTHENTICATION_FAILED: &str =
     "authentication failed; renew the token or client certificate (kubeadm certs renew)";
@@ -114,6 +112,7 @@ pub(super) fn status_error(status: &Status) -> CallError {
             let remedy = rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
             return CallError::Denied(describe_status(status, "not permitted") + &remedy);
         }
+        // These concern the server rather than the request, so another server may succeed.
         (404 | 408 | 429, _) => return server_failure(status, "the API server is unavailable or overloaded"),
         (code, reason) if (400..500).contains(&code) => {
             Rejection::Other { code, reason: reason.to_owned(), message: status.message.clone() }

@@ -1,6 +1,6 @@
 //! The metrics of early takeover and of the optional features. A feature that is off has none.
 
-use super::{MAX_SERIES, Scrape, count, flag, total};
+use super::{MAX_SERIES, Scrape, from_bool, from_u64, from_usize};
 use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::failover::{Detection, Failover};
 use crate::daemon::status::service_features::ServiceFeatures;
@@ -8,16 +8,16 @@ use crate::daemon::status::service_features::ServiceFeatures;
 pub(super) fn add_failover(scrape: &Scrape, failover: &Failover) {
     let is_slow = failover.leases > 0 && failover.mode == Detection::LeaseTimer && failover.heartbeats;
     let help = "Whether this node holds a lease that no successor monitors, although heartbeats are on.";
-    scrape.scalar("vipcast_failover_degraded", help, flag(is_slow));
+    scrape.scalar("vipcast_failover_degraded", help, from_bool(is_slow));
     let help = "Number of nodes that monitor this node by heartbeats.";
-    scrape.scalar("vipcast_failover_successors", help, count(failover.successors.len()));
+    scrape.scalar("vipcast_failover_successors", help, from_usize(failover.successors.len()));
     scrape.scalar(
         "vipcast_holdover",
         "Whether this node serves addresses without a valid lease.",
-        flag(failover.holdover),
+        from_bool(failover.holdover),
     );
 
-    let counts = failover.counts.iter().map(|(kind, number)| (vec![kind.clone()], total(*number)));
+    let counts = failover.counts.iter().map(|(kind, number)| (vec![kind.clone()], from_u64(*number)));
     scrape.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
 }
 
@@ -33,20 +33,24 @@ pub(super) fn add_features(scrape: &Scrape, status: &NodeStatus) {
             priority.value.into(),
         );
         let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
-        scrape.scalar("vipcast_failback_pending", help, flag(priority.failback.is_some()));
+        scrape.scalar("vipcast_failback_pending", help, from_bool(priority.failback.is_some()));
     }
 
     if let Some(hooks) = &status.hooks {
         let attempts = hooks.attempts.iter().flat_map(|(event, counts)| {
-            counts.iter().map(move |(result, number)| (vec![event.clone(), result.clone()], total(*number)))
+            counts.iter().map(move |(result, number)| (vec![event.clone(), result.clone()], from_u64(*number)))
         });
         let help = "Number of attempts to run a hook, by event and result.";
         scrape.counter("vipcast_hook_attempts_total", help, &["event", "result"], attempts);
-        scrape.scalar("vipcast_hooks_pending", "Number of hooks that are running or waiting.", count(hooks.pending));
+        scrape.scalar(
+            "vipcast_hooks_pending",
+            "Number of hooks that are running or waiting.",
+            from_usize(hooks.pending),
+        );
         scrape.scalar(
             "vipcast_hooks_failing",
             "Number of VIPs whose hook failed at its last attempt.",
-            count(hooks.failing.len()),
+            from_usize(hooks.failing.len()),
         );
     }
 }
@@ -54,20 +58,20 @@ pub(super) fn add_features(scrape: &Scrape, status: &NodeStatus) {
 fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
     let pods = features.egress.iter().take(MAX_SERIES).map(|egress| {
         let labels = vec![egress.service.clone(), egress.address.clone().unwrap_or_default(), egress.state.clone()];
-        (labels, count(egress.pods))
+        (labels, from_usize(egress.pods))
     });
     let help = "Number of pods whose egress this node handles, by Service, address and state.";
     scrape.gauge("vipcast_egress_pods", help, &["service", "address", "state"], pods);
     scrape.scalar(
         "vipcast_service_vlans",
         "Number of requested VLAN interfaces that this node has.",
-        count(features.vlans.len()),
+        from_usize(features.vlans.len()),
     );
 
     let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
-    scrape.scalar("vipcast_service_feature_problems", help, count(features.problems.len()));
+    scrape.scalar("vipcast_service_feature_problems", help, from_usize(features.problems.len()));
 
     let help = "Number of stale conntrack entries deleted.";
-    let deleted = total(features.conntrack_entries_deleted);
-    scrape.counter("vipcast_conntrack_entries_deleted_total", help, &[], [(vec![], deleted)]);
+    let deleted = from_u64(features.conntrack_entries_deleted);
+    scrape.scalar_counter("vipcast_conntrack_entries_deleted_total", help, deleted);
 }

@@ -1,6 +1,6 @@
 //! The metrics of leader election, with one series for each lease.
 
-use super::{MAX_SERIES, Sample, Scrape, count, flag, total};
+use super::{INFO, MAX_SERIES, Sample, Scrape, from_bool, from_u64, from_usize};
 use crate::daemon::status::document::{Leadership, NodeStatus, Role};
 
 /// The leases that get their own series.
@@ -14,18 +14,18 @@ pub(super) fn reported_leases(status: &NodeStatus) -> Vec<&Leadership> {
 
 pub(super) fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
     let is_leader =
-        leases.iter().map(|lease| (vec![node.to_owned(), lease_name(lease)], flag(lease.role == Role::Holder)));
+        leases.iter().map(|lease| (vec![node.to_owned(), lease_name(lease)], from_bool(lease.role == Role::Holder)));
     scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], is_leader);
 
-    let changes = leases.iter().map(|lease| (vec![lease_name(lease)], total(lease.changes)));
+    let changes = leases.iter().map(|lease| (vec![lease_name(lease)], from_u64(lease.changes)));
     let help = "Number of leader changes observed.";
     scrape.counter("kube_vip_leader_election_transitions_total", help, &["lease_name"], changes);
 
-    let handovers = leases.iter().map(|lease| (vec![lease.lease.clone()], total(lease.handovers)));
+    let handovers = leases.iter().map(|lease| (vec![lease.lease.clone()], from_u64(lease.handovers)));
     let help = "Number of times this node acquired the lease by handover.";
     scrape.counter("vipcast_lease_handovers_total", help, &["lease"], handovers);
 
-    let holders = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone(), lease.holder.clone()?], 1.0)));
+    let holders = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone(), lease.holder.clone()?], INFO)));
     scrape.gauge(
         "vipcast_lease_holder",
         "The current lease holder, as seen by this node.",
@@ -42,10 +42,10 @@ fn lease_name(lease: &Leadership) -> String {
 }
 
 fn add_lease_gauges(scrape: &Scrape, leases: &[&Leadership]) {
-    let terms = lease_samples(leases, |lease| lease.term.map(total));
+    let terms = lease_samples(leases, |lease| lease.term.map(from_u64));
     scrape.gauge("vipcast_lease_term", "The current term, reported by the leader.", &["lease"], terms);
 
-    let healthy_candidates = lease_samples(leases, |lease| Some(count(lease.fit_others.len())));
+    let healthy_candidates = lease_samples(leases, |lease| Some(from_usize(lease.fit_others.len())));
     let help = "Number of other healthy candidates for the lease.";
     scrape.gauge("vipcast_lease_fit_others", help, &["lease"], healthy_candidates);
 

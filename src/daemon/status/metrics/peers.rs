@@ -1,6 +1,6 @@
 //! The metrics of the BGP and BFD sessions, with one series for each peer.
 
-use super::{Sample, Scrape, count, flag, total};
+use super::{INFO, Sample, Scrape, from_bool, from_u64, from_usize};
 use crate::daemon::status::document::{Counts, Peer};
 
 /// The prefixes of kube-vip's session state labels. Older releases use none.
@@ -12,10 +12,10 @@ pub(super) fn add_peers(scrape: &Scrape, peers: &[Peer]) {
     let help = "1 for the current state of the BGP session.";
     scrape.gauge("kube_vip_manager_bgp_session_info", help, &["state", "peer"], states);
 
-    let names = peers.iter().filter_map(|peer| Some((vec![peer.peer.clone(), peer.description.clone()?], 1.0)));
+    let names = peers.iter().filter_map(|peer| Some((vec![peer.peer.clone(), peer.description.clone()?], INFO)));
     scrape.gauge("vipcast_bgp_peer_info", "The configured description of the peer.", &["peer", "description"], names);
 
-    let establishments = peer_samples(peers, |peer| Some(total(peer.times_up)));
+    let establishments = peer_samples(peers, |peer| Some(from_u64(peer.times_up)));
     scrape.counter(
         "vipcast_bgp_sessions_total",
         "Number of times the BGP session was established.",
@@ -23,7 +23,7 @@ pub(super) fn add_peers(scrape: &Scrape, peers: &[Peer]) {
         establishments,
     );
 
-    let routes = peer_samples(peers, |peer| Some(count(peer.announced.len())));
+    let routes = peer_samples(peers, |peer| Some(from_usize(peer.announced.len())));
     scrape.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
 
     let hold_times_left = peer_samples(peers, hold_seconds_left);
@@ -34,10 +34,10 @@ pub(super) fn add_peers(scrape: &Scrape, peers: &[Peer]) {
 }
 
 fn add_bfd(scrape: &Scrape, peers: &[Peer]) {
-    let is_up = peer_samples(peers, |peer| Some(flag(peer.bfd.as_ref()?.state == "Up")));
+    let is_up = peer_samples(peers, |peer| Some(from_bool(peer.bfd.as_ref()?.state == "Up")));
     scrape.gauge("vipcast_bfd_up", "Whether the BFD session is up.", &["peer"], is_up);
 
-    let failures = peer_samples(peers, |peer| Some(total(peer.bfd.as_ref()?.failures)));
+    let failures = peer_samples(peers, |peer| Some(from_u64(peer.bfd.as_ref()?.failures)));
     scrape.counter("vipcast_bfd_failures_total", "Number of path failures detected by BFD.", &["peer"], failures);
 }
 
@@ -62,7 +62,7 @@ fn session_state_samples(peer: &Peer) -> Vec<Sample> {
     for prefix in SESSION_STATE_PREFIXES {
         for state in SESSION_STATES {
             let is_current = peer.state.eq_ignore_ascii_case(state);
-            samples.push((vec![format!("{prefix}{state}"), peer.peer.clone()], flag(is_current)));
+            samples.push((vec![format!("{prefix}{state}"), peer.peer.clone()], from_bool(is_current)));
         }
     }
     samples
@@ -72,14 +72,14 @@ fn hold_seconds_left(peer: &Peer) -> Option<f64> {
     // A hold time of 0 disables the timer.
     let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
     let last_received = peer.heard.as_ref()?;
-    Some((total(hold) - last_received.seconds_ago).max(0.0))
+    Some((from_u64(hold) - last_received.seconds_ago).max(0.0))
 }
 
 fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {
     let mut samples = Vec::new();
     for (direction, counts) in [("sent", sent), ("received", received)] {
         for (kind, number) in counts {
-            samples.push((vec![peer.peer.clone(), direction.to_owned(), kind.clone()], total(*number)));
+            samples.push((vec![peer.peer.clone(), direction.to_owned(), kind.clone()], from_u64(*number)));
         }
     }
     samples

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{MAX_SERIES, Sample, Scrape, count, flag};
+use super::{INFO, MAX_SERIES, Sample, Scrape, from_bool, from_usize};
 use crate::daemon::status::document::{NodeStatus, Vip};
 
 pub(super) fn add_vips(scrape: &Scrape, vips: &[Vip]) {
@@ -24,13 +24,13 @@ pub(super) fn add_vips(scrape: &Scrape, vips: &[Vip]) {
     scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
 
     let desired = vips_with_series.iter().filter(|vip| vip.wanted);
-    let incomplete = desired.map(|vip| (vec![vip.address.clone()], flag(vip.is_incomplete())));
+    let incomplete = desired.map(|vip| (vec![vip.address.clone()], from_bool(vip.is_incomplete())));
     let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
 
     // Control-plane VIPs are few, so a frequently changing label is affordable.
     let control_plane_vips = vips.iter().filter(|vip| vip.services.is_empty());
-    let reasons = control_plane_vips.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
+    let reasons = control_plane_vips.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], INFO)));
     let help = "The reason why this node does not fully announce a control-plane VIP.";
     scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], reasons);
 }
@@ -38,7 +38,7 @@ pub(super) fn add_vips(scrape: &Scrape, vips: &[Vip]) {
 /// The number of VIPs in one state.
 fn vip_count(vips: &[Vip], state: &str, is_in_state: fn(&Vip) -> bool) -> Sample {
     let number = vips.iter().filter(|vip| is_in_state(vip)).count();
-    (vec![state.to_owned()], count(number))
+    (vec![state.to_owned()], from_usize(number))
 }
 
 /// Reports every address that this node knows, because an alert cannot see a series that has disappeared.
@@ -51,20 +51,22 @@ pub(super) fn add_served(scrape: &Scrape, status: &NodeStatus) {
     }
     for vip in &status.vips {
         if vip.services.is_empty() {
-            samples.push((vec![vip.address.clone()], flag(vip.is_served())));
+            samples.push((vec![vip.address.clone()], from_bool(vip.is_served())));
         } else {
             service_addresses.insert(&vip.address, vip.is_served());
         }
     }
 
     // All nodes must omit the same addresses. If only its owner omitted one, the others' zeros would raise an alert.
-    samples.extend(service_addresses.into_iter().map(|(address, is_served)| (vec![address.clone()], flag(is_served))));
+    samples.extend(
+        service_addresses.into_iter().map(|(address, is_served)| (vec![address.clone()], from_bool(is_served))),
+    );
     samples.truncate(MAX_SERIES);
     let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
     scrape.gauge("vipcast_virtual_ip_served", help, &["address"], samples);
 
     let help = "Number of Services that no node serves in full.";
-    scrape.scalar("vipcast_services_down", help, count(status.services_down.len()));
+    scrape.scalar("vipcast_services_down", help, from_usize(status.services_down.len()));
 }
 
 pub(super) fn add_active_services(scrape: &Scrape, vips: &[Vip]) {

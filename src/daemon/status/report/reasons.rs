@@ -7,6 +7,8 @@
 //! 3. Every peer or LAN receives the announcement.
 //!
 //! The routes that MetalLB's BGPAdvertisements name need no binding, and are explained separately.
+//!
+//! `commands::cluster::overview::vips` recognises some of these sentences by their text.
 
 use ipnetwork::IpNetwork;
 
@@ -20,6 +22,7 @@ use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// Why a VIP is not announced under the bootstrap rule.
 const BOOTSTRAP: &str = "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)";
+const NO_HOLDER: &str = "the lease has no known holder";
 
 impl Report<'_> {
     /// Why the VIP itself is not fully announced. `None` if it is.
@@ -63,9 +66,7 @@ impl Report<'_> {
         let health = snapshot.condition.health;
         let reason = &snapshot.condition.reason;
         match (snapshot.facts.grant(&claim.nodes), holder) {
-            (Grant::Withdraw(Leftovers::Remove), Some(_)) if is_holder_stale => {
-                "the lease has no known holder".to_owned()
-            }
+            (Grant::Withdraw(Leftovers::Remove), Some(_)) if is_holder_stale => NO_HOLDER.to_owned(),
             (Grant::Withdraw(Leftovers::Foreign), _) => {
                 "another process on this node holds the lease under this node's name".to_owned()
             }
@@ -77,7 +78,7 @@ impl Report<'_> {
             }
             (Grant::Withdraw(Leftovers::Remove), None) => "this node is shutting down".to_owned(),
             (Grant::Withdraw(Leftovers::Keep), _) if claim.nodes.lease().is_none() => reason.clone(),
-            (Grant::Withdraw(Leftovers::Keep), _) => "the lease has no known holder".to_owned(),
+            (Grant::Withdraw(Leftovers::Keep), _) => NO_HOLDER.to_owned(),
             (Grant::Advertise { until: Until::Forever, .. }, _) => "announcement pending".to_owned(),
             (Grant::Advertise { term: Some(_), .. }, _) => "the lease was not renewed in time".to_owned(),
             (Grant::Advertise { term: None, .. }, _) => "the leader has not renewed the lease in time".to_owned(),
@@ -112,19 +113,21 @@ impl Report<'_> {
         if let Some(elastic_ips) = &self.snapshot.elastic_ips {
             return why_elastic_ip_unassigned(elastic_ips, vip, *term);
         }
+        // These peers are not meant to receive the VIP itself, so its absence there is no problem.
         if self.has_only_routed_peers {
             return warning;
         }
 
         let route = vip.network();
-        let selected_peers = || self.snapshot.peers.iter().filter(|(key, _)| attributes.is_for(&key.host));
-        if selected_peers().next().is_none() && !self.snapshot.peers.is_empty() {
+        let selected_peers: Vec<_> =
+            self.snapshot.peers.iter().filter(|(key, _)| attributes.is_for(&key.host)).collect();
+        if selected_peers.is_empty() && !self.snapshot.peers.is_empty() {
             return Some("the VIP's peers option matches none of this node's peers".to_owned());
         }
 
-        let is_advertised = selected_peers().any(|(_, peer)| peer.announced.contains_key(&route));
+        let is_advertised = selected_peers.iter().any(|(_, peer)| peer.announced.contains_key(&route));
         let mut reasons = Vec::new();
-        for (key, peer) in selected_peers() {
+        for (key, peer) in selected_peers {
             // A peer list that all racks share has routers that this node never reaches.
             let is_unused = is_advertised && !peer.established() && peer.established_count == 0;
             if is_unused || peer.announced.contains_key(&route) {

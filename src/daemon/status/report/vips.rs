@@ -30,7 +30,8 @@ impl Report<'_> {
         let mut listed_vips = BTreeSet::new();
         let mut vips = Vec::new();
         for claim in claims {
-            if listed_vips.insert(claim.vip) {
+            let is_first_claim = listed_vips.insert(claim.vip);
+            if is_first_claim {
                 let services = services.remove(&claim.vip).unwrap_or_default();
                 vips.push(document::Vip { services, ..self.vip(claim.vip, Some(claim)) });
             }

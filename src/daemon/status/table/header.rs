@@ -6,7 +6,7 @@ use crate::daemon::status::document::{
     Configuration, Drain, HealthReport, Leadership, Mode, NodeStatus, Role, TimedMessage, health_state, state_label,
 };
 use crate::daemon::status::failover::Failover;
-use crate::daemon::status::features;
+use crate::daemon::status::features::{self, CONTINUATION};
 
 pub(super) fn add_header(text: &mut Text, status: &NodeStatus) {
     let up = age(&status.started);
@@ -30,11 +30,11 @@ fn add_leases(text: &mut Text, status: &NodeStatus) {
         (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
     }
     for leadership in &status.other_leases {
-        text.field("", &lease_line(leadership, &status.node));
+        text.field(CONTINUATION, &lease_line(leadership, &status.node));
     }
 
     if let Some(line) = status.failover.as_ref().and_then(Failover::describe) {
-        text.field("", &format!("failover {line}"));
+        text.field(CONTINUATION, &format!("failover {line}"));
     }
 }
 
@@ -42,7 +42,7 @@ fn add_main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, p
     let Leadership { role, last_holder, fit_others, handover, .. } = leadership;
     text.field("lease", &lease_line(leadership, node));
     if let Some(last) = last_holder {
-        // Fencing concerns only BGP.
+        // Routes are fenced if routers prefer those of later leaders. That concerns only BGP.
         let fence = if peers.is_empty() {
             ""
         } else if last.fenced {
@@ -50,15 +50,15 @@ fn add_main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, p
         } else {
             " (not vipcast, so its routes are not fenced)"
         };
-        text.field("", &format!("previous leader: {}{fence}", last.node));
+        text.field(CONTINUATION, &format!("previous leader: {}{fence}", last.node));
     }
     if !fit_others.is_empty() {
-        text.field("", &format!("healthy candidates: {}", fit_others.join(", ")));
+        text.field(CONTINUATION, &format!("healthy candidates: {}", fit_others.join(", ")));
     } else if *role == Role::Holder {
-        text.field("", "no other healthy candidate");
+        text.field(CONTINUATION, "no other healthy candidate");
     }
     if let Some(handover) = handover {
-        text.field("", handover);
+        text.field(CONTINUATION, handover);
     }
 }
 
@@ -93,7 +93,7 @@ fn add_health(text: &mut Text, health: &HealthReport) {
     }
 
     if let Some(TimedMessage { at, text: error }) = &health.last_error {
-        text.field("", &format!("last failure {} ago: {error}", age(at)));
+        text.field(CONTINUATION, &format!("last failure {} ago: {error}", age(at)));
     }
 }
 
@@ -123,9 +123,9 @@ fn add_configuration(text: &mut Text, configuration: &Configuration) {
         let failed = age(&refused.since);
         text.field(name, &format!("reload failed {failed} ago; keeping the configuration loaded {loaded} ago"));
         for error in &refused.mistakes {
-            text.field("", error);
+            text.field(CONTINUATION, error);
         }
-        name = "";
+        name = CONTINUATION;
     }
     if !needs_restart.is_empty() {
         text.field(name, &format!("a restart is needed for {}", needs_restart.join(", ")));

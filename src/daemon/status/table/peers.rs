@@ -15,6 +15,7 @@ pub(super) fn add_peers(text: &mut Text, peers: &[Peer]) {
 fn peer_row(peer: &Peer) -> Vec<String> {
     let hold = match peer.hold_time_seconds {
         None => "-".to_owned(),
+        // A hold time of 0 disables the timer.
         Some(0) => "none".to_owned(),
         Some(seconds) => format!("{seconds} s"),
     };
@@ -30,9 +31,9 @@ fn peer_row(peer: &Peer) -> Vec<String> {
 
 /// Adds the peer details that are not in its table row.
 fn add_peer_remarks(text: &mut Text, peer: &Peer) {
-    let is_up = peer.is_established();
     let mut remarks: Vec<String> = Vec::new();
-    let error = if is_up { None } else { peer.last_error.as_ref() };
+    // The error of an earlier attempt no longer matters once the session is up.
+    let error = if peer.is_established() { None } else { peer.last_error.as_ref() };
     if let Some(error) = error {
         remarks.push(format!("last failure: {error}"));
     }
