@@ -66,6 +66,19 @@ impl Connector {
         };
         Ok(Self { vips, proxy, has_keepalive: options.has_keepalive })
     }
+
+    /// Sets the TCP options of the connection to the server or to the proxy.
+    fn configure<R>(&self, tcp: &mut HttpConnector<R>) {
+        // TLS is layered on top of this connector, so it must accept other schemes than `http`.
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        if self.has_keepalive {
+            tcp.set_keepalive(Some(keepalive::INTERVAL));
+            tcp.set_keepalive_interval(Some(keepalive::INTERVAL));
+            tcp.set_keepalive_retries(Some(keepalive::PROBES));
+        }
+    }
 }
 
 impl Service<Uri> for Connector {
@@ -80,15 +93,7 @@ impl Service<Uri> for Connector {
     fn call(&mut self, server: Uri) -> Self::Future {
         let vips = self.vips.clone();
         let mut tcp = HttpConnector::new_with_resolver(tower::service_fn(move |name| resolve(name, vips.clone())));
-        // TLS is layered on top of this connector, so it must accept other schemes than `http`.
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        if self.has_keepalive {
-            tcp.set_keepalive(Some(keepalive::INTERVAL));
-            tcp.set_keepalive_interval(Some(keepalive::INTERVAL));
-            tcp.set_keepalive_retries(Some(keepalive::PROBES));
-        }
+        self.configure(&mut tcp);
 
         let Some(Proxy { url: proxy, tls }) = &self.proxy else {
             return tcp.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
@@ -102,6 +107,7 @@ impl Service<Uri> for Connector {
             return socks.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
         }
 
+        // An HTTP or HTTPS proxy opens a tunnel by CONNECT.
         let mut tunnel = Tunnel::new(proxy.uri(), HttpsConnector::from((tcp, tls.clone())));
         if let Some((name, password)) = login
             && let Ok(header) = auth::basic(name, password)
@@ -113,6 +119,7 @@ impl Service<Uri> for Connector {
 }
 
 async fn resolve(name: Name, vips: Vips) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    // hyper replaces the port 0 with that of the URL.
     let addresses = dns::socket_addrs(name.as_str(), 0).await?;
     without_vips(&vips.get(), name.as_str(), addresses).map(Vec::into_iter)
 }

@@ -9,18 +9,20 @@ use kube::api::{Api, ListParams};
 
 use super::follow::is_denial;
 
+/// The namespace of the `kubernetes` Service.
+const NAMESPACE: &str = "default";
 /// Assumed if the endpoints name no port.
 const DEFAULT_PORT: u16 = 6443;
 
 /// Reads EndpointSlices, or Endpoints if those are denied. If both are denied, the error is that of EndpointSlices.
 pub(super) async fn api_servers(client: Client) -> kube::Result<Vec<SocketAddr>> {
     let params = ListParams::default().labels("kubernetes.io/service-name=kubernetes");
-    let denial = match Api::namespaced(client.clone(), "default").list(&params).await {
+    let denial = match Api::namespaced(client.clone(), NAMESPACE).list(&params).await {
         Err(error) if is_denial(&error) => error,
         result => return result.map(|list| from_slices(&list.items)),
     };
     let params = ListParams::default().fields("metadata.name=kubernetes");
-    match Api::namespaced(client, "default").list(&params).await {
+    match Api::namespaced(client, NAMESPACE).list(&params).await {
         Err(error) if is_denial(&error) => Err(denial),
         result => result.map(|list| from_endpoints(&list.items)),
     }

@@ -43,6 +43,9 @@ pub use scope::{Selector, WatchScope, WatchUpdate};
 /// Default idle timeout of a watch. The API server sends a bookmark every minute.
 pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// What the log says about the impact of a failed list, unless the caller has something more specific.
+const RETRYING: &str = "retrying";
+
 /// Lists and then watches the objects in a [`WatchScope`].
 #[derive(Debug)]
 pub struct Watcher<K> {
@@ -107,7 +110,7 @@ impl<K> Watcher<K> {
             policy: RequestPolicy { timeout, allows_slow: false },
             stage: Stage::List,
             retries: Retries::new(timeout),
-            impact: Some("retrying"),
+            impact: Some(RETRYING),
         }
     }
 }

@@ -14,8 +14,10 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases
 /// The shared Lease's name in most tests.
 const LEASE: &str = "plndr-cp-lock";
 
+/// The content of etcd.
 #[derive(Clone, Debug, PartialEq)]
 struct Store {
+    /// Increases with each write, and is the `resourceVersion` of that write.
     revision: u64,
     /// By name.
     objects: BTreeMap<String, Value>,
@@ -34,6 +36,7 @@ pub(crate) struct Etcd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerMode {
     Serves,
+    /// Reads requests, but never responds.
     Hangs,
     /// Responds to every request with 503.
     Unavailable,
@@ -107,6 +110,7 @@ impl Etcd {
             }
         });
         let mut config = kube::Config::new(url.parse().unwrap());
+        // Tests count the requests, so the client must not repeat any by itself.
         config.default_retry = false;
         Endpoint { name: url, client: kube::Client::try_from(config).unwrap(), another: false }
     }
@@ -115,6 +119,7 @@ impl Etcd {
     fn respond(&self, method: &str, path: &str, body: &[u8]) -> (u16, Value) {
         let sent: Value = serde_json::from_slice(body).unwrap_or_default();
         let without_query = path.split('?').next().unwrap();
+        // A creation names the object in its body, and any other request in its path.
         let name = without_query.strip_prefix(&format!("{LEASES}/")).or(sent["metadata"]["name"].as_str());
         let current = name.and_then(|name| self.named(name));
         let is_object_path = path.starts_with(&format!("{LEASES}/"));
@@ -151,7 +156,8 @@ fn selects(path: &str, object: &Value) -> bool {
             let (label, value) = selector.split_once('=').unwrap();
             object["metadata"]["labels"][label] == value
         }
-        _ => true,
+        // Other parameters, such as the page size, select nothing.
+        Some(_) | None => true,
     })
 }
 
@@ -237,13 +243,15 @@ async fn watch_stream(etcd: &Etcd, stream: &mut BufReader<TcpStream>, path: &str
     let mut seen = start_revision(path).unwrap_or(0);
     loop {
         let Ok(state) = states.wait_for(|state| state.revision > seen).await else { return };
-        let all = state.objects.values().map(|object| ("MODIFIED", object));
-        let all = all.chain(state.deleted.iter().map(|object| ("DELETED", object)));
+        let modified = state.objects.values().map(|object| ("MODIFIED", object));
+        let deleted = state.deleted.iter().map(|object| ("DELETED", object));
+        let all = modified.chain(deleted);
         let mut events: Vec<_> = all.filter(|(_, object)| revision(object) > seen && selects(path, object)).collect();
         events.sort_by_key(|(_, object)| revision(object));
         for (kind, object) in events {
             let text = format!("{}\n", json!({ "type": kind, "object": object }));
-            if stream.write_all(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes()).await.is_err() {
+            let chunk = format!("{:x}\r\n{text}\r\n", text.len());
+            if stream.write_all(chunk.as_bytes()).await.is_err() {
                 return;
             }
         }

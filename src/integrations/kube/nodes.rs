@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Endpoints;
-use super::follow::{Fallback, ListError, Selector, Source, Watcher};
+use super::follow::{Fallback, ListError, Selector, Source, Updates, WatchUpdate, Watcher};
 use super::inventory::Inventory;
 use crate::base::publish;
 use all::AllNodes;
@@ -154,19 +154,16 @@ impl WatchTask {
     /// Runs the watch, and returns when the search for the local Node among all Nodes has to start or stop.
     async fn watch(&mut self, subscribers: &Subscribers, is_searching: bool) {
         let Some(api) = &subscribers.api else { return std::future::pending().await };
-        let open_watch = |select, impact| {
-            Watcher::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(impact)
-        };
         let by_name = Selector::Named(self.finder.node_name().to_owned());
         let covers_all = subscribers.need_all_nodes || is_searching;
         let select = if covers_all { Selector::All } else { by_name.clone() };
         let denial_impact = if subscribers.need_all_nodes { Some(WITHOUT_ADDRESSES) } else { None };
-        let preferred = open_watch(select, denial_impact);
+        let preferred = open_watch(api, select, denial_impact);
 
         // An account may be restricted to its own Node, as a kubelet is.
-        let has_fallback = covers_all && subscribers.need_local_node;
+        let fallback_selector = if covers_all && subscribers.need_local_node { Some(by_name) } else { None };
         let mut updates =
-            Fallback::new(preferred, || if has_fallback { Some(open_watch(by_name.clone(), None)) } else { None });
+            Fallback::new(preferred, || fallback_selector.clone().map(|select| open_watch(api, select, None)));
 
         loop {
             let (source, update) = updates.next().await;
@@ -210,6 +207,11 @@ impl WatchTask {
             ListError::Transient(_) => {}
         }
     }
+}
+
+/// Watches the selected Nodes. A denied list is logged with `denial_impact`, if there is one.
+fn open_watch(api: &Endpoints, select: Selector, denial_impact: Option<&'static str>) -> Updates<WatchUpdate<Node>> {
+    Watcher::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(denial_impact)
 }
 
 #[cfg(test)]

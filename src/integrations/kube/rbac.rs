@@ -65,7 +65,8 @@ pub async fn is_allowed(
 
 /// Runs an access review. A refusal is confirmed like a 403: a starting server may have loaded only some RBAC rules.
 pub(super) async fn review(client: Client, access_review: SelfSubjectAccessReview) -> kube::Result<bool> {
-    if submit(&client, &access_review).await? {
+    let is_allowed = submit(&client, &access_review).await?;
+    if is_allowed {
         return Ok(true);
     }
     let request = http::Request::get(READYZ).body(Body::empty()).map_err(kube::Error::HttpError)?;

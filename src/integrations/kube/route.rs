@@ -137,7 +137,7 @@ impl Route {
             Ok(_) | Err(CallError::Answer(_)) if server.name == first.name => self.record_success(&server.name),
             Ok(_) | Err(CallError::Answer(_)) => {
                 let reason = format!("no response within {:?}; another server was faster", hedge::first_delay(timeout));
-                self.switch(&reason, Some(server));
+                self.switch_without_error(&reason, Some(server));
             }
         }
         result

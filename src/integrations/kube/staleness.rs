@@ -68,9 +68,8 @@ impl Staleness {
     async fn probe(self, suspect: Endpoint, servers: Arc<Vec<Endpoint>>) {
         // Limits the rate of probes if the server responds or refuses at once.
         let cooldown = tokio::time::sleep(PROBE_TIMEOUT);
-        if !suspect.is_ready(PROBE_TIMEOUT).await
-            && let Some(to) = find_replacement(&suspect, &servers).await
-        {
+        let is_ready = suspect.is_ready(PROBE_TIMEOUT).await;
+        if !is_ready && let Some(to) = find_replacement(&suspect, &servers).await {
             // The last watch may have ended meanwhile.
             let _ = self.failovers.send(Failover { from: suspect.name.clone(), to });
         }

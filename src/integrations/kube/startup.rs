@@ -42,14 +42,22 @@ impl Phase {
         if status.is_success() {
             return Self::Started;
         }
-        // kube-apiserver prints one line for each check, and starts those that have failed with `[-]`.
-        let failed: Vec<&str> = body.lines().filter_map(|line| line.strip_prefix("[-]")).collect();
+        let failed: Vec<&str> = failed_checks(body).collect();
         if failed.is_empty() {
             return Self::Unknown;
         }
-        let is_startup_check = |check: &&str| STARTUP_CHECKS.iter().any(|prefix| check.starts_with(prefix));
-        if failed.iter().any(is_startup_check) { Self::Starting } else { Self::Started }
+        if failed.into_iter().any(is_startup_check) { Self::Starting } else { Self::Started }
     }
+}
+
+/// The failed checks in a `/readyz` or `/livez` response. kube-apiserver prints one line for each check, and starts
+/// those that have failed with `[-]`.
+pub(super) fn failed_checks(body: &str) -> impl Iterator<Item = &str> {
+    body.lines().filter_map(|line| line.strip_prefix("[-]"))
+}
+
+fn is_startup_check(check: &str) -> bool {
+    STARTUP_CHECKS.iter().any(|prefix| check.starts_with(prefix))
 }
 
 /// Decides whether one server's rejections are real. While its phase is [`Phase::Unknown`], they count only once they

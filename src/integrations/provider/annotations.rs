@@ -46,9 +46,8 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
     let mut parser = FieldParser { prefix, fields, errors: Vec::new() };
     let local_as = parser.local_as();
     let source = parser.source(BASE_INDEX);
-    // An invalid source address has been reported already.
-    if source.is_none() && parser.single_annotation(BASE_INDEX, SRC_IP).is_none() {
-        parser.report_missing(SRC_IP, "0");
+    if !parser.fields.contains_key(&(BASE_INDEX, SRC_IP)) {
+        parser.report_missing(SRC_IP);
     }
 
     let peers = parser.peers(source);
@@ -136,13 +135,14 @@ impl<'a> FieldParser<'a> {
         }
     }
 
-    /// `index` is how the message spells the index of the key: `0`, or `N` for any.
-    fn report_missing(&mut self, field: &str, index: &str) {
+    fn report_missing(&mut self, field: &str) {
         let prefix = self.prefix;
+        // Peers may be listed at any index. The other fields are inherited from index 0.
+        let index = if field == PEER_IP { "N" } else { "0" };
         self.report(format!("Node annotation {prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is required"));
     }
 
-    /// The annotation of a field that has one value.
+    /// The annotation of a field that has one value. Reports aliases that disagree.
     fn single_annotation(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
         let aliases = self.fields.get(&(index, field))?;
         let first = *aliases.first()?;
@@ -185,14 +185,15 @@ impl<'a> FieldParser<'a> {
     /// The local AS number, which must be the same at every index.
     fn local_as(&mut self) -> Option<u32> {
         let Some(first) = self.single_annotation(BASE_INDEX, NODE_ASN) else {
-            self.report_missing(NODE_ASN, "0");
+            self.report_missing(NODE_ASN);
             return None;
         };
 
         let local_as = self.parse_asn(first)?;
         for index in self.indexes_with_field(NODE_ASN).into_iter().filter(|index| *index > BASE_INDEX) {
             let Some(other) = self.single_annotation(index, NODE_ASN) else { continue };
-            if self.parse_asn(other).is_some_and(|asn| asn != local_as) {
+            let Some(other_as) = self.parse_asn(other) else { continue };
+            if other_as != local_as {
                 self.report(format!(
                     "{} is {} and {} is {}; the local AS number must be the same for all peers",
                     first.key, first.value, other.key, other.value
@@ -227,7 +228,7 @@ impl<'a> FieldParser<'a> {
     fn peers(&mut self, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
         let mut indexes = self.indexes_with_field(PEER_IP);
         if indexes.is_empty() {
-            self.report_missing(PEER_IP, "N");
+            self.report_missing(PEER_IP);
             // Continue, to report the other missing annotations too.
             indexes.push(BASE_INDEX);
         }
@@ -241,8 +242,9 @@ impl<'a> FieldParser<'a> {
                 }
             }
         }
+        // The annotation exists, but lists no address.
         if peers.is_empty() && self.errors.is_empty() {
-            self.report_missing(PEER_IP, "N");
+            self.report_missing(PEER_IP);
         }
         peers
     }
@@ -252,7 +254,7 @@ impl<'a> FieldParser<'a> {
         let asn = match self.inherited(index, PEER_ASN) {
             Some(annotation) => self.parse_asn(annotation),
             None => {
-                self.report_missing(PEER_ASN, "0");
+                self.report_missing(PEER_ASN);
                 None
             }
         };

@@ -30,29 +30,33 @@ async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, family: IpAddr,
     loop {
         let outcome = dhcp_client.ensure_lease().await;
         publisher.change(|reported| {
-            let errors = match outcome {
-                Ok(address) => {
-                    let addresses = reported.learned.names.entry(name.to_owned()).or_default();
-                    remove_family(addresses, family);
-                    addresses.push(address);
-                    addresses.sort_unstable();
-                    Vec::new()
-                }
+            let names = &mut reported.learned.names;
+            let mut errors = Vec::new();
+            match outcome {
+                Ok(address) => set_address(names.entry(name.to_owned()).or_default(), family, address),
                 Err(error) => {
                     if error.revokes_address()
-                        && let Some(addresses) = reported.learned.names.get_mut(name)
+                        && let Some(addresses) = names.get_mut(name)
                     {
                         remove_family(addresses, family);
                     }
-                    vec![format!("failed to obtain or renew the {family_name} DHCP lease for VIP name {name}: {error}")]
+                    errors.push(format!(
+                        "failed to obtain or renew the {family_name} DHCP lease for VIP name {name}: {error}"
+                    ));
                 }
-            };
-
+            }
             reported.set_errors(&format!("{family_name} by DHCP for {name}"), errors);
         });
 
         sleep_until(now() + dhcp_client.next_attempt_in()).await;
     }
+}
+
+/// Replaces the address of one family, and keeps the list sorted.
+fn set_address(addresses: &mut Vec<IpAddr>, family: IpAddr, address: IpAddr) {
+    remove_family(addresses, family);
+    addresses.push(address);
+    addresses.sort_unstable();
 }
 
 /// Both families share a name's list of addresses, so a lease changes only the address of its own family.

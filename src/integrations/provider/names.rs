@@ -54,7 +54,7 @@ fn apply_lookup(name: &str, addresses: &mut NameAddresses, mode: DnsMode, record
         (Some(other), _) if addresses.current.is_empty() => Some(format!(
             "VIP name {name} resolves to {other}, but --dnsMode (dns_mode) selects the other address family"
         )),
-        _ => None,
+        (Some(_), _) | (None, None) => None,
     }
 }
 

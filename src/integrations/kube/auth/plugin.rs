@@ -131,24 +131,37 @@ fn cluster_info(cluster: &Cluster) -> Result<Value, PluginError> {
 
 /// Uses the token stored by the `oidc` or `gcp` provider, or runs the command of the latter.
 pub(super) fn auth_provider(provider: &AuthProvider) -> Result<PluginCredentials, PluginError> {
-    let setting = |name: &str| provider.config.as_ref()?.get(name).and_then(Text::get);
-    let is_unexpired = setting("expiry").and_then(time_until).is_some_and(|remaining| !remaining.is_zero());
-    let access_token = if is_unexpired { setting("access-token") } else { None };
-    let stored_token = setting("id-token").or(access_token);
-
-    let token = match (stored_token, setting("cmd-path")) {
-        (None, Some(program)) => {
-            let args = setting("cmd-args").unwrap_or_default().split_whitespace();
-            let output = run(Command::new(program).args(args), Mode::Unattended)?;
-            match setting("token-key") {
-                Some(path) => json_field(&output, path),
-                None => Some(output),
-            }
-        }
-        (stored_token, _) => stored_token.map(str::to_owned),
+    let token = match (stored_token(provider), setting(provider, "cmd-path")) {
+        (Some(token), _) => Some(token.to_owned()),
+        (None, Some(program)) => run_token_command(provider, program)?,
+        (None, None) => None,
     };
     let token = token.ok_or_else(|| PluginError::NoToken(provider.name.0.clone()))?;
     Ok(PluginCredentials { token: Some(token), identity: None, lifetime: None })
+}
+
+/// An entry of the provider's `config`, unless it is empty.
+fn setting<'a>(provider: &'a AuthProvider, name: &str) -> Option<&'a str> {
+    provider.config.as_ref()?.get(name).and_then(Text::get)
+}
+
+/// The `id-token` of `oidc`, or else the `access-token` of `gcp` if it has not expired.
+fn stored_token(provider: &AuthProvider) -> Option<&str> {
+    if let Some(token) = setting(provider, "id-token") {
+        return Some(token);
+    }
+    let remaining = setting(provider, "expiry").and_then(time_until)?;
+    if remaining.is_zero() { None } else { setting(provider, "access-token") }
+}
+
+/// Runs the command of `gcp`. It prints either the token, or JSON in which `token-key` locates it.
+fn run_token_command(provider: &AuthProvider, program: &str) -> Result<Option<String>, PluginError> {
+    let args = setting(provider, "cmd-args").unwrap_or_default().split_whitespace();
+    let output = run(Command::new(program).args(args), Mode::Unattended)?;
+    Ok(match setting(provider, "token-key") {
+        Some(path) => json_field(&output, path),
+        None => Some(output),
+    })
 }
 
 /// The string at a path such as `{.credential.access_token}`.

@@ -148,7 +148,8 @@ impl EndpointUpdater {
         self.last_error = None;
         // The route logs a failure, and the known servers are kept.
         let Ok(listed) = route.call(self.settings.call_limit, discovery::api_servers).await else { return Ok(()) };
-        if self.discovered.update(clock::now(), &listed) {
+        let has_changed = self.discovered.update(clock::now(), &listed);
+        if has_changed {
             self.publish().await?;
         }
         Ok(())
@@ -227,6 +228,7 @@ fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Res
     let standard_name = server_name(SERVER_NAME)?;
     let accepted_names = [cluster.verified_name(), options.verified_name(), Some(standard_name.clone())];
     options.aliases = accepted_names.into_iter().flatten().collect();
+    // Such a server is asked for the standard name, because the kubeconfig's name belongs to the kubeconfig's server.
     if target.origin == Origin::Discovered && options.url.uri() != cluster.url.uri() {
         options.server_name = Some(standard_name);
     }

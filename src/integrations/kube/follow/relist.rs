@@ -11,7 +11,7 @@ use k8s_openapi::serde::de::DeserializeOwned;
 use kube::api::{ListParams, Resource};
 
 use super::restore::{Cache, revision, went_back};
-use super::{ListError, Selector, Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher};
+use super::{ListError, RETRYING, Selector, Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher};
 use crate::base::clock::now;
 
 /// The shortest interval between lists while the watch cache is ahead of etcd.
@@ -33,7 +33,7 @@ where
         let result = self.list_once(convert).await;
         if let Err(error) = &result {
             // A caller that reports denials itself has set no impact, which suppresses the log line.
-            let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
+            let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some(RETRYING) };
             let should_log = self.retries.record_failure(error);
             if should_log && let Some(impact) = impact {
                 let kind = &self.plural;
@@ -46,6 +46,7 @@ where
 
     /// Lists the objects, and decides whether a watch follows.
     async fn list_once<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
+        // Any request may have revealed an etcd restore since the last list.
         if self.restores.has_changed().unwrap_or(false) {
             self.restores.get_and_update();
             self.cache.mark_suspect();

@@ -65,7 +65,7 @@ impl RequestPolicy {
     /// the route's call without a failover.
     async fn attempt<T>(self, client: Client, mut pending: PendingRequest<T>) -> kube::Result<Reply<T>> {
         let is_alive = async {
-            // By now the route has given the other servers a chance to reply first.
+            // The wait lets the route try other servers first, and leaves a third of the timeout for the probe.
             sleep(self.timeout * 2 / 3).await;
             readyz_status(&client).await.is_some()
         };
@@ -99,9 +99,11 @@ impl RequestPolicy {
 
     /// Completes once the server no longer responds to `/readyz`, with any status.
     async fn wait_until_unresponsive(self, client: &Client) {
+        let probe_interval = self.timeout / 2;
         loop {
-            sleep(self.timeout / 2).await;
-            if !matches!(timeout(self.timeout, readyz_status(client)).await, Ok(Some(_))) {
+            sleep(probe_interval).await;
+            let response = timeout(self.timeout, readyz_status(client)).await;
+            if !matches!(response, Ok(Some(_))) {
                 return;
             }
         }

@@ -87,7 +87,7 @@ where
                 return None;
             }
             failover = wait_for_failover(watch.server.as_deref(), &mut watch.failovers) => {
-                self.route.fail_over(failover);
+                self.route.follow_failover(failover);
                 return None;
             }
             received = tokio::time::timeout(idle_timeout, watch.events.next()) => received,

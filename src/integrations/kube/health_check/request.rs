@@ -9,6 +9,7 @@ use super::ProbeError;
 use crate::integrations::http::response::{MAX_TEXT_BYTES, Response};
 use crate::integrations::http::url::BaseUrl;
 use crate::integrations::http::{Client, RequestError, is_certificate_error};
+use crate::integrations::kube::startup;
 
 /// How many of the failed checks in a response are reported.
 const MAX_REPORTED_CHECKS: usize = 3;
@@ -59,7 +60,7 @@ pub(crate) async fn send(client: &Client, url: &str) -> Result<ProbeResponse, Pr
         return Ok(ProbeResponse { status, details: None });
     }
     let response = Response::read(response, MAX_TEXT_BYTES).await.map_err(|error| classify_error(&error))?;
-    Ok(ProbeResponse { status, details: failed_checks(&String::from_utf8_lossy(&response.body)) })
+    Ok(ProbeResponse { status, details: summarize_failed_checks(&String::from_utf8_lossy(&response.body)) })
 }
 
 fn build_request(url: &str) -> http::Result<Request<Bytes>> {
@@ -69,10 +70,8 @@ fn build_request(url: &str) -> http::Result<Request<Bytes>> {
 }
 
 /// The first failed checks in a `/readyz` or `/livez` response.
-fn failed_checks(text: &str) -> Option<String> {
-    // kube-apiserver prints one line for each check, and starts those that have failed with `[-]`.
-    let failed: Vec<&str> =
-        text.lines().filter_map(|line| line.strip_prefix("[-]")).take(MAX_REPORTED_CHECKS).collect();
+fn summarize_failed_checks(text: &str) -> Option<String> {
+    let failed: Vec<&str> = startup::failed_checks(text).take(MAX_REPORTED_CHECKS).collect();
     if failed.is_empty() { None } else { Some(failed.join(", ")) }
 }
 

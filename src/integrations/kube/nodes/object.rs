@@ -63,6 +63,7 @@ impl Node {
 
     pub(super) fn info(&self) -> NodeInfo {
         let is_network_unavailable = self.condition("NetworkUnavailable") == Some(true);
+        // A Node that does not report the condition counts as ready.
         let is_ready = self.condition("Ready") != Some(false) && !is_network_unavailable;
         let pod_networks = self.spec.iter().flat_map(|spec| spec.pod_networks.iter().flatten());
         let pod_networks = pod_networks.filter_map(|text| text.parse().ok()).collect();

@@ -5,7 +5,6 @@ use std::task::{Context, Wake, Waker};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::integrations::kube::follow::WatchUpdate;
 use crate::integrations::kube::nodes::finder::HOSTNAME_LABEL;
 
 fn node(name: &str, hostname: &str) -> Node {

@@ -1,4 +1,13 @@
 //! Moves a [`Route`] to another endpoint, and logs why.
+//!
+//! | Cause | Method | Log level |
+//! |---|---|---|
+//! | A call or a watch has failed. | `switch_after_error` | warning, rate-limited |
+//! | The server is slow, or its watch is idle. | `switch_without_error` | info |
+//! | Another route has found the server down. | `follow_failover` | info |
+//!
+//! In the first two cases this route is the first to notice, so it also has the endpoint list refreshed and the server
+//! probed.
 
 use super::Route;
 use crate::base::clock;
@@ -23,37 +32,36 @@ impl ErrorLog {
     }
 }
 
+/// The endpoints that a route has left and moved to. They are the same if there is no other, or if it has stayed.
+struct Switch {
+    previous: Endpoint,
+    next: Endpoint,
+}
+
 impl Route {
     /// Fails over to the next endpoint and logs `reason`.
     pub fn leave(&mut self, reason: &str) {
         self.switch_after_error(&CallError::Failed(reason.to_owned()), None);
     }
 
-    /// Switches to the next endpoint without a warning, because this one may be stale.
+    /// Like [`Self::leave`], but without a warning, because the endpoint has not failed and may only be stale.
     pub(crate) fn leave_stale(&mut self, reason: &str) {
-        self.switch(reason, None);
+        self.switch_without_error(reason, None);
     }
 
-    /// Switches to the server that another route has found ready.
-    pub(in crate::integrations::kube) fn fail_over(&mut self, Failover { from, to }: Failover) {
-        let reason = "another request found the server unavailable";
-        tracing::info!(
-            purpose = self.purpose,
-            endpoint = from,
-            next = %to.name,
-            reason,
-            event = "api_failover",
-            "switching to another API server"
-        );
-        self.current = Some(to.name);
-        self.failback.start_period();
+    /// Moves to the server that another route has found ready. That route has already requested the refresh and the
+    /// probe, of which the failover is the result, so neither is repeated.
+    pub(in crate::integrations::kube) fn follow_failover(&mut self, Failover { from, to }: Failover) {
+        self.log_switch(&from, &to.name, "another request found the server unavailable");
+        self.use_endpoint(to.name);
     }
 
-    /// Fails over to `target`, or else to the next endpoint, and logs `error`.
+    /// Calls [`Self::switch_and_probe`], and logs `error` unless the endpoint's errors are being rate-limited.
     pub(super) fn switch_after_error(&mut self, error: &CallError, target: Option<Endpoint>) {
-        let Some((previous, next)) = self.change_endpoint(target) else { return };
+        let Some(Switch { previous, next }) = self.switch_and_probe(target) else { return };
         let errors = self.errors.entry(previous.name.clone()).or_default();
-        if errors.should_log(clock::now(), error) {
+        let should_log = errors.should_log(clock::now(), error);
+        if should_log {
             let reason = error.to_string();
             tracing::warn!(
                 purpose = self.purpose,
@@ -66,24 +74,17 @@ impl Route {
         }
     }
 
-    /// Switches to `target`, or else to the next endpoint, without recording an error.
-    pub(super) fn switch(&mut self, reason: &str, target: Option<Endpoint>) {
-        let Some((previous, next)) = self.change_endpoint(target) else { return };
-        if previous.name == next.name {
-            return;
+    /// Calls [`Self::switch_and_probe`], and logs `reason` if the endpoint has changed.
+    pub(super) fn switch_without_error(&mut self, reason: &str, target: Option<Endpoint>) {
+        let Some(Switch { previous, next }) = self.switch_and_probe(target) else { return };
+        if previous.name != next.name {
+            self.log_switch(&previous.name, &next.name, reason);
         }
-        tracing::info!(
-            purpose = self.purpose,
-            endpoint = %previous.name,
-            next = %next.name,
-            reason,
-            event = "api_failover",
-            "switching to another API server"
-        );
     }
 
-    /// Switches to `target` or the next endpoint. Returns the previous and the new one.
-    fn change_endpoint(&mut self, target: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
+    /// Moves to `target`, or else to the next endpoint. It also requests a new endpoint list, and has the previous
+    /// server probed, so that the watches of all routes leave it if it is down. `None` if the list is empty.
+    fn switch_and_probe(&mut self, target: Option<Endpoint>) -> Option<Switch> {
         self.trigger.fire();
         let list = self.list.get();
         let position = self.current_index(&list);
@@ -91,19 +92,36 @@ impl Route {
         // The last endpoint is followed by the first.
         let following = list.get(position.saturating_add(1)).or(list.first()).unwrap_or(previous);
         let next = target.unwrap_or_else(|| following.clone());
+        self.use_endpoint(next.name.clone());
 
-        self.current = Some(next.name.clone());
-        self.failback.start_period();
         // A server that throttles is alive, and has asked for no further requests.
         if self.throttle.remaining(clock::now(), &previous.name).is_zero() {
             self.staleness.suspect(previous.clone(), list.clone());
         }
-        Some((previous.clone(), next))
+        Some(Switch { previous: previous.clone(), next })
+    }
+
+    /// Sends later calls to this endpoint, and starts the wait for a failback.
+    fn use_endpoint(&mut self, name: String) {
+        self.current = Some(name);
+        self.failback.start_period();
+    }
+
+    fn log_switch(&self, previous: &str, next: &str, reason: &str) {
+        tracing::info!(
+            purpose = self.purpose,
+            endpoint = %previous,
+            next = %next,
+            reason,
+            event = "api_failover",
+            "switching to another API server"
+        );
     }
 
     /// Logs the recovery of an endpoint that had failed.
     pub(super) fn record_success(&mut self, name: &str) {
-        if self.errors.remove(name).is_some() {
+        let had_failed = self.errors.remove(name).is_some();
+        if had_failed {
             tracing::info!(purpose = self.purpose, endpoint = name, event = "api_recovered", "API endpoint recovered");
         }
     }

@@ -33,6 +33,7 @@ pub fn find_project(projects: &[Project], name: &str) -> Result<String, Response
             let found = summarize_names(projects.iter().map(|project| project.name.as_deref()));
             Err(ResponseError::NoProject { name: name.to_owned(), found })
         }
+        // A single match with an ID that is unsafe in a URL path also ends here, so that the operator sets the ID.
         _ => Err(ResponseError::AmbiguousProject { name: name.to_owned(), count: named.len() }),
     }
 }
