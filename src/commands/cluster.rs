@@ -30,7 +30,7 @@ use crate::controller::metallb::Object;
 use crate::integrations::kube::workstation::Selection;
 pub(crate) use address::Address;
 use api::Api;
-use data::{ClusterData, NodeResponse, Service};
+use data::{ClusterData, NodeResponse, Service, statuses};
 use discovery::Instance;
 use nodes::query_all;
 pub(crate) use overview::Overview;
@@ -69,6 +69,7 @@ pub(crate) enum Error {
     NoInstances { namespace: String, server: String, warnings: Vec<String> },
 }
 
+/// Advice for an API server that cannot be reached, which may be because it is behind the VIP.
 fn list_remedy(error: &api::Error) -> &'static str {
     if error.is_rejection() {
         return "";
@@ -144,9 +145,9 @@ async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Err
     let responses = query_all(instances, Some(api), api.timeout).await;
     let services = services.map(|services| services.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
 
-    let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
+    // The nodes' statuses name the pools that are in use.
     let metallb_namespaces: BTreeSet<&str> =
-        statuses.filter_map(|status| status.metallb_namespace.as_deref()).collect();
+        statuses(&responses).filter_map(|status| status.metallb_namespace.as_deref()).collect();
     let pool_objects = list_pool_objects(api, &metallb_namespaces, &mut warnings).await;
 
     let pools = match &services {
@@ -193,8 +194,7 @@ async fn read_pools(
     default_pool: Option<&str>,
     warnings: &mut Vec<String>,
 ) -> BTreeMap<String, BTreeMap<String, String>> {
-    let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
-    let configured_pools: BTreeSet<&str> = statuses.filter_map(|status| status.pool.as_deref()).collect();
+    let configured_pools: BTreeSet<&str> = statuses(responses).filter_map(|status| status.pool.as_deref()).collect();
 
     let mut pools = BTreeMap::new();
     let uses_default = configured_pools.is_empty();

@@ -137,11 +137,15 @@ impl PreflightReport {
 
     /// The exit code: 0 if all checks passed, 1 for errors, 2 for warnings or unknown results.
     pub(crate) fn exit_code(&self) -> u8 {
-        match self.checks.iter().map(|check| check.verdict).max() {
-            None | Some(Verdict::Good) => 0,
-            Some(Verdict::Unknown | Verdict::Warning) => 2,
-            Some(Verdict::Wrong) => 1,
+        match self.worst_verdict() {
+            Verdict::Good => 0,
+            Verdict::Unknown | Verdict::Warning => 2,
+            Verdict::Wrong => 1,
         }
+    }
+
+    fn worst_verdict(&self) -> Verdict {
+        self.checks.iter().map(|check| check.verdict).max().unwrap_or(Verdict::Good)
     }
 }
 

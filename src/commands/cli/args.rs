@@ -16,7 +16,7 @@ use super::manifest::{self, ManifestRequest, crds, viewer};
 use crate::settings::options::{ARP_TAKE, OPTIONS, SINGLE_NODE, Spec};
 use crate::settings::{Command, Finding, compatibility, reference};
 pub(super) use definition::global_options;
-use definition::{PAGE, POSITIONAL, SHELL, command};
+use definition::{FIX_HINTS, JSON, OFFLINE, PAGE, POSITIONAL, SHELL, command};
 use usage_error::UsageError;
 
 /// The flags of `check`.
@@ -82,6 +82,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, 
     if matches.subcommand().is_none() && daemon_flags(&matches).next().is_some() {
         return Err(UsageError::NoCommand);
     }
+    // `--flag false` enables the flag and leaves a positional argument. That is usually worth only a warning.
     if positional_warning(&matches).is_some()
         && let Some(flag) = find_unsafe_switch(&matches)
     {
@@ -146,9 +147,9 @@ fn select_action(matches: &ArgMatches) -> Action {
 
 fn check_flags(sub_matches: &ArgMatches) -> CheckFlags {
     CheckFlags {
-        json: sub_matches.get_flag("json"),
-        fix_hints: sub_matches.get_flag("fix-hints"),
-        offline: sub_matches.get_flag("offline"),
+        json: sub_matches.get_flag(JSON),
+        fix_hints: sub_matches.get_flag(FIX_HINTS),
+        offline: sub_matches.get_flag(OFFLINE),
     }
 }
 

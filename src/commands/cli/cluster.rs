@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches};
 
-use super::control::{status_command, wants_json};
+use super::control::{READY, status_command, wants_json};
 use super::{fail, print, report};
 use crate::base::text::escape_json;
 use crate::commands::cluster::{self, Address, ClusterReader, Overview, Query, Source};
@@ -16,12 +16,19 @@ use crate::integrations::kube::workstation::Selection;
 use crate::settings::is_dns_subdomain;
 use crate::settings::options::{CONTROL_SOCKET, NAMESPACE};
 
+/// The flags that this module adds to `status`.
 const CLUSTER: &str = "cluster";
+const WATCH: &str = "watch";
+const KUBECONFIG: &str = "kubeconfig";
+const CONTEXT: &str = "context";
+const SERVER: &str = "server";
+const NODE: &str = "node";
+const TIMEOUT: &str = "timeout";
+
 /// The program name under which kubectl finds the plugin.
 const PLUGIN: &str = "kubectl-vipcast";
 const DEFAULT_TIMEOUT_SECONDS: u64 = 5;
 const MAX_TIMEOUT_SECONDS: u64 = 3600;
-const WATCH: &str = "watch";
 /// The pause between the reads of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -49,24 +56,24 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
     let watch = Arg::new(WATCH).long(WATCH).short('w').action(ArgAction::SetTrue).requires(CLUSTER);
     let args = [
         cluster.conflicts_with(CONTROL_SOCKET.flag).help("show every VIP, node and address pool of the cluster"),
-        watch.conflicts_with("ready").help("print the status again every 2 s, until interrupted"),
-        value_arg("kubeconfig", "PATH", "kubeconfig to use [default: $KUBECONFIG, then ~/.kube/config]"),
-        value_arg("context", "NAME", "kubeconfig context to use"),
-        value_arg("server", "URL", "API server to use instead of the kubeconfig's, for example if the VIP is down")
+        watch.conflicts_with(READY).help("print the status again every 2 s, until interrupted"),
+        value_arg(KUBECONFIG, "PATH", "kubeconfig to use [default: $KUBECONFIG, then ~/.kube/config]"),
+        value_arg(CONTEXT, "NAME", "kubeconfig context to use"),
+        value_arg(SERVER, "URL", "API server to use instead of the kubeconfig's, for example if the VIP is down")
             .short('s'),
         value_arg(NAMESPACE.flag, "NAME", "namespace of vipcast's pods and Leases [default: kube-system]")
             .short('n')
             .value_parser(parse_namespace),
         value_arg(
-            "node",
+            NODE,
             "HOST[:PORT]",
             "query these nodes and the candidates that they know, without the Kubernetes API",
         )
         .value_parser(Address::parse)
         .value_delimiter(',')
         .action(ArgAction::Append)
-        .conflicts_with_all(["kubeconfig", "context", "server", NAMESPACE.flag]),
-        value_arg("timeout", "SECONDS", "timeout of each request [default: 5]")
+        .conflicts_with_all([KUBECONFIG, CONTEXT, SERVER, NAMESPACE.flag]),
+        value_arg(TIMEOUT, "SECONDS", "timeout of each request [default: 5]")
             .value_parser(clap::value_parser!(u64).range(1..=MAX_TIMEOUT_SECONDS)),
     ];
     args.into_iter().map(|arg| arg.help_heading("Cluster"))
@@ -142,21 +149,15 @@ pub(super) fn request(global: &ArgMatches) -> Option<ClusterRequest> {
         return None;
     }
 
-    let text = |name| matches.get_one::<String>(name).cloned();
-    let source = match matches.get_many::<Address>("node") {
+    let source = match matches.get_many::<Address>(NODE) {
         Some(nodes) => Source::Nodes(nodes.cloned().collect()),
-        None => {
-            let files = text("kubeconfig").map(PathBuf::from).into_iter().collect();
-            let namespace = text(NAMESPACE.flag).or_else(|| global.get_one::<String>(NAMESPACE.flag).cloned());
-            let selection = Selection { files, context: text("context"), server: text("server") };
-            Source::Api { selection, namespace: namespace.unwrap_or_else(|| NAMESPACE.default.to_owned()) }
-        }
+        None => api_source(global, matches),
     };
 
-    let timeout = Duration::from_secs(matches.get_one("timeout").copied().unwrap_or(DEFAULT_TIMEOUT_SECONDS));
+    let timeout = Duration::from_secs(matches.get_one(TIMEOUT).copied().unwrap_or(DEFAULT_TIMEOUT_SECONDS));
     let mode = if matches.get_flag(WATCH) {
         Mode::Watch
-    } else if matches.get_flag("ready") {
+    } else if matches.get_flag(READY) {
         Mode::Ready
     } else {
         Mode::Once
@@ -164,7 +165,21 @@ pub(super) fn request(global: &ArgMatches) -> Option<ClusterRequest> {
     Some(ClusterRequest { query: Query { source, timeout }, json: wants_json(matches), mode })
 }
 
+/// The cluster and the namespace that the flags select.
+fn api_source(global: &ArgMatches, matches: &ArgMatches) -> Source {
+    let kubeconfig = matches.get_one::<String>(KUBECONFIG).map(PathBuf::from);
+    let selection = Selection {
+        files: Vec::from_iter(kubeconfig),
+        context: matches.get_one::<String>(CONTEXT).cloned(),
+        server: matches.get_one::<String>(SERVER).cloned(),
+    };
+    // As for the daemon, the flag may also precede the subcommand.
+    let namespace = matches.get_one::<String>(NAMESPACE.flag).or_else(|| global.get_one(NAMESPACE.flag));
+    Source::Api { selection, namespace: namespace.map_or(NAMESPACE.default, String::as_str).to_owned() }
+}
+
 pub(super) fn run(mut request: ClusterRequest) -> ExitCode {
+    // As in kubectl, the variable applies only without the flag.
     if let Source::Api { selection: Selection { files, .. }, .. } = &mut request.query.source
         && files.is_empty()
     {
@@ -213,7 +228,11 @@ async fn watch(reader: &ClusterReader, first: Overview, json: bool) -> ExitCode 
     loop {
         match result {
             Ok(overview) => {
-                if print(separator) != ExitCode::SUCCESS || print_overview(&overview, json) != ExitCode::SUCCESS {
+                let mut code = print(separator);
+                if code == ExitCode::SUCCESS {
+                    code = print_overview(&overview, json);
+                }
+                if code != ExitCode::SUCCESS {
                     return ExitCode::FAILURE;
                 }
             }

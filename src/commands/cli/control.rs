@@ -14,6 +14,13 @@ pub(super) use run::{Caller, Outcome, send};
 pub(super) const NAMES: [&str; 4] = ["status", "drain", "undrain", "log"];
 /// The argument of `log`.
 const LEVEL: &str = "level";
+/// The flags of `status`.
+const JSON: &str = "json";
+const OUTPUT: &str = "output";
+pub(super) const READY: &str = "ready";
+/// The flags of `drain`.
+const PERSISTENT: &str = "persistent";
+const TIMEOUT: &str = "timeout";
 /// The footer of each help text.
 const EXIT_STATUS_HELP: &str = "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
 
@@ -56,16 +63,16 @@ pub(super) fn commands() -> [Clap; 4] {
 }
 
 pub(super) fn status_command() -> Clap {
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("print the full status as JSON");
-    let output = Arg::new("output")
+    let json = Arg::new(JSON).long(JSON).action(ArgAction::SetTrue).help("print the full status as JSON");
+    let output = Arg::new(OUTPUT)
         .short('o')
-        .long("output")
+        .long(OUTPUT)
         .value_name("FORM")
         .value_parser(["table", "json"])
         .default_value("table")
         .help("output format");
-    let ready = Arg::new("ready")
-        .long("ready")
+    let ready = Arg::new(READY)
+        .long(READY)
         .action(ArgAction::SetTrue)
         .help("exit with status 1 unless this node is healthy or drained; with --cluster, unless every VIP is up");
     Clap::new("status")
@@ -75,12 +82,12 @@ pub(super) fn status_command() -> Clap {
 }
 
 fn drain_command() -> Clap {
-    let persistent = Arg::new("persistent")
-        .long("persistent")
+    let persistent = Arg::new(PERSISTENT)
+        .long(PERSISTENT)
         .action(ArgAction::SetTrue)
         .help("stay drained across restarts until `undrain`; stored in a file next to the socket");
-    let timeout = Arg::new("timeout")
-        .long("timeout")
+    let timeout = Arg::new(TIMEOUT)
+        .long(TIMEOUT)
         .value_name("SECONDS")
         .default_value("60")
         .value_parser(clap::value_parser!(u32))
@@ -108,13 +115,10 @@ fn socket_arg() -> Arg {
 pub(super) fn request(global: &ArgMatches) -> Option<ControlRequest> {
     let (name, matches) = global.subcommand()?;
     let operation = match name {
-        "status" => Operation::Status { json: wants_json(matches), ready: matches.get_flag("ready") },
+        "status" => Operation::Status { json: wants_json(matches), ready: matches.get_flag(READY) },
         "drain" => {
-            let timeout = matches.get_one::<u32>("timeout").copied().unwrap_or_default();
-            Operation::Drain {
-                persistent: matches.get_flag("persistent"),
-                timeout: Duration::from_secs(timeout.into()),
-            }
+            let timeout = matches.get_one::<u32>(TIMEOUT).copied().unwrap_or_default();
+            Operation::Drain { persistent: matches.get_flag(PERSISTENT), timeout: Duration::from_secs(timeout.into()) }
         }
         "undrain" => Operation::Undrain,
         "log" => Operation::Log(matches.get_one::<String>(LEVEL).cloned().unwrap_or_default()),
@@ -127,5 +131,5 @@ pub(super) fn request(global: &ArgMatches) -> Option<ControlRequest> {
 
 /// Whether `status` is to print JSON.
 pub(super) fn wants_json(matches: &ArgMatches) -> bool {
-    matches.get_flag("json") || matches.get_one::<String>("output").is_some_and(|form| form == "json")
+    matches.get_flag(JSON) || matches.get_one::<String>(OUTPUT).is_some_and(|form| form == "json")
 }

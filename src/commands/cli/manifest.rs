@@ -135,7 +135,12 @@ fn generate_workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
 fn usage_notes(options: &Options<'_>) -> Vec<String> {
     let request = options.request;
     let mut notes = Vec::new();
-    if request.what == ManifestKind::DaemonSet && !options.is_on(&CONTROL_PLANE) && options.has_services() {
+    let is_daemon_set = request.what == ManifestKind::DaemonSet;
+    let is_services_only = options.has_services() && !options.is_on(&CONTROL_PLANE);
+    // With MetalLB's objects the pods tolerate the control-plane taint even without `--taint`.
+    let tolerates_taints = request.taint || options.metallb_namespace().is_some();
+    if is_daemon_set && is_services_only {
+        // Every generated DaemonSet has kube-vip's name.
         notes.push(
             "note: if a DaemonSet already serves the control-plane VIP (k3s, RKE2, Talos), this one replaces it; \
              generate one for both with --controlplane --services"
@@ -144,7 +149,7 @@ fn usage_notes(options: &Options<'_>) -> Vec<String> {
         if options.values(&ADDRESS).is_empty() {
             notes.push("note: set --address to the control-plane VIP so that no Service can claim it".to_owned());
         }
-    } else if request.what == ManifestKind::DaemonSet && !request.taint && options.metallb_namespace().is_none() {
+    } else if is_daemon_set && !tolerates_taints {
         notes.push(
             "note: pods do not run on tainted nodes, such as kubeadm's control-plane nodes; with --taint they run \
              only on control-plane nodes"
@@ -167,6 +172,11 @@ fn usage_notes(options: &Options<'_>) -> Vec<String> {
         );
     }
     notes
+}
+
+/// Converts a list to the owned form that the Kubernetes types need.
+fn to_strings(items: &[&str]) -> Vec<String> {
+    items.iter().map(|item| (*item).to_owned()).collect()
 }
 
 /// A single error about an option.

@@ -13,6 +13,9 @@ use crate::settings::options::CONTROL_SOCKET;
 /// The control socket of a Services-only instance, which may share a node with the control-plane instance.
 pub(super) const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
 
+/// The value of `--controlSocket` that disables the socket.
+pub(super) const SOCKET_OFF: &str = "off";
+
 /// Whether `program` is the binary of the container image, which has it in the root directory.
 pub(super) fn is_in_image(program: &OsStr) -> bool {
     Path::new(program).parent() == Some(Path::new("/"))

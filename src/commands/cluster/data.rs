@@ -7,7 +7,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::discovery::Instance;
+use super::discovery::{Instance, ProcessKey};
 use super::nodes::NodeError;
 use crate::controller::metallb::Object;
 use crate::daemon::status::document::NodeStatus;
@@ -36,6 +36,11 @@ pub(super) struct NodeResponse {
 }
 
 impl NodeResponse {
+    /// The process that this response is about.
+    pub(super) fn process(&self) -> ProcessKey {
+        ProcessKey { node: Some(self.node().to_owned()), port: self.instance.port() }
+    }
+
     /// The node's name. Empty if it is unknown.
     pub(super) fn node(&self) -> &str {
         match &self.status {
@@ -43,6 +48,11 @@ impl NodeResponse {
             Err(_) => self.instance.node.as_deref().unwrap_or_default(),
         }
     }
+}
+
+/// The statuses of the processes that could be reached.
+pub(super) fn statuses(responses: &[NodeResponse]) -> impl Iterator<Item = &NodeStatus> {
+    responses.iter().filter_map(|response| response.status.as_ref().ok())
 }
 
 /// A Service, as the API server returns it.

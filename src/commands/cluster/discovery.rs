@@ -11,7 +11,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 
 use super::address::{Address, DEFAULT_PORT};
 use super::api::percent_encode;
-use super::data::NodeResponse;
+use super::data::{NodeResponse, statuses};
 use super::pod::{Container, Pod};
 use crate::ownership::election::candidates::{HEALTH, LEASE, PAGE, REASON};
 use crate::ownership::election::record::INSTANCE;
@@ -74,6 +74,10 @@ impl Instance {
         Some(format!("/api/v1/namespaces/{namespace}/pods/{}:{port}/proxy/status", percent_encode(name)))
     }
 
+    fn key(&self) -> ProcessKey {
+        ProcessKey { node: self.node.clone(), port: self.port() }
+    }
+
     pub(super) fn port(&self) -> Option<u16> {
         self.address.as_ref().map(Address::port)
     }
@@ -86,8 +90,7 @@ pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<
     candidates.sort_by_key(|instance| instance.report.as_ref().map(|report| report.renewed_at));
     let mut instances = Instances::new();
     for instance in candidates {
-        let key = ProcessKey { node: instance.node.clone(), port: instance.port() };
-        instances.insert(key, instance);
+        instances.insert(instance.key(), instance);
     }
 
     for pod in pods {
@@ -98,9 +101,9 @@ pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<
 
 /// Identifies a process. Those on one node differ in their status port.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct ProcessKey {
-    node: Option<String>,
-    port: Option<u16>,
+pub(super) struct ProcessKey {
+    pub(super) node: Option<String>,
+    pub(super) port: Option<u16>,
 }
 
 type Instances = BTreeMap<ProcessKey, Instance>;
@@ -184,6 +187,7 @@ fn from_candidate_lease(lease: &Lease) -> Option<Instance> {
         reason: annotations.get(REASON).cloned().unwrap_or_default(),
         renewed_at: lease.spec.as_ref()?.renew_time.as_ref()?.0.as_second(),
     };
+    // The annotation has the node's name, a slash, and a suffix that identifies the process.
     let (node, _) = annotations.get(INSTANCE)?.rsplit_once('/')?;
     Some(Instance {
         node: Some(node.to_owned()),
@@ -195,14 +199,12 @@ fn from_candidate_lease(lease: &Lease) -> Option<Instance> {
 
 /// The candidates that the responses mention and that have not been queried.
 pub(super) fn unqueried_candidates(responses: &[NodeResponse]) -> Vec<Instance> {
-    let mut seen_processes: BTreeSet<(&str, Option<u16>)> =
-        responses.iter().map(|response| (response.node(), response.instance.port())).collect();
+    let mut seen_processes: BTreeSet<ProcessKey> = responses.iter().map(NodeResponse::process).collect();
     let queried_addresses: BTreeSet<&Address> =
         responses.iter().filter_map(|response| response.instance.address.as_ref()).collect();
     let queried_nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
 
-    let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
-    let others = statuses.flat_map(|status| &status.other_nodes);
+    let others = statuses(responses).flat_map(|status| &status.other_nodes);
     let mut candidates = Vec::new();
     for other in others {
         let address = other.page.as_deref().and_then(Address::from_page_url);
@@ -214,9 +216,11 @@ pub(super) fn unqueried_candidates(responses: &[NodeResponse]) -> Vec<Instance> 
             continue;
         }
 
-        let is_new = seen_processes.insert((&other.node, address.as_ref().map(Address::port)));
+        // Several responses may mention the same candidate.
+        let candidate = Instance { node: Some(other.node.clone()), address, ..Instance::default() };
+        let is_new = seen_processes.insert(candidate.key());
         if is_new {
-            candidates.push(Instance { node: Some(other.node.clone()), address, ..Instance::default() });
+            candidates.push(candidate);
         }
     }
     candidates

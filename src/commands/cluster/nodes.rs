@@ -66,16 +66,23 @@ pub(super) async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, t
         instances = discovery::unqueried_candidates(&responses);
     }
 
-    // Two addresses may lead to one process.
-    let mut seen = BTreeSet::new();
-    responses.retain(|response| {
-        if response.status.is_err() {
-            return true;
+    without_duplicates(responses)
+}
+
+/// Keeps the first status of each process, because two addresses may lead to the same one. All errors are kept.
+fn without_duplicates(responses: Vec<NodeResponse>) -> Vec<NodeResponse> {
+    let mut seen_processes = BTreeSet::new();
+    let mut unique = Vec::new();
+    for response in responses {
+        if response.status.is_ok() {
+            let is_new = seen_processes.insert(response.process());
+            if !is_new {
+                continue;
+            }
         }
-        let process = (response.node().to_owned(), response.instance.port());
-        seen.insert(process)
-    });
-    responses
+        unique.push(response);
+    }
+    unique
 }
 
 async fn query_node(mut instance: Instance, api: Option<&Api>, timeout: Duration) -> NodeResponse {
@@ -136,7 +143,7 @@ pub(super) async fn first_success<T: Send + 'static>(
     let limit = timeout + 2 * FALLBACK_DELAY;
     // Attempt 0 starts at once, and the policy schedules the others.
     let mut policy = InOrder::new(1..attempts.len());
-    let response = hedge::call(&mut policy, 0, limit, |index: usize| start(attempts.get(index))).await;
+    let response = hedge::call(&mut policy, 0, limit, |index: usize| start_attempt(attempts.get(index))).await;
     match response.map(|response| response.result) {
         Some(Ok(value)) => Ok(value),
         Some(Err(_)) => Err(NodeError::AllPaths(policy.errors.into_values().collect())),
@@ -145,7 +152,7 @@ pub(super) async fn first_success<T: Send + 'static>(
 }
 
 /// Starts an attempt, with the error type that [`hedge::call`] expects.
-fn start<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result<T, AttemptError>> + use<T> {
+fn start_attempt<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result<T, AttemptError>> + use<T> {
     let request = attempt.map(|attempt| attempt());
     async move {
         let result = match request {

@@ -109,11 +109,18 @@ impl Node {
     }
 }
 
+/// One BGP session of a process.
 #[derive(Debug, Serialize)]
 pub(super) struct Peer {
     pub(super) peer: String,
     pub(super) state: String,
     pub(super) last_error: Option<String>,
+}
+
+impl Peer {
+    pub(super) fn is_established(&self) -> bool {
+        self.state == document::ESTABLISHED
+    }
 }
 
 impl From<&document::Peer> for Peer {
@@ -122,6 +129,7 @@ impl From<&document::Peer> for Peer {
     }
 }
 
+/// The health that a process last wrote to its candidate Lease.
 #[derive(Debug, Serialize)]
 pub(super) struct LastReport {
     pub(super) state: String,
@@ -201,14 +209,14 @@ fn node_row(response: &NodeResponse, now: i64) -> Node {
 }
 
 fn reachable_node(row: Node, status: &NodeStatus) -> Node {
-    let is_standby = vips::standby_predicate(status);
+    let standby_vips = vips::StandbyVips::of(status);
     Node {
         reachable: true,
         state: status.health.state.clone(),
         reason: status.health.reason.clone(),
         vipcast: Some(status.vipcast.clone()),
         priority: status.priority.as_ref().map(|priority| priority.value),
-        vips: status.vips.iter().filter(|vip| vip.is_served() && !is_standby(vip)).count(),
+        vips: status.vips.iter().filter(|vip| vip.is_served() && !standby_vips.contains(vip)).count(),
         peers: status.peers.iter().map(Peer::from).collect(),
         ..row
     }

@@ -9,6 +9,14 @@ use crate::controller::ipam::pool::{Pool, is_pool_key};
 use crate::controller::metallb::Object;
 use crate::controller::model::{AddressPool, Range};
 
+/// An address family, named as in the output and in the status of an IPAddressPool.
+struct Family {
+    name: &'static str,
+    is_v6: bool,
+}
+
+const FAMILIES: [Family; 2] = [Family { name: "IPv4", is_v6: false }, Family { name: "IPv6", is_v6: true }];
+
 /// One address family of an IPAddressPool, or of one key of a ConfigMap.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Usage {
@@ -41,19 +49,14 @@ impl Usage {
     /// The rows of a pool, one for each of its families.
     fn rows_for_pool(config_map: &str, pool: &AddressPool, used_addresses: &BTreeSet<IpAddr>) -> Vec<Self> {
         let mut rows = Vec::new();
-        for (is_v6, family) in [(false, "IPv4"), (true, "IPv6")] {
-            if pool.has_family(is_v6) {
-                let used = used_addresses
-                    .iter()
-                    .filter(|address| address.is_ipv6() == is_v6 && pool.contains(**address))
-                    .count();
-                rows.push(Self {
-                    family: Some(family),
-                    size: pool.size(is_v6),
-                    used,
-                    ..Self::new(Some(config_map), &pool.name)
-                });
+        for Family { name, is_v6 } in FAMILIES {
+            if !pool.has_family(is_v6) {
+                continue;
             }
+            let in_family = used_addresses.iter().filter(|address| address.is_ipv6() == is_v6);
+            let used = in_family.filter(|address| pool.contains(**address)).count();
+            let row = Self::new(Some(config_map), &pool.name);
+            rows.push(Self { family: Some(name), size: pool.size(is_v6), used, ..row });
         }
         rows
     }
@@ -65,13 +68,13 @@ pub(super) fn usage(
     data: &BTreeMap<String, String>,
     used_addresses: &BTreeSet<IpAddr>,
 ) -> Vec<Usage> {
-    let pool = Pool::new(data.clone());
+    let parser = Pool::new(data.clone());
     let mut rows = Vec::new();
     for (key, text) in data.iter().filter(|(key, _)| is_pool_key(key)) {
-        let row = || Usage::new(Some(config_map), key);
-        match pool.pool(key, text) {
-            Err(item) => rows.push(Usage { error: Some(format!("{item:?} is not a valid range")), ..row() }),
-            Ok(pool) if is_dhcp(&pool.ranges) => rows.push(Usage { family: Some("DHCP"), ..row() }),
+        let row = Usage::new(Some(config_map), key);
+        match parser.pool(key, text) {
+            Err(item) => rows.push(Usage { error: Some(format!("{item:?} is not a valid range")), ..row }),
+            Ok(pool) if is_dhcp(&pool.ranges) => rows.push(Usage { family: Some("DHCP"), ..row }),
             Ok(pool) => rows.extend(Usage::rows_for_pool(config_map, &pool, used_addresses)),
         }
     }
@@ -81,7 +84,7 @@ pub(super) fn usage(
 /// The usage of an IPAddressPool, as the allocator has reported it.
 pub(super) fn from_status(pool: &Object) -> Vec<Usage> {
     let mut rows = Vec::new();
-    for family in ["IPv4", "IPv6"] {
+    for Family { name: family, .. } in FAMILIES {
         let assigned = reported_count(pool, "assigned", family);
         let available = reported_count(pool, "available", family);
         let size = u128::from(assigned) + u128::from(available);

@@ -13,8 +13,6 @@ const MAX_SHOWN: usize = 3;
 const MAX_EXACT: u128 = 99_999_999;
 /// Shorter ages are printed as whole seconds, which is all the precision that is known.
 const ROUNDED_FROM_SECONDS: u32 = 10;
-/// The state of a working BGP session in the status document.
-const ESTABLISHED: &str = "Established";
 
 /// The summary, followed by the tables of VIPs, nodes and pools.
 pub(crate) fn render(overview: &Overview) -> String {
@@ -55,7 +53,7 @@ fn format_age(seconds: i64) -> String {
         Ok(seconds @ ROUNDED_FROM_SECONDS..) => {
             age(&Since { seconds_ago: seconds.into(), ..Since::default() }) + " ago"
         }
-        _ => format!("{seconds} s ago"),
+        Ok(_) | Err(_) => format!("{seconds} s ago"),
     }
 }
 
@@ -68,11 +66,10 @@ fn describe_election(Election { name, holder, renewed_seconds_ago }: &Election) 
 }
 
 /// Lists the first few names and counts the rest.
-fn format_names(names: &BTreeSet<String>, if_empty: &str) -> String {
+fn format_names(names: &BTreeSet<String>) -> String {
     let first = names.iter().take(MAX_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
     match names.len() {
-        0 => if_empty.to_owned(),
-        1..=MAX_SHOWN => first,
+        0..=MAX_SHOWN => first,
         count => format!("{first} and {} more", count - MAX_SHOWN),
     }
 }
@@ -82,7 +79,7 @@ fn or_dash(value: Option<impl ToString>) -> String {
 }
 
 fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }: &Vip) -> Vec<String> {
-    let note = if *state == VipState::Unknown && !owners.is_empty() { " (unreachable)" } else { "" };
+    let note = if *state == VipState::Unknown { " (unreachable)" } else { "" };
     let state = match state {
         VipState::Up => "up",
         VipState::Degraded => "DEGRADED",
@@ -90,24 +87,27 @@ fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }:
         VipState::Down => "DOWN",
     };
 
-    let mut users = format_names(services, "");
-    if *control_plane {
-        users = format!("control plane, {users}").trim_end_matches([',', ' ']).to_owned();
-    }
+    let users = if !control_plane {
+        format_names(services)
+    } else if services.is_empty() {
+        "control plane".to_owned()
+    } else {
+        format!("control plane, {}", format_names(services))
+    };
 
-    let mut owner = format_names(owners, "-") + note;
+    let mut owner = if owners.is_empty() { "-".to_owned() } else { format_names(owners) + note };
     if !standby.is_empty() {
         owner.push_str("; standby: ");
-        owner.push_str(&format_names(standby, ""));
+        owner.push_str(&format_names(standby));
     }
     vec![or_dash(*address), users, state.to_owned(), owner]
 }
 
 fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
-    let name = address.map_or_else(|| format_names(services, ""), |address| address.to_string());
+    let name = address.map_or_else(|| format_names(services), |address| address.to_string());
     let mut remarks = Vec::new();
     for reason in reasons.iter().take(MAX_SHOWN) {
-        let nodes = format_names(&reason.nodes, "");
+        let nodes = format_names(&reason.nodes);
         let source = if nodes.is_empty() { String::new() } else { format!(" (from {nodes})") };
         remarks.push(format!("{name}: {}{source}", reason.text));
     }
@@ -118,7 +118,7 @@ fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
 }
 
 fn node_row(node: &Node) -> Vec<String> {
-    let established_sessions = node.peers.iter().filter(|peer| peer.state == ESTABLISHED).count();
+    let established_sessions = node.peers.iter().filter(|peer| peer.is_established()).count();
     let name = if node.node.is_empty() { "-" } else { node.node.as_str() };
     let health = if node.reachable { state_label(&node.state) } else { "UNREACHABLE" };
     let vips = if node.reachable { Some(node.vips) } else { None };
@@ -142,7 +142,7 @@ fn node_remarks(node: &Node) -> Vec<String> {
         let reason = detail_suffix(last.reason.as_deref());
         remarks.push(format!("last reported {} in its Lease: {state}{reason}", format_age(last.seconds_ago)));
     }
-    for peer in node.peers.iter().filter(|peer| peer.state != ESTABLISHED) {
+    for peer in node.peers.iter().filter(|peer| !peer.is_established()) {
         let error = detail_suffix(peer.last_error.as_deref());
         remarks.push(format!("peer {} is {}{error}", peer.peer, peer.state));
     }
@@ -160,6 +160,8 @@ fn pool_row(Usage { config_map, key, family, size, used, .. }: &Usage) -> Vec<St
     let free = size.saturating_sub(*used as u128);
     let free = if free > MAX_EXACT { format!("{free:.1e}") } else { free.to_string() };
     // DHCP pools and invalid pools have no addresses to count.
-    let (used, free) = if *size > 0 { (used.to_string(), free) } else { ("-".to_owned(), "-".to_owned()) };
+    let has_addresses = *size > 0;
+    let used = if has_addresses { used.to_string() } else { "-".to_owned() };
+    let free = if has_addresses { free } else { "-".to_owned() };
     vec![key.clone(), or_dash(config_map.as_deref()), or_dash(*family), used, free]
 }

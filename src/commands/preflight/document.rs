@@ -58,16 +58,19 @@ impl PreflightReport {
     }
 
     fn summary(&self) -> String {
-        let count = |verdict: Verdict| self.checks.iter().filter(|check| check.verdict == verdict).count();
-        let errors = count(Verdict::Wrong);
-        let warnings = count(Verdict::Warning);
-        let unknown = count(Verdict::Unknown);
-        let outcome = match self.exit_code() {
-            0 => "preflight passed",
-            1 => "preflight failed",
-            _ => "preflight passed with warnings",
+        let errors = self.count(Verdict::Wrong);
+        let warnings = self.count(Verdict::Warning);
+        let unknown = self.count(Verdict::Unknown);
+        let outcome = match self.worst_verdict() {
+            Verdict::Good => "preflight passed",
+            Verdict::Unknown | Verdict::Warning => "preflight passed with warnings",
+            Verdict::Wrong => "preflight failed",
         };
         format!("{outcome}: errors {errors}, warnings {warnings}, unknown {unknown}; nothing was changed or started")
+    }
+
+    fn count(&self, verdict: Verdict) -> usize {
+        self.checks.iter().filter(|check| check.verdict == verdict).count()
     }
 }
 

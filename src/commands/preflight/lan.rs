@@ -10,11 +10,16 @@ use super::{Check, LeaseState, Verdict};
 use crate::announcer::backends;
 use crate::base::vip::Vip;
 use crate::host::net::lan::describe_host;
-use crate::host::net::{Lan, LinkWatch, Mac};
+use crate::host::net::{Lan, Link, LinkWatch, Mac};
 use crate::settings::Config;
 
 /// How long to wait for replies to address probes.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The sysctls in `net.ipv4.conf` that affect ARP mode.
+const ARP_IGNORE: &str = "arp_ignore";
+const ARP_ANNOUNCE: &str = "arp_announce";
+const RP_FILTER: &str = "rp_filter";
 
 /// `arp_ignore`: answer only for addresses of the receiving interface. Higher values also exclude a /32.
 const ARP_IGNORE_OTHER_INTERFACES: u32 = 1;
@@ -48,6 +53,7 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
     // The VIP checks report this error.
     let Ok(addresses) = backends::addresses(config).await else { return Vec::new() };
     let interface = addresses.interface();
+    // Without a default route, interface detection falls back to loopback.
     if interface == "lo" {
         let text = "cannot detect the LAN interface because this host has no default route";
         return vec![Check::fail("LAN", text).remedy("set --interface (vip_interface)")];
@@ -61,14 +67,18 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
 
 /// Checks the interface's sysctls.
 fn check_sysctls(interface: &str) -> Vec<Check> {
-    let value = |name| sysctl(interface, name);
+    let arp_ignore = sysctl(interface, ARP_IGNORE);
+    let arp_announce = sysctl(interface, ARP_ANNOUNCE);
+    let rp_filter = sysctl(interface, RP_FILTER);
+
     let mut checks = Vec::new();
-    if value("arp_ignore") > ARP_IGNORE_OTHER_INTERFACES {
+    if arp_ignore > ARP_IGNORE_OTHER_INTERFACES {
         let text = "the kernel would not answer ARP for a virtual IP";
-        checks.push(sysctl_check(interface, Verdict::Wrong, text, &[("arp_ignore", ARP_IGNORE_OTHER_INTERFACES)]));
+        checks.push(sysctl_check(interface, Verdict::Wrong, text, &[(ARP_IGNORE, ARP_IGNORE_OTHER_INTERFACES)]));
     }
 
-    let is_strict = value("arp_ignore") >= ARP_IGNORE_OTHER_INTERFACES && value("arp_announce") >= ARP_ANNOUNCE_BEST;
+    // These are the values that kube-proxy's `strictARP` sets. Its interface exists only in IPVS mode.
+    let is_strict = arp_ignore >= ARP_IGNORE_OTHER_INTERFACES && arp_announce >= ARP_ANNOUNCE_BEST;
     if !is_strict && Path::new("/sys/class/net/kube-ipvs0").exists() {
         let text = "kube-proxy binds all Service addresses to kube-ipvs0, so every node answers ARP for them: set \
              strictARP: true in kube-proxy's configuration, or";
@@ -76,14 +86,14 @@ fn check_sysctls(interface: &str) -> Vec<Check> {
             interface,
             Verdict::Wrong,
             text,
-            &[("arp_ignore", ARP_IGNORE_OTHER_INTERFACES), ("arp_announce", ARP_ANNOUNCE_BEST)],
+            &[(ARP_IGNORE, ARP_IGNORE_OTHER_INTERFACES), (ARP_ANNOUNCE, ARP_ANNOUNCE_BEST)],
         ));
     }
 
-    if value("rp_filter") == RP_FILTER_STRICT && !is_default_route_interface(interface) {
+    if rp_filter == RP_FILTER_STRICT && !is_default_route_interface(interface) {
         let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
              interface (not with --symmetricReturnPath)";
-        checks.push(sysctl_check(interface, Verdict::Warning, text, &[("rp_filter", RP_FILTER_LOOSE)]));
+        checks.push(sysctl_check(interface, Verdict::Warning, text, &[(RP_FILTER, RP_FILTER_LOOSE)]));
     }
     if checks.is_empty() {
         checks.push(Check::pass(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
@@ -184,9 +194,10 @@ fn conflict_result(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState
 async fn probe(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr, Vec<Mac>>, ProbeError> {
     let (_watch, links) = LinkWatch::new().await.map_err(ProbeError::host)?;
     let links = links.get();
-    let not_ethernet = || ProbeError::NotEthernet(interface.to_owned());
-    let (index, link) = links.iter().find(|(_, link)| link.name == interface).ok_or_else(not_ethernet)?;
-    let mac = link.mac.ok_or_else(not_ethernet)?;
+    let link = links.iter().find(|(_, link)| link.name == interface);
+    let Some((index, &Link { mac: Some(mac), .. })) = link else {
+        return Err(ProbeError::NotEthernet(interface.to_owned()));
+    };
 
     let lan = Lan::on_link(*index, mac).map_err(ProbeError::host)?;
     lan.listen_for(addresses).map_err(ProbeError::host)?;

@@ -20,6 +20,9 @@ use crate::settings::{Config, ServicesConfig};
 /// The timeout of one list.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Starts the names of the FRRConfigurations that MetalLB generates itself.
+const GENERATED_FRR_PREFIX: &str = "metallb-";
+
 /// Why a request yielded no object.
 #[derive(Debug, thiserror::Error)]
 enum ReadError {
@@ -41,6 +44,7 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
         }
     };
 
+    // Translate the objects as the daemon on this node would, and report its problems.
     let local_labels = inventory.get(&config.node_name).map_or_else(Labels::new, |node| node.labels.clone());
     let nodes =
         NodeView { inventory: &inventory, local: &local_labels, honors_exclude_label: config.honors_exclude_label };
@@ -59,6 +63,7 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
         checks.push(Check::new(subject(problem.kind, &problem.name), verdict, problem.text.clone()));
     }
 
+    // Report what is valid, but would work differently than under MetalLB.
     checks.extend(model_differences(model, namespace));
     checks.extend(object_differences(config, &store));
     checks.extend(check_frr_extensions(namespace, endpoint).await);
@@ -112,7 +117,10 @@ async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
 async fn check_crd_access(endpoint: &Endpoint) -> Option<Check> {
     let api = Kind::Definition.api(endpoint.client.clone(), "");
     let path = format!("{}/{}", api.resource_url(), Kind::Pool.definition());
-    let Err(ReadError::Failed(CallError::Denied(_))) = get::<Value>(endpoint, &path).await else { return None };
+    let response = get::<Value>(endpoint, &path).await;
+    if !matches!(response, Err(ReadError::Failed(CallError::Denied(_)))) {
+        return None;
+    }
     let finding = "the account cannot read the CRDs, so deleting them would withdraw all addresses";
     Some(Check::warning("CRDs", finding).remedy("apply the rules of vipcast manifest rbac --metallbNamespace"))
 }
@@ -180,12 +188,14 @@ fn spec_field<'a>(object: &'a Object, name: &str) -> Option<&'a Value> {
 /// Warns about FRR configuration that users have added to MetalLB's. Objects that cannot be read are skipped.
 async fn check_frr_extensions(namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
     let mut subjects = Vec::new();
-    for object in list(endpoint, "/apis/frrk8s.metallb.io/v1beta1/frrconfigurations").await.unwrap_or_default() {
-        if !object.name().starts_with("metallb-") {
+    let configurations = list(endpoint, "/apis/frrk8s.metallb.io/v1beta1/frrconfigurations").await;
+    for object in configurations.unwrap_or_default() {
+        if !object.name().starts_with(GENERATED_FRR_PREFIX) {
             subjects.push(format!("FRRConfiguration {}", object.name()));
         }
     }
-    if get::<Value>(endpoint, &format!("/api/v1/namespaces/{namespace}/configmaps/bgpextras")).await.is_ok() {
+    let extras = get::<Value>(endpoint, &format!("/api/v1/namespaces/{namespace}/configmaps/bgpextras")).await;
+    if extras.is_ok() {
         subjects.push("ConfigMap bgpextras".to_owned());
     }
     let finding = "has no effect: vipcast runs no FRR and installs no received routes";

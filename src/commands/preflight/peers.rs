@@ -44,6 +44,13 @@ struct PeerCheck {
     reachability: Reachability,
 }
 
+impl PeerCheck {
+    /// The result for a peer to which no connection is made.
+    fn not_probed(subject: String, reason: &str) -> Self {
+        Self { check: Check::unknown(subject, reason), reachability: Reachability::Other }
+    }
+}
+
 /// Whether this node can have a session with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reachability {
@@ -102,30 +109,38 @@ fn existing_session(subject: String, owner: &str) -> PeerCheck {
 /// Connects to a peer, unless a process on this host already has a session with it. A peer that closes the connection
 /// is retried for [`IDLE_HOLD_TIME`].
 async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
-    let unknown =
-        |reason: &str| PeerCheck { check: Check::unknown(&subject, reason), reachability: Reachability::Other };
     if peer.host.address().is_none() {
-        return unknown("unnumbered peer, discovered at run time");
+        return PeerCheck::not_probed(subject, "unnumbered peer, discovered at run time");
     }
 
     let deadline = now() + IDLE_HOLD_TIME;
     let outcome = loop {
+        // This precedes every attempt, because a speaker may have connected during the pause.
         match connected_speaker(peer, speaker) {
             Ok(Some(other)) => {
                 return existing_session(subject, other.process_name().as_deref().unwrap_or("another process"));
             }
             Ok(None) => {}
-            Err(error) => return unknown(&format!("not probed, because listing this host's sessions failed: {error}")),
+            Err(error) => {
+                return PeerCheck::not_probed(
+                    subject,
+                    &format!("not probed, because listing this host's sessions failed: {error}"),
+                );
+            }
         }
         if peer.connect == Connect::Passive {
-            return unknown("passive peer, which connects once vipcast is running");
+            return PeerCheck::not_probed(subject, "passive peer, which connects once vipcast is running");
         }
         match reach(peer, speaker, CONNECT_TIMEOUT).await {
             Ok(Reach::Closes) if now() < deadline => sleep(RETRY_INTERVAL).await,
             outcome => break outcome,
         }
     };
+    classify_probe(subject, peer, outcome)
+}
 
+/// The result for a peer that has been probed.
+fn classify_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, Error>) -> PeerCheck {
     let is_unreachable = matches!(
         outcome,
         Ok(Reach::Closes | Reach::Rejects(_) | Reach::Refused | Reach::TimedOut | Reach::OutOfReach | Reach::Failed(_))
@@ -159,17 +174,21 @@ fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
             .remedy("set --multihop, or the peer's fourth field in --bgppeers to true"),
         Ok(Reach::Refused) => Check::fail(subject, "connection refused")
             .remedy("configure this node as a neighbour on the router, or correct the port"),
-        Ok(Reach::TimedOut) if peer.password.is_some() => {
-            Check::fail(subject, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs())).remedy(
-                "check the TCP-MD5 password on the router and any firewall in between; `vipcast status` shows the \
-                 cause once vipcast is running",
-            )
-        }
         Ok(Reach::TimedOut) => {
-            Check::fail(subject, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs()))
-                .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password")
+            let finding = format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs());
+            Check::fail(subject, finding).remedy(timeout_remedy(peer))
         }
         Ok(Reach::Failed(reason)) => Check::fail(subject, format!("cannot be reached: {reason}")),
         Err(error) => Check::fail(subject, format!("failed to {error}")),
+    }
+}
+
+/// A router silently drops a SYN whose TCP-MD5 signature is wrong or missing, so that too causes a timeout.
+const fn timeout_remedy(peer: &PeerSettings) -> &'static str {
+    if peer.password.is_some() {
+        "check the TCP-MD5 password on the router and any firewall in between; `vipcast status` shows the cause once \
+         vipcast is running"
+    } else {
+        "check that the router is up, is not filtered, and does not require a TCP-MD5 password"
     }
 }

@@ -106,12 +106,19 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
         requirements.push(Requirement::new(LEASES, ELECTION_VERBS, namespace, "leader election fails"));
     }
     if config.lease_in_kubernetes().is_some() {
+        // The API servers are the endpoints of the Service `default/kubernetes`.
         let requirement =
             Requirement::new(ENDPOINT_SLICES, &["list"], Some("default"), "other API servers are not discovered");
         requirements.push(Requirement { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..requirement });
     }
 
-    // Several features read Nodes. The permission is reported once, with the most severe impact.
+    requirements.extend(node_and_metallb_requirements(config));
+    requirements
+}
+
+/// Several features read Nodes. That permission is reported once, with the most severe impact.
+fn node_and_metallb_requirements(config: &Config) -> Vec<Requirement<'_>> {
+    let mut requirements = Vec::new();
     if let Some(namespace) = &config.metallb_namespace {
         requirements.extend(metallb_requirements(namespace));
         requirements.push(Requirement::new(NODES, READ_VERBS, None, "advertisements select no node"));

@@ -32,24 +32,32 @@ pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> 
     if usage.has_egress {
         let tunnel = if usage.forwards { "; forwarding also needs the vxlan module and its UDP port" } else { "" };
         let finding = format!("nftables NAT and conntrack work{tunnel}");
-        checks.push(check_kernel_support("egress", &finding, || Egress::check().and_then(|()| check_conntrack())));
+        checks.push(check_kernel_support("egress", &finding, check_egress));
     }
     if usage.has_flush {
         checks.push(check_kernel_support("flush-conntrack", "the conntrack table is accessible", check_conntrack));
     }
     checks.extend(check_vlans(&usage.vlans).await);
 
-    let lookups = join_all(usage.names.iter().map(|name| dns::lookup(name))).await;
-    for (name, lookup) in usage.names.iter().zip(lookups) {
-        let subject = format!("Service name {name}");
-        checks.push(match lookup {
-            Ok(addresses) => {
-                Check::pass(subject, addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
-            }
-            Err(error) => Check::warning(subject, format!("does not resolve: {error}")).remedy("add it to DNS"),
-        });
-    }
+    checks.extend(join_all(usage.names.iter().map(|name| check_dns_name(name))).await);
     checks
+}
+
+async fn check_dns_name(name: &str) -> Check {
+    let subject = format!("Service name {name}");
+    match dns::lookup(name).await {
+        Ok(addresses) => {
+            let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+            Check::pass(subject, addresses.join(", "))
+        }
+        Err(error) => Check::warning(subject, format!("does not resolve: {error}")).remedy("add it to DNS"),
+    }
+}
+
+/// Egress needs both NAT rules and conntrack.
+fn check_egress() -> Result<(), StepError> {
+    Egress::check()?;
+    check_conntrack()
 }
 
 /// Walks the conntrack table without deleting an entry.
@@ -57,6 +65,7 @@ fn check_conntrack() -> Result<(), StepError> {
     conntrack::delete(|_| false).map(drop)
 }
 
+/// Runs `probe`, and reports `finding` if it succeeds.
 fn check_kernel_support(name: &str, finding: &str, probe: impl FnOnce() -> Result<(), StepError>) -> Check {
     match probe() {
         Ok(()) => Check::pass(name, finding),
@@ -79,11 +88,10 @@ async fn check_vlans(vlans: &[(String, String)]) -> Vec<Check> {
 
 fn check_vlan(name: &str, parent: &str, links: &[Link]) -> Check {
     let subject = format!("VLAN {name}");
-    let exists = |name: &str| links.iter().any(|link| link.is_named(name));
-    if exists(name) {
+    if links.iter().any(|link| link.is_named(name)) {
         return Check::pass(subject, "the interface exists");
     }
-    if exists(parent) {
+    if links.iter().any(|link| link.is_named(parent)) {
         return Check::pass(subject, "vipcast will create the interface, which needs the 8021q module");
     }
     Check::warning(subject, format!("this node has no interface {parent}"))

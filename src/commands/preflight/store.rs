@@ -23,7 +23,7 @@ const DRY_RUN_ATTEMPTS: usize = 3;
 /// Checks that the other members respond.
 pub(super) async fn check_members(config: &MembersConfig) -> Check {
     let name = "members";
-    let count = config.others.len() + 1;
+    let count = config.others.len() + 1; // including this node
     // This member is only used for probing. Its task never runs.
     let is_clean = false;
     let failures = match local_member(config, READ_TIMEOUT, is_clean) {
@@ -66,6 +66,7 @@ pub(super) async fn check_etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) 
     };
 
     let results = store.probe(READ_TIMEOUT).await;
+    // An endpoint that can never work is reported even if another one does.
     let http_only = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only));
     if let Some((url, Err(error))) = http_only {
         let is_any_usable = results.iter().any(|(_, result)| result.is_ok());

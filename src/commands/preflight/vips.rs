@@ -45,12 +45,15 @@ fn describe_error(error: &net::Error) -> Check {
         .remedy("choose an unused address; remove this one only if kube-vip left it behind")
 }
 
+/// `is_local` tells whether the VIP is already bound on this host.
 async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local: bool) -> Check {
     let subject = format!("VIP {vip}");
     if is_local {
         return Check::warning(subject, "is already bound on this host, by a running or previous vipcast or kube-vip")
             .remedy("vipcast adopts the address if it is on the configured interface");
     }
+
+    // ARP needs a VIP in the LAN's subnet, and the other modes one outside of it. A failed lookup causes no warning.
     if config.arp.is_some() && !addresses.is_near(vip).await.unwrap_or(true) {
         let finding = format!("is outside the subnets of {}", addresses.interface());
         return Check::warning(subject, finding).remedy(

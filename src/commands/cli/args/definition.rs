@@ -29,6 +29,10 @@ Examples:
 pub(super) const PAGE: &str = "page";
 /// The argument of `completion`.
 pub(super) const SHELL: &str = "shell";
+/// The flags of `check`.
+pub(super) const JSON: &str = "json";
+pub(super) const OFFLINE: &str = "offline";
+pub(super) const FIX_HINTS: &str = "fix-hints";
 /// Collects the positional arguments of the daemon, which kube-vip ignores.
 pub(super) const POSITIONAL: &str = "positional";
 const PRECEDENCE_HELP: &str = "\
@@ -54,18 +58,14 @@ pub(super) fn command() -> Clap {
     Clap::new("vipcast")
         .about("Virtual IPs for bare-metal Kubernetes, using BGP or ARP")
         .version(env!("CARGO_PKG_VERSION"))
-        .args(global_options().into_iter().map(|arg| arg.hide(true)))
+        .args(hidden_options())
         .subcommand(daemon_command("manager", "Run the daemon"))
         .subcommand(daemon_command("start", "Run the daemon (legacy name; implies --controlplane)"))
         .subcommand(daemon_command("service", "Run the daemon (legacy name)"))
         .subcommand(with_check_flags(daemon_command("check", "Validate the configuration and run preflight checks")))
         .subcommands(control::commands())
         .subcommands(manifest::commands())
-        .subcommand(
-            Clap::new("version")
-                .about("Print version and commit")
-                .args(global_options().into_iter().map(|arg| arg.hide(true))),
-        )
+        .subcommand(Clap::new("version").about("Print version and commit").args(hidden_options()))
         .subcommand(Clap::new("schema").about("Print the JSON schema of the configuration file"))
         .subcommand(Clap::new("completion").about("Generate a shell completion script").arg(shell))
         .subcommand(Clap::new("reference").about("Print a reference page").hide(true).arg(page))
@@ -74,6 +74,11 @@ pub(super) fn command() -> Clap {
 /// The flags of the daemon that are not specific to a subcommand.
 pub(in crate::commands::cli) fn global_options() -> Vec<Arg> {
     OPTIONS.iter().filter(|spec| spec.is_flag).map(|spec| option_arg(spec)).collect()
+}
+
+/// The flags of the daemon, for a place where they are accepted but not documented.
+fn hidden_options() -> impl Iterator<Item = Arg> {
+    global_options().into_iter().map(|arg| arg.hide(true))
 }
 
 /// The global flags, and those that only the subcommand `command` accepts.
@@ -92,22 +97,25 @@ fn arg_of_command(spec: &Spec, command: &str) -> Arg {
         if owner != command {
             continue;
         }
-        arg = match spelling.as_bytes() {
-            &[letter] => arg.short(char::from(letter)),
-            _ if spelling == spec.flag => arg,
-            _ => arg.alias(spelling),
-        };
+        if let &[letter] = spelling.as_bytes() {
+            arg = arg.short(char::from(letter));
+        } else if spelling != spec.flag {
+            // An entry with the flag's own name only makes `command` accept the flag.
+            arg = arg.alias(spelling);
+        }
     }
     arg
 }
 
+fn switch_arg(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
 fn with_check_flags(command: Clap) -> Clap {
-    let switch =
-        |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     command
-        .arg(switch("json", "print the results as JSON"))
-        .arg(switch("offline", "validate the configuration only; skip the host, router and API checks"))
-        .arg(switch("fix-hints", "also print commands that fix the problems found"))
+        .arg(switch_arg(JSON, "print the results as JSON"))
+        .arg(switch_arg(OFFLINE, "validate the configuration only; skip the host, router and API checks"))
+        .arg(switch_arg(FIX_HINTS, "also print commands that fix the problems found"))
         .after_long_help(None)
         .after_help(
             "Takes the same options as `manager`. Exit status: 0 passed, 1 failed, 2 passed with warnings or skipped \

@@ -11,15 +11,13 @@ use serde::Serialize;
 
 use super::{ControlRequest, Operation};
 use crate::base::text::{escape, escape_json};
-use crate::commands::cli::processes::other_sockets;
+use crate::commands::cli::processes::{SOCKET_OFF, other_sockets};
 use crate::daemon::control::client;
 use crate::daemon::control::protocol::{Command, Request};
 use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::table;
 use crate::settings::options::CONTROL_SOCKET;
 
-/// The value that disables the control socket.
-const OFF: &str = "off";
 /// The result of a drain that leaves no process of the node serving.
 const NODE_IS_IDLE: &str = "nothing is announced or bound here";
 
@@ -98,7 +96,7 @@ pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) 
     // Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
     let default = caller.variable.as_deref().unwrap_or(CONTROL_SOCKET.default);
     let own = request.socket.clone().unwrap_or_else(|| default.into());
-    if own.as_os_str() == OFF {
+    if own.as_os_str() == SOCKET_OFF {
         return Err(Error::Disabled);
     }
     if concerns_whole_node(request, caller) {

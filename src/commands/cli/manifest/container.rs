@@ -18,6 +18,8 @@ use crate::settings::options::{KUBECONFIG, NODE_NAME};
 const CONTAINER: &str = "kube-vip";
 /// The highest built-in priority class.
 const PRIORITY_CLASS: &str = "system-node-critical";
+const CPU_REQUEST: &str = "50m";
+const MEMORY_REQUEST: &str = "32Mi";
 
 /// Builds the pod spec, and adds to the `notes` for the operator.
 ///
@@ -115,8 +117,9 @@ fn security_context(options: &Options<'_>, requirements: &Requirements) -> Secur
 
 /// Requests without limits, because CPU throttling would cause missed deadlines.
 fn resource_requests() -> ResourceRequirements {
-    let quantity = |name: &str, amount: &str| (name.to_owned(), Quantity(amount.to_owned()));
-    let requests = [quantity("cpu", "50m"), quantity("memory", "32Mi")].into_iter().collect();
+    let cpu = ("cpu".to_owned(), Quantity(CPU_REQUEST.to_owned()));
+    let memory = ("memory".to_owned(), Quantity(MEMORY_REQUEST.to_owned()));
+    let requests = [cpu, memory].into();
     ResourceRequirements { requests: Some(requests), ..ResourceRequirements::default() }
 }
 

@@ -3,6 +3,8 @@
 use k8s_openapi::api::core::v1::{ExecAction, Probe};
 
 use super::options::Options;
+use super::to_strings;
+use crate::commands::cli::processes::SOCKET_OFF;
 use crate::settings::options::CONTROL_SOCKET;
 
 const PROBE_TIMEOUT_SECONDS: i32 = 6;
@@ -44,7 +46,7 @@ pub(super) fn readiness(options: &Options<'_>) -> Option<Probe> {
 pub(super) fn status_command<'a>(options: &'a Options<'_>) -> Option<Vec<&'a str>> {
     let sockets = options.values_or_default(&CONTROL_SOCKET);
     let socket = *sockets.first()?;
-    if !options.is_vipcast() || sockets.len() > 1 || socket == "off" {
+    if !options.is_vipcast() || sockets.len() > 1 || socket == SOCKET_OFF {
         return None;
     }
     let mut command = vec!["/vipcast", "status"];
@@ -56,5 +58,5 @@ pub(super) fn status_command<'a>(options: &'a Options<'_>) -> Option<Vec<&'a str
 }
 
 fn exec_action(command: &[&str]) -> ExecAction {
-    ExecAction { command: Some(command.iter().map(|arg| (*arg).to_owned()).collect()) }
+    ExecAction { command: Some(to_strings(command)) }
 }

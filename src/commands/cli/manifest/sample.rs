@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::image::Image;
 use super::options::Options;
-use super::{Manifest, ManifestRequest, option_error, yaml};
+use super::{Manifest, ManifestRequest, option_error, to_strings, yaml};
 use crate::settings::options::{
     ADD_PEERS, ARP, INTERFACE, LB_BACKENDS, LB_BIND, LB_NAME, LB_PORT, LB_TYPE, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS,
     SINGLE_NODE, START_AS_LEADER, Spec, VIP,
@@ -19,6 +19,10 @@ use crate::settings::{ConfigErrors, listed};
 const CONFIG: &str = "/etc/kube-vip/config.yaml";
 /// The whole directory is mounted, because it may also contain the member key.
 const DIRECTORY: &str = "/etc/kube-vip";
+/// The volume that holds that directory.
+const VOLUME: &str = "config";
+/// How an error describes a valid peer.
+const PEER_SYNTAX: &str = "id:address:port";
 
 /// The configuration file of kube-vip 0.1.1, with the keys in that version's order.
 #[derive(Serialize)]
@@ -74,11 +78,10 @@ pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     let balancer = load_balancer(options, example_backends)?;
 
     let local_peer_text = value_or(options, &LOCAL_PEER, "server1:192.168.0.1:10000");
-    let local_peer =
-        parse_peer(&local_peer_text).ok_or_else(|| invalid_value(options, &LOCAL_PEER, "id:address:port"))?;
+    let local_peer = parse_peer(&local_peer_text).ok_or_else(|| invalid_value(options, &LOCAL_PEER, PEER_SYNTAX))?;
     let remote_peers_text = value_or(options, &REMOTE_PEERS, "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
     let remote_peers = listed(&remote_peers_text).map(parse_peer).collect::<Option<_>>();
-    let remote_peers = remote_peers.ok_or_else(|| invalid_value(options, &REMOTE_PEERS, "id:address:port"))?;
+    let remote_peers = remote_peers.ok_or_else(|| invalid_value(options, &REMOTE_PEERS, PEER_SYNTAX))?;
 
     let config = Config {
         local_peer,
@@ -139,19 +142,18 @@ fn parse_backend(item: &str) -> Option<Backend> {
 
 /// The pod that reads the sample file.
 pub(super) fn manifest(request: &ManifestRequest) -> Pod {
-    let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
     // A load balancer may have a port below 1024.
-    let added = list(&["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW"]);
-    let capabilities = Capabilities { add: Some(added), drop: Some(list(&["ALL"])) };
+    let added = to_strings(&["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW"]);
+    let capabilities = Capabilities { add: Some(added), drop: Some(to_strings(&["ALL"])) };
     let container = Container {
         name: "kube-vip".to_owned(),
         image: Some(Image::new(request.image.as_deref()).reference().to_owned()),
         image_pull_policy: Some("IfNotPresent".to_owned()),
-        command: Some(list(&["/kube-vip", "start", "-c", CONFIG])),
+        command: Some(to_strings(&["/kube-vip", "start", "-c", CONFIG])),
         security_context: Some(SecurityContext { capabilities: Some(capabilities), ..SecurityContext::default() }),
         volume_mounts: Some(vec![VolumeMount {
             mount_path: DIRECTORY.to_owned(),
-            name: "config".to_owned(),
+            name: VOLUME.to_owned(),
             read_only: Some(true),
             ..VolumeMount::default()
         }]),
@@ -162,7 +164,7 @@ pub(super) fn manifest(request: &ManifestRequest) -> Pod {
     let spec = PodSpec {
         containers: vec![container],
         host_network: Some(true),
-        volumes: Some(vec![Volume { name: "config".to_owned(), host_path, ..Volume::default() }]),
+        volumes: Some(vec![Volume { name: VOLUME.to_owned(), host_path, ..Volume::default() }]),
         ..PodSpec::default()
     };
 

@@ -19,6 +19,8 @@ use crate::settings::{ConfigErrors, with_password_file, without_passwords};
 
 /// The directory of the secret files, on the node and in the container.
 pub(super) const DIRECTORY: &str = "/etc/kubernetes/vipcast";
+/// The temporary directory from which the operator creates the Secret.
+const STAGING_DIRECTORY: &str = "vipcast-secrets";
 /// The name of the Secret and its volume.
 pub(super) const NAME: &str = "vipcast";
 /// The Equinix Metal token file.
@@ -182,41 +184,42 @@ impl Secrets {
 
     /// Instructions for creating the files or the Secret. They contain no secrets.
     pub fn notes(&self, options: &Options<'_>) -> Vec<String> {
-        let namespace = options.namespace();
+        if self.files.is_empty() && self.operator_files.is_empty() {
+            return Vec::new();
+        }
+        // A static pod has no Secret, and so no operator files.
+        if options.request.what == ManifestKind::Pod {
+            let head =
+                "note: secrets are not in the manifest; write each to its file on every node before the pod starts:";
+            let commands = self.install_commands("sudo install", DIRECTORY);
+            return vec![format!("{head}\n{commands}")];
+        }
+
+        let create = format!("kubectl -n {} create secret generic {NAME}", options.namespace());
         let operator_files: String = self.operator_files.values().map(|path| format!(" --from-file={path}")).collect();
         if self.files.is_empty() {
-            if operator_files.is_empty() {
-                return Vec::new();
-            }
-            let create = format!("kubectl -n {namespace} create secret generic {NAME}{operator_files}");
-            let note = format!(
-                "note: password files are mounted from a Secret; create it before applying the manifest: {create}"
-            );
-            return vec![note];
+            let head = "note: password files are mounted from a Secret; create it before applying the manifest:";
+            return vec![format!("{head} {create}{operator_files}")];
         }
 
-        let is_static = options.request.what == ManifestKind::Pod;
-        let sudo = if is_static { "sudo " } else { "" };
-        let dir = if is_static { DIRECTORY } else { "vipcast-secrets" };
-        let head = if is_static {
-            "note: secrets are not in the manifest; write each to its file on every node before the pod starts:"
-        } else {
-            "note: secrets are not in the manifest; create a Secret before applying it:"
-        };
+        let head = "note: secrets are not in the manifest; create a Secret before applying it:";
+        let commands = self.install_commands("install", STAGING_DIRECTORY);
+        let create = format!("{create} --from-file={STAGING_DIRECTORY}{operator_files} && rm -r {STAGING_DIRECTORY}");
+        vec![format!("{head}\n{commands}\n  {create}")]
+    }
 
-        let mut lines = vec![head.to_owned(), format!("  {sudo}install -d -m 0700 {dir}")];
+    /// The indented commands that create the files in `directory`. They read each secret from the terminal, which
+    /// keeps it out of the shell's history.
+    fn install_commands(&self, install: &str, directory: &str) -> String {
+        let mut lines = vec![format!("  {install} -d -m 0700 {directory}")];
         for (file, content) in &self.files {
-            lines.push(format!("  {sudo}install -m 0600 /dev/stdin {dir}/{file}    # type {content}, Enter, Ctrl-D"));
+            lines.push(format!("  {install} -m 0600 /dev/stdin {directory}/{file}    # type {content}, Enter, Ctrl-D"));
         }
-        if !is_static {
-            lines.push(format!(
-                "  kubectl -n {namespace} create secret generic {NAME} --from-file={dir}{operator_files} && rm -r {dir}"
-            ));
-        }
-        vec![lines.join("\n")]
+        lines.join("\n")
     }
 }
 
+/// A hook's URL is passed on as it is, so it must not contain a login.
 fn reject_url_credentials(options: &Options<'_>) -> Result<(), ConfigErrors> {
     for spec in [&GAIN_URL, &LOSS_URL] {
         let url = Url::parse(options.raw.get(spec).text);

@@ -10,20 +10,30 @@ pub(in crate::commands::cli) const NAME: &str = "viewer";
 /// The name of every generated object, and of the default group.
 const OBJECT_NAME: &str = "vipcast-viewer";
 const RBAC: &str = "rbac.authorization.k8s.io";
-const NAMESPACE: &str = "kube-system";
+/// The API group of pods, Services and ConfigMaps.
+const CORE: &str = "";
+/// The default namespace of vipcast, and of the pool.
+const DEFAULT_NAMESPACE: &str = "kube-system";
+
+/// The flags.
+const USER: &str = "user";
+const GROUP: &str = "group";
+const NAMESPACE: &str = "namespace";
+const POOL: &str = "servicesPool";
+const PROXY: &str = "proxy";
 
 pub(super) fn command() -> Clap {
-    let user = value_arg("user", "NAME", "user to bind the rules to");
-    let group = value_arg("group", "NAME", "group to bind the rules to [default: vipcast-viewer, without --user]");
-    let namespace = value_arg("namespace", "NAME", "namespace of vipcast's pods and Leases");
-    let pool = value_arg("servicesPool", "[NAMESPACE/]NAME", "ConfigMap with the address pools");
-    let proxy = Arg::new("proxy").long("proxy").help(
+    let user = value_arg(USER, "NAME", "user to bind the rules to");
+    let group = value_arg(GROUP, "NAME", "group to bind the rules to [default: vipcast-viewer, without --user]");
+    let namespace = value_arg(NAMESPACE, "NAME", "namespace of vipcast's pods and Leases");
+    let pool = value_arg(POOL, "[NAMESPACE/]NAME", "ConfigMap with the address pools");
+    let proxy = Arg::new(PROXY).long(PROXY).help(
         "also allow reaching the nodes through the API server; this permits GET requests to every pod in the namespace",
     );
     Clap::new(NAME).about("Generate the RBAC rules for `vipcast status --cluster`").args([
         user.action(ArgAction::Append),
         group.action(ArgAction::Append),
-        namespace.short('n').value_parser(parse_name).default_value(NAMESPACE),
+        namespace.short('n').value_parser(parse_name).default_value(DEFAULT_NAMESPACE),
         pool.value_parser(parse_name).default_value("kubevip"),
         proxy.action(ArgAction::SetTrue),
     ])
@@ -45,17 +55,20 @@ fn parse_name(text: &str) -> Result<String, &'static str> {
 pub(in crate::commands::cli) fn generate(matches: &ArgMatches) -> String {
     let subjects = subjects(matches);
     let mut documents = Vec::new();
-    for role in roles(matches) {
+    for role in [cluster_role(), namespace_role(matches), pool_role(matches)] {
         documents.push(yaml::document(&role.object()));
         documents.push(yaml::document(&role.binding(&subjects)));
     }
     documents.join("---\n")
 }
 
+/// The users and groups to which the roles are bound.
 fn subjects(matches: &ArgMatches) -> Vec<Value> {
-    let values_of = |flag| matches.get_many::<String>(flag).into_iter().flatten();
-    let mut subjects: Vec<Value> = values_of("user").map(|name| subject("User", name)).collect();
-    subjects.extend(values_of("group").map(|name| subject("Group", name)));
+    let mut subjects = Vec::new();
+    for (flag, kind) in [(USER, "User"), (GROUP, "Group")] {
+        let names = matches.get_many::<String>(flag).into_iter().flatten();
+        subjects.extend(names.map(|name| subject(kind, name)));
+    }
     if subjects.is_empty() {
         subjects.push(subject("Group", OBJECT_NAME));
     }
@@ -89,29 +102,34 @@ impl Role {
     }
 }
 
-/// The roles for all Services, for vipcast's namespace and for the pool.
-fn roles(matches: &ArgMatches) -> [Role; 3] {
-    let text = |name| matches.get_one::<String>(name).map_or("", String::as_str);
-    let mut namespace_rules = vec![rule("coordination.k8s.io", "leases", "list"), rule("", "pods", "list")];
-    if matches.get_flag("proxy") {
-        namespace_rules.push(rule("", "pods/proxy", "get"));
-    }
+/// Services and IPAddressPools may be in any namespace.
+fn cluster_role() -> Role {
+    let rules = vec![rule(CORE, "services", "list"), rule("metallb.io", "ipaddresspools", "list")];
+    Role { kind: "ClusterRole", metadata: json!({"name": OBJECT_NAME}), rules }
+}
 
-    let pool = text("servicesPool");
-    let (pool_namespace, pool_name) = pool.split_once('/').unwrap_or((NAMESPACE, pool));
-    let pool_rule =
-        json!({"apiGroups": [""], "resourceNames": [pool_name], "resources": ["configmaps"], "verbs": ["get"]});
-    let pool_metadata = json!({"name": format!("{OBJECT_NAME}-pool"), "namespace": pool_namespace});
-    let cluster_rules = vec![rule("", "services", "list"), rule("metallb.io", "ipaddresspools", "list")];
-    [
-        Role { kind: "ClusterRole", metadata: json!({"name": OBJECT_NAME}), rules: cluster_rules },
-        Role {
-            kind: "Role",
-            metadata: json!({"name": OBJECT_NAME, "namespace": text("namespace")}),
-            rules: namespace_rules,
-        },
-        Role { kind: "Role", metadata: pool_metadata, rules: vec![pool_rule] },
-    ]
+/// The Leases and pods in vipcast's namespace reveal its processes.
+fn namespace_role(matches: &ArgMatches) -> Role {
+    let mut rules = vec![rule("coordination.k8s.io", "leases", "list"), rule(CORE, "pods", "list")];
+    if matches.get_flag(PROXY) {
+        rules.push(rule(CORE, "pods/proxy", "get"));
+    }
+    let metadata = json!({"name": OBJECT_NAME, "namespace": value_of(matches, NAMESPACE)});
+    Role { kind: "Role", metadata, rules }
+}
+
+/// The pool has a Role of its own, because it may be in another namespace.
+fn pool_role(matches: &ArgMatches) -> Role {
+    let pool = value_of(matches, POOL);
+    let (namespace, name) = pool.split_once('/').unwrap_or((DEFAULT_NAMESPACE, pool));
+    let rule = json!({"apiGroups": [CORE], "resourceNames": [name], "resources": ["configmaps"], "verbs": ["get"]});
+    let metadata = json!({"name": format!("{OBJECT_NAME}-pool"), "namespace": namespace});
+    Role { kind: "Role", metadata, rules: vec![rule] }
+}
+
+/// The value of a flag that has a default.
+fn value_of<'a>(matches: &'a ArgMatches, flag: &str) -> &'a str {
+    matches.get_one::<String>(flag).map_or("", String::as_str)
 }
 
 fn rule(group: &str, resource: &str, verb: &str) -> Value {

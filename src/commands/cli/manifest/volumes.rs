@@ -13,6 +13,7 @@ use super::probes::status_command;
 use super::requirements::Requirements;
 use super::secrets::{DIRECTORY, NAME, Secrets};
 use super::{ManifestKind, option_error};
+use crate::commands::cli::processes::SOCKET_OFF;
 use crate::settings::ConfigErrors;
 use crate::settings::hooks::Program;
 use crate::settings::options::{CONFIG_FILE, CONTROL_SOCKET, GAIN_COMMAND, KUBECONFIG, LOSS_COMMAND, PROVIDER_CONFIG};
@@ -23,6 +24,8 @@ pub(super) const ADMIN_CONF: &str = "/etc/kubernetes/admin.conf";
 const CLOUD_SECRET: &str = "metal-cloud-config";
 /// Hook programs in this directory come from the image. Others are mounted from the node.
 const IMAGE_HOOKS: &str = "/hooks";
+/// Where the kubelet itself mounts the service account's files.
+const KUBELET_SECRETS: &str = "/var/run/secrets/";
 
 /// All volumes that the configuration needs. Adds to the `notes` for the operator.
 ///
@@ -70,8 +73,8 @@ fn mount_credentials(options: &Options<'_>, secrets: &Secrets, mounts: &mut Moun
     }
 
     for TlsFile { flag, path } in tls_files(options) {
-        // The kubelet mounts the service account's files itself.
-        if !path.starts_with("/var/run/secrets/") && !secret_files.iter().any(|file| file == path) {
+        let is_mounted = path.starts_with(KUBELET_SECRETS) || secret_files.iter().any(|file| file == path);
+        if !is_mounted {
             mounts.add_host_path(&format!("file-{}", flag.to_lowercase()), path, HostPathType::File, path);
         }
     }
@@ -80,7 +83,7 @@ fn mount_credentials(options: &Options<'_>, secrets: &Secrets, mounts: &mut Moun
 /// Shares the socket's directory with the node, so that `vipcast status` and `drain` work there too.
 fn mount_control_socket(options: &Options<'_>, mounts: &mut Mounts) -> Result<(), ConfigErrors> {
     for socket in options.values_or_default(&CONTROL_SOCKET) {
-        if !options.is_vipcast() || socket == "off" {
+        if !options.is_vipcast() || socket == SOCKET_OFF {
             continue;
         }
         match Path::new(socket).parent().and_then(|parent| parent.to_str()) {
@@ -157,6 +160,7 @@ fn mount_config_file(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec
          feature or changing a path there. Files that an override refers to must exist on every node"
             .to_owned(),
     );
+    // The note applies only to a pod that would otherwise have a liveness probe.
     if status_command(options).is_some() {
         notes.push(
             "note: there is no liveness probe, because --config-file may enable a provider that delays startup, or \

@@ -11,12 +11,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::{Reason, Vip, VipState};
-use crate::commands::cluster::data::ClusterData;
+use crate::commands::cluster::data::{ClusterData, statuses};
+use crate::daemon::hooks::Event;
 use crate::daemon::status::document::{self, NodeStatus, Role};
 use crate::daemon::status::features::FailingHook;
 
 /// How a follower's `why_not` ends after the leader's name.
 const HOLDS_SUFFIX: &str = " holds the lease";
+/// How the `why_not` of a placed address starts before the owner's name.
+const ASSIGNED_PREFIX: &str = "assigned to ";
+/// The `why_not` of an address that is still bound after its last claim has gone.
+const NOT_REQUESTED: &str = "no longer requested";
+/// How the `why_not` of an address starts if the process has inherited it and has not listed the Services yet.
+const INHERITED_PREFIX: &str = "left by a previous vipcast process";
+
+/// The reason for a blocked egress tunnel, which the status has only as a state.
+const EGRESS_BLOCKED: &str =
+    "the egress tunnel to the owner is blocked; allow its UDP port (--egressTunnelPort) between the nodes";
 
 /// What the nodes report about one address, or about one Service without an address.
 #[derive(Default)]
@@ -64,23 +75,43 @@ pub(super) fn rows(cluster: &ClusterData, unreachable: &BTreeSet<&str>) -> Vec<V
     rows
 }
 
-/// Tests whether a process advertises only standby routes for a VIP. Older releases report that only as their role.
-pub(super) fn standby_predicate(status: &NodeStatus) -> impl Fn(&document::Vip) -> bool {
-    let standby_addresses: BTreeSet<&String> = status.standby.iter().collect();
-    let by_role = standby_addresses.is_empty()
-        && status.leadership.as_ref().is_some_and(|leadership| leadership.role == Role::Standby);
-    move |vip| standby_addresses.contains(&vip.address) || (by_role && vip.services.is_empty())
+/// The VIPs for which one process advertises only standby routes.
+pub(super) struct StandbyVips<'a> {
+    listed: BTreeSet<&'a String>,
+    /// Older releases list no addresses. They report only a standby role, which applies to the control plane.
+    covers_control_plane: bool,
+}
+
+impl<'a> StandbyVips<'a> {
+    pub(super) fn of(status: &'a NodeStatus) -> Self {
+        let role = status.leadership.as_ref().map(|leadership| leadership.role);
+        let covers_control_plane = status.standby.is_empty() && role == Some(Role::Standby);
+        Self { listed: status.standby.iter().collect(), covers_control_plane }
+    }
+
+    pub(super) fn contains(&self, vip: &document::Vip) -> bool {
+        self.listed.contains(&vip.address) || (self.covers_control_plane && is_control_plane(vip))
+    }
+}
+
+/// The status lists no Services for a VIP of the control plane. It lists none for a leftover address either.
+const fn is_control_plane(vip: &document::Vip) -> bool {
+    vip.services.is_empty()
 }
 
 fn collect_reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
     let mut by_row = BTreeMap::<RowKey, Reports<'_>>::new();
-    for status in cluster.responses.iter().filter_map(|response| response.status.as_ref().ok()) {
+    for status in statuses(&cluster.responses) {
         add_vip_reports(&mut by_row, status);
         add_service_reports(&mut by_row, status);
         add_egress_reports(&mut by_row, status);
     }
+    add_unreported_services(&mut by_row, cluster);
+    by_row
+}
 
-    // A Service that no node mentions still needs a row.
+/// A Service that no node mentions still needs a row.
+fn add_unreported_services(by_row: &mut BTreeMap<RowKey, Reports<'_>>, cluster: &ClusterData) {
     let reported_services: BTreeSet<String> =
         by_row.values().flat_map(|reports| reports.services.iter().cloned()).collect();
     let our_services = cluster.services.iter().filter(|service| service.is_ours());
@@ -89,23 +120,29 @@ fn collect_reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
             by_row.entry(key).or_default().services.insert(service.name());
         }
     }
-    by_row
 }
 
 fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
-    let is_standby = standby_predicate(status);
+    let standby_vips = StandbyVips::of(status);
     let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
-    let hooks = status.hooks.iter().flat_map(|hooks| &hooks.failing);
-    let gain_hooks = hooks.filter(|hook| hook.event == "gain");
-    let failing_hooks: BTreeMap<_, _> = gain_hooks.map(|hook| (&hook.address, hook)).collect();
+    let failing_hooks = failing_gain_hooks(status);
 
     for vip in &status.vips {
         let Ok(address) = vip.address.parse() else { continue };
         let reports = by_row.entry(RowKey::Address(address)).or_default();
-        reports.add_node_report(&status.node, vip, is_standby(vip), failing_hooks.get(&vip.address).copied());
-        // A standby has no reason of its own that would name the leader.
-        if is_standby(vip)
-            && vip.services.is_empty()
+        reports.add_users(vip);
+
+        let is_standby = standby_vips.contains(vip);
+        if is_standby && vip.wanted {
+            reports.add_standby_report(&status.node, vip);
+        } else {
+            reports.add_node_report(&status.node, vip, failing_hooks.get(&vip.address).copied());
+        }
+
+        // A standby has no reason of its own that would name the leader. `leader` holds the main lease, which does not
+        // decide the owner of a Service's address.
+        if is_standby
+            && is_control_plane(vip)
             && let Some(leader) = leader
         {
             reports.add_reason(ReasonSource::OtherNode, format!("{leader}{HOLDS_SUFFIX}"), &status.node);
@@ -113,15 +150,27 @@ fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a N
     }
 }
 
+/// The failing gain hooks by address. A loss hook concerns a VIP that the node no longer serves.
+fn failing_gain_hooks(status: &NodeStatus) -> BTreeMap<&String, &FailingHook> {
+    let hooks = status.hooks.iter().flat_map(|hooks| &hooks.failing);
+    let gain_hooks = hooks.filter(|hook| hook.event == Event::Gain.name());
+    gain_hooks.map(|hook| (&hook.address, hook)).collect()
+}
+
+/// The address with which a sentence starts, if it does.
+fn leading_address(text: &str) -> Option<IpAddr> {
+    text.split(' ').next()?.parse().ok()
+}
+
 fn add_service_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
     for service in &status.services {
-        let address_rows = row_keys(&service.name, service.addresses.iter().filter_map(|text| text.parse().ok()));
+        let addresses = service.addresses.iter().filter_map(|text| text.parse().ok());
+        let address_rows = row_keys(&service.name, addresses);
         let own_row = [RowKey::Service(service.name.clone())];
         for text in service.why_not.iter().chain(&service.refused) {
             // A sentence about a rejected address starts with that address. It goes into the Service's own row,
             // because the address may be another Service's.
-            let first_word = text.split(' ').next().unwrap_or_default();
-            let subject = first_word.parse().ok().map(RowKey::Address);
+            let subject = leading_address(text).map(RowKey::Address);
             let is_rejected = subject.is_some_and(|key| !address_rows.contains(&key));
             let rows = if is_rejected { own_row.as_slice() } else { address_rows.as_slice() };
             for key in rows {
@@ -140,9 +189,7 @@ fn add_egress_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'
         let reports = by_row.entry(RowKey::Address(address)).or_default();
         reports.services.insert(blocked.service.clone());
         reports.is_egress_blocked = true;
-        let text =
-            "the egress tunnel to the owner is blocked; allow its UDP port (--egressTunnelPort) between the nodes";
-        reports.add_reason(ReasonSource::Service, text.to_owned(), &status.node);
+        reports.add_reason(ReasonSource::Service, EGRESS_BLOCKED.to_owned(), &status.node);
     }
 }
 
@@ -153,22 +200,24 @@ fn row_keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKe
 }
 
 impl<'a> Reports<'a> {
-    /// Records one node's view of the VIP. `hook` is its gain hook for this address, if that is failing.
-    fn add_node_report(&mut self, node: &'a str, vip: &document::Vip, is_standby: bool, hook: Option<&FailingHook>) {
+    /// Records whether the control plane uses the VIP, and which Services do.
+    fn add_users(&mut self, vip: &document::Vip) {
         self.services.extend(vip.services.iter().cloned());
-        // A VIP that is requested, but by no Service, belongs to the control plane.
-        let is_requested = !vip.why_not.as_deref().is_some_and(is_leftover);
-        if vip.services.is_empty() && is_requested {
+        let is_leftover = vip.why_not.as_deref().is_some_and(is_leftover);
+        if is_control_plane(vip) && !is_leftover {
             self.is_control_plane = true;
         }
+    }
 
-        if is_standby && vip.wanted {
-            if vip.is_served() {
-                self.standby.insert(node.to_owned());
-            }
-            return;
+    /// Records a node that is meant to advertise standby routes. Its problems do not affect the state of the VIP.
+    fn add_standby_report(&mut self, node: &str, vip: &document::Vip) {
+        if vip.is_served() {
+            self.standby.insert(node.to_owned());
         }
+    }
 
+    /// Records any other node's view of the VIP. `hook` is its gain hook for this address, if that is failing.
+    fn add_node_report(&mut self, node: &'a str, vip: &document::Vip, hook: Option<&FailingHook>) {
         let problem = vip.why_not.clone().or(hook.map(FailingHook::describe));
         if vip.wanted && vip.is_served() {
             self.owners.insert(node.to_owned());
@@ -191,26 +240,36 @@ impl<'a> Reports<'a> {
         let state = self.state(address, unreachable);
         let reasons = self.shown_reasons(state);
 
-        let Self { is_control_plane: control_plane, services, mut owners, standby, reasons: reported, .. } = self;
-        if state == VipState::Unknown {
-            let named_owners = reported.keys().filter_map(|(_, text)| named_owner(text));
-            owners.extend(named_owners.filter(|node| unreachable.contains(node)).map(str::to_owned));
+        let owners = if state == VipState::Unknown { self.unreachable_owners(unreachable) } else { self.owners };
+        Vip {
+            address,
+            control_plane: self.is_control_plane,
+            services: self.services,
+            state,
+            owners,
+            standby: self.standby,
+            reasons,
         }
-        Vip { address, control_plane, services, state, owners, standby, reasons }
+    }
+
+    /// The unreachable nodes that the others name as the owner.
+    fn unreachable_owners(&self, unreachable: &BTreeSet<&str>) -> BTreeSet<String> {
+        let named_owners = self.reasons.keys().filter_map(|(_, text)| named_owner(text));
+        named_owners.filter(|node| unreachable.contains(node)).map(str::to_owned).collect()
     }
 
     fn state(&self, address: Option<IpAddr>, unreachable: &BTreeSet<&str>) -> VipState {
+        let has_reachable_owner = self.most_specific_source() == Some(ReasonSource::Owner);
         if self.is_up && !self.is_egress_blocked {
             VipState::Up
         } else if !self.owners.is_empty() {
+            // It is announced, but every owner has a problem, or egress is blocked.
             VipState::Degraded
-        } else if address.is_some()
-            && self.most_specific_source() != Some(ReasonSource::Owner)
-            && !unreachable.is_empty()
-        {
+        } else if address.is_some() && !has_reachable_owner && !unreachable.is_empty() {
             // No reachable node claims the VIP, so an unreachable one may be serving it.
             VipState::Unknown
         } else if !self.standby.is_empty() {
+            // Without an owner's route, the routers send the traffic to a standby.
             VipState::Degraded
         } else {
             VipState::Down
@@ -247,10 +306,10 @@ impl<'a> Reports<'a> {
 
 /// The node that another node's `why_not` names as the owner.
 fn named_owner(text: &str) -> Option<&str> {
-    text.strip_suffix(HOLDS_SUFFIX).or(text.strip_prefix("assigned to "))
+    text.strip_suffix(HOLDS_SUFFIX).or(text.strip_prefix(ASSIGNED_PREFIX))
 }
 
 /// Whether a `why_not` describes an address that is still bound although nothing requests it.
 fn is_leftover(text: &str) -> bool {
-    text == "no longer requested" || text.starts_with("left by a previous vipcast process")
+    text == NOT_REQUESTED || text.starts_with(INHERITED_PREFIX)
 }
