@@ -7,7 +7,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Ro
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::options::Options;
-use super::{Manifest, yaml};
+use super::{Manifest, to_strings, yaml};
 use crate::controller::metallb::Kind;
 use crate::controller::metallb::access::{self, Access};
 use crate::settings::options::{
@@ -65,6 +65,12 @@ impl Rule {
     }
 }
 
+/// The rules that apply in one namespace.
+struct NamespaceRules<'a> {
+    namespace: &'a str,
+    rules: Vec<Rule>,
+}
+
 /// For the election Lease and the candidate Leases.
 const LEASES: Rule = Rule::new(COORDINATION, &["leases"], &["get", "list", "watch", "create", "update"]);
 /// For discovering the other API servers.
@@ -116,7 +122,7 @@ pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
         }
         Scope::RoleBindings => {
             documents.push(yaml::document(&cluster_role(options)));
-            for (namespace, _) in rules_by_namespace(options) {
+            for NamespaceRules { namespace, .. } in rules_by_namespace(options) {
                 let binding = binding(NAME, namespace, options.namespace(), role_ref("ClusterRole", CLUSTER_ROLE));
                 documents.push(yaml::document(&binding));
             }
@@ -223,44 +229,50 @@ fn pool_names(options: &Options<'_>) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool.
-fn rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
+/// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pools.
+fn rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<NamespaceRules<'a>> {
     if !options.runs_supported_mode() {
         return kube_vip_rules_by_namespace(options);
     }
     let lease = lease_namespace(options);
-    let base =
-        [(lease, LEASES), (lease, EVENTS), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY), (DEFAULT_NAMESPACE, EVENTS)];
-    let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
-    for (namespace, rule) in base.into_iter().chain(service_rules(options)) {
-        match namespaces.iter_mut().find(|(other, _)| *other == namespace) {
-            Some((_, rules)) if rules.contains(&rule) => {}
-            Some((_, rules)) => rules.push(rule),
-            None => namespaces.push((namespace, vec![rule])),
-        }
+    let mut groups = Vec::new();
+    add_rule(&mut groups, lease, LEASES);
+    add_rule(&mut groups, lease, EVENTS);
+    add_rule(&mut groups, DEFAULT_NAMESPACE, API_SERVER_DISCOVERY);
+    // A Node has no namespace, so its Events are stored in the default one.
+    add_rule(&mut groups, DEFAULT_NAMESPACE, EVENTS);
+    for (namespace, rule) in service_rules(options) {
+        add_rule(&mut groups, namespace, rule);
     }
-    namespaces
+    groups
 }
 
 /// kube-vip's rules go into the pod's namespace, except those for cluster-scoped resources, which a Role cannot grant.
-fn kube_vip_rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
-    let namespaced = KUBE_VIP_RULES.into_iter().filter(|rule| !rule.is_cluster_scoped());
-    let mut namespaces: Vec<(&str, Vec<Rule>)> = vec![(options.namespace(), namespaced.collect())];
+fn kube_vip_rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<NamespaceRules<'a>> {
+    let rules = KUBE_VIP_RULES.into_iter().filter(|rule| !rule.is_cluster_scoped()).collect();
+    let mut groups = vec![NamespaceRules { namespace: options.namespace(), rules }];
     for (namespace, rule) in [(lease_namespace(options), LEASES), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)] {
-        match namespaces.iter_mut().find(|(other, _)| *other == namespace) {
-            // The pod's namespace already has these rules.
-            Some(_) if namespace == options.namespace() => {}
-            Some((_, rules)) => rules.push(rule),
-            None => namespaces.push((namespace, vec![rule])),
+        // In the pod's namespace, kube-vip's rules already cover this one.
+        if namespace != options.namespace() {
+            add_rule(&mut groups, namespace, rule);
         }
     }
-    namespaces
+    groups
+}
+
+/// Adds a rule to its namespace, unless it is there. Namespaces and rules stay in the order in which they were added.
+fn add_rule<'a>(groups: &mut Vec<NamespaceRules<'a>>, namespace: &'a str, rule: Rule) {
+    match groups.iter_mut().find(|group| group.namespace == namespace) {
+        Some(group) if group.rules.contains(&rule) => {}
+        Some(group) => group.rules.push(rule),
+        None => groups.push(NamespaceRules { namespace, rules: vec![rule] }),
+    }
 }
 
 /// A Role and a RoleBinding for each namespace.
 fn namespaced_roles(options: &Options<'_>) -> Vec<String> {
     let mut documents = Vec::new();
-    for (namespace, rules) in rules_by_namespace(options) {
+    for NamespaceRules { namespace, rules } in rules_by_namespace(options) {
         let role = Role { metadata: object_meta(NAME, Some(namespace)), rules: Some(policy_rules(options, rules)) };
         documents.push(yaml::document(&role));
         let binding = binding(NAME, namespace, options.namespace(), role_ref("Role", NAME));
@@ -275,7 +287,6 @@ fn object_meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
 
 /// Builds the policy rules, restricting ConfigMaps to the pools and CRDs to MetalLB's.
 fn policy_rules(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
-    let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
     let mut policies = Vec::new();
     for rule in rules {
         let resource_names = if rule == POOL {
@@ -286,10 +297,10 @@ fn policy_rules(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
             None
         };
         policies.push(PolicyRule {
-            api_groups: Some(list(&[rule.group])),
+            api_groups: Some(to_strings(&[rule.group])),
             resource_names,
-            resources: Some(list(rule.resources)),
-            verbs: list(rule.verbs),
+            resources: Some(to_strings(rule.resources)),
+            verbs: to_strings(rule.verbs),
             ..PolicyRule::default()
         });
     }

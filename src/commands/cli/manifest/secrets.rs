@@ -105,6 +105,7 @@ impl Secrets {
             }
             let Some(name) = Path::new(&file).file_name() else { continue };
             let key = name.to_string_lossy().into_owned();
+            // A Secret stores a file under its name alone, so files from different directories can collide.
             let is_generated = self.files.contains_key(&key);
             let previous = self.operator_files.insert(key.clone(), file.clone());
             let is_taken = previous.is_some_and(|previous| previous != file);
