@@ -52,7 +52,7 @@ impl Resolved {
         let lookup = tokio::spawn(async move { dns::lookup(&host).await });
         let addresses = match timeout(LOOKUP_TIMEOUT, lookup).await {
             Ok(Ok(Ok(addresses))) => addresses.into_iter().collect(),
-            _ => Vec::new(),
+            Ok(Ok(Err(_)) | Err(_)) | Err(_) => Vec::new(),
         };
         Self { url: url.clone(), addresses }
     }

@@ -122,25 +122,31 @@ impl Route {
         let response = hedge::call(&mut policy, first.clone(), timeout, attempt).await;
         drop(policy);
 
-        let Some(Response { server, result }) = response else {
+        let Some(response) = response else {
             // Hedging did not help, so stay with the server whose connection attempt is the oldest.
             let error = CallError::timeout(timeout);
             self.switch_after_error(&error, Some(first));
             return Err(error);
         };
+        self.record_response(&response, &first, timeout);
+        response.result
+    }
+
+    /// Stays with the endpoint that was tried `first` or leaves it, depending on who responded and how.
+    fn record_response<T>(&mut self, response: &Response<Endpoint, T>, first: &Endpoint, timeout: Duration) {
+        let Response { server, result } = response;
         if result.is_ok() {
             self.last_success = Some(clock::now());
         }
         // A rejection also shows that a server works, so the route follows whichever server responded.
-        match &result {
+        match result {
             Err(error @ (CallError::Failed(_) | CallError::Denied(_))) => self.switch_after_error(error, None),
             Ok(_) | Err(CallError::Answer(_)) if server.name == first.name => self.record_success(&server.name),
             Ok(_) | Err(CallError::Answer(_)) => {
                 let reason = format!("no response within {:?}; another server was faster", hedge::first_delay(timeout));
-                self.switch_without_error(&reason, Some(server));
+                self.switch_without_error(&reason, Some(server.clone()));
             }
         }
-        result
     }
 
     /// The limits on `Retry-After` for a call with this timeout.

@@ -50,7 +50,6 @@ impl Candidates {
     /// `is_own` tests whether an address belongs to this node.
     pub fn ordered(&self, is_own: impl Fn(IpAddr) -> bool) -> Vec<Target> {
         let scheme = self.kubeconfig.url.scheme();
-        let is_local = |address, port| port == self.local.port() && is_own(address);
         let mut preferred = Vec::new();
         let mut last_resort = Vec::new();
 
@@ -65,7 +64,8 @@ impl Candidates {
         // Then the configured servers, directly and through the proxy.
         let configured = self.kubernetes_addr.iter().chain([&self.kubeconfig]);
         for server in configured.filter(|server| self.is_usable(server)) {
-            let is_local_server = server.addresses.iter().all(|&address| is_local(address, server.url.port()));
+            let port = server.url.port();
+            let is_local_server = server.addresses.iter().all(|&ip| self.is_local(SocketAddr::new(ip, port), &is_own));
             let list = if is_local_server && self.has_local { &mut last_resort } else { &mut preferred };
             list.push(Target { url: server.url.to_string(), origin: Origin::Configured, is_other_node: false });
         }
@@ -79,11 +79,16 @@ impl Candidates {
 
         // Then the discovered ones.
         for &address in self.discovered.iter().filter(|address| !self.vips.contains(&address.ip())) {
-            let list = if is_local(address.ip(), address.port()) { &mut last_resort } else { &mut preferred };
+            let list = if self.is_local(address, &is_own) { &mut last_resort } else { &mut preferred };
             let is_other_node = !is_own(address.ip());
             list.push(Target { url: format!("{scheme}://{address}"), origin: Origin::Discovered, is_other_node });
         }
         without_duplicates(preferred.into_iter().chain(last_resort))
+    }
+
+    /// Whether `address` leads to this node's API server.
+    fn is_local(&self, address: SocketAddr, is_own: impl Fn(IpAddr) -> bool) -> bool {
+        address.port() == self.local.port() && is_own(address.ip())
     }
 
     fn is_vip(&self, server: &Resolved) -> bool {

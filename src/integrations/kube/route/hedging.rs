@@ -83,6 +83,7 @@ impl Policy<Endpoint> for PreferReady<'_> {
         if !has_pending {
             return Next::GiveUp;
         }
+        // An earlier or later copy is still in flight, so the call goes on and replaces this one at once.
         self.schedule_next_copy(Duration::ZERO);
         Next::Wait
     }
@@ -128,8 +129,9 @@ async fn choose_next_server(
         }
     }
 
-    let mut from_last_contacted = servers.iter().skip_while(|server| contacted.last() != Some(&server.name));
-    let after_last = from_last_contacted.nth(1);
+    // No server is ready, so take turns. The last one is followed by the first.
+    let last_contacted = servers.iter().position(|server| contacted.last() == Some(&server.name));
+    let after_last = last_contacted.and_then(|position| servers.get(position + 1));
     match after_last.or_else(|| servers.first()) {
         Some(next) => next.clone(),
         // Every server has asked for no further requests.
