@@ -129,13 +129,15 @@ impl Daemon {
     async fn hand_over(&mut self) {
         let move_addresses = self.placement.as_mut().map(placement::ShutdownHandle::hand_over);
         let handover = self.elections.hand_over(OptionFuture::from(move_addresses));
-        if timeout_at(now() + HANDOVER_TIMEOUT, handover).await.is_none() {
+        let result = timeout_at(now() + HANDOVER_TIMEOUT, handover).await;
+        if result.is_none() {
             tracing::warn!(
                 event = "shutdown_handover_timeout",
                 "handover timed out; shutting down without a successor"
             );
         }
 
+        // A leader that loses its only successor stops serving, so give it time to stop relying on this node.
         timeout_at(now() + SUCCESSOR_TIMEOUT, self.liveness.released()).await;
     }
 
@@ -150,7 +152,8 @@ impl Daemon {
 
         // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
         let exit_deadline = deadline + self.speaker.graceful_shutdown() + SPEAKER_EXIT_MARGIN;
-        if timeout_at(exit_deadline, tasks.wait_for_exit(SPEAKER_TASK)).await.is_none() {
+        let result = timeout_at(exit_deadline, tasks.wait_for_exit(SPEAKER_TASK)).await;
+        if result.is_none() {
             tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions");
         }
     }
@@ -176,7 +179,8 @@ impl Daemon {
         let bound_count = u32::try_from(self.announcer.get().bound.len()).unwrap_or(u32::MAX);
         let deadline = now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * bound_count;
         let unbound = self.announcer.wait_for(|state| state.bound.iter().all(|vip| foreign_vips.contains(vip)));
-        if timeout_at(deadline, unbound).await.is_some() {
+        let result = timeout_at(deadline, unbound).await;
+        if result.is_some() {
             return;
         }
 

@@ -179,7 +179,8 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let mut limited = stream.take(MAX_REQUEST_BYTES as u64);
     loop {
-        if limited.read_buf(&mut line).await? == 0 {
+        let bytes_read = limited.read_buf(&mut line).await?;
+        if bytes_read == 0 {
             // The line is too long or unterminated. The parser reports an incomplete request.
             return Ok(if line.is_empty() { None } else { Some(line) });
         }

@@ -28,6 +28,7 @@ pub(super) fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind,
 
     push_lease_events(&mut events, before, after);
 
+    // A VIP is bound before it is advertised, and withdrawn before it is unbound.
     push_address_event(&mut events, "bound", only_in(&after.announcer.bound, &before.announcer.bound));
     for (key, peer) in after.peers.iter() {
         push_peer_events(&mut events, key, before.peers.get(key), peer);
