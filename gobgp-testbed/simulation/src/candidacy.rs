@@ -35,6 +35,7 @@ impl World {
         host.candidates = Table::new(host.clock.now(self.now), &node_name(node));
         let first_check = 1 + host.random.below(MAX_FIRST_CHECK_DELAY);
         self.schedule_in(first_check, Event::CheckHealth { node, incarnation });
+        // A process without a session becomes disconnected when its grace period has passed.
         self.schedule_in(STARTUP_GRACE + 1, Event::CheckHealth { node, incarnation });
         // Faults outlive a process, but the checks that were scheduled for their ends do not.
         for end in [self.nodes[node].unhealthy_until, self.nodes[node].drained_until] {
@@ -44,7 +45,7 @@ impl World {
         self.list_candidates(node);
     }
 
-    /// Writes this node's candidate Lease, and retries until that succeeds.
+    /// Writes this node's candidate Lease, retrying until that succeeds, and notifies the other nodes' watches.
     pub(crate) fn write_candidate(&mut self, node: usize, incarnation: u32, cause: WriteCause) {
         let host = &mut self.nodes[node];
         if !host.has_process(incarnation) {

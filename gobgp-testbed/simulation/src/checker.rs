@@ -6,12 +6,18 @@
 use std::fmt;
 use std::time::Duration;
 
+use vipcast::time::Instant;
+
 use crate::clock::Ms;
+use crate::event::Event;
 use crate::scenario::{Fabric, FaultProfile, KUBE_VIP, Scenario, node_name};
+use crate::speaker::WATCHDOG_GRACE;
 use crate::world::World;
 
 /// The tolerance for rounding to simulated milliseconds.
-pub(crate) const ROUNDING: Duration = Duration::from_millis(5);
+const ROUNDING: Duration = Duration::from_millis(5);
+/// How long after its deadline a route may still be advertised.
+pub(crate) const WITHDRAWAL_TOLERANCE: Duration = WATCHDOG_GRACE.saturating_add(ROUNDING);
 /// The longest lag of a watch.
 pub(crate) const MAX_WATCH_LAG: Ms = 1500;
 /// The time that convergence may take beyond the timers, mainly for reconnecting.
@@ -108,9 +114,9 @@ pub(crate) struct Checker {
 
 impl Checker {
     pub(crate) fn new(scenario: &Scenario, faults_end: Ms) -> Self {
-        // Stale routes and sessions time out, then the lease may have to expire, and then a session must be
-        // established.
+        // A router drops a silent session within two hold times, and the node notices that within a third.
         let routing_time = scenario.hold_time * 3;
+        // Then the lease may have to expire, and the claim may take a few retries.
         let election_time = scenario.lease_duration() + scenario.retry_period() * 4;
         // Restarted members abstain for one lease duration.
         let abstention = if scenario.uses_members { scenario.lease_duration() } else { 0 };
@@ -145,6 +151,12 @@ impl World {
         self.checker.violation.get_or_insert(Violation { at, invariant, description });
     }
 
+    /// Checks the invariants just after `deadline` has passed on this node's clock. There may be no other event then.
+    pub(crate) fn schedule_check_after(&mut self, node: usize, deadline: Instant) {
+        let passed_at = self.nodes[node].clock.simulated_time_of(deadline, self.now);
+        self.schedule_at(passed_at + 1, Event::CheckInvariants);
+    }
+
     /// Checks all invariants that apply to the scenario.
     pub(crate) fn check_invariants(&mut self) -> Result<(), Violation> {
         if self.scenario.fabric == Fabric::Lan {
@@ -154,8 +166,10 @@ impl World {
             self.check_single_advertiser();
             self.check_best_paths();
         }
+        // Only these profiles are free of crashes and dead links, so that no move has to lose traffic.
         if matches!(self.scenario.faults, FaultProfile::Planned | FaultProfile::Flapping) {
-            self.check_no_loss();
+            self.check_no_blackhole();
+            self.check_overlap_ends();
         }
         if self.now >= self.checker.convergence_deadline {
             self.check_convergence();

@@ -3,7 +3,7 @@
 use vipcast::election::record::{MicroTime, Record, Spec};
 
 use crate::api::Request;
-use crate::clock::{Ms, millis};
+use crate::clock::{Ms, millis, to_duration};
 
 /// The candidate's holder identity.
 pub(crate) const NAME: &str = "go";
@@ -41,6 +41,7 @@ impl GoCandidate {
         let expires_at = unchanged_since + object.spec.duration().map_or(duration, millis);
 
         let holder = object.spec.holder();
+        // It steps down as soon as it reads a Lease that is not its own.
         if holder != Some(NAME) {
             self.leads_until = 0;
         }
@@ -78,12 +79,14 @@ fn next_spec(old: Option<&Spec>, wall: MicroTime, duration: Ms) -> Spec {
     let is_renewal = old.and_then(Spec::holder) == Some(NAME);
     let acquired = if is_renewal { old.and_then(|spec| spec.acquire_time) } else { None };
     let transitions = old.and_then(|spec| spec.transitions).unwrap_or(0);
+    // Creating the Lease is not a transition.
+    let is_transition = old.is_some() && !is_renewal;
     Spec {
         holder: Some(NAME.to_owned()),
-        duration_seconds: i32::try_from(duration / 1000).ok(),
+        duration_seconds: i32::try_from(to_duration(duration).as_secs()).ok(),
         acquire_time: acquired.or(Some(wall)),
         renew_time: Some(wall),
-        transitions: Some(if is_renewal || old.is_none() { transitions } else { transitions + 1 }),
+        transitions: Some(if is_transition { transitions + 1 } else { transitions }),
         ..Spec::default()
     }
 }

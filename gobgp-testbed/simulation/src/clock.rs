@@ -12,7 +12,7 @@ pub(crate) type Ms = i64;
 /// The wall clock at the start of the simulation, in Unix microseconds.
 const EPOCH: i64 = 1_700_000_000_000_000;
 
-const MICROS_PER_MS: i64 = 1000;
+pub(crate) const MICROS_PER_MS: i64 = 1000;
 const MILLION: i64 = 1_000_000;
 
 /// CLOCK_BOOTTIME and the wall clock of one node. The argument `now` is always the simulated time.
@@ -52,6 +52,11 @@ impl Clock {
         wall_time(now, self.wall_offset_micros)
     }
 
+    /// The wall clock in Unix microseconds, from which the members derive versions and rounds.
+    pub(crate) fn wall_micros(&self, now: Ms) -> u64 {
+        u64::try_from(self.wall(now).0).unwrap_or(0)
+    }
+
     /// The simulated time by which this clock has passed `deadline`, unless it stops. It is never before `now`.
     pub(crate) fn simulated_time_of(&self, deadline: Instant, now: Ms) -> Ms {
         let deadline_micros = i64::try_from(deadline.since_boot().as_micros()).unwrap_or(i64::MAX);
@@ -76,6 +81,11 @@ impl Clock {
 /// What a wall clock with this offset shows. Wall clocks do not drift.
 pub(crate) fn wall_time(now: Ms, offset_micros: i64) -> MicroTime {
     MicroTime(EPOCH + now * MICROS_PER_MS + offset_micros)
+}
+
+/// The inverse of [`millis`]. A negative time becomes zero.
+pub(crate) fn to_duration(time: Ms) -> Duration {
+    Duration::from_millis(u64::try_from(time).unwrap_or(0))
 }
 
 pub(crate) fn millis(duration: Duration) -> Ms {

@@ -29,6 +29,7 @@ impl World {
     /// Establishes a session, or tries again later.
     pub(crate) fn connect(&mut self, node: usize, incarnation: u32, router: usize) {
         let host = &self.nodes[node];
+        // A process that is releasing the lease has closed its sessions for good.
         if !host.has_process(incarnation) || host.shutdown == ShutdownPhase::Releasing {
             return;
         }
@@ -53,6 +54,7 @@ impl World {
         neighbor.generation += 1;
 
         self.trace(|| format!("node-{node} and router {router}: Established"));
+        // The new session replaces any old one, and with it that session's route.
         self.receive_route(router, node, None);
         self.update_router_timers(node);
         self.handle_session_change(node);
@@ -69,7 +71,7 @@ impl World {
         }
     }
 
-    /// Closes a session at the node. The router notices only if the link works.
+    /// Closes a session at the node, which reconnects later. The router notices only if the link works.
     pub(crate) fn close_session(&mut self, node: usize, router: usize) {
         let ended = std::mem::take(&mut self.nodes[node].sessions[router]);
         if let Some(session) = ended.number {
@@ -200,6 +202,7 @@ impl World {
 
     /// Drops all sessions of a router. Nodes reconnect by themselves, and the other speakers resend their routes.
     pub(crate) fn restart_router(&mut self, router: usize) {
+        // In ARP mode the plan can name a router although there is none.
         if router >= self.routers.len() {
             return;
         }

@@ -6,7 +6,7 @@ use vipcast::election::fence::{DEFAULT_STEP, MARGIN};
 
 use crate::checker::{Holder, Invariant};
 use crate::clock::{Ms, millis};
-use crate::router::Route;
+use crate::router::{Route, Router};
 use crate::routing::Destination;
 use crate::scenario::{Fabric, KUBE_VIP, NODES};
 use crate::world::World;
@@ -16,6 +16,27 @@ use crate::world::World;
 const OVERLAP: Ms = 850;
 /// The prepend count of the first leader.
 const FULL_PREPEND: u32 = (DEFAULT_STEP * MARGIN) as u32;
+
+/// The newest leader's route in one router.
+struct LeaderRoute {
+    route: Route,
+    /// Whether the router has it from the node itself. MED and LOCAL_PREF go no further.
+    is_direct: bool,
+}
+
+impl LeaderRoute {
+    /// Finds the route of this holder's term, preferring the direct one.
+    fn find(router: &Router, Holder { node, term }: Holder) -> Option<Self> {
+        if let Some(route) = router.route(node)
+            && route.is_of_leader(node, term)
+        {
+            return Some(Self { route, is_direct: true });
+        }
+        let mut routes = (0..router.neighbors.len()).filter_map(|slot| router.route(slot));
+        let route = routes.find(|route| route.is_of_leader(node, term))?;
+        Some(Self { route, is_direct: false })
+    }
+}
 
 impl World {
     /// Checks a leader's report that its AS-path margin is exhausted, so that a stale route may be as short as its own.
@@ -41,7 +62,7 @@ impl World {
 
     /// Checks that every router that has the newest leader's route uses it, as far as that is guaranteed.
     pub(crate) fn check_best_paths(&mut self) {
-        let Some(Holder { node: newest, term }) = self.checker.holder else { return };
+        let Some(holder @ Holder { node: newest, term }) = self.checker.holder else { return };
         for index in 0..self.routers.len() {
             let router = &self.routers[index];
             let Some(best) = router.best.and_then(|best| router.route(best)) else { continue };
@@ -49,11 +70,8 @@ impl World {
                 continue;
             }
 
-            let direct_route = router.route(newest).filter(|route| route.is_of_leader(newest, term));
-            let mut all_routes = (0..router.neighbors.len()).filter_map(|slot| router.route(slot));
-            let any_route = all_routes.find(|route| route.is_of_leader(newest, term));
-            let Some(received) = direct_route.or(any_route) else { continue };
-            if self.must_prefer(&received, direct_route.is_some(), &best) {
+            let Some(leader_route) = LeaderRoute::find(router, holder) else { continue };
+            if self.must_prefer(leader_route, &best) {
                 let description =
                     format!("router {index} has a route from node {newest} in term {term}, but forwards to {best:?}");
                 self.report_violation(Invariant::NewestRouteWins, description);
@@ -61,9 +79,10 @@ impl World {
         }
     }
 
-    /// Whether vipcast guarantees that a router prefers the `newest` leader's route to `other`. `is_direct` is set if
-    /// the router has that route from the node itself, because MED and LOCAL_PREF go no further.
-    fn must_prefer(&self, newest: &Route, is_direct: bool, other: &Route) -> bool {
+    /// Whether vipcast guarantees that a router prefers the newest leader's route to `other`.
+    fn must_prefer(&self, leader_route: LeaderRoute, other: &Route) -> bool {
+        let LeaderRoute { route: newest, is_direct } = leader_route;
+        // A standby route loses to any leader's.
         if other.standby {
             return true;
         }
@@ -132,8 +151,8 @@ impl World {
         }
     }
 
-    /// Checks that traffic, once it is served, always reaches an owner, and that an old leader withdraws in time.
-    pub(crate) fn check_no_loss(&mut self) {
+    /// Notes when all routers first forward to an owner of the VIP, and checks that they always do from then on.
+    pub(crate) fn check_no_blackhole(&mut self) {
         let blackholing_router = (0..self.scenario.fabric.entry_points())
             .find(|&router| self.forwarding_target(router) == Destination::Nowhere);
         // If the routes of two leaves tie at the spine, a leaf that loses its own route has none until the spine
@@ -150,14 +169,16 @@ impl World {
             Some(_) => {}
             None => self.checker.was_served = true,
         }
+    }
 
+    /// Checks that a leader that has handed over withdraws within [`OVERLAP`].
+    pub(crate) fn check_overlap_ends(&mut self) {
         let is_overlap_over = self.checker.acknowledged_at.is_some_and(|at| self.now > at + OVERLAP);
         if !is_overlap_over {
             return;
         }
-        if let Some(node) =
-            (0..NODES).find(|&node| self.has_handed_over(node) && self.nodes[node].advertises_as_leader())
-        {
+        let late_node = (0..NODES).find(|&node| self.has_handed_over(node) && self.nodes[node].advertises_as_leader());
+        if let Some(node) = late_node {
             self.report_violation(
                 Invariant::Lossless,
                 format!("node-{node} still advertises after its successor took over"),

@@ -1,6 +1,6 @@
 //! Injects a fault into the run. Most faults only set an end time, which the affected handlers compare with the clock.
 
-use crate::clock::Ms;
+use crate::clock::{MICROS_PER_MS, Ms};
 use crate::event::Event;
 use crate::fault::{Fault, FaultKind, FaultTarget};
 use crate::scenario::{KUBE_VIP, NODES};
@@ -11,6 +11,7 @@ impl World {
     pub(crate) fn inject_fault(&mut self, fault: Fault) {
         let holder = (0..NODES).find(|&node| self.nodes[node].advertises_as_leader());
         self.trace(|| format!("fault: {fault} (the leader is {holder:?})"));
+        // The model of kube-vip has no process or links, so every fault is a loss of the API.
         if fault.target == FaultTarget::Node(KUBE_VIP) {
             self.kube_vip.api.cut_until = self.now + fault.kind.duration();
             return;
@@ -42,7 +43,7 @@ impl World {
             FaultKind::StopClock { duration } => self.nodes[node].clock.stop(now, now + duration),
             // Members require clocks that differ by less than a lease duration.
             FaultKind::StepWallBack { .. } if self.scenario.uses_members => {}
-            FaultKind::StepWallBack { by } => self.nodes[node].clock.wall_offset_micros -= by * 1000,
+            FaultKind::StepWallBack { by } => self.nodes[node].clock.wall_offset_micros -= by * MICROS_PER_MS,
             FaultKind::RestartRouter { router } => self.restart_router(router),
             FaultKind::CutUplink { duration } => self.cut_uplink(node, duration),
             FaultKind::SlowUplink { duration, max_delay } => {
@@ -115,8 +116,7 @@ impl World {
         let host = &mut self.nodes[node];
         if host.has_any_process() {
             host.frozen_until = host.frozen_until.max(self.now + duration);
-            self.update_router_timers(node);
-            self.schedule_in(duration, Event::UpdateRouterTimers { node });
+            self.interrupt_keepalives(node, duration);
         }
     }
 
@@ -125,16 +125,20 @@ impl World {
         let host = &mut self.nodes[node];
         if host.has_any_process() {
             host.hung_until = host.hung_until.max(self.now + duration);
-            self.update_router_timers(node);
-            self.schedule_in(duration, Event::UpdateRouterTimers { node });
+            self.interrupt_keepalives(node, duration);
         }
+    }
+
+    /// Updates the routers' timers at the start of a fault that stops the node's KEEPALIVEs, and again at its end.
+    fn interrupt_keepalives(&mut self, node: usize, duration: Ms) {
+        self.update_router_timers(node);
+        self.schedule_in(duration, Event::UpdateRouterTimers { node });
     }
 
     fn cut_uplink(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
         host.uplink_cut_until = host.uplink_cut_until.max(self.now + duration);
-        self.update_router_timers(node);
-        self.schedule_in(duration, Event::UpdateRouterTimers { node });
+        self.interrupt_keepalives(node, duration);
 
         // The node itself ends its sessions if the cut lasts long enough.
         let detection_time = self.scenario.bfd.unwrap_or(self.scenario.hold_time);
@@ -147,6 +151,7 @@ impl World {
         }
     }
 
+    /// Cuts the node off from the API, which stalls its watches too.
     fn cut_api(&mut self, node: usize, duration: Ms, requests_arrive: bool) {
         let api = &mut self.nodes[node].api;
         api.cut_until = self.now + duration;

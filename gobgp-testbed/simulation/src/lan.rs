@@ -98,10 +98,7 @@ impl World {
         host.arp.expires_at = Some(expiry);
         host.arp.bound_by = host.incarnation;
         host.arp.entitled_at = host.entitlement.map_or(self.now, |entitlement| entitlement.sent);
-
-        // The expiry is not an event itself, so check the invariants just after it.
-        let check_at = host.clock.simulated_time_of(expiry, self.now) + 1;
-        self.schedule_at(check_at, Event::CheckInvariants);
+        self.schedule_check_after(node, expiry);
     }
 
     /// Returns `target`, or `None` if the node has yielded the address to its successor. It also ends the yielding once
@@ -205,10 +202,10 @@ impl World {
         }
 
         // The neighbors now send to the other node, so bring the next gratuitous ARP forward.
-        let lan = &mut self.nodes[node].arp;
-        lan.next_garp_at = lan.next_garp_at.min(self.now + DEFEND_DELAY);
+        let arp = &mut self.nodes[node].arp;
+        arp.next_garp_at = arp.next_garp_at.min(self.now + DEFEND_DELAY);
         // It may be overdue, and an event cannot be scheduled in the past.
-        let send_at = lan.next_garp_at.max(self.now);
+        let send_at = arp.next_garp_at.max(self.now);
         self.schedule_at(send_at, Event::SendGarp { node, incarnation });
     }
 

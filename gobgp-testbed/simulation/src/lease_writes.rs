@@ -6,14 +6,13 @@ use vipcast::election::elector::DWELL;
 use vipcast::election::instance;
 use vipcast::election::record::{OFFER, Record};
 
-use crate::checker::{Invariant, ROUNDING, Term};
+use crate::checker::{Invariant, Term, WITHDRAWAL_TOLERANCE};
 use crate::clock::{Ms, millis};
-use crate::event::{Caller, Event};
+use crate::event::Caller;
 use crate::fault::FaultTarget;
 use crate::members::is_record_lost;
 use crate::node::Entitlement;
 use crate::scenario::{FaultProfile, KUBE_VIP, NODES, node_name};
-use crate::speaker::WATCHDOG_GRACE;
 use crate::world::World;
 
 /// The clock on which a candidate waits for expiry may be this fast.
@@ -54,38 +53,44 @@ impl World {
             self.checker.acknowledged_at = Some(self.now);
         }
         if from.node != KUBE_VIP && holder == Some(&node_name(from.node)) {
-            self.extend_entitlement(from, object.term().unwrap_or(0));
+            self.check_term(from, object.term().unwrap_or(0));
+            self.extend_entitlement(from);
         }
     }
 
-    /// Checks the term of a write, and extends its author's entitlement.
-    fn extend_entitlement(&mut self, from: Caller, term: u64) {
+    /// Checks that a new term is higher than all earlier ones, and records it.
+    fn check_term(&mut self, from: Caller, term: u64) {
         let current = Term { number: term, node: from.node, incarnation: from.incarnation };
         let highest = self.checker.highest_term;
-        if current != highest && term <= highest.number && self.checker.has_kept_record() {
+        if current == highest {
+            return;
+        }
+        // Without the record, a node cannot know the last term.
+        if term <= highest.number && self.checker.has_kept_record() {
             self.report_violation(Invariant::TermsIncrease, format!("{current:?} follows {highest:?}"));
         }
-        if current != highest {
-            self.checker.terms += 1;
-        }
+        self.checker.terms += 1;
         self.checker.highest_term = highest.max(current);
+    }
+
+    /// Entitles the author of a write that names it as the holder.
+    fn extend_entitlement(&mut self, from: Caller) {
+        // It is the leader again, even if it has handed over or been a standby before.
         self.checker.former_holders.retain(|process| *process != (from.node, from.incarnation));
+        self.nodes[from.node].seen_record = None;
 
         // The longest entitlement, however late the response is. Other nodes wait longer.
         let lease = &self.scenario.lease;
         let until = from.sent_local + lease.entitlement(lease.duration);
         let host = &mut self.nodes[from.node];
-        host.seen_record = None;
         let is_extension = host.entitlement.is_none_or(|entitlement| entitlement.until < until);
         if host.incarnation == from.incarnation && is_extension {
             host.entitlement = Some(Entitlement { until, sent: from.sent });
-            // There may be no other event at that time.
-            let end = host.clock.simulated_time_of(until + WATCHDOG_GRACE + ROUNDING, self.now) + 1;
-            self.schedule_at(end, Event::CheckInvariants);
+            self.schedule_check_after(from.node, until + WITHDRAWAL_TOLERANCE);
         }
     }
 
-    /// Checks a change of the holding process or of its term.
+    /// Checks a change of the holding process or of its term, and records a handover.
     fn check_takeover(&mut self, from: Caller, previous: Option<&Record>, object: &Record) {
         self.checker.acknowledged_at = None;
         let Some(previous) = previous else { return };
@@ -139,7 +144,7 @@ impl World {
         }
     }
 
-    /// Checks the rate at which the lease moves to another node.
+    /// Records a move of the lease to another node, and checks the rate of moves if health is flapping.
     fn check_move_rate(&mut self) {
         let [first, second, last] = self.checker.last_moves;
         let since_last_move = self.now - last;
@@ -149,7 +154,7 @@ impl World {
 
         let min_dwell = on_fast_clock(millis(DWELL));
         let is_too_soon = is_repeated && since_last_move < min_dwell;
-        // A single flapping node loses the lease once, and has no reason to get it back.
+        // A single flapping node, which is always the first, loses the lease once and has no reason to get it back.
         let affects_one_node = self.plan.iter().all(|fault| fault.target == FaultTarget::Node(0));
         let is_needless = affects_one_node && self.checker.moves > 1;
         if self.scenario.faults == FaultProfile::Flapping && (is_too_soon || is_needless) {
@@ -163,12 +168,14 @@ impl World {
 
     /// Whether the replaced record offers the lease to this process. It does not use the elector's parser.
     fn is_handed_over(&self, from: Caller, previous: &Record) -> bool {
+        // kube-vip does not read offers.
         if from.node == KUBE_VIP {
             return false;
         }
         let Some(offer) = previous.annotations.get(OFFER) else { return false };
         let to = instance(&node_name(from.node), &from.incarnation.to_string());
         let renewed = previous.spec.renew_time.map_or(0, |time| time.0);
+        // An offer names the term and renewal time of its record, so that it is void in any later one.
         previous.is_of_vipcast() && *offer == format!("{} {renewed} {to}", previous.term().unwrap_or(0))
     }
 }

@@ -24,6 +24,8 @@ use crate::world::World;
 const GREETING_INTERVAL: Ms = 250;
 /// All members should learn an accepted value within this time.
 const LEARN_TIMEOUT: Ms = 200;
+/// The longest delay of a late message. It can arrive after its attempt has been repeated.
+const MAX_LATE_DELAY: Ms = ATTEMPT_TIMEOUT * 2;
 const MAJORITY: usize = NODES / 2 + 1;
 
 /// A process's state as a member.
@@ -152,11 +154,10 @@ impl World {
         let receiver = self.nodes[to].api;
         let host = &mut self.nodes[from];
         let is_degraded = now < sender.degraded_until;
-        let is_lost = (now < sender.cut_until && !sender.requests_arrive)
-            || now < receiver.cut_until
-            || (is_degraded && host.random.chance(sender.loss_percent));
+        let is_cut = (now < sender.cut_until && !sender.requests_arrive) || now < receiver.cut_until;
+        let is_lost = is_cut || (is_degraded && host.random.chance(sender.loss_percent));
         let is_late = is_degraded && host.random.chance(sender.delay_percent);
-        let max_delay = if is_late { ATTEMPT_TIMEOUT * 2 } else { MAX_API_LATENCY };
+        let max_delay = if is_late { MAX_LATE_DELAY } else { MAX_API_LATENCY };
         let delay = 1 + host.random.below(max_delay);
         if !is_lost && self.nodes[to].has_any_process() {
             self.schedule_member_event(to, delay, event);
@@ -180,22 +181,9 @@ impl World {
         }
     }
 
-    /// Starts to vote, or schedules another check.
+    /// Starts to vote if all members are new or the voting deadline has passed. Otherwise it schedules another check.
     fn check_founders(&mut self, node: usize) {
-        let mut others = Vec::new();
-        let is_cut = self.now < self.nodes[node].api.cut_until;
-        for (other, host) in self.nodes.iter().enumerate() {
-            let responds = host.is_running(self.now) && self.now >= host.api.cut_until;
-            if other != node && responds && !is_cut {
-                others.push(self.greeting(other));
-            }
-        }
-
-        let own = self.greeting(node);
-        let mut current_founders = founders(&own, &others, NODES);
-        if let Some(current_founders) = &mut current_founders {
-            current_founders.sort_unstable();
-        }
+        let current_founders = self.find_founders(node);
 
         let host = &mut self.nodes[node];
         // As in the daemon, two checks must agree, because a member may restart during one.
@@ -208,6 +196,22 @@ impl World {
         }
         host.member.founders = current_founders;
         self.schedule_member_event(node, GREETING_INTERVAL, MemberEvent::CheckFounders);
+    }
+
+    /// Greets the members that this one can reach. Returns their sorted process IDs if all of them are new.
+    fn find_founders(&self, node: usize) -> Option<Vec<u64>> {
+        let is_cut = self.now < self.nodes[node].api.cut_until;
+        let mut others = Vec::new();
+        for (other, host) in self.nodes.iter().enumerate() {
+            let responds = host.is_running(self.now) && self.now >= host.api.cut_until;
+            if other != node && responds && !is_cut {
+                others.push(self.greeting(other));
+            }
+        }
+
+        let mut process_ids = founders(&self.greeting(node), &others, NODES)?;
+        process_ids.sort_unstable();
+        Some(process_ids)
     }
 
     fn greeting(&self, node: usize) -> Greeting {
@@ -255,6 +259,7 @@ impl World {
         self.ballots.highest = ballot;
         let number = value.number;
         let record = to_record(value);
+        // A read can make a majority accept the stored value again, which is no write.
         let is_new = self.api.object.as_ref().is_none_or(|stored| stored.version != record.version);
         let author = self.ballots.authors.get(&(number, author_instance(&record))).copied();
         if is_new && let Some(author) = author {

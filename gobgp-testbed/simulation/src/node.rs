@@ -10,6 +10,7 @@ use vipcast::time::Instant;
 use vipcast::vip::{Fitness as NodeHealth, Preference};
 
 use crate::clock::{Clock, Ms};
+use crate::event::Caller;
 use crate::lan::ArpState;
 use crate::members::Member;
 use crate::random::{Random, Stream};
@@ -258,6 +259,11 @@ impl Node {
     /// Whether the process with this number exists. It may be frozen or hung.
     pub(crate) fn has_process(&self, incarnation: u32) -> bool {
         self.incarnation == incarnation && self.has_any_process()
+    }
+
+    /// Whether the process that sent this request still waits for its response.
+    pub(crate) fn awaits_response(&self, from: Caller) -> bool {
+        self.incarnation == from.incarnation && self.in_flight == Some(from.attempt)
     }
 
     /// Whether its process exists and is neither frozen nor hung.

@@ -1,7 +1,5 @@
 //! A vipcast process: its start, its exit, and its calls to the shipped elector. `shutdown` has the graceful shutdown.
 
-use std::time::Duration;
-
 use vipcast::election::elector::{Action, Elector, Event as ElectorEvent, Loss, Moment};
 use vipcast::election::fence::{Fence, Notice};
 use vipcast::election::{Leadership, instance};
@@ -9,7 +7,7 @@ use vipcast::vip::Fitness as NodeHealth;
 
 use crate::Defect;
 use crate::api::Request;
-use crate::clock::Ms;
+use crate::clock::{Ms, to_duration};
 use crate::event::{Caller, Event, ShutdownStep};
 use crate::node::ShutdownPhase;
 use crate::scenario::node_name;
@@ -77,7 +75,7 @@ impl World {
         }
     }
 
-    /// Calls the elector, and executes its actions.
+    /// Calls the elector, executes its actions and schedules its timer. A change of the leadership is reconciled.
     pub(crate) fn call_elector(&mut self, node: usize, incarnation: u32, call: impl FnOnce(&mut Elector, Moment)) {
         let host = &mut self.nodes[node];
         let at = host.clock.moment(self.now);
@@ -91,6 +89,15 @@ impl World {
         let has_changed = host.last_leadership != leadership;
         host.last_leadership = leadership;
 
+        self.execute_elector_actions(node, incarnation, at);
+        self.schedule_elector_deadline(node, incarnation);
+        if has_changed {
+            self.reconcile_soon(node);
+        }
+    }
+
+    /// Sends the requests and handles the events that the elector has queued.
+    fn execute_elector_actions(&mut self, node: usize, incarnation: u32, at: Moment) {
         while let Some(action) = self.nodes[node].elector.as_mut().and_then(Elector::poll_action) {
             let (attempt, request) = match action {
                 Action::Get { attempt } => (attempt, Request::Get),
@@ -105,16 +112,12 @@ impl World {
             self.nodes[node].in_flight = Some(attempt.0);
             self.send_request(from, request);
         }
-
-        self.schedule_elector_deadline(node, incarnation);
-        if has_changed {
-            self.reconcile_soon(node);
-        }
     }
 
     fn handle_elector_event(&mut self, node: usize, incarnation: u32, event: &ElectorEvent) {
         self.trace(|| format!("node-{node} reports {event:?}"));
         match event {
+            // The step is ignored unless the handover is part of a shutdown.
             ElectorEvent::HandedOver { .. } => {
                 self.schedule_shutdown_step(0, node, incarnation, ShutdownStep::Withdraw)
             }
@@ -148,7 +151,7 @@ impl World {
         self.schedule_at(at, Event::ElectorDeadline { node, incarnation });
     }
 
-    /// The leadership as the process sees it, including the effect of a defect.
+    /// The leadership as the process sees it, including the effect of a defect. It can set `defective_grant`.
     pub(crate) fn leadership(&mut self, node: usize) -> Leadership {
         let host = &mut self.nodes[node];
         let now = host.clock.now(self.now);
@@ -159,7 +162,7 @@ impl World {
             Leadership::Held { until, term, .. } => {
                 // The defect counts the entitlement from the response, which is later by the duration of the write.
                 if self.defect == Some(Defect::UntilFromAnswer) {
-                    *until = *until + Duration::from_millis(u64::try_from(host.last_write_time).unwrap_or(0));
+                    *until = *until + to_duration(host.last_write_time);
                     host.defective_grant = Some((*until, *term));
                 }
             }

@@ -1,8 +1,6 @@
 //! A member's role as Paxos proposer. It reads and writes the Lease with the shipped proposer, and retries with a
 //! higher ballot until it succeeds or its time is up.
 
-use std::time::Duration;
-
 use vipcast::election::elector::WriteError;
 use vipcast::election::record::{Record, Version};
 use vipcast::paxos::{
@@ -11,7 +9,7 @@ use vipcast::paxos::{
 use vipcast::time::Instant;
 
 use crate::api::{Request, Response};
-use crate::clock::Ms;
+use crate::clock::{Ms, to_duration};
 use crate::event::{Caller, Event};
 use crate::members::{MemberEvent, author_instance, process_id, to_record};
 use crate::scenario::NODES;
@@ -74,13 +72,14 @@ impl World {
         self.propose(from.node, Purpose::Election(from, request), operation, self.scenario.renew_deadline());
     }
 
-    /// The operation that writes `record` if the stored version is `expected`.
+    /// The operation that writes `record` if the stored version is `expected`. Records its author for the checker.
     fn prepare_replacement(&mut self, from: Caller, record: &Record, expected: Option<u64>) -> Operation<Record> {
-        let wall = u64::try_from(self.nodes[from.node].clock.wall(self.now).0).unwrap_or(0);
+        let wall = self.nodes[from.node].clock.wall_micros(self.now);
         // Versions follow the wall clock, as in the daemon.
         let number = expected.map_or(wall, |expected| wall.max(expected + 1));
         self.ballots.authors.insert((number, author_instance(record)), from);
 
+        // A new Lease needs a UID of its own, by which the checker recognizes that the old one was lost.
         let uid = if expected.is_none() { number.to_string() } else { record.uid.clone() };
         let value = Record { version: Version::default(), uid, ..record.clone() };
         Operation::Replace(expected, Versioned { number, value })
@@ -94,7 +93,7 @@ impl World {
     /// Registers a proposal that may take `timeout`, and starts its first attempt.
     fn propose(&mut self, node: usize, purpose: Purpose, operation: Operation<Record>, timeout: Ms) {
         let host = &mut self.nodes[node];
-        let deadline = host.clock.now(self.now) + Duration::from_millis(u64::try_from(timeout).unwrap_or(0));
+        let deadline = host.clock.now(self.now) + to_duration(timeout);
         host.member.last_proposal += 1;
         let proposal_id = host.member.last_proposal;
         let proposal = Proposal {
@@ -110,11 +109,10 @@ impl World {
         self.attempt(node, proposal_id, 0);
     }
 
-    /// Starts a new round, unless the proposal has progressed beyond this request.
+    /// Starts a new round, unless the proposal has progressed beyond this request. Ends it if its time is up.
     pub(crate) fn attempt(&mut self, node: usize, proposal_id: u64, request_number: u32) {
         let host = &mut self.nodes[node];
         let now = host.clock.now(self.now);
-        let wall = u64::try_from(host.clock.wall(self.now).0).unwrap_or(0);
 
         let Some(proposal) = host.member.proposals.get_mut(&proposal_id) else { return };
         if proposal.request_number != request_number {
@@ -122,20 +120,22 @@ impl World {
         }
         if now >= proposal.deadline {
             let expired = host.member.proposals.remove(&proposal_id);
+            // Only a list needs a retry here. A request of the elector has its own timeout.
             if matches!(expired, Some(Proposal { purpose: Purpose::List, .. })) {
                 self.schedule_in(RETRY_INTERVAL, Event::Relist { node });
             }
             return;
         }
 
-        host.member.round = host.member.round.max(wall) + 1;
+        // Rounds follow the wall clock, as in the daemon, because a restarted member has lost its last one.
+        host.member.round = host.member.round.max(host.clock.wall_micros(self.now)) + 1;
         proposal.ballot = Ballot { round: host.member.round, by: process_id(node, host.incarnation) };
         let (proposer, first) = Proposer::new(NODES, proposal.ballot, proposal.operation.clone());
         proposal.proposer = Some(proposer);
         self.broadcast_request(node, proposal_id, first);
     }
 
-    /// Sends a request to every member, including this one.
+    /// Sends a request to every member, including this one, and schedules another attempt for its timeout.
     fn broadcast_request(&mut self, node: usize, proposal_id: u64, request: PaxosRequest<Record>) {
         let host = &mut self.nodes[node];
         let now = host.clock.now(self.now);
@@ -191,6 +191,7 @@ impl World {
                 if value.is_some() {
                     host.member.mark_not_new();
                 }
+                // The other members learn a value that this proposal has written.
                 if is_write && let Some(value) = &value {
                     self.broadcast_value(to.node, ballot, value);
                 }
@@ -218,7 +219,11 @@ impl World {
             }
             Purpose::List => {
                 let record = value.map(to_record);
-                let version = record.as_ref().map_or_else(|| Version("0".to_owned()), |record| record.version.clone());
+                let version = match &record {
+                    Some(record) => record.version.clone(),
+                    // The members store no version without a Lease, so the list gets the lowest.
+                    None => Version("0".to_owned()),
+                };
                 self.receive_watch_event(node, incarnation, version, record);
             }
             Purpose::Completion(ballot, accepted) => {

@@ -67,6 +67,11 @@ impl Random {
         usize::try_from(self.below(i64::try_from(len).unwrap_or(1))).unwrap_or(0)
     }
 
+    /// Draws one of these choices.
+    pub(crate) fn pick<T: Copy, const N: usize>(&mut self, choices: [T; N]) -> T {
+        choices[self.index(N)]
+    }
+
     /// True with this probability.
     pub(crate) fn chance(&mut self, percent: i64) -> bool {
         self.below(100) < percent

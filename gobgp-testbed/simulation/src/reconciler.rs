@@ -18,7 +18,7 @@ use vipcast::vip::{
 use crate::Defect;
 use crate::clock::Ms;
 use crate::event::Event;
-use crate::node::{Announcement, ShutdownPhase, TimedAnnouncement};
+use crate::node::{Announcement, Session, ShutdownPhase, TimedAnnouncement};
 use crate::scenario::node_name;
 use crate::speaker::route_expiry;
 use crate::world::World;
@@ -89,6 +89,7 @@ impl World {
     fn grant(&mut self, node: usize, leadership: &Leadership) -> Grant {
         let standby = if self.scenario.has_standby { Some(standby_prepend(self.scenario.fence_step)) } else { None };
         let host = &self.nodes[node];
+        // A terminating process serves only until its handover has ended.
         if !matches!(host.shutdown, ShutdownPhase::Running | ShutdownPhase::HandingOver) {
             return Grant::Silent(Leftovers::Remove);
         }
@@ -111,17 +112,21 @@ impl World {
 
         let (target, next_change) = self.desired_announcement(node);
         let target = self.drop_if_yielded(node, target);
+
+        // Bind first. In ARP mode, the kernel may have expired the address since the last reconciliation.
         self.nodes[node].is_bound = self.has_address(node);
         if target.is_some() {
             self.start_binding(node);
         }
 
+        // Advertise only a bound address. Binding takes time, and triggers another reconciliation.
         let to_advertise = if self.nodes[node].is_bound { target } else { None };
         let next_renewal = self.update_arp(node, to_advertise);
         for router in 0..self.routers.len() {
             self.update_session(node, router, to_advertise);
         }
 
+        // Unbind last, and report the result to the elector.
         if target.is_none() {
             self.unbind_if_withdrawn(node);
         }
@@ -130,14 +135,14 @@ impl World {
         {
             self.report_announced(node, announcement.term);
         }
-        self.schedule_deadlines(node, [next_change, next_renewal].into_iter().flatten().min());
+        self.schedule_deadlines(node, earliest(next_change, next_renewal));
     }
 
     /// Schedules the next reconciliation and the watchdog. `next_change` is when the address next needs attention.
     fn schedule_deadlines(&mut self, node: usize, next_change: Option<Instant>) {
         let host = &self.nodes[node];
         let route_deadline = host.sessions.iter().filter_map(route_expiry).min();
-        if let Some(next) = [next_change, route_deadline].into_iter().flatten().min() {
+        if let Some(next) = earliest(next_change, route_deadline) {
             let at = host.clock.simulated_time_of(next, self.now);
             self.reconcile_at(node, at);
         }
@@ -174,10 +179,7 @@ impl World {
     /// Unbinds the address once no router has a route, and reports that to the elector.
     fn unbind_if_withdrawn(&mut self, node: usize) {
         let host = &mut self.nodes[node];
-        let is_withdrawn = host.sessions.iter().all(|session| {
-            let is_clear = session.sent.is_none() && session.unacknowledged == 0;
-            session.number.is_none() || is_clear
-        });
+        let is_withdrawn = !host.sessions.iter().any(may_have_route);
         if is_withdrawn && host.is_bound {
             host.is_bound = false;
             let incarnation = host.incarnation;
@@ -200,4 +202,14 @@ impl World {
             self.call_elector(node, incarnation, |elector, at| elector.announced(at, term));
         }
     }
+}
+
+/// Whether the router may have a route from this session: one is advertised, or its withdrawal is unacknowledged.
+fn may_have_route(session: &Session) -> bool {
+    let is_established = session.number.is_some();
+    is_established && (session.sent.is_some() || session.unacknowledged > 0)
+}
+
+fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+    one.into_iter().chain(other).min()
 }

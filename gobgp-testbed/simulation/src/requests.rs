@@ -18,7 +18,7 @@ const LATE_HEDGE_DIVISOR: Ms = 3;
 const MAX_LATE_TIMEOUTS: Ms = 3;
 
 impl World {
-    /// Sends a request, and hedges it if no response arrives, as the daemon's client does.
+    /// Sends a request with a timeout, and hedges it if no response arrives, as the daemon's client does.
     pub(crate) fn send_request(&mut self, from: Caller, request: Request) {
         let timeout = self.scenario.renew_deadline();
         self.schedule_in(timeout, Event::Timeout { from, is_read: matches!(request, Request::Get) });
@@ -26,6 +26,7 @@ impl World {
             self.send_to_members(from, request);
             return;
         }
+        // kube-vip does not hedge. For vipcast, another server is ready for half of the requests.
         if from.node != KUBE_VIP {
             let is_early = self.nodes[from.node].random.chance(50);
             let hedge_delay = if is_early { timeout / EARLY_HEDGE_DIVISOR } else { timeout / LATE_HEDGE_DIVISOR };
@@ -37,7 +38,7 @@ impl World {
     /// Sends a second copy of a request that still has no response.
     pub(crate) fn hedge(&mut self, from: Caller, request: Request) {
         let host = &mut self.nodes[from.node];
-        if host.incarnation == from.incarnation && host.in_flight == Some(from.attempt) {
+        if host.awaits_response(from) {
             host.hedged_request = host.in_flight;
             self.transmit(from, request);
         }
@@ -74,7 +75,8 @@ impl World {
         let revision = self.api.revision();
         let before = self.api.object.clone();
         let response = self.api.execute(request);
-        if self.api.revision() != revision {
+        let was_stored = self.api.revision() != revision;
+        if was_stored {
             self.check_write(from, before.as_ref());
             self.notify_watches();
         }
@@ -94,6 +96,7 @@ impl World {
         let input = match response {
             Response::Read(record) => {
                 let record = record.map(|record| self.apply_offer_defect(record));
+                // A response to an earlier process never reaches the current one, so it entitles to nothing.
                 if self.nodes[from.node].incarnation == from.incarnation {
                     self.entitle_standby(from.node, record.as_ref());
                 }
@@ -131,7 +134,7 @@ impl World {
     /// Passes the outcome of a request to the elector, unless it already has one.
     fn complete_request(&mut self, from: Caller, input: Input) {
         let host = &mut self.nodes[from.node];
-        if host.incarnation == from.incarnation && host.in_flight == Some(from.attempt) {
+        if host.awaits_response(from) {
             host.in_flight = None;
             self.call_elector(from.node, from.incarnation, |elector, at| elector.handle(at, input));
         }

@@ -5,13 +5,11 @@
 
 use vipcast::election::record::Record;
 
-use crate::checker::{Invariant, MAX_WATCH_LAG, ROUNDING};
+use crate::checker::{Invariant, MAX_WATCH_LAG, WITHDRAWAL_TOLERANCE};
 use crate::clock::{Ms, millis};
-use crate::event::Event;
 use crate::lan::ArpState;
 use crate::node::Announcement;
 use crate::scenario::{KUBE_VIP, NODES, node_name};
-use crate::speaker::WATCHDOG_GRACE;
 use crate::world::World;
 
 /// How long a resumed process needs to run each of its tasks once.
@@ -48,8 +46,8 @@ impl World {
 
         let lease = &self.scenario.lease;
         let host = &mut self.nodes[node];
-        let other = record.filter(|record| record.spec.holder().is_some_and(|holder| holder != node_name(node)));
-        let Some(record) = other else {
+        let record_of_other_holder = record.filter(|record| is_held_by_other(record, node));
+        let Some(record) = record_of_other_holder else {
             host.seen_record = None;
             return;
         };
@@ -63,16 +61,16 @@ impl World {
         // A repeated record counts only soon after its first arrival, or during a fault: the elector may need a read
         // to confirm a watch event, and responses may be late or lost.
         let is_undisturbed = self.checker.object_fault_at.is_none() && self.now >= host.api.degraded_until;
-        if is_undisturbed && self.now > first_seen + MAX_WATCH_LAG + millis(lease.retry_period) * 2 {
+        let confirmed_by = first_seen + MAX_WATCH_LAG + millis(lease.retry_period) * 2;
+        if is_undisturbed && self.now > confirmed_by {
             return;
         }
 
+        // The standby route must last until the lease has expired and a successor has claimed it.
         let duration = record.spec.duration().unwrap_or_default().max(lease.duration) + lease.retry_period;
         let until = host.clock.now(self.now) + duration;
         host.standby_until = Some(until);
-        // There may be no other event when the deadline passes.
-        let end = host.clock.simulated_time_of(until + WATCHDOG_GRACE + ROUNDING, self.now) + 1;
-        self.schedule_at(end, Event::CheckInvariants);
+        self.schedule_check_after(node, until + WITHDRAWAL_TOLERANCE);
     }
 
     /// Checks that every process that can run has withdrawn its expired routes.
@@ -82,8 +80,8 @@ impl World {
             let now = host.clock.now(self.now);
             let can_withdraw = self.now >= host.frozen_until + RESUME_TIME;
             let is_unentitled =
-                host.entitlement.is_none_or(|entitlement| now >= entitlement.until + WATCHDOG_GRACE + ROUNDING);
-            let is_standby_over = host.standby_until.is_none_or(|until| now >= until + WATCHDOG_GRACE + ROUNDING);
+                host.entitlement.is_none_or(|entitlement| now >= entitlement.until + WITHDRAWAL_TOLERANCE);
+            let is_standby_over = host.standby_until.is_none_or(|until| now >= until + WITHDRAWAL_TOLERANCE);
             let leads_too_long = can_withdraw && host.advertises_as_leader() && is_unentitled;
             let stands_by_too_long = can_withdraw && host.advertises_standby() && is_standby_over;
 
@@ -111,13 +109,14 @@ impl World {
 
     /// Checks that at most one node advertises as leader, apart from those that the design excuses.
     pub(crate) fn check_single_advertiser(&mut self) {
-        let announcers = (0..NODES).filter(|&node| self.counts_as_advertiser(node));
-        let count = announcers.clone().count() + usize::from(self.kube_vip.is_advertising);
+        // This runs after every event, so the list is allocated only for a violation.
+        let vipcast_nodes = (0..NODES).filter(|&node| self.counts_as_advertiser(node));
+        let count = vipcast_nodes.clone().count() + usize::from(self.kube_vip.is_advertising);
         if count < 2 || self.is_after_object_fault() {
             return;
         }
 
-        let mut advertisers: Vec<usize> = announcers.collect();
+        let mut advertisers: Vec<usize> = vipcast_nodes.collect();
         if self.kube_vip.is_advertising {
             advertisers.push(KUBE_VIP);
         }
@@ -128,7 +127,7 @@ impl World {
         self.nodes[node].advertises_as_leader() && !self.cannot_keep_deadline(node) && !self.has_handed_over(node)
     }
 
-    /// In ARP mode the kernels count, whether or not their process runs. A stopped clock delays the address's expiry.
+    /// Checks that at most one kernel has the address in ARP mode, whether or not its process runs.
     pub(crate) fn check_single_binding(&mut self) {
         let owners: Vec<usize> = (0..NODES).filter(|&node| self.counts_as_owner(node)).collect();
         if owners.len() > 1 && !self.is_after_object_fault() {
@@ -136,6 +135,7 @@ impl World {
         }
     }
 
+    /// A handover overlaps by design, and a stopped clock delays the address's expiry, so both are excused.
     fn counts_as_owner(&self, node: usize) -> bool {
         let ArpState { bound_by, entitled_at, .. } = self.nodes[node].arp;
         let has_handed_over = self.checker.former_holders.contains(&(node, bound_by));
@@ -146,4 +146,8 @@ impl World {
     pub(crate) fn has_handed_over(&self, node: usize) -> bool {
         self.checker.former_holders.contains(&(node, self.nodes[node].incarnation))
     }
+}
+
+fn is_held_by_other(record: &Record, node: usize) -> bool {
+    record.spec.holder().is_some_and(|holder| holder != node_name(node))
 }

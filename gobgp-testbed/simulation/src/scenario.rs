@@ -6,7 +6,7 @@ use vipcast::config::{LeaseConfig, ROUTER_SLACK};
 use vipcast::election::fence::DEFAULT_STEP;
 
 use crate::client_go;
-use crate::clock::{Ms, millis};
+use crate::clock::{Ms, millis, to_duration};
 use crate::random::{Random, Stream};
 
 /// The number of nodes that run vipcast.
@@ -116,7 +116,8 @@ pub(crate) struct Scenario {
 }
 
 impl Scenario {
-    /// Draws a scenario. The percentages are arbitrary weights.
+    /// Draws a scenario. The percentages are arbitrary weights. Each number is drawn even if a condition then rules the
+    /// feature out, so that the later draws do not depend on that condition.
     pub(crate) fn from_seed(seed: u64, faults: FaultProfile) -> Self {
         let mut random = Random::new(seed, Stream::Topology);
         // The lease duration, renew deadline and retry period, in seconds.
@@ -129,15 +130,18 @@ impl Scenario {
             retry_period: Duration::from_secs(retry),
         };
 
-        let fabric = [Fabric::SingleRouter, Fabric::Ibgp, Fabric::RouterPair, Fabric::LeafSpine][random.index(4)];
-        let hold_time = [3000, 9000, 15_000][random.index(3)];
+        let fabric = random.pick([Fabric::SingleRouter, Fabric::Ibgp, Fabric::RouterPair, Fabric::LeafSpine]);
+        let hold_time = random.pick([3000, 9000, 15_000]);
         let bfd = if random.chance(30) { Some(random.between(150, 900)) } else { None };
+        // The other profiles require lossless handovers, which kube-vip and denied candidate Leases would prevent.
         let has_kube_vip = random.chance(30) && faults.is_random();
 
         let mut random = Random::new(seed, Stream::Features);
         let has_standby = random.chance(35);
+        // The fence matters most across a spine, which MED and LOCAL_PREF do not reach.
         let fence_percent = if fabric == Fabric::LeafSpine { 60 } else { 20 };
         let fence_step = if random.chance(fence_percent) { Some(DEFAULT_STEP) } else { None };
+        // On iBGP, all nodes are in the router's AS.
         let has_mixed_as = random.chance(20) && fabric != Fabric::Ibgp;
         let denies_candidate_leases = random.chance(10) && faults.is_random();
 
@@ -194,7 +198,7 @@ impl Scenario {
 
     /// How long a node assumes that routers keep a failed node's route.
     pub(crate) fn stale_route_time(&self) -> Duration {
-        Duration::from_millis(u64::try_from(self.hold_time).unwrap_or(0)) * ROUTER_SLACK
+        to_duration(self.hold_time) * ROUTER_SLACK
     }
 
     pub(crate) fn lease_duration(&self) -> Ms {

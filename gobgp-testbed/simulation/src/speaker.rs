@@ -31,10 +31,12 @@ impl World {
         match (&mut session.sent, target) {
             // A renewal moves only the deadline, which needs no UPDATE.
             (Some(sent), Some(desired)) if sent.announcement == desired.announcement => sent.until = desired.until,
+            // A new or changed route is sent only before its deadline.
             (_, Some(desired)) if desired.until.is_none_or(|until| now < until) => {
                 session.sent = Some(desired);
                 self.send_update(node, router, number, Some(desired.announcement));
             }
+            // The deadline of a withdrawn route applies until the router has acknowledged the withdrawal.
             (Some(sent), _) => {
                 session.withdrawn_until = sent.until;
                 session.sent = None;
@@ -46,16 +48,7 @@ impl World {
 
     /// Sends an advertisement, or a withdrawal if `announcement` is `None`.
     fn send_update(&mut self, node: usize, router: usize, session: u32, announcement: Option<Announcement>) {
-        self.trace(|| match announcement {
-            Some(announcement) if announcement.standby => {
-                format!("node-{node} advertises a standby route to router {router}")
-            }
-            Some(announcement) => {
-                let Announcement { term, preference, .. } = announcement;
-                format!("node-{node} advertises to router {router}, term {term}, prepends {}", preference.prepend)
-            }
-            None => format!("node-{node} withdraws from router {router}"),
-        });
+        self.trace(|| describe_update(node, router, announcement));
         if let Some(announcement) = announcement {
             self.check_advertisement(node, announcement);
         }
@@ -79,6 +72,7 @@ impl World {
         session.unacknowledged = session.unacknowledged.saturating_sub(1);
         if session.unacknowledged == 0 {
             session.withdrawn_until = None;
+            // The address may be waiting to be unbound.
             self.reconcile_soon(node);
         }
     }
@@ -114,6 +108,19 @@ impl World {
         if let Some(end) = self.nodes[node].sessions.iter().filter_map(route_expiry).min() {
             self.arm_watchdog(node, end);
         }
+    }
+}
+
+/// The line in the trace for an advertisement, or for a withdrawal if `announcement` is `None`.
+fn describe_update(node: usize, router: usize, announcement: Option<Announcement>) -> String {
+    match announcement {
+        Some(Announcement { standby: true, .. }) => {
+            format!("node-{node} advertises a standby route to router {router}")
+        }
+        Some(Announcement { term, preference, .. }) => {
+            format!("node-{node} advertises to router {router}, term {term}, prepends {}", preference.prepend)
+        }
+        None => format!("node-{node} withdraws from router {router}"),
     }
 }
 

@@ -79,6 +79,7 @@ impl World {
 #[must_use]
 pub fn as_if_offered(mut record: Record) -> Record {
     let Some(offer) = record.annotations.get(OFFER) else { return record };
+    // An offer is the term, the renewal time and the successor's instance, separated by spaces.
     let to = offer.rsplit(' ').next().unwrap_or_default();
     let Some(term) = record.term() else { return record };
     let Some(renewed) = record.spec.renew_time else { return record };
