@@ -29,7 +29,7 @@ use crate::cluster::Cluster;
 use crate::host::capture;
 use crate::paths;
 use crate::site::{Site, check_tools};
-use metrics::{Measurements, Program, SIZE};
+use metrics::{BINARY_SIZE, Measurements, Program};
 
 /// Default number of runs.
 const RUNS: u32 = 5;
@@ -171,7 +171,7 @@ fn measure_sizes(results: &mut Measurements) -> Result<()> {
     let binaries = [(Program::Vipcast, paths::vipcast()?), (Program::Gobgpd, paths::cached("gobgpd")?)];
     for (program, path) in binaries {
         let bytes = u32::try_from(std::fs::metadata(path)?.len())?;
-        results.add(&SIZE, program, f64::from(bytes) / 1000.0);
+        results.add(&BINARY_SIZE, program, f64::from(bytes) / 1000.0);
     }
     Ok(())
 }

@@ -8,10 +8,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::host::Host;
-use crate::lab::{Lab, Net, VIP, node_host_number};
+use crate::json::Lookup as _;
+use crate::lab::{Lab, Net, VIP, node_host_number, node_numbers};
 use crate::parts::api::{Api, LEASE_EVENTS, LEASES, Lease, NODES, VIPCAST_USER};
 use crate::parts::apiserver::{self, ApiServer};
-use crate::parts::etcd::Etcd;
+use crate::parts::client_go::Timing;
+use crate::parts::etcd::{self, Etcd};
 use crate::parts::pki::{KeyPairFiles, Pki};
 use crate::parts::router::Router;
 use crate::parts::service::{EVENTS, SERVICES, SLICES};
@@ -24,6 +26,8 @@ const API_START_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The number of API servers.
 const SERVERS: u8 = 3;
+/// The name of the API servers' own Service, Endpoints and EndpointSlice.
+const API_SERVICE: &str = "kubernetes";
 /// The host number of the external etcd on the management network.
 const ETCD_HOST: u8 = 5;
 
@@ -51,6 +55,10 @@ pub struct Cluster {
 /// renew deadline.
 pub const ADVERTISE_WINDOW: Duration = Duration::from_secs(4);
 
+/// How long a leader must have led to count as stable. After repeated moves, an unhealthy leader hands over only when
+/// it has led for 10 s, the dwell time.
+pub(crate) const STABLE_TENURE: Duration = Duration::from_secs(11);
+
 impl Cluster {
     /// Starts Kubernetes on a site and prints the progress.
     ///
@@ -68,7 +76,7 @@ impl Cluster {
 
         let etcd = step("etcd", || {
             let etcd = Etcd::start(vec![(etcd_host.clone(), Net::Management.v4(ETCD_HOST))])?;
-            etcd.wait_healthy(Duration::from_secs(30))?;
+            etcd.wait_healthy(etcd::START_TIMEOUT)?;
             Ok(etcd)
         })?;
         let servers = step("three API servers", || start_servers(lab, &pki, &etcd.endpoints(), flags))?;
@@ -89,8 +97,8 @@ impl Cluster {
     pub fn wait_all_servers_listed(&self) -> Result<()> {
         let api = self.api(1)?;
         wait::until("all API servers in their EndpointSlice", API_START_TIMEOUT, || {
-            let (_, slice) = api.request("GET", &format!("{SLICES}/kubernetes"), None)?;
-            let server_count = slice.get("endpoints").and_then(Value::as_array).map_or(0, Vec::len);
+            let (_, slice) = api.request("GET", &format!("{SLICES}/{API_SERVICE}"), None)?;
+            let server_count = slice.items_at("/endpoints").len();
             ensure!(server_count == usize::from(SERVERS), "it lists {server_count}");
             Ok(())
         })
@@ -132,7 +140,7 @@ impl Cluster {
     /// If no server responds.
     pub fn lease(&self) -> Result<Option<Lease>> {
         let mut result = Err(anyhow::anyhow!("there is no API server"));
-        for number in 1..=3 {
+        for number in node_numbers() {
             result = self.api(number)?.lease();
             if result.is_ok() {
                 break;
@@ -158,11 +166,7 @@ impl Cluster {
     /// # Errors
     /// If the wait times out or the holder is not a node.
     pub fn wait_leader(&self, within: Duration) -> Result<u8> {
-        wait::until("a holder of the Lease", within, || {
-            let lease = self.lease()?.context("there is no Lease")?;
-            let number = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
-            number.with_context(|| format!("the Lease is held by {:?}", lease.holder()))
-        })
+        wait::until("a holder of the Lease", within, || self.lease()?.context("there is no Lease")?.holder_node())
     }
 
     /// Waits until a different node holds the Lease, and returns its number.
@@ -206,11 +210,7 @@ impl Cluster {
         let spec = self.site.spec(number, routers).without("leaderElection=false").switch("leaderElection");
         // A fourth node has no API server to check.
         let spec = if number <= SERVERS { spec.without("controlPlaneHealthCheckAddress") } else { spec };
-        Ok(spec
-            .flag("k8sConfigPath", self.kubeconfig(number)?.display())
-            .flag("leaseDuration", 5)
-            .flag("leaseRenewDuration", 3)
-            .flag("leaseRetry", 1))
+        Ok(spec.flag("k8sConfigPath", self.kubeconfig(number)?.display()).lease_timing(Timing::FAST))
     }
 
     /// The equivalent flags for ARP mode on this device.
@@ -245,11 +245,11 @@ impl Cluster {
             output.contains("gitVersion") && output.contains("200 "),
             "unexpected response from the API server: {output:?}"
         );
-        let node = (1..=3).find(|number| output.contains(&format!("DNS:n{number}, ")));
+        let node = node_numbers().find(|number| output.contains(&format!("DNS:n{number}, ")));
         node.with_context(|| format!("no node name in the certificate {output:?}"))
     }
 
-    /// Calls [`Site::reset`], restores etcd and the API servers, and deletes Leases and Nodes.
+    /// Calls [`Site::reset`], restores etcd and the API servers, and deletes the objects that scenarios create.
     ///
     /// # Errors
     /// If a cleanup step fails.
@@ -259,6 +259,7 @@ impl Cluster {
         self.unstack_etcd()?;
 
         for server in &mut self.servers {
+            // This also restarts a server that was killed, or that has another port or additional flags.
             server.run_with(&[])?;
             server.process()?.thaw()?;
         }
@@ -278,12 +279,13 @@ impl Cluster {
     /// API servers do not always correct that port, so the previous scenario's port could remain.
     fn reset_endpoint_port(&self) -> Result<()> {
         let api = self.api(1)?;
-        let slice = format!("{SLICES}/kubernetes");
+        let slice = format!("{SLICES}/{API_SERVICE}");
+        // The wait only repeats requests that fail, because the API server may still be reconnecting to etcd.
         wait::until("the API servers' own EndpointSlice", API_START_TIMEOUT, || {
             let (_, object) = api.request("GET", &slice, None)?;
             let port = object.pointer("/ports/0/port").and_then(Value::as_u64);
             if port.is_some_and(|port| port != u64::from(apiserver::PORT)) {
-                api.delete("/api/v1/namespaces/default/endpoints/kubernetes")?;
+                api.delete(&format!("/api/v1/namespaces/default/endpoints/{API_SERVICE}"))?;
                 api.delete(&slice)?;
             }
             Ok(())
@@ -296,9 +298,9 @@ impl Cluster {
     /// # Errors
     /// If a component fails to start.
     pub fn stack_etcd(&mut self) -> Result<()> {
-        let member_hosts = self.site.lab.nodes.iter().cloned().zip((1..=3).map(management_address)).collect();
+        let member_hosts = self.site.lab.nodes.iter().cloned().zip(node_numbers().map(management_address)).collect();
         let etcd = self.stacked.insert(Etcd::start(member_hosts)?);
-        etcd.wait_healthy(Duration::from_secs(30))?;
+        etcd.wait_healthy(etcd::START_TIMEOUT)?;
 
         for (server, number) in self.servers.iter_mut().zip(1..) {
             server.move_to(&Etcd::endpoint(management_address(number)))?;
@@ -307,6 +309,7 @@ impl Cluster {
             server.wait_ready(API_START_TIMEOUT)?;
         }
 
+        // The new etcd is empty.
         self.api(1)?.grant_kube_vip_role()
     }
 
@@ -331,10 +334,10 @@ impl Cluster {
             Ok(list)
         })?;
 
-        let items = list.get("items").and_then(Value::as_array).into_iter().flatten();
+        let items = list.items_at("/items").iter();
         let names = items.filter_map(|item| item.pointer("/metadata/name").and_then(Value::as_str));
         // Keep the API servers' identity Leases and endpoints.
-        for name in names.filter(|name| !name.starts_with("apiserver-") && *name != "kubernetes") {
+        for name in names.filter(|name| !name.starts_with("apiserver-") && *name != API_SERVICE) {
             api.delete(&format!("{path}/{name}"))?;
         }
         Ok(())

@@ -11,12 +11,12 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::fabric::{Fabric, Layout};
-use crate::heartbeats::{self, Role};
+use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
 use crate::host::Host;
-use crate::lab::{VIP, node_address};
+use crate::lab::{VIP, node_address, node_numbers};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::vipcast::{VipcastSpec, socket};
+use crate::parts::vipcast::{METRICS_PORT, VipcastSpec, socket};
 use crate::process::Process;
 use crate::site::{Site, check_tools, step};
 use crate::{clock, paths};
@@ -162,7 +162,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     println!("\n  time s  event");
     let mut timeline = Timeline::new(network, probe);
     let mut vipcasts = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         let spec = timeline.network.add_peer(backend.spec(number)?, number);
         vipcasts.push(backend.site().vipcast(number, &spec)?);
         timeline.print("start", &format!("vipcast on n{number}"));
@@ -181,7 +181,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
 fn show_failover(timeline: &mut Timeline, backend: &Backend, vipcasts: &[Rc<Process>]) -> Result<u8> {
     let leader = timeline.watch_until_served(backend, None)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
-    let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
+    let successors = heartbeats::wait_ready(process, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
     let successors = successors.join(" and ");
     timeline.print("ready", &format!("n{leader} exchanges heartbeats with its successors, {successors}"));
     timeline.watch(backend, OBSERVATION)?;
@@ -208,7 +208,8 @@ fn leave_running(mut backend: Backend, timeline: Timeline, vipcasts: Vec<Rc<Proc
     let dir = run.dir().display().to_string();
     println!("\nThe demo is still running. To inspect it:");
     println!("  {} status --controlSocket {dir}/n{leader}-vipcast.sock", vipcast_path());
-    println!("  ip netns exec {} curl -s http://127.0.0.1:2112/metrics", run.namespace(&format!("n{leader}")));
+    let leader_namespace = run.namespace(&format!("n{leader}"));
+    println!("  ip netns exec {leader_namespace} curl -s http://127.0.0.1:{METRICS_PORT}/metrics");
     println!("  ip netns exec {} ping {VIP}", run.namespace("client"));
     let router = timeline.network.router().host().name();
     println!("  birdc -s {dir}/{router}-bird.ctl show route for {VIP} all");

@@ -19,8 +19,8 @@ use crate::parts::router::RouterKind;
 use crate::paths::cached;
 use crate::site::{Site, check_tools};
 
-const KINDS: [RouterKind; 5] =
-    [RouterKind::Gobgpd, RouterKind::Frr, RouterKind::Bird, RouterKind::Openbgpd, RouterKind::Exabgp];
+/// The routers that have fixtures.
+const KINDS: [RouterKind; 5] = RouterKind::WITH_EXABGP;
 
 /// Regenerates `<directory>/<router>/<name>.txt` for all routers, or the named ones.
 ///

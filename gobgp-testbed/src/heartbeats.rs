@@ -15,6 +15,8 @@ use crate::wait;
 pub const PORT: u16 = 7470;
 /// The environment variable for the heartbeat interval in milliseconds. 0 leaves only the lease timer.
 pub const INTERVAL: &str = "vip_heartbeat_interval";
+/// The number of successors that a leader names if enough nodes are healthy.
+pub(crate) const MAX_SUCCESSORS: usize = 2;
 
 /// What a node owns. Each has its own lease and its own successors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -26,8 +26,7 @@ use cell::{Cell, cells};
 use document::CellResult;
 
 /// The routers in the matrix.
-const KINDS: [RouterKind; 5] =
-    [RouterKind::Gobgpd, RouterKind::Bird, RouterKind::Frr, RouterKind::Openbgpd, RouterKind::Exabgp];
+const KINDS: [RouterKind; 5] = RouterKind::WITH_EXABGP;
 /// The host number of `near` and of `distant`, each on its own network.
 const VIPCAST_HOST: u8 = 99;
 /// The hold time that the router offers, in seconds.
@@ -42,6 +41,10 @@ const STABLE_FOR: Duration = Duration::from_secs(20);
 const MD5_TIMEOUT_MESSAGE: &str = "connection timed out after 5 s; MD5: ";
 /// How long vipcast advertises GRACEFUL_SHUTDOWN when it stops. The test observes this attribute change.
 const GRACEFUL_SHUTDOWN_DELAY: Duration = Duration::from_secs(6);
+/// How long vipcast may take to exit after that delay.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the router may keep a route after vipcast has exited.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tests all routers, or the named ones, and prints the tables. Only a full run writes the document.
 ///
@@ -163,7 +166,9 @@ fn expect_stable(trials: &mut [Trial]) -> Result<()> {
         let can_establish = trial.cell.md5.can_establish();
 
         let established_count = trial.process.logged(&event("session_state").field("to", "Established")).len();
-        if established_count != usize::from(can_establish) {
+        // A second time would mean that the session has dropped.
+        let expected_count = if can_establish { 1 } else { 0 };
+        if established_count != expected_count {
             trial.record("session stable", Err(anyhow!("the session was established {established_count} times")));
         }
         if !can_establish && !output.contains(MD5_TIMEOUT_MESSAGE) {
@@ -194,7 +199,7 @@ fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()>
             let exited = expect_clean_exit(&trial.process);
             trial.record("clean exit", exited);
             for prefix in trial.cell.prefixes() {
-                let withdrawn = router.wait_gone(&prefix, None, Duration::from_secs(5));
+                let withdrawn = router.wait_gone(&prefix, None, WITHDRAWAL_TIMEOUT);
                 trial.record("route withdrawn", withdrawn);
             }
         }
@@ -203,7 +208,7 @@ fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()>
 }
 
 fn expect_clean_exit(vipcast: &Process) -> Result<()> {
-    let status = vipcast.wait_exit(GRACEFUL_SHUTDOWN_DELAY + Duration::from_secs(10))?;
+    let status = vipcast.wait_exit(GRACEFUL_SHUTDOWN_DELAY + EXIT_TIMEOUT)?;
     ensure!(status.success(), "vipcast exited with {status}");
     Ok(())
 }

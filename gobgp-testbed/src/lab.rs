@@ -21,11 +21,13 @@ mod wiring;
 
 use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::run::Run;
 
 pub use faults::Cut;
@@ -54,6 +56,8 @@ pub(crate) const CLIENT_HOST: u8 = 10;
 const GATEWAY: u8 = 2;
 /// The host number of the router between the data network and the far network.
 pub(crate) const MIDDLE: u8 = 9;
+/// The host number of the host behind that router.
+const FAR_HOST: u8 = 1;
 
 /// The routing protocol number with which vipcast marks its routes and rules.
 const VIPCAST_PROTOCOL: u8 = 0x76;
@@ -244,7 +248,7 @@ impl Lab {
         // Replies to the client always go through BIRD, whichever router forwarded the request.
         host.ip(&format!("route replace default via {}", Net::Data.v4(GATEWAY)))?;
         host.ip(&format!("-6 route replace default via {}", Net::Data.v6(GATEWAY)))?;
-        host.ip(&format!("route replace 10.80.0.0/24 via {}", Net::Data.v4(MIDDLE)))?;
+        host.ip(&format!("route replace {}/24 via {}", Net::Far.v4(0), Net::Data.v4(MIDDLE)))?;
         Ok(())
     }
 
@@ -253,16 +257,11 @@ impl Lab {
         let links: Vec<Value> = serde_json::from_str(&host.ip("-j address show")?)?;
         for link in links {
             let device = link.get("ifname").and_then(Value::as_str).context("ip printed a link without a name")?;
+            // vipcast gives its own interfaces this prefix.
             if device.starts_with("vipcast") {
                 host.ip(&format!("link del {device}"))?;
-                continue;
-            }
-            for info in link.get("addr_info").and_then(Value::as_array).into_iter().flatten() {
-                let address: IpAddr = info["local"].as_str().unwrap_or_default().parse()?;
-                if !is_own_address(address, number) {
-                    // Fails if the address has just expired.
-                    let _ = host.ip(&format!("address del {address}/{} dev {device}", info["prefixlen"]));
-                }
+            } else {
+                remove_foreign_addresses(host, number, device, link.items_at("/addr_info"))?;
             }
         }
 
@@ -320,6 +319,7 @@ impl Lab {
     /// If a network command fails.
     pub fn host(&self, name: &str, links: &[(Net, u8)]) -> Result<Host> {
         let host = Host::create(&self.run, name)?;
+        // A request and its reply can pass different routers, which reverse path filtering would not allow.
         host.sysctl(&["net.ipv4.conf.all.rp_filter=0", "net.ipv4.conf.default.rp_filter=0"])?;
         // FRR sends router advertisements to unnumbered neighbors. Do not autoconfigure addresses from them.
         host.sysctl(&["net.ipv6.conf.default.autoconf=0"])?;
@@ -359,7 +359,7 @@ impl Lab {
     /// If a network command fails.
     pub fn far_host(&self) -> Result<(Host, Host)> {
         let middle = self.forwarding_host("middle", &[(Net::Data, MIDDLE), (Net::Far, MIDDLE)])?;
-        let far = self.host("far", &[(Net::Far, 1)])?;
+        let far = self.host("far", &[(Net::Far, FAR_HOST)])?;
         far.ip(&format!("route add default via {}", Net::Far.v4(MIDDLE)))?;
         Ok((middle, far))
     }
@@ -396,6 +396,18 @@ fn has_link(host: &Host, device: &str) -> bool {
     host.ip(&format!("link show {device}")).is_ok()
 }
 
+/// Removes all but node `number`'s own addresses from a device. `entries` are its addresses as `ip -j` prints them.
+fn remove_foreign_addresses(host: &Host, number: u8, device: &str, entries: &[Value]) -> Result<()> {
+    for entry in entries {
+        let address: IpAddr = entry.text_at("/local").parse()?;
+        if !is_own_address(address, number) {
+            // Fails if the address has just expired.
+            let _ = host.ip(&format!("address del {address}/{} dev {device}", entry["prefixlen"]));
+        }
+    }
+    Ok(())
+}
+
 /// Whether the lab or the kernel assigned this address to node `number`.
 fn is_own_address(address: IpAddr, number: u8) -> bool {
     let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
@@ -418,9 +430,14 @@ pub const fn node_host_number(number: u8) -> u8 {
     NODE_HOST_BASE + number
 }
 
+/// The numbers of the three nodes that every lab has.
+pub(crate) const fn node_numbers() -> RangeInclusive<u8> {
+    1..=NODES
+}
+
 /// The node, of the three that every lab has, with this host number.
 pub(crate) fn node_by_host_number(host_number: u8) -> Option<u8> {
-    (1..=NODES).find(|node| node_host_number(*node) == host_number)
+    node_numbers().find(|node| node_host_number(*node) == host_number)
 }
 
 /// The node after this one among the three that every lab has: n2 after n1, and n1 after n3.

@@ -16,9 +16,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cluster::Cluster;
-use crate::heartbeats::{self, Role};
+use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{Net, node_numbers};
 use crate::parts::kubevip::Environment;
 use crate::parts::probe::Probe;
 use crate::parts::router::RouterKind;
@@ -87,8 +87,9 @@ impl<'a> Lan<'a> {
 
         let monitor = AddressMonitor::watch(&cluster.site.lab)?;
         let mut lan = Self { cluster, speaker, extra_env, processes: BTreeMap::new(), neighbor, monitor, _arp_flusher };
-        for number in 1..=3 {
+        for number in node_numbers() {
             lan.start_speaker(number)?;
+            // n1 has acquired the Lease before the others start.
             if lan.speaker.has_lease() {
                 lan.cluster.wait_leader(TIMEOUT)?;
             }
@@ -129,7 +130,7 @@ impl<'a> Lan<'a> {
         let node = self.cluster.site.node(number)?;
         let process = match &self.speaker {
             Speaker::Vipcast(program) | Speaker::Other(program) => kubevip::start(node, program, environment)?,
-            Speaker::Keepalived(interval) => keepalived::start(node, number, vip(), interval)?,
+            Speaker::Keepalived { interval_secs } => keepalived::start(node, number, vip(), interval_secs)?,
             Speaker::Metallb => metallb::start(self.cluster, number, vip())?,
         };
         // Real-time scheduling is best effort.
@@ -154,7 +155,7 @@ impl<'a> Lan<'a> {
         Probe::start(&self.neighbor, address, PING_INTERVAL)
     }
 
-    /// Measures the time from program start to the first reply, while no node has the VIP.
+    /// Stops all programs, and measures the time from the start of n1's to the first reply. Then it starts the others.
     ///
     /// # Errors
     /// If a program fails to stop or start.
@@ -186,6 +187,7 @@ impl<'a> Lan<'a> {
     /// # Errors
     /// If the wait times out.
     pub fn settle(&self, min_tenure: Duration) -> Result<u8> {
+        // Without a bound address, only the replies show the owner.
         if !self.speaker.binds() {
             return self.wait_one_answering();
         }
@@ -199,7 +201,7 @@ impl<'a> Lan<'a> {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
             let holder = self.cluster.wait_leader(Duration::ZERO)?;
             ensure!(owner == holder, "n{holder} holds the lease, n{owner} has the address");
-            let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
+            let tenure = lease.tenure()?;
             ensure!(tenure >= min_tenure, "n{holder} has held the lease for {tenure:?}");
             Ok(holder)
         })
@@ -207,7 +209,7 @@ impl<'a> Lan<'a> {
 
     fn nodes_with_vip(&self) -> Result<Vec<u8>> {
         let mut nodes = Vec::new();
-        for number in 1..=3 {
+        for number in node_numbers() {
             // A node without power has no such device.
             let addresses = self.cluster.site.node(number)?.addresses(Net::Data.device());
             if addresses.is_ok_and(|addresses| addresses.contains(&vip())) {
@@ -244,10 +246,10 @@ impl<'a> Lan<'a> {
         }
 
         let speaker = self.speaker(holder)?;
-        heartbeats::wait_ready(speaker, Role::Leader, 2, TIMEOUT)?;
+        heartbeats::wait_ready(speaker, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
         wait::until("the leader to see two healthy candidates", TIMEOUT, || {
             let nodes = speaker.candidates();
-            ensure!(nodes.len() >= 2, "the candidates are {nodes:?}");
+            ensure!(nodes.len() >= MAX_SUCCESSORS, "the candidates are {nodes:?}");
             Ok(())
         })
     }

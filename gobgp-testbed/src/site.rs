@@ -10,12 +10,14 @@ use crate::clock;
 use crate::host::{Host, capture};
 use crate::lab::{Lab, NODE_AS, Net, VIP, node_host_number, node_ipv4};
 use crate::parts::node::{self, Node};
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::{DEFAULT_HOLD, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::{self, VipcastSpec};
 use crate::process::Process;
 
 /// The VIP as routers see it.
 pub const PREFIX: &str = "10.88.0.40/32";
+/// How many lines of each log [`Site::report`] includes.
+const LOG_TAIL_LINES: usize = 40;
 
 /// The hosts, and the processes that scenarios start on them.
 #[derive(Debug)]
@@ -73,8 +75,8 @@ impl Site {
             .flag("interface", "lo")
             .flag("localAS", NODE_AS)
             .flag("bgpRouterID", node_ipv4(number))
-            .flag("bgpHoldTimer", 9)
-            .flag("bgpKeepAliveInterval", 3)
+            .flag("bgpHoldTimer", DEFAULT_HOLD)
+            .flag("bgpKeepAliveInterval", DEFAULT_HOLD / 3)
             .flag("nodeName", format!("n{number}"));
         routers.iter().fold(spec, |spec, router| spec.plain_peer(router.kind().address(), router.kind().asn()))
     }
@@ -85,9 +87,7 @@ impl Site {
     /// If it does not start.
     pub fn router(&mut self, kind: RouterKind, conf: RouterConfig) -> Result<Rc<Router>> {
         let host = self.router_host(kind)?;
-        let router = Rc::new(Router::start(kind, &host, conf)?);
-        self.routers.push(Rc::clone(&router));
-        Ok(router)
+        self.router_on(&host, kind, conf)
     }
 
     /// Starts a router on a host other than its default one.
@@ -187,30 +187,34 @@ impl Site {
         self.lab.restore_wiring()?;
         self.lab.power_on_all()?;
 
-        for host in self.router_hosts.values().filter(|host| matches!(host.name(), "bird" | "frr")) {
-            // FRR's routes depend on nexthop objects and are deleted with them; `route flush` cannot remove them.
-            host.ip("nexthop flush")?;
-            for family in ["-4", "-6"] {
-                host.ip(&format!("{family} route flush proto bird"))?;
-                host.ip(&format!("{family} route flush proto bgp"))?;
+        for (kind, host) in &self.router_hosts {
+            if kind.forwards() {
+                flush_learned_routes(host)?;
             }
         }
         self.lab.client_via(RouterKind::Bird.number())?;
 
         for (node, number) in self.lab.nodes.iter().zip(1..) {
-            self.lab.restore_carrier(node, Net::Data)?;
-            self.lab.restore_carrier(node, Net::Management)?;
-            Lab::remove_leftovers(node, number)?;
-            node.nft("flush ruleset")?;
-            // Enabled by kubeadm nodes and kube-proxy.
-            node.sysctl(&["net.ipv4.ip_forward=0", "net.ipv4.conf.all.route_localnet=0"])?;
-            // A failed scenario may have left the node drained.
-            let _ = std::fs::remove_file(vipcast::socket("vipcast", node).with_extension("drained"));
+            self.reset_node(node, number)?;
         }
 
+        // `ip route add` marks a scenario's routes with the protocol `boot`.
         for host in self.additional_hosts.values() {
             host.ip("route flush proto boot")?;
         }
+        Ok(())
+    }
+
+    /// Restores a node's links, and removes what vipcast and the scenario have left on it.
+    fn reset_node(&self, node: &Host, number: u8) -> Result<()> {
+        self.lab.restore_carrier(node, Net::Data)?;
+        self.lab.restore_carrier(node, Net::Management)?;
+        Lab::remove_leftovers(node, number)?;
+        node.nft("flush ruleset")?;
+        // Enabled by kubeadm nodes and kube-proxy.
+        node.sysctl(&["net.ipv4.ip_forward=0", "net.ipv4.conf.all.route_localnet=0"])?;
+        // A failed scenario may have left the node drained.
+        let _ = std::fs::remove_file(vipcast::socket("vipcast", node).with_extension("drained"));
         Ok(())
     }
 
@@ -235,10 +239,21 @@ impl Site {
             logs_by_path.insert(log.path().to_owned(), log);
         }
         for log in logs_by_path.values() {
-            text += &format!("--- {}\n{}\n", log.path().display(), log.tail(40));
+            text += &format!("--- {}\n{}\n", log.path().display(), log.tail(LOG_TAIL_LINES));
         }
         text
     }
+}
+
+/// Removes the kernel routes that a killed BIRD or FRR has left on its host.
+fn flush_learned_routes(host: &Host) -> Result<()> {
+    // FRR's routes depend on nexthop objects and are deleted with them; `route flush` cannot remove them.
+    host.ip("nexthop flush")?;
+    for family in ["-4", "-6"] {
+        host.ip(&format!("{family} route flush proto bird"))?;
+        host.ip(&format!("{family} route flush proto bgp"))?;
+    }
+    Ok(())
 }
 
 /// Runs a long step and prints its name and duration.

@@ -71,7 +71,7 @@ fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Sum
         println!("{heading}");
         summary.count_faults(&round);
 
-        let injected_faults = fixture.inject(&round)?;
+        let injected_faults = fixture.inject_and_heal(&round)?;
         let healed_at = clock::now();
         let recovery = fixture.wait_served(healed_at);
         let samples = fixture.network.samples(unchecked_since)?;

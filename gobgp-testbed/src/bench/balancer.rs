@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::usage::resident_megabytes;
 use crate::host::Host;
-use crate::parts::load::Workload;
+use crate::parts::load::{ALL_OPEN, Workload};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::{Site, check_tools};
@@ -24,6 +24,8 @@ const SPLICE_PORT: u16 = 8445;
 /// Number of concurrent idle connections.
 const IDLE_CONNECTIONS: &str = "5000";
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for opening all idle connections.
+const IDLE_CLIENTS_TIMEOUT: Duration = Duration::from_secs(120);
 const REPORT: &str = "load-balancer.md";
 const TABLE_HEADER: &str = "\
 | | connections/s | requests/s | GB/s | CPU s/GB | MB with 5,000 idle connections (with none) |
@@ -172,8 +174,8 @@ fn measure_memory(node: &Host, port: u16, balancer: &Process) -> Result<Memory> 
     let idle_clients = node.spawn("idle-clients", &paths::current_exe()?, |command| {
         command.args(["load-idle", &port.to_string(), IDLE_CONNECTIONS]);
     })?;
-    wait::until("idle connections", TIMEOUT * 4, || {
-        ensure!(idle_clients.output().contains("are open"), "{}", idle_clients.output());
+    wait::until("idle connections", IDLE_CLIENTS_TIMEOUT, || {
+        ensure!(idle_clients.output().contains(ALL_OPEN), "{}", idle_clients.output());
         Ok(())
     })?;
 

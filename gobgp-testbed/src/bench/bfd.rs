@@ -25,6 +25,10 @@ const FAILURE_COUNT: u32 = 20;
 /// Allowed delay beyond the detection time. It applies to the median, because samples include the time taken to
 /// inject the fault.
 const DETECTION_MARGIN: Duration = Duration::from_millis(20);
+/// The intervals at which CPU use is measured, in milliseconds.
+const CPU_INTERVALS_MS: [u16; 3] = [300, 50, 10];
+/// The detection multiplier while CPU use is measured. It is high, so that a late packet does not end a session.
+const CPU_MULTIPLIER: u8 = 10;
 /// How long CPU use is measured.
 const CPU_WINDOW: Duration = Duration::from_secs(10);
 
@@ -39,7 +43,7 @@ pub fn detection() -> Result<()> {
     measure_detection(&mut site)?;
     site.reset()?;
     println!("CPU use of the BFD thread, two sessions, {} s:", CPU_WINDOW.as_secs());
-    for interval_ms in [300, 50, 10] {
+    for interval_ms in CPU_INTERVALS_MS {
         measure_cpu(&mut site, interval_ms)?;
         site.reset()?;
     }
@@ -52,7 +56,7 @@ fn measure_detection(site: &mut Site) -> Result<()> {
     let node = site.node(NODE)?.clone();
     let mut times_by_peering: Vec<Vec<Duration>> = vec![Vec::new(); peerings.len()];
     for _ in 0..FAILURE_COUNT {
-        let mark = peerings.first().context("no BFD session")?.vipcast.log().mark();
+        let mark = shared_vipcast(&peerings)?.log().mark();
         // The measurement includes the time that `nft` takes.
         let start = clock::now();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
@@ -95,15 +99,20 @@ fn report_detection(router: RouterKind, times: Vec<Duration>, detection_ms: u32)
 
 /// Prints the CPU use of the BFD thread with two sessions at this interval.
 fn measure_cpu(site: &mut Site, interval_ms: u16) -> Result<()> {
-    let timers = Bfd { tx: interval_ms, rx: interval_ms, multiplier: 10 };
+    let timers = Bfd { tx: interval_ms, rx: interval_ms, multiplier: CPU_MULTIPLIER };
     let peerings = BfdPeering::start(site, &KINDS, timers)?;
-    let vipcast = &peerings.first().context("no BFD session")?.vipcast;
+    let vipcast = shared_vipcast(&peerings)?;
     let before = bfd_cpu_time(vipcast)?;
     sleep(CPU_WINDOW);
     let cpu_time = bfd_cpu_time(vipcast)?.saturating_sub(before);
     let cpu_percent = cpu_time.as_secs_f64() / CPU_WINDOW.as_secs_f64() * 100.0;
     println!("  {interval_ms:3} ms: {cpu_percent:.2} % of a core for both, {:.2} % per session", cpu_percent / 2.0);
     Ok(())
+}
+
+/// The vipcast that is one end of all peerings.
+fn shared_vipcast(peerings: &[BfdPeering]) -> Result<&Process> {
+    Ok(&peerings.first().context("no BFD session")?.vipcast)
 }
 
 /// The CPU time of vipcast's BFD thread.

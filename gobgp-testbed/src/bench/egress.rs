@@ -1,6 +1,6 @@
 //! Measures egress: throughput against plain masquerading, the delay of a new pod's rule, and failover.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::metrics::{
-    EGRESS_FAILOVER_ARP, EGRESS_FAILOVER_BGP, EGRESS_FORWARDED, EGRESS_MASQUERADED, EGRESS_OWNER, EGRESS_RATIO,
-    EGRESS_RULE, Measurements, Program,
+    EGRESS_FAILOVER_ARP, EGRESS_FAILOVER_BGP, EGRESS_FORWARDED, EGRESS_MASQUERADED, EGRESS_NEW_ENDPOINT, EGRESS_OWNER,
+    EGRESS_RATIO, Measurements, Program,
 };
 use super::{RUNS, TIMEOUT, millis};
 use crate::cluster::Cluster;
-use crate::heartbeats::{Role, wait_ready};
+use crate::heartbeats::{MAX_SUCCESSORS, Role, wait_ready};
 use crate::lab::{node_address, node_address6};
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_ready_endpoints};
@@ -29,6 +29,16 @@ const MEGABITS_PER_MEBIBYTE: f64 = 8.388_608;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(10);
 /// The last part of each pod's addresses.
 const POD_HOST: u8 = 5;
+/// The node that owns the address, except after its power loss.
+const OWNER_NODE: u8 = 2;
+/// The node that takes the address over.
+const SUCCESSOR_NODE: u8 = 1;
+/// The node whose pod reaches the server through the owner.
+const REMOTE_NODE: u8 = 3;
+/// The shortest pause before a power loss.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// Each run pauses this much longer, to spread the failures over the heartbeat interval.
+const PHASE: Duration = Duration::from_millis(20);
 /// Egress for pods on all nodes. The address returns to n2 after each failover, so that every run starts alike.
 const ANNOTATIONS: [(&str, &str); 4] =
     [(EGRESS, "true"), (ALL_NODES, "true"), ("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
@@ -47,12 +57,12 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     for mode in [AnnounceMode::Arp, AnnounceMode::Bgp] {
         println!("  {mode:?}");
         let fixture = EgressFixture::start(cluster, mode)?;
-        let local_pod = fixture.network.pod(cluster, 2, POD_HOST)?;
-        let remote_pod = fixture.network.pod(cluster, 3, POD_HOST)?;
+        let local_pod = fixture.network.pod(cluster, OWNER_NODE, POD_HOST)?;
+        let remote_pod = fixture.network.pod(cluster, REMOTE_NODE, POD_HOST)?;
         let service = fixture.service(cluster, &ANNOTATIONS)?;
         set_ready_endpoints(&service, PORT, &[&local_pod, &remote_pod])?;
-        fixture.vipcast(cluster, 1)?;
-        fixture.vipcast(cluster, 3)?;
+        fixture.vipcast(cluster, SUCCESSOR_NODE)?;
+        fixture.vipcast(cluster, REMOTE_NODE)?;
 
         let workload =
             Workload { fixture: &fixture, service: &service, local_pod: &local_pod, remote_pod: &remote_pod };
@@ -66,7 +76,8 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
 }
 
 impl Workload<'_> {
-    /// Starts vipcast on n2, takes the measurements, and ends with a power loss of that node.
+    /// Starts vipcast on the owner and takes the measurements. The last is a power loss, after which the node is
+    /// reconnected for the next run.
     fn measure_run(
         &self,
         cluster: &mut Cluster,
@@ -74,22 +85,23 @@ impl Workload<'_> {
         run: u32,
         results: &mut Measurements,
     ) -> Result<()> {
-        let owner = self.fixture.vipcast(cluster, 2)?;
-        wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
+        let owner = self.fixture.vipcast(cluster, OWNER_NODE)?;
+        wait_ready(&owner, Role::ServiceOwner, MAX_SUCCESSORS, TIMEOUT)?;
         wait_sources(self.local_pod, self.fixture.vips)?;
         wait_sources(self.remote_pod, self.fixture.vips)?;
+        // Only the failover is reported per mode, so the rest is measured once.
         if mode == AnnounceMode::Arp {
             self.measure_throughput(results)?;
             self.measure_new_pod(results)?;
         }
 
-        // Spreads the failures over the heartbeat interval.
-        sleep(Duration::from_millis(1000 + 20 * u64::from(run)));
+        sleep(SETTLE_TIME + PHASE * run);
         let metric = match mode {
             AnnounceMode::Arp => &EGRESS_FAILOVER_ARP,
             AnnounceMode::Bgp => &EGRESS_FAILOVER_BGP,
         };
-        results.add(metric, Program::Vipcast, self.measure_failover(cluster, &owner)?);
+        let failover_ms = self.measure_failover(cluster, &owner)?;
+        results.add(metric, Program::Vipcast, failover_ms);
 
         cluster.site.lab.power_on_all()?;
         self.fixture.network.add_routes()
@@ -100,7 +112,7 @@ impl Workload<'_> {
         let from = clock::now();
         // A running owner would notice that its first link is gone, and give up fast failover over the second.
         owner.freeze()?;
-        cluster.site.lab.power_off(cluster.site.node(2)?)?;
+        cluster.site.lab.power_off(cluster.site.node(OWNER_NODE)?)?;
         owner.kill();
         let recovered_at = self.wait_remote_translated()?;
         Ok(millis(from, recovered_at))
@@ -113,7 +125,7 @@ impl Workload<'_> {
         results.add(&EGRESS_FORWARDED, Program::Vipcast, forwarded_rate);
 
         self.set_egress_annotations(None)?;
-        wait_sources(self.local_pod, [node_address(2), node_address6(2)])?;
+        wait_sources(self.local_pod, node_addresses(OWNER_NODE))?;
         let masqueraded_rate = measure_megabits_per_second(self.local_pod)?;
         results.add(&EGRESS_OWNER, Program::Vipcast, translated_rate);
         results.add(&EGRESS_MASQUERADED, Program::Vipcast, masqueraded_rate);
@@ -131,14 +143,15 @@ impl Workload<'_> {
     /// Adds a running pod on another node to the endpoints. The time includes the API request.
     fn measure_new_pod(&self, results: &mut Measurements) -> Result<()> {
         set_ready_endpoints(self.service, PORT, &[self.local_pod])?;
-        wait_sources(self.remote_pod, [node_address(3), node_address6(3)])?;
+        wait_sources(self.remote_pod, node_addresses(REMOTE_NODE))?;
 
         let addresses = [self.local_pod, self.remote_pod].map(|pod| pod.ipv4().to_string());
         let from = clock::now();
-        let address = |index: usize| addresses.get(index).cloned().unwrap_or_default();
-        self.service.set_backends("v4", PORT, address, &[ready_on("n2"), not_ready_on("n3")])?;
+        // A pod that has just started is not ready, and its traffic must be translated nevertheless.
+        let endpoints = [ready_on("n2"), not_ready_on("n3")];
+        self.service.set_backends("v4", PORT, |index| addresses.get(index).cloned().unwrap_or_default(), &endpoints)?;
         let translated_at = self.wait_remote_translated()?;
-        results.add(&EGRESS_RULE, Program::Vipcast, millis(from, translated_at));
+        results.add(&EGRESS_NEW_ENDPOINT, Program::Vipcast, millis(from, translated_at));
 
         set_ready_endpoints(self.service, PORT, &[self.local_pod, self.remote_pod])
     }
@@ -155,6 +168,11 @@ impl Workload<'_> {
             Ok(clock::now())
         })
     }
+}
+
+/// The addresses to which a node masquerades its pods without egress.
+fn node_addresses(number: u8) -> [IpAddr; 2] {
+    [node_address(number), node_address6(number)]
 }
 
 /// The throughput of one upload from a pod.

@@ -10,8 +10,8 @@ use super::metrics::{
 use super::usage::{self, CPU_WINDOW, RequestCounts};
 use super::{RUNS, TIMEOUT, baseline};
 use crate::cluster::Cluster;
-use crate::heartbeats::{self, Role};
-use crate::lab::node_address;
+use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
+use crate::lab::{node_address, node_numbers};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -32,7 +32,7 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     let vipcasts = start_vipcasts(cluster, &router)?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
-    let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
+    let successors = heartbeats::wait_ready(process, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
     println!("  n{leader} leads and exchanges heartbeats with {}", successors.join(" and "));
 
     let requests_before = RequestCounts::now(cluster)?;
@@ -40,7 +40,7 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
         println!("  three nodes, run {run} of {RUNS}: {} s", CPU_WINDOW.as_secs());
         let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
         let cpu_percents = usage::cpu_percents(&processes, CPU_WINDOW)?;
-        for (number, (process, cpu_percent)) in (1..=3).zip(vipcasts.iter().zip(cpu_percents)) {
+        for (number, (process, cpu_percent)) in node_numbers().zip(vipcasts.iter().zip(cpu_percents)) {
             let metrics = if number == leader { LEADER } else { FOLLOWER };
             record_cost(results, Program::Vipcast, metrics, process, cpu_percent)?;
         }
@@ -55,11 +55,11 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
 
 fn start_vipcasts(cluster: &mut Cluster, router: &Router) -> Result<Vec<Rc<Process>>> {
     let mut vipcasts = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         let spec = cluster.spec(number, &[router])?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    for number in 1..=3 {
+    for number in node_numbers() {
         router.wait_established(node_address(number), TIMEOUT)?;
     }
     Ok(vipcasts)

@@ -44,6 +44,7 @@ const DEFAULT_SPEAKERS: [&str; 6] =
     ["vipcast", "vipcast-40ms", "keepalived", "keepalived-100ms", "kube-vip", "metallb"];
 
 impl Subject {
+    /// The subject for a value of `--speaker`: one of [`DEFAULT_SPEAKERS`], or the path of a program.
     fn from_name(name: &str) -> Result<Self> {
         match name {
             "vipcast" => Ok(Self::with_defaults(Speaker::Vipcast(paths::vipcast()?))),
@@ -51,8 +52,8 @@ impl Subject {
                 let environment = vec![(heartbeats::INTERVAL, "40".to_owned())];
                 Ok(Self::tuned(name, Speaker::Vipcast(paths::vipcast()?), environment))
             }
-            "keepalived" => Ok(Self::with_defaults(Speaker::Keepalived("1"))),
-            "keepalived-100ms" => Ok(Self::tuned(name, Speaker::Keepalived("0.1"), Vec::new())),
+            "keepalived" => Ok(Self::with_defaults(Speaker::Keepalived { interval_secs: "1" })),
+            "keepalived-100ms" => Ok(Self::tuned(name, Speaker::Keepalived { interval_secs: "0.1" }, Vec::new())),
             "kube-vip" => Ok(Self::with_defaults(Speaker::Other(paths::cached("kube-vip")?))),
             "metallb" => Ok(Self::with_defaults(Speaker::Metallb)),
             path => {
@@ -167,12 +168,9 @@ fn measure(cluster: &mut Cluster, subject: &Subject, options: &Options, results:
             results.idle = measure_idle(&lan)?;
         }
         inject_failures(&mut lan, speaker, &external_etcd_failures, runs, results)?;
+        // `--case` cannot select the start-up time, and a tuned program is measured only with failures.
         if options.cases.is_empty() && !subject.is_tuned {
-            for run in 1..=runs {
-                let elapsed = lan.cold_start()?;
-                println!("  start, run {run}: {elapsed:.1?}");
-                results.starts.push(elapsed);
-            }
+            measure_starts(&mut lan, runs, results)?;
         }
     }
 
@@ -185,6 +183,17 @@ fn measure(cluster: &mut Cluster, subject: &Subject, options: &Options, results:
     Ok(())
 }
 
+/// Starts the program `runs` times while no node has the VIP, and prints and records the time to its first reply.
+fn measure_starts(lan: &mut Lan<'_>, runs: usize, results: &mut Measurements) -> Result<()> {
+    for run in 1..=runs {
+        let elapsed = lan.cold_start()?;
+        println!("  start, run {run}: {elapsed:.1?}");
+        results.starts.push(elapsed);
+    }
+    Ok(())
+}
+
+/// Measures the CPU and memory use of the leader and of one follower.
 fn measure_idle(lan: &Lan<'_>) -> Result<Vec<IdleCost>> {
     let holder = lan.settle(Duration::ZERO)?;
     lan.wait_others(holder)?;

@@ -9,13 +9,13 @@ use anyhow::{Context, Result, ensure};
 
 use super::collector::{self, Collector};
 use super::metrics::{
-    LEASES_CALLS, Measurements, Program, SERVICE_ROUTE, SERVICES_CALLS, SERVICES_CPU, SERVICES_MEMORY,
-    SERVICES_RESTART, SERVICES_ROUTES,
+    ELECTED_SERVICES_API_CALLS, Measurements, NEW_SERVICE_CONVERGENCE, Program, SERVICES_API_CALLS,
+    SERVICES_CONVERGENCE, SERVICES_CPU, SERVICES_MEMORY, SERVICES_RESTART,
 };
 use super::usage::{self, CPU_WINDOW, RequestCounts};
 use super::{RUNS, TIMEOUT, millis, service_address};
 use crate::cluster::Cluster;
-use crate::lab::node_address;
+use crate::lab::{node_address, node_numbers};
 use crate::parts::api::Api;
 use crate::parts::router::Router;
 use crate::parts::service::{Service, ready_on};
@@ -53,7 +53,7 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     let services = (0..SERVICE_COUNT).map(|number| create_service(&api, number)).collect::<Result<Vec<_>>>()?;
     let created_at = clock::now();
     let converged_at = wait_route_count(&routers, SERVICE_COUNT * NODE_COUNT)?;
-    results.add(&SERVICES_ROUTES, Program::Vipcast, millis(created_at, converged_at));
+    results.add(&SERVICES_CONVERGENCE, Program::Vipcast, millis(created_at, converged_at));
 
     for run in 1..=RUNS {
         println!("  one more Service and a restart: run {run} of {RUNS}");
@@ -63,18 +63,11 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     }
 
     let request_rate = measure_request_rate(cluster)?;
-    results.add(&SERVICES_CALLS, Program::Vipcast, request_rate - background_rate);
+    results.add(&SERVICES_API_CALLS, Program::Vipcast, request_rate - background_rate);
     measure_resources(&vipcasts, results)?;
 
-    for service in services.iter().skip(ELECTED_SERVICES) {
-        service.delete()?;
-    }
-    for vipcast in &vipcasts {
-        vipcast.term()?;
-        vipcast.wait_exit(TIMEOUT)?;
-    }
-    let request_rate = measure_elected(cluster, &routers)?;
-    results.add(&LEASES_CALLS, Program::Vipcast, request_rate - background_rate);
+    let request_rate = measure_elected(cluster, &routers, &services, &vipcasts)?;
+    results.add(&ELECTED_SERVICES_API_CALLS, Program::Vipcast, request_rate - background_rate);
     Ok(())
 }
 
@@ -97,10 +90,25 @@ fn measure_restart(
     Ok(())
 }
 
-/// Starts vipcast with an election for the remaining Services, and returns the idle API requests per second.
-fn measure_elected(cluster: &mut Cluster, routers: &[Router]) -> Result<f64> {
+/// Deletes all but [`ELECTED_SERVICES`] of the Services, restarts vipcast with an election for them, and returns the
+/// idle API requests per second.
+fn measure_elected(
+    cluster: &mut Cluster,
+    routers: &[Router],
+    services: &[Service],
+    vipcasts: &[Rc<Process>],
+) -> Result<f64> {
+    for service in services.iter().skip(ELECTED_SERVICES) {
+        service.delete()?;
+    }
+    for vipcast in vipcasts {
+        vipcast.term()?;
+        vipcast.wait_exit(TIMEOUT)?;
+    }
+
     println!("  {ELECTED_SERVICES} elected Services");
     start_vipcasts(cluster, Advertisers::Elected)?;
+    // Each Service now has one route instead of one per node.
     wait_route_count(routers, ELECTED_SERVICES)?;
     // Wait for the Services to be rebalanced across the nodes.
     sleep(IDLE_WINDOW);
@@ -112,7 +120,7 @@ fn measure_new_service(api: &Api, routers: &[Router], results: &mut Measurements
     let extra_service = create_service(api, SERVICE_COUNT)?;
     let created_at = clock::now();
     let converged_at = wait_route_count(routers, (SERVICE_COUNT + 1) * NODE_COUNT)?;
-    results.add(&SERVICE_ROUTE, Program::Vipcast, millis(created_at, converged_at));
+    results.add(&NEW_SERVICE_CONVERGENCE, Program::Vipcast, millis(created_at, converged_at));
 
     extra_service.delete()?;
     wait_route_count(routers, SERVICE_COUNT * NODE_COUNT)?;
@@ -165,7 +173,7 @@ fn services_spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Res
 
 fn start_vipcasts(cluster: &mut Cluster, advertisers: Advertisers) -> Result<Vec<Rc<Process>>> {
     let mut vipcasts = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         let spec = services_spec(cluster, number, advertisers)?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }

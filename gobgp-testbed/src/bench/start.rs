@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::metrics::{
-    ESTABLISHED, FIRST_UPDATE, LEASE_ROUTE, LEASE_WIRE, Measurements, Program, ROUTE_ALONE, ROUTE_LEASE, TERM_GONE,
-    TERM_WIRE,
+    ESTABLISHED_TO_UPDATE, LEASE_TO_ROUTE, LEASE_TO_UPDATE, Measurements, Program, SIGTERM_TO_ROUTE_REMOVED,
+    SIGTERM_TO_WITHDRAWAL, START_TO_ESTABLISHED, START_TO_ROUTE, START_TO_ROUTE_WITH_LEASE,
 };
 use super::{RUNS, TIMEOUT, baseline, millis};
 use crate::cluster::Cluster;
@@ -72,16 +72,16 @@ impl Fixture {
 
         let line = vipcast.wait_log(&event("lease_acquired"), TIMEOUT)?;
         let acquired_at = log_time(&line).ok().with_context(|| format!("no timestamp in {line:?}"))?;
-        results.add(&ROUTE_LEASE, Program::Vipcast, millis(start, route_added_at));
-        results.add(&LEASE_WIRE, Program::Vipcast, millis(acquired_at, announced_at));
-        results.add(&LEASE_ROUTE, Program::Vipcast, millis(acquired_at, route_added_at));
+        results.add(&START_TO_ROUTE_WITH_LEASE, Program::Vipcast, millis(start, route_added_at));
+        results.add(&LEASE_TO_UPDATE, Program::Vipcast, millis(acquired_at, announced_at));
+        results.add(&LEASE_TO_ROUTE, Program::Vipcast, millis(acquired_at, route_added_at));
 
         let signalled_at = clock::now();
         vipcast.term()?;
         let withdrawn_at = self.wait_sent("the withdrawal", signalled_at, |kind| kind == EventKind::Withdraw)?;
-        results.add(&TERM_WIRE, Program::Vipcast, millis(signalled_at, withdrawn_at));
+        results.add(&SIGTERM_TO_WITHDRAWAL, Program::Vipcast, millis(signalled_at, withdrawn_at));
         let removed_at = self.wait_removed(signalled_at)?;
-        results.add(&TERM_GONE, Program::Vipcast, millis(signalled_at, removed_at));
+        results.add(&SIGTERM_TO_ROUTE_REMOVED, Program::Vipcast, millis(signalled_at, removed_at));
 
         let status = vipcast.wait_exit(TIMEOUT)?;
         ensure!(status.success(), "vipcast exited with {status}");
@@ -105,9 +105,9 @@ impl Fixture {
             matches!(kind, EventKind::Withdraw | EventKind::Notification(..) | EventKind::Fin | EventKind::Reset)
         };
         let withdrawn_at = self.wait_sent("the process to exit", signalled_at, is_withdrawal)?;
-        results.add(&TERM_WIRE, Program::Gobgpd, millis(signalled_at, withdrawn_at));
+        results.add(&SIGTERM_TO_WITHDRAWAL, Program::Gobgpd, millis(signalled_at, withdrawn_at));
         let removed_at = self.wait_removed(signalled_at)?;
-        results.add(&TERM_GONE, Program::Gobgpd, millis(signalled_at, removed_at));
+        results.add(&SIGTERM_TO_ROUTE_REMOVED, Program::Gobgpd, millis(signalled_at, removed_at));
         Ok(())
     }
 
@@ -116,9 +116,9 @@ impl Fixture {
         let route_added_at = self.wait_route(start)?;
         let announced_at = self.wait_announced(start)?;
         let established_at = find_established_time(&self.capture.events()?, start, self.address)?;
-        results.add(&ESTABLISHED, program, millis(start, established_at));
-        results.add(&FIRST_UPDATE, program, millis(established_at, announced_at));
-        results.add(&ROUTE_ALONE, program, millis(start, route_added_at));
+        results.add(&START_TO_ESTABLISHED, program, millis(start, established_at));
+        results.add(&ESTABLISHED_TO_UPDATE, program, millis(established_at, announced_at));
+        results.add(&START_TO_ROUTE, program, millis(start, route_added_at));
         Ok(())
     }
 

@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::collector::{self, Collector};
 use super::metrics::{
-    BIND, GONE_FOUR, GONE_ONE, MEMORY_FOUR, MEMORY_ONE, Measurements, Metric, Program, TABLE_FOUR, TABLE_ONE, UNBIND,
+    Measurements, Metric, Program, TABLE_ADVERTISE_FOUR_PEERS, TABLE_ADVERTISE_ONE_PEER, TABLE_BIND,
+    TABLE_MEMORY_FOUR_PEERS, TABLE_MEMORY_ONE_PEER, TABLE_UNBIND, TABLE_WITHDRAW_FOUR_PEERS, TABLE_WITHDRAW_ONE_PEER,
 };
 use super::usage::resident_kib;
 use super::{TIMEOUT, baseline, millis};
@@ -43,8 +44,18 @@ struct Case {
 }
 
 const CASES: [Case; 2] = [
-    Case { routers: 1, advertisement: &TABLE_ONE, withdrawal: &GONE_ONE, memory: &MEMORY_ONE },
-    Case { routers: 4, advertisement: &TABLE_FOUR, withdrawal: &GONE_FOUR, memory: &MEMORY_FOUR },
+    Case {
+        routers: 1,
+        advertisement: &TABLE_ADVERTISE_ONE_PEER,
+        withdrawal: &TABLE_WITHDRAW_ONE_PEER,
+        memory: &TABLE_MEMORY_ONE_PEER,
+    },
+    Case {
+        routers: 4,
+        advertisement: &TABLE_ADVERTISE_FOUR_PEERS,
+        withdrawal: &TABLE_WITHDRAW_FOUR_PEERS,
+        memory: &TABLE_MEMORY_FOUR_PEERS,
+    },
 ];
 
 /// The hosts for one measurement, with a capture of the node's connection attempts.
@@ -109,7 +120,7 @@ impl<'a> Fixture<'a> {
             ensure!(bound_count >= VIPS, "{bound_count} are bound");
             Ok(())
         })?;
-        results.add(&BIND, Program::Vipcast, millis(start, clock::now()));
+        results.add(&TABLE_BIND, Program::Vipcast, millis(start, clock::now()));
 
         let routers = self.start_routers()?;
         results.add(self.case.advertisement, Program::Vipcast, self.millis_until_full(&routers)?);
@@ -120,7 +131,7 @@ impl<'a> Fixture<'a> {
         results.add(self.case.withdrawal, Program::Vipcast, millis_until_empty(&routers, signalled_at)?);
 
         let status = vipcast.wait_exit(TIMEOUT)?;
-        results.add(&UNBIND, Program::Vipcast, millis(signalled_at, clock::now()));
+        results.add(&TABLE_UNBIND, Program::Vipcast, millis(signalled_at, clock::now()));
         ensure!(status.success(), "vipcast exited with {status}");
         self.wait_unbound()
     }

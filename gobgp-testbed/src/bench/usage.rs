@@ -8,6 +8,7 @@ use anyhow::Result;
 
 use super::TIMEOUT;
 use crate::cluster::Cluster;
+use crate::lab::node_numbers;
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -90,7 +91,7 @@ impl RequestCounts {
     pub(super) fn now(cluster: &Cluster) -> Result<Self> {
         let at = clock::now();
         let mut count = 0;
-        for number in 1..=3 {
+        for number in node_numbers() {
             let api = cluster.api(number)?;
             count += wait::until("an API server's counters", TIMEOUT, || api.request_count())?;
         }

@@ -13,11 +13,17 @@ use std::net::Ipv4Addr;
 
 use crate::lab::{NODE_AS, Net, Uplink, Wiring, node_host_number};
 use crate::parts::bfd::Bfd;
-use crate::parts::router::RouterKind;
+use crate::parts::router::{DEFAULT_HOLD, RouterKind};
 
 pub(super) const SPINE_AS: u32 = 65100;
 /// The AS of [`HostRouter::OnlyPeer`].
 const HOST_AS: u32 = 65001;
+/// The distance between the nodes' AS numbers with [`NodeAs::PerNode`].
+const NODE_AS_STEP: u32 = 10;
+/// The number of a rack's second leaf is this much higher than that of its first.
+const SECOND_LEAF_OFFSET: u8 = 10;
+/// The leaves' host numbers are above this one, clear of the routers and nodes.
+const LEAF_HOST_BASE: u8 = 20;
 
 /// The topology of a fabric and the settings of its routers.
 #[derive(Debug, Clone, Copy)]
@@ -105,7 +111,7 @@ impl Leaf {
     pub(super) const fn number(self) -> u8 {
         match self.side {
             Side::A => self.rack,
-            Side::B => self.rack + 10,
+            Side::B => self.rack + SECOND_LEAF_OFFSET,
         }
     }
 
@@ -124,7 +130,7 @@ impl Leaf {
 
     /// Its host number on the data network, whose address is also its router ID.
     pub(super) const fn host_number(self) -> u8 {
-        20 + self.number()
+        LEAF_HOST_BASE + self.number()
     }
 
     /// Its address on its uplink.
@@ -142,7 +148,7 @@ impl Layout {
     /// Three BIRD leaves with one node each, in one AS, with a hold time of 9 s and no BFD.
     pub const THREE_RACKS: Self = Self {
         kind: RouterKind::Bird,
-        hold: 9,
+        hold: DEFAULT_HOLD,
         bfd: None,
         racks: &[1, 2, 3],
         attachment: Attachment::RackSubnet,
@@ -198,6 +204,7 @@ impl Layout {
                 prefix: 24,
                 gateway: Ipv4Addr::new(10, 82, leaf.rack, 1),
             },
+            // In each /31, the leaf has the even address and the node the odd one.
             Attachment::DualHomed(_) => Uplink {
                 segment: format!("n{node}l{}", leaf.number()),
                 address: Ipv4Addr::new(10, 83, leaf.number(), 2 * node + 1),
@@ -241,7 +248,7 @@ impl Layout {
     pub fn local_as(&self, node: u8) -> u32 {
         match self.node_as {
             NodeAs::Shared => NODE_AS,
-            NodeAs::PerNode => NODE_AS + 10 * u32::from(node),
+            NodeAs::PerNode => NODE_AS + NODE_AS_STEP * u32::from(node),
         }
     }
 

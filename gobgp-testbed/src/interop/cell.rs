@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use super::GRACEFUL_SHUTDOWN_DELAY;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
-use crate::parts::router::{Neighbor, Router, RouterKind};
+use crate::parts::router::{Family, Neighbor, Router, RouterKind};
 use crate::parts::vipcast::{PeerDistance, VipcastSpec};
 use crate::wait::Fatal;
 
@@ -169,10 +169,12 @@ impl Cell {
     pub(super) fn expect_route(self, router: &Router, prefix: &str) -> Result<()> {
         let paths = router.paths(prefix)?;
         let [path] = paths.as_slice() else { anyhow::bail!("{paths:?}") };
+        // A speaker adds its AS to the path only on eBGP.
         let expected = if self.is_ibgp { Vec::new() } else { vec![NODE_AS] };
         ensure!(path.as_path == expected, "AS path {:?}", path.as_path);
         // The next hop of the other family's route is not the session's address.
-        let same_family = prefix.contains(':') == self.is_ipv6;
+        let session_family = if self.is_ipv6 { Family::V6 } else { Family::V4 };
+        let same_family = Family::of_prefix(prefix) == session_family;
         ensure!(!same_family || path.next_hop == self.address(), "next hop {}", path.next_hop);
         Ok(())
     }

@@ -20,6 +20,13 @@ pub(super) enum Edit {
     Delete,
 }
 
+/// The administrative state of a bridge port. The other end of a port that is down has no carrier.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum PortState {
+    Up,
+    Down,
+}
+
 /// The direction in which a cut link drops frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
@@ -94,7 +101,7 @@ impl Lab {
             ports.extend(nets.iter().flat_map(|net| self.ports(host, *net)));
         }
         let ports = nft_set(&ports);
-        self.fabric.nft(&format!("add element bridge lab from {ports}; add element bridge lab to {ports}"))
+        self.fabric.nft(&format!("add element bridge lab {FROM_SET} {ports}; add element bridge lab {TO_SET} {ports}"))
     }
 
     /// Undoes all cuts, partitions and packet loss.
@@ -129,7 +136,7 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn drop_carrier(&self, host: &Host, net: Net) -> Result<()> {
-        self.set_port_state(self.ports(host, net), "down")
+        self.set_port_state(self.ports(host, net), PortState::Down)
     }
 
     /// Reverses [`Lab::drop_carrier`].
@@ -137,11 +144,14 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn restore_carrier(&self, host: &Host, net: Net) -> Result<()> {
-        self.set_port_state(self.ports(host, net), "up")
+        self.set_port_state(self.ports(host, net), PortState::Up)
     }
 
-    /// Sets bridge ports `up` or `down`. The other end of a port that is down has no carrier.
-    pub(super) fn set_port_state(&self, ports: Vec<String>, state: &str) -> Result<()> {
+    pub(super) fn set_port_state(&self, ports: Vec<String>, state: PortState) -> Result<()> {
+        let state = match state {
+            PortState::Up => "up",
+            PortState::Down => "down",
+        };
         for port in ports {
             self.fabric.ip(&format!("link set {port} {state}"))?;
         }

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::faults::{Edit, FROM_SET};
+use super::faults::{Edit, FROM_SET, PortState};
 use super::{Lab, Net, has_link, node_host_number};
 use crate::host::Host;
 
@@ -94,6 +94,7 @@ impl Lab {
         let _ = self.fabric.ip(&format!("link del {port}"));
         host.ip(&format!("link add {device} type veth peer name {port} netns {}", self.fabric.namespace()))?;
         self.fabric.ip(&format!("link set {port} master {segment} up"))?;
+        // Otherwise a route would still use a next hop on a link without carrier.
         host.sysctl(&[&format!("net.ipv4.conf.{device}.ignore_routes_with_linkdown=1")])?;
         host.ip(&format!("link set {device} up")).map(drop)
     }
@@ -112,7 +113,7 @@ impl Lab {
     /// # Errors
     /// If there is no such segment.
     pub fn drop_segment_carrier(&self, segment: &str) -> Result<()> {
-        self.set_port_state(self.segment_ports(segment)?, "down")
+        self.set_port_state(self.segment_ports(segment)?, PortState::Down)
     }
 
     /// Reverses [`Lab::drop_segment_carrier`].
@@ -120,7 +121,7 @@ impl Lab {
     /// # Errors
     /// If there is no such segment.
     pub fn restore_segment_carrier(&self, segment: &str) -> Result<()> {
-        self.set_port_state(self.segment_ports(segment)?, "up")
+        self.set_port_state(self.segment_ports(segment)?, PortState::Up)
     }
 
     /// Drops all frames on these segments from the same instant, without loss of carrier, until [`Lab::heal_all`].
@@ -132,6 +133,7 @@ impl Lab {
         for segment in segments {
             ports.extend(self.segment_ports(segment)?);
         }
+        // Every frame on a segment arrives on one of its ports, so one set covers both directions.
         self.edit_set(Edit::Add, FROM_SET, &ports)
     }
 
@@ -198,7 +200,7 @@ fn delete_link_if_present(host: &Host, device: &str) -> Result<()> {
     Ok(())
 }
 
-/// The bridge port at the other end of a host's device.
+/// The bridge port at the other end of a host's device. That of `data0` has the same name with any wiring.
 pub(super) fn port(host: &Host, device: &str) -> String {
     if device == Net::Data.device() { Net::Data.port(host) } else { format!("{}-{device}", host.name()) }
 }

@@ -7,16 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::{Failure, Lan, PING_INTERVAL, Speaker, TIMEOUT, vip};
-use crate::lab::{Cut, Net};
+use crate::cluster::STABLE_TENURE;
+use crate::lab::{Cut, Net, node_numbers};
 use crate::parts::etcd::Etcd;
-use crate::parts::probe::{Probe, count_stale};
+use crate::parts::probe::{Probe, Reply, count_stale};
 use crate::{clock, wait};
 
 /// How long the probes continue after a failover.
 const OBSERVATION: Duration = Duration::from_secs(1);
-/// How long a leader must have led to count as stable. After repeated moves, an unhealthy leader hands over only when
-/// it has led for 10 s, the dwell time.
-const DWELL_MARGIN: Duration = Duration::from_secs(11);
 /// How long a frozen leader stays frozen, at least.
 const FREEZE_DURATION: Duration = Duration::from_secs(12);
 
@@ -52,13 +50,7 @@ impl Lan<'_> {
     /// # Errors
     /// If the cluster does not converge.
     pub fn fail(&mut self, failure: Failure) -> Result<Impact> {
-        let min_tenure = if failure.needs_stable_holder() { DWELL_MARGIN } else { Duration::ZERO };
-        let holder = self.settle(min_tenure)?;
-        if failure == Failure::EtcdLeaderLost {
-            self.stacked_etcd()?.move_leader(usize::from(holder) - 1)?;
-        }
-        self.wait_others(holder)?;
-
+        let holder = self.prepare_leader(failure)?;
         let lan_probe = self.start_probe(vip())?;
         let routed_probe = Probe::start(&self.cluster.site.lab.client, vip(), PING_INTERVAL)?;
         for probe in [&lan_probe, &routed_probe] {
@@ -67,9 +59,7 @@ impl Lan<'_> {
 
         let from = clock::now();
         self.inject(failure, holder)?;
-        let takeover = wait::until("a reply from another node", TIMEOUT, || {
-            lan_probe.first_takeover_reply(holder, from)?.context("no other node replied")
-        })?;
+        wait::until("a reply from another node", TIMEOUT, || takeover_reply(&lan_probe, holder, from))?;
         if failure == Failure::Frozen {
             sleep(FREEZE_DURATION.saturating_sub(clock::since(from)));
         }
@@ -80,6 +70,7 @@ impl Lan<'_> {
             self.clean_up_kube_vip(holder)?;
         }
         self.settle(Duration::ZERO)?;
+        // The old leader's return can cause an outage or dual ownership too.
         sleep(OBSERVATION);
 
         let end = clock::now();
@@ -87,10 +78,22 @@ impl Lan<'_> {
             near: lan_probe.longest_gap(from, end)?,
             far: routed_probe.longest_gap(from, end)?,
             lost: lan_probe.lost(from)? + routed_probe.lost(from)?,
-            dual_owned: self.monitor.dual_owned(from.min(takeover.received))?,
+            dual_owned: self.monitor.dual_owned(from)?,
             stale_replies: count_stale_replies(&lan_probe, holder, from)?
                 + count_stale_replies(&routed_probe, holder, from)?,
         })
+    }
+
+    /// Waits until there is a leader that can fail over in this way, and returns it.
+    fn prepare_leader(&self, failure: Failure) -> Result<u8> {
+        let min_tenure = if failure.needs_stable_holder() { STABLE_TENURE } else { Duration::ZERO };
+        let holder = self.settle(min_tenure)?;
+        if failure == Failure::EtcdLeaderLost {
+            let member_index = usize::from(holder) - 1;
+            self.stacked_etcd()?.move_leader(member_index)?;
+        }
+        self.wait_others(holder)?;
+        Ok(holder)
     }
 
     fn inject(&mut self, failure: Failure, holder: u8) -> Result<()> {
@@ -151,7 +154,7 @@ impl Lan<'_> {
     /// bound when it is killed.
     fn clean_up_kube_vip(&mut self, holder: u8) -> Result<()> {
         sleep(OBSERVATION);
-        for number in 1..=3 {
+        for number in node_numbers() {
             if self.speaker(number)?.exited()?.is_some() {
                 self.start_speaker(number)?;
             }
@@ -170,8 +173,13 @@ impl Lan<'_> {
     }
 }
 
+/// The first reply of another node to a ping sent since `from`. Fails if there is none yet.
+fn takeover_reply(probe: &Probe, old_leader: u8, from: Duration) -> Result<Reply> {
+    probe.first_takeover_reply(old_leader, from)?.context("no other node replied")
+}
+
 /// Counts the replies of the old leader that arrived after the first takeover since `from`.
 fn count_stale_replies(probe: &Probe, old_leader: u8, from: Duration) -> Result<usize> {
-    let takeover = probe.first_takeover_reply(old_leader, from)?.context("no other node replied")?;
+    let takeover = takeover_reply(probe, old_leader, from)?;
     Ok(count_stale(&probe.replies()?, old_leader, takeover.received))
 }

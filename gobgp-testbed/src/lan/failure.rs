@@ -31,7 +31,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// The failures that the benchmark measures.
+    /// The failures that the benchmark measures. [`Failure::ServerKilled`] is used only by a scenario.
     pub const ALL: [Self; 10] = [
         Self::Stopped,
         Self::Killed,

@@ -12,8 +12,11 @@ pub enum Speaker {
     Vipcast(PathBuf),
     /// Another program that accepts kube-vip's environment variables.
     Other(PathBuf),
-    /// keepalived, with this interval between VRRP advertisements, in seconds.
-    Keepalived(&'static str),
+    /// keepalived.
+    Keepalived {
+        /// The interval between VRRP advertisements, as a decimal number.
+        interval_secs: &'static str,
+    },
     /// MetalLB, for a Service.
     Metallb,
 }
@@ -35,11 +38,13 @@ impl Speaker {
     pub fn fails_over_on(&self, failure: Failure) -> bool {
         match failure {
             Failure::Stopped | Failure::Killed | Failure::Frozen | Failure::PowerLoss => true,
+            // Only a program with a Lease needs the API to keep the address.
             Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled | Failure::EtcdLeaderLost => {
                 self.has_lease()
             }
+            // kube-vip renews its Lease over the management network, which still works in these three cases.
             Failure::NoCarrier => !matches!(self, Self::Other(_)),
-            Failure::SilentLink => matches!(self, Self::Vipcast(_) | Self::Keepalived(_)),
+            Failure::SilentLink => matches!(self, Self::Vipcast(_) | Self::Keepalived { .. }),
             Failure::AddressLost => matches!(self, Self::Vipcast(_)),
         }
     }
@@ -50,7 +55,7 @@ impl fmt::Display for Speaker {
         match self {
             Self::Vipcast(_) => f.write_str("vipcast"),
             Self::Other(path) => write!(f, "{}", path.file_name().unwrap_or(path.as_os_str()).display()),
-            Self::Keepalived(_) => f.write_str("keepalived"),
+            Self::Keepalived { .. } => f.write_str("keepalived"),
             Self::Metallb => f.write_str("MetalLB"),
         }
     }

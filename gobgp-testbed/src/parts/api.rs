@@ -27,9 +27,12 @@ pub const NODES: &str = "/api/v1/nodes";
 /// The control-plane Lease of both kube-vip and vipcast.
 pub const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/plndr-cp-lock";
 const NOT_FOUND: u16 = 404;
-const CONFLICT: u16 = 409;
+/// The HTTP status for creating an object that exists.
+pub(super) const CONFLICT: u16 = 409;
 /// The timeout of each step of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a write is retried while etcd is unavailable.
+const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The user in vipcast's client certificate.
 pub const VIPCAST_USER: &str = "vipcast";
 
@@ -100,7 +103,7 @@ impl Api {
     /// The API server has one etcd connection per resource. After etcd was frozen or unreachable, the first request on
     /// each can still fail, so that error is retried.
     fn write(&self, method: &str, path: &str, body: Option<&Value>, already_done: u16) -> Result<()> {
-        wait::until(&format!("{method} {path}"), TIMEOUT * 4, || {
+        wait::until(&format!("{method} {path}"), WRITE_RETRY_TIMEOUT, || {
             let (code, response) = self.request(method, path, body)?;
             if matches!(code, 200..=202) || code == already_done {
                 return Ok(());
@@ -204,10 +207,12 @@ impl Api {
 /// # Errors
 /// If it has no `apiVersion`, `kind` or name.
 pub fn object_path(object: &Value) -> Result<String> {
+    // The core group has no name, and a path of its own.
     let group = match required_text(object, "/apiVersion")? {
         "v1" => "/api/v1".to_owned(),
         group => format!("/apis/{group}"),
     };
+    // Of the kinds that scenarios apply, only MetalLB's Community has an irregular plural.
     let plural = match required_text(object, "/kind")?.to_lowercase() {
         kind if kind == "community" => "communities".to_owned(),
         kind => kind + "s",

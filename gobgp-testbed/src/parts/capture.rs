@@ -14,6 +14,7 @@ use anyhow::{Context, Result};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::outcome::SetupFailed;
+use crate::parts::router::BGP_PORT;
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -22,6 +23,9 @@ pub use datagram::Datagram;
 use headers::Segment;
 use headers::tcp::{self, ACK, SYN};
 use pcap::frames;
+
+/// How long tcpdump may take to open its socket.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The type of a captured event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +127,7 @@ impl Capture {
     /// # Errors
     /// If tcpdump is missing or does not start.
     pub fn start(host: &Host, net: Net) -> Result<Self> {
-        Self::with_filter(host, net, "tcp port 179")
+        Self::with_filter(host, net, &format!("tcp port {BGP_PORT}"))
     }
 
     /// Starts a capture with this tcpdump filter. This module parses TCP, and [`Capture::datagrams`] UDP. For other
@@ -152,10 +156,7 @@ impl Capture {
             command.args(["-i", device, "-U", "--immediate-mode", "--time-stamp-precision=nano", "-Z", "root"]);
             command.arg("-w").arg(&file).arg(filter);
         })?;
-        process
-            .log()
-            .wait_line(process.start_offset(), &["listening on"], Duration::from_secs(10))
-            .context(SetupFailed)?;
+        process.log().wait_line(process.start_offset(), &["listening on"], START_TIMEOUT).context(SetupFailed)?;
         Ok(Self { _process: process, file })
     }
 

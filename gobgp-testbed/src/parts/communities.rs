@@ -42,26 +42,30 @@ fn normalize_standard(community: &str) -> String {
 
 /// Parses the communities of a GoBGP path. `attribute(code, field)` returns a field of the attribute with that code.
 pub(super) fn from_gobgp(attribute: impl Fn(u64, &str) -> Option<Value>) -> Result<BTreeSet<String>> {
-    let list = |code, field| match attribute(code, field) {
-        Some(Value::Array(items)) => items,
-        _ => Vec::new(),
-    };
-
     let mut communities = BTreeSet::new();
-    for value in list(COMMUNITIES, "communities") {
+    for value in into_list(attribute(COMMUNITIES, "communities")) {
         let value = value.as_u64().with_context(|| format!("the community {value} is not a number"))?;
+        // GoBGP prints a standard community as one 32-bit number, with the AS in its upper half.
         communities.insert(format!("{}:{}", value >> 16, value & 0xffff));
     }
-    for entry in list(EXTENDED_COMMUNITIES, "value") {
+    for entry in into_list(attribute(EXTENDED_COMMUNITIES, "value")) {
         communities.insert(normalize_gobgp_extended(&entry)?);
     }
-    for entry in list(LARGE_COMMUNITIES, "value") {
+    for entry in into_list(attribute(LARGE_COMMUNITIES, "value")) {
         let global = gobgp_number(&entry, "ASN")?;
         let local1 = gobgp_number(&entry, "LocalData1")?;
         let local2 = gobgp_number(&entry, "LocalData2")?;
         communities.insert(format!("{global}:{local1}:{local2}"));
     }
     Ok(communities)
+}
+
+/// The elements of an array. A missing attribute has none.
+fn into_list(value: Option<Value>) -> Vec<Value> {
+    match value {
+        Some(Value::Array(items)) => items,
+        _ => Vec::new(),
+    }
 }
 
 fn gobgp_number(entry: &Value, field: &str) -> Result<u64> {
@@ -105,6 +109,7 @@ pub(super) fn from_bird(value: &str) -> Result<BTreeSet<String>> {
         ensure!(parts.iter().all(|part| !part.is_empty()), "invalid communities {value:?}");
 
         communities.insert(match parts.as_slice() {
+            // BIRD calls a site of origin a route origin.
             ["ro", rest @ ..] => format!("soo:{}", rest.join(":")),
             parts => parts.join(":"),
         });

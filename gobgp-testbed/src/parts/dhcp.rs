@@ -15,6 +15,9 @@ use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::wait;
 
+/// The time after which clients renew a lease, which RFC 2131 calls T1.
+const RENEW_TIME_SECS: u32 = 3;
+
 /// The server implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {

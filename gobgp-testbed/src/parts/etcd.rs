@@ -12,6 +12,11 @@ use crate::paths;
 use crate::process::Process;
 use crate::wait;
 
+/// How long a new cluster may take to become healthy.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The user in the client certificate.
+const CLIENT_USER: &str = "etcd-client";
 const ETCDCTL: &str = "/usr/bin/etcdctl";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -74,15 +79,16 @@ impl Etcd {
         let initial_cluster = format_initial_cluster(std::slice::from_ref(&member_host));
         let http_flag = format!("--listen-client-http-urls={}", Self::http_only_endpoints(address).join(","));
         let members = vec![spawn(&program, &[&http_flag], &member_host, &initial_cluster, Some(pki))?];
-        let client = Some((pki.ca.clone(), pki.client("etcd-client", None)?));
+        let client = Some((pki.ca.clone(), pki.client(CLIENT_USER, None)?));
         let etcd = Self { member_hosts: vec![member_host], client, members };
-        etcd.wait_healthy(Duration::from_secs(30))?;
+        etcd.wait_healthy(START_TIMEOUT)?;
         etcd.enable_auth(pki)?;
         Ok(etcd)
     }
 
+    /// Creates the users and roles, and turns authentication on. etcd requires a user `root` with the role `root`.
     fn enable_auth(&self, pki: &Pki) -> Result<()> {
-        for (user, role) in [("root", "root"), ("etcd-client", "client")] {
+        for (user, role) in [("root", "root"), (CLIENT_USER, "client")] {
             self.ctl_as_root(pki, &format!("user add {user} --no-password"))?;
             self.ctl_as_root(pki, &format!("role add {role}"))?;
             self.ctl_as_root(pki, &format!("user grant-role {user} {role}"))?;
@@ -121,7 +127,7 @@ impl Etcd {
             members.push(spawn_member(member_host, &initial_cluster, pki)?);
         }
         let client = match pki {
-            Some(pki) => Some((pki.ca.clone(), pki.client("etcd-client", None)?)),
+            Some(pki) => Some((pki.ca.clone(), pki.client(CLIENT_USER, None)?)),
             None => None,
         };
         Ok(Self { member_hosts, client, members })
@@ -173,6 +179,7 @@ impl Etcd {
                 member.alive()?;
                 let url = format!("http://{address}:{port}/health");
                 let output = host.exec("curl", &["-sS", "--max-time", "2", &url])?;
+                // A healthy member responds with `{"health":"true"}`.
                 ensure!(output.contains("\"true\""), "{output}");
                 Ok(())
             })?;
@@ -239,7 +246,7 @@ impl Etcd {
         host.exec(ETCDCTL, &args)?;
 
         self.members = vec![spawn_member(member_host, &initial_cluster, None)?];
-        self.wait_healthy(Duration::from_secs(30))
+        self.wait_healthy(START_TIMEOUT)
     }
 
     /// The index of the etcd leader, as reported by the members.
@@ -248,8 +255,8 @@ impl Etcd {
     /// If no member responds.
     pub fn leader(&self) -> Result<usize> {
         let output = self.status()?;
-        let is_leader = |line: &str| line.split(", ").nth(IS_LEADER_COLUMN) == Some("true");
-        output.lines().position(is_leader).with_context(|| format!("no leader in {output:?}"))
+        let index = output.lines().position(|line| status_column(line, IS_LEADER_COLUMN) == Some("true"));
+        index.with_context(|| format!("no leader in {output:?}"))
     }
 
     /// Makes the member with this index the etcd leader.
@@ -264,7 +271,7 @@ impl Etcd {
         let (host, _) = self.member_hosts.get(index).context("no such member")?;
         let status = self.status()?;
         let member = status.lines().nth(index).unwrap_or_default();
-        let id = member.split(", ").nth(ID_COLUMN).context("no member ID")?;
+        let id = status_column(member, ID_COLUMN).context("no member ID")?;
         host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "move-leader", id])?;
         ensure!(self.leader()? == index, "the etcd leader did not move");
         Ok(())
@@ -275,6 +282,11 @@ impl Etcd {
         let (host, _) = self.first_member()?;
         host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "endpoint", "status"])
     }
+}
+
+/// One column of a line of [`Etcd::status`].
+fn status_column(line: &str, column: usize) -> Option<&str> {
+    line.split(", ").nth(column)
 }
 
 fn data_dir(host: &Host) -> PathBuf {

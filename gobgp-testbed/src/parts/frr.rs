@@ -39,7 +39,8 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Vec<Process>> {
     std::fs::write(dir.join("bfdd.conf"), config::bfdd(conf))?;
     std::fs::write(dir.join("bgpd.conf"), config::bgpd(conf))?;
 
-    // Wait for zebra, because a bgpd that cannot connect to it retries only after 10 s.
+    // Wait for zebra, because a bgpd that cannot connect to it retries only after 10 s. The socket of an earlier
+    // daemon would end that wait too soon.
     let socket = dir.join("zebra.sock");
     let _ = std::fs::remove_file(&socket);
     let zebra = spawn_daemon(host, "zebra", &[])?;
@@ -102,6 +103,7 @@ fn parse_path(prefix: &str, entry: &Value) -> Result<BgpPath> {
     Ok(BgpPath {
         prefix: prefix.to_owned(),
         next_hop: next_hop.parse().with_context(|| format!("a path without next hop: {entry}"))?,
+        // FRR prints an empty path as "Local".
         as_path: asns.filter_map(|asn| asn.parse().ok()).collect(),
         origin: Origin::from_name(entry.text_at("/origin"))?,
         med: entry.u32_at("/metric"),
@@ -111,15 +113,20 @@ fn parse_path(prefix: &str, entry: &Value) -> Result<BgpPath> {
     })
 }
 
+/// The state of each neighbor, by its address or interface.
+fn query_neighbors(host: &Host) -> Result<Value> {
+    vty::query(host, "bgpd", "show bgp neighbors json")
+}
+
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
-    let output = vty::query(host, "bgpd", "show bgp neighbors json")?;
+    let output = query_neighbors(host)?;
     let peers = output.as_object().into_iter().flatten().filter(|(_, peer)| peer.is_object());
     peers.map(|(address, peer)| parse_session(address, peer)).collect()
 }
 
 /// The number of times that the session was established and dropped.
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
-    let output = vty::query(host, "bgpd", "show bgp neighbors json")?;
+    let output = query_neighbors(host)?;
     let up = output.u32_at(&format!("/{peer}/connectionsEstablished"));
     let down = output.u32_at(&format!("/{peer}/connectionsDropped"));
     let (up, down) = up.zip(down).with_context(|| format!("FRR reports no connection counts for {peer}"))?;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::communities;
-use super::router::{BgpPath, Family, Origin, RouterConfig, Session};
+use super::router::{BgpPath, Family, Neighbor, Origin, RouterConfig, Session};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::paths::cached;
@@ -23,6 +23,10 @@ pub(super) const NEXT_HOP: u64 = 3;
 pub(super) const MULTI_EXIT_DISC: u64 = 4;
 const LOCAL_PREF: u64 = 5;
 const MP_REACH_NLRI: u64 = 14;
+
+// The values of ORIGIN.
+const ORIGIN_IGP: u32 = 0;
+const ORIGIN_EGP: u32 = 1;
 
 pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     let file = host.file("gobgpd.toml");
@@ -45,34 +49,40 @@ fn render_config(conf: &RouterConfig) -> String {
         conf.asn, conf.router_id, conf.port, conf.multipath
     );
     for neighbor in &conf.neighbors {
-        let password = neighbor.password.as_deref().unwrap_or("");
+        text += &render_neighbor(conf, neighbor);
+    }
+    text
+}
+
+/// The `[[neighbors]]` entry of one neighbor.
+fn render_neighbor(conf: &RouterConfig, neighbor: &Neighbor) -> String {
+    let mut text = format!(
+        "[[neighbors]]\n[neighbors.config]\nneighbor-address = \"{address}\"\npeer-as = {asn}\n\
+         auth-password = \"{password}\"\n\
+         [neighbors.transport.config]\npassive-mode = {is_passive}\nremote-port = {port}\n\
+         [neighbors.timers.config]\nhold-time = {hold}\nkeepalive-interval = {keepalive}\nconnect-retry = 1\n\
+         idle-hold-time-after-reset = 1\n",
+        address = neighbor.address,
+        asn = neighbor.asn,
+        password = neighbor.password.as_deref().unwrap_or(""),
+        is_passive = !neighbor.dial,
+        port = neighbor.port,
+        hold = conf.hold,
+        keepalive = conf.keepalive(),
+    );
+    if let Some(hops) = conf.ebgp_multihop(neighbor) {
+        let _ = write!(text, "[neighbors.ebgp-multihop.config]\nenabled = true\nmultihop-ttl = {hops}\n");
+    }
+    // A minimum TTL of 255 admits only a directly connected peer (RFC 5082).
+    if neighbor.ttl_security.is_some() {
+        text.push_str("[neighbors.ttl-security.config]\nenabled = true\nttl-min = 255\n");
+    }
+
+    for family in neighbor.families.iter().copied().map(Family::keyword) {
         let _ = write!(
             text,
-            "[[neighbors]]\n[neighbors.config]\nneighbor-address = \"{}\"\npeer-as = {}\n\
-             auth-password = \"{password}\"\n\
-             [neighbors.transport.config]\npassive-mode = {}\nremote-port = {}\n\
-             [neighbors.timers.config]\nhold-time = {}\nkeepalive-interval = {}\nconnect-retry = 1\n\
-             idle-hold-time-after-reset = 1\n",
-            neighbor.address,
-            neighbor.asn,
-            !neighbor.dial,
-            neighbor.port,
-            conf.hold,
-            conf.keepalive()
+            "[[neighbors.afi-safis]]\n[neighbors.afi-safis.config]\nafi-safi-name = \"{family}-unicast\"\n"
         );
-        if let Some(hops) = conf.ebgp_multihop(neighbor) {
-            let _ = write!(text, "[neighbors.ebgp-multihop.config]\nenabled = true\nmultihop-ttl = {hops}\n");
-        }
-
-        if neighbor.ttl_security.is_some() {
-            text.push_str("[neighbors.ttl-security.config]\nenabled = true\nttl-min = 255\n");
-        }
-        for family in neighbor.families.iter().copied().map(Family::keyword) {
-            let _ = write!(
-                text,
-                "[[neighbors.afi-safis]]\n[neighbors.afi-safis.config]\nafi-safi-name = \"{family}-unicast\"\n"
-            );
-        }
     }
     text
 }
@@ -123,8 +133,8 @@ fn parse_path(prefix: &str, entry: &Value) -> Result<BgpPath> {
     let segments = attribute(entry, AS_PATH).items_at("/as_paths");
     let asns = segments.iter().flat_map(|segment| segment.items_at("/asns"));
     let origin = match attribute(entry, ORIGIN).u32_at("/value") {
-        None | Some(0) => Origin::Igp,
-        Some(1) => Origin::Egp,
+        None | Some(ORIGIN_IGP) => Origin::Igp,
+        Some(ORIGIN_EGP) => Origin::Egp,
         Some(_) => Origin::Incomplete,
     };
 

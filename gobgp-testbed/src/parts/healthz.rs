@@ -19,6 +19,12 @@ use crate::random::Random;
 
 /// The port on 127.0.0.1.
 pub const PORT: u16 = 8080;
+/// The line that the helper prints for each connection.
+const CONNECTION_LINE: &str = "connection";
+/// The start of the line that it prints for each response.
+const RESPONSE_PREFIX: &str = "answer";
+/// How often a hanging request checks the control file.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The response to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,9 +95,12 @@ impl Healthz {
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
         let output = self.process.output();
-        let count = |prefix: &str| output.lines().filter(|line| line.starts_with(prefix)).count();
-        (count("connection"), count("answer"))
+        (count_lines(&output, CONNECTION_LINE), count_lines(&output, RESPONSE_PREFIX))
     }
+}
+
+fn count_lines(output: &str, prefix: &str) -> usize {
+    output.lines().filter(|line| line.starts_with(prefix)).count()
 }
 
 /// The main function of the helper process.
@@ -104,7 +113,7 @@ pub fn helper(control_file: &str) -> Result<()> {
     for stream in listener.incoming() {
         let stream = stream?;
         let control_file = control_file.to_owned();
-        println!("connection");
+        println!("{CONNECTION_LINE}");
         thread::spawn(move || serve(&stream, Path::new(&control_file)));
     }
     Ok(())
@@ -123,7 +132,7 @@ fn serve(stream: &TcpStream, control_file: &Path) -> Result<()> {
         }
 
         let Reply { status, body } = wait_reply(control_file)?;
-        println!("answer {status}");
+        println!("{RESPONSE_PREFIX} {status}");
         let length = body.len();
         write!(
             &*stream,
@@ -155,7 +164,7 @@ fn wait_reply(control_file: &Path) -> Result<Reply> {
             Response::Unhealthy => return Ok(Reply::UNHEALTHY),
             Response::Redirect => return Ok(Reply::REDIRECT),
             Response::Flapping => return Ok(random_reply()),
-            Response::Hang => thread::sleep(Duration::from_millis(50)),
+            Response::Hang => thread::sleep(POLL_INTERVAL),
         }
     }
 }
@@ -163,6 +172,7 @@ fn wait_reply(control_file: &Path) -> Result<Reply> {
 /// Healthy or unhealthy, equally often.
 fn random_reply() -> Reply {
     static REPLY_COUNT: AtomicU64 = AtomicU64::new(0);
+    // The process ID gives each node another sequence.
     let seed = REPLY_COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
     if Random::new(seed).below(2) == 0 { Reply::HEALTHY } else { Reply::UNHEALTHY }
 }

@@ -11,7 +11,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
+use super::apiserver;
 use super::node::{self, Node, PREFLIGHT};
+use super::pods::{BRIDGE, CNI_PLUGINS, POD_NETWORK};
 use super::readme::repository_file;
 use crate::host::Host;
 use crate::lab::node_address;
@@ -21,9 +23,6 @@ use crate::site::{Site, step};
 /// How long Kubernetes may take to start or stop a pod on a busy machine.
 pub const POD_TIMEOUT: Duration = Duration::from_secs(120);
 
-const POD_NETWORK: &str = "10.244.0.0/16";
-const BRIDGE: &str = "cni0";
-const CNI_PLUGINS: &str = "/usr/lib/cni";
 /// Prints a Node's name and addresses on one line.
 const ADDRESS_FORMAT: &str = r#"jsonpath='{.metadata.name}: {.status.addresses[*].address}{"\n"}'"#;
 
@@ -86,7 +85,7 @@ impl Kubeadm {
         let cluster = json!({
             "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "ClusterConfiguration",
             "kubernetesVersion": node.run("kubeadm version -o short")?.trim(),
-            "controlPlaneEndpoint": SocketAddr::new(vip, 6443).to_string(),
+            "controlPlaneEndpoint": SocketAddr::new(vip, apiserver::PORT).to_string(),
             "networking": {"podSubnet": POD_NETWORK}, "dns": {"disabled": true},
         });
         // The size of the conntrack table is shared by all network namespaces, so kube-proxy must not change it.
@@ -102,7 +101,8 @@ impl Kubeadm {
     /// Appends every change of a Node's addresses to a file, for [`Kubeadm::expect_own_node_addresses`].
     fn record_node_addresses(&self) -> Result<()> {
         // The watch bypasses the VIP, so it continues while vipcast restarts.
-        let watch = format!("kubectl --server https://{}:6443 get nodes --watch -o {ADDRESS_FORMAT}", node_address(1));
+        let server = SocketAddr::new(node_address(1), apiserver::PORT);
+        let watch = format!("kubectl --server https://{server} get nodes --watch -o {ADDRESS_FORMAT}");
         // The watch runs in the background. If it ends early, the extra line makes the later comparison fail.
         self.control_plane.run(&format!("({watch} || true; echo the watch ended) >node-addresses 2>&1 &")).map(drop)
     }
@@ -165,6 +165,7 @@ impl Kubeadm {
     /// # Errors
     /// If the pod does not become ready.
     pub fn start_web_pod(&self, name: &str) -> Result<()> {
+        // The API server rejects a pod until the controller manager has created its service account.
         self.wait("wait serviceaccount/default --for=create")?;
         self.apply(&json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
@@ -182,6 +183,7 @@ impl Kubeadm {
     pub fn expect_own_node_addresses(&self) -> Result<()> {
         let history = self.control_plane.run("cat node-addresses")?;
         let recorded_lines: BTreeSet<&str> = history.lines().collect();
+        // In `ADDRESS_FORMAT`, the name is followed by the InternalIP and the host name.
         let expected = [1, 2].map(|number| format!("n{number}: {} n{number}", node_address(number)));
         ensure!(
             recorded_lines.iter().eq(&expected),

@@ -10,6 +10,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
+use super::apiserver;
 use crate::host::{Host, capture};
 use crate::json::Lookup as _;
 use crate::paths;
@@ -62,10 +63,12 @@ impl Kubelet {
     pub fn new(host: &Host) -> Result<Self> {
         let kubelet =
             Self { host: host.clone(), secrets: BTreeMap::new(), account: None, environment: BTreeMap::new() };
-        if kubelet.file("").exists() {
-            fs::remove_dir_all(kubelet.file(""))?;
+        // An earlier scenario on this host may have left files.
+        let root = kubelet.file("/");
+        if root.exists() {
+            fs::remove_dir_all(&root)?;
         }
-        fs::create_dir_all(kubelet.file(""))?;
+        fs::create_dir_all(&root)?;
         Ok(kubelet)
     }
 
@@ -160,7 +163,7 @@ impl Kubelet {
         let mut variables = self.environment.clone();
         if let Some(account) = &self.account {
             variables.insert("KUBERNETES_SERVICE_HOST".to_owned(), account.server.clone());
-            variables.insert("KUBERNETES_SERVICE_PORT".to_owned(), "6443".to_owned());
+            variables.insert("KUBERNETES_SERVICE_PORT".to_owned(), apiserver::PORT.to_string());
         }
 
         for variable in container.items_at("/env") {
@@ -205,16 +208,24 @@ impl Kubelet {
 
     /// Writes a Secret or ConfigMap volume, or checks a hostPath volume. Returns the path to mount.
     fn prepare_volume(&self, volume: &Value) -> Result<PathBuf> {
-        // A volume has one source, so at most one of these names is set.
-        let name = volume.text_at("/secret/secretName").to_owned() + volume.text_at("/configMap/name");
-        if !name.is_empty() {
-            let secret = self.secrets.get(&name).with_context(|| format!("there is no Secret or ConfigMap {name}"))?;
-            for (key, value) in secret {
-                self.write(&format!("secrets/{name}/{key}"), value)?;
-            }
-            return Ok(self.file(&format!("secrets/{name}")));
+        let name = volume.pointer("/secret/secretName").or_else(|| volume.pointer("/configMap/name"));
+        match name.and_then(Value::as_str) {
+            Some(name) => self.write_secret(name),
+            None => self.prepare_host_path(volume),
         }
+    }
 
+    /// Writes one file for each key of a Secret or ConfigMap, and returns their directory.
+    fn write_secret(&self, name: &str) -> Result<PathBuf> {
+        let secret = self.secrets.get(name).with_context(|| format!("there is no Secret or ConfigMap {name}"))?;
+        for (key, value) in secret {
+            self.write(&format!("secrets/{name}/{key}"), value)?;
+        }
+        Ok(self.file(&format!("secrets/{name}")))
+    }
+
+    /// Checks or creates the file of a hostPath volume, as its type requires, and returns it.
+    fn prepare_host_path(&self, volume: &Value) -> Result<PathBuf> {
         let path = volume.text_at("/hostPath/path");
         let file = self.file(path);
         match volume.text_at("/hostPath/type") {
@@ -236,6 +247,7 @@ fn image_commands(spec: &Value, root: &Path) -> Result<Vec<String>> {
     }
 
     let binary = paths::vipcast()?;
+    // The test build is dynamically linked, and `setpriv` runs inside the container, so both need their libraries.
     let files = [libraries(&binary), libraries(Path::new(SETPRIV)), vec![SETPRIV.to_owned()]].concat();
     for file in BTreeSet::from_iter(files) {
         lines.push(bind_mount_commands(&Mount { source: PathBuf::from(&file), target: file, read_only: true }));

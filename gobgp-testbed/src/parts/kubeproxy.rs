@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
+use super::pods::POD_NETWORK;
 use crate::host::Host;
 use crate::paths;
 use crate::process::Process;
@@ -22,7 +23,7 @@ pub fn start(node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Proces
             format!("--hostname-override={}", node.name()),
             format!("--bind-address={address}"),
             "--proxy-mode=nftables".to_owned(),
-            "--cluster-cidr=10.244.0.0/16".to_owned(),
+            format!("--cluster-cidr={POD_NETWORK}"),
             // Leave the conntrack settings alone, because all namespaces share them.
             "--conntrack-max-per-core=0".to_owned(),
             "--conntrack-min=0".to_owned(),

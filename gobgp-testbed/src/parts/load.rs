@@ -18,6 +18,10 @@ const RESPONSE_SIZE: usize = 256;
 const BULK_SIZE: usize = 256 * 1024;
 /// The stack size of a server thread. It is small, because each of thousands of connections has its own thread.
 const STACK_SIZE: usize = 64 * 1024;
+/// The stack size of a client thread, of which there are few.
+const CLIENT_STACK_SIZE: usize = 512 * 1024;
+/// What [`idle_clients`] prints after the number of connections, once all of them are open.
+pub(crate) const ALL_OPEN: &str = "are open";
 /// The first byte of a request for a bulk transfer.
 const BULK_REQUEST: u8 = b'!';
 
@@ -90,7 +94,7 @@ pub fn client(kind: &str, port: u16, count: usize, duration: Duration) -> Result
         let total = &total;
         let mut clients = Vec::new();
         for number in 0..count {
-            let builder = thread::Builder::new().stack_size(STACK_SIZE * 8);
+            let builder = thread::Builder::new().stack_size(CLIENT_STACK_SIZE);
             let client =
                 builder.spawn_scoped(scope, move || generate(workload, server_address(number, port)?, end, total))?;
             clients.push(client);
@@ -149,7 +153,7 @@ pub fn idle_clients(port: u16, count: usize) -> Result<()> {
         streams.push(stream);
     }
 
-    println!("{count} are open");
+    println!("{count} {ALL_OPEN}");
     loop {
         thread::park();
     }

@@ -19,7 +19,7 @@ use super::pki::Pki;
 use super::vipcast::PeerDistance;
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::Net;
+use crate::lab::{Net, node_numbers};
 use crate::process::Process;
 use crate::site::Site;
 
@@ -35,6 +35,10 @@ pub const PROJECT_NAME: &str = "bare metal";
 /// The host number on the data network.
 const HOST_NUMBER: u8 = 6;
 const PORT: u16 = 8443;
+/// The prefix of all API paths.
+const BASE_PATH: &str = "/metal/v1";
+/// The highest node number that is looked for in an assignment.
+const MAX_NODE: u8 = 9;
 /// The files through which the testbed controls the helper.
 const STATE_FILE: &str = "state.json";
 const FAULTS_FILE: &str = "faults.json";
@@ -83,7 +87,7 @@ impl Metal {
     /// The URL for `--metalAPI`.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("https://{}:{PORT}/metal/v1", self.address)
+        format!("https://{}:{PORT}{BASE_PATH}", self.address)
     }
 
     /// Replaces the injected faults.
@@ -114,7 +118,7 @@ impl Metal {
     /// The client, request and response status of each request, in order.
     #[must_use]
     pub fn requests(&self) -> Vec<String> {
-        // Only these lines start with the client's address.
+        // Only these lines start with the client's address, and all of the lab's addresses are in 10.0.0.0/8.
         self.process.output().lines().filter(|line| line.starts_with("10.")).map(str::to_owned).collect()
     }
 
@@ -142,7 +146,7 @@ impl Metal {
         let id = assignment.get("id").and_then(Value::as_str).context("the assignment has no ID")?;
         let href = assignment.pointer("/assigned_to/href").and_then(Value::as_str);
         let href = href.context("the assignment has no device")?;
-        let node = (1..=9).find(|node| href.ends_with(&device(*node)));
+        let node = (1..=MAX_NODE).find(|node| href.ends_with(&device(*node)));
         let node = node.with_context(|| format!("unknown device {href}"))?;
         Ok(Some((id.to_owned(), node)))
     }
@@ -179,7 +183,7 @@ pub fn state(others: usize, blocks: &[(&str, u8)]) -> Value {
         let id = format!("ffffffff-0000-4000-8000-{number:012}");
         devices.push(json!({"id": id, "hostname": format!("other-{number}")}));
     }
-    for node in 1..=3 {
+    for node in node_numbers() {
         devices.push(json!({"id": device(node), "hostname": format!("N{node}.example.com")}));
     }
 

@@ -23,6 +23,7 @@ pub const NAMESPACE: &str = "metallb-system";
 /// One of MetalLB's configuration objects.
 #[must_use]
 pub fn object(kind: &str, name: &str, spec: Value) -> Value {
+    // Only BGPPeer has a second version.
     let version = if kind == "BGPPeer" { "metallb.io/v1beta2" } else { "metallb.io/v1beta1" };
     json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": NAMESPACE}, "spec": spec})
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::bfd::Bfd;
-use super::router::Family;
+use super::router::{BGP_PORT, Family};
 use crate::lab::NODE_AS;
 
 /// A peer of the router.
@@ -55,7 +55,7 @@ impl Neighbor {
             interface: None,
             dial: false,
             transit: false,
-            port: 179,
+            port: BGP_PORT,
         }
     }
 

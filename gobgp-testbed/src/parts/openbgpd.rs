@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::communities;
-use super::router::{BgpPath, Family, Origin, RouterConfig, Session};
+use super::router::{BgpPath, Family, Neighbor, Origin, RouterConfig, Session};
 use super::router_commands::{PREFIX4, PREFIX6};
 use crate::host::{Host, capture};
 use crate::json::Lookup as _;
@@ -65,26 +65,7 @@ fn render_config(conf: &RouterConfig, socket: &str) -> String {
         text.push_str("connect-retry 1\n");
     }
     for neighbor in &conf.neighbors {
-        let _ =
-            writeln!(text, "neighbor {} {{\n remote-as {}\n port {}", neighbor.address, neighbor.asn, neighbor.port);
-        if !neighbor.dial {
-            text.push_str(" passive\n");
-        }
-        for (family, name) in [(Family::V4, "IPv4"), (Family::V6, "IPv6")] {
-            let safi = if neighbor.carries(family) { "unicast" } else { "none" };
-            let _ = writeln!(text, " announce {name} {safi}");
-        }
-
-        if let Some(hops) = conf.ebgp_multihop(neighbor) {
-            let _ = writeln!(text, " multihop {hops}");
-        }
-        if neighbor.ttl_security.is_some() {
-            text.push_str(" ttl-security yes\n");
-        }
-        if let Some(password) = &neighbor.password {
-            let _ = writeln!(text, " tcp md5sig password \"{password}\"");
-        }
-        text.push_str("}\n");
+        text += &render_neighbor(conf, neighbor);
     }
 
     // The router accepts every route, and advertises only the prefixes of `router_commands`.
@@ -92,6 +73,29 @@ fn render_config(conf: &RouterConfig, socket: &str) -> String {
     // The RFC 8326 rule from OpenBGPD's example configuration.
     text.push_str("match from any community GRACEFUL_SHUTDOWN set { localpref 0 }\n");
     text
+}
+
+/// The `neighbor` block of one neighbor.
+fn render_neighbor(conf: &RouterConfig, neighbor: &Neighbor) -> String {
+    let mut text = format!("neighbor {} {{\n remote-as {}\n port {}\n", neighbor.address, neighbor.asn, neighbor.port);
+    if !neighbor.dial {
+        text.push_str(" passive\n");
+    }
+    for (family, name) in [(Family::V4, "IPv4"), (Family::V6, "IPv6")] {
+        let safi = if neighbor.carries(family) { "unicast" } else { "none" };
+        let _ = writeln!(text, " announce {name} {safi}");
+    }
+
+    if let Some(hops) = conf.ebgp_multihop(neighbor) {
+        let _ = writeln!(text, " multihop {hops}");
+    }
+    if neighbor.ttl_security.is_some() {
+        text.push_str(" ttl-security yes\n");
+    }
+    if let Some(password) = &neighbor.password {
+        let _ = writeln!(text, " tcp md5sig password \"{password}\"");
+    }
+    text + "}\n"
 }
 
 pub(super) fn bgpctl(host: &Host, args: &[&str]) -> Result<String> {
@@ -105,7 +109,7 @@ fn query(host: &Host, args: &[&str]) -> Result<Value> {
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     let output = query(host, &["show", "rib", "detail"])?;
-    let entries = output.get("rib").and_then(Value::as_array).into_iter().flatten();
+    let entries = output.items_at("/rib").iter();
     entries.filter(|entry| entry.text_at("/prefix") == prefix).map(parse_path).collect()
 }
 
@@ -126,7 +130,7 @@ fn parse_path(entry: &Value) -> Result<BgpPath> {
 
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     let output = query(host, &["show", "neighbor"])?;
-    output.get("neighbors").and_then(Value::as_array).into_iter().flatten().map(parse_session).collect()
+    output.items_at("/neighbors").iter().map(parse_session).collect()
 }
 
 fn parse_session(peer: &Value) -> Result<Session> {

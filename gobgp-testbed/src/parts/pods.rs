@@ -5,23 +5,27 @@ use std::fs::{self, File};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::Result;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::api::NODES;
 use super::kubeproxy;
 use super::service::{Endpoint, Service, not_ready_on, ready_on};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
-use crate::lab::{node_address, node_address6, node_ipv4};
+use crate::lab::{node_address, node_address6, node_ipv4, node_numbers};
 use crate::paths;
 use crate::process::Process;
 
-const BRIDGE: &str = "cni0";
-const CNI_PLUGINS: &str = "/usr/lib/cni";
+/// The bridge to which a node's pods are connected.
+pub(super) const BRIDGE: &str = "cni0";
+/// Where Debian installs the CNI plugins.
+pub(super) const CNI_PLUGINS: &str = "/usr/lib/cni";
 /// The host number of a node's bridge in its pod subnets.
 const GATEWAY_HOST: u8 = 1;
-/// The networks of all nodes' pods.
-const NETWORKS: [&str; 2] = ["10.244.0.0/16", "fd00:244::/32"];
+/// The IPv4 network of all nodes' pods.
+pub(super) const POD_NETWORK: &str = "10.244.0.0/16";
+/// The IPv6 network of all nodes' pods.
+const POD_NETWORK6: &str = "fd00:244::/32";
 
 /// A running pod network. Dropping it stops kube-proxy and removes the bridges and routes.
 #[derive(Debug)]
@@ -64,6 +68,20 @@ fn pod_addresses(node: u8, host_number: u8) -> [IpAddr; 2] {
     [ipv4.into(), ipv6.into()]
 }
 
+/// The Node with this name and number, with its addresses and pod subnets.
+fn node_object(name: &str, number: u8) -> Value {
+    // As behind a NAT gateway, the nodes cannot reach each other's ExternalIP.
+    let addresses = json!([
+        {"type": "ExternalIP", "address": Ipv4Addr::new(192, 0, 2, number)},
+        {"type": "InternalIP", "address": node_address(number)},
+        {"type": "InternalIP", "address": node_address6(number)},
+    ]);
+    json!({
+        "apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
+        "spec": {"podCIDRs": subnets(number)}, "status": {"addresses": addresses},
+    })
+}
+
 impl PodNetwork {
     /// Creates the Nodes and starts kube-proxy. The nodes use strict reverse path filtering, as some distributions do.
     ///
@@ -74,17 +92,7 @@ impl PodNetwork {
         let nodes = cluster.site.lab.nodes.clone();
         let mut proxies = Vec::new();
         for (node, number) in nodes.iter().zip(1..) {
-            // As behind a NAT gateway, the nodes cannot reach each other's ExternalIP.
-            let addresses = json!([
-                {"type": "ExternalIP", "address": Ipv4Addr::new(192, 0, 2, number)},
-                {"type": "InternalIP", "address": node_address(number)},
-                {"type": "InternalIP", "address": node_address6(number)},
-            ]);
-            let object = json!({
-                "apiVersion": "v1", "kind": "Node", "metadata": {"name": node.name()},
-                "spec": {"podCIDRs": subnets(number)}, "status": {"addresses": addresses},
-            });
-            api.create(NODES, &object)?;
+            api.create(NODES, &node_object(node.name(), number))?;
             node.sysctl(&["net.ipv6.conf.all.forwarding=1", "net.ipv4.conf.all.rp_filter=1"])?;
             let kubeconfig = cluster.admin_kubeconfig(number)?;
             let proxy = kubeproxy::start(node, node_ipv4(number), &kubeconfig)?;
@@ -102,12 +110,10 @@ impl PodNetwork {
     /// If a network command fails.
     pub fn add_routes(&self) -> Result<()> {
         for (node, number) in self.nodes.iter().zip(1..) {
-            for other_node in (1..=3).filter(|other_node| *other_node != number) {
-                for (subnet, gateway) in
-                    subnets(other_node).iter().zip([node_address(other_node), node_address6(other_node)])
-                {
-                    node.ip(&format!("route replace {subnet} via {gateway}"))?;
-                }
+            for other_node in node_numbers().filter(|other_node| *other_node != number) {
+                let [subnet4, subnet6] = subnets(other_node);
+                node.ip(&format!("route replace {subnet4} via {}", node_address(other_node)))?;
+                node.ip(&format!("route replace {subnet6} via {}", node_address6(other_node)))?;
             }
         }
         Ok(())
@@ -151,7 +157,7 @@ impl Drop for PodNetwork {
         // Later scenarios reuse the nodes. Only a node that had a pod has the bridge.
         for node in &self.nodes {
             let _ = node.ip(&format!("link del {BRIDGE}"));
-            for (family, network) in ["-4", "-6"].into_iter().zip(NETWORKS) {
+            for (family, network) in [("-4", POD_NETWORK), ("-6", POD_NETWORK6)] {
                 let _ = node.ip(&format!("{family} route flush root {network}"));
             }
             let _ = node.sysctl(&[
@@ -183,10 +189,13 @@ fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], endpoint_on: fn(&s
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
     let endpoints: Vec<_> = nodes.iter().map(|node| endpoint_on(node)).collect();
 
-    // The address of a slice without pods only selects its family.
-    let ipv4 = |index: usize| pods.get(index).map_or(Ipv4Addr::UNSPECIFIED.into(), |pod| pod.ipv4());
-    let ipv6 = |index: usize| pods.get(index).map_or(Ipv6Addr::UNSPECIFIED.into(), |pod| pod.ipv6());
-    service.set_backends("v4", port, |index| ipv4(index).to_string(), &endpoints)?;
-    service.set_backends("v6", port, |index| ipv6(index).to_string(), &endpoints)?;
-    Ok(())
+    let ipv4: Vec<IpAddr> = pods.iter().map(|pod| pod.ipv4()).collect();
+    let ipv6: Vec<IpAddr> = pods.iter().map(|pod| pod.ipv6()).collect();
+    service.set_backends("v4", port, |index| address_at(&ipv4, index, Ipv4Addr::UNSPECIFIED.into()), &endpoints)?;
+    service.set_backends("v6", port, |index| address_at(&ipv6, index, Ipv6Addr::UNSPECIFIED.into()), &endpoints)
+}
+
+/// The address of one backend. A slice without pods needs a `placeholder`, which only selects its family.
+fn address_at(addresses: &[IpAddr], index: usize, placeholder: IpAddr) -> String {
+    addresses.get(index).unwrap_or(&placeholder).to_string()
 }

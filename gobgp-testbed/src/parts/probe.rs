@@ -21,6 +21,8 @@ pub use icmp::helper;
 
 /// How late a reply may be on a busy machine without counting as lost.
 const MAX_LATENCY: Duration = Duration::from_millis(200);
+/// How soon [`Probe::lost`] expects the reply to a ping that is sent after that latency.
+const LATER_REPLY_BOUND: Duration = Duration::from_secs(2);
 
 /// An echo reply. Times are on the clock of [`clock::now`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,14 +83,14 @@ impl Probe {
         Ok(longest_gap(self.replies()?.iter().map(|reply| reply.received), from, to))
     }
 
-    /// The number of lost pings since the first reply after `from`.
+    /// The number of lost pings since the first reply after `from`. It waits for late replies first.
     ///
     /// # Errors
     /// If the helper has exited or replies have stopped.
     pub fn lost(&self, from: Duration) -> Result<usize> {
         let to = clock::now();
         // Recent requests may still be answered, and out of order.
-        wait::promptly("replies to later pings", MAX_LATENCY * 10, || {
+        wait::promptly("replies to later pings", LATER_REPLY_BOUND, || {
             let has_later_reply = self.replies()?.iter().any(|reply| reply.sent > to + MAX_LATENCY);
             ensure!(has_later_reply, "no such reply");
             Ok(())

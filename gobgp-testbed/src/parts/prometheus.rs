@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::vipcast::METRICS_PORT;
 use crate::host::{Host, capture};
 use crate::process::Process;
 use crate::{paths, wait};
@@ -42,7 +43,7 @@ fn write_fast_rules(host: &Host) -> Result<PathBuf> {
 
 /// A configuration that scrapes `nodes` and evaluates `rules` every second.
 fn server_config(rules: &Path, nodes: &[IpAddr]) -> String {
-    let targets: Vec<String> = nodes.iter().map(|address| format!("\"{address}:2112\"")).collect();
+    let targets: Vec<String> = nodes.iter().map(|address| format!("\"{address}:{METRICS_PORT}\"")).collect();
     let targets = targets.join(", ");
     format!(
         "\

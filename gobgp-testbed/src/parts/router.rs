@@ -22,8 +22,14 @@ use crate::outcome::SetupFailed;
 use crate::process::{Log, Process};
 use crate::wait;
 
+pub(crate) use conf::{BGP_PORT, DEFAULT_HOLD};
 pub use conf::{Family, RouterConfig};
 pub use kind::RouterKind;
+
+/// How long a router may take to load its configuration.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a daemon may take to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running router.
 #[derive(Debug)]
@@ -59,7 +65,7 @@ impl Router {
         };
         self.processes.replace(processes);
 
-        wait::until(&format!("{} to load its configuration", self.kind), Duration::from_secs(20), || {
+        wait::until(&format!("{} to load its configuration", self.kind), START_TIMEOUT, || {
             self.processes.borrow().iter().try_for_each(Process::alive)?;
             if conf.text.is_some() {
                 // The peers of a literal configuration are unknown, so only check that the CLI responds.
@@ -112,9 +118,11 @@ impl Router {
     /// # Errors
     /// If it does not exit within 10 s.
     pub fn stop(&self) -> Result<()> {
-        for process in self.processes.take().iter().rev() {
+        // FRR's bgpd was started last, and stops before the daemons that it uses.
+        let processes = self.processes.take();
+        for process in processes.iter().rev() {
             process.term()?;
-            process.wait_exit(Duration::from_secs(10))?;
+            process.wait_exit(STOP_TIMEOUT)?;
         }
         Ok(())
     }

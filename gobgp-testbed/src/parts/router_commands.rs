@@ -15,6 +15,11 @@ pub const PREFIX6: &str = "2001:db8:1::/48";
 /// The `MULTI_EXIT_DISC` of both.
 pub const MED: u32 = 7;
 
+/// The protocol name of BIRD's first neighbor. BIRD addresses sessions by name, so only this one is supported.
+const BIRD_FIRST_SESSION: &str = "peer0";
+/// The Cease subcode Administrative Shutdown (RFC 4486 §3).
+const ADMINISTRATIVE_SHUTDOWN: u8 = 2;
+
 /// What a router does with [`PREFIX4`] and [`PREFIX6`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RouteAction {
@@ -112,6 +117,7 @@ impl Router {
             RouteAction::Withdraw => "disable",
         };
 
+        // BIRD's configuration has each prefix in a static protocol, which starts disabled.
         for protocol in ["documentation4", "documentation6"] {
             let output = bird::query(self.host(), &[verb, protocol])?;
             ensure!(output.contains(&format!("{protocol}: ")), "unexpected birdc output: {output:?}");
@@ -178,7 +184,8 @@ impl Router {
         vty::execute(self.host(), "bgpd", &commands).map(drop)
     }
 
-    /// Sends an IPv4 ROUTE-REFRESH (RFC 2918) to a peer. gobgpd does not support this.
+    /// Sends an IPv4 ROUTE-REFRESH (RFC 2918) to a peer. gobgpd does not support this. With BIRD, it always goes to
+    /// the first neighbor.
     ///
     /// # Errors
     /// If the command fails or the router is gobgpd.
@@ -186,8 +193,7 @@ impl Router {
         let name = peer.to_string();
         match self.kind() {
             RouterKind::Gobgpd => bail!("gobgpd cannot send a ROUTE-REFRESH"),
-            // BIRD addresses sessions by protocol name. Only the first neighbor is supported.
-            RouterKind::Bird => bird::query(self.host(), &["reload", "in", "peer0"])?,
+            RouterKind::Bird => bird::query(self.host(), &["reload", "in", BIRD_FIRST_SESSION])?,
             RouterKind::Frr => vty::execute(self.host(), "bgpd", &[&format!("clear bgp ipv4 unicast {name} soft in")])?,
             RouterKind::Openbgpd => openbgpd::bgpctl(self.host(), &["neighbor", &name, "refresh"])?,
             RouterKind::Exabgp => {
@@ -210,7 +216,7 @@ impl Router {
                 self.host().exec(cached("gobgp")?, &["neighbor", &name, "shutdown", "--reason", reason])?;
             }
             RouterKind::Bird => {
-                bird::query(self.host(), &["disable", "peer0", &format!("\"{reason}\"")])?;
+                bird::query(self.host(), &["disable", BIRD_FIRST_SESSION, &format!("\"{reason}\"")])?;
             }
             RouterKind::Frr => {
                 let router = format!("router bgp {}", self.asn());
@@ -220,7 +226,7 @@ impl Router {
             RouterKind::Openbgpd => {
                 openbgpd::bgpctl(self.host(), &["neighbor", &name, "down", reason])?;
             }
-            RouterKind::Exabgp => self.send_command(&format!("neighbor {name} teardown 2"))?,
+            RouterKind::Exabgp => self.send_command(&format!("neighbor {name} teardown {ADMINISTRATIVE_SHUTDOWN}"))?,
         }
         Ok(())
     }

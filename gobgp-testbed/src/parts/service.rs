@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::api::Api;
+use super::api::{Api, CONFLICT};
 use crate::json::Lookup as _;
 use crate::wait;
 
@@ -19,8 +19,6 @@ pub const EVENTS: &str = "/api/v1/namespaces/default/events";
 /// The annotation that requests a Service's addresses.
 pub const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 
-/// The HTTP status for creating an object that exists.
-const CONFLICT: u16 = 409;
 /// The port of endpoints at which no server listens.
 const PLACEHOLDER_PORT: u16 = 8080;
 
@@ -143,17 +141,20 @@ impl Service {
 
         let name = format!("{}-{slice}", self.name);
         let labels = json!({"kubernetes.io/service-name": self.name});
+        // Only an IPv6 address has a colon.
         let family = if address(0).contains(':') { "IPv6" } else { "IPv4" };
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": family,
             "metadata": {"name": name, "labels": labels}, "endpoints": items,
             "ports": [{"name": "http", "protocol": "TCP", "port": port}],
         });
+        self.create_or_patch_slice(&name, &slice)
+    }
 
-        let (code, response) = self.api.request("POST", SLICES, Some(&slice))?;
+    fn create_or_patch_slice(&self, name: &str, slice: &Value) -> Result<()> {
+        let (code, response) = self.api.request("POST", SLICES, Some(slice))?;
         if code == CONFLICT {
-            // The slice exists already.
-            let (code, response) = self.api.request("PATCH", &format!("{SLICES}/{name}"), Some(&slice))?;
+            let (code, response) = self.api.request("PATCH", &format!("{SLICES}/{name}"), Some(slice))?;
             ensure!(code == 200, "PATCH {name}: {code} {response}");
             return Ok(());
         }

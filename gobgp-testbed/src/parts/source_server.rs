@@ -19,10 +19,15 @@ pub const PORT: u16 = 8080;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of one exchange.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a UDP flow waits for a reply.
+const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(333);
 /// The timeout of each read and write of a transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of bytes that the server sends after an upload.
-const DOWNLOAD_SIZE: u64 = 256 << 10;
+const DOWNLOAD_SIZE: u64 = 256 * 1024;
+const MEBIBYTE: usize = 1024 * 1024;
+/// The size of the UDP receive buffers at both ends.
+const MAX_DATAGRAM_LEN: usize = 4096;
 
 /// A running server, which stops when dropped.
 #[derive(Debug)]
@@ -42,6 +47,7 @@ struct ServerState {
 impl ServerState {
     /// Records a client's address, and returns the line that reports it to that client.
     fn record(&self, peer: SocketAddr) -> String {
+        // The sockets are dual-stack, and report an IPv4 client as a mapped IPv6 address.
         let source = peer.ip().to_canonical();
         self.sources.lock().unwrap_or_else(PoisonError::into_inner).insert(source);
         format!("{source}\n")
@@ -57,6 +63,7 @@ impl SourceServer {
         let wildcard_address = (Ipv6Addr::UNSPECIFIED, PORT);
         let (tcp, udp) =
             host.in_namespace(|| Ok((TcpListener::bind(wildcard_address)?, UdpSocket::bind(wildcard_address)?)))?;
+        // On Linux the read timeout also applies to accept.
         SockRef::from(&tcp).set_read_timeout(Some(POLL_INTERVAL))?;
         udp.set_read_timeout(Some(POLL_INTERVAL))?;
 
@@ -96,7 +103,7 @@ fn serve_tcp(listener: &TcpListener, state: &ServerState) {
 }
 
 fn serve_udp(socket: &UdpSocket, state: &ServerState) {
-    let mut buffer = [0; 4096];
+    let mut buffer = [0; MAX_DATAGRAM_LEN];
     while !state.is_stopped.load(Ordering::Relaxed) {
         if let Ok((length, peer)) = socket.recv_from(&mut buffer) {
             // The reply is as long as the request. The client notices if it is lost.
@@ -111,7 +118,7 @@ fn handle_connection(mut stream: TcpStream, line: &str) -> io::Result<()> {
     stream.set_read_timeout(Some(TRANSFER_TIMEOUT))?;
     stream.write_all(line.as_bytes())?;
 
-    let uploaded = io::copy(&mut BufReader::with_capacity(1 << 20, &stream), &mut io::sink())?;
+    let uploaded = io::copy(&mut BufReader::with_capacity(MEBIBYTE, &stream), &mut io::sink())?;
     if uploaded > 0 {
         io::copy(&mut io::repeat(0).take(DOWNLOAD_SIZE), &mut stream)?;
     }
@@ -147,7 +154,7 @@ pub fn transfer(from: &Host, server: IpAddr, mebibytes: u32) -> Result<()> {
     let (mut stream, _) = connect(from, SocketAddr::new(server, PORT), TRANSFER_TIMEOUT)?;
     stream.set_write_timeout(Some(TRANSFER_TIMEOUT))?;
 
-    let block = vec![0; 1 << 20];
+    let block = vec![0; MEBIBYTE];
     for _ in 0..mebibytes {
         stream.write_all(&block)?;
     }
@@ -172,7 +179,7 @@ impl Flow {
     pub fn open(from: &Host, server: IpAddr) -> Result<Self> {
         let socket = from.in_namespace(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
         socket.connect((server, PORT))?;
-        socket.set_read_timeout(Some(TIMEOUT / 3))?;
+        socket.set_read_timeout(Some(DATAGRAM_TIMEOUT))?;
         Ok(Self { socket })
     }
 
@@ -183,7 +190,7 @@ impl Flow {
     pub fn source(&self, length: usize) -> Result<IpAddr> {
         self.socket.send(&vec![0; length])?;
 
-        let mut buffer = [0; 4096];
+        let mut buffer = [0; MAX_DATAGRAM_LEN];
         let received = self.socket.recv(&mut buffer)?;
         let reply = std::str::from_utf8(buffer.get(..received).unwrap_or_default())?;
         Ok(reply.trim().parse()?)

@@ -6,11 +6,17 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
+use super::client_go::Timing;
 use super::etcd::Etcd;
 use crate::host::Host;
-use crate::lab::{Net, node_host_number};
+use crate::lab::{Net, node_host_number, node_numbers};
 use crate::process::Process;
 use crate::{heartbeats, paths};
+
+/// The default port of the metrics endpoint.
+pub(crate) const METRICS_PORT: u16 = 2112;
+/// The port on which the nodes of a member election listen.
+const MEMBER_PORT: u16 = 10000;
 
 /// The `multihop` setting of a BGP peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,6 +114,13 @@ impl VipcastSpec {
         self
     }
 
+    /// Sets the lease duration, the renew deadline and the retry period.
+    pub(crate) fn lease_timing(self, timing: Timing) -> Self {
+        self.flag("leaseDuration", timing.lease_duration_secs)
+            .flag("leaseRenewDuration", timing.renew_deadline_secs)
+            .flag("leaseRetry", timing.retry_period_secs)
+    }
+
     /// Uses the etcd election, with lease timers of 5, 3 and 1 s.
     #[must_use]
     pub fn etcd_election(self, etcd: &Etcd) -> Self {
@@ -115,9 +128,7 @@ impl VipcastSpec {
             .without("leaderElection=false")
             .switch("leaderElection")
             .flag("leaderElectionType", "etcd")
-            .flag("leaseDuration", 5)
-            .flag("leaseRenewDuration", 3)
-            .flag("leaseRetry", 1)
+            .lease_timing(Timing::FAST)
             .flag("etcdEndpoints", etcd.endpoints());
         let Some((ca, client)) = &etcd.client else { return spec };
         spec.flag("etcdCACert", ca.display())
@@ -128,7 +139,7 @@ impl VipcastSpec {
     /// Uses the member election with the other two nodes.
     #[must_use]
     pub fn member_election(self, number: u8) -> Self {
-        let remote_peers: Vec<String> = (1..=3).filter(|node| *node != number).map(member_peer).collect();
+        let remote_peers: Vec<String> = node_numbers().filter(|node| *node != number).map(member_peer).collect();
         let spec = self.without("leaderElection=false").flag("leaderElectionType", "members");
         spec.flag("localPeer", member_peer(number)).flag("remotePeers", remote_peers.join(","))
     }
@@ -197,16 +208,16 @@ impl VipcastSpec {
             Some(program) => program.clone(),
             None => paths::vipcast()?,
         };
+        // `setpriv` drops the capabilities, and then becomes vipcast.
         let program = if self.dropped_capabilities.is_empty() { vipcast.clone() } else { PathBuf::from("setpriv") };
         host.spawn(name, &program, |command| {
             if !self.dropped_capabilities.is_empty() {
                 command.arg(format!("--bounding-set={}", self.dropped_capabilities.join(","))).arg(&vipcast);
             }
-            // All nodes share a file system, so each gets its own control socket by default.
-            let socket = socket(name, host);
             command.args(self.args()).env_clear().env("PATH", paths::SYSTEM_PATH);
+            // All nodes share a file system, so each gets its own control socket by default.
             if !self.flags.contains_key("controlSocket") {
-                command.env("control_socket", &socket);
+                command.env("control_socket", socket(name, host));
             }
             command.envs(&self.environment);
         })
@@ -215,7 +226,7 @@ impl VipcastSpec {
 
 /// A node as a member of the member election, in the form `name:address:port`.
 fn member_peer(number: u8) -> String {
-    format!("n{number}:{}:10000", Net::Management.v4(node_host_number(number)))
+    format!("n{number}:{}:{MEMBER_PORT}", Net::Management.v4(node_host_number(number)))
 }
 
 /// The control socket of the vipcast of this name on a host.

@@ -21,6 +21,8 @@ const DETECTION_TIME: Duration = Duration::from_millis(400);
 const API_DETECTION_TIME: Duration = Duration::from_millis(1400);
 /// A node counts as the owner after it alone has sent this many replies in a row. Fewer can be late ones.
 const MIN_OWNER_REPLIES: usize = 5;
+/// The number of nodes besides the owner.
+const OTHER_NODES: usize = 2;
 
 /// A fault and how long it really lasted, including the commands that injected and healed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +82,7 @@ impl Move {
 /// How long a fault of the owner must last to justify a move, if it ever does.
 const fn min_duration_for_move(fault: Fault) -> Option<Duration> {
     match fault {
+        // However soon these are healed, the owner has lost its process or the source address of its sessions.
         Fault::Killed | Fault::PowerLoss | Fault::AddressLost => Some(Duration::ZERO),
         Fault::Frozen | Fault::SilentLink(_) | Fault::CutOff => Some(DETECTION_TIME),
         Fault::ApiLost => Some(API_DETECTION_TIME),
@@ -99,7 +102,7 @@ fn is_isolated(node: u8, faults: &[InjectedFault]) -> bool {
             lost_peers.insert(one);
         }
     }
-    lost_peers.len() == 2
+    lost_peers.len() == OTHER_NODES
 }
 
 /// All moves in these samples, given the owners before them. The first address is the control-plane VIP.

@@ -16,7 +16,7 @@ use super::plan::{Action, Round, Step};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::{Fabric, Leaf};
-use crate::lab::Net;
+use crate::lab::{Net, node_numbers};
 use crate::nodes::Nodes;
 use crate::parts::api::NODES;
 use crate::parts::kubeproxy;
@@ -28,6 +28,10 @@ use crate::{clock, paths, wait};
 
 /// After the last fault is healed, every address must have one owner within this time.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a restarted API server may take to become ready.
+const API_RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// kube-proxy's health endpoint on its default port.
+const PROXY_HEALTH_URL: &str = "http://127.0.0.1:10256/healthz";
 /// A round lasts this much longer than the recovery, so that a delayed move is not blamed on the next one.
 const OBSERVATION: Duration = Duration::from_secs(4);
 /// How long one node must answer for an address to count as its owner.
@@ -52,7 +56,7 @@ impl<'a> SoakFixture<'a> {
         let addresses = options.mode.addresses();
         let mut fixture = Self { cluster, network, addresses, nodes: Nodes::default(), proxies: BTreeMap::new() };
         fixture.cluster.api(1)?.grant_events()?;
-        step("kube-proxy and vipcast", || (1..=3).try_for_each(|node| fixture.start_node(node, options)))?;
+        step("kube-proxy and vipcast", || node_numbers().try_for_each(|node| fixture.start_node(node, options)))?;
         step("three Services", || fixture.create_services())?;
         Ok(fixture)
     }
@@ -84,6 +88,7 @@ impl<'a> SoakFixture<'a> {
             vipcast.wait_log(&event("placement_active"), RECOVERY_TIMEOUT)?;
         }
 
+        // The first address is the control-plane VIP.
         for (number, address) in self.addresses.iter().enumerate().skip(1) {
             let service = Service::at(&self.cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
             service.set_endpoints("a", &[ready_on("n3")])?;
@@ -103,16 +108,16 @@ impl<'a> SoakFixture<'a> {
         wait::until(&format!("kube-proxy on n{node} to be healthy"), RECOVERY_TIMEOUT, || {
             self.proxies.values().try_for_each(Process::alive)?;
             let host = self.cluster.site.node(node)?;
-            host.exec("curl", &["-sSf", "--max-time", "2", "http://127.0.0.1:10256/healthz"]).map(drop)
+            host.exec("curl", &["-sSf", "--max-time", "2", PROXY_HEALTH_URL]).map(drop)
         })
     }
 
     /// Injects the round's faults one after the other, then heals them all.
-    pub(super) fn inject(&mut self, round: &Round) -> Result<Vec<InjectedFault>> {
+    pub(super) fn inject_and_heal(&mut self, round: &Round) -> Result<Vec<InjectedFault>> {
         let mut start_times = Vec::new();
         for &Step { action, duration } in &round.steps {
             start_times.push((action, clock::now()));
-            self.inject_action(action, duration)?;
+            self.inject(action, duration)?;
             sleep(duration);
         }
 
@@ -124,13 +129,15 @@ impl<'a> SoakFixture<'a> {
         Ok(injected_faults)
     }
 
-    fn inject_action(&mut self, action: Action, duration: Duration) -> Result<()> {
+    /// Starts one fault. A rolling restart runs to its end, and pauses for `duration` after each node.
+    fn inject(&mut self, action: Action, duration: Duration) -> Result<()> {
         let site = &self.cluster.site;
         match action {
             Action::Node(node, fault) => self.nodes.inject(site, node, fault)?,
             Action::EtcdStall => self.cluster.etcd.freeze()?,
             Action::RollingRestart => self.restart_all(duration)?,
             Action::ApiRestart(node) => self.cluster.server(node)?.kill(),
+            // Dropping a process kills it.
             Action::ProxyRestart(node) => drop(self.proxies.remove(&node)),
             Action::RouterRestart => self.network.stop_router(site)?,
             Action::LeafRestart(node) => self.network.fabric()?.leaf_of(node).stop()?,
@@ -147,6 +154,7 @@ impl<'a> SoakFixture<'a> {
         match action {
             Action::Node(node, fault) => self.nodes.heal(&mut self.cluster.site, node, fault),
             Action::EtcdStall => self.cluster.etcd.thaw(),
+            // The restart has already ended.
             Action::RollingRestart => Ok(()),
             Action::ApiRestart(node) => self.cluster.server(node)?.restart(),
             Action::ProxyRestart(node) => self.start_proxy(node),
@@ -158,7 +166,7 @@ impl<'a> SoakFixture<'a> {
 
     /// Restarts vipcast on one node after the other, with this pause after each.
     fn restart_all(&mut self, pause: Duration) -> Result<()> {
-        for number in 1..=3 {
+        for number in node_numbers() {
             self.nodes.vipcast(number)?.terminate(RECOVERY_TIMEOUT)?;
             self.nodes.restart(&mut self.cluster.site, number)?;
             sleep(pause);
@@ -169,9 +177,9 @@ impl<'a> SoakFixture<'a> {
     /// Waits until all programs are back and the addresses have stopped moving. Returns the owners.
     pub(super) fn wait_served(&self, healed_at: Duration) -> Result<Vec<u8>> {
         for server in &self.cluster.servers {
-            server.wait_ready(RECOVERY_TIMEOUT * 2)?;
+            server.wait_ready(API_RECOVERY_TIMEOUT)?;
         }
-        for node in 1..=3 {
+        for node in node_numbers() {
             self.wait_proxy(node)?;
         }
 

@@ -112,7 +112,7 @@ impl Plan {
     /// The next round, given the owner of each address. A third of the rounds have two faults, on different targets.
     pub(super) fn next_round(&mut self, owners: &[u8]) -> Round {
         // Three in four rounds target the owner of the chosen address.
-        let owner = self.pick(owners).unwrap_or(1);
+        let owner = self.pick_from(owners).unwrap_or(1);
         let node = if self.random.below(4) == 0 { next_node(owner) } else { owner };
         let target_fault = self.draw_node_fault(node);
         let other_node_fault = self.draw_node_fault(next_node(node));
@@ -146,9 +146,10 @@ impl Plan {
             Fault::AddressLost,
             Fault::ApiLost,
             Fault::CutOff,
+            // From the previous node. The round's other fault is on the next one, so two partitions isolate this node.
             Fault::PartitionedFrom(next_node(next_node(node))),
         ];
-        Action::Node(node, self.pick(&faults).unwrap_or(Fault::Killed))
+        Action::Node(node, self.random.pick(faults))
     }
 
     /// A fault of a program or router on which a node depends.
@@ -157,17 +158,17 @@ impl Plan {
         if self.mode == Mode::Bgp {
             actions.extend([Action::LeafRestart(node), Action::UplinkLoss(node)]);
         }
-        self.pick(&actions).unwrap_or(Action::ApiRestart(node))
+        self.pick_from(&actions).unwrap_or(Action::ApiRestart(node))
     }
 
     /// One of [`BASE_DURATIONS_MS`], plus up to half of it.
     fn draw_duration(&mut self) -> Duration {
-        let base = self.pick(&BASE_DURATIONS_MS).unwrap_or_default();
+        let base = self.random.pick(BASE_DURATIONS_MS);
         Duration::from_millis(base + self.random.below(base / 2))
     }
 
     /// Draws one of the choices, or `None` if there are none. Either way it consumes one random number.
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
+    fn pick_from<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
         choices.get(self.random.index(choices.len())).copied()
     }
 }

@@ -27,6 +27,9 @@ const SOAK_DURATION: Duration = Duration::from_secs(600);
 const REALTIME_NODE: u8 = NODE;
 /// The node whose vipcast has normal scheduling.
 const NORMAL_NODE: u8 = NODE + 1;
+/// The node that runs the busy loops. All nodes share the machine's CPUs.
+const LOAD_NODE: u8 = 3;
+const BUSY_LOOPS_PER_CORE: usize = 2;
 
 /// The scheduling policy that vipcast may use for its BFD thread.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,8 +59,8 @@ pub fn soak() -> Result<()> {
     let realtime_mark = realtime.log().mark();
     let normal_mark = normal.log().mark();
     let mut busy_loops = Vec::new();
-    for number in 0..2 * cores {
-        busy_loops.push(start_busy_loop(site.node(3)?, number)?);
+    for number in 0..BUSY_LOOPS_PER_CORE * cores {
+        busy_loops.push(start_busy_loop(site.node(LOAD_NODE)?, number)?);
     }
     println!(
         "{} s, {} busy loops on {cores} cores, 50 ms x 3, two routers:",
@@ -124,9 +127,11 @@ fn measure_longest_stall() -> Result<Duration> {
 /// Gives the calling thread real-time priority, and returns its worst wake-up latency during [`SOAK_DURATION`].
 fn measure_wakeup_latency() -> Result<Duration> {
     const SLEEP: Duration = Duration::from_millis(5);
+    /// Above the priority of [`Process::set_realtime`], so that the routers do not delay this thread.
+    const PRIORITY: &str = "20";
 
     let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
-    capture(Command::new("chrt").args(["--rr", "--pid", "20", &thread]))?;
+    capture(Command::new("chrt").args(["--rr", "--pid", PRIORITY, &thread]))?;
     let start = clock::now();
     let mut longest = Duration::ZERO;
     while clock::since(start) < SOAK_DURATION {

@@ -13,11 +13,11 @@ use super::samples::Sample;
 use super::subject::Subject;
 use super::{LIMIT, OBSERVATION, PHASE, PING_INTERVAL};
 use crate::bench::TIMEOUT;
-use crate::cluster::Cluster;
-use crate::heartbeats::{self, Role};
+use crate::cluster::{Cluster, STABLE_TENURE};
+use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
 use crate::host::Host;
-use crate::lab::{Cut, Net, VIP, next_node, node_address};
-use crate::parts::api::Lease;
+use crate::lab::{Cut, Net, VIP, next_node, node_address, node_numbers};
+use crate::parts::api::Api;
 use crate::parts::kubevip;
 use crate::parts::probe::{Probe, count_stale};
 use crate::parts::rib::{Change, Rib};
@@ -28,9 +28,8 @@ use crate::{clock, wait};
 
 /// Interval for polling the ping results.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a leader must have led to count as stable. After repeated moves, it does not hand over during its first 10
-/// s, the dwell time.
-const DWELL_MARGIN: Duration = Duration::from_secs(11);
+/// How many lines of each log a failed run prints.
+const LOG_TAIL_LINES: usize = 25;
 
 /// One subject running on three nodes, with its routers.
 pub(super) struct FailoverFixture<'a> {
@@ -52,7 +51,7 @@ impl<'a> FailoverFixture<'a> {
     pub(super) fn start(cluster: &'a mut Cluster, subject: &'a Subject, topology: Topology) -> Result<Self> {
         let routers = Routers::start(&mut cluster.site, subject, topology)?;
         let mut fixture = Self { cluster, subject, routers, speakers: BTreeMap::new() };
-        for number in 1..=3 {
+        for number in node_numbers() {
             fixture.start_speaker(number)?;
         }
         Ok(fixture)
@@ -77,7 +76,7 @@ impl<'a> FailoverFixture<'a> {
     pub(super) fn report(&mut self) -> String {
         let mut logs = String::new();
         for process in self.speakers.values() {
-            logs += &format!("--- {}\n{}\n", process.log().path().display(), process.log().tail(25));
+            logs += &format!("--- {}\n{}\n", process.log().path().display(), process.log().tail(LOG_TAIL_LINES));
         }
         self.cluster.site.lab.run.keep_logs();
         self.cluster.report() + &logs
@@ -85,10 +84,11 @@ impl<'a> FailoverFixture<'a> {
 
     /// Fails the leader, waits for a successor, restores the node and waits for convergence.
     pub(super) fn run(&mut self, case: Case, run: u32) -> Result<Vec<Sample>> {
-        let min_tenure = if case.needs_stable_leader() { DWELL_MARGIN } else { Duration::ZERO };
+        let min_tenure = if case.needs_stable_leader() { STABLE_TENURE } else { Duration::ZERO };
         let leader = self.settle(min_tenure)?;
+        // Without named successors, vipcast would wait for the lease to expire.
         if self.subject.heartbeats {
-            heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, 2, TIMEOUT)?;
+            heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
         }
         sleep(PHASE * run);
         let transitions_before = self.lease_transitions()?;
@@ -103,6 +103,7 @@ impl<'a> FailoverFixture<'a> {
         self.settle(Duration::ZERO)?;
         let moves = self.lease_transitions()?.saturating_sub(transitions_before);
 
+        // The pings ran until now, but only stale replies count after `end`.
         let mut samples = Vec::new();
         for (Client { router, probe }, takeover) in clients.iter().zip(takeovers) {
             let mut sample = self.unrecovered_sample(case, run, router, moves);
@@ -153,22 +154,20 @@ impl<'a> FailoverFixture<'a> {
         self.routers.wait_sessions(self.subject)?;
         wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
-            let node_number: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
-            let leader = node_number.with_context(|| format!("the Lease is held by {:?}", lease.holder()))?;
+            let leader = lease.holder_node()?;
             self.routers.expect_toward(leader, self.subject)?;
-            let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
+            let tenure = lease.tenure()?;
             ensure!(tenure >= min_tenure, "n{leader} has held the lease for {tenure:?}");
             Ok(leader)
         })
     }
 
     /// Waits up to [`LIMIT`] until another node holds the Lease and has replied to every client. Returns the time of
-    /// that first reply for each client, or `None` for a client that got none.
+    /// that first reply for each client, or `None` for a client that got none. After a complete takeover, it
+    /// waits for [`OBSERVATION`] more, so that the clients record any stale replies.
     fn wait_successor(&self, clients: &[Client], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
         // The leader's own API server may be unreachable.
         let api = self.cluster.api(next_node(leader))?;
-        let old_holder = format!("n{leader}");
-        let has_new_holder = |lease: Lease| !lease.holder().is_empty() && lease.holder() != old_holder;
         loop {
             sleep(POLL_INTERVAL);
             let mut takeovers = Vec::new();
@@ -176,7 +175,7 @@ impl<'a> FailoverFixture<'a> {
                 takeovers.push(probe.first_takeover_reply(leader, from)?.map(|reply| reply.received));
             }
 
-            if takeovers.iter().all(Option::is_some) && api.lease()?.is_some_and(has_new_holder) {
+            if takeovers.iter().all(Option::is_some) && has_new_holder(&api, leader)? {
                 sleep(OBSERVATION);
                 return Ok(takeovers);
             }
@@ -251,6 +250,12 @@ impl<'a> FailoverFixture<'a> {
             Case::AddressLost => self.cluster.site.lab.restore_address(&node, leader),
         }
     }
+}
+
+/// Whether the Lease has a holder other than this node.
+fn has_new_holder(api: &Api, old_leader: u8) -> Result<bool> {
+    let Some(lease) = api.lease()? else { return Ok(false) };
+    Ok(!lease.holder().is_empty() && lease.holder() != format!("n{old_leader}"))
 }
 
 /// The time from `from` until gobgpd's best path led to a node other than `leader`, if it ever did.

@@ -10,7 +10,7 @@ use super::case::Case;
 use super::samples::Sample;
 use super::{LIMIT, OBSERVATION, PHASE, PING_INTERVAL};
 use crate::bench::TIMEOUT;
-use crate::lab::{Cut, Net};
+use crate::lab::{Cut, Net, node_numbers};
 use crate::parts::keepalived;
 use crate::parts::probe::{Probe, count_stale};
 use crate::parts::router::RouterKind;
@@ -25,9 +25,10 @@ const ADVERTISEMENT_INTERVAL: &str = "0.05";
 
 /// Starts keepalived on three nodes, and partitions the VRRP master once per run.
 pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
+    // The client's router only forwards, so BIRD itself does not run.
     let gateway = site.router_host(RouterKind::Bird)?;
     let mut processes = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         processes.push(keepalived::start(site.node(number)?, number, ADDRESS.into(), ADVERTISEMENT_INTERVAL)?);
     }
     (1..=runs).map(|run| partition_master(site, gateway.name(), run)).collect()
@@ -56,6 +57,7 @@ fn partition_master(site: &Site, router: &str, run: u32) -> Result<Sample> {
 
     site.lab.heal_all()?;
     let final_master = settle(site)?;
+    // The old master can send stale replies after it is reconnected.
     sleep(OBSERVATION);
 
     let replies = probe.replies()?;
@@ -78,7 +80,7 @@ fn partition_master(site: &Site, router: &str, run: u32) -> Result<Sample> {
 fn settle(site: &Site) -> Result<u8> {
     wait::until("one master", TIMEOUT, || {
         let mut masters = Vec::new();
-        for number in 1..=3 {
+        for number in node_numbers() {
             if site.node(number)?.addresses(Net::Data.device())?.contains(&IpAddr::V4(ADDRESS)) {
                 masters.push(number);
             }

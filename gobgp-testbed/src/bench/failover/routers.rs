@@ -9,7 +9,7 @@ use super::subject::{HOLD, Subject};
 use crate::bench::TIMEOUT;
 use crate::fabric::{Fabric, Layout, Leaf};
 use crate::host::Host;
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_address, node_numbers};
 use crate::parts::bfd::Session;
 use crate::parts::rib::Rib;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
@@ -53,7 +53,7 @@ impl Routers {
 
         let mut routers = Vec::new();
         for &kind in subject.routers() {
-            let neighbors = (1..=3).map(|node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
+            let neighbors = node_numbers().map(|node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
             let conf =
                 RouterConfig { hold: HOLD, neighbors, no_zebra_batching: subject.standby, ..RouterConfig::new(kind) };
             let router = site.router(kind, conf)?;
@@ -95,7 +95,7 @@ impl Routers {
         if let Self::Fabric(fabric) = self {
             fabric.wait_uplinks()?;
         }
-        for (router, address) in (1..=3).flat_map(|node| self.peers_of(node)) {
+        for (router, address) in node_numbers().flat_map(|node| self.peers_of(node)) {
             router.wait_established(address, TIMEOUT)?;
             if subject.standby {
                 // Until BFD is up, only the next leader moves the traffic.
@@ -107,7 +107,7 @@ impl Routers {
 
     /// Asserts that the routers forward to the leader, and have no routes of other nodes except standby routes.
     pub(super) fn expect_toward(&self, leader: u8, subject: &Subject) -> Result<()> {
-        for node in 1..=3 {
+        for node in node_numbers() {
             for (router, address) in self.peers_of(node) {
                 let paths = router.paths(PREFIX)?;
                 let path = paths.iter().find(|path| path.next_hop == address);

@@ -83,6 +83,7 @@ impl Trial<'_> {
         let idle = self.measure_idle(&owner)?;
 
         let mut failovers = Vec::new();
+        // n1 and n2 take turns as the owner.
         let count = if self.program == Program::Vipcast { FAILOVERS } else { 1 };
         for _ in 0..count {
             let other_node = if owner.node == 1 { 2 } else { 1 };
@@ -150,18 +151,19 @@ impl Trial<'_> {
 
     /// Waits until the first announcements have been repeated. kube-vip repeats them forever.
     fn wait_announcements_end(&self) -> Result<()> {
+        /// The packets per second from which a speaker counts as still announcing.
         const MAX_IDLE_RATE: f64 = 15.0;
-        const INTERVAL: Duration = Duration::from_millis(1200);
+        /// How long the packets are counted for each check.
+        const RATE_WINDOW: Duration = Duration::from_millis(1200);
 
         if self.program == Program::KubeVip {
             return Ok(());
         }
         wait::until("the repeated announcements to end", TIMEOUT, || {
-            let pause = || {
-                sleep(INTERVAL);
+            let (rate, ()) = self.observer.rate_during(|| {
+                sleep(RATE_WINDOW);
                 Ok(())
-            };
-            let (rate, ()) = self.observer.rate_during(pause)?;
+            })?;
             ensure!(rate < MAX_IDLE_RATE, "{rate:.0} packets per second");
             Ok(())
         })
@@ -174,7 +176,7 @@ impl Trial<'_> {
     }
 
     /// Silences the owner as a power loss would. Its links stay, because the kernel would take seconds to delete their
-    /// addresses, and block address changes on all nodes meanwhile.
+    /// addresses, and block address changes on all nodes meanwhile. The owner's process is killed at the end.
     fn measure_failover(&self, owner: &Speaker, successor: &Speaker) -> Result<String> {
         self.wait_joined(owner)?;
         // Only the addresses that the owner still answers for will move. MetalLB has already given half of them to
@@ -190,6 +192,7 @@ impl Trial<'_> {
         self.observer.wait_owner(successor.node, self.addresses, FAILOVER_LIMIT)?;
 
         owner.process.kill();
+        // Only vipcast fails over again, for which it needs the old owner's node back.
         if self.program == Program::Vipcast {
             self.cluster.site.lab.heal_all()?;
             self.observer.wait_owner(successor.node, self.addresses, TIMEOUT)?;
@@ -202,7 +205,8 @@ impl Trial<'_> {
     /// Waits until the second node is ready to take over, and the cluster is idle.
     fn wait_joined(&self, owner: &Speaker) -> Result<()> {
         if self.program == Program::Vipcast {
-            heartbeats::wait_ready(&owner.process, Role::ServiceOwner, 1, TIMEOUT)?;
+            let successor_count = 1;
+            heartbeats::wait_ready(&owner.process, Role::ServiceOwner, successor_count, TIMEOUT)?;
         } else {
             sleep(JOIN_TIME);
         }
@@ -238,6 +242,7 @@ impl Trial<'_> {
             self.remove_addresses(2)?;
         }
 
+        // A killed vipcast's addresses expire in the kernel. One of them stands for all.
         let first_address = Vec::from_iter(self.addresses.first().copied());
         wait::until("the addresses to expire", TIMEOUT, || {
             let replies = self.observer.sweep(&first_address)?;

@@ -145,6 +145,7 @@ fn start(cluster: &Cluster, bird: &Router, program: Program) -> Result<Process> 
         }
         Program::KubeVip => {
             let mut environment = kubevip::bgp_environment(cluster, 1, bird)?;
+            // Like the other two, it advertises without an election.
             environment.retain(|(name, _)| *name != "vip_leaderelection");
             environment.push(("disable_service_updates", "true".to_owned()));
             super::start_kube_vip(cluster, 1, environment)

@@ -15,7 +15,7 @@ use crate::bench::{TIMEOUT, service_address};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
-use crate::lab::{NODE_AS, Net};
+use crate::lab::{NODE_AS, Net, node_numbers};
 use crate::parts::api::{Api, NODES};
 use crate::parts::router::RouterKind;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
@@ -37,6 +37,12 @@ const NODE_COUNT: u8 = 50;
 const FIRST_HOST: u8 = 100;
 /// One node in this many loses power.
 const FAILURE_STRIDE: usize = 10;
+/// The pause before each process starts, because the API servers share two cores with all of them.
+const START_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the coordinator gets to learn of a new endpoint, and the cells to recover from the last failure.
+const RECOVERY_TIME: Duration = Duration::from_secs(3);
+/// The first node of the large cluster, which never fails.
+const FIRST_NODE: &str = "w0";
 /// The JSON pointer to the annotation that names a Service's owner.
 const VIP_HOST: &str = "/metadata/annotations/kube-vip.io~1vipHost";
 
@@ -68,7 +74,7 @@ pub(super) fn with_bgp(spec: VipcastSpec) -> VipcastSpec {
 
 /// The sum of a metric over all API servers, for the series that contain all `parts`.
 fn sum_metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
-    (1..=3).map(|number| cluster.api(number)?.metric::<f64>(parts)).sum()
+    node_numbers().map(|number| cluster.api(number)?.metric::<f64>(parts)).sum()
 }
 
 /// The load on the API servers, per second.
@@ -132,20 +138,23 @@ pub(super) fn measure_local_services(cluster: &mut Cluster, _: &Options) -> Resu
     let api = cluster.api(1)?;
     let baseline = measure_idle(cluster)?;
     let baseline_watches = open_watches(cluster)?;
-    for number in 1..=3 {
+    for number in node_numbers() {
         cluster.site.vipcast(number, &with_arp_election(services_spec(cluster, number)?))?;
     }
 
     let mut services = Vec::new();
     for count in LOCAL_SERVICE_COUNTS {
         for number in services.len()..count {
-            services.push(create_service(&api, number, "Local", &format!("n{}", number % 3 + 1))?);
+            // The endpoints, and thus the owners, take turns over the nodes.
+            let node = format!("n{}", number % cluster.site.lab.nodes.len() + 1);
+            services.push(create_service(&api, number, "Local", &node)?);
         }
         wait_owners(&services)?;
 
         let calls = measure_idle(cluster)?.above(baseline).calls;
         let watches = open_watches(cluster)? - baseline_watches;
-        let connections = (1..=3).map(|number| count_connections(cluster, number)).collect::<Result<Vec<_>>>()?;
+        let connections =
+            node_numbers().map(|number| count_connections(cluster, number)).collect::<Result<Vec<_>>>()?;
         println!(
             "{count} Local Services: {calls:.1} API calls/s, {watches} watches, connections per node {connections:?}"
         );
@@ -170,8 +179,7 @@ fn add_nodes(cluster: &Cluster) -> Result<Vec<Host>> {
 fn start_on_all(hosts: &[Host], spec: &VipcastSpec) -> Result<Vec<Process>> {
     let mut processes = Vec::new();
     for host in hosts {
-        // The API servers share two cores with all of these processes.
-        sleep(Duration::from_millis(200));
+        sleep(START_INTERVAL);
         processes.push(spec.clone().flag("nodeName", host.name()).start(host)?);
     }
     Ok(processes)
@@ -202,9 +210,13 @@ pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> 
          {successor_count} with a successor",
         hosts.len()
     );
+    measure_failovers(cluster, &services, &hosts, &processes)
+}
 
+/// Fails one node in [`FAILURE_STRIDE`], except for [`FIRST_NODE`], and prints how long each failover takes.
+fn measure_failovers(cluster: &Cluster, services: &[Service], hosts: &[Host], processes: &[Process]) -> Result<()> {
     // Node N owns Service N, because it has its only endpoint.
-    let owners = services.iter().zip(&hosts).zip(&processes);
+    let owners = services.iter().zip(hosts).zip(processes);
     for ((service, host), process) in owners.skip(FAILURE_STRIDE).step_by(FAILURE_STRIDE) {
         let elapsed = fail_owner(cluster, service, host, process)?;
         println!("{} loses power: its Service names another owner after {} ms", host.name(), elapsed.as_millis());
@@ -214,19 +226,16 @@ pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> 
 
 /// Silences the owner of a Service, and returns the time until the Service names the first node instead.
 fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Process) -> Result<Duration> {
-    const SUBSTITUTE_NODE: &str = "w0";
-
-    service.set_endpoints("a", &[ready_on(host.name()), ready_on(SUBSTITUTE_NODE)])?;
-    // The coordinator has to learn of the second endpoint, and the cells have to recover from the last failure.
-    sleep(Duration::from_secs(3));
+    service.set_endpoints("a", &[ready_on(host.name()), ready_on(FIRST_NODE)])?;
+    sleep(RECOVERY_TIME);
 
     let failed_at = clock::now();
     process.freeze()?;
     cluster.site.lab.cut_all(std::slice::from_ref(host), &[Net::Data, Net::Management])?;
-    wait::until(&format!("{SUBSTITUTE_NODE} to serve {}", service.name), TIMEOUT, || {
+    wait::until(&format!("{FIRST_NODE} to serve {}", service.name), TIMEOUT, || {
         let object = service.object()?;
         let owner = object.pointer(VIP_HOST);
-        ensure!(owner.is_some_and(|owner| owner == SUBSTITUTE_NODE), "its owner is {owner:?}");
+        ensure!(owner.is_some_and(|owner| owner == FIRST_NODE), "its owner is {owner:?}");
         Ok(())
     })?;
     Ok(clock::since(failed_at))
@@ -236,6 +245,8 @@ fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Proce
 pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
     const NEW_SERVICES: u8 = 20;
     const FIRST_NEW_SERVICE: usize = 100;
+    /// How long the other nodes get to write a status that one node has already written.
+    const WRITE_WINDOW: Duration = Duration::from_millis(500);
 
     let baseline = measure_idle(cluster)?;
     let hosts = add_nodes(cluster)?;
@@ -247,9 +258,9 @@ pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
 
     let writes_before = service_status_writes(cluster)?;
     for number in (FIRST_NEW_SERVICE..).take(usize::from(NEW_SERVICES)) {
-        let service = create_service(&api, number, "Cluster", "w0")?;
+        let service = create_service(&api, number, "Cluster", FIRST_NODE)?;
         service.wait_status(&[&service_address(number)], TIMEOUT)?;
-        sleep(Duration::from_millis(500));
+        sleep(WRITE_WINDOW);
     }
     for process in &processes {
         process.alive()?;

@@ -18,6 +18,17 @@ impl Lease {
         self.0.pointer("/spec/holderIdentity").and_then(Value::as_str).unwrap_or_default()
     }
 
+    /// The number of the node that holds the Lease. Fails if it is released or its holder is not a node.
+    pub(crate) fn holder_node(&self) -> Result<u8> {
+        let number = self.holder().strip_prefix('n').and_then(|number| number.parse().ok());
+        number.with_context(|| format!("the Lease is held by {:?}", self.holder()))
+    }
+
+    /// How long its holder has held the Lease.
+    pub(crate) fn tenure(&self) -> Result<Duration> {
+        Ok(clock::wall().saturating_sub(self.time("acquireTime")?))
+    }
+
     /// `acquireTime` or `renewTime`, since the Unix epoch.
     ///
     /// # Errors

@@ -23,6 +23,11 @@ const RECEIVE_BUFFER: usize = 64 << 20;
 const BATCH_SIZE: usize = 50;
 /// How long to wait for the replies to one batch.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
+/// The interval between reads of the socket, which is the resolution of the measured times.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The addresses for which each node has replied, by node number.
+type RepliesByNode = BTreeMap<u8, BTreeSet<Ipv4Addr>>;
 
 /// Sends and receives ARP on a host's data network.
 #[derive(Debug)]
@@ -81,26 +86,34 @@ impl Observer {
     ///
     /// # Errors
     /// If the socket fails.
-    pub fn sweep(&self, addresses: &[Ipv4Addr]) -> Result<BTreeMap<u8, BTreeSet<Ipv4Addr>>> {
-        let mut replies: BTreeMap<u8, BTreeSet<Ipv4Addr>> = BTreeMap::new();
+    pub fn sweep(&self, addresses: &[Ipv4Addr]) -> Result<RepliesByNode> {
+        let mut replies = RepliesByNode::new();
         // Discard earlier packets.
         self.take_packets()?;
         for batch in addresses.chunks(BATCH_SIZE) {
             self.request(batch)?;
-
-            let sent_at = clock::now();
-            let mut has_timed_out = false;
-            while !has_timed_out && !are_answered(batch, &replies) {
-                sleep(Duration::from_millis(1));
-                has_timed_out = clock::since(sent_at) > REPLY_TIMEOUT;
-                for Packet { node, kind } in self.take_packets()? {
-                    if let Kind::Reply(address) = kind {
-                        replies.entry(node).or_default().insert(address);
-                    }
-                }
-            }
+            self.collect_replies(batch, &mut replies)?;
         }
         Ok(replies)
+    }
+
+    /// Adds the replies that arrive to `replies`, until all of `batch` are answered or [`REPLY_TIMEOUT`] has passed.
+    fn collect_replies(&self, batch: &[Ipv4Addr], replies: &mut RepliesByNode) -> Result<()> {
+        let sent_at = clock::now();
+        while !are_answered(batch, replies) {
+            sleep(POLL_INTERVAL);
+            // The clock is read before the socket, so that a stall of this thread loses no reply.
+            let has_timed_out = clock::since(sent_at) > REPLY_TIMEOUT;
+            for Packet { node, kind } in self.take_packets()? {
+                if let Kind::Reply(address) = kind {
+                    replies.entry(node).or_default().insert(address);
+                }
+            }
+            if has_timed_out {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Waits until `node`, and no other, replies for all addresses.
@@ -127,11 +140,11 @@ impl Observer {
         let start = clock::now();
         while !missing.is_empty() {
             ensure!(clock::since(start) < within, "n{node} did not announce {} addresses", missing.len());
-            sleep(Duration::from_millis(1));
+            sleep(POLL_INTERVAL);
             for packet in self.take_packets()?.into_iter().filter(|packet| packet.node == node) {
-                if let Kind::Announcement(address) = packet.kind
-                    && missing.remove(&address)
-                {
+                let Kind::Announcement(address) = packet.kind else { continue };
+                let was_missing = missing.remove(&address);
+                if was_missing {
                     first_announced_at.get_or_insert_with(clock::now);
                 }
             }
@@ -156,6 +169,6 @@ impl Observer {
 }
 
 /// Whether some node has replied for each of the addresses.
-fn are_answered(addresses: &[Ipv4Addr], replies: &BTreeMap<u8, BTreeSet<Ipv4Addr>>) -> bool {
+fn are_answered(addresses: &[Ipv4Addr], replies: &RepliesByNode) -> bool {
     addresses.iter().all(|address| replies.values().any(|answered_addresses| answered_addresses.contains(address)))
 }

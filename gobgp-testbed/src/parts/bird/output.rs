@@ -25,38 +25,57 @@ pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<BgpPath>> {
     let mut is_best = false;
     let mut current_prefix = "";
     for line in output.lines() {
-        if let Some((heading, rest)) = line.split_once(" [")
-            && let Some((_, flags)) = rest.split_once(']')
-        {
-            let network = heading.split_whitespace().next().filter(|token| token.contains('/'));
-            current_prefix = network.unwrap_or(current_prefix);
-            is_best = flags.trim_start().starts_with('*');
+        if let Some(heading) = PathHeading::parse(line) {
+            current_prefix = heading.prefix.unwrap_or(current_prefix);
+            is_best = heading.is_best;
+        }
+        // `show route for` falls back to a shorter prefix that covers the requested one.
+        if current_prefix != prefix {
+            continue;
         }
 
         let Some((name, value)) = line.trim().split_once(':') else { continue };
         let value = value.trim();
-        if name == "BGP.origin" && current_prefix == prefix {
-            // The origin is the first attribute of every BGP route.
-            paths.push(BgpPath {
-                prefix: prefix.to_owned(),
-                // This is a placeholder until the line `BGP.next_hop`, which follows the origin.
-                next_hop: IpAddr::from([0, 0, 0, 0]),
-                as_path: Vec::new(),
-                origin: Origin::from_name(value)?,
-                med: None,
-                local_pref: None,
-                communities: BTreeSet::new(),
-                best: is_best,
-            });
+        // The origin is the first attribute of every BGP route.
+        if name == "BGP.origin" {
+            paths.push(BgpPath { best: is_best, ..path_without_attributes(prefix, Origin::from_name(value)?) });
         }
-
-        if current_prefix == prefix
-            && let Some(path) = paths.last_mut()
-        {
+        if let Some(path) = paths.last_mut() {
             apply_attribute(path, name, value).with_context(|| format!("birdc printed {line:?}"))?;
         }
     }
     Ok(paths)
+}
+
+/// The first line of a path in the output of `show route all`.
+struct PathHeading<'a> {
+    /// `None` if it is another path to the previous prefix.
+    prefix: Option<&'a str>,
+    is_best: bool,
+}
+
+impl<'a> PathHeading<'a> {
+    /// Returns `None` for any other line.
+    fn parse(line: &'a str) -> Option<Self> {
+        let (before_protocol, rest) = line.split_once(" [")?;
+        let (_protocol, flags) = rest.split_once(']')?;
+        let prefix = before_protocol.split_whitespace().next().filter(|token| token.contains('/'));
+        Some(Self { prefix, is_best: flags.trim_start().starts_with('*') })
+    }
+}
+
+/// A path for [`apply_attribute`] to fill in. Its next hop is a placeholder until the line `BGP.next_hop`.
+fn path_without_attributes(prefix: &str, origin: Origin) -> BgpPath {
+    BgpPath {
+        prefix: prefix.to_owned(),
+        next_hop: IpAddr::from([0, 0, 0, 0]),
+        as_path: Vec::new(),
+        origin,
+        med: None,
+        local_pref: None,
+        communities: BTreeSet::new(),
+        best: false,
+    }
 }
 
 /// Sets one attribute of a path. Attributes that [`BgpPath`] does not have are ignored.
@@ -133,6 +152,7 @@ pub(super) fn parse_bfd_sessions(output: &str) -> Result<Vec<bfd::Session>> {
     for line in output.lines() {
         let columns: Vec<&str> = line.split_whitespace().collect();
         let [peer, _, state, _, interval, timeout] = columns.as_slice() else { continue };
+        // The column titles are not an address.
         let Ok(peer) = peer.parse() else { continue };
         let interval = interval.parse().with_context(|| format!("birdc printed {line:?}"))?;
         let timeout = timeout.parse().with_context(|| format!("birdc printed {line:?}"))?;

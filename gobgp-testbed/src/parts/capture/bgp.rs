@@ -7,15 +7,14 @@ use std::time::Duration;
 use super::headers::tcp::{FIN, RESET, SYN};
 use super::headers::{Segment, read_u16};
 use super::{CapturedEvent, CapturedMessage, EventKind};
+use crate::parts::scripted::wire::{NOTIFICATION, OPEN, UPDATE, split_attribute_value, split_field};
 
 /// The offset of a BGP message's length, after the marker (RFC 4271 §4.1).
 const LENGTH_OFFSET: usize = 16;
 /// The offset of a BGP message's type.
 const TYPE_OFFSET: usize = 18;
 
-const OPEN: u8 = 1;
-const UPDATE: u8 = 2;
-const NOTIFICATION: u8 = 3;
+/// The message type of KEEPALIVE.
 const KEEPALIVE: u8 = 4;
 
 /// TCP sequence numbers wrap, so a distance of this much or more is negative.
@@ -77,6 +76,7 @@ impl Stream {
     /// Appends a segment's payload. Skips retransmitted data, and gives up on data that tcpdump missed.
     fn append(&mut self, sequence: u32, data: &[u8]) {
         let overlap = usize::try_from(self.next.wrapping_sub(sequence)).unwrap_or(usize::MAX);
+        // A negative overlap is a gap, after which the stream continues with this segment.
         let retransmitted = if overlap < HALF_SEQUENCE_SPACE { overlap } else { 0 };
         let new = data.get(retransmitted..).unwrap_or_default();
         if !new.is_empty() {
@@ -114,28 +114,20 @@ fn classify(message: &[u8]) -> EventKind {
 fn classify_update(body: &[u8]) -> Option<EventKind> {
     const MP_REACH: u8 = 14;
     const MP_UNREACH: u8 = 15;
-    const EXTENDED_LENGTH: u8 = 0x10;
     /// The length of an AFI and a SAFI.
     const FAMILY_LEN: usize = 3;
 
-    // The withdrawn routes and the attributes each follow a two-octet length. The announced prefixes fill the rest.
-    let withdrawn = usize::from(read_u16(body, 0)?);
-    let attributes = body.get(2 + withdrawn..)?;
-    let length = usize::from(read_u16(attributes, 0)?);
-    let prefixes = attributes.get(2 + length..)?;
-    let mut rest = attributes.get(2..2 + length)?;
+    let (withdrawn, rest) = split_field(body)?;
+    let (mut attributes, prefixes) = split_field(rest)?;
 
     let mut announces = !prefixes.is_empty();
-    let mut withdraws = withdrawn > 0;
-    while let [flags, code, ..] = rest {
-        let extended = flags & EXTENDED_LENGTH != 0;
-        // The value follows the flags, the type code and a length of one or two octets.
-        let start = if extended { 4 } else { 3 };
-        let length = if extended { usize::from(read_u16(rest, 2)?) } else { usize::from(*rest.get(2)?) };
+    let mut withdraws = !withdrawn.is_empty();
+    while let [flags, code, rest @ ..] = attributes {
+        let (value, after) = split_attribute_value(*flags, rest)?;
         announces |= *code == MP_REACH;
         // An address family without prefixes is End-of-RIB.
-        withdraws |= *code == MP_UNREACH && length > FAMILY_LEN;
-        rest = rest.get(start + length..)?;
+        withdraws |= *code == MP_UNREACH && value.len() > FAMILY_LEN;
+        attributes = after;
     }
 
     if announces {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::Result;
 
-use super::{Kind, Server, create_empty};
+use super::{Kind, RENEW_TIME_SECS, Server, create_empty};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::paths;
@@ -16,8 +16,9 @@ pub(super) fn start(host: &Host, pool: (u8, u8)) -> Result<Server> {
     let leases = create_empty(host, "dnsmasq.leases")?;
     let process = host.spawn("dnsmasq", &program, |command| {
         command.args(["--keep-in-foreground", "--log-facility=-", "--log-dhcp", "--conf-file=/dev/null", "--port=0"]);
-        // Option T1 makes clients renew after three seconds. `--pid-file` without a path turns that file off.
-        command.args(["--user=root", "--dhcp-authoritative", "--dhcp-option-force=option:T1,3", "--pid-file"]);
+        // `--pid-file` without a path turns that file off.
+        command.args(["--user=root", "--dhcp-authoritative", "--pid-file"]);
+        command.arg(format!("--dhcp-option-force=option:T1,{RENEW_TIME_SECS}"));
         command.arg(format!("--interface={}", Net::Data.device()));
         command.arg(format!("--dhcp-range={},{},2m", Net::Data.v4(first), Net::Data.v4(last)));
         command.arg(format!("--dhcp-range={},{},64,2m", Net::Data.v6(first), Net::Data.v6(last)));

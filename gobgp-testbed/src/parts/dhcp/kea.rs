@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::{Kind, Server, create_empty, wait_link_local};
+use super::{Kind, RENEW_TIME_SECS, Server, create_empty, wait_link_local};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::paths;
@@ -58,6 +58,7 @@ pub(super) fn start(host: &Host, pool: (u8, u8), mode: Mode) -> Result<Server> {
             family: 6,
             network: format!("{}/64", Net::Data.v6(0)),
             pool: format!("{} - {}", Net::Data.v6(first), Net::Data.v6(last)),
+            // A DUID from the link-layer address needs no file.
             setting: ("server-id", json!({"type": "LL", "persist": false})),
         },
     ];
@@ -75,11 +76,12 @@ pub(super) fn start(host: &Host, pool: (u8, u8), mode: Mode) -> Result<Server> {
 
 fn render_config(subnet: Subnet, mode: Mode, lease_file: &Path) -> Value {
     let Subnet { family, network, pool, setting: (name, value) } = subnet;
+    // An `lfc-interval` of 0 turns the compaction of the lease file off, so that one file has all leases.
     let settings = json!({
         "interfaces-config": {"interfaces": [Net::Data.device()]},
         "lease-database": {"type": "memfile", "name": lease_file, "lfc-interval": 0},
         "valid-lifetime": mode.valid_lifetime(),
-        "renew-timer": 3,
+        "renew-timer": RENEW_TIME_SECS,
         name: value,
         format!("subnet{family}"): [
             {"id": 1, "subnet": network, "interface": Net::Data.device(), "pools": [{"pool": pool}]},

@@ -11,9 +11,12 @@
 //! | `assignments` | The addresses from these blocks that are routed to a device |
 //! | `next` | The number from which the next assignment's ID is made |
 
+use std::net::{Ipv4Addr, Ipv6Addr};
+
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
+use super::BASE_PATH;
 use crate::json::Lookup as _;
 
 /// The page size limit. It is smaller than a test project, so that clients must paginate.
@@ -161,14 +164,20 @@ fn assign(state: &mut Value, device: &str, body: &Value) -> Result<Response> {
         return Ok(unprocessable("address is already assigned"));
     }
 
+    let assignment = add_assignment(state, device, &address, &block)?;
+    Ok(Response { status: 201, body: assignment })
+}
+
+/// Stores a new assignment under the next ID, and returns it.
+fn add_assignment(state: &mut Value, device: &str, address: &str, block: &Value) -> Result<Value> {
     let number = state.get("next").and_then(Value::as_u64).context("the state has no ID counter")?;
     let id = format!("a5510000-0000-4000-8000-{number:012}");
     let assignment = json!({
         "id": id,
-        "href": format!("/metal/v1/ips/{id}"),
+        "href": format!("{BASE_PATH}/ips/{id}"),
         "address": address,
-        "cidr": if address.contains(':') { 128 } else { 32 },
-        "assigned_to": {"href": format!("/metal/v1/devices/{device}")},
+        "cidr": host_prefix_len(address),
+        "assigned_to": {"href": format!("{BASE_PATH}/devices/{device}")},
         "block": block.get("id").cloned(),
     });
     let items = state.get_mut("assignments").and_then(Value::as_array_mut).context("no assignments")?;
@@ -176,14 +185,19 @@ fn assign(state: &mut Value, device: &str, body: &Value) -> Result<Response> {
     if let Some(next) = state.get_mut("next") {
         *next = (number + 1).into();
     }
-    Ok(Response { status: 201, body: assignment })
+    Ok(assignment)
 }
 
 /// Whether a block contains an address. A test block is either a single address or a network that ends with `.0`.
 fn block_contains(block: &Value, address: &str) -> bool {
     let network = block.text_at("/network");
-    let is_single_address = block.get("cidr").and_then(Value::as_u64).is_none_or(|cidr| cidr == 32 || cidr == 128);
+    let is_single_address = block.u32_at("/cidr").is_none_or(|cidr| cidr == host_prefix_len(network));
     if is_single_address { network == address } else { address.starts_with(network.trim_end_matches('0')) }
+}
+
+/// The prefix length of a single address. Only an IPv6 address has a colon.
+fn host_prefix_len(address: &str) -> u32 {
+    if address.contains(':') { Ipv6Addr::BITS } else { Ipv4Addr::BITS }
 }
 
 /// Deletes an assignment. The real API also releases reservations at this path, which vipcast must never do.

@@ -16,11 +16,8 @@ use serde_json::Value;
 
 use super::fault::{Injection, applies_to, is_used_up};
 use super::handlers::{Request, Response, handle};
-use super::{FAULTS_FILE, STATE_FILE};
+use super::{BASE_PATH, FAULTS_FILE, STATE_FILE};
 use crate::parts::helper::LISTENING;
-
-/// The prefix of all API paths.
-const BASE_PATH: &str = "/metal/v1";
 
 /// The state that all connections share.
 struct Shared {
@@ -67,6 +64,7 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Resul
     while let Some(request) = read_request(&mut stream)? {
         let request_line = format!("{} {BASE_PATH}{}", request.method, request.path);
         let fault = shared.take_injection(&client_address, &request_line)?;
+        // The line for the request follows only after the delay, so this one shows that it has arrived.
         if let Some(Injection::Delay(delay)) = fault {
             println!("late {client_address} {request_line}");
             thread::sleep(delay);
@@ -106,6 +104,7 @@ fn encode_response(response: &Response, fault: Option<&Injection>) -> String {
         body.truncate(length / 2);
     }
 
+    // Clients ignore the reason phrase, so `x` stands in for all.
     let mut head = format!("HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n");
     if let Some(Injection::Error { retry_after: Some(seconds), .. }) = fault {
         head += &format!("Retry-After: {seconds}\r\n");
@@ -152,6 +151,7 @@ impl Shared {
         let state_before = state.clone();
         let response = handle(&mut state, request)?;
         if state != state_before {
+            // The testbed reads the file too, and must not see a partly written one.
             let temporary_file = self.dir.join("new-state");
             fs::write(&temporary_file, state.to_string())?;
             fs::rename(temporary_file, file)?;

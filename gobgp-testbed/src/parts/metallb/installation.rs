@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{NAMESPACE, running_pod_status, spawn_speaker};
 use crate::cluster::Cluster;
-use crate::lab::{Net, node_host_number};
+use crate::lab::{Net, node_host_number, node_numbers};
 use crate::parts::api::{Api, object_path};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -18,6 +18,11 @@ use crate::{paths, wait};
 const USER: &str = "vipcast-metallb";
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const TIMEOUT: Duration = Duration::from_secs(60);
+// The values of the Pods' label `app`.
+const CONTROLLER_APP: &str = "controller";
+const SPEAKER_APP: &str = "metallb";
+/// The node whose address the controller's Pod reports.
+const CONTROLLER_NODE: u8 = 1;
 
 /// Whose CRDs are installed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +52,7 @@ impl Installation {
     pub fn without_crds(cluster: &Cluster) -> Result<Self> {
         let api = cluster.api(1)?;
         api.apply(&json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}))?;
-        for number in 1..=3 {
+        for number in node_numbers() {
             let metadata = json!({"name": format!("n{number}"), "labels": {"rack": format!("r{number}")}});
             let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata});
             api.apply(&node)?;
@@ -89,6 +94,7 @@ impl Installation {
     pub fn wait_crds_served(&self) -> Result<()> {
         for name in self.crd_names()? {
             let resource = name.trim_end_matches(".metallb.io");
+            // Only BGPPeer has a second version.
             let version = if resource == "bgppeers" { "v1beta2" } else { "v1beta1" };
             wait::until(&name, TIMEOUT, || self.api.list(&format!("/apis/metallb.io/{version}/{resource}")))?;
         }
@@ -133,7 +139,8 @@ impl Installation {
         Ok(serde_saphyr::from_multiple(&yaml)?)
     }
 
-    /// The flags of a node that serves Services from MetalLB's objects, with the permissions from `manifest rbac`.
+    /// The flags of a node that serves Services from MetalLB's objects. It writes the node's kubeconfig, and the first
+    /// call grants that user the permissions from `manifest rbac`.
     ///
     /// # Errors
     /// If there is no such node, or the permissions cannot be granted.
@@ -177,7 +184,7 @@ impl Installation {
     /// # Errors
     /// If the program is missing.
     pub fn start_controller(&self) -> Result<Process> {
-        self.create_pod("controller", "controller", 1)?;
+        self.create_pod("controller", CONTROLLER_APP, CONTROLLER_NODE)?;
         self.api.host.spawn("metallb-controller", &paths::cached("metallb-controller")?, |command| {
             command.args(["--port=0", "--webhook-mode=disabled", "--pod-name=controller", "--namespace", NAMESPACE]);
             command.env("KUBECONFIG", &self.kubeconfig);
@@ -189,10 +196,10 @@ impl Installation {
     /// # Errors
     /// If the program is missing.
     pub fn start_speakers(&self, cluster: &Cluster) -> Result<Vec<Process>> {
-        for number in 1..=3 {
-            self.create_pod(&format!("speaker-n{number}"), "metallb", number)?;
+        for number in node_numbers() {
+            self.create_pod(&format!("speaker-n{number}"), SPEAKER_APP, number)?;
         }
-        (1..=3).map(|number| spawn_speaker(cluster, number)).collect()
+        node_numbers().map(|number| spawn_speaker(cluster, number)).collect()
     }
 
     /// Creates a Pod with the status of one that runs on node `number`.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{NAMESPACE, running_pod_status, spawn_speaker};
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{Net, node_numbers};
 use crate::paths;
 use crate::process::Process;
 
@@ -27,7 +27,7 @@ pub fn prepare(cluster: &Cluster, address: IpAddr) -> Result<()> {
     kubectl.install_crds()?;
     kubectl.apply(&manifests(address))?;
 
-    for number in 1..=3 {
+    for number in node_numbers() {
         kubectl.set_status(&format!("pod -n {NAMESPACE} speaker-n{number}"), &running_pod_status(number))?;
     }
     kubectl.set_status("service web", &json!({"loadBalancer": {"ingress": [{"ip": address}]}}))
@@ -48,7 +48,7 @@ pub fn start(cluster: &Cluster, number: u8, address: IpAddr) -> Result<Process> 
 /// The manifests of the Service and of three nodes.
 fn manifests(address: IpAddr) -> String {
     let service = SERVICE_TEMPLATE.replace("ADDRESS", &address.to_string()).replace("INTERFACE", Net::Data.device());
-    let nodes: String = (1..=3).map(node_manifests).collect();
+    let nodes: String = node_numbers().map(node_manifests).collect();
     service + &nodes
 }
 

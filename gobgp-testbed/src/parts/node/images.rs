@@ -82,6 +82,7 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
     let root = dir.join("kubernetes");
     let programs = root.join("usr/local/bin");
     copy_into(&root, &paths::cached("kubernetes")?, "/usr/local/bin/kubernetes")?;
+    // The Kubernetes binary runs the program that its file name selects.
     for applet in ["etcd", "kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "pause"] {
         symlink("kubernetes", programs.join(applet))?;
     }
@@ -100,6 +101,7 @@ pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
     }
     copy_into(&root, &program, "/vipcast")?;
     capture(Command::new("strip").arg(root.join("vipcast")))?;
+    // kube-vip's manifests run the program by this name.
     fs::hard_link(root.join("vipcast"), root.join("kube-vip"))?;
     pack_image(&root, "/kube-vip", &["docker.io/library/vipcast:0.1.0"])
 }

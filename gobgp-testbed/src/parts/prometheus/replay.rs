@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::RULES;
 use crate::host::{Host, capture};
+use crate::parts::vipcast::METRICS_PORT;
 use crate::wait;
 
 /// How long the scrape is repeated. It exceeds the `for` duration of every rule.
@@ -44,8 +45,9 @@ pub fn wait_alert(nodes: &[Host], alert: &str, label: &str, values: &[&str], wit
 
 /// A node's metrics as constant series for promtool, with the instance `NAME:2112`.
 fn scrape(node: &Host) -> Result<Vec<Value>> {
-    let page = node.exec("curl", &["-sSf", "--max-time", "10", "http://127.0.0.1:2112/metrics"])?;
-    let target_labels = format!("job=\"vipcast\",instance=\"{}:2112\"", node.name());
+    let url = format!("http://127.0.0.1:{METRICS_PORT}/metrics");
+    let page = node.exec("curl", &["-sSf", "--max-time", "10", &url])?;
+    let target_labels = format!("job=\"vipcast\",instance=\"{}:{METRICS_PORT}\"", node.name());
     let mut input_series = Vec::new();
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     // Prometheus itself adds the `up` series and the target labels to a scrape.
@@ -55,6 +57,7 @@ fn scrape(node: &Host) -> Result<Vec<Value>> {
             Some((name, labels)) => format!("{name}{{{target_labels},{labels}"),
             None => format!("{series}{{{target_labels}}}"),
         };
+        // One value per simulated minute, including minute 0.
         let values = [value; FAULT_MINUTES + 1].join(" ");
         input_series.push(json!({"series": series, "values": values}));
     }

@@ -3,7 +3,12 @@
 use std::net::Ipv4Addr;
 
 use super::{Neighbor, RouterKind};
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_address, node_numbers};
+
+/// The well-known TCP port of BGP.
+pub(crate) const BGP_PORT: u16 = 179;
+/// The hold time that routers and vipcast offer unless a scenario changes it, in seconds.
+pub(crate) const DEFAULT_HOLD: u16 = 9;
 
 /// An address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,10 +74,10 @@ impl RouterConfig {
         Self {
             asn: kind.asn(),
             router_id: Net::Data.v4(kind.number()),
-            port: 179,
-            hold: 9,
+            port: BGP_PORT,
+            hold: DEFAULT_HOLD,
             keepalive: None,
-            neighbors: (1..=3).map(|number| Neighbor::new(node_address(number))).collect(),
+            neighbors: node_numbers().map(|number| Neighbor::new(node_address(number))).collect(),
             multipath: false,
             no_kernel_routes: false,
             flood: 0,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use crate::lab::Net;
+use crate::lab::{NODE_AS, Net};
 
 /// A router implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,6 +23,8 @@ pub enum RouterKind {
 impl RouterKind {
     /// The implementations that have a RIB.
     pub const ALL: [Self; 4] = [Self::Gobgpd, Self::Bird, Self::Frr, Self::Openbgpd];
+    /// All implementations, including `ExaBGP`.
+    pub(crate) const WITH_EXABGP: [Self; 5] = [Self::Gobgpd, Self::Bird, Self::Frr, Self::Openbgpd, Self::Exabgp];
 
     /// The router's host number on the lab's networks.
     #[must_use]
@@ -39,7 +41,7 @@ impl RouterKind {
     /// The router's default AS number.
     #[must_use]
     pub fn asn(self) -> u32 {
-        65000 + u32::from(self.number())
+        NODE_AS + u32::from(self.number())
     }
 
     /// The router's IPv4 address on the data network.

@@ -1,4 +1,4 @@
-//! Builds valid and malformed BGP messages (RFC 4271 §4).
+//! Builds valid and malformed BGP messages (RFC 4271 §4), and splits received ones into their fields.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -112,7 +112,7 @@ pub fn parameter(kind: u8, value: &[u8]) -> Vec<u8> {
     [&[kind, len8(value.len())], value].concat()
 }
 
-/// A capability (RFC 5492).
+/// A capability (RFC 5492), which has the same format as an optional parameter.
 #[must_use]
 pub fn capability(code: u8, value: &[u8]) -> Vec<u8> {
     parameter(code, value)
@@ -155,6 +155,21 @@ pub fn notification(code: u8, subcode: u8, data: &[u8]) -> Vec<u8> {
 pub fn route_refresh(afi: u16, safi: u8) -> Vec<u8> {
     let [high, low] = afi.to_be_bytes();
     message(ROUTE_REFRESH, &[high, low, 0, safi])
+}
+
+/// Splits a field that starts with a two-octet length off `bytes`. Returns its value and the remainder.
+pub(crate) fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk::<2>()?;
+    rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))
+}
+
+/// Splits the value of a path attribute off `bytes`, which starts with its length. Returns it and the remainder.
+pub(crate) fn split_attribute_value(flags: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    if flags & EXTENDED_LENGTH != 0 {
+        return split_field(bytes);
+    }
+    let (length, rest) = bytes.split_first()?;
+    rest.split_at_checked(usize::from(*length))
 }
 
 fn len16(length: usize) -> [u8; 2] {
