@@ -1,11 +1,10 @@
 //! Address ownership: vipcast manages its VIPs and leftovers from kube-vip or a crash, never the node's addresses.
 
-use std::net::IpAddr;
-
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::TIMEOUT;
+use super::expect::{LO, VIP_ADDRESS};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::json::Lookup as _;
@@ -39,22 +38,23 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
         node.ip(&format!("address add {OPERATOR_ADDRESS} dev lo"))?;
         let spec = cluster.spec(number, &[&gobgpd])?;
         cluster.site.vipcast(number, &spec)?;
+        // n2 starts only once n1 leads.
         cluster.wait_holder("n1", TIMEOUT)?;
     }
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
     // The leader rebinds the VIP with host scope, so that it is never chosen as a source. The follower removes it.
     wait::until("n1's VIP to have scope host", TIMEOUT, || {
-        let addresses = scoped_addresses(cluster.site.node(1)?, "lo")?;
+        let addresses = scoped_addresses(cluster.site.node(1)?, LO)?;
         ensure!(addresses.contains(&ScopedAddress::new(PREFIX, "host")), "n1 has {addresses:?}");
         Ok(())
     })?;
-    wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP)))?;
+    wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_unbound(LO, VIP_ADDRESS))?;
 
     // Neither node has touched the operator's address.
     for number in [1, 2] {
         let node = cluster.site.node(number)?;
-        let addresses = scoped_addresses(node, "lo")?;
+        let addresses = scoped_addresses(node, LO)?;
         ensure!(
             addresses.contains(&ScopedAddress::new(OPERATOR_ADDRESS, "global")),
             "{} has {addresses:?}",
@@ -76,8 +76,9 @@ pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
     let status = vipcast.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(1), "vipcast exited with {status}");
 
+    // One line names the address, its interface and its prefix length.
     let output = vipcast.output();
-    let expected = [&node_ip.to_string(), "data0", "/24"];
+    let expected = [&node_ip.to_string(), Net::Data.device(), "/24"];
     ensure!(
         output.lines().any(|line| expected.iter().all(|value| line.contains(value))),
         "unexpected output: {output:?}"

@@ -8,7 +8,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value, json};
 
 use super::control::Control;
-use super::expect::{PREFIX6, SessionWatch, expect_not_logged, external, fence, print_timing, timed, wait_paths};
+use super::expect::{
+    PREFIX6, SessionWatch, expect_not_logged, external, fence, peer_name, print_timing, timed, wait_paths,
+};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::{event, field};
@@ -48,6 +50,8 @@ pub(super) const ANNOTATIONS: &[Scenario] = &[
 
 /// The prefix of the annotations, as `--annotations` names it.
 const DOMAIN: &str = "metal.equinix.com";
+/// The value of `--localAS`, which the annotations must override.
+const WRONG_AS: u32 = 64999;
 
 /// Two passwords, in plain text and in the base64 encoding that annotations use.
 const SECRET: &str = "correct-horse";
@@ -61,6 +65,16 @@ fn annotation_patch(pairs: &[(&str, Value)]) -> Value {
     json!({"metadata": {"annotations": pairs.collect::<Map<_, _>>()}})
 }
 
+/// The value of the `peer-asn` annotation for a router.
+fn peer_asn(router: &Router) -> Value {
+    json!(router.asn().to_string())
+}
+
+/// The value of the `peer-ip` annotation for a router.
+fn peer_ip(router: &Router) -> Value {
+    json!(router.kind().address().to_string())
+}
+
 /// Creates a Node with this hostname label.
 fn create_node(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
     let node = json!({
@@ -70,7 +84,7 @@ fn create_node(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
     cluster.api(2)?.create(NODES, &node)
 }
 
-/// Sets or removes annotations of the Node `name`.
+/// Sets or removes annotations of the Node `name`, through n2's API server.
 fn annotate(cluster: &Cluster, name: &str, pairs: &[(&str, Value)]) -> Result<()> {
     let path = format!("{NODES}/{name}");
     let (code, body) = cluster.api(2)?.request("PATCH", &path, Some(&annotation_patch(pairs)))?;
@@ -91,7 +105,7 @@ fn start_router(
 
 /// The configuration of node 1. It has no peer and a wrong AS number, so both must come from the annotations.
 fn spec(cluster: &Cluster) -> Result<VipcastSpec> {
-    Ok(cluster.spec(1, &[])?.without("bgpRouterID").flag("localAS", 64999).flag("annotations", DOMAIN))
+    Ok(cluster.spec(1, &[])?.without("bgpRouterID").flag("localAS", WRONG_AS).flag("annotations", DOMAIN))
 }
 
 /// Like [`spec`], with leader election off.
@@ -99,7 +113,7 @@ fn anycast_spec(cluster: &Cluster) -> Result<VipcastSpec> {
     Ok(spec(cluster)?.without("leaderElection").switch("leaderElection=false"))
 }
 
-/// The error that vipcast reports for a missing annotation.
+/// The error that vipcast reports for a missing annotation. `index` is a peer's number, or `N` for any peer.
 fn missing_error(field: &str, index: &str) -> String {
     format!("Node annotation {DOMAIN}/{field} (or {DOMAIN}/bgp-peers-{index}-{field}) is required")
 }
@@ -154,6 +168,7 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     let partial = [
         ("node-asn", json!(NODE_AS.to_string())),
         ("src-ip", json!(node_address(1).to_string())),
+        // Not encoded in base64.
         ("bgp-pass", json!(SECRET)),
         ("peer-multi-hop", json!("yes")),
     ];
@@ -180,8 +195,8 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     let remaining = [
         ("bgp-pass", json!(SECRET_BASE64)),
         ("peer-multi-hop", json!("false")),
-        ("peer-asn", json!(gobgpd.asn().to_string())),
-        ("peer-ip", json!(gobgpd.kind().address().to_string())),
+        ("peer-asn", peer_asn(&gobgpd)),
+        ("peer-ip", peer_ip(&gobgpd)),
     ];
     timed(
         "the last annotation to the route, through election and session",
@@ -191,8 +206,9 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_holder("n1", TIMEOUT)?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
 
+    // vipcast warns that the annotations override `--localAS`.
     let warning = event("config_warning").level("WARN").field("option", "--localAS (bgp_as)");
-    vipcast.wait_log(&warning.mentions(64999).mentions(NODE_AS).mentions(DOMAIN), TIMEOUT)?;
+    vipcast.wait_log(&warning.mentions(WRONG_AS).mentions(NODE_AS).mentions(DOMAIN), TIMEOUT)?;
     expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64])
 }
 
@@ -222,19 +238,17 @@ impl<'a> OtherSessions<'a> {
 
 /// Annotations for three peers: gobgpd with the unindexed keys, FRR at index 1 and BIRD at index 2.
 fn three_peers(gobgpd: &Router, frr: &Router, bird: &Router) -> Vec<(&'static str, Value)> {
-    let address = |router: &Router| json!(router.kind().address().to_string());
-    let asn = |router: &Router| json!(router.asn().to_string());
     vec![
         ("node-asn", json!(NODE_AS.to_string())),
         ("src-ip", json!(node_address(1).to_string())),
         ("bgp-pass", json!(SECRET_BASE64)),
-        ("peer-asn", asn(gobgpd)),
-        ("peer-ip", address(gobgpd)),
+        ("peer-asn", peer_asn(gobgpd)),
+        ("peer-ip", peer_ip(gobgpd)),
         ("bgp-peers-1-node-asn", json!(NODE_AS.to_string())),
-        ("bgp-peers-1-peer-asn", asn(frr)),
-        ("bgp-peers-1-peer-ip", address(frr)),
-        ("bgp-peers-2-peer-asn", asn(bird)),
-        ("bgp-peers-2-peer-ip", address(bird)),
+        ("bgp-peers-1-peer-asn", peer_asn(frr)),
+        ("bgp-peers-1-peer-ip", peer_ip(frr)),
+        ("bgp-peers-2-peer-asn", peer_asn(bird)),
+        ("bgp-peers-2-peer-ip", peer_ip(bird)),
         ("bgp-peers-2-bgp-pass", json!(OTHER_SECRET_BASE64)),
     ]
 }
@@ -285,7 +299,8 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     let document = control.wait(started, "/configuration/refused", &Value::Null)?;
     let peers = document.pointer("/peers").and_then(Value::as_array).context("no peers")?;
     let names: Vec<&Value> = peers.iter().filter_map(|peer| peer.get("peer")).collect();
-    ensure!(names == ["10.77.0.1:179", "10.77.0.2:179"], "the names are {names:?}");
+    let remaining = [&gobgpd, &bird].map(|router| json!(peer_name(router.kind().address())));
+    ensure!(names == remaining.each_ref(), "the names are {names:?}");
     other_sessions.expect_unchanged()?;
     expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64, OTHER_SECRET, OTHER_SECRET_BASE64])
 }
@@ -295,11 +310,12 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
 fn ipv6(cluster: &mut Cluster) -> Result<()> {
     let bird = start_router(cluster, RouterKind::Bird, node_address6(1), None)?;
     create_node(cluster, "rack-7", "N1")?;
+    // Another host's Node, which must not be chosen.
     create_node(cluster, "rack-8", "n2")?;
     let peer_annotations = [
         ("bgp-peers-0-node-asn", json!(NODE_AS.to_string())),
         ("bgp-peers-0-src-ip", json!(node_address6(1).to_string())),
-        ("bgp-peers-0-peer-asn", json!(bird.asn().to_string())),
+        ("bgp-peers-0-peer-asn", peer_asn(&bird)),
         ("bgp-peers-0-peer-ip", json!(bird.kind().address6().to_string())),
     ];
     annotate(cluster, "rack-7", &peer_annotations)?;
@@ -323,8 +339,8 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
     let peer_annotations = [
         ("node-asn", json!(NODE_AS.to_string())),
         ("src-ip", json!(node_address(1).to_string())),
-        ("peer-asn", json!(gobgpd.asn().to_string())),
-        ("peer-ip", json!(gobgpd.kind().address().to_string())),
+        ("peer-asn", peer_asn(&gobgpd)),
+        ("peer-ip", peer_ip(&gobgpd)),
     ];
     annotate(cluster, "n1", &peer_annotations)?;
 
@@ -333,6 +349,7 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
     let vipcast = cluster.site.vipcast(1, &spec)?;
     vipcast.wait_log(&event("startup_waiting").mentions("n1").mentions("Connection refused"), TIMEOUT)?;
 
+    // A node without a Node object waits too, and exits cleanly.
     let unregistered = cluster.site.vipcast(2, &spec.clone().flag("nodeName", "unregistered"))?;
     unregistered.wait_log(&event("startup_waiting"), TIMEOUT)?;
     unregistered.terminate(TIMEOUT)?;

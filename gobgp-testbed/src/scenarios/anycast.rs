@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -27,7 +26,7 @@ fn kernel_hops(router: &Router) -> Result<BTreeSet<IpAddr>> {
 }
 
 /// Waits for equal-cost paths through exactly `nodes`. A forwarding router must also install all of them.
-fn expect_nodes(router: &Router, nodes: &[u8]) -> Result<()> {
+fn wait_ecmp(router: &Router, nodes: &[u8]) -> Result<()> {
     wait_equal(router, nodes)?;
     if router.kind().forwards() {
         let expected: BTreeSet<IpAddr> = nodes.iter().map(|number| node_address(*number)).collect();
@@ -41,9 +40,9 @@ fn expect_nodes(router: &Router, nodes: &[u8]) -> Result<()> {
 }
 
 /// Sends requests to the VIP until each of `nodes` has responded. A response from any other node is an error.
-fn expect_responders(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
+fn wait_responders(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
     let mut responders = BTreeSet::new();
-    wait::until(&format!("responses from {nodes:?}"), Duration::from_secs(30), || {
+    wait::until(&format!("responses from {nodes:?}"), TIMEOUT, || {
         let node = cluster.https(IpAddr::V4(VIP))?;
         responders.insert(node);
         ensure!(responders.iter().copied().eq(nodes.iter().copied()), "so far {responders:?}");
@@ -51,11 +50,11 @@ fn expect_responders(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
     })
 }
 
-/// Runs [`expect_responders`] through each router that forwards traffic.
-fn expect_responders_via_each(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
+/// Runs [`wait_responders`] through each router that forwards traffic.
+fn wait_responders_via_each(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
     for kind in RouterKind::ALL.into_iter().filter(|kind| kind.forwards()) {
         cluster.site.lab.client_via(kind.number())?;
-        expect_responders(cluster, nodes)?;
+        wait_responders(cluster, nodes)?;
     }
     Ok(())
 }
@@ -84,9 +83,9 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     }
 
     for router in &routers {
-        expect_nodes(router, &[1, 2, 3])?;
+        wait_ecmp(router, &[1, 2, 3])?;
     }
-    expect_responders_via_each(cluster, &[1, 2, 3])?;
+    wait_responders_via_each(cluster, &[1, 2, 3])?;
 
     // One node shuts down. The sessions of the other two must not be affected.
     let [n1, n2, n3] = vipcasts.as_slice() else { bail!("three vipcasts are needed") };
@@ -98,12 +97,12 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     timed(
         "SIGTERM of one of three to two paths in all four routers",
         || n1.term(),
-        || routers.iter().try_for_each(|router| expect_nodes(router, &[2, 3])),
+        || routers.iter().try_for_each(|router| wait_ecmp(router, &[2, 3])),
     )?;
     let status = n1.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast exited with {status}");
     cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
-    expect_responders_via_each(cluster, &[2, 3])?;
+    wait_responders_via_each(cluster, &[2, 3])?;
     watches.iter().try_for_each(SessionWatch::expect_unchanged)
 }

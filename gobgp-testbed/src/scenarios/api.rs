@@ -22,14 +22,14 @@ pub(super) use outage::{dropped, etcd_frozen, frozen, refused};
 pub(super) use quorum::quorum;
 pub(super) use slow::{slow, slow_from_the_start};
 
-use super::expect::wait_only_route;
+use super::expect::{management_address, wait_only_route};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, next_node, node_address};
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::update_monitor::UpdateMonitor;
+use crate::parts::update_monitor::{Update, UpdateMonitor};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -67,6 +67,11 @@ pub(super) const RECOVERY: &[Scenario] = &[
 
 /// The interval between pings.
 const PING_INTERVAL: Duration = Duration::from_millis(5);
+/// The longest gap between replies that is no outage: longer than the ping jitter on a busy machine, and shorter than
+/// any gap caused by a lost route.
+const MAX_GAP: Duration = Duration::from_millis(400);
+/// The timeout for an API server to start.
+const API_START: Duration = Duration::from_secs(240);
 
 /// Two routers, a vipcast on each node, a client that pings the VIP, and a monitor of gobgpd's UPDATEs.
 struct Fixture {
@@ -114,9 +119,10 @@ fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(VipcastSpec) ->
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
     let serving_since = probe.wait_reply(leader, clock::now(), TIMEOUT)?;
 
+    // A node can only switch to another API server once it has discovered that server.
     let mut knows_all_servers = event("api_endpoints");
-    for endpoint in ["10.78.0.11", "10.78.0.12", "10.78.0.13"] {
-        knows_all_servers = knows_all_servers.field_has("endpoints", endpoint);
+    for number in 1..=3 {
+        knows_all_servers = knows_all_servers.field_has("endpoints", management_address(number));
     }
     for vipcast in &vipcasts {
         vipcast.wait_log(&knows_all_servers, TIMEOUT)?;
@@ -146,7 +152,7 @@ impl Fixture {
         for router in [&self.gobgpd, &self.bird] {
             router.wait_established(node_address(number), TIMEOUT)?;
         }
-        let index = usize::from(number).checked_sub(1).context("nodes count from 1")?;
+        let index = node_index(number)?;
         *self.log_marks.get_mut(index).context("no such node")? = vipcast.log().mark();
         *self.vipcasts.get_mut(index).context("no such node")? = vipcast;
         Ok(())
@@ -173,8 +179,29 @@ impl Fixture {
         Ok(gobgpd)
     }
 
-    fn vipcast(&self, number: u8) -> Result<&Rc<Process>> {
-        let index = usize::from(number).checked_sub(1).context("nodes count from 1")?;
-        self.vipcasts.get(index).with_context(|| format!("there is no node {number}"))
+    /// Waits until gobgpd receives a route that beats `med`, as that of a later term does. Returns the node that sent it.
+    fn wait_med_below(&self, med: u32, within: Duration) -> Result<u8> {
+        let peer = wait::until("a route with a lower MED", within, || {
+            let updates = self.monitor.updates()?;
+            let preferred = updates.iter().find(|update| update.med.is_some_and(|new_med| new_med < med));
+            preferred.map(|update| update.peer).with_context(|| format!("gobgpd received {updates:?}"))
+        })?;
+        (1..=3).find(|&number| node_address(number) == peer).context("an unknown host advertises the VIP")
     }
+
+    /// Fails if gobgpd has received any UPDATE other than the initial leader's advertisement with `med`.
+    fn expect_route_untouched(&self, med: u32) -> Result<()> {
+        let updates = self.monitor.updates()?;
+        let advertisement = Update { peer: node_address(self.leader), med: Some(med) };
+        ensure!(updates == [advertisement], "gobgpd received {updates:?}");
+        Ok(())
+    }
+
+    fn vipcast(&self, number: u8) -> Result<&Rc<Process>> {
+        self.vipcasts.get(node_index(number)?).with_context(|| format!("there is no node {number}"))
+    }
+}
+
+fn node_index(number: u8) -> Result<usize> {
+    usize::from(number).checked_sub(1).context("nodes count from 1")
 }

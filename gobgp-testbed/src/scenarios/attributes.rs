@@ -83,51 +83,75 @@ pub(super) fn communities(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// The router's number, used to give each peer different metrics.
-fn router_number(kind: RouterKind) -> u32 {
-    u32::from(kind.number())
+/// The attributes by which an eBGP peer ranks a route.
+#[derive(Clone, Copy)]
+struct Metrics {
+    med: u32,
+    /// How many extra copies of the node's AS the path has.
+    prepends: u32,
+}
+
+impl Metrics {
+    /// Different values for each router, so that a route with another peer's metrics is noticed.
+    fn for_peer(kind: RouterKind) -> Self {
+        let number = u32::from(kind.number());
+        Self { med: 50 + number, prepends: number }
+    }
+
+    /// Formats the metrics for `--bgpPeerOptions` or `--vipOptions`.
+    fn options(self) -> String {
+        format!("med={};prepend={}", self.med, self.prepends)
+    }
 }
 
 /// On eBGP, a VIP's MED and prepends take precedence over the peer's, and LOCAL_PREF is not sent.
 pub(super) fn metrics(site: &mut Site) -> Result<()> {
+    const VIP_METRICS: Metrics = Metrics { med: 7, prepends: 2 };
+    /// An explicit 0 must take precedence too.
+    const VIP6_METRICS: Metrics = Metrics { med: 0, prepends: 0 };
+
     let routers = start_routers(site, RouterKind::asn)?;
-    let peer_options = RouterKind::ALL.map(|kind| {
-        let address = kind.address();
-        let number = router_number(kind);
-        format!("{address};med={};prepend={number};local-pref=500", 50 + number)
-    });
-    let vips = [format!("{VIP};med=7;prepend=2"), format!("{VIP6};med=0;prepend=0")];
+    let peer_options =
+        RouterKind::ALL.map(|kind| format!("{};{};local-pref=500", kind.address(), Metrics::for_peer(kind).options()));
+    let vips = [format!("{VIP};{}", VIP_METRICS.options()), format!("{VIP6};{}", VIP6_METRICS.options())];
     start_vipcast(site, RouterKind::asn, &peer_options, &vips)?;
 
     for router in &routers {
-        let number = router_number(router.kind());
-        wait_paths(router, PREFIX, &[prepended_path(PREFIX, node_address(1), 7, 2)])?;
-        wait_paths(router, PLAIN_PREFIX, &[prepended_path(PLAIN_PREFIX, node_address(1), 50 + number, number)])?;
-        wait_paths(router, PREFIX6, &[prepended_path(PREFIX6, node_address6(1), 0, 0)])?;
+        let peer_metrics = Metrics::for_peer(router.kind());
+        wait_paths(router, PREFIX, &[prepended_path(PREFIX, node_address(1), VIP_METRICS)])?;
+        wait_paths(router, PLAIN_PREFIX, &[prepended_path(PLAIN_PREFIX, node_address(1), peer_metrics)])?;
+        wait_paths(router, PREFIX6, &[prepended_path(PREFIX6, node_address6(1), VIP6_METRICS)])?;
     }
     Ok(())
 }
 
-/// An eBGP path with the node's AS prepended `prepends` times.
-fn prepended_path(prefix: &str, next_hop: IpAddr, med: u32, prepends: u32) -> BgpPath {
+/// An eBGP path with these metrics.
+fn prepended_path(prefix: &str, next_hop: IpAddr, Metrics { med, prepends }: Metrics) -> BgpPath {
     let as_path = (0..=prepends).map(|_| NODE_AS).collect();
     BgpPath { prefix: prefix.to_owned(), as_path, ..external(next_hop, Some(med)) }
 }
 
+/// A different `LOCAL_PREF` for each router.
+fn peer_local_pref(kind: RouterKind) -> u32 {
+    200 + u32::from(kind.number())
+}
+
 /// On iBGP, LOCAL_PREF is sent and prepends are ignored.
 pub(super) fn inside_the_as(site: &mut Site) -> Result<()> {
+    const VIP_LOCAL_PREF: u32 = 7;
+    const VIP_MED: u32 = 9;
     let routers = start_routers(site, |_| NODE_AS)?;
     let peer_options =
-        RouterKind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), 200 + router_number(kind)));
-    let vips = [format!("{VIP};local-pref=7;med=9")];
+        RouterKind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), peer_local_pref(kind)));
+    let vips = [format!("{VIP};local-pref={VIP_LOCAL_PREF};med={VIP_MED}")];
     start_vipcast(site, |_| NODE_AS, &peer_options, &vips)?;
 
     for router in &routers {
-        let with_options = external(node_address(1), Some(9));
-        wait_paths(router, PREFIX, &[over_ibgp(with_options, 7)])?;
+        let with_options = external(node_address(1), Some(VIP_MED));
+        wait_paths(router, PREFIX, &[over_ibgp(with_options, VIP_LOCAL_PREF)])?;
 
         let plain = BgpPath { prefix: PLAIN_PREFIX.to_owned(), ..external(node_address(1), None) };
-        wait_paths(router, PLAIN_PREFIX, &[over_ibgp(plain, 200 + router_number(router.kind()))])?;
+        wait_paths(router, PLAIN_PREFIX, &[over_ibgp(plain, peer_local_pref(router.kind()))])?;
     }
     Ok(())
 }
@@ -139,14 +163,15 @@ fn over_ibgp(path: BgpPath, local_pref: u32) -> BgpPath {
 
 /// With an election, a configured MED replaces the fencing MED for that peer only, and vipcast logs a warning.
 pub(super) fn under_a_lease(cluster: &mut Cluster) -> Result<()> {
+    const MED: u32 = 5;
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let option = format!("{};med=5", RouterKind::Gobgpd.address());
+    let option = format!("{};med={MED}", RouterKind::Gobgpd.address());
     let spec = cluster.spec(1, &[&gobgpd, &bird])?.flag("bgpPeerOptions", option);
     let vipcast = cluster.site.vipcast(1, &spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;
 
-    wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(5))])?;
+    wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(MED))])?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
     let warning = event("config_warning").level("WARN").field_has("option", "--bgpPeerOptions").mentions("med");
     vipcast.wait_log(&warning, TIMEOUT).map(drop)

@@ -7,10 +7,12 @@ mod wire;
 
 use std::net::{IpAddr, UdpSocket};
 use std::rc::Rc;
+use std::time::Duration;
 
 use anyhow::Result;
 
 use super::TIMEOUT;
+use super::expect::peer_name;
 use crate::events::Pattern;
 use crate::host::Host;
 use crate::lab::node_address;
@@ -32,10 +34,13 @@ pub(crate) const NODE: u8 = 1;
 pub(crate) const FAST: Bfd = Bfd { tx: 50, rx: 50, multiplier: 3 };
 
 /// The UDP ports of single-hop BFD (RFC 5881 §4) and multihop BFD (RFC 5883 §5).
-const SINGLE_HOP_PORT: u16 = 3784;
-const MULTIHOP_PORT: u16 = 4784;
+pub(super) const SINGLE_HOP_PORT: u16 = 3784;
+pub(super) const MULTIHOP_PORT: u16 = 4784;
 /// The only TTL that single-hop BFD accepts (RFC 5881 §5).
 const SINGLE_HOP_TTL: u8 = 255;
+
+/// How long the sessions are watched after an event that must not affect them: several detection times of [`FAST`].
+const OBSERVATION: Duration = Duration::from_secs(1);
 
 /// Formats a `--bgppeers` entry with BFD.
 fn peer_text(address: IpAddr, asn: u32, distance: PeerDistance, bfd: Bfd) -> String {
@@ -45,6 +50,7 @@ fn peer_text(address: IpAddr, asn: u32, distance: PeerDistance, bfd: Bfd) -> Str
         IpAddr::V6(address) => format!("[{address}]"),
     };
     let Bfd { tx, rx, multiplier } = bfd;
+    // The fields are address, AS, password, multihop, port, multiprotocol options and BFD. Empty ones keep their default.
     format!("{address}:{asn}::{multihop}:::true;{rx};{tx};{multiplier}")
 }
 
@@ -100,7 +106,7 @@ impl BfdPeering {
 
     /// Waits for a log event about this peer.
     pub(crate) fn wait_log(&self, mark: u64, pattern: Pattern) -> Result<String> {
-        self.vipcast.wait_log_since(mark, &pattern.field("peer", format!("{}:179", self.peer)), TIMEOUT)
+        self.vipcast.wait_log_since(mark, &pattern.field("peer", peer_name(self.peer)), TIMEOUT)
     }
 }
 

@@ -127,12 +127,14 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
         create_device(node)?;
         let spec = cluster.spec(number, &[&gobgpd])?.flag("interface", DEVICE);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
+        // n2 starts only once n1 leads.
         cluster.wait_holder("n1", TIMEOUT)?;
     }
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
+    let [leader_node, _] = &nodes;
     let start = clock::now();
-    delete_device(&nodes[0])?;
+    delete_device(leader_node)?;
     cluster.wait_holder("n2", TIMEOUT * 2)?;
     gobgpd.wait_best(PREFIX, node_address(2), TIMEOUT)?;
     print_timing("leader's interface deleted to takeover", clock::since(start));
@@ -142,7 +144,7 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
     ensure!(failures.len() == 1, "expected one failed bind in the log: {failures:#?}");
 
     // There is no failback.
-    create_device(&nodes[0])?;
+    create_device(leader_node)?;
     wait::holds("n2 to keep the lease", Duration::from_secs(3), || {
         let lease = cluster.lease()?.context("there is no Lease")?;
         ensure!(lease.holder() == "n2", "{:?} holds the lease", lease.holder());
@@ -160,8 +162,11 @@ struct Misconfiguration {
 }
 
 const MISCONFIGURATIONS: [Misconfiguration; 3] = [
+    // `cannot_serve` disables IPv6 on this device.
     Misconfiguration { apply: |spec| spec.flag("interface", DEVICE), reason: "disable_ipv6)" },
+    // The process may not add addresses.
     Misconfiguration { apply: |spec| spec.drop_capability("net_admin"), reason: "CAP_NET_ADMIN" },
+    // The address can be bound, but no session carries it.
     Misconfiguration {
         apply: |spec| spec.flag("bgpPeerOptions", "*;families=ipv4"),
         reason: "the peer did not negotiate this address family",

@@ -102,6 +102,13 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
 const API_START: Duration = Duration::from_secs(120);
 /// The name of kubeadm's binding, and of the group to which it grants `cluster-admin`.
 const BINDING: &str = "kubeadm:cluster-admins";
+/// The URL of a node's own API server.
+const LOCAL_ENDPOINT: &str = "https://127.0.0.1:6443";
+
+/// The URL of the API at the VIP.
+fn control_plane_endpoint() -> String {
+    format!("https://{VIP}:{}", apiserver::PORT)
+}
 
 /// The files and credentials that kubeadm creates on a node.
 struct Kubeadm {
@@ -128,9 +135,9 @@ impl Kubeadm {
         self.dir.join("admin.conf")
     }
 
-    /// Writes a kubeconfig whose server is the control-plane endpoint, that is, the VIP.
+    /// Writes a kubeconfig whose server is the control-plane endpoint.
     fn write(&self, cluster: &Cluster, name: &str, client: &KeyPairFiles) -> Result<()> {
-        cluster.pki.kubeconfig(&self.dir.join(name), &format!("https://{VIP}:{}", apiserver::PORT), client)
+        cluster.pki.kubeconfig(&self.dir.join(name), &control_plane_endpoint(), client)
     }
 
     /// The configuration of vipcast as a static pod on a node.

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::control::Control;
-use super::expect::{SessionWatch, wait_equal};
+use super::expect::{BGP_PORT, SessionWatch, peer_name, wait_equal};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::json::Lookup as _;
@@ -45,8 +45,8 @@ fn without_capabilities(site: &mut Site) -> Result<()> {
     ensure!(reason.contains(net_raw), "the reason is {reason:?}");
 
     let net_bind = "CAP_NET_BIND_SERVICE";
-    let failure = event("bgp_passive_failed").field("peer", format!("{passive_peer}:179"));
-    vipcast.wait_log(&failure.mentions("0.0.0.0:179").mentions(net_bind), TIMEOUT)?;
+    let failure = event("bgp_passive_failed").field("peer", peer_name(passive_peer));
+    vipcast.wait_log(&failure.mentions(format!("0.0.0.0:{BGP_PORT}")).mentions(net_bind), TIMEOUT)?;
 
     // So does the status.
     let control = Control::of(site.node(1)?);

@@ -80,6 +80,7 @@ fn altnames(site: &mut Site) -> Result<()> {
         advertised?;
 
         let findings = inspection?.checks;
+        // `check` reports on the kernel only if the configuration is valid.
         ensure!(findings.contains_key("kernel"), "the configuration was rejected: {findings:#?}");
         ensure!(
             !findings.values().any(|finding| finding.text.contains("does not exist")),

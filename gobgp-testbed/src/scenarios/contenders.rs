@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 pub(super) use duplicate_identity::{same_identity, second_vipcast};
 
-use self::contest::{Contest, IDENTITY, wait_takeovers};
+use self::contest::{Contest, IDENTITY, STARTED_LEADING, wait_takeovers};
 use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -31,6 +31,8 @@ const PROMPT_BOUND: Duration = Duration::from_secs(2);
 const SLACK: Duration = Duration::from_secs(4);
 /// How far vipcast's timestamps may run ahead of its clock, because each must fall into a later second than the last.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(1);
+/// The `leaseTransitions` of a Lease that another client has written. A takeover must continue the count.
+const EARLIER_TRANSITIONS: u64 = 3;
 
 /// Three contests in parallel, each on its own Lease. They cover both client-go versions, timings and directions.
 pub(super) fn both_directions(cluster: &mut Cluster) -> Result<()> {
@@ -51,7 +53,7 @@ pub(super) fn both_directions(cluster: &mut Cluster) -> Result<()> {
 /// The leading contender is killed. vipcast waits one lease duration from the last renewal, and not much longer.
 fn contender_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     for contest in &mut *contests {
-        contest.start_contender(cluster)?.wait_event("started leading", TIMEOUT)?;
+        contest.start_contender(cluster)?.wait_event(STARTED_LEADING, TIMEOUT)?;
         contest.start_vipcast(cluster)?;
         contest.wait_vipcast_follows()?;
     }
@@ -70,11 +72,16 @@ fn contender_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()>
     Ok(())
 }
 
+/// Starts the contender, and waits until it reports vipcast as the leader.
+fn start_following_contender(cluster: &Cluster, contest: &mut Contest) -> Result<()> {
+    let message = format!("new leader {}", contest.node_name());
+    contest.start_contender(cluster)?.wait_event(&message, TIMEOUT).map(drop)
+}
+
 /// The leading vipcast gets SIGTERM. The contender acquires the lease at its next poll.
 fn vipcast_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     for contest in &mut *contests {
-        let leader = format!("new leader {}", contest.node_name());
-        contest.start_contender(cluster)?.wait_event(&leader, TIMEOUT)?;
+        start_following_contender(cluster, contest)?;
     }
 
     for contest in &mut *contests {
@@ -82,7 +89,7 @@ fn vipcast_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Result
     }
     for contest in &mut *contests {
         let released = contest.wait_vipcast_exit()?;
-        let acquired = contest.contender()?.wait_event("started leading", TIMEOUT)?;
+        let acquired = contest.contender()?.wait_event(STARTED_LEADING, TIMEOUT)?;
         let took = acquired.saturating_sub(released);
         let label = "vipcast releases the lease -> contender leads (polling every 1 to 2.2 retry periods)";
         contest.print_timing(label, took);
@@ -113,6 +120,7 @@ fn contender_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Resu
 
 /// Waits until the holder has just renewed the lease, and has had time to read the response.
 fn wait_renewal(cluster: &Cluster, contest: &Contest) -> Result<()> {
+    // Renewals are at least a second apart, so none is in flight at this age.
     let ages = Duration::from_millis(300)..Duration::from_millis(700);
     wait::until("a recent renewal", TIMEOUT, || {
         let renewed = contest.lease(cluster)?.time("renewTime")?;
@@ -125,8 +133,7 @@ fn wait_renewal(cluster: &Cluster, contest: &Contest) -> Result<()> {
 /// The leading vipcast is killed. The contender waits for the lease to expire.
 fn vipcast_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     for contest in &mut *contests {
-        let leader = format!("new leader {}", contest.node_name());
-        contest.start_contender(cluster)?.wait_event(&leader, TIMEOUT)?;
+        start_following_contender(cluster, contest)?;
     }
 
     for contest in &mut *contests {
@@ -139,7 +146,7 @@ fn vipcast_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
         contest.print_timing("vipcast killed -9 -> contender takes the lease this long after its last renewal", outage);
         ensure!(outage + MAX_CLOCK_LEAD >= lease, "a {lease:?} lease was taken after only {outage:?}");
         timing!(outage < lease + poll_interval + SLACK, "a {lease:?} lease was taken after {outage:?}");
-        contest.contender()?.wait_event("started leading", TIMEOUT)?;
+        contest.contender()?.wait_event(STARTED_LEADING, TIMEOUT)?;
         contest.expect_no_route()?;
     }
     Ok(())
@@ -150,7 +157,7 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     const FREEZE: Duration = Duration::from_secs(8);
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let mut contest = Contest::begin(cluster, &gobgpd, 1, Version::Old, Timing::SLOW)?;
-    contest.start_contender(cluster)?.wait_event("started leading", TIMEOUT)?;
+    contest.start_contender(cluster)?.wait_event(STARTED_LEADING, TIMEOUT)?;
     contest.start_vipcast_with(cluster, Timing::FAST)?;
     contest.wait_vipcast_follows()?;
 
@@ -158,8 +165,11 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     let warning = event("lease_duration_mismatch");
     let line = contest.vipcast_line(&warning)?;
     ensure!(line.get("level") == Some(&json!("WARN")), "unexpected level: {line}");
-    ensure!(line.get("theirs") == Some(&json!(15)), "unexpected duration of the holder: {line}");
-    ensure!(line.get("ours") == Some(&json!(5)), "unexpected local duration: {line}");
+    ensure!(
+        line.get("theirs") == Some(&json!(Timing::SLOW.lease_duration_secs)),
+        "unexpected duration of the holder: {line}"
+    );
+    ensure!(line.get("ours") == Some(&json!(Timing::FAST.lease_duration_secs)), "unexpected local duration: {line}");
 
     // It honors the holder's duration, not its own.
     contest.contender()?.process().freeze()?;
@@ -197,8 +207,8 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
 /// vipcast immediately takes a Lease that was released in any of the forms that other clients write.
 pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
     let null_times = json!({"holderIdentity": "", "leaseDurationSeconds": 15, "acquireTime": null, "renewTime": null,
-        "leaseTransitions": 3});
-    let without_holder = json!({"leaseDurationSeconds": 15, "leaseTransitions": 3});
+        "leaseTransitions": EARLIER_TRANSITIONS});
+    let without_holder = json!({"leaseDurationSeconds": 15, "leaseTransitions": EARLIER_TRANSITIONS});
     expect_takeover_after_release(cluster, "an empty holder, null times", null_times)?;
     expect_takeover_after_release(cluster, "no holder at all", without_holder)
 }
@@ -207,9 +217,10 @@ pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
 fn expect_takeover_after_release(cluster: &mut Cluster, release_form: &str, released_spec: Value) -> Result<()> {
     cluster.reset()?;
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let now = "2026-01-01T00:00:00.000000Z";
-    let held_spec = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": now, "renewTime": now,
-        "leaseTransitions": 3});
+    // Expiry counts from when vipcast sees the Lease, so the time in it does not matter.
+    let time = "2026-01-01T00:00:00.000000Z";
+    let held_spec = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": time, "renewTime": time,
+        "leaseTransitions": EARLIER_TRANSITIONS});
     put_lease(cluster, held_spec)?;
 
     let spec = cluster.spec(1, &[&gobgpd])?;
@@ -224,7 +235,7 @@ fn expect_takeover_after_release(cluster: &mut Cluster, release_form: &str, rele
 
     println!("    figure: released by {release_form} -> vipcast takes it: {:.3} s", took.as_secs_f64());
     timing!(took < PROMPT_BOUND, "the takeover took {took:?}");
-    ensure!(lease.transitions() == 4, "transitions: {}", lease.transitions());
+    ensure!(lease.transitions() == EARLIER_TRANSITIONS + 1, "transitions: {}", lease.transitions());
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     Ok(())
 }
@@ -238,6 +249,7 @@ fn put_lease(cluster: &Cluster, spec: Value) -> Result<()> {
     let (code, body) = match api.lease()? {
         None => api.request("POST", LEASES, Some(&lease))?,
         Some(existing) => {
+            // A replacement must name the version that it replaces.
             let version = existing.0.pointer("/metadata/resourceVersion").cloned();
             if let Some(metadata) = lease.get_mut("metadata").and_then(Value::as_object_mut) {
                 metadata.insert("resourceVersion".to_owned(), version.context("a Lease without version")?);

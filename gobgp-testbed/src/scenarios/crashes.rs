@@ -31,6 +31,7 @@ pub(super) const CRASHES: &[Scenario] = &[
     },
 ];
 
+/// How often the crash loop kills n1.
 const CRASHES_IN_A_ROW: u32 = 10;
 /// How long each process in the crash loop runs. Ten of them fit into a minute.
 const UPTIME: Duration = Duration::from_secs(2);

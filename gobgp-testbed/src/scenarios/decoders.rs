@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::expect::{PREFIX6, SessionWatch, external, wait_paths};
+use super::bfd::SINGLE_HOP_PORT;
+use super::expect::{BGP_PORT, PREFIX6, SessionWatch, external, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::capture;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
@@ -77,7 +78,8 @@ fn wireshark(site: &mut Site) -> Result<()> {
     let neighbors = vec![Neighbor { bfd: Some(timers), ..Neighbor::new(node) }];
     let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
-    let capture = Capture::with_filter(site.node(1)?, Net::Data, "tcp port 179 or udp port 3784")?;
+    let filter = format!("tcp port {BGP_PORT} or udp port {SINGLE_HOP_PORT}");
+    let capture = Capture::with_filter(site.node(1)?, Net::Data, &filter)?;
     let options = format!("{peer};bfd;bfd-tx=100;bfd-rx=100;med=7;prepend=1;shutdown-text=gone fishing");
     let spec = site.spec(1, &[&router]).flag("address", format!("{VIP},{VIP6}"));
     let spec = spec.flag("bgpPeerOptions", format!("{options};community=65000:1 rt:65000:2 65000:3:4"));
@@ -122,11 +124,13 @@ const fn field(name: &'static str, values: &'static [&'static str]) -> Field {
 
 const BGP_FIELDS: &[Field] = &[
     field("ip.ttl", &["1"]),
+    // OPEN, UPDATE, NOTIFICATION and KEEPALIVE.
     field("bgp.type", &["1", "2", "3", "4"]),
     field("bgp.open.version", &["4"]),
     field("bgp.open.myas", &["65000"]),
     field("bgp.open.holdtime", &["9"]),
     field("bgp.open.identifier", &["10.77.0.11"]),
+    // Multiprotocol, route refresh and four-octet AS numbers.
     field("bgp.cap.type", &["1", "2", "65"]),
     field("bgp.cap.mp.afi", &["1", "2"]),
     field("bgp.cap.4as", &["65000"]),
@@ -135,9 +139,11 @@ const BGP_FIELDS: &[Field] = &[
     field("bgp.mp_reach_nlri_ipv6_prefix", &["fd88::40"]),
     field("bgp.update.path_attribute.mp_reach_nlri.next_hop.ipv6", &["fd77::11"]),
     field("bgp.update.path_attribute.origin", &["0"]),
+    // The node's AS and one prepend.
     field("bgp.update.path_attribute.as_path_segment.length", &["2"]),
     field("bgp.update.path_attribute.as_path_segment.as4", &["65000"]),
     field("bgp.update.path_attribute.multi_exit_disc", &["7"]),
+    // Never sent over eBGP.
     field("bgp.update.path_attribute.local_pref", &[]),
     field("bgp.update.path_attribute.community_as", &["65000"]),
     field("bgp.update.path_attribute.community_value", &["1"]),
@@ -148,6 +154,7 @@ const BGP_FIELDS: &[Field] = &[
     field("bgp.large_communities.ldp2", &["4"]),
     field("bgp.withdrawn_prefix", &["10.88.0.40"]),
     field("bgp.mp_unreach_nlri_ipv6_prefix", &["fd88::40"]),
+    // Cease, Administrative Shutdown.
     field("bgp.notify.major_error", &["6"]),
     field("bgp.notify.minor_error_cease", &["2"]),
     field("bgp.notify.communication", &["gone fishing"]),

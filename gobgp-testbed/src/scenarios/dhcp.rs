@@ -3,6 +3,7 @@
 mod service;
 
 use std::net::IpAddr;
+use std::rc::Rc;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -49,8 +50,18 @@ const OCCUPIED_POOL: (u8, u8) = (OCCUPANT, 229);
 /// The host number of a host that uses an address of the pool.
 const OCCUPANT: u8 = 220;
 
+// Message IDs in Kea's log. The trailing space excludes longer IDs with the same beginning.
+const KEA4_STARTED: &str = "DHCP4_STARTED";
+const KEA6_STARTED: &str = "DHCP6_STARTED";
+const KEA4_DECLINED: &str = "DHCP4_DECLINE_LEASE ";
+const KEA6_DECLINED: &str = "DHCP6_DECLINE_LEASE ";
+
 fn host_prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
+}
+
+fn start_multipath_bird(site: &mut Site) -> Result<Rc<Router>> {
+    site.router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })
 }
 
 /// Runs an address change with each server implementation, then a simultaneous start.
@@ -64,8 +75,7 @@ fn ddns(site: &mut Site) -> Result<()> {
 
 /// Two nodes advertise the same leased addresses, and both follow when a new server assigns another one.
 fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> {
-    let bird =
-        site.router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
+    let bird = start_multipath_bird(site)?;
     let server = Server::start(program, host, FIRST_POOL)?;
 
     let mut vipcasts = Vec::new();
@@ -120,7 +130,8 @@ fn simultaneous_start(site: &mut Site, host: &Host) -> Result<()> {
     vipcasts.get(usize::from(owner) - 1).context("no such node")?.kill();
     wait_owner(site, &server, Some(owner))?;
 
-    // Kea offers a different address for each request, even if all come from the same client identifier.
+    // Kea offers a different address for each request, even if all come from the same client identifier. The nodes
+    // must still have agreed on one.
     let (lowest, highest) = FIRST_POOL;
     let pool = (lowest..=highest).map(|number| Net::Data.v4(number).to_string());
     let logs: Vec<String> = vipcasts.iter().map(|vipcast| vipcast.output()).collect();
@@ -149,10 +160,9 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     let host = site.host("dhcp", SERVER_HOST)?;
     site.host("occupant", OCCUPANT)?;
     let occupied: [IpAddr; 2] = [Net::Data.v4(OCCUPANT).into(), Net::Data.v6(OCCUPANT).into()];
-    let bird =
-        site.router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
+    let bird = start_multipath_bird(site)?;
     let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
-    wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
+    wait_logged(&server, &[KEA4_STARTED, KEA6_STARTED])?;
 
     // n1 declines the first offers and leases other addresses.
     wait_link_local(site.node(1)?)?;
@@ -160,7 +170,7 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     for address in occupied {
         n1.wait_log(&event("dhcp_declined").field("address", address), TIMEOUT)?;
     }
-    wait_logged(&server, &["DHCP4_DECLINE_LEASE ", "DHCP6_DECLINE_LEASE "])?;
+    wait_logged(&server, &[KEA4_DECLINED, KEA6_DECLINED])?;
     let leased = wait::until("n1 to advertise two other addresses", TIMEOUT, || {
         let leases = server.leases()?;
         ensure!(leases.len() == 2 && !leases.iter().any(|address| occupied.contains(address)), "leases: {leases:?}");
@@ -202,7 +212,7 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
 fn expect_registered_addresses_kept(site: &mut Site, host: &Host, bird: &Router, [v4, v6]: [IpAddr; 2]) -> Result<()> {
     let server = Server::start_non_authoritative_kea(host, OCCUPIED_POOL)?;
     let node = site.node(3)?.clone();
-    wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
+    wait_logged(&server, &[KEA4_STARTED, KEA6_STARTED])?;
     wait_link_local(&node)?;
     node.set_hosts_file(&format!("{v4} {NAME}\n{v6} {NAME}\n"))?;
 
@@ -211,6 +221,7 @@ fn expect_registered_addresses_kept(site: &mut Site, host: &Host, bird: &Router,
     let bound = wait::until("n3 to bind the registered addresses", TIMEOUT, || {
         [v4, v6].into_iter().try_for_each(|address| node.expect_bound(Net::Data.device(), address))
     });
+    // Hosts outlive a scenario, so clear the entries even after a failure.
     node.set_hosts_file("")?;
     bound?;
 
@@ -240,7 +251,7 @@ fn wait_logged(server: &Server, messages: &[&str]) -> Result<()> {
 
 /// Binds the VIPs on the DHCP server's network.
 pub(super) fn on_data_network(spec: VipcastSpec) -> VipcastSpec {
-    spec.without("interface=lo").flag("interface", Net::Data.device())
+    spec.flag("interface", Net::Data.device())
 }
 
 /// Fails unless the router has a route to `address` whose next hop is the node's own address of that family.

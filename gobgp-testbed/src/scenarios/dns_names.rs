@@ -9,6 +9,7 @@ use super::dhcp::on_data_network;
 use super::expect::{PREFIX6, hosts_with, neighbor_host, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
+use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::probe::Probe;
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -23,7 +24,11 @@ pub(super) const NAMES: Scenario = Scenario {
 };
 
 const NAME: &str = "api.cluster.example";
+/// The IPv4 address that the name moves to, and its route.
+const NEW_VIP: &str = "10.88.0.41";
 const NEW_PREFIX: &str = "10.88.0.41/32";
+/// The host number of a second neighbor.
+const PROBER_HOST: u8 = 231;
 
 /// With BGP, startup waits for the name, and a changed address is advertised before the old one is withdrawn. The same
 /// follows in ARP mode.
@@ -41,7 +46,7 @@ fn run(site: &mut Site) -> Result<()> {
 
     // The IPv4 address changes.
     let moved = clock::now();
-    node.set_hosts_file(&format!("10.88.0.41 {NAME}\n{VIP6} {NAME}\n"))?;
+    node.set_hosts_file(&format!("{NEW_VIP} {NAME}\n{VIP6} {NAME}\n"))?;
     bird.wait_best(NEW_PREFIX, node_address(1), TIMEOUT)?;
     print_timing("the new address is announced after", clock::since(moved));
     bird.best(PREFIX)?.context("the old address was withdrawn too early")?;
@@ -62,20 +67,24 @@ fn run(site: &mut Site) -> Result<()> {
     arp_mode(site)
 }
 
+/// Points the name at `vip` on these nodes.
+fn resolve_to(nodes: &[Host], vip: IpAddr) -> Result<()> {
+    nodes.iter().try_for_each(|node| node.set_hosts_file(&format!("{vip} {NAME}\n")))
+}
+
 /// In ARP mode, neighbors reach both the old and the new address during the change.
 fn arp_mode(site: &mut Site) -> Result<()> {
     // Two probes on one host would write to the same log.
     let neighbor = neighbor_host(site)?;
-    let prober = site.host("prober", 231)?;
+    let prober = site.host("prober", PROBER_HOST)?;
     let nodes = [site.node(1)?.clone(), site.node(2)?.clone()];
-    let resolve_to = |vip| nodes.iter().try_for_each(|node| node.set_hosts_file(&format!("{vip} {NAME}\n")));
     let old = IpAddr::from(Net::Data.v4(75));
     let new = IpAddr::from(Net::Data.v4(76));
 
     let interval = Duration::from_millis(10);
     let old_probe = Probe::start(&neighbor, old, interval)?;
     let new_probe = Probe::start(&prober, new, interval)?;
-    resolve_to(old)?;
+    resolve_to(&nodes, old)?;
 
     // ARP mode always elects a leader, and two of the three members are a quorum.
     for number in [1, 2] {
@@ -88,7 +97,7 @@ fn arp_mode(site: &mut Site) -> Result<()> {
 
     // The old address still answers after the new one has begun to.
     let first_reply = old_probe.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
-    resolve_to(new)?;
+    resolve_to(&nodes, new)?;
     let moved = new_probe.wait_reply(leader, first_reply, TIMEOUT)?;
     old_probe.wait_reply(leader, moved, TIMEOUT)?;
     let lost = old_probe.lost(first_reply)?;

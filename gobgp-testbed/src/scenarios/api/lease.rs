@@ -6,6 +6,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
 use super::{Fixture, PING_INTERVAL, fixture};
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -15,12 +16,15 @@ use crate::parts::update_monitor::UpdateMonitor;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
-use crate::{clock, wait};
 
 /// The lease duration: how long the other nodes wait after the last change.
 const LEASE_DURATION: Duration = Duration::from_secs(5);
 /// The worst-case recovery time: one lease duration to detect a stale watch, and another for the lease to expire.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The `holderIdentity` of a Lease that nobody holds.
+const NO_HOLDER: &str = "";
+/// The AS of a peer that does not exist.
+const ABSENT_PEER_AS: u32 = 65009;
 
 /// The administrator deletes the Lease.
 pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
@@ -38,7 +42,7 @@ pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
     let med = fixture.wait_only_route_via(1)?;
     cluster.server(1)?.process()?.freeze()?;
-    replace_lease(&cluster.api(2)?, "")?;
+    replace_lease(&cluster.api(2)?, NO_HOLDER)?;
     expect_recovery(cluster, &fixture, med)?;
     fixture.expect_same_sessions()
 }
@@ -67,8 +71,10 @@ fn replace_lease(api: &Api, holder: &str) -> Result<()> {
     });
     api.delete(LEASE)?;
     api.create(LEASES, &lease)?;
+
+    // A node may take an empty Lease at once. Any other holder changes only if a node has won the race to recreate it.
     let current = api.lease()?.context("there is no Lease")?;
-    if !holder.is_empty() && current.holder() != holder {
+    if holder != NO_HOLDER && current.holder() != holder {
         return Err(anyhow!("a node recreated the Lease first: {current:?}")).context(SetupFailed);
     }
     Ok(())
@@ -103,12 +109,12 @@ pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Resul
     let snapshot = cluster.site.lab.run.dir().join("released.db");
     expect_recovery_from_restore(cluster, |cluster| {
         // This leader only has to release the Lease, so its peer need not exist.
-        let spec = cluster.spec(1, &[])?.plain_peer(node_address(9), 65009);
+        let spec = cluster.spec(1, &[])?.plain_peer(node_address(9), ABSENT_PEER_AS);
         let previous = cluster.site.vipcast(1, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
         previous.term()?;
         previous.wait_exit(TIMEOUT)?;
-        cluster.wait_holder("", TIMEOUT)?;
+        cluster.wait_holder(NO_HOLDER, TIMEOUT)?;
         cluster.etcd.snapshot(&snapshot)?;
 
         let fixture = fixture(cluster, 1)?;
@@ -128,12 +134,13 @@ pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result
     })
 }
 
-/// Calls `run`, which must end by restoring etcd, and checks that the cluster recovers.
+/// Calls `set_up_and_restore`, which must end by restoring etcd, and checks that the cluster recovers.
 fn expect_recovery_from_restore(
     cluster: &mut Cluster,
     set_up_and_restore: impl FnOnce(&mut Cluster) -> Result<Fixture>,
 ) -> Result<()> {
     let outcome = set_up_and_restore(cluster).and_then(|fixture| {
+        // The restore has rolled back the Lease, but the next leader must still beat every earlier route.
         let updates = fixture.monitor.updates()?;
         let med = updates.iter().filter_map(|update| update.med).min().context("no node advertised")?;
         expect_recovery(cluster, &fixture, med)?;
@@ -151,14 +158,7 @@ fn expect_recovery_from_restore(
 ///
 /// Also checks that no two nodes have advertised at the same time.
 fn expect_recovery(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration> {
-    let update_with_lower_med = wait::until("a newer announcement", RECOVERY_TIMEOUT, || {
-        let updates = fixture.monitor.updates()?;
-        let preferred = updates.iter().find(|update| update.med.is_some_and(|new_med| new_med < med));
-        preferred.copied().with_context(|| format!("gobgpd received {updates:?}"))
-    })?;
-    let holder = (1..=3)
-        .find(|&number| node_address(number) == update_with_lower_med.peer)
-        .context("an unknown host advertises the VIP")?;
+    let holder = fixture.wait_med_below(med, RECOVERY_TIMEOUT)?;
 
     let now = clock::now();
     let first_reply = fixture.probe.wait_reply(holder, now.saturating_sub(PING_INTERVAL), TIMEOUT)?;

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::fixture;
+use super::{MAX_GAP, fixture};
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::apiserver::ApiServer;
-use crate::parts::update_monitor::Update;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
@@ -18,8 +17,6 @@ use crate::{clock, wait};
 
 /// Covers several renew deadlines, the stale-watch check and two retries of the first endpoint.
 const OBSERVATION: Duration = Duration::from_secs(22);
-/// Longer than the ping jitter on a busy machine, and shorter than any outage caused by a lost route.
-const MAX_GAP: Duration = Duration::from_millis(400);
 
 /// The leader's API server is killed, so connections to it are refused.
 pub(in crate::scenarios) fn own_killed(cluster: &mut Cluster) -> Result<()> {
@@ -57,7 +54,6 @@ fn fail_local_server(cluster: &mut Cluster, stop: fn(&mut ApiServer) -> Result<(
     let outage = fixture.probe.longest_gap(start, clock::now())?;
     print_timing("longest outage", outage);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
-    let updates = fixture.monitor.updates()?;
-    ensure!(updates == [Update { peer: node_address(1), med: Some(med) }], "gobgpd received {updates:?}");
+    fixture.expect_route_untouched(med)?;
     fixture.expect_same_sessions()
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Fixture, PING_INTERVAL, fixture};
+use super::{API_START, Fixture, PING_INTERVAL, fixture};
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::events::event;
 use crate::lab::{Cut, Net};
@@ -23,8 +23,6 @@ const RETRY_PERIOD: Duration = Duration::from_secs(1);
 const TOLERANCE: Duration = Duration::from_millis(700);
 /// The longest time from the first successful `/readyz` to the VIP's first reply.
 const RECOVERY_BOUND: Duration = Duration::from_secs(2);
-/// The timeout for an API server to start.
-const API_START: Duration = Duration::from_secs(240);
 
 type Action = fn(&mut Cluster) -> Result<()>;
 
@@ -92,7 +90,8 @@ impl Outage {
         // The leader withdraws at its deadline, and no node advertises during the outage.
         let start = clock::now();
         (self.inject)(cluster)?;
-        expect_withdrawal_at_deadline(&fixture, start, clock::since(start))?;
+        let injection_time = clock::since(start);
+        expect_withdrawal_at_deadline(&fixture, start, injection_time)?;
         expect_stays_withdrawn(&fixture, OUTAGE.saturating_sub(clock::since(start)))?;
         fixture.expect_same_sessions()?;
 
@@ -131,8 +130,8 @@ fn wait_first_ready(cluster: &Cluster) -> Result<Duration> {
 
 /// Checks that both routers lose the route at the renew deadline, neither earlier nor later.
 ///
-/// The servers fail one after another, so a renewal can succeed until `onset` after `start`.
-fn expect_withdrawal_at_deadline(fixture: &Fixture, start: Duration, onset: Duration) -> Result<()> {
+/// The servers fail one after another, so a renewal can succeed until `injection_time` after `start`.
+fn expect_withdrawal_at_deadline(fixture: &Fixture, start: Duration, injection_time: Duration) -> Result<()> {
     for router in [&fixture.gobgpd, &fixture.bird] {
         router.wait_gone(PREFIX, None, ADVERTISE_WINDOW + TIMEOUT)?;
     }
@@ -141,9 +140,10 @@ fn expect_withdrawal_at_deadline(fixture: &Fixture, start: Duration, onset: Dura
     print_timing("from the outage to the VIP's last answer", lasted);
     fixture.vipcast(fixture.leader)?.wait_log(&event("lease_lost").field_has("reason", "renew"), TIMEOUT)?;
     ensure!(
-        lasted <= onset + ADVERTISE_WINDOW + TOLERANCE,
+        lasted <= injection_time + ADVERTISE_WINDOW + TOLERANCE,
         "the VIP answered for {lasted:?} of the outage, past the lease deadline"
     );
+    // The last successful renewal may be up to one retry period older than the outage.
     timing!(
         lasted >= ADVERTISE_WINDOW.saturating_sub(RETRY_PERIOD + TOLERANCE),
         "the VIP answered for only {lasted:?} of the outage"

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use super::{Fixture, fixture};
+use super::fixture;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::{SetupFailed, timing};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
-use crate::{clock, wait};
 
 /// The 5 s lease, which covers etcd's election (1 to 2 s), plus a retry period and a margin for a busy machine.
 const MAX_OUTAGE: Duration = Duration::from_secs(10);
@@ -24,6 +24,7 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     // Make etcd's leader the vipcast leader too.
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
     let etcd_leader_index = etcd.leader()?;
+    // Members count from 0, and nodes from 1.
     let leader = u8::try_from(etcd_leader_index)? + 1;
 
     let fixture = fixture(cluster, leader)?;
@@ -44,7 +45,8 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     etcd.members.get(etcd_leader_index).context("no member")?.kill();
     cluster.servers.get_mut(etcd_leader_index).context("no API server")?.kill();
 
-    let successor = wait_successor(&fixture, leader, med)?;
+    let successor = fixture.wait_med_below(med, TIMEOUT)?;
+    ensure!(successor != leader, "the failed node advertises the VIP");
     let time_to_advertise = clock::since(start);
 
     let first_reply = fixture.probe.wait_reply(successor, start, TIMEOUT)?;
@@ -60,14 +62,4 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     let successor_med = fixture.wait_only_route_via(successor)?;
     ensure!(successor_med < med, "MED {successor_med} does not win against {med}");
     cluster.wait_holder(cluster.site.node(successor)?.name(), MAX_OUTAGE).map(drop)
-}
-
-/// Waits until a node other than `leader` advertises a lower MED than `med`, and returns that node.
-fn wait_successor(fixture: &Fixture, leader: u8, med: u32) -> Result<u8> {
-    wait::until("another node to announce", TIMEOUT, || {
-        let updates = fixture.monitor.updates()?;
-        let preferred = updates.iter().find(|update| update.med.is_some_and(|new_med| new_med < med));
-        let peer = preferred.with_context(|| format!("gobgpd received {updates:?}"))?.peer;
-        (1..=3).find(|&number| number != leader && node_address(number) == peer).context("the dead node announces")
-    })
 }

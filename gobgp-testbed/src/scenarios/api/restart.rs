@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::API_START;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, node_address};
@@ -21,12 +22,16 @@ use crate::scenarios::expect::{MAIN_SLICE, hosts_with, management_address};
 use crate::wait;
 
 const RESTARTS: usize = 2;
+/// Two for each node.
 const SERVICE_COUNT: u8 = 6;
+/// The last octet of the control-plane VIP. The addresses of the Services follow it.
+const FIRST_HOST: u8 = 100;
 /// The shortest outage, which outlasts every lease.
 const OUTAGE: Duration = Duration::from_secs(5);
 /// How long nothing may move once the server is ready: more than a lease duration.
 const OBSERVATION: Duration = Duration::from_secs(8);
-const API_START: Duration = Duration::from_secs(240);
+/// How long the owners must stay the same before the first restart.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Parts of the messages that blame the account.
 const PERMISSION_ADVICE: [&str; 5] = ["add the rule", "not permitted", "renew the token", "allow anonymous", "_denied"];
 
@@ -37,6 +42,13 @@ struct Ownership {
     holders: Vec<String>,
     /// In the order of [`Fixture::addresses`].
     owners: Vec<Vec<u8>>,
+}
+
+impl Ownership {
+    /// Whether the node owns a Service's address. The first address does not count, as it is the control-plane VIP.
+    fn has_service(&self, number: u8) -> bool {
+        self.owners.iter().skip(1).any(|nodes| nodes.contains(&number))
+    }
 }
 
 /// Three nodes that serve the control-plane VIP and the Services, by ARP or by BGP.
@@ -50,20 +62,21 @@ struct Fixture {
 
 /// Restarts the API server while the nodes announce addresses of the LAN by ARP.
 pub(in crate::scenarios) fn restart_arp(cluster: &mut Cluster) -> Result<()> {
-    let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::V4(Net::Data.v4(100 + number))).collect();
+    let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::V4(Net::Data.v4(FIRST_HOST + number))).collect();
     run(cluster, addresses, None)
 }
 
 /// Restarts the API server while the nodes advertise their addresses to BIRD.
 pub(in crate::scenarios) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::from([10, 90, 0, 100 + number])).collect();
+    let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::from([10, 90, 0, FIRST_HOST + number])).collect();
     run(cluster, addresses, Some(bird))
 }
 
 /// Serves the control-plane VIP and the Services at `addresses`, by BGP if there is a `router`, and restarts the API
 /// server.
 fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>) -> Result<()> {
+    // Leave no other API server for the nodes to switch to.
     for server in cluster.servers.iter_mut().skip(1) {
         server.kill();
     }
@@ -131,9 +144,8 @@ impl Fixture {
         wait::until("the Services to be spread over the nodes", TIMEOUT * 3, || {
             let ownership = self.ownership(cluster)?;
             ensure!(ownership.owners.iter().all(|nodes| nodes.len() == 1), "the ownership is {ownership:?}");
-            let serves = |number: u8| ownership.owners.iter().skip(1).any(|nodes| nodes.contains(&number));
-            ensure!((1..=3).all(serves), "the ownership is {ownership:?}");
-            wait::holds("the owners to stay", Duration::from_secs(3), || self.expect_ownership(cluster, &ownership))?;
+            ensure!((1..=3).all(|number| ownership.has_service(number)), "the ownership is {ownership:?}");
+            wait::holds("the owners to stay", SETTLE_TIME, || self.expect_ownership(cluster, &ownership))?;
             Ok(ownership)
         })
     }

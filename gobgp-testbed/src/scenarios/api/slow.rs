@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{fixture, fixture_with};
+use super::{MAX_GAP, fixture, fixture_with};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::delay_proxy::DelayProxy;
-use crate::parts::update_monitor::Update;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
@@ -22,13 +21,17 @@ const LATENCIES: [Duration; 3] = [Duration::from_millis(500), Duration::from_sec
 const OBSERVATION: Duration = Duration::from_secs(11);
 /// An API server with at least this latency fails its node's health check.
 const UNHEALTHY_LATENCY: Duration = Duration::from_secs(1);
-/// Longer than the ping jitter on a busy machine, and shorter than any outage caused by a lost route.
-const MAX_GAP: Duration = Duration::from_millis(400);
+
+/// Puts a proxy in front of each API server, and returns them in node order.
+fn start_proxies(cluster: &Cluster) -> Result<Vec<DelayProxy>> {
+    cluster.wait_all_servers_listed()?;
+    cluster.site.lab.nodes.iter().map(DelayProxy::start).collect()
+}
 
 /// Raises the latency of all API servers in steps. n1 must keep the lease and its route throughout.
 pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
-    cluster.wait_all_servers_listed()?;
-    let proxies = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
+    let proxies = start_proxies(cluster)?;
+    // Unlike in most of these scenarios, the health checks stay on.
     let fixture = fixture_with(cluster, 1, |spec| spec)?;
     let med = fixture.wait_only_route_via(1)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;
@@ -40,8 +43,8 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
         }
         if latency >= UNHEALTHY_LATENCY {
             // Otherwise n1 might hand over to a node that has not yet noticed its own slow API server.
-            let vipcast = fixture.vipcast(1)?;
-            vipcast.wait_log(&event("candidates_changed").field("nodes", ""), TIMEOUT)?;
+            let no_healthy_candidates = event("candidates_changed").field("nodes", "");
+            fixture.vipcast(1)?.wait_log(&no_healthy_candidates, TIMEOUT)?;
         }
         leader_proxy.set_delay(latency)?;
 
@@ -56,15 +59,13 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
         timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     }
 
-    let updates = fixture.monitor.updates()?;
-    ensure!(updates == [Update { peer: node_address(1), med: Some(med) }], "gobgpd received {updates:?}");
+    fixture.expect_route_untouched(med)?;
     fixture.expect_same_sessions()
 }
 
 /// The API is already slow at startup, so connection setup is delayed too.
 pub(in crate::scenarios) fn slow_from_the_start(cluster: &mut Cluster) -> Result<()> {
-    cluster.wait_all_servers_listed()?;
-    let proxies = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
+    let proxies = start_proxies(cluster)?;
     for proxy in &proxies {
         proxy.set_delay(Duration::from_secs(1))?;
     }

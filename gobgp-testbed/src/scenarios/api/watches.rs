@@ -26,6 +26,8 @@ const BEFORE_FAULT: &str = "10.90.0.1";
 const AFTER_FAULT: &str = "10.90.0.2";
 /// The address of a Service that etcd's restore undoes.
 const UNDONE: &str = "10.90.0.3";
+/// By how many writes the watch caches are ahead of etcd after the restore.
+const UNDONE_WRITES: usize = 500;
 
 /// vipcast runs on n2 as on a worker, and watches n1's API server.
 struct Fixture {
@@ -41,7 +43,7 @@ impl Fixture {
         let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
         let api = cluster.api(3)?;
 
-        // Nothing listens on n2's loopback at this port.
+        // Nothing listens on n2's loopback at this port, so n2 has no local API server to prefer.
         let spec = services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
         let spec = configure(spec.flag("k8sConfigPath", cluster.kubeconfig(1)?.display()));
         let vipcast = cluster.site.vipcast(2, &spec)?;
@@ -105,7 +107,7 @@ fn restore_etcd_under_watch(cluster: &mut Cluster) -> Result<()> {
     cluster.etcd.snapshot(&snapshot)?;
 
     // etcd must stay behind the caches until the scenario ends.
-    cluster.etcd.advance_revision(500)?;
+    cluster.etcd.advance_revision(UNDONE_WRITES)?;
     fixture.add_service(UNDONE)?;
     cluster.etcd.restore(&snapshot)?;
     for server in &cluster.servers {

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
@@ -31,8 +32,14 @@ use crate::{clock, wait};
 const HTTP_PORT: u16 = 8081;
 /// The port of a load balancer whose backends do not exist.
 const UNUSED_PORT: u16 = 8082;
+/// The host numbers of those backends. There are several, to show that their timeouts do not add up.
+const ABSENT_HOSTS: RangeInclusive<u8> = 201..=208;
 /// A client must be rejected within one second if there is no backend. The rest is a margin for a busy machine.
 const REJECT_BOUND: Duration = Duration::from_millis(1500);
+/// The time to connect, read and close, if the backend's close is forwarded at once.
+const CLOSE_BOUND: Duration = Duration::from_millis(150);
+/// The CPU time for rejecting clients during [`REJECT_BOUND`]. A busy loop would use far more.
+const MAX_REJECT_CPU: Duration = Duration::from_millis(375);
 /// Longer than [`REJECT_BOUND`] and [`FROZEN_BOUND`].
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of connections to the VIP in each phase.
@@ -62,7 +69,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     })?;
 
     let web = Healthz::start(&node1, Response::Hang)?;
-    let unreachable: Vec<String> = (201..=208).map(|number| format!("{}:1", Net::Data.v4(number))).collect();
+    let unreachable: Vec<String> = ABSENT_HOSTS.map(|number| format!("{}:1", Net::Data.v4(number))).collect();
     let balancers = [
         format!("{PORT};vip;type=TCP;backends={n2_backend} {n3_backend}"),
         format!("{HTTP_PORT};type=HTTP;backends=127.0.0.1:{}", healthz::PORT),
@@ -73,12 +80,11 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     vipcast.wait_log(&event("balancer_listening").field("port", UNUSED_PORT), TIMEOUT)?;
 
     // Without a working backend, a client is reset promptly.
-    let on_node = |port| SocketAddr::new(node_address(1), port);
-    expect_rejected(&node1, on_node(UNUSED_PORT), REJECT_BOUND).context("none of eight servers answers")?;
-    expect_rejected(&node1, on_node(HTTP_PORT), FROZEN_BOUND).context("the web server is frozen")?;
+    expect_rejected(&node1, node_endpoint(UNUSED_PORT), REJECT_BOUND).context("none of eight servers answers")?;
+    expect_rejected(&node1, node_endpoint(HTTP_PORT), FROZEN_BOUND).context("the web server is frozen")?;
     web.set(Response::Healthy)?;
     wait::until("the web server to answer", TIMEOUT, || {
-        let response = String::from_utf8(exchange(&client, on_node(HTTP_PORT), REQUEST, AfterSend::HalfClose)?)?;
+        let response = String::from_utf8(exchange(&client, node_endpoint(HTTP_PORT), REQUEST, AfterSend::HalfClose)?)?;
         ensure!(response.ends_with("\r\n\r\nok"), "the response is {response:?}");
         Ok(())
     })?;
@@ -95,6 +101,7 @@ fn start_with_port_in_use(site: &mut Site, spec: &VipcastSpec, started: Duration
     let occupant = node.in_namespace(|| Ok(TcpListener::bind((node_address(1), UNUSED_PORT))?))?;
     let findings = inspect(&node, spec)?.checks;
     let verdict_for = |port| findings.get(&format!("load balancer port {port}")).map(|finding| finding.verdict);
+    // The TCP load balancer listens only on the VIP, and gets no finding.
     let verdicts = [UNUSED_PORT, HTTP_PORT, PORT].map(verdict_for);
     ensure!(verdicts == [Some(Verdict::Warning), Some(Verdict::Good), None], "unexpected findings: {findings:#?}");
 
@@ -121,6 +128,11 @@ fn health_reason(node: &Host, started: Duration) -> Result<String> {
     Ok(status.text_at("/fitness/reason").to_owned())
 }
 
+/// A port at n1's own address.
+fn node_endpoint(port: u16) -> SocketAddr {
+    SocketAddr::new(node_address(1), port)
+}
+
 fn vip_endpoint() -> SocketAddr {
     SocketAddr::new(VIP.into(), PORT)
 }
@@ -129,15 +141,14 @@ fn vip_endpoint() -> SocketAddr {
 fn expect_faithful_forwarding(node1: &Host, client: &Host, started: Duration) -> Result<()> {
     wait::until("a server to answer at the virtual IP", TIMEOUT, || connect(client, vip_endpoint()).map(drop))?;
 
-    // This function makes three more connections, so the status must report `CONNECTIONS` in total.
+    // With the connection above, that from n1 and the bulk transfer, the status must report `CONNECTIONS` in total.
     let mut durations = Vec::new();
     for _ in 3..CONNECTIONS {
-        let (_, duration) = connect(client, vip_endpoint())?;
-        durations.push(duration);
+        durations.push(connect(client, vip_endpoint())?.took);
     }
     let fastest = durations.into_iter().min().context("no connections")?;
     print_timing("time to connect, read and close", fastest);
-    timing!(fastest < REJECT_BOUND / 10, "forwarding a close took {fastest:?}");
+    timing!(fastest < CLOSE_BOUND, "forwarding a close took {fastest:?}");
     connect(node1, vip_endpoint()).context("the VIP's owner cannot reach a backend")?;
 
     // The backend echoes the data, and closes after the client has closed. Multiplying by an odd constant scrambles the
@@ -145,6 +156,7 @@ fn expect_faithful_forwarding(node1: &Host, client: &Host, started: Duration) ->
     let mut payload = vec![ECHO];
     payload.extend((0..BULK_VALUES).flat_map(|number| number.wrapping_mul(0x9e37_79b9).to_le_bytes()));
     let received = exchange(client, vip_endpoint(), &payload, AfterSend::HalfClose)?;
+    // The reply starts with the backend's name, and omits the `ECHO` byte.
     let echoed = received.get("n2\n".len()..);
     ensure!(echoed == payload.get(1..), "{} bytes came back as {}", payload.len(), received.len());
 
@@ -172,8 +184,8 @@ fn expect_unresponsive_backends_skipped(site: &Site, vipcast: &Process, started:
     let client = &site.lab.client;
     site.lab.cut(site.node(2)?, Net::Data, Cut::Both)?;
     let connections = (0..CONNECTIONS).map(|_| connect(client, vip_endpoint())).collect::<Result<Vec<_>>>()?;
-    ensure!(connections.iter().all(|(name, _)| name == "n3\n"), "{connections:?} while n2 is unresponsive");
-    let slowest = connections.iter().map(|(_, took)| *took).max().context("no connections")?;
+    ensure!(connections.iter().all(|reply| reply.backend == "n3\n"), "{connections:?} while n2 is unresponsive");
+    let slowest = connections.iter().map(|reply| reply.took).max().context("no connections")?;
     print_timing("delay caused by an unresponsive backend", slowest);
     timing!(slowest < REJECT_BOUND, "a client waited for {slowest:?}");
 
@@ -185,7 +197,7 @@ fn expect_unresponsive_backends_skipped(site: &Site, vipcast: &Process, started:
     wait::holds("clients to be rejected", REJECT_BOUND, || expect_rejected(client, vip_endpoint(), REJECT_BOUND))?;
     let spent = cpu_time(vipcast)?.saturating_sub(before);
     print_timing("CPU time to reject clients for one second", spent);
-    timing!(spent < REJECT_BOUND / 4, "rejecting clients used {spent:?} of CPU time");
+    timing!(spent < MAX_REJECT_CPU, "rejecting clients used {spent:?} of CPU time");
     Ok(())
 }
 
@@ -193,11 +205,19 @@ fn cpu_time(process: &Process) -> Result<Duration> {
     Ok(process.cpu_by_thread()?.into_values().sum())
 }
 
-/// Connects and waits for the backend to close. Returns the backend's name and the elapsed time.
-fn connect(host: &Host, target: SocketAddr) -> Result<(String, Duration)> {
+/// The result of [`connect`].
+#[derive(Debug)]
+struct Reply {
+    /// The backend's name and a newline.
+    backend: String,
+    took: Duration,
+}
+
+/// Connects and waits for the backend to close.
+fn connect(host: &Host, target: SocketAddr) -> Result<Reply> {
     let started = clock::now();
     let received = exchange(host, target, &[CLOSE], AfterSend::StayOpen)?;
-    Ok((String::from_utf8(received)?, clock::since(started)))
+    Ok(Reply { backend: String::from_utf8(received)?, took: clock::since(started) })
 }
 
 /// Fails unless the connection is reset before `within` has passed.

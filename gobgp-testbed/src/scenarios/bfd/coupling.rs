@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{BfdPeering, FAST, NODE, direct_peer};
+use super::{BfdPeering, FAST, NODE, OBSERVATION, direct_peer};
 use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
@@ -16,6 +16,8 @@ use crate::{clock, wait};
 
 /// A firewall that drops BFD and nothing else.
 const DROP_BFD: &str = "chain in { type filter hook input priority 0; udp dport { 3784, 4784 } drop; }";
+/// Long enough for several connection attempts.
+const RETRY_OBSERVATION: Duration = Duration::from_secs(2);
 
 /// Starts a peering with FRR while its bgpd is stalled, and checks that it comes up without a failure. FRR replaces a
 /// neighbor's BFD session when BGP is first established, and treats that as a failure if the session is already Up. The
@@ -60,19 +62,22 @@ pub(in crate::scenarios) fn admin_down(site: &mut Site) -> Result<()> {
     let watch = SessionWatch::new(&peering.vipcast, peering.peer);
     let mark = peering.vipcast.log().mark();
 
-    let configure_profile =
-        |command| peering.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", command]);
-    configure_profile("shutdown")?;
+    configure_profile(&peering.router, "shutdown")?;
     let admin_down = event("bfd_state").field("to", "Down").field_has("reason", "administratively down on the peer");
     peering.wait_log(mark, admin_down)?;
-    wait::holds("the session without BFD", Duration::from_secs(1), || watch.expect_unchanged())?;
+    wait::holds("the session without BFD", OBSERVATION, || watch.expect_unchanged())?;
 
-    configure_profile("no shutdown")?;
+    configure_profile(&peering.router, "no shutdown")?;
     peering.wait_log(mark, event("bfd_state").field("to", "Up"))?;
     peering.wait_up()?;
     watch.expect_unchanged()?;
 
     expect_graceful_shutdown(peering)
+}
+
+/// Applies `command` to the BFD profile of FRR's first neighbor, which the testbed names `n0`.
+fn configure_profile(frr: &Router, command: &str) -> Result<()> {
+    frr.configure_bfdd(&["configure terminal", "bfd", "profile n0", command]).map(drop)
 }
 
 /// Stops vipcast. FRR must receive AdminDown and then only the Cease, and so never see a path failure.
@@ -83,6 +88,7 @@ fn expect_graceful_shutdown(peering: &BfdPeering) -> Result<()> {
     let output = peering.router.configure_bfdd(&["show bfd peers json"])?;
     ensure!(output.contains("\"remote-diagnostic\":\"administratively down\""), "{session:?} of {output}");
 
+    // 6/2 is Cease, Administrative Shutdown.
     let text = peering.router.log()?.since_last_start();
     let notifications: Vec<&str> = text.lines().filter(|line| line.contains("%NOTIFICATION")).collect();
     let received_cease =
@@ -104,12 +110,14 @@ pub(in crate::scenarios) fn strict(site: &mut Site) -> Result<()> {
     let spec = site.spec(NODE, &[]).peer_text(strict_peer);
     let vipcast = site.vipcast(NODE, &spec)?;
 
+    // The session stays down while the router has no BFD for the node.
     let watch = SessionWatch::from_start(&vipcast, kind.address());
     let reason = watch.wait_failure()?;
     let expected = "BFD is Down in strict mode: no packets received from the peer";
     ensure!(reason.contains(expected), "the reason is {reason:?}");
-    wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;
+    wait::holds("no session", RETRY_OBSERVATION, || watch.never_up())?;
 
+    // The router enables BFD for the node. Profiles are named by index, so `n1` is that of the other neighbor.
     let started = clock::now();
     let neighbor = format!("neighbor {node} bfd");
     let profile = format!("neighbor {node} bfd profile n1");
@@ -122,7 +130,7 @@ pub(in crate::scenarios) fn strict(site: &mut Site) -> Result<()> {
     let blocked = NetworkChange::table(site.node(NODE)?, DROP_BFD)?;
     let reason = watch.wait_failure()?;
     ensure!(reason.contains("BFD Down (6/10)"), "the reason is {reason:?}");
-    wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;
+    wait::holds("no session", RETRY_OBSERVATION, || watch.never_up())?;
     drop(blocked);
     router.wait_best(PREFIX, node, TIMEOUT).map(drop)
 }

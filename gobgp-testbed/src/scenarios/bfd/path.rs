@@ -1,11 +1,10 @@
 //! BFD under path failures, router restarts and packets beyond the hop limit.
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{BfdPeering, FAST, NODE, SINGLE_HOP_PORT, SINGLE_HOP_TTL, send_down};
+use super::{BfdPeering, FAST, NODE, OBSERVATION, SINGLE_HOP_PORT, SINGLE_HOP_TTL, send_down};
 use crate::events::{event, log_time};
 use crate::lab::{Cut, Net};
 use crate::parts::capture::{Capture, EventKind};
@@ -22,6 +21,8 @@ const BOUNCES: usize = 20;
 const LOCAL_TIMEOUT: &str = "150 ms";
 /// Part of the logged reason if the router detects the failure: its diagnostic.
 const REMOTE_TIMEOUT: &str = "Control Detection Time Expired";
+/// The NOTIFICATION that ends a session because BFD is down (RFC 9384).
+const CEASE_BFD_DOWN: EventKind = EventKind::Notification(6, 10);
 
 /// A partition without carrier loss is detected by one end, vipcast sends Cease 6/10, and the session recovers when
 /// the partition heals.
@@ -57,7 +58,7 @@ fn partition_and_heal(site: &mut Site, peerings: &[BfdPeering], cut: Cut, cause:
         if !is_closed_by_router {
             ensure!(reason.contains("sent NOTIFICATION: Cease/BFD Down (6/10)"), "the reason is {reason:?}");
             capture.wait("Cease 6/10", cut_at, TIMEOUT, |observed| {
-                observed.to == peering.peer && observed.kind == EventKind::Notification(6, 10)
+                observed.to == peering.peer && observed.kind == CEASE_BFD_DOWN
             })?;
         }
         peering.router.wait_gone(PREFIX, Some(peering.node), TIMEOUT)?;
@@ -136,7 +137,7 @@ pub(in crate::scenarios) fn spoofed(site: &mut Site) -> Result<()> {
     let mark = peering.vipcast.log().mark();
     send_down(&far, peering.peer, (peering.node, SINGLE_HOP_PORT), SINGLE_HOP_TTL)?;
     peering.wait_log(mark, event("bfd_packet_ignored").field_has("reason", "TTL 254, expected 255"))?;
-    wait::holds("BFD and the session", Duration::from_secs(1), || {
+    wait::holds("BFD and the session", OBSERVATION, || {
         peering.vipcast.never_logged_since(mark, &event("bfd_state"))?;
         watch.expect_unchanged()
     })?;

@@ -1,18 +1,18 @@
 //! Negotiation of BFD intervals and detection times (RFC 5880 §6.8.2 to §6.8.4), as reported by both ends.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use super::{FAST, NODE, direct_peer, multihop_peer, wire};
 use crate::events::event;
-use crate::lab::{Net, node_address, node_address6};
+use crate::lab::{MIDDLE, Net, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::SessionWatch;
+use crate::scenarios::expect::{SessionWatch, peer_name};
 use crate::site::{PREFIX, Site};
 
 /// One end of a BFD session.
@@ -43,9 +43,10 @@ fn expect_negotiated(router: &Router, vipcast: &Process, local: Endpoint, remote
         session.is_up() && session.interval == interval && session.detection_time == detection_time
     })?;
 
+    // vipcast logs milliseconds with one decimal.
     let interval = format!("interval={}.0", local.interval(remote));
     let detection = format!("detection={}.0", local.detection_time(remote));
-    let peer = format!("peer={}", SocketAddr::new(remote.address, 179));
+    let peer = format!("peer={}", peer_name(remote.address));
     vipcast.wait_log(&event("bfd_timers").mentions(&peer).mentions(&interval).mentions(&detection), TIMEOUT)?;
     println!("    {} reports {session:?}; vipcast logs {interval} {detection}", router.kind());
     Ok(())
@@ -59,6 +60,7 @@ struct TimerCase {
     node_timers: Bfd,
 }
 
+// The values are asymmetric, so that a mix-up of directions or multipliers changes the result.
 const FRR_TIMERS: TimerCase = TimerCase {
     kind: RouterKind::Frr,
     router_timers: Bfd { tx: 60, rx: 150, multiplier: 5 },
@@ -104,13 +106,14 @@ fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
     let watch = SessionWatch::new(vipcast, kind.address());
     let slower = Bfd { tx: 400, rx: 250, multiplier: 7 };
 
+    // `n0` is the profile of the first neighbor, which is the IPv4 one.
     frr.configure_bfdd(&[
         "configure terminal",
         "bfd",
         "profile n0",
-        "transmit-interval 400",
-        "receive-interval 250",
-        "detect-multiplier 7",
+        &format!("transmit-interval {}", slower.tx),
+        &format!("receive-interval {}", slower.rx),
+        &format!("detect-multiplier {}", slower.multiplier),
     ])?;
     let local = Endpoint { address: node_address(NODE), timers: node_timers };
     let remote = Endpoint { address: kind.address(), timers: slower };
@@ -120,14 +123,17 @@ fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
 
 /// Multihop BFD to FRR and BIRD, both two hops away, uses port 4784 and its own minimum TTL.
 pub(in crate::scenarios) fn multihop(site: &mut Site) -> Result<()> {
+    /// The host numbers on the far network. The first is that of the lab's far host.
+    const FRR_HOST: u8 = 1;
+    const BIRD_HOST: u8 = 2;
     let (_middle, far) = site.lab.far_host()?;
-    let second = site.lab.host("far2", &[(Net::Far, 2)])?;
-    second.ip(&format!("route add default via {}", Net::Far.v4(9)))?;
+    let second = site.lab.host("far2", &[(Net::Far, BIRD_HOST)])?;
+    second.ip(&format!("route add default via {}", Net::Far.v4(MIDDLE)))?;
 
     let node = node_address(NODE);
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
-    for (number, host, kind) in [(1, &far, RouterKind::Frr), (2, &second, RouterKind::Bird)] {
+    for (number, host, kind) in [(FRR_HOST, &far, RouterKind::Frr), (BIRD_HOST, &second, RouterKind::Bird)] {
         let peer = IpAddr::from(Net::Far.v4(number));
         let neighbors =
             vec![Neighbor { bfd: Some(FAST), multihop: Some(3), source: Some(peer), ..Neighbor::new(node) }];

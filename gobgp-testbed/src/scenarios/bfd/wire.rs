@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{BfdPeering, FAST, MULTIHOP_PORT, NODE, SINGLE_HOP_PORT, SINGLE_HOP_TTL, direct_peer, send_down};
+use super::{
+    BfdPeering, FAST, MULTIHOP_PORT, NODE, OBSERVATION, SINGLE_HOP_PORT, SINGLE_HOP_TTL, direct_peer, send_down,
+};
 use crate::events::{Pattern, event};
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
@@ -15,7 +17,7 @@ use crate::parts::capture::{Capture, Datagram};
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::SessionWatch;
+use crate::scenarios::expect::{SessionWatch, peer_name};
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
@@ -24,12 +26,24 @@ const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
 const WINDOW: Duration = Duration::from_secs(5);
 /// The tolerance for a packet's timing on a busy machine. A late packet also shortens the next gap.
 const TOLERANCE: Duration = Duration::from_millis(10);
+/// The transmit interval of a session that is not Up (RFC 5880 §6.8.3).
+const SLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+fn capture_single_hop(site: &Site) -> Result<Capture> {
+    Capture::with_filter(site.node(NODE)?, Net::Data, &format!("udp port {SINGLE_HOP_PORT}"))
+}
+
+/// The log event `name` about `peer`.
+fn peer_event(name: &'static str, peer: IpAddr) -> Pattern {
+    event(name).field("peer", peer_name(peer))
+}
 
 /// Packets are sent at 75 to 100% of the negotiated interval (RFC 5880 §6.8.7).
 pub(in crate::scenarios) fn pace(site: &mut Site) -> Result<()> {
+    // The high multiplier keeps the sessions up on a busy machine.
     let timers = Bfd { tx: 100, rx: 100, multiplier: 10 };
     let peerings = BfdPeering::start(site, &KINDS, timers)?;
-    let capture = Capture::with_filter(site.node(NODE)?, Net::Data, "udp port 3784")?;
+    let capture = capture_single_hop(site)?;
     sleep(WINDOW);
     let packets = capture.datagrams()?;
     for peering in &peerings {
@@ -68,11 +82,11 @@ pub(in crate::scenarios) fn never_up(site: &mut Site) -> Result<()> {
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
     for kind in KINDS {
-        routers
-            .push(site.router(kind, RouterConfig { neighbors: vec![Neighbor::new(node)], ..RouterConfig::new(kind) })?);
+        let neighbors = vec![Neighbor::new(node)];
+        routers.push(site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?);
         spec = spec.peer_text(direct_peer(kind.address(), kind.asn(), FAST));
     }
-    let capture = Capture::with_filter(site.node(NODE)?, Net::Data, "udp port 3784")?;
+    let capture = capture_single_hop(site)?;
     let vipcast = site.vipcast(NODE, &spec)?;
 
     for router in &routers {
@@ -88,7 +102,7 @@ pub(in crate::scenarios) fn never_up(site: &mut Site) -> Result<()> {
 
     let packets = capture.datagrams()?;
     for kind in KINDS {
-        expect_paced(&packets, node, kind.address(), Duration::from_secs(1))?;
+        expect_paced(&packets, node, kind.address(), SLOW_INTERVAL)?;
     }
     vipcast.never_logged(&event("bfd_state"))
 }
@@ -96,7 +110,7 @@ pub(in crate::scenarios) fn never_up(site: &mut Site) -> Result<()> {
 /// Both ends use the multihop port. A packet whose TTL is one too low is ignored and logged. The same packet with the
 /// minimum TTL takes effect, which proves that only its TTL was wrong.
 pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, peer: IpAddr) -> Result<()> {
-    /// A multihop peer may be 50 hops away, and packets start with a TTL of at least 64.
+    /// vipcast assumes an initial TTL of 64, and allows 50 hops, so 49 routers may each decrement it.
     const MIN_TTL: u8 = 64 - 49;
     let node = node_address(NODE);
     let capture = Capture::with_filter(site.node(NODE)?, Net::Data, &format!("udp and host {peer}"))?;
@@ -113,17 +127,16 @@ pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, 
 
     let watch = SessionWatch::new(vipcast, peer);
     let mark = vipcast.log().mark();
-    let for_peer = |pattern: Pattern| pattern.field("peer", format!("{peer}:179"));
 
     // The middle router decrements the TTL by one.
     send_down(router.host(), peer, (node, MULTIHOP_PORT), MIN_TTL)?;
     let expected = format!("TTL {}, expected {MIN_TTL} or more", MIN_TTL - 1);
-    vipcast.wait_log_since(mark, &for_peer(event("bfd_packet_ignored")).field_has("reason", expected), TIMEOUT)?;
-    wait::holds("BFD and the session", Duration::from_secs(1), || {
-        vipcast.never_logged_since(mark, &for_peer(event("bfd_state")))?;
+    vipcast.wait_log_since(mark, &peer_event("bfd_packet_ignored", peer).field_has("reason", expected), TIMEOUT)?;
+    wait::holds("BFD and the session", OBSERVATION, || {
+        vipcast.never_logged_since(mark, &peer_event("bfd_state", peer))?;
         watch.expect_unchanged()
     })?;
 
     send_down(router.host(), peer, (node, MULTIHOP_PORT), MIN_TTL + 1)?;
-    vipcast.wait_log_since(mark, &for_peer(event("bfd_down")).field_has("reason", "Down"), TIMEOUT).map(drop)
+    vipcast.wait_log_since(mark, &peer_event("bfd_down", peer).field_has("reason", "Down"), TIMEOUT).map(drop)
 }

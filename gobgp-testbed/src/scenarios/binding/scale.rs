@@ -14,6 +14,15 @@ use crate::scenarios::expect::print_timing;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
+/// The timeout for a change that affects all of [`many_vips`].
+const BULK_TIMEOUT: Duration = TIMEOUT.saturating_mul(6);
+/// Long enough for several renewals of the lease.
+const OBSERVATION: Duration = Duration::from_secs(6);
+/// The addresses that `lo` has without vipcast: 127.0.0.1 and ::1.
+const LOOPBACK_ADDRESSES: usize = 2;
+/// How many VIPs each reload adds or removes.
+const RELOADED_VIPS: usize = 2000;
+
 /// 10,000 addresses in 10.90.0.0/16: the hosts 1 to 250 of each of the first 40 /24 networks.
 fn many_vips() -> Vec<String> {
     let mut vips = Vec::new();
@@ -28,32 +37,32 @@ pub(super) fn many(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = cluster.site.node(1)?.clone();
     let file = node.file("many.yaml");
-    write_vips(&file, &many_vips())?;
+    let vips = many_vips();
+    write_vips(&file, &vips)?;
     let spec = cluster.spec(1, &[&bird])?.without("address").env("config_file", file.display());
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
 
-    wait::until("all routes", TIMEOUT * 6, || expect_route_count(&bird, many_vips().len()))?;
+    wait::until("all routes", BULK_TIMEOUT, || expect_route_count(&bird, vips.len()))?;
     print_timing("all VIPs are announced after", clock::since(start));
 
-    // Removing one address must not cost any route. The observation covers several renewals.
+    // Removing one address must not cost any route.
     node.ip("address del 10.90.0.1/32 dev lo")?;
-    wait::holds("all routes to stay", Duration::from_secs(6), || expect_route_count(&bird, many_vips().len()))?;
+    wait::holds("all routes to stay", OBSERVATION, || expect_route_count(&bird, vips.len()))?;
 
     // Check the session now. A slow machine may not send all withdrawals before the lease ends, which resets it.
     expect_one_session(&vipcast.output())?;
 
-    let cut = clock::now();
+    let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    wait::until("no routes", TIMEOUT * 6, || expect_route_count(&bird, 0))?;
-    print_timing("API partition to all VIPs withdrawn", clock::since(cut));
+    wait::until("no routes", BULK_TIMEOUT, || expect_route_count(&bird, 0))?;
+    print_timing("API partition to all VIPs withdrawn", clock::since(cut_at));
     wait::until("all to be unbound", TIMEOUT * 2, || {
-        // 127.0.0.1 and ::1 stay.
         let remaining = node.addresses("lo")?.len();
-        ensure!(remaining <= 2, "{remaining} addresses are still bound");
+        ensure!(remaining <= LOOPBACK_ADDRESSES, "{remaining} addresses are still bound");
         Ok(())
     })?;
-    print_timing("API partition to all VIPs unbound", clock::since(cut));
+    print_timing("API partition to all VIPs unbound", clock::since(cut_at));
     Ok(())
 }
 
@@ -87,12 +96,12 @@ pub(super) fn add_and_remove(site: &mut Site) -> Result<()> {
     let route = bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
     let mut all_vips = one_vip.clone();
-    all_vips.extend(many_vips().into_iter().take(2000));
+    all_vips.extend(many_vips().into_iter().take(RELOADED_VIPS));
     for _ in 0..2 {
         write_vips(&file, &all_vips)?;
-        wait::until("2001 routes", TIMEOUT, || expect_route_count(&bird, 2001))?;
+        wait::until("all routes", TIMEOUT, || expect_route_count(&bird, all_vips.len()))?;
         write_vips(&file, &one_vip)?;
-        wait::until("1 route", TIMEOUT, || expect_route_count(&bird, 1))?;
+        wait::until("only the first route", TIMEOUT, || expect_route_count(&bird, one_vip.len()))?;
     }
 
     ensure!(bird.best(PREFIX)?.as_ref() == Some(&route), "the first VIP's route changed");

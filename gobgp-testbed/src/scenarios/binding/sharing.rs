@@ -26,12 +26,14 @@ pub(super) fn two_leases(cluster: &mut Cluster) -> Result<()> {
     let n1 = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
+    // Only n2 has the second VIP, so it leads that lease.
     let spec = cluster.spec(2, &[&bird])?.flag("address", format!("{VIP},{OTHER_VIP}"));
     let n2 = cluster.site.vipcast(2, &spec.flag("vipOptions", format!("{OTHER_VIP};lease=other")))?;
     let route = bird.wait_best(&other_prefix, node_address(2), TIMEOUT)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
+    // A handover needs each node to know the other as a healthy candidate.
     n2.wait_log(&event("candidates_changed").field_has("nodes", "n1"), TIMEOUT)?;
     n1.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     n1.term()?;
@@ -60,8 +62,7 @@ pub(super) fn flushed(site: &mut Site) -> Result<()> {
     // `ip address flush` repeats until nothing is left, so it would also remove the rebound VIP.
     let start = clock::now();
     node.ip(&format!("address del {VIP}/32 dev lo"))?;
-    let is_bound = || node.expect_bound("lo", IpAddr::V4(VIP));
-    wait::promptly("the VIP to be bound again", Duration::from_secs(1), is_bound)?;
+    wait::promptly("the VIP to be bound again", Duration::from_secs(1), || node.expect_bound("lo", IpAddr::V4(VIP)))?;
     print_timing("the VIP was removed; bound again after", clock::since(start));
     vipcast.never_logged(&event("route_withdrawn"))
 }
@@ -94,16 +95,19 @@ pub(super) fn two_vipcasts(site: &mut Site) -> Result<()> {
 
 /// vipcast resets the connections to a VIP that it unbinds, but not while another interface still has that address.
 pub(super) fn other_copy(site: &mut Site) -> Result<()> {
+    const PORT: u16 = 7000;
+    const MESSAGE: &[u8] = b"still here";
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node = site.node(1)?.clone();
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
+    // Another program binds the same address to its own device, and opens a connection to it.
     create_device(&node)?;
     node.ip(&format!("address add {VIP}/32 dev {DEVICE}"))?;
     let (mut client, mut server) = node.in_namespace(|| {
-        let listener = TcpListener::bind((VIP, 7000))?;
-        let client = TcpStream::connect((VIP, 7000))?;
+        let listener = TcpListener::bind((VIP, PORT))?;
+        let client = TcpStream::connect((VIP, PORT))?;
         Ok((client, listener.accept()?.0))
     })?;
 
@@ -111,9 +115,9 @@ pub(super) fn other_copy(site: &mut Site) -> Result<()> {
     vipcast.wait_exit(TIMEOUT)?;
     node.expect_unbound("lo", IpAddr::V4(VIP))?;
 
-    client.write_all(b"still here")?;
-    let mut received = [0; 10];
+    client.write_all(MESSAGE)?;
+    let mut received = [0; MESSAGE.len()];
     server.read_exact(&mut received).context("the connection was reset")?;
-    ensure!(&received == b"still here", "received {received:?}");
+    ensure!(received == MESSAGE, "received {received:?}");
     delete_device(&node)
 }

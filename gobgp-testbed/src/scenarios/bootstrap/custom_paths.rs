@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::{API_START, Kubeadm, keep_first_server_only};
+use super::{API_START, Kubeadm, LOCAL_ENDPOINT, keep_first_server_only};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
-use crate::parts::apiserver;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::vipcast::{VipcastSpec, socket};
 use crate::paths;
@@ -17,6 +16,7 @@ use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 
+/// The DNS name of the control-plane endpoint.
 const NAME: &str = "cp.example.org";
 
 /// The endpoint is a DNS name for the VIP, as kubeadm's `--control-plane-endpoint` allows, on ports other than 6443.
@@ -24,6 +24,7 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     let etc = empty_etc(cluster, 1)?;
+    // Resolve the name from the hosts file alone.
     fs::write(etc.join("hosts"), format!("127.0.0.1 localhost\n{VIP} {NAME}\n"))?;
     fs::write(etc.join("nsswitch.conf"), "hosts: files\n")?;
     let spec = kubeadm.spec(cluster, 1, &bird)?;
@@ -45,7 +46,7 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
 
-    // Without --port, vipcast logs a hint.
+    // Without --port, vipcast logs a hint with the port of the last kubeconfig.
     let vipcast = start_with_etc(cluster, 1, &etc, &spec)?;
     vipcast.wait_log(&event("api_endpoint_warning").level("WARN").mentions("--port 443"), TIMEOUT).map(drop)
 }
@@ -59,8 +60,7 @@ pub(super) fn k3s_and_rke2(cluster: &mut Cluster) -> Result<()> {
         let etc = empty_etc(cluster, 1)?;
         let path = etc.join(file);
         fs::create_dir_all(path.parent().unwrap_or(&etc))?;
-        let server = format!("https://127.0.0.1:{}", apiserver::PORT);
-        cluster.pki.kubeconfig(&path, &server, &kubeadm.super_admin)?;
+        cluster.pki.kubeconfig(&path, LOCAL_ENDPOINT, &kubeadm.super_admin)?;
 
         let vipcast = start_with_etc(cluster, 1, &etc, &spec)?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;

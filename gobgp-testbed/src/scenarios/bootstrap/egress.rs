@@ -16,18 +16,23 @@ use crate::scenarios::expect::print_timing;
 use crate::site::Site;
 use crate::{clock, wait};
 
+/// The host number of the Service's address on the data network.
+const SERVICE_HOST: u8 = 81;
+
 /// Starts a pod behind an egress Service, and checks that its connections leave with the Service's address. The pod
 /// never becomes ready, and connects to the server every 20 ms.
 pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
     let source_server = SourceServer::start(&site.lab.client)?;
-    let vip = IpAddr::V4(Net::Data.v4(81));
+    let vip = IpAddr::V4(Net::Data.v4(SERVICE_HOST));
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "mail", "annotations": {ADDRESSES: vip, EGRESS: "true", ALL_NODES: "true"}},
         "spec": {"type": "LoadBalancer", "selector": {"app": "mail"}, "ports": [{"port": 25}]},
     }))?;
 
-    let script = format!("while :; do /busybox nc -w 1 {} {PORT} </dev/null; /busybox usleep 20000; done", server()[0]);
+    let [server_ipv4, _] = server();
+    let script = format!("while :; do /busybox nc -w 1 {server_ipv4} {PORT} </dev/null; /busybox usleep 20000; done");
+    // Nothing listens on the port of the readiness probe.
     let container = json!({
         "name": "mail", "image": BUSYBOX, "args": ["sh", "-c", script], "readinessProbe": {"tcpSocket": {"port": 25}},
     });

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::lab::{Net, node_ipv4};
 use crate::outcome::{SetupFailed, timing};
+use crate::parts::apiserver;
 use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::RouterKind;
@@ -24,17 +25,19 @@ const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
 
 /// Sets up three control-plane nodes with the commands of docs/getting-started.md, and powers the leader off.
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
+    // BIRD's host is the default gateway of the nodes and the client. BIRD itself is not needed.
     site.router_host(RouterKind::Bird)?;
-    let machines = machines(site, 3)?;
+    let machines = start_machines(site, 3)?;
     let [first, others @ ..] = &machines[..] else { bail!("there are no machines") };
     let [init, account, status_command] = &blocks(PAGE, "kubeadm", "sh")?[..] else {
         bail!("unexpected code blocks in {PAGE}")
     };
-    let (manifest, init) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
+    // The first block writes the manifest and then runs `kubeadm init`. The other nodes need only the manifest.
+    let (manifest, init_args) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
 
     // Each node gets the static pod before `kubeadm init` or `kubeadm join`.
     first.run(manifest)?;
-    let join = init_with(first, init)?;
+    let join = init_with(first, init_args)?;
     first.run(account)?;
     for machine in others {
         machine.run(manifest)?;
@@ -54,7 +57,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
 
 /// Powers off n1, which leads. Another node must serve the API at the VIP.
 fn expect_failover(site: &Site, leader: &Node) -> Result<()> {
-    let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
+    let probe = probe_vip(site)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
     let powered_off = clock::now();
@@ -69,9 +72,14 @@ fn expect_failover(site: &Site, leader: &Node) -> Result<()> {
     print_timing("outage after power loss on the first node", outage);
     timing!(outage < FAILOVER_BOUND, "the outage lasted {outage:?}");
 
-    let url = format!("https://{}:6443/readyz", lan::vip());
+    let url = format!("https://{}:{}/readyz", lan::vip(), apiserver::PORT);
     wait::until("the API server behind the address", TIMEOUT, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
     Ok(())
+}
+
+/// Pings the VIP from the client.
+pub(super) fn probe_vip(site: &Site) -> Result<Probe> {
+    Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))
 }
 
 /// A document's text with this lab's address and interface.
@@ -82,15 +90,17 @@ fn adapt_to_lab(text: &str) -> String {
 /// Runs `kubeadm init` with these arguments, and returns the join command for control-plane nodes.
 pub(super) fn init_with(machine: &Node, args: &str) -> Result<String> {
     let output = machine.run(&format!("kubeadm init {PREFLIGHT} {args}"))?;
+    // kubeadm prints each join command as a paragraph. Only the one for control-plane nodes has a certificate key.
     let join = output.split("\n\n").find(|part| part.contains("--certificate-key"));
     join.map(str::to_owned).with_context(|| format!("no join command in the output: {output}"))
 }
 
 /// Starts `count` nodes and imports the Kubernetes and vipcast images.
-pub(super) fn machines(site: &mut Site, count: u8) -> Result<Vec<Node>> {
-    let names: String = (1..=3).map(|number| format!("{} n{number}\n", node_ipv4(number))).collect();
-    let machines =
-        (1..=count).map(|number| site.full_node(number, &names).context(SetupFailed)).collect::<Result<Vec<_>>>()?;
+pub(super) fn start_machines(site: &mut Site, count: u8) -> Result<Vec<Node>> {
+    let hosts_file: String = (1..=3).map(|number| format!("{} n{number}\n", node_ipv4(number))).collect();
+    let machines = (1..=count)
+        .map(|number| site.full_node(number, &hosts_file).context(SetupFailed))
+        .collect::<Result<Vec<_>>>()?;
     let images = [node::kubernetes_images, node::vipcast_image];
     node::import(site.lab.run.dir(), &images, &machines.iter().collect::<Vec<_>>())?;
     Ok(machines)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::machines::{blocks, init_with, machines};
+use super::machines::{blocks, init_with, probe_vip, start_machines};
 use crate::lab::node_ipv4;
 use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
@@ -16,14 +16,19 @@ use crate::site::Site;
 use crate::{lan, wait};
 
 const PAGE: &str = "docs/without-kubernetes.md";
+/// The addresses of the members in the guide.
+const DOCUMENTED_MEMBERS: [&str; 3] = ["192.168.0.70", "192.168.0.71", "192.168.0.72"];
+/// The port of the guide's load balancer.
+const BALANCER_PORT: u16 = 8443;
 /// A shell function that wraps `vipcast`, so that the guide continues if `vipcast check` exits with 2 for warnings.
 const ALLOW_WARNINGS: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; }"#;
 
 /// Elects a leader among three members, adds the load balancer, and runs `kubeadm init` and `kubeadm join` through it.
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
+    // BIRD's host is the default gateway of the nodes and the client. BIRD itself is not needed.
     site.router_host(RouterKind::Bird)?;
-    let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
-    let machines = machines(site, 3)?;
+    let probe = probe_vip(site)?;
+    let machines = start_machines(site, 3)?;
     let [first, second, _] = &machines[..] else { bail!("there are no machines") };
     start_members(site, &machines, &probe)?;
 
@@ -41,12 +46,17 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     }
 
     // kubeadm reaches the API servers through the VIP.
-    let (_, init) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
-    let join = init_with(first, init)?;
+    let (_, init_args) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
+    let join = init_with(first, init_args)?;
     second.run(&format!("{join} {PREFLIGHT}"))?;
-    let url = format!("https://{}:8443/readyz", lan::vip());
+    let url = format!("https://{}:{BALANCER_PORT}/readyz", lan::vip());
     wait::until("an API server behind the load balancer", TIMEOUT, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
     Ok(())
+}
+
+/// The start of the `localPeer` line in a member's configuration.
+fn local_peer(number: u8) -> String {
+    format!("localPeer: {{id: server{number}, address: {}", node_ipv4(number))
 }
 
 /// Runs the first section. Nodes 3 and 2 start first, so that node 1, which later runs `kubeadm init`, is not the
@@ -63,10 +73,9 @@ fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     fs::create_dir_all(&shared_directory)?;
 
     // Replace the documented member addresses with those of the lab.
-    let member_address = |number: u8| node_ipv4(number).to_string();
     let mut config = config.clone();
-    for number in 1..=3 {
-        config = config.replace(&format!("192.168.0.7{}", number - 1), &member_address(number));
+    for (number, documented) in (1..).zip(DOCUMENTED_MEMBERS) {
+        config = config.replace(documented, &node_ipv4(number).to_string());
     }
 
     let directory = shared_directory.display();
@@ -77,7 +86,7 @@ fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     workstation.run(&format!("cat >vipcast.yaml <<'EOF'\n{config}EOF\n{fake_scp}\n{copy}"))?;
 
     for (number, machine) in (1..=3).zip(machines).rev() {
-        let local_peer = |number| format!("localPeer: {{id: server{number}, address: {}", member_address(number));
+        // The guide has the reader edit `localPeer` on each node.
         let set_local_peer = format!("sed -i 's/{}/{}/' vipcast.yaml", local_peer(1), local_peer(number));
         let output =
             machine.run(&format!("{ALLOW_WARNINGS}\ncp {examples}/* {directory}/* .\n{set_local_peer}\n{start}"))?;

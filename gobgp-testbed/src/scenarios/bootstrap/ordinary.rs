@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -14,10 +14,13 @@ use serde_json::json;
 
 use super::egress;
 use super::guides::{self, HELM, UNINSTALL};
+use crate::host::Host;
 use crate::lab::{Net, node_address};
+use crate::parts::apiserver;
 use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
 use crate::parts::readme::{ROUTER, manifest_command};
-use crate::parts::router::RouterConfig;
+use crate::parts::router::{Router, RouterConfig};
+use crate::parts::service::ADDRESSES;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::STATUS_PORT;
 use crate::site::{Site, step};
@@ -25,6 +28,15 @@ use crate::{lan, wait};
 
 /// Longer than the 10 s after which kubelet detects the node's address again.
 const OBSERVATION: Duration = Duration::from_secs(12);
+/// The status port of a DaemonSet that serves only Services.
+const SERVICES_STATUS_PORT: u16 = 2113;
+/// The web Service's address in BGP mode, outside the LAN.
+const ROUTED_SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 88, 0, 80));
+/// The host number of the web Service's address in ARP mode.
+const LAN_SERVICE_HOST: u8 = 80;
+/// The vipcast pods that run: the static pod alone, and later with one pod of the DaemonSet.
+const PODS_AT_BOOTSTRAP: usize = 1;
+const PODS_WITH_SERVICES: usize = 2;
 
 /// Bootstraps a cluster with the static pod in ARP mode, and runs one step for each guide on it.
 pub(super) fn run(site: &mut Site) -> Result<()> {
@@ -33,39 +45,50 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let cluster = Kubeadm::start(site, vip, &manifest_command(&["pod", "--arp"], vip)?)?;
 
     // The static pod starts before the API server, and may warn about that.
-    let bootstrap_warnings = cluster.vipcast_warnings(1)?;
+    let bootstrap_warnings = cluster.vipcast_warnings(PODS_AT_BOOTSTRAP)?;
     expect_own_etcd_address(&cluster)?;
     expect_firewall(site)?;
     cluster.start_web_pod("web")?;
     cluster.control_plane.run(&manifest_command(&["rbac", "--services"], vip)?)?;
 
+    let lan_service = IpAddr::from(Net::Data.v4(LAN_SERVICE_HOST));
     step("ARP", || {
-        let service = Net::Data.v4(80).into();
-        expose_web_pod(&cluster, "--arp", service)?;
+        expose_web_pod(&cluster, "--arp", lan_service)?;
         egress::run(site, &cluster)?;
-        expect_stable_service(site, &cluster, service, &bootstrap_warnings)
+        expect_stable_service(site, &cluster, lan_service, &bootstrap_warnings)
     })?;
-    step("Helm", || move_to_helm(site, &cluster, Net::Data.v4(80).into()))?;
-    step("BGP", || {
-        cluster.wait("delete service web")?;
-        cluster.control_plane.run(&manifest_command(&["rbac", "--services"], vip)?)?;
-        cluster.control_plane.run(&manifest_command(&["pod", "--bgp"], vip)?)?;
-        router.wait_best(&format!("{vip}/32"), node_address(1), POD_TIMEOUT)?;
-        site.node(1)?.expect_unbound(Net::Data.device(), vip)?;
-        let service = IpAddr::from([10, 88, 0, 80]);
-        expose_web_pod(&cluster, "--bgp", service)?;
-        router.wait_best(&format!("{service}/32"), node_address(2), TIMEOUT)?;
-        expect_stable_service(site, &cluster, service, &BTreeSet::new())
-    })?;
-    step("upgrade and uninstall", || {
-        guides::follow(&cluster.control_plane, UNINSTALL, "Generated DaemonSet")?;
-        guides::upgrade(&cluster.control_plane, "Static pods")?;
-        router.wait_best(&format!("{vip}/32"), node_address(1), TIMEOUT)?;
-        guides::follow(&cluster.control_plane, UNINSTALL, "Static pods")?;
-        router.wait_gone(&format!("{vip}/32"), None, POD_TIMEOUT)?;
-        wait::until("the VIP to be unbound", TIMEOUT, || site.node(1)?.expect_unbound("lo", vip))?;
-        cluster.nodes().into_iter().try_for_each(guides::clean_node)
-    })
+    step("Helm", || move_to_helm(site, &cluster, lan_service))?;
+    step("BGP", || move_to_bgp(site, &cluster, &router))?;
+    step("upgrade and uninstall", || upgrade_and_uninstall(site, &cluster, &router))
+}
+
+/// Replaces the static pod with one in BGP mode, and exposes the web pod at a routed address.
+fn move_to_bgp(site: &Site, cluster: &Kubeadm, router: &Router) -> Result<()> {
+    let vip = lan::vip();
+    cluster.wait("delete service web")?;
+    cluster.control_plane.run(&manifest_command(&["rbac", "--services"], vip)?)?;
+    cluster.control_plane.run(&manifest_command(&["pod", "--bgp"], vip)?)?;
+    router.wait_best(&format!("{vip}/32"), node_address(1), POD_TIMEOUT)?;
+    site.node(1)?.expect_unbound(Net::Data.device(), vip)?;
+
+    expose_web_pod(cluster, "--bgp", ROUTED_SERVICE)?;
+    router.wait_best(&format!("{ROUTED_SERVICE}/32"), node_address(2), TIMEOUT)?;
+    // These pods have started after the API server, so no warning is tolerated.
+    expect_stable_service(site, cluster, ROUTED_SERVICE, &BTreeSet::new())
+}
+
+/// Removes the DaemonSet, upgrades the static pod, and removes that too. Nothing may remain on the nodes.
+fn upgrade_and_uninstall(site: &Site, cluster: &Kubeadm, router: &Router) -> Result<()> {
+    let vip = lan::vip();
+    let prefix = format!("{vip}/32");
+    guides::follow(&cluster.control_plane, UNINSTALL, "Generated DaemonSet")?;
+    guides::upgrade(&cluster.control_plane, "Static pods")?;
+    router.wait_best(&prefix, node_address(1), TIMEOUT)?;
+
+    guides::follow(&cluster.control_plane, UNINSTALL, "Static pods")?;
+    router.wait_gone(&prefix, None, POD_TIMEOUT)?;
+    wait::until("the VIP to be unbound", TIMEOUT, || site.node(1)?.expect_unbound("lo", vip))?;
+    cluster.nodes().into_iter().try_for_each(guides::clean_node)
 }
 
 /// The chart replaces the generated DaemonSet beside the static pod. Every `kubectl` command goes through that
@@ -77,7 +100,7 @@ fn move_to_helm(site: &Site, cluster: &Kubeadm, service: IpAddr) -> Result<()> {
     // The chart's pod on the control-plane node has its own socket and port.
     let status = cluster.control_plane.run("vipcast status --json")?;
     ensure!(status.contains("\"other_processes\""), "the node has only one process: {status}");
-    cluster.control_plane.run("curl -fsS http://127.0.0.1:2113/readyz")?;
+    cluster.control_plane.run(&format!("curl -fsS http://127.0.0.1:{SERVICES_STATUS_PORT}/readyz"))?;
     let url = format!("http://{service}/hostname");
     wait::until("the Service to answer", TIMEOUT, || site.lab.client.exec("curl", &["-fsS", "--max-time", "5", &url]))?;
 
@@ -113,7 +136,7 @@ fn expose_web_pod(cluster: &Kubeadm, mode: &str, address: IpAddr) -> Result<()> 
     cluster.control_plane.run(&manifest_command(&["daemonset", "--services", mode], lan::vip())?)?;
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Service",
-        "metadata": {"name": "web", "annotations": {"kube-vip.io/loadbalancerIPs": address.to_string()}},
+        "metadata": {"name": "web", "annotations": {ADDRESSES: address.to_string()}},
         "spec": {"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]},
     }))?;
     cluster.wait(&format!("wait service/web --for=jsonpath='{{.status.loadBalancer.ingress[0].ip}}'={address}"))
@@ -129,17 +152,19 @@ fn expect_stable_service(
     let client = &site.lab.client;
     let ca = client.file("ca.crt").display().to_string();
     fs::write(&ca, cluster.control_plane.run("cat /etc/kubernetes/pki/ca.crt")?)?;
-    let get = |url: String| client.exec("curl", &["-fsS", "--max-time", "5", "--cacert", &ca, &url]);
-    let request_both = || {
-        let api = get(format!("https://{}:6443/version", lan::vip()))?;
-        let web = get(format!("http://{service}/hostname"))?;
-        ensure!(api.contains("gitVersion") && web.trim() == "web", "unexpected responses: {api:?} and {web:?}");
-        Ok(())
-    };
-    wait::until("both VIPs to answer", TIMEOUT, request_both)?;
-    wait::holds("both VIPs answering", OBSERVATION, request_both)?;
+    wait::until("both VIPs to answer", TIMEOUT, || expect_both_answer(client, &ca, service))?;
+    wait::holds("both VIPs answering", OBSERVATION, || expect_both_answer(client, &ca, service))?;
     cluster.expect_own_node_addresses()?;
-    let warnings = &cluster.vipcast_warnings(2)? - tolerated_warnings;
+    let warnings = &cluster.vipcast_warnings(PODS_WITH_SERVICES)? - tolerated_warnings;
     ensure!(warnings.is_empty(), "vipcast logged warnings: {warnings:#?}");
+    Ok(())
+}
+
+/// Sends one request to the API server at the control-plane VIP, and one to the web pod at `service`.
+fn expect_both_answer(client: &Host, ca_path: &str, service: IpAddr) -> Result<()> {
+    let get = |url: String| client.exec("curl", &["-fsS", "--max-time", "5", "--cacert", ca_path, &url]);
+    let api = get(format!("https://{}:{}/version", lan::vip(), apiserver::PORT))?;
+    let web = get(format!("http://{service}/hostname"))?;
+    ensure!(api.contains("gitVersion") && web.trim() == "web", "unexpected responses: {api:?} and {web:?}");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::guides::{self, HELM, UNINSTALL};
-use super::machines::{blocks, machines};
+use super::machines::{blocks, probe_vip, start_machines};
 use crate::lab::Net;
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{Node, PREFLIGHT};
@@ -30,8 +30,9 @@ const INSTALL_CNI_CONFIG: &str = r#"mkdir -p /etc/cni/net.d
 /// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated
 /// manifests.
 pub(super) fn run(site: &mut Site) -> Result<()> {
+    // BIRD's host is the default gateway of the nodes and the client. BIRD itself is not needed.
     site.router_host(RouterKind::Bird)?;
-    let machines = machines(site, 1)?;
+    let machines = start_machines(site, 1)?;
     let [machine] = &machines[..] else { bail!("there is no machine") };
     machine.run(&format!("kubeadm init {PREFLIGHT}"))?;
     let [names, certificate] = &blocks(HELM, "API server certificate", "sh")?[..] else {
@@ -45,7 +46,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     machine.run(&format!("{editor}\n{names}\n{certificate}"))?;
 
     // Each pair is the section of the Helm guide that installs, and the section of the other two guides.
-    let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
+    let probe = probe_vip(site)?;
     for (install, tool) in [("Control-plane VIP", "Helm"), ("kustomize", "kustomize")] {
         let from = clock::now();
         guides::follow(machine, HELM, install)?;

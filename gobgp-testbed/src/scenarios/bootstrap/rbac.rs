@@ -10,12 +10,13 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{API_START, BINDING, Kubeadm, expect_not_announced, keep_first_server_only};
+use super::{
+    API_START, BINDING, Kubeadm, LOCAL_ENDPOINT, control_plane_endpoint, expect_not_announced, keep_first_server_only,
+};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::api::Api;
-use crate::parts::apiserver;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -65,6 +66,7 @@ fn fixture(cluster: &mut Cluster, kubeconfigs: Kubeconfigs) -> Result<Fixture> {
 pub(super) fn granted_late(cluster: &mut Cluster) -> Result<()> {
     let Fixture { bird, vipcast, .. } = fixture(cluster, Kubeconfigs::AdminOnly)?;
     vipcast.wait_log(&request_denied(), TIMEOUT)?;
+    // vipcast binds the VIP without the lease only after 5 s of denials, so this stays well below that.
     wait::holds("nothing to be bound or announced", Duration::from_secs(2), || {
         expect_not_announced(cluster, &bird, 1)
     })?;
@@ -101,10 +103,7 @@ pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
 
-    // Create the binding as kubeadm does, from the node through the VIP.
-    let endpoint = format!("https://{VIP}:{}", apiserver::PORT);
-    let api = Api { host: node.clone(), server: endpoint, ca: cluster.pki.ca.clone(), client: kubeadm.super_admin };
-    create_binding(&api)?;
+    create_binding_through_vip(cluster, &kubeadm)?;
     let granted = clock::now();
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("the binding, made through the VIP, to the route", clock::since(granted));
@@ -112,7 +111,8 @@ pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
     node.expect_bound("lo", IpAddr::V4(VIP))?;
     vipcast.never_logged(&event("address_unbound"))?;
 
-    // Once access has been granted, a later denial no longer counts as bootstrap.
+    // Once access has been granted, a later denial no longer counts as bootstrap. The final observation
+    // outlasts the 5 s after which a bootstrap would bind the VIP.
     delete_binding(cluster)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
     wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound("lo", IpAddr::V4(VIP)))?;
@@ -131,19 +131,21 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     let device = Net::Data.device();
     let spec = cluster.lan_spec(1, device)?;
     let vipcast = cluster.site.vipcast(1, &spec.flag("k8sConfigPath", kubeadm.admin_conf().display()))?;
-    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
+
+    // Nothing is bound while the API server is down.
+    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", LOCAL_ENDPOINT), TIMEOUT)?;
     node.expect_unbound(device, IpAddr::V4(VIP))?;
 
+    // The API server starts, and denies access to the lease.
     cluster.server(1)?.restart()?;
     cluster.server(1)?.wait_ready(API_START)?;
     let ready = clock::now();
     wait::until("the VIP to be bound", TIMEOUT, || node.expect_bound(device, IpAddr::V4(VIP)))?;
     print_timing("first API response to VIP bound, without permissions", clock::since(ready));
 
-    let server = format!("https://{VIP}:{}", apiserver::PORT);
-    let ca = cluster.pki.ca.clone();
-    create_binding(&Api { host: node.clone(), server, ca, client: kubeadm.super_admin })?;
+    create_binding_through_vip(cluster, &kubeadm)?;
     cluster.wait_holder("n1", TIMEOUT)?;
+    // Observe for longer than a lease duration.
     wait::holds("the VIP to stay", Duration::from_secs(6), || node.expect_bound(device, IpAddr::V4(VIP)))?;
     vipcast.never_logged(&event("address_unbound"))?;
     delete_binding(cluster)
@@ -170,7 +172,17 @@ fn delete_binding(cluster: &Cluster) -> Result<()> {
     cluster.api(1)?.delete(&format!("{BINDINGS}/{BINDING}"))
 }
 
-/// Creates the role binding as kubeadm does.
+/// Creates the role binding as `kubeadm init` does: with super-admin.conf, from n1 through the VIP.
+fn create_binding_through_vip(cluster: &Cluster, kubeadm: &Kubeadm) -> Result<()> {
+    create_binding(&Api {
+        host: cluster.site.node(1)?.clone(),
+        server: control_plane_endpoint(),
+        ca: cluster.pki.ca.clone(),
+        client: kubeadm.super_admin.clone(),
+    })
+}
+
+/// Creates kubeadm's role binding.
 fn create_binding(api: &Api) -> Result<()> {
     let binding = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{API_START, Kubeadm, expect_not_announced, keep_first_server_only};
+use super::{API_START, Kubeadm, LOCAL_ENDPOINT, expect_not_announced, keep_first_server_only};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
 use crate::lab::node_address;
@@ -23,7 +23,7 @@ fn api_unavailable(reason: &str) -> Pattern {
     event("api_unavailable").level("ERROR").field_has("reason", reason)
 }
 
-/// Counts the log lines of a level.
+/// Counts the log lines that contain `level`.
 fn count_lines(vipcast: &Process, level: &str) -> usize {
     vipcast.log().since_last_start().lines().filter(|line| line.contains(level)).count()
 }
@@ -36,7 +36,6 @@ const MAX_LOG_LINES: usize = 12;
 pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
-    let super_admin_client = kubeadm.super_admin.clone();
     keep_first_server_only(cluster)?.kill();
     let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
     bird.wait_established(node_address(1), TIMEOUT)?;
@@ -49,9 +48,9 @@ pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
     fs::remove_dir(&path)?;
     fs::write(&path, "")?;
     vipcast.wait_log(&api_unavailable("it is empty"), TIMEOUT)?;
-    kubeadm.write(cluster, "admin.conf", &super_admin_client)?;
-    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", "https://127.0.0.1:6443"), TIMEOUT)?;
-    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
+    kubeadm.write(cluster, "admin.conf", &kubeadm.super_admin)?;
+    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", LOCAL_ENDPOINT), TIMEOUT)?;
+    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", LOCAL_ENDPOINT), TIMEOUT)?;
     expect_not_announced(cluster, &bird, 1)?;
 
     // The API server starts.
@@ -86,7 +85,6 @@ pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn join(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 3)?;
-    let super_admin_client = kubeadm.super_admin.clone();
     cluster.server(3)?.kill();
 
     let mut existing: Vec<Rc<Process>> = Vec::new();
@@ -104,7 +102,7 @@ pub(super) fn join(cluster: &mut Cluster) -> Result<()> {
     ensure!(before == [node_address(leader)], "BIRD has paths through {before:?}");
 
     // n3 joins, which does not move the VIP.
-    kubeadm.write(cluster, "admin.conf", &super_admin_client)?;
+    kubeadm.write(cluster, "admin.conf", &kubeadm.super_admin)?;
     cluster.server(3)?.restart()?;
     cluster.server(3)?.wait_ready(API_START)?;
     wait_healthy(cluster, 3)?;

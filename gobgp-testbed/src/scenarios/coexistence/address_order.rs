@@ -14,6 +14,8 @@ use crate::{lan, wait};
 
 /// The host number of the node. It is not one of the usual nodes, because these scenarios remove its addresses.
 const NODE_HOST: u8 = 83;
+/// The host number of the IPv6-only node.
+const IPV6_NODE_HOST: u8 = 84;
 /// The solicited-node multicast group of the IPv6 VIP, fd77::75.
 const SOLICITED_NODE_GROUP: &str = "ff02::1:ff00:75";
 
@@ -44,6 +46,8 @@ pub(super) fn ipv4_order(site: &mut Site) -> Result<()> {
     let node = site.lab.host("ordered", &[(Net::Data, NODE_HOST)])?;
     let node_ip = IpAddr::V4(Net::Data.v4(NODE_HOST));
     let vip = lan::vip();
+
+    // Otherwise, removing the primary address of a subnet also removes the others in it.
     node.sysctl(&["net.ipv4.conf.data0.promote_secondaries=1"])?;
     for spec in [arp_spec(site, vip), arp_spec(site, vip).without("arp").switch("table")] {
         // Earlier releases bound the VIP like this.
@@ -74,11 +78,12 @@ fn readd_node_address(node: &Host, spec: &VipcastSpec, node_ip: IpAddr, vip: IpA
 
 /// On an IPv6-only node, vipcast moves a VIP from the uplink to `lo` and answers its neighbor solicitations.
 pub(super) fn ipv6_order(site: &mut Site) -> Result<()> {
-    let node = site.lab.host("v6only", &[(Net::Data, NODE_HOST + 1)])?;
+    let node = site.lab.host("v6only", &[(Net::Data, IPV6_NODE_HOST)])?;
     let neighbor = neighbor_host(site)?;
     let vip = lan::vip6();
     node.ip("-4 address flush dev data0")?;
     node.ip(&format!("-6 route replace default via {}", Net::Data.v6(NEIGHBOR)))?;
+    // vipcast finds the VIP on the uplink when it starts.
     node.ip(&format!("address add {vip}/128 dev data0 nodad preferred_lft 0"))?;
 
     let vipcast = arp_spec(site, vip).start(&node)?;

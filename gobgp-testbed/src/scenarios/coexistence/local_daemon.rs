@@ -1,6 +1,5 @@
 //! vipcast peers over loopback with a routing daemon on the node, which advertises the VIPs to the router.
 
-use crate::scenarios::preflight::{Finding, Verdict};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, ensure};
@@ -11,17 +10,32 @@ use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
-use crate::scenarios::preflight::inspect;
+use crate::scenarios::preflight::{Finding, Verdict, inspect};
 use crate::scenarios::readme::blocks;
 use crate::site::{PREFIX, Site};
 
 /// The daemon's AS in docs/routers.md.
 const DAEMON_AS: u32 = 65001;
 
+/// The two ends of the session between vipcast and the daemon.
+struct Loopback {
+    /// The daemon's address.
+    peer: IpAddr,
+    /// vipcast's address.
+    source: IpAddr,
+}
+
+const OVER_IPV4: Loopback =
+    Loopback { peer: IpAddr::V4(Ipv4Addr::LOCALHOST), source: IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2)) };
+/// IPv6 has only one loopback address.
+const OVER_IPV6: Loopback = Loopback { peer: IpAddr::V6(Ipv6Addr::LOCALHOST), source: IpAddr::V6(Ipv6Addr::LOCALHOST) };
+
 /// BIRD with the documented configuration, over IPv4 and over IPv6. Each session carries both families.
 pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     let documented = blocks("docs/routers.md", "A routing daemon on the node", "bird")?;
     let documented = documented.first().context("docs/routers.md has no configuration for a local BIRD")?;
+
+    // The router peers with the daemon, not with vipcast.
     let mut conf = RouterConfig::new(RouterKind::Frr);
     for neighbor in &mut conf.neighbors {
         neighbor.asn = DAEMON_AS;
@@ -30,15 +44,13 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
 
     let node = site.node(1)?.clone();
 
-    // Each pair is the daemon's address and vipcast's source address. The guide shows only IPv4.
-    let over_ipv4 = (IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from([127, 0, 0, 2]));
-    let over_ipv6 = (IpAddr::from(Ipv6Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST));
+    // The guide shows only IPv4, so derive a second session for IPv6.
     let documented_ipv6 =
         documented.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
     let text = format!("{}{documented}{documented_ipv6}", uplink_config());
     site.router_on(&node, RouterKind::Bird, RouterConfig { text: Some(text), ..RouterConfig::new(RouterKind::Bird) })?;
 
-    for (peer, source) in [over_ipv4, over_ipv6] {
+    for Loopback { peer, source } in [OVER_IPV4, OVER_IPV6] {
         let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
         let spec = spec.plain_peer(peer, DAEMON_AS).flag("sourceIP", source);
         let before = peer_finding(&node, &spec)?;

@@ -6,19 +6,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 
 use crate::events::event;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::bfd::{FAST, direct_peer};
+use crate::scenarios::bfd::{FAST, SINGLE_HOP_PORT, direct_peer};
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::{NetworkChange, SessionWatch, print_timing};
+use crate::scenarios::expect::{BGP_PORT, NetworkChange, SessionWatch, peer_name, print_timing};
 use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -32,6 +32,11 @@ const SECOND_HOST: u8 = 111;
 const SETTLE: Duration = Duration::from_secs(2);
 /// The interval at which a blocked session checks again, and time for the handshake on a busy machine.
 const MAX_TAKEOVER_DELAY: Duration = Duration::from_secs(2);
+/// The logged reasons for yielding: while the other speaker has a session, and while vipcast waits for it to return.
+const OTHER_CONNECTED: &str = "another BGP speaker on this node is connected";
+const OTHER_AWAITED: &str = "waiting for another BGP speaker";
+/// The flag that every report of a conflict must suggest.
+const REMEDY: &str = "--sourceIP";
 
 /// FRR and BIRD, which accept both of n1's addresses, and the flags with which n1 peers with them.
 struct Fixture {
@@ -65,7 +70,7 @@ impl Fixture {
     fn expect_findings(&self, spec: &VipcastSpec, verdict: Verdict, prefix: &str) -> Result<()> {
         let findings = inspect(&self.node, spec)?.checks;
         for kind in KINDS {
-            let finding = findings.get(&format!("peer {}:179", kind.address())).context("a peer is missing")?;
+            let finding = findings.get(&format!("peer {}", peer_name(kind.address()))).context("a peer is missing")?;
             let is_expected = finding.verdict == verdict && finding.text.starts_with(prefix);
             ensure!(is_expected, "unexpected finding for {kind}: {finding:?}");
         }
@@ -76,8 +81,8 @@ impl Fixture {
 /// Waits until vipcast reports another speaker for each router, with this reason and the remedy.
 fn wait_conflict(vipcast: &Process, mark: u64, reason: &str) -> Result<()> {
     for kind in KINDS {
-        let conflict = event("bgp_speaker_conflict").field("peer", format!("{}:179", kind.address()));
-        vipcast.wait_log_since(mark, &conflict.field_has("reason", reason).mentions("--sourceIP"), TIMEOUT)?;
+        let conflict = event("bgp_speaker_conflict").field("peer", peer_name(kind.address()));
+        vipcast.wait_log_since(mark, &conflict.field_has("reason", reason).mentions(REMEDY), TIMEOUT)?;
     }
     Ok(())
 }
@@ -115,22 +120,22 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     let started = clock::now();
     let vipcast = site.vipcast(1, &fixture.spec)?;
     let watches = KINDS.map(|kind| SessionWatch::from_start(&vipcast, kind.address()));
-    wait_conflict(&vipcast, vipcast.start_offset(), "another BGP speaker on this node is connected")?;
+    wait_conflict(&vipcast, vipcast.start_offset(), OTHER_CONNECTED)?;
     wait::holds("the CNI's sessions", SETTLE, || {
         let markers = fixture.session_markers()?;
         ensure!(markers == markers_before, "{markers:?}, before {markers_before:?}");
         Ok(())
     })?;
     let status = Control::of(&fixture.node).status(started)?;
-    let error = status.pointer("/peers/0/last_error").and_then(Value::as_str).unwrap_or_default();
-    ensure!(error.contains("--sourceIP"), "the status is {status:#}");
+    let error = status.text_at("/peers/0/last_error");
+    ensure!(error.contains(REMEDY), "the status is {status:#}");
 
     // The CNI restarts.
     let mark = vipcast.log().mark();
     cni.kill();
-    wait_conflict(&vipcast, mark, "waiting for another BGP speaker")?;
+    wait_conflict(&vipcast, mark, OTHER_AWAITED)?;
     cni.restart()?;
-    wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
+    wait_conflict(&vipcast, mark, OTHER_CONNECTED)?;
     fixture.wait_route(PODS, node_ip)?;
     for watch in &watches {
         watch.never_up()?;
@@ -149,9 +154,11 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     cni.restart()?;
     fixture.wait_route(PODS, node_ip)?;
     print_timing("CNI started after vipcast to its route", clock::since(started));
-    wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
+    wait_conflict(&vipcast, mark, OTHER_CONNECTED)?;
+
+    // The CNI may need the BFD port too.
     wait::until("vipcast to release the BFD port", TIMEOUT, || {
-        let sockets = fixture.node.exec("ss", &["-Huln", "sport", "=", ":3784"])?;
+        let sockets = fixture.node.exec("ss", &["-Huln", "sport", "=", &format!(":{SINGLE_HOP_PORT}")])?;
         ensure!(sockets.is_empty(), "the port is bound: {sockets}");
         Ok(())
     })?;
@@ -181,10 +188,10 @@ pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
 
     // Probe each router's port, then start a second process.
     for kind in KINDS {
-        drop(fixture.node.in_namespace(|| Ok(TcpStream::connect(SocketAddr::new(kind.address(), 179))?))?);
+        drop(fixture.node.in_namespace(|| Ok(TcpStream::connect(SocketAddr::new(kind.address(), BGP_PORT))?))?);
     }
     let second = fixture.spec.start_as("second", &fixture.node)?;
-    wait_conflict(&second, second.start_offset(), "another BGP speaker on this node is connected")?;
+    wait_conflict(&second, second.start_offset(), OTHER_CONNECTED)?;
     wait::holds("the first process's sessions", SETTLE, || {
         watches.iter().try_for_each(SessionWatch::expect_unchanged)
     })?;

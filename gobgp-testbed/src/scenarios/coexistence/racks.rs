@@ -5,15 +5,16 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::events::event;
+use crate::json::Lookup as _;
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::print_timing;
+use crate::scenarios::expect::{peer_name, print_timing};
 use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -22,6 +23,10 @@ use crate::{clock, wait};
 const DOWNTIME: Duration = Duration::from_secs(8);
 /// The retry interval of 0.5 s, and time for the handshake on a busy machine.
 const RECONNECT_BOUND: Duration = Duration::from_millis(1500);
+/// The AS of the routers in other racks.
+const OTHER_RACK_AS: u32 = 65001;
+/// How many consecutive failures with the same reason vipcast logs as warnings.
+const LOGGED_REPEATS: usize = 3;
 
 /// n1 reaches two of its four peers. Only a session that has been up counts against the VIP when it is down.
 pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
@@ -33,7 +38,7 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let other_racks = [RouterKind::Gobgpd.address(), IpAddr::from(Net::Far.v4(2))];
     let mut spec = site.spec(1, &[&bird, &frr]);
     for peer in other_racks {
-        spec = spec.plain_peer(peer, 65001);
+        spec = spec.plain_peer(peer, OTHER_RACK_AS);
     }
 
     // Peers are listed by address, so the unreachable ones come first and last.
@@ -61,8 +66,11 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     bird.kill();
     wait::until("the lost session to count against the VIP", TIMEOUT, || {
         let status = control.status(started)?;
-        let why_not = status.pointer("/vips/0/why_not").and_then(Value::as_str).unwrap_or_default();
-        ensure!(why_not.starts_with("10.77.0.2:179 is ") && !why_not.contains("; 10."), "{why_not:?}");
+        // The reasons are separated by semicolons, and each starts with its peer's address.
+        let why_not = status.text_at("/vips/0/why_not");
+        let names_bird = why_not.starts_with(&format!("{} is ", peer_name(bird.kind().address())));
+        let names_another_peer = why_not.contains("; 10.");
+        ensure!(names_bird && !names_another_peer, "{why_not:?}");
         Ok(())
     })?;
 
@@ -74,11 +82,11 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let delay = clock::since(restarted);
     print_timing("router restart to session", delay);
     timing!(delay < RECONNECT_BOUND, "the session returned after {delay:?}");
-    control.wait(started, "/vips/0/why_not", &json!(null))?;
+    control.wait(started, "/vips/0/why_not", &Value::Null)?;
 
     // The peer that refuses every attempt has not flooded the log.
-    let refused = event("session_state").field("peer", "10.77.0.1:179").level("WARN");
+    let refused = event("session_state").field("peer", peer_name(RouterKind::Gobgpd.address())).level("WARN");
     let warnings = vipcast.logged(&refused);
-    ensure!(warnings.len() == 3, "expected three warnings: {warnings:#?}");
+    ensure!(warnings.len() == LOGGED_REPEATS, "expected {LOGGED_REPEATS} warnings: {warnings:#?}");
     vipcast.terminate(TIMEOUT)
 }

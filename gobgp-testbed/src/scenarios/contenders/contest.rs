@@ -20,6 +20,9 @@ use crate::wait;
 
 /// The contender's identity in the Lease.
 pub(super) const IDENTITY: &str = "go";
+/// The messages with which the contender reports its own role.
+pub(super) const STARTED_LEADING: &str = "started leading";
+const STOPPED_LEADING: &str = "stopped leading";
 
 /// A candidate started or stopped leading. The derived order is chronological, because `millis` comes first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +66,7 @@ impl Contest {
         version: Version,
         timing: Timing,
     ) -> Result<Self> {
+        // Fail early if there is no such node.
         cluster.site.node(node)?;
         Ok(Self {
             node,
@@ -94,6 +98,7 @@ impl Contest {
         cluster.api(self.node)?.lease_at(&format!("{LEASES}/{}", self.lease))?.context("there is no Lease")
     }
 
+    /// Starts a new contender, after adding the previous one's log to the history.
     pub(super) fn start_contender(&mut self, cluster: &Cluster) -> Result<&Candidate> {
         let kubeconfig = cluster.kubeconfig(self.node)?;
         self.collect_contender_changes();
@@ -111,6 +116,7 @@ impl Contest {
         self.start_vipcast_with(cluster, self.timing)
     }
 
+    /// Starts a new vipcast, after adding the previous one's log to the history.
     pub(super) fn start_vipcast_with(&mut self, cluster: &mut Cluster, timing: Timing) -> Result<()> {
         let spec = cluster
             .spec(self.node, &[&self.gobgpd])?
@@ -169,6 +175,7 @@ impl Contest {
         Ok(paths.iter().filter(|path| path.next_hop == node_address(self.node)).count())
     }
 
+    /// Kills the contender, and records the end of its leadership, which it cannot log.
     pub(super) fn kill_contender(&mut self) -> Result<()> {
         self.contender()?.process().kill();
         self.record(IDENTITY, Transition::Stopped, clock::wall());
@@ -183,6 +190,7 @@ impl Contest {
         Ok(terminated)
     }
 
+    /// Kills vipcast, and records the end of its leadership, which it cannot log.
     pub(super) fn kill_vipcast(&mut self) -> Result<()> {
         self.vipcast()?.kill();
         self.record(&self.node_name(), Transition::Stopped, clock::wall());
@@ -209,8 +217,8 @@ impl Contest {
         let events: Vec<_> = self.contender.iter().flat_map(Candidate::events).collect();
         for (time, message) in events {
             match message.as_str() {
-                "started leading" => self.record(IDENTITY, Transition::Started, time),
-                "stopped leading" => self.record(IDENTITY, Transition::Stopped, time),
+                STARTED_LEADING => self.record(IDENTITY, Transition::Started, time),
+                STOPPED_LEADING => self.record(IDENTITY, Transition::Stopped, time),
                 // Other events, such as "new leader", do not change this candidate's role.
                 _ => {}
             }

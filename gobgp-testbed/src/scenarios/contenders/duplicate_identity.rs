@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::contest::text;
+use super::contest::{STARTED_LEADING, text};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
@@ -87,7 +87,7 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     let config =
         CandidateConfig { lease: "plndr-cp-lock", identity: "n1", version: Version::Current, timing: Timing::FAST };
     let duplicate = Candidate::start(cluster.site.node(1)?, &cluster.kubeconfig(1)?, config)?;
-    duplicate.wait_event("started leading", TIMEOUT)?;
+    duplicate.wait_event(STARTED_LEADING, TIMEOUT)?;
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
 
     let line = wait_duplicate_identity_line(&vipcast)?;
@@ -108,20 +108,23 @@ fn wait_duplicate_identity_line(vipcast: &Process) -> Result<Value> {
 
 /// Starts recording every address change on n1.
 fn watch_addresses(cluster: &Cluster) -> Result<Process> {
+    const TEST_ADDRESS: &str = "192.0.2.1";
     let monitor = cluster.site.node(1)?.spawn("addresses", Path::new("/usr/sbin/ip"), |command| {
         command.args(["monitor", "address"]);
     })?;
 
     // Toggle a test address until the monitor reports it, which shows that the monitor is listening.
     let node = cluster.site.node(1)?;
-    node.ip("address add 192.0.2.1/32 dev lo")?;
+    let add = format!("address add {TEST_ADDRESS}/32 dev lo");
+    let delete = format!("address del {TEST_ADDRESS}/32 dev lo");
+    node.ip(&add)?;
     wait::until("`ip monitor` to listen", TIMEOUT, || {
-        node.ip("address del 192.0.2.1/32 dev lo")?;
-        node.ip("address add 192.0.2.1/32 dev lo")?;
-        ensure!(monitor.output().contains("192.0.2.1"), "nothing was reported");
+        node.ip(&delete)?;
+        node.ip(&add)?;
+        ensure!(monitor.output().contains(TEST_ADDRESS), "nothing was reported");
         Ok(())
     })?;
-    node.ip("address del 192.0.2.1/32 dev lo")?;
+    node.ip(&delete)?;
     Ok(monitor)
 }
 

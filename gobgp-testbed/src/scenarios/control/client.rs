@@ -11,6 +11,11 @@ use crate::parts::vipcast;
 use crate::scenarios::TIMEOUT;
 use crate::{clock, paths, wait};
 
+/// How far a timestamp may appear to precede the start time that it is checked against.
+const AGE_MARGIN: Duration = Duration::from_secs(1);
+/// A start time against which no timestamp is too old, because the clock counts from boot.
+const BOOT: Duration = Duration::ZERO;
+
 /// A node's control socket.
 pub(in crate::scenarios) struct Control {
     node: Host,
@@ -62,7 +67,7 @@ impl Control {
     /// Runs `vipcast drain`, which must not return before the drain is complete.
     pub(in crate::scenarios) fn drain(&self) -> Result<()> {
         self.run_ok(&["drain"])?;
-        let status = self.status(Duration::ZERO)?;
+        let status = self.status(BOOT)?;
         ensure!(status.pointer("/drain/done") == Some(&json!(true)), "the drain is incomplete: {status:#}");
         Ok(())
     }
@@ -70,7 +75,7 @@ impl Control {
     /// Runs `vipcast undrain` and waits for the status to confirm it.
     pub(in crate::scenarios) fn undrain(&self) -> Result<()> {
         self.run_ok(&["undrain"])?;
-        self.wait(Duration::ZERO, "/drain/drained", &json!(false)).map(drop)
+        self.wait(BOOT, "/drain/drained", &json!(false)).map(drop)
     }
 
     /// Returns the status document with its timestamps masked. Fails if a timestamp is older than `started`.
@@ -78,7 +83,8 @@ impl Control {
         let output = self.run(&["status", "--json"])?;
         ensure!(output.code == 0 && output.err.is_empty(), "vipcast status: {output:?}");
         let mut document = serde_json::from_str(&output.out)?;
-        mask_varying_values(&mut document, clock::since(started) + Duration::from_secs(1))?;
+        let max_age = clock::since(started) + AGE_MARGIN;
+        mask_varying_values(&mut document, max_age)?;
         Ok(document)
     }
 

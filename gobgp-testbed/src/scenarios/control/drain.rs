@@ -48,6 +48,7 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
         wait_paths(router, PREFIX, &[n1_path.clone(), n2_backup.clone()])?;
     }
 
+    // The client uses FRR, which moves the traffic before the withdrawal.
     site.lab.client_via(RouterKind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
@@ -56,15 +57,13 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
     // During the grace period, FRR prefers n2 and BIRD sees no change.
     let control = Control::of(site.node(1)?);
     let drain_start = clock::now();
+    // With a timeout of 0, the command does not wait for the drain.
     control.run_ok(&["drain", "--timeout", "0"])?;
     let demoted_path = BgpPath { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..n1_path.clone() };
     wait_paths(&frr, PREFIX, &[demoted_path, n2_path.clone()])?;
     wait_paths(&bird, PREFIX, &[n1_path.clone(), n2_backup.clone()])?;
-    timing!(
-        clock::since(drain_start) < GRACE_PERIOD,
-        "the routers were checked only after {:?}",
-        clock::since(drain_start)
-    );
+    let checked_after = clock::since(drain_start);
+    timing!(checked_after < GRACE_PERIOD, "the routers were checked only after {checked_after:?}");
     probe.wait_reply(2, drain_start, TIMEOUT)?;
 
     // A second drain command waits for the drain to finish.
@@ -137,6 +136,7 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     let path = external(node_address(1), None);
     let spec = site.spec(1, &[&frr]);
 
+    // After an ordinary drain, the next process advertises again.
     let started = clock::now();
     let vipcast = site.vipcast(1, &spec)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;

@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 
 use super::MASKED;
 use crate::parts::router::RouterKind;
+use crate::scenarios::expect::peer_name;
 
 /// The expected status of an established peer.
 pub(in crate::scenarios) fn peer(kind: RouterKind, routes: &[&str]) -> Value {
     json!({
-        "peer": format!("{}:179", kind.address()),
+        "peer": peer_name(kind.address()),
         "description": null,
         "router": null,
         "state": "Established",
@@ -37,7 +38,7 @@ pub(in crate::scenarios) fn with(mut value: Value, fields: Value) -> Value {
 
 /// The expected status of a VIP that is advertised to the routers in `to`.
 pub(in crate::scenarios) fn vip(address: &str, to: &[RouterKind]) -> Value {
-    let established = |kind: &RouterKind| json!({"peer": format!("{}:179", kind.address()), "since": MASKED});
+    let established = |kind: &RouterKind| json!({"peer": peer_name(kind.address()), "since": MASKED});
     json!({
         "address": address,
         "wanted": true,

@@ -12,24 +12,32 @@ use super::{Control, MASKED, peer, take_events, vip, with};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::json::Lookup as _;
 use crate::lab::{VIP, node_address};
 use crate::parts::api::NODES;
-use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
 use crate::site::PREFIX;
 
-/// The expected `leadership` object in a node's status.
-fn expected_leadership(role: &str, holder: &str) -> Value {
-    let other_node = if holder == "n1" { "n2" } else { "n1" };
-    let is_holder = role == "holder";
-    // Only the holder reports the term and the time that is left.
-    let masked_if_holder = if is_holder { json!(MASKED) } else { Value::Null };
-    let healthy_others = if is_holder { json!([other_node]) } else { json!([]) };
+/// A node's part in the election.
+#[derive(Clone, Copy)]
+enum Role {
+    Holder,
+    Follower,
+}
+
+/// The expected `leadership` object in a node's status while n1 leads and n2 follows.
+fn expected_leadership(role: Role) -> Value {
+    // Only the holder reports the term, the time that is left and the other candidates.
+    let (role, masked_if_holder, healthy_others) = match role {
+        Role::Holder => ("holder", json!(MASKED), json!(["n2"])),
+        Role::Follower => ("follower", Value::Null, json!([])),
+    };
     json!({
         "lease": "kube-system/plndr-cp-lock",
         "role": role,
-        "holder": holder,
+        "holder": "n1",
         "term": masked_if_holder,
         "seconds_left": masked_if_holder,
         "since": MASKED,
@@ -37,6 +45,12 @@ fn expected_leadership(role: &str, holder: &str) -> Value {
         "fit_others": healthy_others,
         "handover": null,
     })
+}
+
+/// Waits until the router has only the route of `leader`, with the MED of the current term.
+fn wait_leader_route(cluster: &Cluster, router: &Router, leader: u8) -> Result<()> {
+    let med = fence(cluster)?.med;
+    wait_paths(router, PREFIX, &[external(node_address(leader), Some(med))])
 }
 
 /// The leader is drained, the follower takes over, and the former leader returns as a follower.
@@ -51,7 +65,7 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
         controls.push(Control::of(cluster.site.node(number)?));
     }
     let [n1, n2] = controls.as_slice() else { bail!("two nodes are needed") };
-    wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
+    wait_leader_route(cluster, &bird, 1)?;
     bird.wait_established(node_address(2), TIMEOUT)?;
     expect_leader_and_follower(n1, n2, started)?;
 
@@ -60,7 +74,7 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     n1.drain()?;
     print_timing("drain duration on the leader", clock::since(drain_start));
     cluster.wait_holder("n2", TIMEOUT)?;
-    wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
+    wait_leader_route(cluster, &bird, 2)?;
     cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     // Both nodes report it.
@@ -68,9 +82,8 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     let events = take_events(&mut document)?;
     expect_handover_events(&events)?;
 
-    let text_at = |pointer: &str| document.pointer(pointer).and_then(Value::as_str);
-    ensure!(text_at("/fitness/state") == Some("drained"), "the document is {document:#}");
-    ensure!(text_at("/vips/0/why_not") == Some("n2 holds the lease"), "the document is {document:#}");
+    ensure!(document.text_at("/fitness/state") == "drained", "the document is {document:#}");
+    ensure!(document.text_at("/vips/0/why_not") == "n2 holds the lease", "the document is {document:#}");
     let document = n2.wait(started, "/leadership/role", &json!("holder"))?;
     let last_holder = document.pointer("/leadership/last_holder").cloned().context("no last holder")?;
     ensure!(last_holder == json!({"node": "n1", "fenced": true}), "the last holder is {last_holder}");
@@ -86,12 +99,14 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     };
     let output = n2.run(&["drain", "--timeout", "1"])?;
     ensure!(output == timed_out, "{output:?} instead of {timed_out:?}");
-    wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
+    wait_leader_route(cluster, &bird, 2)?;
 
     // The drain continues as soon as another node is available.
     n1.undrain()?;
     cluster.wait_holder("n1", TIMEOUT)?;
-    wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
+    wait_leader_route(cluster, &bird, 1)?;
+
+    // n2 becomes a candidate again, without taking the lease back.
     n2.drain()?;
     n2.undrain()?;
     n2.wait(started, "/fitness/state", &json!("fit"))?;
@@ -124,7 +139,7 @@ fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> 
     n1.wait(started, "/leadership/fit_others", &json!(["n2"]))?;
     let document = n1.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
     expect_field(&document, "mode", json!("lease"))?;
-    expect_field(&document, "leadership", expected_leadership("holder", "n1"))?;
+    expect_field(&document, "leadership", expected_leadership(Role::Holder))?;
     expect_field(&document, "peers", json!([peer(RouterKind::Bird, &[PREFIX])]))?;
     expect_status_table(n1, &["held by this node, n1, term ", "healthy candidates: n2", "healthy for"])?;
 
@@ -133,7 +148,7 @@ fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> 
     });
     let document = n2.wait(started, "/peers", &json!([peer(RouterKind::Bird, &[])]))?;
     expect_field(&document, "vips", json!([with(vip("10.88.0.40", &[]), follower_fields)]))?;
-    expect_field(&document, "leadership", expected_leadership("follower", "n1"))?;
+    expect_field(&document, "leadership", expected_leadership(Role::Follower))?;
     let health = json!({"state": "fit", "since": MASKED, "reason": null, "last_error": null});
     expect_field(&document, "fitness", health)
 }

@@ -4,7 +4,6 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
@@ -127,9 +126,11 @@ pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
 
     let oversized_request = vec![b'{'; 1 << 20];
     let requests: [&[u8]; 6] = [
+        // Not JSON: an empty line, binary data and another protocol.
         b"\n",
         b"\0\xff\xfe\n",
         b"GET / HTTP/1.1\r\n\r\n",
+        // An unknown command, and an unknown version.
         b"{\"version\":1,\"command\":\"format\"}\n",
         b"{\"version\":99,\"command\":\"drain\"}\n",
         &oversized_request,
@@ -141,7 +142,7 @@ pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
     // Open many idle connections. The kernel refuses those beyond the backlog, and vipcast times out the rest.
     let connections: Vec<UnixStream> = (0..IDLE_CONNECTIONS).filter_map(|_| connect_nonblocking(&control)).collect();
     let request_start = clock::now();
-    wait::until("a response despite the idle clients", Duration::from_secs(60), || {
+    wait::until("a response despite the idle clients", TIMEOUT * 2, || {
         let output = control.run(&["status", "--json"])?;
         ensure!(output.code == 0, "the output is {output:?}");
         Ok(())

@@ -12,13 +12,20 @@ use crate::parts::bird;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::FAST;
-use crate::scenarios::expect::{PREFIX6, external, wait_paths};
+use crate::scenarios::expect::{PREFIX6, external, peer_name, wait_paths};
 use crate::scenarios::monitoring::expect_metrics;
 use crate::site::{PREFIX, Site};
 
 /// The last error of a session with a wrong password.
 const MD5_TIMEOUT: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, \
      or the peer is down or filtered";
+/// Why BIRD does not get the IPv6 route.
+const FAMILY_MISSING: &str = "the peer did not negotiate this address family";
+/// The passwords at the two ends of the session with FRR, which differ.
+const ROUTER_PASSWORD: &str = "another-one";
+const NODE_PASSWORD: &str = "the-right-one";
+/// The width that the `status` table must fit into.
+const MAX_COLUMNS: usize = 100;
 
 /// Three routers: one receives both routes, one does not negotiate IPv6, and one has a different password.
 pub(super) fn status(site: &mut Site) -> Result<()> {
@@ -26,7 +33,7 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
     let node = node_address(1);
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let neighbors = vec![Neighbor { password: Some("another-one".to_owned()), ..Neighbor::new(node) }];
+    let neighbors = vec![Neighbor { password: Some(ROUTER_PASSWORD.to_owned()), ..Neighbor::new(node) }];
     let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
 
     let spec = site
@@ -36,7 +43,7 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
             "bgpPeerOptions",
             format!("{};description=spine 1,{};families=ipv4", gobgpd.kind().address(), bird.kind().address()),
         )
-        .md5_peer(frr.kind().address(), frr.asn(), "the-right-one");
+        .md5_peer(frr.kind().address(), frr.asn(), NODE_PASSWORD);
     site.vipcast(1, &spec)?;
     let control = Control::of(site.node(1)?);
 
@@ -53,7 +60,7 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
 
     let text = document.to_string();
     ensure!(
-        !["the-right-one", "another-one"].iter().any(|password| text.contains(password)),
+        ![NODE_PASSWORD, ROUTER_PASSWORD].iter().any(|password| text.contains(password)),
         "a password is in {text}"
     );
     let events = take_events(&mut document)?;
@@ -68,12 +75,11 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
 
 /// The document of the [`status`] scenario without its events. `frr_state` is the state of the failing session.
 fn expected_status(frr_state: &str) -> Value {
-    let why_not =
-        format!("not sent to {}:179: the peer did not negotiate this address family", RouterKind::Bird.address());
+    let why_not = format!("not sent to {}: {FAMILY_MISSING}", peer_name(RouterKind::Bird.address()));
     let no_session = json!({
         "state": frr_state, "times_up": 0, "hold_time_seconds": null, "last_error": MD5_TIMEOUT, "local": null,
     });
-    let unsendable = json!([{"route": "fd88::40/128", "why": "the peer did not negotiate this address family"}]);
+    let unsendable = json!([{"route": PREFIX6, "why": FAMILY_MISSING}]);
     let vips = [
         // A peer that was never established does not count against a VIP.
         vip("10.88.0.40", &[RouterKind::Gobgpd, RouterKind::Bird]),
@@ -87,7 +93,8 @@ fn expected_status(frr_state: &str) -> Value {
     with(anycast("n1"), json!({"vips": vips, "peers": peers}))
 }
 
-/// Checks the routers' own view: only those in `up` have a session with node 1, and each has exactly the listed routes.
+/// Checks the routers' own view: only those in `established_routes` have a session with node 1, and each has exactly
+/// the listed routes.
 fn expect_routers(routers: &[&Router], established_routes: &[(RouterKind, &[&str])]) -> Result<()> {
     for router in routers {
         let routes = established_routes.iter().find(|(kind, _)| *kind == router.kind()).map(|(_, routes)| *routes);
@@ -105,24 +112,25 @@ fn expect_routers(routers: &[&Router], established_routes: &[(RouterKind, &[&str
 /// Checks the events that the [`status`] scenario records during startup, in any order.
 fn expect_startup_events(mut events: Vec<String>) -> Result<()> {
     events.sort();
-    let peer_name = |kind: RouterKind| format!("{}:179", kind.address());
+    let gobgpd = peer_name(RouterKind::Gobgpd.address());
+    let bird = peer_name(RouterKind::Bird.address());
     let expected = [
         "address: bound 10.88.0.40, fd88::40".to_owned(),
         "fitness: this node is healthy".to_owned(),
-        format!("peer: the session with {} came up", peer_name(RouterKind::Gobgpd)),
-        format!("peer: the session with {} came up", peer_name(RouterKind::Bird)),
-        format!("route: announced 10.88.0.40/32 to {}", peer_name(RouterKind::Bird)),
-        format!("route: announced 10.88.0.40/32, fd88::40/128 to {}", peer_name(RouterKind::Gobgpd)),
+        format!("peer: the session with {gobgpd} came up"),
+        format!("peer: the session with {bird} came up"),
+        format!("route: announced 10.88.0.40/32 to {bird}"),
+        format!("route: announced 10.88.0.40/32, fd88::40/128 to {gobgpd}"),
     ];
     ensure!(events == expected, "{events:#?} instead of {expected:#?}");
     Ok(())
 }
 
-/// Checks that the `status` table fits into 100 columns and contains all `fragments`, then prints it.
+/// Checks that the `status` table fits into [`MAX_COLUMNS`] and contains all `fragments`, then prints it.
 pub(super) fn expect_status_table(control: &Control, fragments: &[&str]) -> Result<()> {
     let output = control.run(&["status"])?;
     ensure!(output.code == 0 && output.err.is_empty(), "the output is {output:?}");
-    let wide: Vec<&str> = output.out.lines().filter(|line| line.chars().count() > 100).collect();
+    let wide: Vec<&str> = output.out.lines().filter(|line| line.chars().count() > MAX_COLUMNS).collect();
     ensure!(wide.is_empty(), "too wide: {wide:?}");
     for fragment in fragments {
         ensure!(output.out.contains(fragment), "{fragment:?} is not in\n{}", output.out);
@@ -146,6 +154,7 @@ pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     control.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
 
+    // The detection time is 3 × 50 ms.
     let bfd = json!({
         "state": "Up", "since": MASKED, "detection_ms": 150.0, "failures": 0, "last_failure": null, "trouble": null,
     });
@@ -169,17 +178,18 @@ pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
 
     // The next session is logged at the debug level.
     control.run_ok(&["log", "debug"])?;
+    // `peer0` is BIRD's protocol for its first neighbor.
     bird::query(bird.host(), &["enable", "peer0"])?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
     vipcast.wait_log(&event("end_of_rib").level("DEBUG"), TIMEOUT)?;
     let mut document = control.wait(started, "/peers/0/times_up", &json!(2))?;
 
     // The events and the metrics have the whole history.
-    let peer_event = |text: String| format!("peer: the session with {}:179 {text}", RouterKind::Bird.address());
     let mut events = take_events(&mut document)?;
     events.retain(|event| event.starts_with("peer: "));
-    let up_event = peer_event("came up".to_owned());
-    let expected = [up_event.clone(), peer_event(format!("went down: received NOTIFICATION: {text}")), up_event];
+    let session = format!("peer: the session with {}", peer_name(RouterKind::Bird.address()));
+    let came_up = format!("{session} came up");
+    let expected = [came_up.clone(), format!("{session} went down: received NOTIFICATION: {text}"), came_up];
     ensure!(events == expected, "{events:#?} instead of {expected:#?}");
 
     let notifications = r#"vipcast_bgp_notifications_total{code="6/2",direction="received",peer="10.77.0.2:179"} 1"#;

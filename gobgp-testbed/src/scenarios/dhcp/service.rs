@@ -2,7 +2,10 @@
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{FIRST_POOL, OCCUPANT, OCCUPIED_POOL, SERVER_HOST, expect_route, on_data_network, wait_logged};
+use super::{
+    FIRST_POOL, KEA4_DECLINED, KEA4_STARTED, OCCUPANT, OCCUPIED_POOL, SERVER_HOST, expect_route, on_data_network,
+    wait_logged,
+};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::Net;
@@ -14,6 +17,9 @@ use crate::scenarios::expect::{MAIN_SLICE, timed};
 use crate::scenarios::{TIMEOUT, services};
 use crate::wait;
 
+/// The address with which a Service asks for a DHCP lease.
+const FROM_DHCP: &str = "0.0.0.0";
+
 /// A Service that requests 0.0.0.0 leases an address, keeps it when a node dies, and releases it on deletion.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
@@ -21,7 +27,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let server = Server::start(Program::Dnsmasq, &host, FIRST_POOL)?;
     let api = cluster.api(1)?;
     api.grant_events()?;
-    let web = Service::at(&api, "web", "0.0.0.0")?;
+    let web = Service::at(&api, "web", FROM_DHCP)?;
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
     let mut vipcasts = Vec::new();
@@ -68,9 +74,9 @@ fn wait_released(server: &Server) -> Result<()> {
 fn expect_occupied_address_declined(cluster: &mut Cluster, api: &Api, server_host: &Host) -> Result<()> {
     cluster.site.host("occupant", OCCUPANT)?;
     let server = Server::start(Program::Kea, server_host, OCCUPIED_POOL)?;
-    wait_logged(&server, &["DHCP4_STARTED"])?;
+    wait_logged(&server, &[KEA4_STARTED])?;
 
-    let conflicting = Service::at(api, "conflicting", "0.0.0.0")?;
+    let conflicting = Service::at(api, "conflicting", FROM_DHCP)?;
     wait::until("an Event about the declined address", TIMEOUT, || {
         let events = conflicting.events()?;
         let address = Net::Data.v4(OCCUPANT).to_string();
@@ -79,5 +85,5 @@ fn expect_occupied_address_declined(cluster: &mut Cluster, api: &Api, server_hos
         Ok(())
     })?;
     conflicting.delete()?;
-    wait_logged(&server, &["DHCP4_DECLINE_LEASE "])
+    wait_logged(&server, &[KEA4_DECLINED])
 }

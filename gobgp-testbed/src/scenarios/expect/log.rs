@@ -1,10 +1,11 @@
 //! Assertions on vipcast's log: the state changes of a BGP session, and secrets.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::{BGP_PORT, peer_name};
 use crate::events::{event, field};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -22,19 +23,14 @@ pub(in crate::scenarios) struct SessionWatch<'a> {
 }
 
 impl<'a> SessionWatch<'a> {
-    /// Watches the session with the peer at `address`, port 179, from now on.
+    /// Watches the session with the peer at `address`, on the default port, from now on.
     pub(in crate::scenarios) fn new(vipcast: &'a Process, address: IpAddr) -> Self {
-        Self {
-            vipcast,
-            peer: SocketAddr::new(address, 179).to_string(),
-            mark: vipcast.log().mark(),
-            since: clock::wall(),
-        }
+        Self { vipcast, peer: peer_name(address), mark: vipcast.log().mark(), since: clock::wall() }
     }
 
     /// Watches the session with an unnumbered peer, from the start of the process.
     pub(in crate::scenarios) fn on_interface(vipcast: &'a Process, name: &str) -> Self {
-        Self { vipcast, peer: format!("{name}:179"), mark: vipcast.start_offset(), since: Duration::ZERO }
+        Self { vipcast, peer: format!("{name}:{BGP_PORT}"), mark: vipcast.start_offset(), since: Duration::ZERO }
     }
 
     /// Like [`SessionWatch::new`], but from the start of the process.
@@ -42,7 +38,7 @@ impl<'a> SessionWatch<'a> {
         Self { mark: vipcast.start_offset(), since: Duration::ZERO, ..Self::new(vipcast, address) }
     }
 
-    /// Watches the peer on `port` instead of 179.
+    /// Watches the peer on `port` instead of the default port.
     pub(in crate::scenarios) fn on_port(self, port: u16) -> Self {
         let host = self.peer.rsplit_once(':').map_or(self.peer.as_str(), |(host, _)| host);
         Self { peer: format!("{host}:{port}"), ..self }

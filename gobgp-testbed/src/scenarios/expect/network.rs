@@ -1,6 +1,6 @@
 //! Well-known addresses of the lab, and what hosts on its networks observe.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -22,6 +22,13 @@ pub(in crate::scenarios) const NEIGHBOR: u8 = 70;
 
 /// The default port of vipcast's metrics and status pages.
 pub(in crate::scenarios) const STATUS_PORT: u16 = 2112;
+/// The well-known port of BGP.
+pub(in crate::scenarios) const BGP_PORT: u16 = 179;
+
+/// The name by which vipcast's log and status refer to the BGP peer at `address`.
+pub(in crate::scenarios) fn peer_name(address: IpAddr) -> String {
+    SocketAddr::new(address, BGP_PORT).to_string()
+}
 
 /// A node's address on the management network, where its API server listens.
 pub(in crate::scenarios) fn management_address(node: u8) -> Ipv4Addr {
