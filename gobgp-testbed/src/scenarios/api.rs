@@ -179,7 +179,7 @@ impl Fixture {
         Ok(gobgpd)
     }
 
-    /// Waits until gobgpd receives a route that beats `med`, as that of a later term does. Returns the node that sent it.
+    /// Waits until gobgpd receives a route that beats `med`, as that of a later term does. Returns its sender.
     fn wait_med_below(&self, med: u32, within: Duration) -> Result<u8> {
         let peer = wait::until("a route with a lower MED", within, || {
             let updates = self.monitor.updates()?;

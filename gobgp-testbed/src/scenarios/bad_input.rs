@@ -10,18 +10,22 @@ use anyhow::{Result, bail, ensure};
 pub(super) use churn::churn;
 
 use self::advisories::{opens, updates};
+use super::conformance::codes::{
+    AFI_IPV4, AFI_IPV6, HEADER_LENGTH, MAX_LENGTH, MIN_HOLD_TIME, MIN_OPEN_LENGTH, MIN_ROUTE_REFRESH_LENGTH,
+    MIN_UPDATE_LENGTH, SAFI_UNICAST, TYPE_OFFSET,
+};
 use super::conformance::errors::{
     BAD_LENGTH, HOLD_TIMER_EXPIRED, INVALID_NETWORK, MALFORMED_LIST, SHUTDOWN, UNSPECIFIC,
 };
 use super::conformance::update::{route, route6};
 use super::conformance::{
-    AS, Case, ConformanceFixture, Expected, FIRST_PORT, SessionState, good_open, open_with, peer, read_routes,
-    run_cases, spec, still_up,
+    AS, Case, ConformanceFixture, Expected, FIRST_PORT, SessionState, good_open, open_with_hold_time, peer,
+    read_routes, run_cases, spec, still_up,
 };
 use super::expect::print_timing;
 use super::{Run, Scenario};
 use crate::clock;
-use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities, header, route_refresh};
+use crate::parts::scripted::wire::{self, KEEPALIVE, header, route_refresh};
 use crate::parts::scripted::{End, Event, Session, TIMEOUT};
 use crate::site::Site;
 
@@ -59,13 +63,6 @@ pub(super) const BAD_INPUT: &[Scenario] = &[
     },
 ];
 
-// The layout of BGP messages (RFC 4271 §4, RFC 2918 §3).
-const TYPE_OFFSET: usize = 18;
-const HEADER_LENGTH: usize = 19;
-const MIN_OPEN_LENGTH: usize = 29;
-const MIN_UPDATE_LENGTH: usize = 23;
-const MIN_ROUTE_REFRESH_LENGTH: usize = 23;
-
 /// One valid message of each type, with the session state in which it is allowed.
 fn valid_messages() -> [(SessionState, Vec<u8>); 6] {
     [
@@ -74,7 +71,7 @@ fn valid_messages() -> [(SessionState, Vec<u8>); 6] {
         (SessionState::Established, route6()),
         (SessionState::Established, SHUTDOWN.notification(b"\x04gone")),
         (SessionState::Established, KEEPALIVE.to_vec()),
-        (SessionState::Established, route_refresh(1, 1)),
+        (SessionState::Established, route_refresh(AFI_IPV4, SAFI_UNICAST)),
     ]
 }
 
@@ -114,6 +111,7 @@ fn reaction_to_shortened(message: &[u8], kind: u8, length: usize) -> Result<Expe
         wire::OPEN => MIN_OPEN_LENGTH,
         wire::UPDATE => MIN_UPDATE_LENGTH,
         wire::ROUTE_REFRESH => MIN_ROUTE_REFRESH_LENGTH,
+        // A KEEPALIVE is only a header.
         _ => HEADER_LENGTH,
     };
     if length < min_length {
@@ -162,7 +160,11 @@ fn expect_fragmented_session(slow: &mut Session) -> Result<()> {
     slow.expect(KEEPALIVE)?;
     let routes = read_routes(slow)?;
 
-    slow.send_bytewise(&[route(&[]), route6(), KEEPALIVE.to_vec(), route_refresh(2, 1)].concat(), PAUSE)?;
+    slow.send_bytewise(
+        &[route(&[]), route6(), KEEPALIVE.to_vec(), route_refresh(AFI_IPV6, SAFI_UNICAST)].concat(),
+        PAUSE,
+    )?;
+    // The refreshed IPv6 route must equal the original, which came last.
     let refreshed = read_until_ipv6_eor(slow)?;
     ensure!(Some(&refreshed) == routes.last(), "unexpected reply to the slow ROUTE-REFRESH: {refreshed:02x?}");
     still_up(slow, &routes)?;
@@ -171,12 +173,12 @@ fn expect_fragmented_session(slow: &mut Session) -> Result<()> {
 
 /// The octets of an incomplete message do not reset the hold timer.
 fn expect_hold_timer_expiry(stalled: &mut Session) -> Result<()> {
-    stalled.establish(&open_with(AS, 3, &capabilities(AS.into())))?;
+    stalled.establish(&open_with_hold_time(MIN_HOLD_TIME))?;
     read_routes(stalled)?;
 
     // Send a long UPDATE at ten octets per second, so that the hold timer expires first.
     let start = clock::now();
-    let mut octets = header(4096, wire::UPDATE, &[0; 4000]).into_iter();
+    let mut octets = header(MAX_LENGTH, wire::UPDATE, &[0; 4000]).into_iter();
     let last_message = loop {
         stalled.send(&[octets.next().unwrap_or_default()])?;
         match stalled.next(Duration::from_millis(100))? {

@@ -50,7 +50,7 @@ fn peer_text(address: IpAddr, asn: u32, distance: PeerDistance, bfd: Bfd) -> Str
         IpAddr::V6(address) => format!("[{address}]"),
     };
     let Bfd { tx, rx, multiplier } = bfd;
-    // The fields are address, AS, password, multihop, port, multiprotocol options and BFD. Empty ones keep their default.
+    // The fields are address, AS, password, multihop, port, multiprotocol options and BFD.
     format!("{address}:{asn}::{multihop}:::true;{rx};{tx};{multiplier}")
 }
 

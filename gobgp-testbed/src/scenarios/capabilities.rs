@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::control::Control;
-use super::expect::{BGP_PORT, SessionWatch, peer_name, wait_equal};
-use super::{Run, Scenario, TIMEOUT};
+use super::expect::{SessionWatch, peer_name, wait_equal};
+use super::{BGP_PORT, Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::json::Lookup as _;
 use crate::lab::Net;

@@ -75,6 +75,7 @@ pub(super) fn error_report(errors: &[impl Display]) -> Vec<String> {
     lines
 }
 
+// The errors that more than one case expects.
 const BAD_ADDRESS: &str =
     "--address (address): \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40";
 const RENEW_TOO_LONG: &str = "--leaseRenewDuration (vip_renewdeadline): 5 s is not shorter than the 5 s of \
@@ -85,6 +86,14 @@ const BOTH_SOURCES: &str =
 const MISSING_BRACKETS: &str =
     "--bgppeers (bgp_peers): peer 1: enclose an IPv6 address in brackets: [2001:db8::1]:65001";
 const LONG_PASSWORD: &str = "--peerPass (bgp_peerpass): the password has 81 bytes; the TCP-MD5 limit is 80";
+
+/// One more than the largest AS number.
+const AS_TOO_LARGE: &str = "4294967296";
+
+/// One byte more than TCP-MD5 allows.
+fn long_password() -> String {
+    "x".repeat(81)
+}
 
 /// The error lists the interfaces in the kernel's order. Some kernels add their own devices to every namespace.
 fn unknown_interface_error(node: &Host) -> Result<String> {
@@ -114,8 +123,8 @@ fn single_errors(valid: &VipcastSpec, interface_error: &str) -> Vec<ErrorCase> {
     vec![
         wrong_flag("address", "10.88.0.400", BAD_ADDRESS),
         wrong_flag("localAS", "0", AS_ZERO),
-        error_case(with_peer().flag("peerAS", "4294967296"), &[&peer_as_error("4294967296")]),
-        error_case(with_peer().flag("peerPass", "x".repeat(81)), &[LONG_PASSWORD]),
+        error_case(with_peer().flag("peerAS", AS_TOO_LARGE), &[&peer_as_error(AS_TOO_LARGE)]),
+        error_case(with_peer().flag("peerPass", long_password()), &[LONG_PASSWORD]),
         wrong_flag("bgpHoldTimer", "1", &hold_time_error("1")),
         wrong_flag("bgpHoldTimer", "2", &hold_time_error("2")),
         error_case(valid.clone().flag("leaseDuration", 5).flag("leaseRenewDuration", 5), &[RENEW_TOO_LONG]),
@@ -137,7 +146,7 @@ fn single_errors(valid: &VipcastSpec, interface_error: &str) -> Vec<ErrorCase> {
     ]
 }
 
-/// One case with all errors that can occur together.
+/// One case with all errors that can occur together, in the order in which vipcast reports them.
 fn combined_errors(valid: &VipcastSpec, interface_error: &str) -> ErrorCase {
     let spec = valid
         .clone()
@@ -151,10 +160,10 @@ fn combined_errors(valid: &VipcastSpec, interface_error: &str) -> ErrorCase {
         .flag("sourceIF", "data0")
         .flag("bgppeers", "fd77::1:65001")
         .flag("peerAddress", "10.77.0.1")
-        .flag("peerAS", 4_294_967_296_u64)
-        .flag("peerPass", "x".repeat(81));
+        .flag("peerAS", AS_TOO_LARGE)
+        .flag("peerPass", long_password());
     let hold = hold_time_error("2");
-    let asn = peer_as_error("4294967296");
+    let asn = peer_as_error(AS_TOO_LARGE);
     error_case(
         spec,
         &[
@@ -202,6 +211,7 @@ fn host_state(node: &Host) -> Result<String> {
 fn settled_host_state(node: &Host) -> Result<String> {
     let state = host_state(node)?;
     for line in state.lines() {
+        // In a line about an address, the address follows `inet` or `inet6`.
         let mut tokens = line.split_whitespace().skip_while(|token| !token.starts_with("inet"));
         let Some(cidr) = tokens.nth(1) else { continue };
         let address = cidr.split_once('/').map_or(cidr, |(address, _)| address);

@@ -3,6 +3,7 @@
 //! The descriptions give a NOTIFICATION as code/subcode. Most scenarios are tables of [`Case`]s.
 
 mod case;
+pub(super) mod codes;
 pub(super) mod errors;
 mod header;
 pub(super) mod open;
@@ -15,7 +16,8 @@ pub(super) mod update;
 
 pub(super) use case::{Case, Expected, SessionState, run_cases};
 pub(super) use speaker::{
-    AS, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, good_open, open_with, peer, read_routes, spec, still_up,
+    AS, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, good_open, open_with, open_with_hold_time, peer,
+    read_routes, spec, still_up,
 };
 
 use super::{Run, Scenario};

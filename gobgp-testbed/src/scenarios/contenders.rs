@@ -219,8 +219,8 @@ fn expect_takeover_after_release(cluster: &mut Cluster, release_form: &str, rele
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     // Expiry counts from when vipcast sees the Lease, so the time in it does not matter.
     let time = "2026-01-01T00:00:00.000000Z";
-    let held_spec = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": time, "renewTime": time,
-        "leaseTransitions": EARLIER_TRANSITIONS});
+    let held_spec = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": time,
+        "renewTime": time, "leaseTransitions": EARLIER_TRANSITIONS});
     put_lease(cluster, held_spec)?;
 
     let spec = cluster.spec(1, &[&gobgpd])?;

@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::bfd::SINGLE_HOP_PORT;
-use super::expect::{BGP_PORT, PREFIX6, SessionWatch, external, wait_paths};
-use super::{Run, Scenario, TIMEOUT};
+use super::expect::{PREFIX6, SessionWatch, external, wait_paths};
+use super::{BGP_PORT, Run, Scenario, TIMEOUT};
 use crate::host::capture;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;

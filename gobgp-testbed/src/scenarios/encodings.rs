@@ -5,11 +5,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 
-use super::bfd::{direct_peer, multihop_peer};
+use super::bfd::{MULTIHOP_PORT, SINGLE_HOP_PORT, direct_peer, multihop_peer};
+use super::conformance::codes::{
+    AFI_IPV4, AS_TRANS, HEADER_LENGTH, IPV4_UNICAST, IPV6_UNICAST, KEEPALIVE_TYPE, MULTIPROTOCOL, NO_HOLD_TIME,
+};
+use super::conformance::update::AS4_PATH;
 use super::conformance::{AS, SPEAKER_HOST, open_with};
 use super::decoders::decode;
 use super::unnumbered::link_local;
-use super::{Run, Scenario, TIMEOUT};
+use super::{BGP_PORT, Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::{Net, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;
@@ -34,25 +38,30 @@ const CABLE: &str = "cable0";
 const VIP_COUNT: u32 = 1000;
 /// As many standard communities as fit (3072 bytes of them).
 const COMMUNITY_COUNT: u16 = 767;
+/// The `LOCAL_PREF` for the iBGP peer.
+const LOCAL_PREF: u32 = 200;
+/// The host number of the unnumbered BIRD on the client network.
+const CABLED_HOST: u8 = 39;
 
 /// Slow timers, so that a busy machine does not look like a path failure.
 const SLOW_BFD: Bfd = Bfd { tx: 300, rx: 300, multiplier: 5 };
 
-/// A capture filter for BGP, BFD and neighbor discovery.
-const CAPTURE_FILTER: &str = "tcp port 179 or udp port 3784 or udp port 4784 or icmp6";
-/// A display filter for the outgoing packets (`sll.pkttype` 4) that Wireshark considers malformed or erroneous.
-const MALFORMED: &str = "sll.pkttype == 4 && (bgp || bfd || icmpv6) && \
-    (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
+/// A display filter for outgoing packets.
+const SENT: &str = "sll.pkttype == 4";
+/// A display filter for the packets that Wireshark considers malformed or erroneous.
+const MALFORMED: &str =
+    "(bgp || bfd || icmpv6) && (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
 /// Gives n1 five peers that each need another encoding, and has Wireshark decode everything that n1 sends to them.
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    let capture = Capture::on_all_devices(&node, CAPTURE_FILTER)?;
+    let filter = format!("tcp port {BGP_PORT} or udp port {SINGLE_HOP_PORT} or udp port {MULTIHOP_PORT} or icmp6");
+    let capture = Capture::on_all_devices(&node, &filter)?;
     let node_link_local = start_routers(site, &node)?;
     let (_middle, far) = site.lab.far_host()?;
     start_multihop_router(site, &far)?;
     let host = site.host("scripted", SPEAKER_HOST)?;
-    let listener = Listener::open(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), 179)))?;
+    let listener = Listener::open(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), BGP_PORT)))?;
 
     let vipcast = site.vipcast(1, &spec(site))?;
     let mut session = listener.accept(TIMEOUT)?;
@@ -64,12 +73,12 @@ fn run(site: &mut Site) -> Result<()> {
     wait::until("all VIPs, packed", TIMEOUT, || expect_all_vips(&capture))?;
 
     // A length below the header size provokes NOTIFICATION 1/2.
-    session.send(&wire::header(18, 4, &[]))?;
+    session.send(&wire::header(HEADER_LENGTH - 1, KEEPALIVE_TYPE, &[]))?;
     wait_sent(&capture, "a Message Header Error", "bgp.notify.major_error == 1")?;
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    let malformed = decode(capture.file(), MALFORMED, &["frame.number", "_ws.expert.message"])?;
+    let malformed = decode(capture.file(), &format!("{SENT} && {MALFORMED}"), &["frame.number", "_ws.expert.message"])?;
     ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
     Ok(())
 }
@@ -77,32 +86,36 @@ fn run(site: &mut Site) -> Result<()> {
 /// Waits until the node has sent a packet that matches the display filter.
 fn wait_sent(capture: &Capture, name: &str, filter: &str) -> Result<()> {
     wait::until(&format!("{name} in the capture"), TIMEOUT, || {
-        let frames = decode(capture.file(), &format!("sll.pkttype == 4 && {filter}"), &["frame.number"])?;
+        let frames = decode(capture.file(), &format!("{SENT} && {filter}"), &["frame.number"])?;
         ensure!(!frames.is_empty(), "no packet matches {filter}");
         Ok(())
     })
 }
 
+/// A router's entry for n1 at `address`.
+fn node_as_neighbor(address: IpAddr) -> Neighbor {
+    Neighbor { asn: LOCAL_AS, ..Neighbor::new(address) }
+}
+
 /// Starts gobgpd (iBGP), FRR (IPv6 with BFD) and BIRD (unnumbered). Returns the node's address on BIRD's link.
 fn start_routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
-    let neighbor = |address| Neighbor { asn: LOCAL_AS, ..Neighbor::new(address) };
     let ibgp = RouterConfig {
         asn: LOCAL_AS,
-        neighbors: vec![neighbor(node_address(1))],
+        neighbors: vec![node_as_neighbor(node_address(1))],
         ..RouterConfig::new(RouterKind::Gobgpd)
     };
     site.router(RouterKind::Gobgpd, ibgp)?;
 
-    let ipv6_peer = Neighbor { bfd: Some(SLOW_BFD), extended_next_hop: true, ..neighbor(node_address6(1)) };
+    let ipv6_peer = Neighbor { bfd: Some(SLOW_BFD), extended_next_hop: true, ..node_as_neighbor(node_address6(1)) };
     site.router(RouterKind::Frr, RouterConfig { neighbors: vec![ipv6_peer], ..RouterConfig::new(RouterKind::Frr) })?;
 
-    let host = site.lab.host("cabled", &[(Net::Client, 39)])?;
+    let host = site.lab.host("cabled", &[(Net::Client, CABLED_HOST)])?;
     site.lab.cable(node, &host, CABLE)?;
     let node_link_local = link_local(node, CABLE)?;
     let neighbor = Neighbor {
         extended_next_hop: true,
         interface: Some(CABLE.to_owned()),
-        ..neighbor(IpAddr::V6(node_link_local))
+        ..node_as_neighbor(IpAddr::V6(node_link_local))
     };
     start_bird(site, &host, neighbor)?;
     Ok(node_link_local)
@@ -111,8 +124,7 @@ fn start_routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
 /// Starts BIRD two hops away, with BFD.
 fn start_multihop_router(site: &mut Site, host: &Host) -> Result<()> {
     let source = Some(IpAddr::V4(Net::Far.v4(1)));
-    let neighbor =
-        Neighbor { asn: LOCAL_AS, bfd: Some(SLOW_BFD), multihop: Some(3), source, ..Neighbor::new(node_address(1)) };
+    let neighbor = Neighbor { bfd: Some(SLOW_BFD), multihop: Some(3), source, ..node_as_neighbor(node_address(1)) };
     start_bird(site, host, neighbor)
 }
 
@@ -133,7 +145,7 @@ fn vips() -> Vec<Ipv4Addr> {
 fn spec(site: &Site) -> VipcastSpec {
     let communities: Vec<String> = (1..=COMMUNITY_COUNT).map(|number| format!("65000:{number}")).collect();
     let options = [
-        format!("{};local-pref=200;community={}", RouterKind::Gobgpd.address(), communities.join(" ")),
+        format!("{};local-pref={LOCAL_PREF};community={}", RouterKind::Gobgpd.address(), communities.join(" ")),
         format!("{};extended-next-hop", RouterKind::Frr.address6()),
     ];
     let addresses: Vec<String> = vips().iter().map(ToString::to_string).chain([VIP6.to_string()]).collect();
@@ -151,9 +163,9 @@ fn spec(site: &Site) -> VipcastSpec {
 
 /// Establishes a session without four-octet AS numbers and without keepalives.
 fn establish(session: &mut Session) -> Result<()> {
-    // The multiprotocol capability (1) for IPv4 unicast and for IPv6 unicast.
-    let families = [wire::capability(1, &[0, 1, 0, 1]), wire::capability(1, &[0, 2, 0, 1])].concat();
-    session.establish(&open_with(AS, 0, &families))
+    let families =
+        [wire::capability(MULTIPROTOCOL, IPV4_UNICAST), wire::capability(MULTIPROTOCOL, IPV6_UNICAST)].concat();
+    session.establish(&open_with(AS, NO_HOLD_TIME, &families))
 }
 
 /// An encoding that must appear in the capture.
@@ -167,30 +179,33 @@ fn encoding(name: &'static str, filter: String) -> Encoding {
     Encoding { name, filter }
 }
 
-/// The filters use protocol numbers: AS 23456 is `AS_TRANS`, attribute 17 is `AS4_PATH`, and BFD state 3 is Up.
+/// The encodings that the five peers require.
 fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<Encoding> {
     let attribute = "bgp.update.path_attribute";
     let next_hop = format!("{attribute}.mp_reach_nlri.next_hop.ipv6");
+    let bfd_up = "bfd.sta == 3";
     let ibgp = RouterKind::Gobgpd.address();
     let scripted = Net::Data.v4(SPEAKER_HOST);
     let ipv6_peer = RouterKind::Frr.address6();
-    let ipv4_nlri = format!("{attribute}.mp_reach_nlri.afi == 1");
+    let as_trans = format!("{attribute}.as_path_segment.as2 == {AS_TRANS}");
+    let ipv4_nlri = format!("{attribute}.mp_reach_nlri.afi == {AFI_IPV4}");
     let via_link_local = format!("({next_hop} == {node_link_local} || {next_hop}.link_local == {node_link_local})");
 
     vec![
-        encoding("LOCAL_PREF", format!("ip.dst == {ibgp} && {attribute}.local_pref == 200")),
+        encoding("LOCAL_PREF", format!("ip.dst == {ibgp} && {attribute}.local_pref == {LOCAL_PREF}")),
         encoding("the last community", format!("ip.dst == {ibgp} && {attribute}.community_value == {COMMUNITY_COUNT}")),
         encoding(
             "AS_TRANS and AS4_PATH",
-            format!("ip.dst == {scripted} && {attribute}.as_path_segment.as2 == 23456 && {attribute}.type_code == 17"),
+            format!("ip.dst == {scripted} && {as_trans} && {attribute}.type_code == {AS4_PATH}"),
         ),
         encoding(
             "IPv4 routes over IPv6",
             format!("ipv6.dst == {ipv6_peer} && {ipv4_nlri} && {next_hop} == {}", node_address6(1)),
         ),
         encoding("a link-local next hop", format!("ipv6.src == {node_link_local} && {ipv4_nlri} && {via_link_local}")),
-        encoding("BFD over IPv6", format!("ipv6.dst == {ipv6_peer} && udp.dstport == 3784 && bfd.sta == 3")),
-        encoding("multihop BFD", "udp.dstport == 4784 && bfd.sta == 3".to_owned()),
+        encoding("BFD over IPv6", format!("ipv6.dst == {ipv6_peer} && udp.dstport == {SINGLE_HOP_PORT} && {bfd_up}")),
+        encoding("multihop BFD", format!("udp.dstport == {MULTIHOP_PORT} && {bfd_up}")),
+        // The ICMPv6 messages that vipcast sends on an unnumbered link (RFC 4861 §4, RFC 4443 §4.1).
         encoding("a router advertisement", format!("ipv6.src == {node_link_local} && icmpv6.type == 134")),
         encoding("a router solicitation", format!("ipv6.src == {node_link_local} && icmpv6.type == 133")),
         encoding("an echo request", format!("ipv6.src == {node_link_local} && icmpv6.type == 128")),
@@ -199,7 +214,7 @@ fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<Encoding> {
 
 /// Checks that every VIP was advertised to the scripted peer.
 fn expect_all_vips(capture: &Capture) -> Result<()> {
-    let filter = format!("sll.pkttype == 4 && ip.dst == {} && bgp.nlri_prefix", Net::Data.v4(SPEAKER_HOST));
+    let filter = format!("{SENT} && ip.dst == {} && bgp.nlri_prefix", Net::Data.v4(SPEAKER_HOST));
     let lines = decode(capture.file(), &filter, &["bgp.nlri_prefix"])?;
     let prefixes = lines.iter().flat_map(|line| line.split(','));
     let advertised = prefixes.map(str::parse::<Ipv4Addr>).collect::<Result<BTreeSet<_>, _>>().context("no address")?;

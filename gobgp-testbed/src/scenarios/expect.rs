@@ -13,8 +13,8 @@ mod volume;
 pub(super) use figures::{print_timing, timed};
 pub(super) use log::{SessionWatch, expect_not_logged};
 pub(super) use network::{
-    BGP_PORT, LO, NEIGHBOR, STATUS_PORT, VIP_ADDRESS, counted_packets, hosts_with, management_address, neighbor_host,
-    peer_name, wait_first_reply,
+    LO, NEIGHBOR, STATUS_PORT, VIP_ADDRESS, counted_packets, hosts_with, management_address, neighbor_host, peer_name,
+    wait_first_reply,
 };
 pub(super) use objects::{MAIN_SLICE, dual_stack, policy_local, register_node, wait_warning};
 pub(super) use routes::{Fence, GRACEFUL_SHUTDOWN, PREFIX6, external, fence, wait_equal, wait_only_route, wait_paths};

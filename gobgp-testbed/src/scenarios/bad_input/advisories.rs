@@ -1,11 +1,17 @@
 //! Malformed messages constructed from advisories about other BGP parsers.
 //!
-//! Each case names its advisory. Capabilities and attributes that only one case needs are given by their IANA number.
+//! Each case names its advisory. vipcast must react as the RFCs prescribe, and must not crash.
+
+use std::net::Ipv6Addr;
 
 use anyhow::Result;
 
 use crate::parts::scripted::wire::{
     OPEN, ROUTE_REFRESH, UPDATE, attribute, capabilities, capability, header, message, route_refresh, update,
+};
+use crate::scenarios::conformance::codes::{
+    AFI_LINK_STATE, DYNAMIC_CAPABILITY, EXTENDED_FORMAT, GRACEFUL_RESTART, MULTIPROTOCOL, NO_HOLD_TIME,
+    SAFI_LINK_STATE, SOFTWARE_VERSION,
 };
 use crate::scenarios::conformance::errors::{
     BAD_LENGTH, BAD_TYPE, ErrorCode, MALFORMED_LIST, OPTIONAL_ATTRIBUTE, UNEXPECTED_IN_OPEN_SENT, UNKNOWN_WELL_KNOWN,
@@ -13,15 +19,16 @@ use crate::scenarios::conformance::errors::{
 };
 use crate::scenarios::conformance::open::{confirmed, extended_open, raw_open};
 use crate::scenarios::conformance::update::{
-    AS_PATH, EXTENDED_LENGTH, MP_REACH, MP_UNREACH, NEXT_HOP, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN, PARTIAL,
+    AS_PATH, AS4_PATH, ENTROPY_LABEL, EXTENDED_LENGTH, IPV6_EXTENDED_COMMUNITIES, LINK_STATE, MP_REACH, MP_UNREACH,
+    NEXT_HOP, NLRI, ONLY_TO_CUSTOMER, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN, PARTIAL, PREFIX_SID, TUNNEL_ENCAPSULATION,
     WELL_KNOWN, as_path, discarded, next_hop, origin, reach_value, refused, route, route6, stays_up, two_octet_open,
     two_octet_route, withdrawn,
 };
-use crate::scenarios::conformance::{AS, Case, HOLD, SessionState, open_with, run_cases};
+use crate::scenarios::conformance::{AS, Case, HOLD, SessionState, open_with, open_with_hold_time, run_cases};
 use crate::site::Site;
 
-/// 203.0.113.0/24 as encoded in an UPDATE.
-const NLRI: &[u8] = &[24, 203, 0, 113];
+/// An attribute type that is not assigned.
+const UNASSIGNED: u8 = 99;
 
 /// Advisories about headers, OPEN messages and capabilities.
 pub(super) fn opens(site: &mut Site) -> Result<()> {
@@ -33,34 +40,54 @@ pub(super) fn opens(site: &mut Site) -> Result<()> {
         bad_length("CVE-2025-43972: the largest possible length", 65535, &[4]),
         confirmed(
             "CVE-2025-43973: software version longer than its capability",
-            open_with_extra_capability(capability(75, &[200, b'x'])),
+            open_with_extra_capability(capability(SOFTWARE_VERSION, &[200, b'x'])),
         ),
-        confirmed("CVE-2023-41361: software version without a value", open_with_extra_capability(capability(75, &[]))),
+        confirmed(
+            "CVE-2023-41361: software version without a value",
+            open_with_extra_capability(capability(SOFTWARE_VERSION, &[])),
+        ),
         malformed_open(
             "CVE-2023-41361: software version beyond the OPEN",
-            open_with_extra_capability(vec![75, 200, 9, b'x']),
+            open_with_extra_capability(vec![SOFTWARE_VERSION, 200, 9, b'x']),
         ),
         malformed_open(
             "CVE-2022-37032: a capability beyond its bounds",
-            open_with_extra_capability(vec![64, 255, 0, 1]),
+            open_with_extra_capability(vec![GRACEFUL_RESTART, 255, 0, 1]),
         ),
         malformed_open(
             "CVE-2022-36440: extended parameters, shorter than their header",
-            raw_open(&[255, 255, 0, 1, 2]),
+            raw_open(&[EXTENDED_FORMAT, EXTENDED_FORMAT, 0, 1, 2]),
         ),
-        malformed_open("CVE-2022-40302: extended parameters without a length", raw_open(&[255, 255])),
-        malformed_open("CVE-2022-40318: an extended parameter of one octet", extended_open(255, 1, &[2])?),
-        malformed_open("CVE-2022-43681: an extended parameter of two octets", extended_open(255, 2, &[2, 0])?),
-        malformed_open("CVE-2022-43681: the OPEN ends after the first length", raw_open(&[255])),
-        malformed_open("CVE-2024-31949: a family of no octets", open_with_extra_capability(capability(1, &[]))),
+        malformed_open(
+            "CVE-2022-40302: extended parameters without a length",
+            raw_open(&[EXTENDED_FORMAT, EXTENDED_FORMAT]),
+        ),
+        malformed_open("CVE-2022-40318: an extended parameter of one octet", extended_open(EXTENDED_FORMAT, 1, &[2])?),
+        malformed_open(
+            "CVE-2022-43681: an extended parameter of two octets",
+            extended_open(EXTENDED_FORMAT, 2, &[2, 0])?,
+        ),
+        malformed_open("CVE-2022-43681: the OPEN ends after the first length", raw_open(&[EXTENDED_FORMAT])),
+        malformed_open(
+            "CVE-2024-31949: a family of no octets",
+            open_with_extra_capability(capability(MULTIPROTOCOL, &[])),
+        ),
         confirmed(
             "CVE-2024-31949: graceful restart of odd length",
-            open_with_extra_capability(capability(64, &[0x40, 1, 0])),
+            open_with_extra_capability(capability(GRACEFUL_RESTART, &[0x40, 1, 0])),
         ),
-        confirmed("CVE-2024-31949: dynamic capabilities of no octets", open_with_extra_capability(capability(67, &[]))),
-        confirmed("corebgp: hold time 0", open_with(AS, 0, &capabilities(AS.into()))),
+        confirmed(
+            "CVE-2024-31949: dynamic capabilities of no octets",
+            open_with_extra_capability(capability(DYNAMIC_CAPABILITY, &[])),
+        ),
+        confirmed("corebgp: hold time 0", open_with_hold_time(NO_HOLD_TIME)),
         bad_length("bio-rd, holo: lengths of 0", 0, &[]),
-        open_refused("rustbgpd: an UPDATE before the OPEN", update(&[], &[0x40], &[33]), UNEXPECTED_IN_OPEN_SENT, &[2]),
+        open_refused(
+            "rustbgpd: an UPDATE before the OPEN",
+            update(&[], &[0x40], &[33]),
+            UNEXPECTED_IN_OPEN_SENT,
+            &[UPDATE],
+        ),
     ];
     run_cases(site, &cases)
 }
@@ -96,9 +123,9 @@ fn with_next_hop(hop: &[u8]) -> Vec<u8> {
 
 /// Advisories about GoBGP.
 fn gobgp_cases() -> Vec<Case> {
-    let unknown = attribute(WELL_KNOWN, 99, &[1]);
+    let unknown = attribute(WELL_KNOWN, UNASSIGNED, &[1]);
     let confederation = attribute(WELL_KNOWN, AS_PATH, &[3, 0]);
-    let as4_first = [origin(), attribute(OPTIONAL_TRANSITIVE, 17, &[2, 1, 0, 1, 0, 0])].concat();
+    let as4_first = [origin(), attribute(OPTIONAL_TRANSITIVE, AS4_PATH, &[2, 1, 0, 1, 0, 0])].concat();
     vec![
         withdrawn("CVE-2026-30405: NEXT_HOP of 0", with_next_hop(&[]), "NEXT_HOP (3) is malformed, 0 octets: 0x"),
         withdrawn(
@@ -108,7 +135,7 @@ fn gobgp_cases() -> Vec<Case> {
         ),
         withdrawn(
             "CVE-2026-37461: an IPv6 extended community of 1",
-            route(&attribute(OPTIONAL_TRANSITIVE, 25, &[0])),
+            route(&attribute(OPTIONAL_TRANSITIVE, IPV6_EXTENDED_COMMUNITIES, &[0])),
             "IPV6_EXTENDED_COMMUNITIES (25) is malformed, 1 octets: 0x00",
         ),
         refused(
@@ -119,7 +146,7 @@ fn gobgp_cases() -> Vec<Case> {
         ),
         refused("CVE-2026-41642: an unknown well-known attribute", route(&unknown), UNKNOWN_WELL_KNOWN, &unknown),
         stays_up("CVE-2026-41643: AS4_PATH before AS_PATH", two_octet_route(&as4_first)).open(two_octet_open()),
-        stays_up("CVE-2026-42285: a refresh of an unnegotiated family", route_refresh(16388, 71)),
+        stays_up("CVE-2026-42285: a refresh of an unnegotiated family", route_refresh(AFI_LINK_STATE, SAFI_LINK_STATE)),
         withdrawn(
             "GHSA-frrj-87jh-2772: an empty confederation in the path",
             update(&[], &[origin(), confederation, next_hop()].concat(), NLRI),
@@ -136,17 +163,23 @@ fn gobgp_cases() -> Vec<Case> {
 /// Advisories about path attributes and ROUTE-REFRESH, mostly in FRR.
 fn frr_attribute_cases() -> Vec<Case> {
     let ipv6_eor = attribute(OPTIONAL, MP_UNREACH, &[0, 2, 1]);
-    let overrun = [origin(), as_path(), next_hop(), vec![0xc0, 23, 20, 0, 1]].concat();
+    let overrun = [origin(), as_path(), next_hop(), vec![OPTIONAL_TRANSITIVE, TUNNEL_ENCAPSULATION, 20, 0, 1]].concat();
     vec![
         stays_up(
             "CVE-2023-38802: malformed tunnel encapsulation",
-            route(&attribute(OPTIONAL_TRANSITIVE, 23, &[0, 0xff, 0xff, 0xff])),
+            route(&attribute(OPTIONAL_TRANSITIVE, TUNNEL_ENCAPSULATION, &[0, 0xff, 0xff, 0xff])),
         ),
-        stays_up("CVE-2023-38283: malformed attribute 28", route(&attribute(OPTIONAL_TRANSITIVE, 28, &[0xff]))),
-        stays_up("CVE-2023-40457: empty attribute 28", route(&attribute(OPTIONAL_TRANSITIVE | PARTIAL, 28, &[]))),
+        stays_up(
+            "CVE-2023-38283: malformed attribute 28",
+            route(&attribute(OPTIONAL_TRANSITIVE, ENTROPY_LABEL, &[0xff])),
+        ),
+        stays_up(
+            "CVE-2023-40457: empty attribute 28",
+            route(&attribute(OPTIONAL_TRANSITIVE | PARTIAL, ENTROPY_LABEL, &[])),
+        ),
         stays_up(
             "CVE-2023-4481: malformed attribute 29",
-            route(&attribute(OPTIONAL_TRANSITIVE, 29, &[4, 0xff, 0xff, 0])),
+            route(&attribute(OPTIONAL_TRANSITIVE, LINK_STATE, &[4, 0xff, 0xff, 0])),
         ),
         withdrawn("CVE-2023-41358: prefixes and no attributes", update(&[], &[], NLRI), "ORIGIN (1) is missing"),
         stays_up(
@@ -156,7 +189,7 @@ fn frr_attribute_cases() -> Vec<Case> {
         stays_up("CVE-2023-41360: filters without a length", message(ROUTE_REFRESH, &[0, 1, 0, 1, 1])),
         withdrawn(
             "CVE-2023-46753: only an unknown transitive attribute",
-            update(&[], &attribute(OPTIONAL_TRANSITIVE, 99, &[1]), NLRI),
+            update(&[], &attribute(OPTIONAL_TRANSITIVE, UNASSIGNED, &[1]), NLRI),
             "ORIGIN (1) is missing",
         ),
         stays_up("CVE-2023-47234: IPv6 withdrawn, and nothing mandatory", {
@@ -164,7 +197,7 @@ fn frr_attribute_cases() -> Vec<Case> {
         }),
         stays_up(
             "CVE-2023-47235: End-of-RIB with an unknown attribute",
-            update(&[], &[ipv6_eor.clone(), attribute(OPTIONAL_TRANSITIVE, 99, &[])].concat(), &[]),
+            update(&[], &[ipv6_eor.clone(), attribute(OPTIONAL_TRANSITIVE, UNASSIGNED, &[])].concat(), &[]),
         ),
         // RFC 7606 §5.2: the receiver cannot be sure that the UPDATE carried no route.
         refused(
@@ -175,7 +208,7 @@ fn frr_attribute_cases() -> Vec<Case> {
         ),
         discarded(
             "CVE-2024-31948: malformed Prefix-SID",
-            route(&attribute(OPTIONAL_TRANSITIVE, 40, &[1, 0])),
+            route(&attribute(OPTIONAL_TRANSITIVE, PREFIX_SID, &[1, 0])),
             "PREFIX_SID (40) is malformed, 2 octets: 0x0100",
         ),
         withdrawn(
@@ -187,8 +220,11 @@ fn frr_attribute_cases() -> Vec<Case> {
 }
 
 /// Advisories about `MP_REACH_NLRI`, mostly in FRR.
+///
+/// Each value starts with a two-octet AFI and the SAFI. vipcast ignores a family that it does not support, however
+/// malformed the rest is.
 fn frr_multiprotocol_cases() -> Vec<Case> {
-    let martian = reach_value(&[0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
+    let multicast_hop = reach_value(&Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets());
     vec![
         stays_up("CVE-2023-38406: flowspec that overflows", mp_reach(&[0, 1, 133, 0, 0, 0xff, 0xff])),
         stays_up("CVE-2023-38407: labelled unicast that overflows", mp_reach(&[0, 1, 4, 4, 10, 77, 0, 20, 0, 0xff, 0])),
@@ -203,7 +239,7 @@ fn frr_multiprotocol_cases() -> Vec<Case> {
         malformed_mp_reach("CVE-2018-16230 (tcpdump): next hop of 255", &[0, 2, 1, 255, 0, 0]),
         withdrawn(
             "CVE-2026-37458: a multicast next hop",
-            mp_reach(&martian),
+            mp_reach(&multicast_hop),
             "MP_REACH_NLRI (14) has no usable next hop",
         ),
         withdrawn(
@@ -228,6 +264,7 @@ fn malformed_mp_reach(name: &'static str, value: &[u8]) -> Case {
 
 /// An UPDATE whose `AS_PATH` has this many segments of 255 ASes.
 fn with_long_path(segments: usize) -> Vec<u8> {
+    // A sequence (2) of 255 times AS 65020.
     let segment = [&[2, 255], [0, 0, 253, 252].repeat(255).as_slice()].concat();
     let path = attribute(WELL_KNOWN | EXTENDED_LENGTH, AS_PATH, &segment.repeat(segments));
     update(&[], &[origin(), path, next_hop()].concat(), NLRI)
@@ -239,13 +276,13 @@ fn bird_and_size_cases() -> Vec<Case> {
         // RFC 9234 §5 requires treat-as-withdraw here, not attribute discard.
         withdrawn(
             "BIRD <= 2.0.8: ONLY_TO_CUSTOMER of 3",
-            route(&attribute(OPTIONAL_TRANSITIVE, 35, &[0; 3])),
+            route(&attribute(OPTIONAL_TRANSITIVE, ONLY_TO_CUSTOMER, &[0; 3])),
             "ONLY_TO_CUSTOMER (35) is malformed, 3 octets: 0x000000",
         ),
         stays_up("BIRD 3.3.2: a path of 765 ASes", with_long_path(3)),
         stays_up(
             "an attribute of 3000 octets",
-            route(&attribute(OPTIONAL_TRANSITIVE | EXTENDED_LENGTH, 99, &[0xff; 3000])),
+            route(&attribute(OPTIONAL_TRANSITIVE | EXTENDED_LENGTH, UNASSIGNED, &[0xff; 3000])),
         ),
         stays_up("a thousand prefixes", {
             let prefixes = NLRI.repeat(1000);

@@ -8,17 +8,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Socket, Type};
 
-use super::{HEADER_LENGTH, TYPE_OFFSET};
 use crate::lab::Net;
-use crate::parts::scripted::wire::{self, capabilities, header};
+use crate::parts::scripted::wire::{self, header};
 use crate::parts::scripted::{Session, TIMEOUT};
 use crate::process::Process;
+use crate::scenarios::BGP_PORT;
+use crate::scenarios::conformance::codes::{HEADER_LENGTH, NO_HOLD_TIME, TYPE_OFFSET};
 use crate::scenarios::conformance::opt_in::listen_address;
 use crate::scenarios::conformance::{
-    AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with, peer, read_routes, spec, still_up,
+    AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with, open_with_hold_time, peer, read_routes,
+    spec, still_up,
 };
 use crate::scenarios::expect::NetworkChange;
-
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -27,25 +28,31 @@ const PEER_NUMBERS: Range<u8> = 100..200;
 const WARM_UP_CONNECTIONS: u32 = 1000;
 /// How much vipcast's resident memory may grow after the warm-up.
 const MAX_GROWTH_KIB: u64 = 1024;
+/// The timeout for vipcast to close the last connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long each connection waits for an OPEN.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// Connects `count` times with malformed data, cycling through the passive peers' addresses, and checks for leaks.
 /// The session with a well-behaved peer must stay up.
 pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
     let fixture = ConformanceFixture::new(site, 1)?;
     let host = site.host("scripted", SPEAKER_HOST)?;
+
+    // The misbehaving peers are passive, so that vipcast accepts their connections. Debug logging is off.
     let mut spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).without("log=-4");
     let mut addresses = Vec::new();
     let mut options = Vec::new();
     for address in PEER_NUMBERS.map(|number| Net::Data.v4(number)) {
         addresses.push(NetworkChange::address(&host, &format!("{address}/24"), Net::Data.device())?);
         spec = spec.peer_text(format!("{address}:{AS}"));
-        options.push(format!("{address}:179;connect=passive"));
+        options.push(format!("{address}:{BGP_PORT};connect=passive"));
     }
 
     // The well-behaved peer offers hold time 0, so that it need not send KEEPALIVEs.
     let vipcast = site.vipcast(1, &spec.flag("bgpPeerOptions", options.join(",")))?;
     let mut session = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
-    session.establish(&open_with(AS, 0, &capabilities(AS.into())))?;
+    session.establish(&open_with_hold_time(NO_HOLD_TIME))?;
     let routes = read_routes(&mut session)?;
     wait::until("vipcast to listen", TIMEOUT, || {
         Session::dial(&host, (Net::Data.v4(SPEAKER_HOST), 0).into(), listen_address()).map(drop)
@@ -54,7 +61,7 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
     // Warm up first, so that one-time allocations do not count as a leak.
     let warm_up = host.in_namespace(|| connect_repeatedly(WARM_UP_CONNECTIONS))?;
     let fds_before = count_descriptors(&vipcast)?;
-    let memory_before = vipcast.memory_kib("VmRSS")?;
+    let memory_before = vipcast.resident_kib()?;
 
     let start = clock::now();
     let ConnectionCounts { opened, refused } = host.in_namespace(|| connect_repeatedly(count))?;
@@ -68,13 +75,12 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
     still_up(&mut session, &routes)?;
 
     // Some connections stay open until their peer's error backoff ends.
-    let fds_after =
-        wait::until("vipcast's descriptors to be no more than before", crate::scenarios::TIMEOUT * 4, || {
-            let fds = count_descriptors(&vipcast)?;
-            ensure!(fds <= fds_before, "{fds} descriptors, {fds_before} before");
-            Ok(fds)
-        })?;
-    let memory = vipcast.memory_kib("VmRSS")?;
+    let fds_after = wait::until("vipcast's descriptors to be no more than before", CLOSE_TIMEOUT, || {
+        let fds = count_descriptors(&vipcast)?;
+        ensure!(fds <= fds_before, "{fds} descriptors, {fds_before} before");
+        Ok(fds)
+    })?;
+    let memory = vipcast.resident_kib()?;
     println!(
         "    figure: descriptors {fds_before} before, {fds_after} after; memory {memory_before} KiB, {memory} KiB"
     );
@@ -101,7 +107,7 @@ fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
         // A wrong marker, an unknown type and an impossible length.
         vec![0; HEADER_LENGTH],
         wire::message(0, &[]),
-        header(18, wire::OPEN, &[]),
+        header(HEADER_LENGTH - 1, wire::OPEN, &[]),
         // An UPDATE before the OPEN, an invalid hold time and a wrong AS.
         wire::update(&[], &[], &[33]),
         open_with(AS, 1, &[]),
@@ -122,10 +128,11 @@ fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
 
         // The write fails if vipcast refuses the connection immediately.
         let _ = stream.write_all(bytes);
-        stream.set_read_timeout(Some(Duration::from_millis(2)))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         let mut reply = [0; 64];
         match stream.read(&mut reply) {
             Ok(HEADER_LENGTH..) if reply.get(TYPE_OFFSET) == Some(&wire::OPEN) => opened += 1,
+            // A NOTIFICATION, a close or a timeout.
             _ => refused += 1,
         }
     }

@@ -15,11 +15,11 @@ use crate::outcome::timing;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::{FAST, SINGLE_HOP_PORT, direct_peer};
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::{BGP_PORT, NetworkChange, SessionWatch, peer_name, print_timing};
+use crate::scenarios::expect::{NetworkChange, SessionWatch, peer_name, print_timing};
 use crate::scenarios::preflight::{Verdict, inspect};
+use crate::scenarios::{BGP_PORT, TIMEOUT};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 

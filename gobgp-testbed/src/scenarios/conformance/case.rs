@@ -7,7 +7,7 @@
 use anyhow::{Result, ensure};
 
 use super::errors::ErrorCode;
-use super::speaker::OUR_AS;
+use super::speaker::VIPCAST_AS;
 use super::{AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, peer, read_routes, spec, still_up};
 use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net};
@@ -103,7 +103,7 @@ impl Case {
     /// Puts the peer into vipcast's own AS.
     pub(in crate::scenarios) fn internal(mut self) -> Self {
         self.internal = true;
-        self.open = good_open(OUR_AS);
+        self.open = good_open(VIPCAST_AS);
         self
     }
 

@@ -2,26 +2,32 @@
 
 use anyhow::Result;
 
+use super::codes::{HEADER_LENGTH, KEEPALIVE_TYPE, MARKER_LENGTH, MAX_LENGTH, MIN_UPDATE_LENGTH};
 use super::errors::{BAD_LENGTH, BAD_TYPE, NOT_SYNCHRONIZED, SHUTDOWN};
-use super::speaker::{ID, KEEPALIVE_TYPE};
-use super::update::{EXTENDED_LENGTH, OPTIONAL_TRANSITIVE};
+use super::speaker::ID;
+use super::update::{EXTENDED_LENGTH, OPTIONAL_TRANSITIVE, UNKNOWN_TYPE};
 use super::{AS, Case, Expected, HOLD, SessionState, run_cases};
 use crate::parts::scripted::wire::{self, KEEPALIVE, NOTIFICATION, OPEN, ROUTE_REFRESH, UPDATE, header, message};
 use crate::site::Site;
 
-const HEADER_LENGTH: usize = 19;
-const MAX_LENGTH: usize = 4096;
+/// Headers are checked in every state in which vipcast reads messages.
 const STATES: [SessionState; 3] = [SessionState::OpenSent, SessionState::OpenConfirm, SessionState::Established];
 
 /// The marker must be all ones in every state. vipcast rejects it at the first wrong octet (RFC 4271 §6.1).
 pub(in crate::scenarios) fn marker(site: &mut Site) -> Result<()> {
-    let zero_marker = [&[0; 16], KEEPALIVE.get(16..).unwrap_or_default()].concat();
+    let zero_marker = [&[0; MARKER_LENGTH], KEEPALIVE.get(MARKER_LENGTH..).unwrap_or_default()].concat();
 
     let mut cases = Vec::new();
     for state in STATES {
         cases.extend([
             Case::refused("the first octet is 0", state, corrupt_keepalive(0, 0), NOT_SYNCHRONIZED, &[]),
-            Case::refused("the last octet is 0xfe", state, corrupt_keepalive(15, 0xfe), NOT_SYNCHRONIZED, &[]),
+            Case::refused(
+                "the last octet is 0xfe",
+                state,
+                corrupt_keepalive(MARKER_LENGTH - 1, 0xfe),
+                NOT_SYNCHRONIZED,
+                &[],
+            ),
             Case::refused("all zeros", state, zero_marker.clone(), NOT_SYNCHRONIZED, &[]),
             Case::refused("a single wrong octet", state, vec![0x7f], NOT_SYNCHRONIZED, &[]),
         ]);
@@ -57,10 +63,11 @@ pub(in crate::scenarios) fn length(site: &mut Site) -> Result<()> {
         ]);
     }
 
-    // An attribute of the unassigned type 77 fills the message. The UPDATE's header and length fields take 23 octets,
-    // and the attribute's header takes 4.
-    let largest_update =
-        wire::update(&[], &wire::attribute(OPTIONAL_TRANSITIVE | EXTENDED_LENGTH, 77, &[0; 4096 - 23 - 4]), &[]);
+    // An unknown attribute fills the message. Its flags, type and extended length take 4 octets.
+    let filler =
+        wire::attribute(OPTIONAL_TRANSITIVE | EXTENDED_LENGTH, UNKNOWN_TYPE, &[0; MAX_LENGTH - MIN_UPDATE_LENGTH - 4]);
+    let largest_update = wire::update(&[], &filler, &[]);
+    // IPv4 unicast, refresh immediately, and an empty list of prefix filters (type 64).
     let refresh_with_filters = message(ROUTE_REFRESH, &[0, 1, 0, 1, 1, 64, 0, 0]);
     cases.extend([
         Case::new("OPEN of 29", SessionState::OpenSent, wire::open(AS, HOLD, ID, &[]), Expected::Confirmed),
@@ -87,6 +94,7 @@ fn bad_length(name: &'static str, state: SessionState, length: u16, kind: u8) ->
 pub(in crate::scenarios) fn kind(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for state in STATES {
+        // The known types are 1 to 5.
         for (name, kind) in [("0", 0), ("6", 6), ("255", 255)] {
             cases.push(Case::refused(name, state, message(kind, &[]), BAD_TYPE, &[kind]));
         }

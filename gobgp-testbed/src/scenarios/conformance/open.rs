@@ -4,21 +4,25 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
+use super::codes::{
+    ADD_PATH, AFI_IPV4, AS_TRANS, CAPABILITIES_PARAMETER, EVPN, EXTENDED_FORMAT, EXTENDED_MESSAGES, FOUR_OCTET_AS,
+    GRACEFUL_RESTART, IPV4_UNICAST, KEEPALIVE_TYPE, MULTIPROTOCOL, REFRESH_CAPABILITY, ROLE, SAFI_UNICAST, VERSION,
+};
 use super::errors::{
     BAD_AS, BAD_HOLD_TIME, BAD_IDENTIFIER, BAD_VERSION, ErrorCode, UNEXPECTED_IN_ESTABLISHED,
     UNEXPECTED_IN_OPEN_CONFIRM, UNEXPECTED_IN_OPEN_SENT, UNSPECIFIC, UNSUPPORTED_PARAMETER,
 };
-use super::speaker::{
-    CAPABILITIES_PARAMETER, FOUR_OCTET_AS, ID, KEEPALIVE_TYPE, MULTIPROTOCOL, OUR_AS, OUR_ID, REFRESH_CAPABILITY,
-};
-use super::{AS, Case, Expected, HOLD, SessionState, good_open, open_with, run_cases};
+use super::speaker::{ID, VIPCAST_AS, VIPCAST_ID, open_with_identifier};
+use super::{AS, Case, Expected, HOLD, SessionState, good_open, open_with, open_with_hold_time, run_cases};
 use crate::parts::scripted::wire::{
     KEEPALIVE, OPEN, ROUTE_REFRESH, UPDATE, capabilities, capability, open, open_raw, parameter, route_refresh, update,
 };
 use crate::site::Site;
 
-/// The placeholder in the two-octet field for a four-octet AS number (RFC 6793).
-const AS_TRANS: u16 = 23456;
+/// An AS that is not configured for any peer.
+const WRONG_AS: u16 = 65021;
+/// A parameter type that is not assigned.
+const UNKNOWN_PARAMETER: u8 = 77;
 
 /// An OPEN that vipcast must reject with `error`.
 fn refused(name: &'static str, open: Vec<u8>, error: ErrorCode) -> Case {
@@ -32,7 +36,7 @@ pub(in crate::scenarios) fn confirmed(name: &'static str, open: Vec<u8>) -> Case
 
 /// An OPEN with valid fixed fields. `rest` starts at the length of the optional parameters.
 pub(in crate::scenarios) fn raw_open(rest: &[u8]) -> Vec<u8> {
-    open_raw(4, AS, HOLD, ID, rest)
+    open_raw(VERSION, AS, HOLD, ID, rest)
 }
 
 /// Only version 4 is accepted (RFC 4271 §6.2).
@@ -50,32 +54,44 @@ pub(in crate::scenarios) fn version(site: &mut Site) -> Result<()> {
 /// The NOTIFICATION must name version 4 as the supported one (RFC 4271 §6.2).
 fn bad_version(name: &'static str, version: u8) -> Case {
     let open = open_raw(version, AS, HOLD, ID, &[0]);
-    Case::refused(name, SessionState::OpenSent, open, BAD_VERSION, &[0, 4])
+    Case::refused(name, SessionState::OpenSent, open, BAD_VERSION, &[0, VERSION])
 }
 
 /// The AS must be the configured one. The four-octet capability takes precedence over the two-octet field (RFC 6793).
 pub(in crate::scenarios) fn peer_as(site: &mut Site) -> Result<()> {
-    let field_only = |asn| open(asn, HOLD, ID, &[]);
-    let field_and_capability = |field, asn| open_with(field, HOLD, &capabilities(asn));
     let peer_asn = u32::from(AS);
 
     run_cases(
         site,
         &[
-            refused("wrong AS, no capability", field_only(65021), BAD_AS),
-            refused("vipcast's AS, no capability", field_only(OUR_AS), BAD_AS),
+            refused("wrong AS, no capability", field_only(WRONG_AS), BAD_AS),
+            refused("vipcast's AS, no capability", field_only(VIPCAST_AS), BAD_AS),
             refused("AS 0, no capability", field_only(0), BAD_AS),
             refused("AS_TRANS, no capability", field_only(AS_TRANS), BAD_AS),
-            refused("correct AS in the field, wrong AS in the capability", field_and_capability(AS, 65021), BAD_AS),
+            refused(
+                "correct AS in the field, wrong AS in the capability",
+                field_and_capability(AS, WRONG_AS.into()),
+                BAD_AS,
+            ),
             refused("correct AS in the field, 0 in the capability", field_and_capability(AS, 0), BAD_AS),
             refused("0 in the field, correct AS in the capability", field_and_capability(0, peer_asn), BAD_AS),
             confirmed("correct AS, no capability", field_only(AS)),
             confirmed("correct AS in both", field_and_capability(AS, peer_asn)),
             confirmed("AS_TRANS in the field, correct AS in the capability", field_and_capability(AS_TRANS, peer_asn)),
             refused("wrong AS from an iBGP peer", field_only(AS), BAD_AS).internal(),
-            confirmed("correct AS from an iBGP peer", field_only(OUR_AS)).internal(),
+            confirmed("correct AS from an iBGP peer", field_only(VIPCAST_AS)).internal(),
         ],
     )
+}
+
+/// An OPEN that gives its AS only in the two-octet field.
+fn field_only(asn: u16) -> Vec<u8> {
+    open(asn, HOLD, ID, &[])
+}
+
+/// An OPEN that gives one AS in the two-octet field, and another in the four-octet capability.
+fn field_and_capability(in_field: u16, in_capability: u32) -> Vec<u8> {
+    open_with(in_field, HOLD, &capabilities(in_capability))
 }
 
 /// Any non-zero BGP Identifier is valid, except vipcast's own from an iBGP peer (RFC 6286 §2.2).
@@ -83,19 +99,16 @@ pub(in crate::scenarios) fn identifier(site: &mut Site) -> Result<()> {
     run_cases(
         site,
         &[
-            refused("0", with_identifier(AS, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER),
-            refused("0 over iBGP", with_identifier(OUR_AS, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER).internal(),
-            refused("vipcast's Identifier over iBGP", with_identifier(OUR_AS, OUR_ID), BAD_IDENTIFIER).internal(),
-            confirmed("vipcast's Identifier over eBGP", with_identifier(AS, OUR_ID)),
-            confirmed("224.0.0.1", with_identifier(AS, Ipv4Addr::new(224, 0, 0, 1))),
-            confirmed("255.255.255.255", with_identifier(AS, Ipv4Addr::BROADCAST)),
-            confirmed("0.0.0.1", with_identifier(AS, Ipv4Addr::new(0, 0, 0, 1))),
+            refused("0", open_with_identifier(AS, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER),
+            refused("0 over iBGP", open_with_identifier(VIPCAST_AS, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER).internal(),
+            refused("vipcast's Identifier over iBGP", open_with_identifier(VIPCAST_AS, VIPCAST_ID), BAD_IDENTIFIER)
+                .internal(),
+            confirmed("vipcast's Identifier over eBGP", open_with_identifier(AS, VIPCAST_ID)),
+            confirmed("224.0.0.1", open_with_identifier(AS, Ipv4Addr::new(224, 0, 0, 1))),
+            confirmed("255.255.255.255", open_with_identifier(AS, Ipv4Addr::BROADCAST)),
+            confirmed("0.0.0.1", open_with_identifier(AS, Ipv4Addr::new(0, 0, 0, 1))),
         ],
     )
-}
-
-fn with_identifier(asn: u16, id: Ipv4Addr) -> Vec<u8> {
-    open(asn, HOLD, id, &parameter(CAPABILITIES_PARAMETER, &capabilities(u32::from(asn))))
 }
 
 fn with_parameters(parameters: &[u8]) -> Vec<u8> {
@@ -107,10 +120,12 @@ fn with_capability(code: u8, value: &[u8]) -> Vec<u8> {
 }
 
 /// Unknown parameters and inconsistent lengths are errors, and unknown capabilities are ignored (RFC 5492).
+///
+/// In the raw octets, each parameter (type 2) and each capability is a type, a length and a value.
 pub(in crate::scenarios) fn parameters(site: &mut Site) -> Result<()> {
     let valid = capabilities(AS.into());
     let separate = [
-        capability(MULTIPROTOCOL, &[0, 1, 0, 1]),
+        capability(MULTIPROTOCOL, IPV4_UNICAST),
         capability(REFRESH_CAPABILITY, &[]),
         capability(FOUR_OCTET_AS, &u32::from(AS).to_be_bytes()),
     ];
@@ -121,10 +136,12 @@ pub(in crate::scenarios) fn parameters(site: &mut Site) -> Result<()> {
         site,
         &[
             refused("type 1, deprecated authentication", with_parameters(&parameter(1, &[0])), UNSUPPORTED_PARAMETER),
-            refused("type 77", with_parameters(&parameter(77, &[])), UNSUPPORTED_PARAMETER),
+            refused("type 77", with_parameters(&parameter(UNKNOWN_PARAMETER, &[])), UNSUPPORTED_PARAMETER),
             refused(
                 "type 77 after capabilities",
-                with_parameters(&[parameter(CAPABILITIES_PARAMETER, &valid), parameter(77, &[1, 2])].concat()),
+                with_parameters(
+                    &[parameter(CAPABILITIES_PARAMETER, &valid), parameter(UNKNOWN_PARAMETER, &[1, 2])].concat(),
+                ),
                 UNSUPPORTED_PARAMETER,
             ),
             refused("a parameter longer than the parameter list", with_parameters(&[2, 10, 2, 0]), UNSPECIFIC),
@@ -132,8 +149,16 @@ pub(in crate::scenarios) fn parameters(site: &mut Site) -> Result<()> {
             refused("a parameter list longer than the message", raw_open(&[10, 2, 2, 2, 0]), UNSPECIFIC),
             refused("a parameter list shorter than the message", raw_open(&[4, 2, 2, 2, 0, 0]), UNSPECIFIC),
             refused("a list length of 0 followed by data", raw_open(&[0, 2, 0]), UNSPECIFIC),
-            refused("a capability longer than its parameter", open_with(AS, HOLD, &[65, 40, 0, 0]), UNSPECIFIC),
-            refused("a capability without its length", open_with(AS, HOLD, &[2, 0, 65]), UNSPECIFIC),
+            refused(
+                "a capability longer than its parameter",
+                open_with(AS, HOLD, &[FOUR_OCTET_AS, 40, 0, 0]),
+                UNSPECIFIC,
+            ),
+            refused(
+                "a capability without its length",
+                open_with(AS, HOLD, &[REFRESH_CAPABILITY, 0, FOUR_OCTET_AS]),
+                UNSPECIFIC,
+            ),
             refused("a family of 3 octets", with_capability(MULTIPROTOCOL, &[0, 1, 0]), UNSPECIFIC),
             refused("a family of 5 octets", with_capability(MULTIPROTOCOL, &[0, 1, 0, 1, 0]), UNSPECIFIC),
             refused("a four-octet AS of 2", with_capability(FOUR_OCTET_AS, &[0xfd, 0xfc]), UNSPECIFIC),
@@ -143,14 +168,24 @@ pub(in crate::scenarios) fn parameters(site: &mut Site) -> Result<()> {
             confirmed("a parameter for each capability", with_parameters(&separate)),
             confirmed("capabilities twice", open_with(AS, HOLD, &[valid.clone(), valid].concat())),
             confirmed("an unknown capability", with_capability(200, b"anything")),
-            confirmed("graceful restart, extended messages, add-path, roles", {
-                let capabilities_list =
-                    [capability(64, &[0x40, 120]), capability(6, &[]), capability(69, &[0, 1, 1, 3])].concat();
-                open_with(AS, HOLD, &[capabilities_list, capability(9, &[0])].concat())
-            }),
-            confirmed("an unsupported family", with_capability(MULTIPROTOCOL, &[0, 25, 0, 70])),
+            confirmed("graceful restart, extended messages, add-path, roles", open_with(AS, HOLD, &other_features())),
+            confirmed("an unsupported family", with_capability(MULTIPROTOCOL, EVPN)),
         ],
     )
+}
+
+/// Well-formed capabilities for features that routers commonly offer.
+fn other_features() -> Vec<u8> {
+    [
+        // A restart time of 120 s, with notification support.
+        capability(GRACEFUL_RESTART, &[0x40, 120]),
+        capability(EXTENDED_MESSAGES, &[]),
+        // IPv4 unicast, in both directions.
+        capability(ADD_PATH, &[0, 1, 1, 3]),
+        // Provider.
+        capability(ROLE, &[0]),
+    ]
+    .concat()
 }
 
 /// The hold time must be 0 or at least 3 s (RFC 4271 §6.2).
@@ -158,23 +193,20 @@ pub(in crate::scenarios) fn hold_time(site: &mut Site) -> Result<()> {
     run_cases(
         site,
         &[
-            refused("1", with_hold_time(1), BAD_HOLD_TIME),
-            refused("2", with_hold_time(2), BAD_HOLD_TIME),
-            confirmed("0", with_hold_time(0)),
-            confirmed("3", with_hold_time(3)),
-            confirmed("65535", with_hold_time(65535)),
+            refused("1", open_with_hold_time(1), BAD_HOLD_TIME),
+            refused("2", open_with_hold_time(2), BAD_HOLD_TIME),
+            confirmed("0", open_with_hold_time(0)),
+            confirmed("3", open_with_hold_time(3)),
+            confirmed("65535", open_with_hold_time(65535)),
         ],
     )
 }
 
-fn with_hold_time(seconds: u16) -> Vec<u8> {
-    open_with(AS, seconds, &capabilities(AS.into()))
-}
-
-/// An OPEN in the extended format of RFC 9072, with `first` as the original one-octet length field.
+/// An OPEN in the extended format of RFC 9072. `first` is the original one-octet length field, and `length` the length
+/// that is claimed for `list`.
 pub(in crate::scenarios) fn extended_open(first: u8, length: usize, list: &[u8]) -> Result<Vec<u8>> {
     let parameters = length_prefixed(length, list)?;
-    Ok(raw_open(&[&[first, 255], parameters.as_slice()].concat()))
+    Ok(raw_open(&[&[first, EXTENDED_FORMAT], parameters.as_slice()].concat()))
 }
 
 fn length_prefixed(length: usize, bytes: &[u8]) -> Result<Vec<u8>> {
@@ -184,32 +216,46 @@ fn length_prefixed(length: usize, bytes: &[u8]) -> Result<Vec<u8>> {
 /// A capabilities parameter with a two-octet length.
 fn extended_parameter(value: &[u8]) -> Result<Vec<u8>> {
     let value = length_prefixed(value.len(), value)?;
-    Ok([&[2], value.as_slice()].concat())
+    Ok([&[CAPABILITIES_PARAMETER], value.as_slice()].concat())
 }
 
 /// RFC 9072 §2: length 255 and type 255 are followed by a two-octet length, and by parameters with two-octet lengths.
 pub(in crate::scenarios) fn extended_parameters(site: &mut Site) -> Result<()> {
     let valid = capabilities(AS.into());
     let short_list = extended_parameter(&valid)?;
+
+    // 22 unknown capabilities of 6 octets, repeated three times, exceed what a one-octet length can express.
     let unknown_capabilities: Vec<u8> = (128..150).flat_map(|code| capability(code, b"1234")).collect();
     let oversized = extended_parameter(&[valid, unknown_capabilities.repeat(3)].concat())?;
     let long_list = [oversized, short_list.clone()].concat();
 
     let cases = [
-        confirmed("with a short list", extended_open(255, short_list.len(), &short_list)?),
-        confirmed("with a list that needs it", extended_open(255, long_list.len(), &long_list)?),
+        confirmed("with a short list", extended_open(EXTENDED_FORMAT, short_list.len(), &short_list)?),
+        confirmed("with a list that needs it", extended_open(EXTENDED_FORMAT, long_list.len(), &long_list)?),
         confirmed(
             "recognized by its type, regardless of the first length",
             extended_open(7, short_list.len(), &short_list)?,
         ),
-        confirmed("with an empty list", extended_open(255, 0, &[])?),
-        refused("its length beyond the message", extended_open(255, short_list.len() + 1, &short_list)?, UNSPECIFIC),
-        refused("its length short of the message", extended_open(255, short_list.len() - 1, &short_list)?, UNSPECIFIC),
-        refused("a parameter beyond its end", extended_open(255, 3, &[2, 0, 9])?, UNSPECIFIC),
-        refused("a parameter with a length of one octet", extended_open(255, 2, &[2, 0])?, UNSPECIFIC),
-        refused("cut off in its length", raw_open(&[255, 255, 0]), UNSPECIFIC),
-        refused("cut off after its type", raw_open(&[255, 255]), UNSPECIFIC),
-        refused("an unknown parameter in it", extended_open(255, 3, &[77, 0, 0])?, UNSUPPORTED_PARAMETER),
+        confirmed("with an empty list", extended_open(EXTENDED_FORMAT, 0, &[])?),
+        refused(
+            "its length beyond the message",
+            extended_open(EXTENDED_FORMAT, short_list.len() + 1, &short_list)?,
+            UNSPECIFIC,
+        ),
+        refused(
+            "its length short of the message",
+            extended_open(EXTENDED_FORMAT, short_list.len() - 1, &short_list)?,
+            UNSPECIFIC,
+        ),
+        refused("a parameter beyond its end", extended_open(EXTENDED_FORMAT, 3, &[2, 0, 9])?, UNSPECIFIC),
+        refused("a parameter with a length of one octet", extended_open(EXTENDED_FORMAT, 2, &[2, 0])?, UNSPECIFIC),
+        refused("cut off in its length", raw_open(&[EXTENDED_FORMAT, EXTENDED_FORMAT, 0]), UNSPECIFIC),
+        refused("cut off after its type", raw_open(&[EXTENDED_FORMAT, EXTENDED_FORMAT]), UNSPECIFIC),
+        refused(
+            "an unknown parameter in it",
+            extended_open(EXTENDED_FORMAT, 3, &[UNKNOWN_PARAMETER, 0, 0])?,
+            UNSUPPORTED_PARAMETER,
+        ),
         refused("a first length of 0", extended_open(0, short_list.len(), &short_list)?, UNSPECIFIC),
     ];
     run_cases(site, &cases)
@@ -217,10 +263,13 @@ pub(in crate::scenarios) fn extended_parameters(site: &mut Site) -> Result<()> {
 
 /// In each state, every message type that is not allowed is rejected, whether it is well formed or not.
 pub(in crate::scenarios) fn unexpected(site: &mut Site) -> Result<()> {
+    // An empty UPDATE, followed by one stray octet.
     let broken_update = [update(&[], &[], &[]), vec![0xff]].concat();
     // An IPv4 prefix cannot have 33 bits.
     let invalid_prefix_update = update(&[], &[], &[33]);
-    let refresh = route_refresh(1, 1);
+    let refresh = route_refresh(AFI_IPV4, SAFI_UNICAST);
+    // Version 9, AS 0, a hold time of 1 s, and a parameter list that is missing.
+    let malformed_open = open_raw(9, 0, 1, ID, &[9]);
 
     let mut cases = Vec::new();
     for state in [SessionState::OpenSent, SessionState::OpenConfirm] {
@@ -234,7 +283,7 @@ pub(in crate::scenarios) fn unexpected(site: &mut Site) -> Result<()> {
         fsm_error(SessionState::OpenSent, "KEEPALIVE", KEEPALIVE, KEEPALIVE_TYPE),
         fsm_error(SessionState::OpenConfirm, "OPEN", &good_open(AS), OPEN),
         fsm_error(SessionState::Established, "OPEN", &good_open(AS), OPEN),
-        fsm_error(SessionState::Established, "OPEN that is malformed", &open_raw(9, 0, 1, ID, &[9]), OPEN),
+        fsm_error(SessionState::Established, "OPEN that is malformed", &malformed_open, OPEN),
     ]);
     run_cases(site, &cases)
 }

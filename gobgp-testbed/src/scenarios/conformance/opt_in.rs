@@ -5,17 +5,19 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use anyhow::{Context, Result, ensure};
 
 use super::case::run_with;
+use super::codes::{EVPN, FOUR_OCTET_AS, IPV4_UNICAST, IPV6_UNICAST, MULTIPROTOCOL};
 use super::errors::{COLLISION, ErrorCode, REJECTED, UNSUPPORTED_CAPABILITY};
 use super::open::confirmed;
-use super::speaker::{CAPABILITIES_PARAMETER, FOUR_OCTET_AS, MULTIPROTOCOL, OUR_ID};
+use super::speaker::{VIPCAST_ID, open_with_identifier};
 use super::{
     AS, Case, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, SessionState, good_open, open_with, peer,
-    read_routes, spec,
+    read_routes, run_cases, spec,
 };
 use crate::host::Host;
 use crate::lab::Net;
-use crate::parts::scripted::wire::{KEEPALIVE, capabilities, capability, open, parameter};
+use crate::parts::scripted::wire::{KEEPALIVE, capability};
 use crate::parts::scripted::{End, Session, TIMEOUT};
+use crate::scenarios::BGP_PORT;
 use crate::scenarios::expect::NetworkChange;
 use crate::site::Site;
 use crate::wait;
@@ -25,12 +27,7 @@ const UNKNOWN_PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 62);
 
 /// Connects to vipcast's BGP port.
 fn dial(host: &Host, from: Ipv4Addr) -> Result<Session> {
-    let to = SocketAddr::from((OUR_ID, 179));
-    wait::until("vipcast to listen", TIMEOUT, || Session::dial(host, SocketAddr::from((from, 0)), to))
-}
-
-fn open_with_identifier(id: Ipv4Addr) -> Vec<u8> {
-    open(AS, HOLD, id, &parameter(CAPABILITIES_PARAMETER, &capabilities(AS.into())))
+    wait::until("vipcast to listen", TIMEOUT, || Session::dial(host, SocketAddr::from((from, 0)), listen_address()))
 }
 
 /// Checks that the session ends with the NOTIFICATION `error`, ignoring KEEPALIVEs.
@@ -82,7 +79,7 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
     };
     for session in order {
         // The first OPEN may already resolve the collision, in which case the second connection is closed.
-        let _ = session.send(&open_with_identifier(id));
+        let _ = session.send(&open_with_identifier(AS, id));
     }
 
     let (winner, loser) = match survivor {
@@ -96,7 +93,8 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
 
     // An established session wins, regardless of the Identifier.
     let mut late_connection = dial(&host, Net::Data.v4(SPEAKER_HOST))?;
-    let _ = late_connection.send(&open_with_identifier(Ipv4Addr::BROADCAST));
+    // vipcast may close the connection before the OPEN is sent.
+    let _ = late_connection.send(&open_with_identifier(AS, Ipv4Addr::BROADCAST));
     expect_closed_with(&mut late_connection, COLLISION).context("a third connection")?;
 
     // An unknown peer is rejected without receiving an OPEN.
@@ -106,10 +104,9 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
 
 /// Only with `require-families`, a peer that lacks a family gets 2/7 with the missing capabilities.
 pub(in crate::scenarios) fn required_capability(site: &mut Site) -> Result<()> {
-    // Each value is an AFI, a reserved octet and a SAFI. The third family is EVPN.
-    let ipv6 = capability(MULTIPROTOCOL, &[0, 2, 0, 1]);
-    let ipv4 = capability(MULTIPROTOCOL, &[0, 1, 0, 1]);
-    let unsupported = capability(MULTIPROTOCOL, &[0, 25, 0, 70]);
+    let ipv6 = capability(MULTIPROTOCOL, IPV6_UNICAST);
+    let ipv4 = capability(MULTIPROTOCOL, IPV4_UNICAST);
+    let unsupported = capability(MULTIPROTOCOL, EVPN);
     let both = [ipv4.clone(), ipv6.clone()].concat();
 
     let required = [
@@ -126,7 +123,7 @@ pub(in crate::scenarios) fn required_capability(site: &mut Site) -> Result<()> {
         confirmed("not required: IPv4 alone", open_offering(&ipv4)),
         confirmed("not required: IPv6 alone", open_offering(&ipv6)),
     ];
-    run_with(site, &optional, |spec| spec)
+    run_cases(site, &optional)
 }
 
 /// An OPEN with these multiprotocol capabilities and four-octet AS numbers.
@@ -142,5 +139,5 @@ fn lacks_family(name: &'static str, offered: &[u8], missing: &[u8]) -> Case {
 
 /// The address that vipcast listens on.
 pub(in crate::scenarios) fn listen_address() -> SocketAddr {
-    SocketAddr::new(IpAddr::V4(OUR_ID), 179)
+    SocketAddr::new(IpAddr::V4(VIPCAST_ID), BGP_PORT)
 }

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::codes::{AFI_IPV4, AFI_IPV6, AFI_L2VPN, SAFI_EVPN, SAFI_UNICAST, SAFI_VPN};
 use super::errors::{BAD_LENGTH, SHUTDOWN};
 use super::shape::check_shape;
-use super::speaker::{ID, OUR_AS};
+use super::speaker::{ID, VIPCAST_AS};
 use super::update::{self, stays_up};
 use super::{
-    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, good_open, open_with, peer, read_routes, run_cases,
-    spec, still_up,
+    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, good_open, peer, read_routes, run_cases, spec,
+    still_up,
 };
 use crate::events::event;
 use crate::host::Host;
@@ -24,9 +25,10 @@ use crate::scenarios::expect::{NetworkChange, counted_packets, print_timing};
 use crate::site::Site;
 use crate::{clock, wait};
 
-const AFI_IPV4: u16 = 1;
-const AFI_IPV6: u16 = 2;
-const SAFI_UNICAST: u8 = 1;
+/// An AS that does not fit into two octets.
+const FOUR_OCTET_LOCAL_AS: u32 = 4_200_000_001;
+/// 10.88.0.40/32 as encoded in an UPDATE.
+const VIP_NLRI: &[u8] = &[32, 10, 88, 0, 40];
 
 /// The UPDATE for an eBGP peer: ORIGIN IGP, `AS_PATH` 65000, `NEXT_HOP` 10.77.0.11, prefix 10.88.0.40/32.
 const EBGP_UPDATE: &[u8] = b"\x00\x00\x00\x14\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8\
@@ -75,10 +77,10 @@ pub(in crate::scenarios) fn attributes(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into(), NODE_AS], NODE_AS)?;
     let [external, internal] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
     expect_routes(external, AS, [EBGP_UPDATE, EBGP_UPDATE6])?;
-    expect_routes(internal, OUR_AS, [IBGP_UPDATE, IBGP_UPDATE6])?;
+    expect_routes(internal, VIPCAST_AS, [IBGP_UPDATE, IBGP_UPDATE6])?;
     site.reset()?;
 
-    let (_vipcast, mut sessions) = start(site, &[AS.into()], 4_200_000_001)?;
+    let (_vipcast, mut sessions) = start(site, &[AS.into()], FOUR_OCTET_LOCAL_AS)?;
     let session = sessions.first_mut().context("no session")?;
     session.establish(&update::two_octet_open())?;
     let routes = read_routes(session)?;
@@ -105,12 +107,13 @@ pub(in crate::scenarios) fn end_of_rib(site: &mut Site) -> Result<()> {
 
     let [dual_stack, ipv4_only] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
     dual_stack.establish(&good_open(AS))?;
-    for expected in [&message(wire::UPDATE, EBGP_UPDATE), &message(wire::UPDATE, EBGP_UPDATE6), END_OF_RIB, END_OF_RIB6]
-    {
+    let ipv4_route = message(wire::UPDATE, EBGP_UPDATE);
+    let ipv6_route = message(wire::UPDATE, EBGP_UPDATE6);
+    for expected in [&ipv4_route, &ipv6_route, END_OF_RIB, END_OF_RIB6] {
         dual_stack.expect(expected)?;
     }
 
-    // A peer with one family receives only that family's End-of-RIB.
+    // A peer without capabilities has only IPv4, and receives only that family's End-of-RIB.
     ipv4_only.establish(&wire::open(AS, HOLD, ID, &[]))?;
     let routes = read_until_eor(ipv4_only)?;
     ensure!(routes.len() == 1, "{routes:02x?}");
@@ -137,6 +140,7 @@ pub(in crate::scenarios) fn refresh(site: &mut Site) -> Result<()> {
     session.establish(&good_open(AS))?;
     read_routes(session)?;
 
+    // A repeated request gets the same reply.
     for _ in 0..2 {
         session.send(&route_refresh(AFI_IPV6, SAFI_UNICAST))?;
         session.expect(&message(wire::UPDATE, EBGP_UPDATE6))?;
@@ -148,8 +152,8 @@ pub(in crate::scenarios) fn refresh(site: &mut Site) -> Result<()> {
     site.reset()?;
 
     let cases = [
-        stays_up("an unknown family", route_refresh(25, 70)),
-        stays_up("another SAFI", route_refresh(AFI_IPV4, 128)),
+        stays_up("an unknown family", route_refresh(AFI_L2VPN, SAFI_EVPN)),
+        stays_up("another SAFI", route_refresh(AFI_IPV4, SAFI_VPN)),
         stays_up("AFI 0", route_refresh(0, 0)),
         stays_up("an RFC 7313 subtype that was not negotiated", message(wire::ROUTE_REFRESH, &[0, 2, 1, 9])),
         short_refresh("length 19", 19, &[]),
@@ -178,6 +182,7 @@ pub(in crate::scenarios) fn cease(site: &mut Site) -> Result<()> {
 
     vipcast.term()?;
     let text = b"vipcast is shutting down on this node";
+    // The text is preceded by its length (RFC 9003 §2).
     let data = [&[u8::try_from(text.len())?], text.as_slice()].concat();
     let cease = SHUTDOWN.notification(&data);
     let [ipv4, ipv6] = withdrawals();
@@ -187,7 +192,7 @@ pub(in crate::scenarios) fn cease(site: &mut Site) -> Result<()> {
     expect_last_messages(open_sent, &only_cease)
 }
 
-/// vipcast sends exactly these messages and closes the connection.
+/// vipcast sends exactly these messages and closes the connection. The peer then closes its side too.
 fn expect_last_messages(session: &mut Session, expected: &[Vec<u8>]) -> Result<()> {
     let (messages, end) = session.read_to_end(TIMEOUT)?;
     let received: Vec<Vec<u8>> = messages.into_iter().map(|message| message.bytes).collect();
@@ -217,7 +222,7 @@ pub(in crate::scenarios) fn withdrawal(site: &mut Site) -> Result<()> {
 pub(in crate::scenarios) fn import_nothing(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into(), AS.into(), NODE_AS], NODE_AS)?;
     let mut routes = Vec::new();
-    for (session, asn) in sessions.iter_mut().zip([AS, AS, OUR_AS]) {
+    for (session, asn) in sessions.iter_mut().zip([AS, AS, VIPCAST_AS]) {
         session.establish(&good_open(asn))?;
         routes.push(read_routes(session)?);
     }
@@ -229,7 +234,7 @@ pub(in crate::scenarios) fn import_nothing(site: &mut Site) -> Result<()> {
     sender.send(&update::route6())?;
 
     // Also advertise the VIP's own prefix.
-    sender.send(&update::route_to(b"\x20\x0a\x58\x00\x28"))?;
+    sender.send(&update::route_to(VIP_NLRI))?;
     for (session, routes) in sessions.iter_mut().zip(&routes) {
         still_up(session, routes)?;
     }
@@ -245,18 +250,22 @@ fn kernel_routes(node: &Host) -> Result<[String; 2]> {
 
 /// The TTL is 1 for single-hop eBGP, and higher for iBGP and multihop peers.
 pub(in crate::scenarios) fn ttl(site: &mut Site) -> Result<()> {
+    const EBGP_PORT: u16 = FIRST_PORT;
+    const IBGP_PORT: u16 = FIRST_PORT + 1;
+    const MULTIHOP_PORT: u16 = FIRST_PORT + 2;
+
     let host = site.host("scripted", SPEAKER_HOST)?;
-    let expected_ttls = [(FIRST_PORT, 1), (FIRST_PORT + 1, 64), (FIRST_PORT + 2, 50)];
+    let expected_ttls = [(EBGP_PORT, 1), (IBGP_PORT, 64), (MULTIHOP_PORT, 50)];
     let counters = expected_ttls.map(|(port, ttl)| ttl_counters(port, ttl));
     let _table = NetworkChange::table(&host, &counters.join("; "))?;
 
     let fixture = ConformanceFixture::new(site, expected_ttls.len())?;
-    let multihop = format!("{}:{AS}::true:{}", Net::Data.v4(SPEAKER_HOST), FIRST_PORT + 2);
-    let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(NODE_AS, FIRST_PORT + 1));
+    let multihop = format!("{}:{AS}::true:{MULTIHOP_PORT}", Net::Data.v4(SPEAKER_HOST));
+    let spec = spec(site).peer_text(peer(AS.into(), EBGP_PORT)).peer_text(peer(NODE_AS, IBGP_PORT));
     let _vipcast = site.vipcast(1, &spec.peer_text(multihop))?;
-    for (listener, asn) in fixture.listeners.iter().zip([AS, OUR_AS, AS]) {
+    for (listener, asn) in fixture.listeners.iter().zip([AS, VIPCAST_AS, AS]) {
         let mut session = listener.accept(TIMEOUT)?;
-        session.establish(&open_with(asn, HOLD, &wire::capabilities(asn.into())))?;
+        session.establish(&good_open(asn))?;
         read_routes(&mut session)?;
     }
 
@@ -264,6 +273,7 @@ pub(in crate::scenarios) fn ttl(site: &mut Site) -> Result<()> {
         let right = counted_packets(&host, "scenario", &format!("right{port}"))?;
         let wrong = counted_packets(&host, "scenario", &format!("wrong{port}"))?;
         println!("    port {port}: {right} packets with TTL {ttl}, {wrong} with another");
+        // vipcast has sent at least a SYN, its OPEN, a KEEPALIVE and the UPDATEs.
         ensure!(right > 3 && wrong == 0, "unexpected TTLs on port {port}");
     }
     Ok(())

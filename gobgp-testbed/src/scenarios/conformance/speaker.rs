@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 
+use super::codes::{AFI_IPV4, CAPABILITIES_PARAMETER, SAFI_UNICAST};
 use crate::lab::{Net, VIP, VIP6};
 use crate::parts::scripted::{Listener, Session, TIMEOUT, wire};
 use crate::parts::vipcast::VipcastSpec;
@@ -16,26 +17,16 @@ pub(in crate::scenarios) const SPEAKER_HOST: u8 = 20;
 pub(in crate::scenarios) const AS: u16 = 65020;
 
 /// vipcast's AS, in the two-octet form of an OPEN.
-pub(super) const OUR_AS: u16 = 65000;
+pub(super) const VIPCAST_AS: u16 = 65000;
 
 /// The scripted speaker's BGP Identifier.
 pub(in crate::scenarios) const ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 20);
 
 /// vipcast's BGP Identifier.
-pub(in crate::scenarios) const OUR_ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 11);
+pub(in crate::scenarios) const VIPCAST_ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 11);
 
 /// The hold time that both the scripted speaker and vipcast offer.
 pub(in crate::scenarios) const HOLD: u16 = 9;
-
-/// The type code of a KEEPALIVE. [`wire::KEEPALIVE`] is the whole message.
-pub(super) const KEEPALIVE_TYPE: u8 = 4;
-
-/// The type of the optional parameter that holds capabilities (RFC 5492 §4).
-pub(super) const CAPABILITIES_PARAMETER: u8 = 2;
-// Capability codes (RFC 4760 §8, RFC 2918 §2, RFC 6793 §3).
-pub(super) const MULTIPROTOCOL: u8 = 1;
-pub(super) const REFRESH_CAPABILITY: u8 = 2;
-pub(super) const FOUR_OCTET_AS: u8 = 65;
 
 /// The port of the first scripted peer. Further peers use consecutive ports.
 pub(in crate::scenarios) const FIRST_PORT: u16 = 2000;
@@ -46,6 +37,7 @@ pub(in crate::scenarios) struct ConformanceFixture {
 }
 
 impl ConformanceFixture {
+    /// Listens on `ports` consecutive ports from [`FIRST_PORT`].
     pub(in crate::scenarios) fn new(site: &mut Site, ports: usize) -> Result<Self> {
         let host = site.host("scripted", SPEAKER_HOST)?;
         let open = |port| Listener::open(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), port)));
@@ -69,6 +61,16 @@ pub(in crate::scenarios) fn good_open(asn: u16) -> Vec<u8> {
     open_with(asn, HOLD, &wire::capabilities(asn.into()))
 }
 
+/// An OPEN from [`AS`] with the usual capabilities and this hold time.
+pub(in crate::scenarios) fn open_with_hold_time(seconds: u16) -> Vec<u8> {
+    open_with(AS, seconds, &wire::capabilities(AS.into()))
+}
+
+/// An OPEN with the usual capabilities and this BGP Identifier.
+pub(super) fn open_with_identifier(asn: u16, id: Ipv4Addr) -> Vec<u8> {
+    wire::open(asn, HOLD, id, &wire::parameter(CAPABILITIES_PARAMETER, &wire::capabilities(asn.into())))
+}
+
 /// An OPEN with these capabilities in one parameter.
 pub(in crate::scenarios) fn open_with(asn: u16, hold: u16, capabilities: &[u8]) -> Vec<u8> {
     wire::open(asn, hold, ID, &wire::parameter(CAPABILITIES_PARAMETER, capabilities))
@@ -78,9 +80,11 @@ pub(in crate::scenarios) fn open_with(asn: u16, hold: u16, capabilities: &[u8]) 
 ///
 /// The markers come first if the session is established before the addresses are bound.
 pub(in crate::scenarios) fn read_routes(session: &mut Session) -> Result<Vec<Vec<u8>>> {
+    /// IPv4 and IPv6 each have one route and one marker.
+    const FAMILIES: usize = 2;
     let mut routes = Vec::new();
     let mut end_markers = 0;
-    while routes.len() < 2 || end_markers < 2 {
+    while routes.len() < FAMILIES || end_markers < FAMILIES {
         let message = session
             .message(TIMEOUT)
             .with_context(|| format!("after {end_markers} End-of-RIB markers and {routes:02x?}"))?;
@@ -95,7 +99,9 @@ pub(in crate::scenarios) fn read_routes(session: &mut Session) -> Result<Vec<Vec
 
 /// Checks that the session is up and in sync: a ROUTE-REFRESH for IPv4 returns the first of `routes` (RFC 2918).
 pub(in crate::scenarios) fn still_up(session: &mut Session, routes: &[Vec<u8>]) -> Result<()> {
-    session.send(&wire::route_refresh(1, 1))?;
+    session.send(&wire::route_refresh(AFI_IPV4, SAFI_UNICAST))?;
+
+    // The reply has two UPDATEs: the route, and the IPv4 End-of-RIB marker.
     let mut received = Vec::new();
     while received.len() < 2 {
         let message = session.message(TIMEOUT).with_context(|| format!("after {received:02x?}"))?;
@@ -104,7 +110,7 @@ pub(in crate::scenarios) fn still_up(session: &mut Session, routes: &[Vec<u8>]) 
         }
     }
 
-    // The route is followed by the IPv4 End-of-RIB marker, whose body is four zero octets.
+    // The body of the marker is four zero octets.
     let route = routes.first().context("no route was received")?;
     ensure!(received == [route.as_slice(), &[0; 4]], "the session is out of sync: {received:02x?}");
     Ok(())

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
+use super::codes::{AFI_IPV4, MIN_HOLD_TIME, NO_HOLD_TIME, SAFI_UNICAST};
 use super::errors::HOLD_TIMER_EXPIRED;
 use super::{
-    AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with, peer, read_routes, spec, still_up, update,
+    AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with_hold_time, peer, read_routes, spec,
+    still_up, update,
 };
 use crate::clock;
 use crate::events::{event, field};
 use crate::lab::Net;
 use crate::outcome::timing;
-use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
+use crate::parts::scripted::wire::{self, KEEPALIVE};
 use crate::parts::scripted::{End, Event, Listener, Session, TIMEOUT};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -26,9 +28,26 @@ use crate::site::Site;
 const SLACK: Duration = Duration::from_millis(700);
 /// How much shorter an interval may appear if its start was observed late.
 const EARLY_MARGIN: Duration = Duration::from_millis(50);
+/// [`MIN_HOLD_TIME`] as a duration.
+const HOLD_TIME: Duration = Duration::from_secs(3);
+/// The reconnect delays without jitter.
+const RETRY_DELAYS: [Duration; 5] = [FIRST_RETRY_DELAY, millis(500), millis(1000), millis(2000), millis(4000)];
+const FIRST_RETRY_DELAY: Duration = millis(250);
+/// Slightly more than the 10 s after which a session resets the backoff.
+const STABLE_SESSION: Duration = millis(10_300);
 
 const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
+}
+
+/// Whether `observed` lies between `min` and `max`, allowing for the errors of observation.
+fn is_observed_within(observed: Duration, min: Duration, max: Duration) -> bool {
+    observed + EARLY_MARGIN > min && observed < max + SLACK
+}
+
+/// The shortest time that jitter turns `nominal` into (RFC 4271 §10).
+fn with_most_jitter(nominal: Duration) -> Duration {
+    nominal * 3 / 4
 }
 
 /// Starts vipcast with `peers` scripted peers.
@@ -66,10 +85,6 @@ fn in_parallel<C: Sync, T: Send>(
     })
 }
 
-fn open_with_hold_time(seconds: u16) -> Vec<u8> {
-    open_with(AS, seconds, &capabilities(AS.into()))
-}
-
 /// The complete Hold Timer Expired NOTIFICATION.
 fn hold_timer_expired() -> Vec<u8> {
     HOLD_TIMER_EXPIRED.notification(&[])
@@ -102,10 +117,7 @@ pub(in crate::scenarios) fn hold_timer(site: &mut Site) -> Result<()> {
 
     for (last, took) in LastMessage::ALL.into_iter().zip(times) {
         print_timing(&format!("hold time 3, silent {}: 4/0 after", last.description()), took);
-        timing!(
-            took + EARLY_MARGIN > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK,
-            "the hold timer expired after {took:?}"
-        );
+        timing!(is_observed_within(took, HOLD_TIME, HOLD_TIME), "the hold timer expired after {took:?}");
     }
     Ok(())
 }
@@ -114,9 +126,9 @@ pub(in crate::scenarios) fn hold_timer(site: &mut Site) -> Result<()> {
 fn time_to_expiry(listener: &Listener, last: LastMessage) -> Result<Duration> {
     let mut session = listener.accept(TIMEOUT)?;
     if last == LastMessage::Open {
-        session.confirm(&open_with_hold_time(3))?;
+        session.confirm(&open_with_hold_time(MIN_HOLD_TIME))?;
     } else {
-        session.establish(&open_with_hold_time(3))?;
+        session.establish(&open_with_hold_time(MIN_HOLD_TIME))?;
     }
     if last == LastMessage::LateUpdate {
         thread::sleep(Duration::from_secs(2));
@@ -157,15 +169,18 @@ fn measure_intervals(session: &mut Session, duration: Duration) -> Result<Vec<Du
     Ok(pairs.map(|(earlier, later)| later.saturating_sub(*earlier)).collect())
 }
 
-/// Prints and returns the shortest and the longest interval.
-fn print_range(label: &str, intervals: &[Duration]) -> Result<(Duration, Duration)> {
-    let shortest = intervals.iter().min().with_context(|| format!("{label}: no samples"))?;
-    let longest = intervals.iter().max().with_context(|| format!("{label}: no samples"))?;
+/// Checks that all `intervals` are between `min` and `max`. Prints their range, and returns its width.
+fn check_intervals(label: &str, intervals: &[Duration], min: Duration, max: Duration) -> Result<Duration> {
+    let shortest = *intervals.iter().min().with_context(|| format!("{label}: no samples"))?;
+    let longest = *intervals.iter().max().with_context(|| format!("{label}: no samples"))?;
     println!("    figure: {label}: {} from {} to {} ms", intervals.len(), shortest.as_millis(), longest.as_millis());
-    Ok((*shortest, *longest))
+
+    let is_in_range = is_observed_within(shortest, min, max) && is_observed_within(longest, min, max);
+    timing!(is_in_range, "{label}: not within {min:?} to {max:?}");
+    Ok(longest.saturating_sub(shortest))
 }
 
-/// The hold time that each peer of [`keepalive`] offers.
+/// The hold time that each peer of [`keepalive`] offers. Repeated values yield more samples in the same time.
 const HOLD_TIMES: [u16; 9] = [3, 3, 3, 9, 9, 9, 30, 30, 0];
 
 /// Offers a hold time, and returns the intervals between vipcast's KEEPALIVEs over 10 s.
@@ -195,19 +210,24 @@ pub(in crate::scenarios) fn keepalive(site: &mut Site) -> Result<()> {
     let configured = |spec: VipcastSpec| spec.flag("bgpHoldTimer", 30).flag("bgpKeepAliveInterval", 4);
     let (_vipcast, fixture) = start_with(site, HOLD_TIMES.len(), configured)?;
     let received = in_parallel(&fixture.listeners, &HOLD_TIMES, |listener, hold| keepalive_intervals(listener, *hold))?;
-    let for_hold_time = |hold| intervals_for_hold_time(&received, hold);
 
-    let (shortest, longest) = print_range("hold time 3, times between KEEPALIVEs", &for_hold_time(3))?;
-    timing!(shortest + EARLY_MARGIN > millis(1000) && longest < millis(1000) + SLACK, "not every second");
+    // Jitter does not apply here, because KEEPALIVEs must be at least a second apart (RFC 4271 §4.4).
+    let intervals = intervals_for_hold_time(&received, 3);
+    check_intervals("hold time 3, times between KEEPALIVEs", &intervals, millis(1000), millis(1000))?;
 
-    let (shortest, longest) = print_range("hold time 9, times between KEEPALIVEs", &for_hold_time(9))?;
-    timing!(shortest + EARLY_MARGIN > millis(2250) && longest < millis(3000) + SLACK, "not every 2.25 to 3 s");
-    ensure!(longest - shortest > millis(20), "no jitter");
+    let intervals = intervals_for_hold_time(&received, 9);
+    let nominal = millis(3000);
+    let spread =
+        check_intervals("hold time 9, times between KEEPALIVEs", &intervals, with_most_jitter(nominal), nominal)?;
+    ensure!(spread > millis(20), "no jitter");
 
-    let (shortest, longest) =
-        print_range("hold time 30, configured 4 s, times between KEEPALIVEs", &for_hold_time(30))?;
-    timing!(shortest + EARLY_MARGIN > millis(3000) && longest < millis(4000) + SLACK, "not every 3 to 4 s");
-    ensure!(for_hold_time(0).is_empty(), "received KEEPALIVEs with hold time 0: {:?}", for_hold_time(0));
+    let intervals = intervals_for_hold_time(&received, 30);
+    let nominal = millis(4000);
+    let label = "hold time 30, configured 4 s, times between KEEPALIVEs";
+    check_intervals(label, &intervals, with_most_jitter(nominal), nominal)?;
+
+    let intervals = intervals_for_hold_time(&received, NO_HOLD_TIME);
+    ensure!(intervals.is_empty(), "received KEEPALIVEs with hold time 0: {intervals:?}");
     Ok(())
 }
 
@@ -232,15 +252,11 @@ pub(in crate::scenarios) fn jitter(site: &mut Site) -> Result<()> {
         Ok(clock::since(cut))
     })?;
 
-    // The first retry delay is 250 ms, which jitter shortens by up to a quarter.
-    let (shortest, longest) = print_range("twelve sessions cut at once, times until they are dialled", &delays)?;
-    timing!(shortest + EARLY_MARGIN > millis(187) && longest < millis(250) + SLACK, "not within 187 to 250 ms");
-    timing!(longest - shortest > millis(10), "no jitter");
+    let label = "twelve sessions cut at once, times until they are dialled";
+    let spread = check_intervals(label, &delays, with_most_jitter(FIRST_RETRY_DELAY), FIRST_RETRY_DELAY)?;
+    timing!(spread > millis(10), "no jitter");
     Ok(())
 }
-
-/// The reconnect delays without jitter, in milliseconds.
-const RETRY_DELAYS: [u64; 5] = [250, 500, 1000, 2000, 4000];
 
 /// How a peer treats vipcast's connections.
 #[derive(Clone, Copy)]
@@ -269,7 +285,7 @@ fn delay_after_stable_session(listener: &Listener) -> Result<Duration> {
     let mut session = listener.accept(TIMEOUT)?;
     session.establish(&good_open(AS))?;
     // This keeps the session alive. The intervals do not matter here.
-    measure_intervals(&mut session, millis(10_300))?;
+    measure_intervals(&mut session, STABLE_SESSION)?;
 
     session.reset()?;
     let ended = clock::now();
@@ -289,14 +305,14 @@ pub(in crate::scenarios) fn connect_retry(site: &mut Site) -> Result<()> {
 
     let in_millis: Vec<u128> = refused.iter().map(Duration::as_millis).collect();
     println!("    figure: reconnect delays for a refusing peer: {in_millis:?} ms");
-    for (delay, nominal) in refused.iter().zip(RETRY_DELAYS.map(millis)) {
-        let is_in_range = *delay + EARLY_MARGIN > nominal * 3 / 4 && *delay < nominal + SLACK;
+    for (delay, nominal) in refused.iter().zip(RETRY_DELAYS) {
+        let is_in_range = is_observed_within(*delay, with_most_jitter(nominal), nominal);
         timing!(is_in_range, "{delay:?} instead of {nominal:?} or up to a quarter less");
     }
 
     for delay in stable {
         print_timing("reconnect delay after a 10 s session", *delay);
-        timing!(*delay < millis(250) + SLACK, "the backoff was not reset: {delay:?}");
+        timing!(*delay < FIRST_RETRY_DELAY + SLACK, "the backoff was not reset: {delay:?}");
     }
     Ok(())
 }
@@ -309,11 +325,12 @@ pub(in crate::scenarios) fn send_hold(site: &mut Site) -> Result<()> {
     let listener = Listener::with_small_buffer(&host, address)?;
     let vipcast = site.vipcast(1, &spec(site).peer_text(peer(AS.into(), FIRST_PORT)))?;
     let mut session = listener.accept(TIMEOUT)?;
-    session.establish(&open_with_hold_time(3))?;
+    session.establish(&open_with_hold_time(MIN_HOLD_TIME))?;
     read_routes(&mut session)?;
 
+    // The replies to the requests fill the buffers, and the KEEPALIVE keeps the ordinary hold timer from expiring.
     let start = clock::now();
-    let requests = [wire::route_refresh(1, 1).repeat(100), KEEPALIVE.to_vec()].concat();
+    let requests = [wire::route_refresh(AFI_IPV4, SAFI_UNICAST).repeat(100), KEEPALIVE.to_vec()].concat();
     let took = loop {
         // A partial write would desynchronize the session, so the first failed write ends the loop.
         match session.send(&requests) {
@@ -323,7 +340,7 @@ pub(in crate::scenarios) fn send_hold(site: &mut Site) -> Result<()> {
         ensure!(clock::since(start) < TIMEOUT * 4, "the session is still up");
     };
     print_timing("time to fill buffers and close a peer that does not read (hold time 3)", took);
-    ensure!(took + EARLY_MARGIN > Duration::from_secs(3), "the session was closed after only {took:?}");
+    ensure!(took + EARLY_MARGIN > HOLD_TIME, "the session was closed after only {took:?}");
 
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
     let reason = field(&line, "reason").unwrap_or_default();

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{BGP_PORT, peer_name};
+use super::peer_name;
 use crate::events::{event, field};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
+use crate::scenarios::{BGP_PORT, TIMEOUT};
 use crate::{clock, wait};
 
 /// Tracks the state changes of one BGP session in vipcast's log, from a given position on.

@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, node_host_number};
 use crate::parts::probe::{Probe, Reply};
-use crate::scenarios::TIMEOUT;
+use crate::scenarios::{BGP_PORT, TIMEOUT};
 use crate::site::Site;
 use crate::wait;
 
@@ -22,8 +22,6 @@ pub(in crate::scenarios) const NEIGHBOR: u8 = 70;
 
 /// The default port of vipcast's metrics and status pages.
 pub(in crate::scenarios) const STATUS_PORT: u16 = 2112;
-/// The well-known port of BGP.
-pub(in crate::scenarios) const BGP_PORT: u16 = 179;
 
 /// The name by which vipcast's log and status refer to the BGP peer at `address`.
 pub(in crate::scenarios) fn peer_name(address: IpAddr) -> String {

@@ -5,30 +5,17 @@ use std::net::Ipv6Addr;
 use anyhow::Result;
 
 use super::{
-    AS_PATH, EXTENDED_LENGTH, LOCAL_PREF, MP_REACH, MP_UNREACH, NEXT_HOP, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN,
-    PARTIAL, PREFIX, REACH6, WELL_KNOWN, as_path, discarded, local_pref, multiprotocol_refused, next_hop, origin,
-    reach6, refused, route, route_with, stays_up, two_octet_open, withdrawn, without_nlri,
+    AGGREGATOR, AS_PATH, AS4_AGGREGATOR, AS4_PATH, ATOMIC_AGGREGATE, CLUSTER_LIST, COMMUNITIES, ENTROPY_LABEL,
+    EXTENDED_COMMUNITIES, EXTENDED_LENGTH, IPV6_EXTENDED_COMMUNITIES, LARGE_COMMUNITIES, LOCAL_PREF, MED, MP_REACH,
+    MP_UNREACH, NEXT_HOP, NLRI, ONLY_TO_CUSTOMER, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN, ORIGINATOR_ID, PARTIAL,
+    PREFIX_SID, REACH6, TUNNEL_ENCAPSULATION, UNKNOWN_TYPE, WELL_KNOWN, as_path, discarded, local_pref,
+    multiprotocol_refused, next_hop, origin, reach6, refused, route, route_with, stays_up, two_octet_open,
+    two_octet_path, withdrawn, without_nlri,
 };
 use crate::parts::scripted::wire::{attribute, update};
 use crate::scenarios::conformance::errors::MALFORMED_LIST;
 use crate::scenarios::conformance::{Case, run_cases};
 use crate::site::Site;
-
-// The type codes that only these cases use.
-const MED: u8 = 4;
-const ATOMIC_AGGREGATE: u8 = 6;
-const AGGREGATOR: u8 = 7;
-const COMMUNITIES: u8 = 8;
-const ORIGINATOR_ID: u8 = 9;
-const CLUSTER_LIST: u8 = 10;
-const EXTENDED_COMMUNITIES: u8 = 16;
-const AS4_PATH: u8 = 17;
-const AS4_AGGREGATOR: u8 = 18;
-const TUNNEL_ENCAPSULATION: u8 = 23;
-const IPV6_EXTENDED_COMMUNITIES: u8 = 25;
-const LARGE_COMMUNITIES: u8 = 32;
-const ONLY_TO_CUSTOMER: u8 = 35;
-const PREFIX_SID: u8 = 40;
 
 /// Each malformed attribute withdraws the route, is discarded or ends the session, as RFC 7606 prescribes for its type.
 pub(in crate::scenarios) fn attribute_errors(site: &mut Site) -> Result<()> {
@@ -53,7 +40,7 @@ fn route_replacing(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
     for (other, valid) in [(ORIGIN, origin()), (AS_PATH, as_path()), (NEXT_HOP, next_hop())] {
         attributes.extend_from_slice(if other == code { &replacement } else { &valid });
     }
-    update(&[], &attributes, PREFIX)
+    update(&[], &attributes, NLRI)
 }
 
 /// A valid UPDATE with one more attribute.
@@ -82,6 +69,7 @@ fn origin_cases() -> Vec<Case> {
     ]
 }
 
+/// A segment is its type (1 set, 2 sequence, 3 confederation), a count and that many ASes. 0, 0, 253, 252 is AS 65020.
 fn as_path_cases() -> Vec<Case> {
     vec![
         malformed(
@@ -245,7 +233,10 @@ fn extension_cases() -> Vec<Case> {
             "unsupported tunnel encapsulation",
             route_adding(OPTIONAL_TRANSITIVE, TUNNEL_ENCAPSULATION, &[0xff; 9]),
         ),
-        stays_up("malformed attribute 28 (CVE-2023-38283)", route_adding(OPTIONAL_TRANSITIVE, 28, &[0xff; 3])),
+        stays_up(
+            "malformed attribute 28 (CVE-2023-38283)",
+            route_adding(OPTIONAL_TRANSITIVE, ENTROPY_LABEL, &[0xff; 3]),
+        ),
     ]
 }
 
@@ -278,8 +269,7 @@ fn ibgp_cases() -> Vec<Case> {
 
 /// An UPDATE with two-octet AS numbers in its `AS_PATH`, followed by `extra`.
 fn two_octet_update(extra: Vec<u8>) -> Vec<u8> {
-    let path = attribute(WELL_KNOWN, AS_PATH, &[2, 1, 253, 252]);
-    route_with(&[origin(), path, next_hop(), extra])
+    route_with(&[origin(), two_octet_path(), next_hop(), extra])
 }
 
 /// Cases with a peer that does not support four-octet AS numbers.
@@ -317,6 +307,7 @@ fn reach_via(length: u8, hop: &[u8]) -> Vec<u8> {
     attribute(OPTIONAL, MP_REACH, &value)
 }
 
+/// Each value starts with a two-octet AFI and the SAFI. 0, 2, 1 is IPv6 unicast.
 fn multiprotocol_cases() -> Vec<Case> {
     let loopback = reach_via(16, &Ipv6Addr::LOCALHOST.octets());
     let transitive = attribute(OPTIONAL_TRANSITIVE, MP_REACH, REACH6);
@@ -352,9 +343,13 @@ fn attribute_list_cases() -> Vec<Case> {
     let truncated = "the attribute list is truncated";
     let bad_origin = attribute(WELL_KNOWN, ORIGIN, &[9]);
     vec![
-        withdrawn("an attribute beyond the block", route(&[0xc0, 77, 9, 1]), truncated),
-        withdrawn("an attribute without its length", route(&[0xc0, 77]), truncated),
-        withdrawn("an extended length cut off", route(&[0xd0, 77, 0]), truncated),
+        withdrawn("an attribute beyond the block", route(&[OPTIONAL_TRANSITIVE, UNKNOWN_TYPE, 9, 1]), truncated),
+        withdrawn("an attribute without its length", route(&[OPTIONAL_TRANSITIVE, UNKNOWN_TYPE]), truncated),
+        withdrawn(
+            "an extended length cut off",
+            route(&[OPTIONAL_TRANSITIVE | EXTENDED_LENGTH, UNKNOWN_TYPE, 0]),
+            truncated,
+        ),
         refused("a malformed attribute, and no prefix", without_nlri(&[bad_origin]), MALFORMED_LIST, &[]),
         refused("attributes that end early, and no prefix", update(&[], &[WELL_KNOWN], &[]), MALFORMED_LIST, &[]),
     ]
