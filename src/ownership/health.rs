@@ -60,6 +60,7 @@ pub(crate) fn condition(
         (HealthState::Off | HealthState::Good, _, Connectivity::Disconnected(reason)) => {
             (NodeHealth::Disconnected, reason)
         }
+        // A node that serves some VIPs ranks like one without a router: behind healthy nodes, before unhealthy ones.
         (HealthState::Off | HealthState::Good, ServingStatus::Degraded(reason), _) => {
             (NodeHealth::Disconnected, format!("failed to {reason}"))
         }

@@ -191,6 +191,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
 
     /// Decides the next step from a majority's replies.
     fn decide(&mut self) -> Step<V> {
+        // `handle_reply` calls this only in these phases. In any other, writing nothing is the safe result.
         let (Phase::Reading(replies) | Phase::Preparing(replies)) = &self.phase else { return Step::Mismatch };
         let newest = replies.iter().flatten().max_by_key(|(ballot, _)| *ballot);
         let newest_ballot = newest.map(|(ballot, _)| *ballot);

@@ -12,7 +12,7 @@ pub(crate) fn status_page_url(config: &Config) -> Option<String> {
     let ip = match address.ip() {
         ip if ip.is_loopback() => return None,
         ip if ip.is_unspecified() => {
-            // The page is served on every address, so publish one of the node's own, but never a VIP.
+            // The page is served on every address, so publish the source of the default route, but never a VIP.
             let own = Identity::find(&[], &BTreeSet::new(), &config.vip_addresses());
             own.v4.map(IpAddr::V4).or(own.v6.map(IpAddr::V6))?
         }

@@ -160,10 +160,12 @@ impl Gate {
 
 /// Lengthens or shortens `period` by up to a tenth, as `random` decides.
 fn jittered(period: Duration, random: u64) -> Duration {
+    const WHOLE_PER_MILLE: u32 = 1000;
     const JITTER_PER_MILLE: u32 = 100;
+    // The offset is counted from the shortest period, and spans the jitter in both directions.
     let offset = random % u64::from(2 * JITTER_PER_MILLE + 1);
-    let per_mille = 1000 - JITTER_PER_MILLE + u32::try_from(offset).unwrap_or(0);
-    period * per_mille / 1000
+    let per_mille = WHOLE_PER_MILLE - JITTER_PER_MILLE + u32::try_from(offset).unwrap_or(0);
+    period * per_mille / WHOLE_PER_MILLE
 }
 
 #[cfg(test)]

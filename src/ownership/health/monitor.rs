@@ -42,7 +42,7 @@ pub(crate) struct Subscriptions {
 /// The VIPs that a condition applies to.
 struct MonitorScope {
     /// Selects the claims for those VIPs.
-    owners: fn(&Owner) -> bool,
+    selects_owner: fn(&Owner) -> bool,
     /// What the node needs in order to announce them.
     path: PathTracker,
     /// Whether another node may take over.
@@ -77,7 +77,7 @@ pub(crate) fn watch(
 
     let has_control_plane = !config.vips.is_empty();
     let scope = MonitorScope {
-        owners: Owner::is_control_plane,
+        selects_owner: Owner::is_control_plane,
         path: required_path(config, interface),
         // Without an election no other node can take over.
         is_elected: config.election.is_some(),
@@ -109,21 +109,22 @@ fn watch_for_services(
     let path = match &services.interface {
         // Only L2 addresses are elected, and placement checks the interface of each.
         _ if config.metallb_namespace.is_some() => {
+            let lan_interface = None;
             let needs_session = false;
-            PathTracker::new(None, needs_session)
+            PathTracker::new(lan_interface, needs_session)
         }
         Interface::Named(name) => required_path(config, name),
         Interface::Usual | Interface::None => required_path(config, default_interface),
     };
     // If the node also serves the control plane, that monitor does the logging.
     let logs_changes = config.vips.is_empty();
-    let scope = MonitorScope { owners: Owner::is_service, path, is_elected: true, logs_changes };
+    let scope = MonitorScope { selects_owner: Owner::is_service, path, is_elected: true, logs_changes };
     spawn_monitor(tasks, health, inputs, scope)
 }
 
 /// ARP needs carrier on `interface`, and BGP needs a session.
 fn required_path(config: &Config, interface: &str) -> PathTracker {
-    let lan_interface = config.arp.as_ref().map(|_| interface.to_owned());
+    let lan_interface = if config.arp.is_some() { Some(interface.to_owned()) } else { None };
     PathTracker::new(lan_interface, config.bgp.is_on)
 }
 
@@ -153,16 +154,19 @@ fn spawn_health_check(tasks: &mut Tasks, config: &Config, vips: Vips) -> publish
     let check_with_vips = VipCheck { check: HttpProber::new(target), vip_port };
 
     let policy = CheckPolicy { period: check.period, fall: check.fall, rise: check.rise };
-    tasks.spawn("health check", probe(policy, check.timeout, check_with_vips, tx, None));
+    // The log names a subject only for the backends of a load balancer.
+    let subject = None;
+    tasks.spawn("health check", probe(policy, check.timeout, check_with_vips, tx, subject));
     health
 }
 
 /// What the health check requests. Only an API server gets the kubeconfig's credentials.
 pub(crate) fn probe_target(check: &HealthConfig, config: &Config, vips: Vips) -> ProbeTarget {
-    let kubeconfig = match &check.target {
-        HealthTarget::Own { .. } => Some(config.kubeconfig.clone()),
-        HealthTarget::Url(url) => is_loopback_api(url, config.api_port).then(|| config.kubeconfig.clone()),
+    let is_api_server = match &check.target {
+        HealthTarget::Own { .. } => true,
+        HealthTarget::Url(url) => is_loopback_api(url, config.api_port),
     };
+    let kubeconfig = if is_api_server { Some(config.kubeconfig.clone()) } else { None };
     ProbeTarget {
         url: check.target.url(),
         server_name: check.server_name.clone(),

@@ -82,7 +82,8 @@ impl ConditionTracker {
             self.serving.update(now, coverage);
         }
 
-        // Without an election, draining takes precedence over the health check.
+        // Without an election, draining takes precedence over the health check, because an unhealthy node may still
+        // advertise a last-resort route, and a drained one must not.
         let off = Health::OFF;
         let health = if observation.is_drained && !self.is_elected { &off } else { observation.health };
         let serving = self.serving.status_at(now);
@@ -107,6 +108,7 @@ impl ConditionTracker {
 }
 
 /// Whether to publish `condition`. Each change causes an API write, so changes of the reason alone are rate-limited.
+/// A change is recorded in `throttle`.
 fn should_publish(throttle: &mut LogThrottle, now: Instant, before: &Condition, condition: &Condition) -> bool {
     if before == condition {
         return false;

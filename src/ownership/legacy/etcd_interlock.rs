@@ -29,6 +29,10 @@ use crate::settings::LeaseConfig;
 const LEADER_ANNOTATION: &str = "vipcast.io/kube-vip-leader";
 /// The holder of the final placeholder.
 const FINAL_HOLDER: &str = "kube-vip";
+/// The prefix of vipcast's annotations.
+const ANNOTATION_PREFIX: &str = "vipcast.io/";
+/// The ID by which etcd means that a key has no lease.
+const NO_LEASE: i64 = 0;
 
 /// The state of kube-vip's election.
 #[derive(Debug, PartialEq)]
@@ -53,7 +57,8 @@ pub(crate) struct Interlock {
 impl Interlock {
     pub(crate) fn new(config: &LeaseConfig) -> Self {
         let ttl_seconds = i64::try_from(config.duration.as_secs()).unwrap_or(i64::MAX);
-        Self { name: config.lease(), lease_id: rand::random_range(1..i64::MAX), ttl_seconds }
+        let lease_id = rand::random_range(NO_LEASE + 1..i64::MAX);
+        Self { name: config.lease(), lease_id, ttl_seconds }
     }
 
     /// The directories of kube-vip's election. kube-vip 1.2 uses `NAMESPACE-NAME`, and older releases use `NAME`.
@@ -126,12 +131,13 @@ impl Interlock {
     ) -> Result<Lease, CallError> {
         let kube_vip_has_led =
             lease.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEADER_ANNOTATION));
-        let mut txn =
-            if kube_vip_has_led { compare_and_swap(&placeholder(&lease, None))? } else { compare_and_swap(&lease)? };
+        let final_placeholder = if kube_vip_has_led { Some(placeholder(&lease, None)) } else { None };
+        let mut txn = compare_and_swap(final_placeholder.as_ref().unwrap_or(&lease))?;
         txn.compare.extend(conditions);
         txn.success.extend(self.guards().map(|guard| RequestOp::put(&guard, holder, Some(self.lease_id))));
 
         let response = client.txn(txn).await?;
+        // The conflict makes the elector read the placeholder, and wait for it to expire.
         if kube_vip_has_led { Err(conflict(&lease)) } else { stored_lease(&response, lease) }
     }
 
@@ -165,21 +171,23 @@ impl Interlock {
 fn is_candidate(stored: &KeyValue) -> bool {
     let sign = if stored.lease < 0 { "-" } else { "" };
     let suffix = format!("/{sign}{:x}", stored.lease.unsigned_abs());
-    stored.lease != 0 && stored.key.ends_with(suffix.as_bytes())
+    stored.lease != NO_LEASE && stored.key.ends_with(suffix.as_bytes())
 }
 
 /// Turns `claim` into a record held by kube-vip. `leader` is `None` once kube-vip has left the election.
 fn placeholder(claim: &Lease, leader: Option<String>) -> Lease {
     let mut lease = claim.clone();
     let annotations = lease.metadata.annotations.get_or_insert_default();
-    annotations.retain(|key, _| key == TERM || !key.starts_with("vipcast.io/"));
-    // Stops a vipcast that starts on kube-vip's node from resuming the lease as its own.
+    // The claim's annotations would describe a vipcast holder. Only the term stays, as a lower bound for the next one.
+    annotations.retain(|key, _| key == TERM || !key.starts_with(ANNOTATION_PREFIX));
+    // Stops a vipcast that starts on kube-vip's node from resuming the lease as its own. The value does not matter.
     annotations.insert(RESUMED.to_owned(), FINAL_HOLDER.to_owned());
     if let Some(leader) = &leader {
         annotations.insert(LEADER_ANNOTATION.to_owned(), leader.clone());
     }
 
     let spec = lease.spec.get_or_insert_default();
+    // An empty holder would mean that the lease is released.
     let holder = leader.filter(|leader| !leader.is_empty());
     spec.holder_identity = Some(holder.unwrap_or_else(|| FINAL_HOLDER.to_owned()));
     spec.lease_transitions = None;

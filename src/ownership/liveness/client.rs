@@ -114,6 +114,11 @@ impl Liveness {
         });
         Client { liveness: self.clone(), id, lease, protection: None }
     }
+
+    /// Registers a user that only lists peers. It reports on no lease, and so needs no name in the status.
+    pub(crate) fn directory_client(&self) -> Client {
+        self.client(String::new())
+    }
 }
 
 /// One user of the detector. Dropping it ends its heartbeats.

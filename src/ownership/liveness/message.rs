@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::contact::Key;
 use crate::base::time::Instant;
 
+// The values of the type byte.
 const HEARTBEAT: u8 = 1;
 const ACKNOWLEDGEMENT: u8 = 2;
 const QUERY: u8 = 3;
@@ -78,21 +79,24 @@ impl Message {
         bytes
     }
 
+    /// `None` if the message is truncated or invalid.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&[kind, flags], rest) = bytes.split_first_chunk()?;
         let (stamp, tail) = rest.split_first_chunk()?;
-        let leader = || tail.first_chunk().copied().map(Key);
+        let has_body_flag = flags & BODY_FLAG != 0;
         let body = match kind {
             HEARTBEAT => {
                 let millis = u16::from_be_bytes(*tail.first_chunk()?);
+                // The receiver derives its timers from the interval, and they would all be due at once.
                 if millis == 0 {
                     return None;
                 }
                 Body::Heartbeat { interval: Duration::from_millis(millis.into()) }
             }
-            ACKNOWLEDGEMENT => Body::Acknowledgement { is_replaced: flags & BODY_FLAG != 0 },
-            QUERY => Body::Query { leader: leader()? },
-            ANSWER => Body::Answer { leader: leader()?, is_silent: flags & BODY_FLAG != 0 },
+            ACKNOWLEDGEMENT => Body::Acknowledgement { is_replaced: has_body_flag },
+            QUERY => Body::Query { leader: Key(*tail.first_chunk()?) },
+            ANSWER => Body::Answer { leader: Key(*tail.first_chunk()?), is_silent: has_body_flag },
+            // A type that only a later release knows.
             _ => return None,
         };
 

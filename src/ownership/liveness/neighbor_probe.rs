@@ -12,14 +12,7 @@ use crate::host::net::neighbors::{self, NextHop};
 
 /// Probes the next hops towards the hosts and the witnesses. It blocks for up to the timeout of the probe.
 pub(super) fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {
-    let mut hops: BTreeMap<IpAddr, NextHop> = BTreeMap::new();
-    for address in probe.hosts.iter().chain(&path.witnesses) {
-        if let Some(hop) = NextHop::towards(*address)
-            && path.link.is_none_or(|link| hop.link == link)
-        {
-            hops.insert(*address, hop);
-        }
-    }
+    let hops = find_next_hops(probe, path);
     let targets = hops.values().copied().collect();
     // A probe that cannot be sent has no answers, which leaves every host unknown.
     let answers = neighbors::probe(targets, probe.timeout, probe.is_urgent).unwrap_or_default();
@@ -39,4 +32,18 @@ pub(super) fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {
     // A next hop that is not one of the probed hosts is a gateway or a router.
     let is_witnessed = answers.iter().any(|(hop, has_answered)| *has_answered && !probe.hosts.contains(&hop.address));
     ProbeResult { started: probe.started, hosts, is_witnessed }
+}
+
+/// The next hop towards each probed host and witness that has one on the data path.
+fn find_next_hops(probe: &Probe, path: &DataPath) -> BTreeMap<IpAddr, NextHop> {
+    let mut hops = BTreeMap::new();
+    for address in probe.hosts.iter().chain(&path.witnesses) {
+        let Some(hop) = NextHop::towards(*address) else { continue };
+        // In ARP mode, an answer on another interface would hide a failure of the one that carries the VIPs.
+        let is_on_data_path = path.link.is_none_or(|link| hop.link == link);
+        if is_on_data_path {
+            hops.insert(*address, hop);
+        }
+    }
+    hops
 }

@@ -73,10 +73,12 @@ impl PathFinder {
         if let Some(name) = &self.lan {
             return lan_path(&self.links.get(), name, self.prefers_v6, previous);
         }
+        // Without peers and further addresses to choose from, this yields the source address of the default route.
         let default_source = Identity::find(&[], &BTreeSet::new(), &self.vips);
         bgp_path(&self.links.get(), &self.peers.get(), default_source, previous)
     }
 
+    /// Publishes the path whenever the links or the sessions change.
     pub(super) async fn run(mut self, path: Sender<DataPath>) {
         loop {
             let previous = path.get();
@@ -102,8 +104,10 @@ fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataP
     let was_v6 = previous.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
     let previous_address = previous.and_then(|path| path.anchors.first().copied());
     let address = match (previous_address, was_v6) {
+        // Other nodes know this address.
         (Some(previous_address), _) if own_addresses.contains(&previous_address) => Some(previous_address),
         (_, Some(was_v6)) => first_of_family(&own_addresses, was_v6),
+        // The node has never had an address, so either family will do.
         (_, None) => first_of_family(&own_addresses, prefers_v6).or(own_addresses.first().copied()),
     };
 
@@ -142,6 +146,7 @@ fn bgp_path(links: &Links, peers: &PeerStatuses, default_source: Identity, previ
     let mut anchors = session_anchors(links, peers, &session_addresses, previous);
     // An unnumbered session, or one with a daemon on this host, has no address that other nodes could reach.
     if anchors.is_empty() && session_addresses.iter().any(|ip| !is_routable(ip)) {
+        // A router on this host hides the uplinks, so the default route is the best guess at the data path.
         let has_local_router = session_addresses.iter().any(IpAddr::is_loopback);
         let fallback = if has_local_router { sources.first() } else { None };
         anchors.extend(node_addresses.first().or(fallback));
@@ -174,7 +179,9 @@ fn session_anchors(
     let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
 
     let mut anchors: Vec<IpAddr> = previous.map(|path| path.anchors.clone()).unwrap_or_default();
-    anchors.extend(session_addresses.iter().filter(|ip| is_routable(ip) && (ip.is_ipv4() || !has_v4_router)));
+    let routable = session_addresses.iter().filter(|ip| is_routable(ip));
+    // An IPv6 session that comes up first must not decide the family.
+    anchors.extend(routable.filter(|ip| ip.is_ipv4() || !has_v4_router));
     anchors.retain(|ip| links.values().any(|link| link.has(*ip)));
     anchors
 }

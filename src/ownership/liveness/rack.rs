@@ -32,16 +32,21 @@ impl Rack {
         *self == Self::default()
     }
 
+    /// Compares two attachments by the strongest evidence that both have published.
     pub(super) fn distance(&self, other: &Self) -> Distance {
         let knows_subnets = !self.subnets.is_empty() && !other.subnets.is_empty();
         let knows_routers = !self.router_as.is_empty() && !other.router_as.is_empty();
-        if !self.subnets.is_disjoint(&other.subnets) {
+        let shares_subnet = !self.subnets.is_disjoint(&other.subnets);
+        if shares_subnet {
+            // A shared segment outweighs different routers.
             Distance::SameRack
         } else if knows_routers && self.router_as.is_disjoint(&other.router_as) {
             Distance::OtherAs
         } else if knows_subnets {
+            // A common router AS proves nothing here, because all leaves of a fabric may be in one AS.
             Distance::OtherSubnet
         } else if knows_routers {
+            // With only point-to-point links, the common router AS is all that is known.
             Distance::SameRack
         } else {
             Distance::Unknown

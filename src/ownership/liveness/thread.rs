@@ -29,7 +29,9 @@ const MAX_READ_BATCH: usize = 256;
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 /// How long the thread waits for several acknowledgements at once. It is a tenth of the shortest interval.
 const COLLECTION_TIME: Duration = Duration::from_millis(2);
-/// How long it does not try that again after they have taken longer.
+/// It waits only if the next deadline is further away than this, because a sleep can take longer than requested.
+const COLLECTION_HEADROOM: Duration = COLLECTION_TIME.saturating_mul(2);
+/// How long it does not wait again after the acknowledgements have taken longer.
 const COLLECTION_BACKOFF: Duration = Duration::from_secs(10);
 /// When a socket that could not be bound is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -120,7 +122,8 @@ impl HeartbeatThread {
         }
     }
 
-    /// Executes the detector's actions and publishes its evidence. Returns when to poll again.
+    /// Executes the detector's actions and publishes its evidence. It may then block for [`COLLECTION_TIME`]. Returns
+    /// when to poll again.
     fn poll(&mut self) -> Option<Instant> {
         let at = now();
         let Actions { requests, probe, deadline } = self.detector.poll(at);
@@ -135,7 +138,7 @@ impl HeartbeatThread {
 
         // The thread waits only for the acknowledgements of regular heartbeats, and never at the expense of a deadline.
         let is_at_rest = !requests.is_empty() && requests.iter().all(|request| request.paths == Paths::Working);
-        let has_time = deadline.is_none_or(|deadline| deadline > at + COLLECTION_TIME * 2);
+        let has_time = deadline.is_none_or(|deadline| deadline > at + COLLECTION_HEADROOM);
         if is_at_rest && has_time && at >= self.collection_paused_until {
             self.collect_acknowledgements(&requests);
             // The acknowledgements have moved the deadline, so the detector is polled again at once.
@@ -187,7 +190,8 @@ impl HeartbeatThread {
         self.sockets.retain(|key| self.detector.addresses(key).is_some());
     }
 
-    /// Binds a socket to each of the node's addresses on the data path. Returns `false` if that should be tried again.
+    /// Binds a socket to each of the node's addresses on the data path, and tells the detector where it receives
+    /// heartbeats. Returns `false` if that should be tried again.
     fn bind(&mut self) -> bool {
         let path = self.channels.path.get();
         let desired_addresses = path.addresses.as_deref().unwrap_or_default();
@@ -208,7 +212,7 @@ impl HeartbeatThread {
         result.is_ok()
     }
 
-    /// Handles the waiting packets, up to one batch.
+    /// Handles the waiting packets, up to one batch. After a full batch it blocks for [`FLOOD_PAUSE`].
     fn receive(&mut self) {
         let mut buffer = [0; BUFFER_SIZE];
         for _ in 0..MAX_READ_BATCH {
@@ -218,6 +222,7 @@ impl HeartbeatThread {
         std::thread::sleep(FLOOD_PAUSE);
     }
 
+    /// Passes an authentic packet to the detector, and sends its response. Any other packet is dropped.
     fn handle_packet(&mut self, packet: &[u8], pair: Pair) {
         let is_known = |key| self.detector.addresses(key).is_some();
         let Some((from, message)) = self.keyring.open(packet, is_known) else { return };

@@ -96,12 +96,14 @@ impl Member {
         for other in &config.others {
             links.push(Arc::new(Link::new(other.clone(), config.own.clone(), directory.clone(), tls.clone())));
         }
+        // A leftover VIP shows that a lease has existed, so the cluster is not new.
+        let state = if is_clean { VotingState::New } else { VotingState::Waiting };
         let member = Self(Arc::new(Inner {
             process: AtomicU64::new(rand::random()),
             is_preferred_leader: config.leads,
             links,
             acceptors: Mutex::default(),
-            state: publish::Sender::new(if is_clean { VotingState::New } else { VotingState::Waiting }),
+            state: publish::Sender::new(state),
             learned: publish::Sender::default(),
             round: AtomicU64::new(0),
             head_start_ends: OnceLock::new(),
@@ -120,7 +122,9 @@ impl Member {
             let serve = server::serve(listener, others, directory.clone(), tls, move |request| member.handle(request));
             tokio::join!(serve, self.maintain_vote(lease));
         };
-        tokio::join!(directory.follow(hosts, || {}), participate);
+        // Connections read the directory when they need it, so a lookup needs no reaction.
+        let resolve_hosts = directory.follow(hosts, || {});
+        tokio::join!(resolve_hosts, participate);
     }
 
     /// How many members there are.
@@ -195,7 +199,7 @@ impl Member {
             // Learning a chosen value is safe even without a vote.
             MemberRequest::Learn(name, ballot, value) => {
                 acceptors.entry(name.clone()).or_default().learn(ballot, value.clone());
-                self.learn(name, ballot, value);
+                self.publish_chosen(name, ballot, value);
                 MemberResponse::Learned
             }
             MemberRequest::Names | MemberRequest::Paxos(..) if !self.votes() => MemberResponse::Abstain,
@@ -227,7 +231,7 @@ impl Member {
     }
 
     /// Publishes a chosen value, unless a newer one is known.
-    fn learn(&self, name: String, ballot: Ballot, value: Versioned<Value>) {
+    fn publish_chosen(&self, name: String, ballot: Ballot, value: Versioned<Value>) {
         self.mark_not_new();
         self.0.learned.update_if(|learned| {
             let is_newer = learned.get(&name).is_none_or(|(learned_ballot, _)| *learned_ballot < ballot);
@@ -257,7 +261,7 @@ impl Member {
         responses
     }
 
-    /// Announces a chosen value. A member that misses it learns the next one.
+    /// Sends a chosen value to all members. A member that misses it learns the next one.
     fn announce_chosen(&self, name: &str, ballot: Ballot, value: Versioned<Value>) {
         drop(self.broadcast(&MemberRequest::Learn(name.to_owned(), ballot, value)));
     }

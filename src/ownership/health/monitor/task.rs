@@ -31,7 +31,7 @@ impl Monitor {
         scope: MonitorScope,
         condition: publish::Sender<Condition>,
     ) -> Self {
-        let coverage = if scope.is_elected { Some(CoverageTracker::new(scope.owners)) } else { None };
+        let coverage = if scope.is_elected { Some(CoverageTracker::new(scope.selects_owner)) } else { None };
         Self {
             health,
             inputs,
@@ -53,7 +53,8 @@ impl Monitor {
             let at = now();
             self.evaluate(at, outage);
 
-            let is_elected = self.coverage.is_some();
+            // Only the coverage depends on the claims and the announcer.
+            let tracks_coverage = self.coverage.is_some();
             tokio::select! {
                 Ok(()) = self.inputs.links.changed() => self.update_links(),
                 Ok(()) = self.inputs.peers.changed() => self.update_peers(),
@@ -61,8 +62,8 @@ impl Monitor {
                 Ok(()) = self.inputs.drained.changed() => {}
                 // Of the failure detector's evidence, only a change of the outage matters here.
                 true = async { evidence.wait_for(|evidence| evidence.outage() != outage).await.is_ok() } => {}
-                Ok(()) = self.inputs.facts.changed(), if is_elected => {}
-                Ok(()) = self.inputs.announcer.changed(), if is_elected => {}
+                Ok(()) = self.inputs.facts.changed(), if tracks_coverage => {}
+                Ok(()) = self.inputs.announcer.changed(), if tracks_coverage => {}
                 () = timer.until(self.tracker.next_deadline(at)) => {}
             }
         }
@@ -78,7 +79,7 @@ impl Monitor {
 
     /// Publishes the condition if it has changed. `outage` is why the failure detector considers the data path dead.
     fn evaluate(&mut self, now: Instant, outage: Option<&str>) {
-        let coverage = self.current_coverage(now);
+        let coverage = self.update_coverage(now);
         let health = self.health.get_and_update();
         let is_drained = *self.inputs.drained.get_and_update();
         let observation = Observation { health: &health, path: self.path.state(), outage, is_drained, coverage };
@@ -94,7 +95,8 @@ impl Monitor {
         self.condition.send(condition);
     }
 
-    fn current_coverage(&mut self, now: Instant) -> Option<Coverage> {
+    /// Passes the current claims and routes to the coverage tracker, and returns its result.
+    fn update_coverage(&mut self, now: Instant) -> Option<Coverage> {
         let tracker = self.coverage.as_mut()?;
         let facts = self.inputs.facts.get_and_update();
         let announcer = self.inputs.announcer.get_and_update();
@@ -112,6 +114,7 @@ fn log_change(before: NodeHealth, condition: &Condition) {
         (NodeHealth::Disconnected, NodeHealth::Healthy) => {
             tracing::info!(event = "serving_recovered", "node is no longer degraded")
         }
-        _ => {}
+        (_, NodeHealth::Healthy) => {}
+        (_, NodeHealth::Unknown | NodeHealth::Starting | NodeHealth::Unhealthy | NodeHealth::Drained) => {}
     }
 }

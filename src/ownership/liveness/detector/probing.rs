@@ -139,10 +139,11 @@ impl Prober {
         if self.is_running {
             return Schedule::Idle;
         }
-        if let Some(next_probe_at) = self.last_started.map(|started| started + self.probe_interval())
-            && now < next_probe_at
-        {
-            return Schedule::At(next_probe_at);
+        if let Some(last_started) = self.last_started {
+            let next_probe_at = last_started + self.probe_interval();
+            if now < next_probe_at {
+                return Schedule::At(next_probe_at);
+            }
         }
 
         let is_urgent = self.quick_probes_left > 0;
@@ -155,7 +156,9 @@ impl Prober {
         if self.suspicion.is_some() || hosts.is_empty() {
             hosts.extend(peers);
         }
-        Schedule::Start(Probe { started: now, hosts, timeout: self.interval / 2, is_urgent })
+        // A probe has to end before the next quick one is due.
+        let timeout = self.interval / 2;
+        Schedule::Start(Probe { started: now, hosts, timeout, is_urgent })
     }
 
     /// The time between the starts of two probes.
@@ -183,6 +186,7 @@ impl Prober {
             match result.hosts.get(host) {
                 Some(Reachability::Silent) => *misses = misses.saturating_add(1),
                 Some(Reachability::Answered | Reachability::Unknown) => *misses = 0,
+                // The leader became suspected after this probe had started.
                 None => {}
             }
         }

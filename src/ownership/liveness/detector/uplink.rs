@@ -21,6 +21,8 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// A report that is this old may be a failed node's, whose Lease stays for ever. It is checked only rarely.
 const OLD_REPORT_AGE: Duration = Duration::from_secs(300);
 const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// How many intervals another rack gets to answer after a loss: as long as a leader may be silent.
+const ANSWER_INTERVALS: u32 = PROMISE_INTERVALS;
 /// A node counts as reachable until it has missed this many queries.
 const MISSED_QUERIES: u32 = 4;
 /// How long a third rack must be reachable before a loss is confirmed. Routing converges within this time.
@@ -88,6 +90,7 @@ impl UplinkMonitor {
         let remote_peers = peers.iter().filter(|peer| rack.is_apart(&peer.rack));
         self.remote_peers = remote_peers.map(|peer| (peer.key, peer.rack.clone())).collect();
         self.last_answered.retain(|key, _| self.remote_peers.contains_key(key));
+        // Without a node in another rack, no answer could ever end the loss.
         if self.remote_peers.is_empty() {
             self.lost_at = None;
         }
@@ -110,6 +113,7 @@ impl UplinkMonitor {
         }
     }
 
+    /// Starts the queries that test a new report from `rack`.
     fn begin_report(&mut self, now: Instant, rack: &Rack) -> LossReport {
         // The nodes of a rack share its uplink, so this node checks too.
         if self.rack.distance(rack) == Distance::SameRack {
@@ -137,6 +141,7 @@ impl UplinkMonitor {
         }
     }
 
+    /// Assumes that this rack's uplink is lost until another rack answers.
     fn begin_loss(&mut self, now: Instant) {
         if self.lost_at.is_none() && !self.remote_peers.is_empty() {
             self.lost_at = Some(now);
@@ -205,7 +210,7 @@ impl UplinkMonitor {
         }
 
         // If the third rack did not answer promptly, this node may have shared the fault.
-        let is_prompt = now <= report.seen_at + self.interval * PROMISE_INTERVALS;
+        let is_prompt = now <= report.seen_at + self.interval * ANSWER_INTERVALS;
         let delay = if is_prompt { CONFIRM_DELAY } else { SHARED_FAULT_DELAY };
         Some(report.confirm_at.unwrap_or(now + delay))
     }
@@ -213,6 +218,7 @@ impl UplinkMonitor {
     /// Whether no node in `rack` answers, while one in a third rack does.
     fn is_cut_off(&self, now: Instant, rack: &Rack) -> bool {
         let distance = self.rack.distance(rack);
+        // Only a node that is known to be outside the rack can judge its uplink.
         if distance <= Distance::SameRack {
             return false;
         }
@@ -238,7 +244,7 @@ impl UplinkMonitor {
     /// This node's loss, once the other racks have had time to answer.
     fn loss(&self, now: Instant) -> Option<LossId> {
         let lost_at = self.lost_at?;
-        if now < lost_at + self.interval * PROMISE_INTERVALS {
+        if now < lost_at + self.interval * ANSWER_INTERVALS {
             return None;
         }
         Some(LossId::new(lost_at))

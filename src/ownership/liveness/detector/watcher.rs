@@ -16,6 +16,10 @@ use crate::ownership::liveness::message::{Message, STAMP_RESOLUTION};
 /// The number of queries per interval just after this process's promise has expired, when those of the other successors
 /// are about to expire too.
 const BURST_QUERIES: u32 = 5;
+/// The length of that burst in intervals.
+const BURST_INTERVALS: u32 = SUSPICION_INTERVALS;
+/// Another successor counts as absent after this many intervals without an answer: as long as a leader may be silent.
+const ABSENCE_INTERVALS: u32 = PROMISE_INTERVALS;
 
 /// Tracks this process's promise to one leader, and collects the other successors' views once the leader is silent.
 #[derive(Debug)]
@@ -136,12 +140,12 @@ impl Watcher {
     fn query_at(&self) -> Option<Instant> {
         let suspicion = self.suspicion.as_ref()?;
         let Some(last) = suspicion.queried_at else { return Some(suspicion.silent_from) };
-        let is_in_burst = last < suspicion.silent_from + self.interval * SUSPICION_INTERVALS;
+        let is_in_burst = last < suspicion.silent_from + self.interval * BURST_INTERVALS;
         let pause = if is_in_burst { self.interval / BURST_QUERIES } else { self.interval };
         Some(last + pause)
     }
 
-    /// The successors to query now.
+    /// If a query is due, records it as sent and returns the successors to send it to.
     pub(super) fn poll_queries(&mut self, now: Instant) -> BTreeSet<Key> {
         if self.query_at().is_none_or(|at| now < at) {
             return BTreeSet::new();
@@ -184,7 +188,7 @@ impl Watcher {
         for other in self.other_successors.iter().flatten() {
             let answer = suspicion.answers.get(other);
             let unanswered_since = answer.map_or(suspicion.silent_from, |answer| answer.queried_at);
-            if now >= unanswered_since + self.interval * PROMISE_INTERVALS {
+            if now >= unanswered_since + self.interval * ABSENCE_INTERVALS {
                 opinions.insert(*other, Opinion::Absent);
             } else if let Some(answer) = answer {
                 opinions.insert(*other, answer.opinion);

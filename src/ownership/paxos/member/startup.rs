@@ -38,6 +38,7 @@ impl Member {
             let own = self.greeting();
             let others = self.greet_others(&own).await;
             let mut current_founders = founders(&own, &others, self.members());
+            // Greetings arrive in any order, and the rounds are compared.
             if let Some(founders) = &mut current_founders {
                 founders.sort_unstable();
             }
@@ -46,24 +47,11 @@ impl Member {
             if let Some(founders) = &current_founders
                 && current_founders == previous_founders
             {
-                tracing::info!(
-                    count = self.members(),
-                    event = "members_bootstrapped",
-                    "all election members are new; voting starts immediately"
-                );
-                if !own.leads && others.iter().any(|other| other.leads) {
-                    let _ = self.0.head_start_ends.set(now() + HEAD_START);
-                }
-                self.0.state.send(VotingState::Open(founders.clone()));
+                self.vote_as_founder(founders.clone(), &own, &others);
                 return;
             }
             if now() >= leases_expire_at {
-                tracing::info!(
-                    seconds = lease_duration.as_secs(),
-                    event = "member_voting",
-                    "voting started; leases granted before this member started have expired"
-                );
-                self.0.state.send(VotingState::Open(Vec::new()));
+                self.vote_after_waiting(lease_duration);
                 return;
             }
 
@@ -72,12 +60,37 @@ impl Member {
         }
     }
 
+    /// Starts voting in a new cluster. If another member is the preferred leader, it gets a head start.
+    fn vote_as_founder(&self, founders: Vec<u64>, own: &Greeting, others: &[Greeting]) {
+        tracing::info!(
+            count = self.members(),
+            event = "members_bootstrapped",
+            "all election members are new; voting starts immediately"
+        );
+        if !own.leads && others.iter().any(|other| other.leads) {
+            let _ = self.0.head_start_ends.set(now() + HEAD_START);
+        }
+        self.0.state.send(VotingState::Open(founders));
+    }
+
+    /// Starts voting after this member has abstained for `lease_duration`.
+    fn vote_after_waiting(&self, lease_duration: Duration) {
+        tracing::info!(
+            seconds = lease_duration.as_secs(),
+            event = "member_voting",
+            "voting started; leases granted before this member started have expired"
+        );
+        let founders = Vec::new();
+        self.0.state.send(VotingState::Open(founders));
+    }
+
     /// The greetings of the other members that respond.
     async fn greet_others(&self, own: &Greeting) -> Vec<Greeting> {
         let mut responses = self.broadcast(&MemberRequest::Greet);
         let mut others = Vec::new();
         while let Some(response) = responses.recv().await {
-            if let MemberResponse::Greeting(greeting, _) = response
+            // A broadcast also reaches this member.
+            if let MemberResponse::Greeting(greeting, _wall_micros) = response
                 && greeting.process != own.process
             {
                 others.push(greeting);
@@ -99,7 +112,8 @@ impl Member {
     async fn watch_clocks(&self) {
         loop {
             sleep(CLOCK_CHECK_INTERVAL).await;
-            if self.reset_after_clock_step() {
+            let was_reset = self.reset_after_clock_step();
+            if was_reset {
                 return;
             }
             // The link logs any clock skew in the response.
