@@ -33,7 +33,7 @@ pub(crate) struct CensusChannels {
     /// Whether an older vipcast is a candidate.
     pub(crate) census: publish::Sender<Census>,
     /// Whether to watch the other candidates.
-    pub(crate) observes: publish::Receiver<bool>,
+    pub(crate) watches_others: publish::Receiver<bool>,
 }
 
 /// This node's membership among the candidates for one lease. It writes the node's candidate Lease, and watches those
@@ -73,7 +73,7 @@ impl Candidacy {
             priority: Priority::default(),
             census: publish::Sender::default(),
             watches_others: publish::constant(true),
-            heartbeats: Liveness::default().client(String::new()),
+            heartbeats: Liveness::default().directory_client(),
             peering: publish::constant(None),
             rivals: publish::Sender::default(),
         }
@@ -81,7 +81,7 @@ impl Candidacy {
 
     /// Publishes where this node receives heartbeats, and accepts those of the other candidates.
     pub(crate) fn with_liveness(self, liveness: &Liveness) -> Self {
-        Self { heartbeats: liveness.client(String::new()), ..self }
+        Self { heartbeats: liveness.directory_client(), ..self }
     }
 
     /// Publishes this node's AS numbers.
@@ -94,6 +94,16 @@ impl Candidacy {
         Self { priority, ..self }
     }
 
+    /// Connects the candidacy to Service placement.
+    pub(crate) fn with_census(self, channels: CensusChannels) -> Self {
+        Self { census: channels.census, watches_others: channels.watches_others, ..self }
+    }
+
+    /// Publishes the URL of this node's status page.
+    pub(crate) fn with_page(self, page: Option<String>) -> Self {
+        Self { page, ..self }
+    }
+
     /// Subscribes to the other candidates' heartbeat addresses, sessions and priorities.
     pub(crate) fn rivals(&self) -> publish::Receiver<Rivals> {
         self.rivals.subscribe()
@@ -104,17 +114,7 @@ impl Candidacy {
         self.heartbeats.liveness.evidence.get().own.clone()
     }
 
-    /// Connects the candidacy to Service placement.
-    pub(crate) fn with_census(self, channels: CensusChannels) -> Self {
-        Self { census: channels.census, watches_others: channels.observes, ..self }
-    }
-
-    /// Publishes the URL of this node's status page.
-    pub(crate) fn with_page(self, page: Option<String>) -> Self {
-        Self { page, ..self }
-    }
-
-    /// Writes `condition` on change and every 12 seconds, and publishes the other candidates to `outputs`. Runs until
+    /// Writes `condition` on change and every [`PERIOD`], and publishes the other candidates to `outputs`. Runs until
     /// dropped.
     ///
     /// # Errors
@@ -164,6 +164,7 @@ impl Candidacy {
         }
     }
 
+    /// Applies a watch event to `directory`, and passes a change of the rivals to the elections and the detector.
     fn handle_event(&self, directory: &mut Directory, event: WatchUpdate<Lease>) {
         let now = clock::now();
         match event {
@@ -227,6 +228,7 @@ pub(crate) struct CandidateOutputs {
 }
 
 impl CandidateOutputs {
+    /// Publishes the current candidates, and logs a change of the healthy ones.
     fn publish(&self, directory: &Directory) {
         let now = clock::now();
         let others = directory.others(now);

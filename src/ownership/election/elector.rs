@@ -111,6 +111,15 @@ impl Shutdown {
     }
 }
 
+/// How the release at shutdown has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReleaseOutcome {
+    /// The record now has no holder.
+    Stored,
+    /// This process did not hold the lease, or has left it to a sibling.
+    Skipped,
+}
+
 /// The request that awaits its response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct InFlight {
@@ -323,9 +332,10 @@ impl Elector {
         }
     }
 
-    fn finish_release(&mut self, was_held: bool) {
+    /// Ends the election, which completes [`Self::release`].
+    fn finish_release(&mut self, outcome: ReleaseOutcome) {
         self.shutdown = Shutdown::Done;
-        self.report(Event::Released { was_held });
+        self.report(Event::Released { was_held: outcome == ReleaseOutcome::Stored });
     }
 
     fn report(&mut self, event: Event) {

@@ -80,6 +80,7 @@ impl ElectionsHandle {
     ) -> Self {
         unelected::spawn(config, facts, conditions, inputs.drained.clone());
 
+        // The handle works without a store too, and then keeps these initial values.
         let elections = publish::Sender::new(initial_elections(config));
         let other_nodes = publish::Sender::default();
         let census = publish::Sender::default();
@@ -105,19 +106,9 @@ impl ElectionsHandle {
         }
 
         if let Some(main) = services_lease(config) {
-            let group = Group {
-                main: main.clone(),
-                leases,
-                purpose: Purpose::Services,
-                priority: None,
-                condition: conditions.for_services.clone(),
-                api_health: None,
-                node: NodeContext { instance: handle.services.instance.clone(), ..node },
-                // With placement, the main lease only elects the coordinator.
-                holdover_on_main_lease: config.services_holdover && !config.places_services(),
-                holdover_on_other_leases: config.services_holdover,
-                census: Some(CensusChannels { census, observes: handle.services.observes.subscribe() }),
-            };
+            let node = NodeContext { instance: handle.services.instance.clone(), ..node };
+            let census = CensusChannels { census, watches_others: handle.services.observes.subscribe() };
+            let group = services_group(main.clone(), leases, config, conditions, node, census);
             handle.services.releaser = Some(group.start(tasks));
         }
         handle
@@ -181,6 +172,30 @@ fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditio
         holdover_on_main_lease: config.preserves_vip,
         holdover_on_other_leases: config.preserves_vip,
         census: None,
+    }
+}
+
+/// The elections for Services. `main` is the Services lease, and `leases` are those that Services currently require.
+fn services_group(
+    main: LeaseConfig,
+    leases: publish::Receiver<Leases>,
+    config: &Config,
+    conditions: &Conditions,
+    node: NodeContext,
+    census: CensusChannels,
+) -> Group {
+    Group {
+        main,
+        leases,
+        purpose: Purpose::Services,
+        priority: None,
+        condition: conditions.for_services.clone(),
+        api_health: None,
+        node,
+        // With placement, the main lease only elects the coordinator.
+        holdover_on_main_lease: config.services_holdover && !config.places_services(),
+        holdover_on_other_leases: config.services_holdover,
+        census: Some(census),
     }
 }
 

@@ -24,6 +24,7 @@ use crate::base::vip::Grant;
 use crate::integrations::kube::{CallError, Endpoints};
 use crate::ownership::election::AnnounceRule;
 use crate::ownership::election::access::Access;
+use crate::ownership::election::directory::Rivals;
 use crate::ownership::election::elector::{Action, Elector, Event, Input, Moment};
 use crate::ownership::election::participant::{Observation, Participant, Policy};
 use crate::ownership::election::record::MicroTime;
@@ -174,6 +175,7 @@ impl LeaseElection {
         self.detector.set_interest(interest);
     }
 
+    /// The election's current outcome. It also updates the kind of the holder and the bootstrap rule.
     fn build_report(&mut self, now: Instant) -> Report {
         let leadership = self.participant.elector().leadership(now);
         let holder = self.holder.update_kind(&leadership, &self.identity);
@@ -193,11 +195,7 @@ impl LeaseElection {
         let condition = self.inputs.condition.get_and_update();
         let others = self.inputs.others.get_and_update();
         let rivals = self.failover.rivals.get_and_update();
-        if let Some(own) = &*self.failover.peering.get_and_update()
-            && let Some(node) = self.participant.require_fence(own, &rivals)
-        {
-            log::fence_enabled(&self.config.lease().to_string(), node);
-        }
+        self.enable_fence_if_needed(&rivals);
 
         let observation = Observation {
             condition: &condition,
@@ -211,6 +209,16 @@ impl LeaseElection {
             announced: *self.inputs.announced.get_and_update(),
         };
         self.participant.observe(moment(), observation);
+    }
+
+    /// Turns the AS path fence on, and logs that, if routers cannot compare this node's MED with a rival's.
+    fn enable_fence_if_needed(&mut self, rivals: &Rivals) {
+        let peering = self.failover.peering.get_and_update();
+        let Some(own) = &*peering else { return };
+        let incomparable_node = self.participant.require_fence(own, rivals);
+        if let Some(node) = incomparable_node {
+            log::fence_enabled(&self.config.lease().to_string(), node);
+        }
     }
 
     fn apply_command(&mut self) {
@@ -282,7 +290,7 @@ impl LeaseElection {
                     if matches!(event, Event::HandedOver { .. }) {
                         self.handed_over.send(true);
                     }
-                    self.report_event(now, &event);
+                    self.log_event(now, &event);
                 }
             }
         }
@@ -290,10 +298,10 @@ impl LeaseElection {
     }
 
     /// Logs an event, with the reasons that the event itself does not carry.
-    fn report_event(&mut self, now: Instant, event: &Event) {
+    fn log_event(&mut self, now: Instant, event: &Event) {
         let lease = self.config.lease().to_string();
         if let Event::BecameHolder { .. } = event {
-            self.report_acquisition(&lease, event);
+            self.log_acquisition(&lease, event);
         } else if self.participant.is_self_fencing(now, event) {
             log::self_fenced(&lease);
         } else if let Event::Offered { to } = event
@@ -305,7 +313,8 @@ impl LeaseElection {
         }
     }
 
-    fn report_acquisition(&mut self, lease: &str, event: &Event) {
+    /// Logs that this node leads. It also counts an early takeover, and warns if the predecessor was not a vipcast.
+    fn log_acquisition(&mut self, lease: &str, event: &Event) {
         let is_early_takeover = self.participant.elector_mut().take_early_takeover();
         if is_early_takeover {
             self.detector.record(Incident::EarlyTakeover, None);

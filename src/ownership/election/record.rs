@@ -35,10 +35,12 @@ pub const STALE: &str = "vipcast.io/stale";
 pub struct MicroTime(pub i64);
 
 impl MicroTime {
+    pub(crate) const PER_SECOND: i64 = 1_000_000;
+
     /// Whole seconds since 1970, zero before.
     #[must_use]
     pub fn seconds(self) -> u64 {
-        u64::try_from(self.0 / 1_000_000).unwrap_or(0)
+        u64::try_from(self.0 / Self::PER_SECOND).unwrap_or(0)
     }
 }
 
@@ -120,6 +122,11 @@ pub struct Record {
 }
 
 impl Record {
+    /// Whether writing this record creates the Lease, because it replaces no stored version.
+    pub(crate) const fn is_new(&self) -> bool {
+        self.version.0.is_empty()
+    }
+
     /// The annotated term. `None` if it is missing, invalid or too large for a route attribute.
     #[must_use]
     pub fn term(&self) -> Option<u64> {

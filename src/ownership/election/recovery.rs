@@ -11,7 +11,9 @@ use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 
 /// How long the leader may need after another node to reconnect to a router. It covers the longest backoff.
-const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
+const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(RECONNECT_MARGIN);
+/// The time after the backoff in which the session is established and the health follows.
+const RECONNECT_MARGIN: Duration = Duration::from_secs(2);
 /// How long the leader may need after another node to pass its health check again.
 const CHECK_TIME: Duration = Duration::from_secs(5);
 
@@ -133,6 +135,7 @@ impl Recovery {
                 // A process that started during the fault never reported it. If all older candidates failed, it
                 // counts as having recovered when it became healthy.
                 FaultState::NeverFailed if self.have_all_failed(failed_at) => {
+                    // Nothing shows that a process without any report has shared the fault.
                     let history = self.others.get(instance)?;
                     if let Some(at) = history.first_healthy_at {
                         recoveries.push(at);
@@ -145,8 +148,8 @@ impl Recovery {
                 FaultState::RecoveredAt(_) | FaultState::NeverFailed => return None,
             }
         }
-        let first = recoveries.into_iter().min()?;
-        Some(first + self.recovery_time)
+        let first_recovery = recoveries.into_iter().min()?;
+        Some(first_recovery + self.recovery_time)
     }
 }
 

@@ -33,6 +33,8 @@ use members::MemberStore;
 
 /// The purpose of the session that acquires and renews a lease.
 pub(crate) const RENEWALS: &str = "lease";
+/// The purpose that the log shows for requests to a store itself, rather than to one of its sessions.
+const DEFAULT_PURPOSE: &str = RENEWALS;
 
 /// The configured store. Each task opens its own [`LeaseStore::session`] on it.
 pub(crate) type SharedStore = Arc<dyn LeaseStore>;

@@ -4,7 +4,7 @@
 
 use super::draft::Origin;
 use super::types::{Event, Holding, Write, WriteKind};
-use super::{Elector, IMMEDIATE_RETRIES, Provenance, View, damping};
+use super::{Elector, IMMEDIATE_RETRIES, Provenance, ReleaseOutcome, View, damping};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::Record;
@@ -54,7 +54,7 @@ impl Elector {
     fn confirm_release(&mut self, now: Instant, record: Record) {
         self.view = View::Theirs { record, free_at: now, provenance: Provenance::Regular };
         if self.shutdown.has_withdrawn() {
-            self.finish_release(true);
+            self.finish_release(ReleaseOutcome::Stored);
         } else {
             self.finish_yielding();
         }

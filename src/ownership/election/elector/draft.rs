@@ -36,6 +36,10 @@ impl Origin {
 
 /// How long a lease resumed after a crash must be held before it can be resumed again.
 const MIN_RESUME_INTERVAL: Duration = Duration::from_secs(60);
+/// A stored `renewTime` that is this far ahead of the wall clock comes from a wrong clock.
+const MAX_LEAD_SECONDS: u64 = 3600;
+/// The `leaseDurationSeconds` of a released Lease, as client-go writes it.
+const RELEASED_DURATION_SECONDS: i32 = 1;
 
 /// This process as the writer of the Lease. It drafts each claim, renewal and release from the previous record, so that
 /// other clients' annotations and metadata survive.
@@ -138,7 +142,7 @@ impl Author {
         let mut released = Record {
             spec: Spec {
                 holder: Some(String::new()),
-                duration_seconds: Some(1),
+                duration_seconds: Some(RELEASED_DURATION_SECONDS),
                 acquire_time: Some(at),
                 renew_time: Some(at),
                 transitions: current.spec.transitions,
@@ -163,17 +167,15 @@ fn remove_term_annotations(record: &mut Record) {
 }
 
 /// The wall-clock time, advanced if necessary to a later second than `last`. client-go compares whole seconds and
-/// treats a repeated value as a missed renewal. A timestamp far in the future comes from a wrong clock and is ignored.
+/// treats a repeated value as a missed renewal. A timestamp beyond [`MAX_LEAD_SECONDS`] is ignored.
 pub(super) fn next_renew_time(last: Option<MicroTime>, wall: MicroTime) -> MicroTime {
-    const MAX_LEAD_SECONDS: u64 = 3600;
-    const MICROS_PER_SECOND: i64 = 1_000_000;
     let Some(last) = last else { return wall };
     match last.seconds().checked_sub(wall.seconds()) {
         // Keep the clock's fraction of a second, so that timestamps do not repeat after an etcd restore.
         Some(ahead) if ahead < MAX_LEAD_SECONDS => {
-            let next_second = last.0.div_euclid(MICROS_PER_SECOND).saturating_add(1);
-            let fraction = wall.0.rem_euclid(MICROS_PER_SECOND);
-            MicroTime(next_second.saturating_mul(MICROS_PER_SECOND).saturating_add(fraction))
+            let next_second = last.0.div_euclid(MicroTime::PER_SECOND).saturating_add(1);
+            let fraction = wall.0.rem_euclid(MicroTime::PER_SECOND);
+            MicroTime(next_second.saturating_mul(MicroTime::PER_SECOND).saturating_add(fraction))
         }
         Some(_) | None => wall,
     }

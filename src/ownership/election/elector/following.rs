@@ -7,7 +7,8 @@ use crate::ownership::election::record::Record;
 use crate::ownership::session::Relation;
 
 impl Elector {
-    /// Applies a changed record that this process does not hold.
+    /// Applies a changed record that this process does not hold: restarts the timers that depend on it, and reports a
+    /// new holder or a duplicate process. `is_rolled_back` is whether an etcd restore has brought the record back.
     pub(super) fn observe(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
         self.fence.observe(now, &record);
         self.watch_leader(now, &record);
@@ -18,13 +19,7 @@ impl Elector {
 
         let provenance = self.classify(&record, is_rolled_back);
         let expires_at = now + self.lifetime_of(&record);
-        let free_at = match (holder, provenance) {
-            // A released lease is free at once. One that was recreated or restored may still have a leader.
-            (None, _) => self.previous_expiry(&record, is_rolled_back).map_or(now, |expiry| expiry.max(now)),
-            (Some(_), Provenance::Predecessor) => now,
-            (Some(_), Provenance::Sibling) => self.writable_at(now, &record),
-            (Some(_), Provenance::Regular | Provenance::RolledBack) => expires_at,
-        };
+        let free_at = self.free_at(now, &record, provenance);
         self.sibling_serves_until = if provenance == Provenance::Sibling { Some(expires_at) } else { None };
 
         // Standby routes must last until a claim sent at expiry has completed. A release or deletion keeps the
@@ -66,6 +61,20 @@ impl Elector {
         }
     }
 
+    /// From when a record that is first seen at `now` may be replaced.
+    fn free_at(&self, now: Instant, record: &Record, provenance: Provenance) -> Instant {
+        if record.spec.holder().is_none() {
+            // A released lease is free at once. One that was recreated or restored may still have a leader.
+            let is_rolled_back = provenance == Provenance::RolledBack;
+            return self.previous_expiry(record, is_rolled_back).map_or(now, |expiry| expiry.max(now));
+        }
+        match provenance {
+            Provenance::Predecessor => now,
+            Provenance::Sibling => self.writable_at(now, record),
+            Provenance::Regular | Provenance::RolledBack => now + self.lifetime_of(record),
+        }
+    }
+
     /// The previous holder's expiry, if the vacant `record` results from recreation or rollback rather than a release.
     fn previous_expiry(&self, record: &Record, is_rolled_back: bool) -> Option<Instant> {
         match &self.view {
@@ -84,6 +93,7 @@ impl Elector {
         record.spec.holder().map(|holder| format!("{holder}{suffix}"))
     }
 
+    /// Reports another process with this node's name, once for each instance.
     fn report_duplicate(&mut self, instance: Option<String>) {
         let duplicate = Duplicate { instance };
         if self.last_duplicate.as_ref() != Some(&duplicate) {

@@ -109,10 +109,12 @@ impl Elector {
     fn successors(&self) -> impl Iterator<Item = &Candidate> {
         // A healthy leader hands over only to the one candidate that is known to be better.
         let count = if self.is_healthy_and_running() { 1 } else { usize::MAX };
-        let failback_to = self.failback().map(|failback| failback.to);
+
         // A fail-back goes to its target alone.
+        let failback_to = self.failback().map(|failback| failback.to);
         let healthy = self.others.healthy.iter();
-        healthy.filter(move |candidate| failback_to.as_ref().is_none_or(|to| to == *candidate)).take(count)
+        let eligible = healthy.filter(move |candidate| failback_to.as_ref().is_none_or(|to| to == *candidate));
+        eligible.take(count)
     }
 
     /// The most preferred healthy candidate that has not received an offer.
@@ -150,6 +152,7 @@ impl Elector {
         self.expire(at.now);
         if self.shutdown == Shutdown::Running {
             self.shutdown = Shutdown::HandingOver;
+            // A candidate that declined an earlier offer gets another one.
             self.offers.tried.clear();
             self.offers.give_up_at = Some(at.now + self.config.retry_period * OFFER_WRITE_PERIODS);
         }
@@ -170,6 +173,7 @@ impl Elector {
         if holding.ack_pending && holding.announced {
             renew_at = renew_at.min(self.not_before);
         }
+        // A fenced leader has stepped down and makes no offer, so its renewal is not brought forward for one.
         if holding.offer.is_none()
             && !self.session.is_fenced()
             && let Some(offer_at) = self.offer_at(holding)
@@ -278,24 +282,25 @@ impl Elector {
         }
     }
 
+    /// Ends the old term if the overlap has run out.
     pub(super) fn expire_overlap(&mut self, now: Instant) {
         if self.overlap.as_ref().is_some_and(|overlap| now >= overlap.until) {
             self.end_overlap();
         }
     }
 
-    /// Ends the old term at the end of a handover.
+    /// Ends the old term at once, and lets a shutdown that waits for the handover continue.
     pub(super) fn end_overlap(&mut self) {
         if let Some(overlap) = self.overlap.take() {
             self.step_down(Loss::HandedOver { to: overlap.to.node.clone(), acknowledged: overlap.acknowledged });
-            self.conclude_handover(Some(overlap.to.node));
+            self.resume_shutdown(Some(overlap.to.node));
         }
     }
 
     /// Ends the shutdown handover if it timed out, or if the last offer was retracted and no candidate is left.
-    pub(super) fn finish_handover(&mut self, now: Instant) {
+    pub(super) fn abandon_handover_if_due(&mut self, now: Instant) {
         if !self.awaits_successor(now) {
-            self.conclude_handover(None);
+            self.resume_shutdown(None);
         }
     }
 
@@ -306,12 +311,12 @@ impl Elector {
         }
         let View::Ours(holding) = &self.view else { return false };
         let has_timed_out = self.give_up_at().is_some_and(|at| now >= at);
-        let has_prospect = holding.offer.is_some() || self.next_untried_successor().is_some();
-        self.is_leader && !has_timed_out && has_prospect
+        let has_candidate = holding.offer.is_some() || self.next_untried_successor().is_some();
+        self.is_leader && !has_timed_out && has_candidate
     }
 
     /// Reports the end of the handover to a shutdown that waits for it. `to` is the successor, if there is one.
-    fn conclude_handover(&mut self, to: Option<String>) {
+    fn resume_shutdown(&mut self, to: Option<String>) {
         if self.shutdown == Shutdown::HandingOver {
             self.shutdown = Shutdown::HandedOver;
             self.report(Event::HandedOver { to });

@@ -2,7 +2,7 @@
 
 use super::draft::{Author, Origin, next_renew_time};
 use super::types::{Action, Attempt, Moment, Write, WriteKind};
-use super::{Elector, InFlight, MAX_UNCONFIRMED, Provenance, Shutdown, View};
+use super::{Elector, InFlight, MAX_UNCONFIRMED, Provenance, ReleaseOutcome, Shutdown, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{LAST_TERM, MicroTime, Record};
@@ -55,6 +55,7 @@ impl Elector {
         }
         let claim_at = self.claim_at(free_at)?;
         let (at, request) = self.next_claim_request(claim_at);
+        // The worker's delay comes last, so that it also counts from the end of an outage.
         Some((at + self.worker_delay(), request))
     }
 
@@ -72,13 +73,13 @@ impl Elector {
         if self.in_flight.is_some() {
             return;
         }
-        self.finish_handover(at.now);
+        self.abandon_handover_if_due(at.now);
         self.yield_if_due(at.now);
 
         let is_releasing = self.shutdown == Shutdown::Releasing;
         let Some((scheduled_at, request)) = self.next_request() else {
             if is_releasing {
-                self.finish_release(false);
+                self.finish_release(ReleaseOutcome::Skipped);
             }
             return;
         };
@@ -86,7 +87,7 @@ impl Elector {
         // A release would let another node take over while a sibling still serves.
         if request == Request::Release && self.is_shared(at.now) {
             if is_releasing {
-                self.finish_release(false);
+                self.finish_release(ReleaseOutcome::Skipped);
             } else {
                 self.leave_to_sibling(at.now);
             }
@@ -117,7 +118,7 @@ impl Elector {
         }
         self.unconfirmed.push(Write { attempt, sent: at.now, record: record.clone(), kind });
 
-        let is_new = record.version.0.is_empty();
+        let is_new = record.is_new();
         let action = if is_new { Action::Create { attempt, record } } else { Action::Update { attempt, record } };
         self.actions.push_back(action);
     }
@@ -142,7 +143,9 @@ impl Elector {
                 let record = self.author.draft_claim(Some(record), term, wall, &origin);
                 Some((record, WriteKind::Claim { term, origin, is_last_resort: false }))
             }
-            (Request::Read | Request::Release | Request::Renew | Request::Accept, _) => None,
+            (Request::Read, _) => None,
+            // `next_request` chooses these only in the views above.
+            (Request::Release | Request::Renew | Request::Accept, _) => None,
         }
     }
 

@@ -29,7 +29,7 @@ impl Elector {
         let expires_at = now + self.lifetime_of(record);
         let View::Ours(holding) = &mut self.view else { return false };
 
-        // Otherwise another node may have held the lease in between.
+        // If the Lease was recreated or has changed its holder, another node may have held it in between.
         let is_continuous =
             record.uid == holding.record.uid && record.spec.transitions == holding.record.spec.transitions;
         if !is_continuous {
@@ -46,7 +46,8 @@ impl Elector {
 
     /// When a sibling's record may be overwritten. A write cancels a handover offer, so the successor gets time first.
     pub(super) fn writable_at(&self, now: Instant, record: &Record) -> Instant {
-        if record.offered_to().is_some() { now + self.config.retry_period / 2 } else { now }
+        let time_to_accept = self.config.retry_period / 2;
+        if record.offered_to().is_some() { now + time_to_accept } else { now }
     }
 
     /// Whether a sibling may still be serving under the lease, which must then not be released.
@@ -66,7 +67,8 @@ impl Elector {
     /// Keeps a sibling's longer lease duration in `draft`. Other nodes would otherwise take over while it still serves.
     pub(super) fn keep_shared_duration(&self, now: Instant, draft: &mut Record) {
         let Some(record) = self.known_record() else { return };
-        if self.is_shared(now) && draft.spec.holder().is_some() {
+        let is_release = draft.spec.holder().is_none();
+        if self.is_shared(now) && !is_release {
             draft.spec.duration_seconds = draft.spec.duration_seconds.max(record.spec.duration_seconds);
         }
     }
@@ -74,7 +76,7 @@ impl Elector {
     /// Whether the holder in `record` accepted an offer that this process or a sibling made in `term`.
     pub(super) fn is_successor(&self, record: &Record, term: u64) -> bool {
         let Some(from) = record.annotations.get(FROM) else { return false };
-        let Some((_, instance)) = from.split_once(' ') else { return false };
+        let Some((_term, instance)) = from.split_once(' ') else { return false };
         record.is_from(term, instance) && is_same_holder(instance, &self.author.instance)
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn to_lease(record: &Record, config: &LeaseConfig) -> Lease {
         metadata: ObjectMeta {
             name: Some(config.name.clone()),
             namespace: Some(config.namespace.clone()),
-            resource_version: if record.version.0.is_empty() { None } else { Some(record.version.0.clone()) },
+            resource_version: if record.is_new() { None } else { Some(record.version.0.clone()) },
             annotations: Some(record.annotations.clone()),
             ..other_metadata
         },

@@ -76,7 +76,7 @@ async fn write(
     attempt: Attempt,
     mut record: Record,
 ) -> (Input, Outcome) {
-    let is_creation = record.version.0.is_empty();
+    let is_creation = record.is_new();
     if is_creation {
         // No node has served a new Lease's VIPs, so their addresses may still belong to other hosts.
         record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());

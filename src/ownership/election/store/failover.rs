@@ -15,6 +15,7 @@ use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::time::{Sleep, sleep};
 
+use super::DEFAULT_PURPOSE;
 use crate::base::backoff::{Backoff, Jitter};
 use crate::base::time::LogThrottle;
 use crate::base::{clock, publish};
@@ -44,7 +45,7 @@ pub(super) struct Failover<E> {
 impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     pub(super) fn new(endpoints: Vec<E>) -> Self {
         Self {
-            purpose: "lease",
+            purpose: DEFAULT_PURPOSE,
             endpoints: endpoints.into(),
             current: 0,
             is_hedging_enabled: true,
@@ -84,7 +85,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         let first = self.current;
         let mut policy = InOrder::new(self, timeout);
         let attempt = move |target: Target<E>| request(target.endpoint).map_err(AttemptError::from);
-        let response = match policy.advance() {
+        let response = match policy.take_target() {
             Some(target) => hedge::call(&mut policy, target, timeout, attempt).await,
             // Without an endpoint nothing can respond.
             None => sleep(timeout).map(|()| None).await,
@@ -146,17 +147,20 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
                 Some(events) => Ok(events),
                 None => self.call(timeout, open.clone()).await,
             };
-            if let Ok(mut events) = opened
-                && let Some(update) = self.next_event(&mut events, idle).await
-            {
-                return (update, events);
+            // `call` has logged a failure to open the watch.
+            if let Ok(mut events) = opened {
+                let update = self.read_watch(&mut events, idle).await;
+                if let Some(update) = update {
+                    return (update, events);
+                }
             }
             sleep(backoff.delay(&mut jitter).min(MAX_RELIST_DELAY)).await;
         }
     }
 
-    /// Returns `None` if the watch must be restarted.
-    async fn next_event(&mut self, events: &mut Events, idle: Duration) -> Option<WatchUpdate<Lease>> {
+    /// Reads one event. Returns `None` if the watch must be restarted, and moves on to the next endpoint if this one
+    /// may be at fault.
+    async fn read_watch(&mut self, events: &mut Events, idle: Duration) -> Option<WatchUpdate<Lease>> {
         let Ok(event) = tokio::time::timeout(idle, events.next()).await else {
             // The endpoint may be frozen or partitioned.
             self.current = self.index_after(self.current);
@@ -173,6 +177,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         }
     }
 
+    /// The next index, wrapping around. Zero if there is no endpoint.
     fn index_after(&self, index: usize) -> usize {
         (index + 1).checked_rem(self.endpoints.len()).unwrap_or(0)
     }
@@ -189,6 +194,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         }
     }
 
+    /// Makes the endpoint the first for the next request, and logs its recovery.
     fn mark_working(&mut self, index: usize) {
         self.current = index;
         let was_failing = self.failure_logs.remove(&index).is_some();
@@ -225,7 +231,7 @@ impl<'a, E: Clone + Display + Send + Sync + 'static> InOrder<'a, E> {
     }
 
     /// Takes the endpoint for the next copy. Returns `None` if the list is empty.
-    fn advance(&mut self) -> Option<Target<E>> {
+    fn take_target(&mut self) -> Option<Target<E>> {
         let index = self.next;
         let endpoint = self.failover.endpoints.get(index)?.clone();
         self.next = self.failover.index_after(index);
@@ -241,14 +247,15 @@ impl<E: Clone + Display + Send + Sync + 'static> Policy<Target<E>> for InOrder<'
         }
         ready!(self.timer.poll_unpin(cx));
         self.timer.set(sleep(self.interval));
-        self.advance().map_or(Poll::Pending, Poll::Ready)
+        self.take_target().map_or(Poll::Pending, Poll::Ready)
     }
 
     fn on_failure(&mut self, target: &Target<E>, error: &CallError, has_pending: bool) -> Next<Target<E>> {
         self.failover.mark_failed(target.index, &error.to_string());
         // Once every endpoint has had a copy only the timer sends more, so that refused connections cause no busy loop.
         let has_untried = self.sent < self.failover.endpoints.len();
-        if has_untried && let Some(next) = self.advance() {
+        let next = if has_untried { self.take_target() } else { None };
+        if let Some(next) = next {
             return Next::Send(next);
         }
         if has_pending { Next::Wait } else { Next::GiveUp }

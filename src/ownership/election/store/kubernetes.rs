@@ -8,7 +8,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kube::Client;
 use kube::api::{Api, PostParams};
 
-use super::{Call, LeaseStore, RENEWALS, name_of};
+use super::{Call, DEFAULT_PURPOSE, LeaseStore, RENEWALS, name_of};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Endpoints, Rejection, Route, WatchScope, WatchUpdate, Watcher};
@@ -20,13 +20,20 @@ pub(crate) struct KubernetesStore {
     endpoints: Endpoints,
     /// Chooses the API server for this session's requests.
     route: Route,
-    /// The Lease that this session last read or wrote, and its `resourceVersion`.
-    last_seen: Option<(ObjectName, u64)>,
+    /// The Lease that this session last read or wrote.
+    last_seen: Option<SeenVersion>,
+}
+
+/// The `resourceVersion` that a Lease had in a response.
+#[derive(Debug)]
+struct SeenVersion {
+    lease: ObjectName,
+    version: u64,
 }
 
 impl KubernetesStore {
     pub(crate) fn new(endpoints: Endpoints) -> Self {
-        Self { route: endpoints.route("lease").for_leases(), endpoints, last_seen: None }
+        Self { route: endpoints.route(DEFAULT_PURPOSE).for_leases(), endpoints, last_seen: None }
     }
 
     /// Detects an etcd restore, which leaves watches silent. Reads and writes are linearizable, so nothing else lowers
@@ -35,13 +42,11 @@ impl KubernetesStore {
         let Some(version) = &lease.metadata.resource_version else { return };
         let Ok(version) = version.parse::<u64>() else { return };
         let name = name_of(lease);
-        if let Some((last_name, last_version)) = &self.last_seen
-            && *last_name == name
-            && version < *last_version
-        {
+        let has_gone_back = self.last_seen.as_ref().is_some_and(|last| last.lease == name && version < last.version);
+        if has_gone_back {
             self.route.report_restore();
         }
-        self.last_seen = Some((name, version));
+        self.last_seen = Some(SeenVersion { lease: name, version });
     }
 }
 

@@ -21,6 +21,8 @@ use crate::settings::MembersConfig;
 
 /// The size limit of `--memberKeyFile`.
 const MAX_KEY_FILE_BYTES: u64 = 1024 * 1024;
+/// The version of a list. The members share no revision counter, so it precedes the version of every Lease.
+const LIST_VERSION: &str = "0";
 /// The `endpoint` of this store in the log.
 pub(crate) const ENDPOINT: &str = "the members of the election";
 
@@ -93,6 +95,7 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
     // Versions follow the wall clock, so none is reused after all members have restarted.
     let now = u64::try_from(clock::wall().as_micros()).unwrap_or_default();
     let version = expected.map_or(now, |expected| now.max(expected.saturating_add(1)));
+    // A recreated Lease must differ in its UID, and no version is used twice.
     if expected.is_none() {
         lease.metadata.uid = Some(version.to_string());
     }
@@ -101,6 +104,7 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
     let key = name_of(&lease).to_string();
     match member.propose(&key, replace, timeout).await {
         Ok(Some(stored)) => decode(stored),
+        // A successful replacement always returns its value.
         Ok(None) | Err(ProposalError::Mismatch) => Err(conflict(&lease)),
         Err(error @ (ProposalError::NoMajority { .. } | ProposalError::Contended)) => Err(call_error(error)),
     }
@@ -117,8 +121,8 @@ async fn list_and_watch(member: Member, scope: WatchScope, timeout: Duration) ->
     }
     items.retain(|lease| is_selected(&scope.select, lease));
 
-    // The members share no revision counter, so the watch starts by replaying every learned value.
-    let list = WatchUpdate::All { version: "0".to_owned(), items };
+    // The watch cannot resume from the list's version, so it starts by replaying every learned value.
+    let list = WatchUpdate::All { version: LIST_VERSION.to_owned(), items };
     let watch = Watch { learned: member.learned(), prefix, scope, reported: BTreeMap::new() };
     let changes = stream::unfold(watch, Watch::next).flat_map(stream::iter);
     Ok(stream::iter([list]).chain(changes).map(Ok).boxed())
@@ -149,7 +153,7 @@ impl Watch {
     /// The selected Leases that have changed since the last call.
     fn take_changes(&mut self) -> Vec<WatchUpdate<Lease>> {
         let mut events = Vec::new();
-        for (key, (_, value)) in self.learned.get_and_update().iter() {
+        for (key, (_ballot, value)) in self.learned.get_and_update().iter() {
             if !key.starts_with(&self.prefix) || self.reported.get(key) == Some(&value.number) {
                 continue;
             }

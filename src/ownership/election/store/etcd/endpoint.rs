@@ -25,6 +25,10 @@ use crate::ownership::election::store::OpenError;
 use crate::protocols::dns;
 use crate::settings::EtcdConfig;
 
+// The ports for a URL that names none.
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
 /// One etcd endpoint. Its clones share a connection.
 #[derive(Clone)]
 pub(super) struct Endpoint {
@@ -123,6 +127,7 @@ impl Endpoint {
         self.url.scheme() == Some(&Scheme::HTTPS)
     }
 
+    /// The URL's host, without the brackets around an IPv6 address.
     fn host(&self) -> &str {
         self.url.host().unwrap_or_default().trim_matches(['[', ']'])
     }
@@ -140,7 +145,7 @@ impl Endpoint {
 
     async fn connect_tcp(&self) -> Result<TcpStream, BoxError> {
         let host = self.host();
-        let default_port = if self.is_tls() { 443 } else { 80 };
+        let default_port = if self.is_tls() { HTTPS_PORT } else { HTTP_PORT };
         let port = self.url.port_u16().unwrap_or(default_port);
         let mut addresses = dns::socket_addrs(host, port).await?;
 
@@ -150,6 +155,7 @@ impl Endpoint {
             return Err(format!("{host} resolves to the VIP; set --etcdEndpoints to etcd's own addresses").into());
         }
 
+        // All addresses are tried at once, and the first connection wins.
         let attempts = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address)));
         let (tcp, _) = select_ok(attempts).await?;
         tcp.set_nodelay(true)?;
