@@ -216,7 +216,8 @@ impl Agent {
 
     /// Marks the local state of an address as changed.
     pub(crate) fn invalidate_address(&mut self, address: IpAddr) {
-        if self.progress_tracker.invalidate(address) {
+        let needs_evaluation = self.progress_tracker.invalidate(address);
+        if needs_evaluation {
             self.is_dirty = true;
         }
     }
@@ -226,6 +227,7 @@ impl Agent {
         self.is_released = true;
     }
 
+    /// Applies a watch event to the roster or the stored plan.
     pub(crate) fn handle_event(&mut self, at: Moment, event: WatchEvent) {
         match event {
             WatchEvent::List { scope, plan, shards, members } => {
@@ -295,6 +297,7 @@ impl Agent {
 
         self.membership.handle(at, response);
         self.update_absence(at.now);
+        // An API server that has just started denies the other members too.
         if self.membership.is_denied_briefly(at.now) {
             self.grace.note_outage(at.now);
         }
@@ -346,6 +349,7 @@ impl Agent {
         if self.is_released {
             return MemberState::Revoked;
         }
+        // Without an election, no address depends on the entitlement.
         if self.settings.strategy.is_none() {
             return MemberState::Idle;
         }
@@ -378,9 +382,10 @@ impl Agent {
     fn evaluate(&mut self, at: Moment, inputs: &AgentInputs<'_>, profile: &Profile) {
         self.is_dirty = false;
         self.evaluated_at = at.now;
+
         self.profile.clone_from(profile);
         if self.planner.is_none() {
-            // Only a coordinator reads these.
+            // Without an election there is no plan to follow, and no coordinator that would read these.
             self.profile.suspected.clear();
             self.profile.peering = None;
             return;
@@ -396,6 +401,7 @@ impl Agent {
             self.grace.note_outage(at.now);
         }
 
+        // The duties come first, because the successors are ranked by the addresses that this node serves.
         self.update_duties(at.now, inputs);
         self.evaluate_failover(at.now, inputs, profile);
         self.progress.replaces = self.replaced().map(ToString::to_string).collect();
@@ -405,11 +411,16 @@ impl Agent {
         self.decision = self.decide(at, inputs).unwrap_or_default();
         self.decision_form = self.choose_form(at.now);
         if !self.is_coordinator {
-            self.failures.set_command_failure(None);
-            self.upgraded_since = None;
-            if was_coordinator && let Some(planner) = &mut self.planner {
-                planner.forget();
-            }
+            self.clear_coordinator_state(was_coordinator);
+        }
+    }
+
+    /// Drops what only a coordinator keeps up to date, so that neither the status nor a later term sees it.
+    fn clear_coordinator_state(&mut self, was_coordinator: bool) {
+        self.failures.set_command_failure(None);
+        self.upgraded_since = None;
+        if was_coordinator && let Some(planner) = &mut self.planner {
+            planner.forget();
         }
     }
 

@@ -133,6 +133,42 @@ enum MoveVerdict {
     FailBackAt(Instant),
 }
 
+/// Tests one demand against many nodes.
+struct DemandCheck<'a> {
+    chooser: &'a Chooser<'a>,
+    demand: &'a Demand,
+    /// Finding this out searches the links of all nodes, so it is done at most once.
+    is_on_a_lan: OnceCell<bool>,
+}
+
+impl DemandCheck<'_> {
+    fn obstacle(&self, node: &Node, member: &Member) -> Option<Obstacle> {
+        self.chooser.candidate(node, member).obstacle(self.demand, || self.is_on_a_lan())
+    }
+
+    fn is_on_a_lan(&self) -> bool {
+        *self.is_on_a_lan.get_or_init(|| self.chooser.is_on_a_lan(self.demand.address))
+    }
+
+    /// Why none of the nodes that the earlier demands of the unit have left can serve this one.
+    fn explain_unserved(&self) -> String {
+        let candidates = &self.chooser.candidates;
+        let mut staying_nodes = candidates.iter().filter(|(_, member)| !member.report.profile.is_leaving());
+        let is_servable_alone = staying_nodes.any(|(node, member)| self.obstacle(node, member).is_none());
+        if is_servable_alone {
+            return format!(
+                "no node can serve {} together with the addresses that it is grouped with; align the endpoints and \
+                 node selectors of their Services",
+                self.demand.address
+            );
+        }
+
+        // Obstacles are ordered as they are checked, so the greatest is that of the node that came closest.
+        let furthest_obstacle = candidates.iter().filter_map(|(node, member)| self.obstacle(node, member)).max();
+        explain(self.demand, furthest_obstacle.as_ref())
+    }
+}
+
 /// Chooses the nodes for the units of one planning round, and updates the load of the nodes after each choice.
 pub(crate) struct Chooser<'a> {
     inputs: PlannerInputs<'a>,
@@ -168,7 +204,7 @@ impl<'a> Chooser<'a> {
     }
 
     /// Chooses the node for `unit`. It stays on `current` unless another node is healthier, it fails back, or one of
-    /// the `newcomers` has fewer addresses.
+    /// the `newcomers` has fewer addresses. A move counts towards the load in later choices.
     pub(crate) fn choose<'d>(
         &mut self,
         unit: &[&'d Demand],
@@ -187,8 +223,9 @@ impl<'a> Chooser<'a> {
         choice.unserved = unserved;
 
         // A fault that the other nodes share is no reason to move.
-        if let Some(owner) = current.and_then(|node| self.impaired_owner(node, unit, &eligible_nodes, &choice.unserved))
-        {
+        let impaired_owner =
+            current.and_then(|node| self.impaired_owner(node, unit, &eligible_nodes, &choice.unserved));
+        if let Some(owner) = impaired_owner {
             eligible_nodes.retain(|(_, other)| self.is_better(other, &owner, unit));
             if eligible_nodes.is_empty() {
                 return choice;
@@ -364,34 +401,17 @@ impl<'a> Chooser<'a> {
 
         let mut unserved = Vec::new();
         for demand in unit {
-            // `is_on_a_lan` searches the links of all nodes, so it runs at most once per demand.
-            let is_on_a_lan_cache = OnceCell::new();
-            let obstacle = |(node, member): &(&Node, &Member)| {
-                let is_on_a_lan = || *is_on_a_lan_cache.get_or_init(|| self.is_on_a_lan(demand.address));
-                self.candidate(node, member).obstacle(demand, is_on_a_lan)
-            };
-            let remaining: Vec<_> = nodes.iter().copied().filter(|node| obstacle(node).is_none()).collect();
-            if !remaining.is_empty() {
-                nodes = remaining;
-                continue;
-            }
-
-            let mut staying_nodes = self.candidates.iter().filter(|(_, member)| !member.report.profile.is_leaving());
-            let is_servable_alone = staying_nodes.any(|node| obstacle(node).is_none());
-            if is_servable_alone {
-                let reason = format!(
-                    "no node can serve {} together with the addresses that it is grouped with; align the endpoints and \
-                     node selectors of their Services",
-                    demand.address
-                );
-                unserved.push((*demand, reason));
+            let check = DemandCheck { chooser: self, demand, is_on_a_lan: OnceCell::new() };
+            let mut remaining = nodes.clone();
+            remaining.retain(|(node, member)| check.obstacle(node, member).is_none());
+            if remaining.is_empty() {
+                unserved.push((*demand, check.explain_unserved()));
             } else {
-                // Obstacles are ordered as they are checked, so the greatest is that of the node that came closest.
-                let furthest_obstacle = self.candidates.iter().filter_map(obstacle).max();
-                unserved.push((*demand, explain(demand, furthest_obstacle.as_ref())));
+                nodes = remaining;
             }
         }
 
+        // No demand has narrowed the list, but there is nothing to place.
         if unserved.len() == unit.len() {
             nodes.clear();
         }
@@ -429,9 +449,9 @@ impl<'a> Chooser<'a> {
     }
 
     fn fails_on_several_nodes(&self, demand: &Demand) -> bool {
-        let mut failing_nodes =
+        let failing_nodes =
             self.candidates.iter().filter(|(_, member)| member.report.progress.failed.contains(&demand.address));
-        failing_nodes.nth(1).is_some()
+        failing_nodes.count() > 1
     }
 
     fn load(&self, node: &Node) -> usize {

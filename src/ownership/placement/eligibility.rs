@@ -63,12 +63,14 @@ impl Candidate<'_> {
         {
             return Some(Obstacle::NoInterface(name.to_string()));
         }
-        if profile.interface.is_empty() {
+        if !profile.uses_arp() {
             // BGP delivers the address over any network.
             return None;
         }
 
-        let attached_links = || profile.links.iter().filter(|link| link.contains(address));
+        // If several links have the address's subnet, one with carrier is enough.
+        let links_in_subnet = profile.links.iter().filter(|link| link.contains(address));
+        let attached_link = links_in_subnet.max_by_key(|link| link.has_carrier);
         let configured_link = service_link.or_else(|| profile.link(&profile.interface));
 
         // An unnumbered interface may be on any network. For one that the Service names, only this family counts.
@@ -76,15 +78,12 @@ impl Candidate<'_> {
             Some(link) => !has_family_of(link, address),
             None => configured_link.is_some_and(|link| link.subnets.is_empty()),
         };
-        let is_attached = attached_links().next().is_some();
-        if !is_attached && !is_unnumbered && is_on_a_lan() {
+        if attached_link.is_none() && !is_unnumbered && is_on_a_lan() {
             return Some(Obstacle::OtherNetwork);
         }
 
-        let link = match service_link {
-            Some(link) => link,
-            None => attached_links().max_by_key(|link| link.has_carrier).or(configured_link)?,
-        };
+        // The link that would carry the address. If the node reports none, nothing is known against it.
+        let link = service_link.or(attached_link).or(configured_link)?;
         if link.has_carrier {
             return None;
         }

@@ -44,6 +44,8 @@ fn is_needed(roster: &Roster) -> bool {
 
 /// The ASes of a member's BGP sessions. Older releases publish only their local AS.
 fn peering_of(profile: &Profile) -> Option<Peering> {
-    let local_only = || profile.asn.map(|local_as| Peering { local_as, ..Peering::default() });
-    profile.peering.clone().or_else(local_only)
+    if let Some(peering) = &profile.peering {
+        return Some(peering.clone());
+    }
+    Some(Peering { local_as: profile.asn?, ..Peering::default() })
 }

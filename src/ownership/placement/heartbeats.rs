@@ -32,8 +32,7 @@ impl Heartbeats {
     pub(crate) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
         let evidence = liveness.evidence.clone();
         let own_client = liveness.client(records.member(node).to_string());
-        // This client reports on no lease, and so needs no name in the status.
-        let directory_client = liveness.client(String::new());
+        let directory_client = liveness.directory_client();
         Self { own_client, directory_client, evidence, records, replaced_owners: BTreeSet::new(), revoking_owner: None }
     }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report, Stored};
 use super::succession::{Cell, CellReport};
 use crate::base::time::Instant;
-use crate::ownership::election::candidates::{GONE_AFTER, PERIOD};
+use crate::ownership::election::candidates::{self, GONE_AFTER};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{AnnounceMode, Extension};
@@ -28,6 +28,10 @@ pub(crate) use requests::{Request, RequestFailure, Response};
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a fenced node only suspects that it is disconnected. The other fenced nodes report within this time.
 const SUSPICION_TIME: Duration = Duration::from_millis(500);
+
+/// An idle member renews as rarely as a candidate of an election.
+const IDLE_RENEWAL_PERIOD: Duration = candidates::PERIOD;
+const MICROS_PER_MILLI: i64 = 1000;
 
 /// Limits the lease duration that another process's report can make this one wait for.
 const MAX_FOREIGN_DURATION: Duration = Duration::from_secs(3600);
@@ -177,7 +181,7 @@ impl Membership {
     pub(crate) fn renew_epoch(&mut self, at: Moment) {
         let next_epoch = self.epoch.map_or(0, |Epoch(last)| last.saturating_add(1));
         // The wall clock keeps a process that does not know the last epoch from reusing it.
-        let wall_millis = u64::try_from(at.wall.0 / 1000).unwrap_or_default();
+        let wall_millis = u64::try_from(at.wall.0 / MICROS_PER_MILLI).unwrap_or_default();
         self.epoch = Some(Epoch(next_epoch.max(wall_millis)));
     }
 
@@ -189,6 +193,8 @@ impl Membership {
         if now < self.earliest_request_at {
             return NextRequest::At(self.earliest_request_at);
         }
+
+        // A write needs the epoch and the stored version, and only a read supplies them.
         let Some(epoch) = self.epoch else { return NextRequest::Send(self.start_read(now)) };
         let StoredLease::Writable { version, report: stored } = &self.stored else {
             return NextRequest::Send(self.start_read(now));
@@ -209,6 +215,19 @@ impl Membership {
 
         let is_tentative = self.is_disconnection_tentative(stored.as_deref(), content.profile);
         let version = version.clone();
+        let report = self.start_write(now, epoch, content, is_tentative);
+        NextRequest::Send(Request::Write { version, report })
+    }
+
+    /// Builds the report to write, and records that it is being sent. If `is_tentative`, it presents a lost connection
+    /// as a mere suspicion.
+    fn start_write(
+        &mut self,
+        now: Instant,
+        epoch: Epoch,
+        content: ReportContent<'_>,
+        is_tentative: bool,
+    ) -> Box<Report> {
         let mut report = Box::new(self.build_report(now, epoch, content));
         if is_tentative {
             report.profile.impairments.remove(&Impairment::Disconnected);
@@ -217,11 +236,11 @@ impl Membership {
 
         self.session.sending_write(now, report.group.clone());
         // An idle epoch can be revoked as soon as the write is stored.
-        if state != MemberState::Active {
+        if content.state != MemberState::Active {
             self.session.relinquish();
         }
         self.in_flight = Some(InFlight { sent: now, report: Some(report.clone()), is_tentative });
-        NextRequest::Send(Request::Write { version, report })
+        report
     }
 
     /// Whether a lost connection in `profile` is first reported as a mere suspicion.
@@ -243,12 +262,14 @@ impl Membership {
     /// Whether `stored` has everything that must not wait for the next renewal. A change of the successors can wait. So
     /// can the coordinator's requests to change cells, whose writes are costly because every node receives them.
     fn is_up_to_date(&self, stored: &Report, content: ReportContent<'_>) -> bool {
-        let cell_id = |cell: &CellReport| cell.id;
+        // Having no cell report differs from having one without a cell: only the latter is assigned a cell.
+        let stored_cell = stored.cell.as_ref().map(|cell| cell.id);
+        let current_cell = self.cell.as_ref().map(|cell| cell.id);
         stored.state == content.state
             && stored.profile == *content.profile
             && stored.progress == *content.progress
             && stored.contact == self.session.evidence().own
-            && stored.cell.as_ref().map(cell_id) == self.cell.as_ref().map(cell_id)
+            && stored_cell == current_cell
     }
 
     fn build_report(&self, now: Instant, epoch: Epoch, content: ReportContent<'_>) -> Report {
@@ -301,7 +322,7 @@ impl Membership {
             self.session.renew(now, sent);
         }
 
-        let period = if is_active { self.config.retry_period } else { PERIOD };
+        let period = if is_active { self.config.retry_period } else { IDLE_RENEWAL_PERIOD };
         self.renew_at = sent + period;
         self.earliest_request_at = self.earliest_request_at.max(sent + MIN_INTERVAL);
         self.stored = StoredLease::Writable { version: Some(version), report: Some(report) };
@@ -315,7 +336,8 @@ impl Membership {
             // Only an operator can fix the permissions, so retries are rare.
             RequestFailure::Denied(_) => sent + self.config.duration,
         };
-        // The stored version is unknown now, so the next request is a read.
+        // The stored version is unknown now, so the next request is a read. A taken Lease is read anyway, and must
+        // keep its expiry.
         if !self.is_taken() {
             self.stored = StoredLease::Unknown;
         }

@@ -30,6 +30,9 @@ pub(crate) const fn entry_size(address: &IpAddr) -> usize {
     FIELDS + if address.is_ipv6() { IPV6_TEXT } else { IPV4_TEXT }
 }
 
+/// The [`Plan::barrier`] of a plan that waits for no node. Every acknowledgement has passed it.
+pub(super) const NO_BARRIER: u64 = 0;
+
 /// A node name.
 pub(crate) type Node = Arc<str>;
 
@@ -38,8 +41,8 @@ pub(crate) type Node = Arc<str>;
 pub(crate) struct Plan {
     /// Increases with every write.
     pub(crate) revision: u64,
-    /// The revision that all active nodes must acknowledge before any address is placed, or zero for none. It is set
-    /// when a plan was lost, which nodes may still follow.
+    /// The revision that all active nodes must acknowledge before any address is placed, or [`NO_BARRIER`]. It is
+    /// set when a plan was lost, which nodes may still follow.
     pub(crate) barrier: u64,
     /// Whether an older vipcast is present, so that the nodes use its per-Service leases instead.
     pub(crate) is_suspended: bool,
@@ -119,18 +122,18 @@ impl Entry {
         }
     }
 
-    /// The line in the stored form. `index` gives the position of a node.
-    pub(super) fn encode(&self, address: IpAddr, index: impl Fn(&Node) -> usize) -> String {
+    /// The line in the stored form. It refers to a node by its position.
+    pub(super) fn encode(&self, address: IpAddr, positions: &NodePositions<'_>) -> String {
         let Self { owner, term, prepend, needs_probe, phase } = self;
         let phase = match phase {
             Phase::Starting { since } => format!(" starting {since}"),
             Phase::Settled => String::new(),
-            Phase::Offered { since, to } => format!(" offered {since} {}", index(to)),
-            Phase::Moving { since, from } => format!(" moving {since} {}", index(from)),
+            Phase::Offered { since, to } => format!(" offered {since} {}", positions.of(to)),
+            Phase::Moving { since, from } => format!(" moving {since} {}", positions.of(from)),
             Phase::Releasing { since } => format!(" releasing {since}"),
         };
         let probe = if *needs_probe { " probe" } else { "" };
-        format!("{address} {} {term} {prepend}{probe}{phase}", index(owner))
+        format!("{address} {} {term} {prepend}{probe}{phase}", positions.of(owner))
     }
 
     /// Parses a line of the stored form. It refers to a node by its position in `nodes`.
@@ -168,6 +171,20 @@ impl Entry {
     }
 }
 
+/// The position of each node in a stored list of nodes.
+pub(super) struct NodePositions<'a>(BTreeMap<&'a Node, usize>);
+
+impl<'a> NodePositions<'a> {
+    pub(super) fn new(nodes: impl Iterator<Item = &'a Node>) -> Self {
+        Self(nodes.zip(0..).collect())
+    }
+
+    /// An unlisted node gets a position beyond any list, so that readers reject the line rather than pick another node.
+    fn of(&self, node: &Node) -> usize {
+        self.0.get(node).copied().unwrap_or(usize::MAX)
+    }
+}
+
 /// The node whose position in `nodes` is the decimal number `position`.
 fn node_at(nodes: &[Node], position: &str) -> Option<Node> {
     let position: usize = position.parse().ok()?;
@@ -189,8 +206,7 @@ pub(super) struct Document {
 
 impl Document {
     pub(super) fn of(plan: &Plan) -> Self {
-        let indexes: BTreeMap<&Node, usize> = plan.epochs.keys().zip(0..).collect();
-        let index = |node: &Node| indexes.get(node).copied().unwrap_or(usize::MAX);
+        let positions = NodePositions::new(plan.epochs.keys());
         Self {
             revision: plan.revision,
             barrier: plan.barrier,
@@ -198,7 +214,7 @@ impl Document {
             large: plan.is_large,
             nodes: plan.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
             stranded: plan.stranded.iter().map(ToString::to_string).collect(),
-            addresses: plan.entries.iter().map(|(address, entry)| entry.encode(*address, index)).collect(),
+            addresses: plan.entries.iter().map(|(address, entry)| entry.encode(*address, &positions)).collect(),
         }
     }
 

@@ -51,6 +51,9 @@ pub(crate) const SMALL_CLUSTER: usize = 16;
 /// one after another, and the first would otherwise keep every address.
 pub(crate) const SPREAD_WINDOW: Duration = Duration::from_secs(30);
 
+/// For this many lease durations after kube-vip or an older vipcast last served, a new entry may replace its route.
+const LEGACY_OWNER_DURATIONS: u32 = 2;
+
 /// The coordinator's inputs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PlannerInputs<'a> {
@@ -83,6 +86,11 @@ impl<'a> PlannerInputs<'a> {
     pub(crate) fn links(self) -> impl Iterator<Item = &'a Attachment> {
         let members = self.roster.iter().filter(move |(node, member)| self.is_in_cluster(node, member));
         members.flat_map(|(_, member)| &member.report.profile.links)
+    }
+
+    /// Whether the node has a member Lease or a Node object.
+    fn is_known(self, node: &str) -> bool {
+        self.roster.get(node).is_some() || self.inventory.contains_key(node)
     }
 
     fn is_in_cluster(self, node: &str, member: &Member) -> bool {
@@ -186,7 +194,7 @@ impl Planner {
     /// Notes that kube-vip or an older vipcast was serving the addresses until `now`. Its routes are not prepended, so
     /// for a while new entries are not either.
     pub(crate) fn note_legacy_owners(&mut self, now: Instant) {
-        self.legacy_owners_until = Some(now + self.config.duration * 2);
+        self.legacy_owners_until = Some(now + self.config.duration * LEGACY_OWNER_DURATIONS);
     }
 
     /// Notes that a node whose member Lease is gone may be following a lost plan. Its last renewal still entitles it.
@@ -205,6 +213,7 @@ impl Planner {
         self.make_decision(round)
     }
 
+    /// Runs the steps that the module comment lists.
     fn run_round<'a>(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'a>) -> Round<'a> {
         let mut round = Round::new(current, inputs, Fence::new(self.configured_fence, inputs.roster));
         if self.term != inputs.term {
@@ -213,8 +222,7 @@ impl Planner {
             self.term = inputs.term;
         }
         // A node that was removed from the cluster joins as a new one.
-        self.established_nodes
-            .retain(|node| inputs.roster.get(node).is_some() || inputs.inventory.contains_key(&**node));
+        self.established_nodes.retain(|node| inputs.is_known(node));
 
         let mut changes = self.rebase(&round.stored);
         self.check_owners(&mut round);
@@ -223,7 +231,7 @@ impl Planner {
             self.visit(&mut round, *address);
         }
 
-        let has_passed_barrier = self.check_barrier(&mut round);
+        let has_passed_barrier = self.poll_barrier(&mut round);
         if !has_passed_barrier {
             // Nothing is placed, so the first round after the barrier has to evaluate everything.
             self.cache.context = None;
@@ -238,7 +246,8 @@ impl Planner {
 
     /// Adds an address to the round, and applies what its owner has done.
     fn visit(&mut self, round: &mut Round<'_>, address: IpAddr) {
-        if !round.visited.insert(address) {
+        let is_first_visit = round.visited.insert(address);
+        if !is_first_visit {
             return;
         }
         self.cache.clear_triggers(address);

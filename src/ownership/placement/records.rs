@@ -24,12 +24,18 @@ const REPORT: &str = "vipcast.io/member";
 const PLAN: &str = "vipcast.io/plan";
 /// The annotation with a shard of a large plan.
 const SHARD: &str = "vipcast.io/plan-shard";
+/// The part of a Lease's name that marks it as a member's.
+const MEMBER_KIND: &str = "member";
+/// The same for the head and the shards of the plan.
+const PLAN_KIND: &str = "placement";
 /// The class that kube-vip and vipcast serve by default.
 const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
 
 impl WatchScope {
     /// The scopes that have a label of their own.
     const LABELED: [Self; 4] = [Self::All, Self::Broadcast, Self::Healthy, Self::Proxied];
+    /// The scopes whose labels the head and the shards have, so that every node that follows the plan sees them.
+    const WITH_PLAN: [Self; 2] = [Self::All, Self::Broadcast];
 
     /// The label that selects the records in this scope.
     const fn label(self) -> &'static str {
@@ -73,6 +79,7 @@ impl PlanVersion {
         Version(format!("{} {}", self.uid, self.version.0))
     }
 
+    /// A text without a UID is taken as the `resourceVersion` alone.
     fn decode(Version(text): &Version) -> Self {
         let (uid, version) = text.split_once(' ').unwrap_or(("", text));
         Self { version: Version(version.to_owned()), uid: uid.to_owned() }
@@ -97,6 +104,7 @@ impl Records {
         let name_prefix = if selects_all {
             lease.name.clone()
         } else {
+            // The selection alone is hashed, and cut to eight hexadecimal digits.
             let short_hash = selection.hash_with("") & u64::from(u32::MAX);
             format!("{}-{short_hash:08x}", lease.name)
         };
@@ -105,17 +113,22 @@ impl Records {
 
     /// The name of a node's member Lease.
     pub(crate) fn member(&self, node: &str) -> ObjectName {
-        ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-member", self.name_prefix), node))
+        self.lease_name(MEMBER_KIND, node)
     }
 
     /// The name of the Lease that holds the plan's head.
     fn plan(&self) -> ObjectName {
-        ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-placement", self.name_prefix), "plan"))
+        self.lease_name(PLAN_KIND, "plan")
     }
 
     /// The Lease for shards with the number `slot`.
     fn shard(&self, slot: usize) -> ObjectName {
-        let name = candidate_lease(&format!("{}-placement", self.name_prefix), &format!("shard-{slot}"));
+        self.lease_name(PLAN_KIND, &format!("shard-{slot}"))
+    }
+
+    /// `PREFIX-KIND.ITEM`, made valid in the same way as the name of a candidate Lease.
+    fn lease_name(&self, kind: &str, item: &str) -> ObjectName {
+        let name = candidate_lease(&format!("{}-{kind}", self.name_prefix), item);
         ObjectName::new(&self.namespace, &name)
     }
 

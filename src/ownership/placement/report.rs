@@ -103,6 +103,11 @@ impl Profile {
         self.impairments.iter().fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment))
     }
 
+    /// Whether the node announces addresses by ARP and NDP. Otherwise it has only routes.
+    pub(crate) const fn uses_arp(&self) -> bool {
+        !self.interface.is_empty()
+    }
+
     pub(crate) fn is_leaving(&self) -> bool {
         self.impairments.contains(&Impairment::Leaving)
     }
@@ -165,6 +170,9 @@ impl Penalty {
     }
 }
 
+/// A network address and its prefix length.
+pub(crate) type Subnet = (IpAddr, u8);
+
 /// An interface of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -172,13 +180,18 @@ pub(crate) struct Attachment {
     /// The name and the altnames.
     pub(crate) names: Vec<String>,
     pub(crate) has_carrier: bool,
-    /// Network addresses with their prefix lengths.
-    pub(crate) subnets: BTreeSet<(IpAddr, u8)>,
+    pub(crate) subnets: BTreeSet<Subnet>,
 }
 
 impl Attachment {
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
-        self.subnets.iter().any(|(ip, length)| IpNetwork::new(*ip, *length).is_ok_and(|net| net.contains(address)))
+        self.subnet_of(address).is_some()
+    }
+
+    /// The first subnet that contains `address`.
+    pub(super) fn subnet_of(&self, address: IpAddr) -> Option<Subnet> {
+        let mut subnets = self.subnets.iter().copied();
+        subnets.find(|(ip, length)| IpNetwork::new(*ip, *length).is_ok_and(|subnet| subnet.contains(address)))
     }
 }
 

@@ -123,7 +123,8 @@ pub(crate) struct Succession {
 }
 
 impl Succession {
-    /// Applies the failure detector's evidence. Returns whether [`Self::update`] must be called.
+    /// Applies the failure detector's evidence, and extends or ends the service of the interim addresses. Returns
+    /// whether [`Self::update`] must be called.
     ///
     /// `address_lifetime` is the time for which a dead process's kernel may answer for its addresses. It is `None` if
     /// this node must not take addresses without the lease store.
@@ -224,6 +225,7 @@ impl Succession {
 
     /// Updates the replaced owners by the addresses that have changed since `previous_interim`.
     fn count_addresses(&mut self, previous_interim: &Map<IpAddr, Interim>) {
+        // While a vacancy lasts, the takeover refers to the owner's latest Lease. Only later writes show its return.
         for (owner, vacancy) in &self.vacancies {
             let address_count = self.replaced_owners.get(owner).map_or(0, |replaced| replaced.address_count);
             let replaced = ReplacedOwner { address_count, version: vacancy.version.clone(), is_late_renewal: false };
@@ -299,7 +301,7 @@ fn find_vacancies(now: Instant, evidence: &Evidence, roster: &Roster, lifetime: 
 fn vacancy_of(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration) -> Option<Vacancy> {
     let group = owner.report.group.as_ref()?;
     let own = evidence.own.as_ref()?;
-    let rank = group.rank(own.key)?;
+    let is_first_successor = group.rank(own.key)? == 0;
     let silence = evidence.silent.get(&group.leader.key)?;
 
     let mut preceding_successor = None;
@@ -309,7 +311,10 @@ fn vacancy_of(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Durat
         match opinion {
             // The other successor can revoke the epoch, or still reaches the owner.
             Opinion::Agrees { is_store_failing: false, .. } | Opinion::Disagrees => return None,
-            Opinion::Agrees { .. } if rank > 0 => preceding_successor = Some(Node::from(other.node.as_str())),
+            // The other successor takes over too, and has the first choice of the addresses.
+            Opinion::Agrees { .. } if !is_first_successor => {
+                preceding_successor = Some(Node::from(other.node.as_str()));
+            }
             Opinion::Agrees { .. } | Opinion::Absent => {}
         }
     }
@@ -317,6 +322,7 @@ fn vacancy_of(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Durat
     // The kernel of a dead process keeps answering until its addresses expire.
     let is_host_silent = silence.is_host_silent;
     let is_gone = is_host_silent || now >= silence.since + lifetime;
+    // Silence proves nothing if this node's own path is in doubt.
     if !is_gone || evidence.path != Path::Works {
         return None;
     }

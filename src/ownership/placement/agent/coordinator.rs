@@ -25,7 +25,8 @@ impl Agent {
         owners.any(|owner| owner.report.state == MemberState::Active && owner.expires_at() + limit < now)
     }
 
-    /// The coordinator's decision; `None` if this node is not the coordinator or lacks information.
+    /// Runs a round of planning, unless the leases decide. `None` if this node is not the coordinator or lacks
+    /// information.
     pub(super) fn decide(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Option<Decision> {
         let term = inputs.term?;
         if !self.can_plan() {
@@ -53,6 +54,7 @@ impl Agent {
             compatibility: self.plan_store.compatibility(self.has_older_member(at.now)),
         };
         let mut decision = self.planner.as_mut()?.plan(self.plan_store.base(), inputs);
+        // The planner copies this flag from the stored plan, but runs only once a suspension is over.
         decision.plan.is_suspended = false;
         Some(decision)
     }

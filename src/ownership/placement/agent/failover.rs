@@ -40,38 +40,37 @@ impl Agent {
         evidence.is_store_doubted || !evidence.silent.is_empty() || !self.succession.interim().is_empty()
     }
 
+    fn is_own_node(&self, node: &str) -> bool {
+        node == self.settings.node
+    }
+
     /// Whether no other node is known that could take over.
     fn is_alone(&self) -> bool {
-        let mut others = self.roster.iter().filter(|(node, _)| ***node != *self.settings.node);
+        let mut others = self.roster.iter().filter(|(node, _)| !self.is_own_node(node));
         self.knows_all_members && others.all(|(_, member)| member.report.state == MemberState::Revoked)
     }
 
-    /// Extends this node's ownership and checks on the owners that it monitors. It runs on every poll.
+    /// Extends this node's ownership, checks on the owners that it monitors, and updates its cell. It runs on every
+    /// poll, and does nothing without an election.
     pub(super) fn poll_failover(&mut self, now: Instant) {
         if self.settings.strategy.is_none() {
             return;
         }
+
+        // The first list shows whether this process has started during a fault that all nodes share.
         if self.listed_scope.is_some() {
-            let others = self.roster.alive(now).filter(|(node, _)| ***node != *self.settings.node);
+            let own_node = self.settings.node.as_str();
+            let others = self.roster.alive(now).filter(|(node, _)| node.as_ref() != own_node);
             self.recoveries.observe_first_list(now, others.map(|(_, member)| &member.report.profile));
         }
 
         let is_alone = self.is_alone();
         self.membership.session_mut().hold_over(now, is_alone);
         self.update_absence(now);
-
-        // Only ARP addresses are taken over without the lease store, because only their owner notices that.
-        let may_replace = self.settings.has_holdover && self.settings.announce_mode == AnnounceMode::Arp;
-        let address_lifetime = if may_replace { Some(self.settings.lease.duration) } else { None };
-        let session = self.membership.session();
-        let needs_update =
-            self.succession.assess(now, session.evidence(), session.store(), &self.roster, address_lifetime);
-        if needs_update {
-            self.is_dirty = true;
-        }
+        self.assess_owners(now);
 
         // Duties depend on whether the store works, so a change in either direction needs a new evaluation.
-        let is_failing = session.store().is_failing(now);
+        let is_failing = self.membership.session().store().is_failing(now);
         if is_failing != self.was_api_failing {
             self.was_api_failing = is_failing;
             self.is_dirty = true;
@@ -81,6 +80,19 @@ impl Agent {
             self.grace.note_outage(now);
         }
         self.update_cell(now);
+    }
+
+    /// Finds the monitored owners that have failed.
+    fn assess_owners(&mut self, now: Instant) {
+        // Only ARP addresses are taken over without the lease store, because only their owner notices that.
+        let may_replace = self.settings.has_holdover && self.settings.announce_mode == AnnounceMode::Arp;
+        let address_lifetime = if may_replace { Some(self.settings.lease.duration) } else { None };
+        let session = self.membership.session();
+        let needs_update =
+            self.succession.assess(now, session.evidence(), session.store(), &self.roster, address_lifetime);
+        if needs_update {
+            self.is_dirty = true;
+        }
     }
 
     /// Ranks the candidates for this node's successors, and updates the addresses that it serves for failed owners.
@@ -104,25 +116,26 @@ impl Agent {
         self.succession.update(now, takeover);
     }
 
-    /// Passes the members that could succeed this node to the session, best first.
+    /// Passes the members that could succeed this node to the session, best first, and sets `is_unmonitored`.
     fn choose_candidates(&mut self, inputs: &AgentInputs<'_>, profile: &Profile) {
         let own_demands = self.duties().keys().filter_map(|address| inputs.demands.get(address));
         let sample: Vec<_> = own_demands.flat_map(|demands| demands.iter()).take(SAMPLE_SIZE).collect();
         let count_servable = |name: &str, profile: &Profile| count_servable_demands(&sample, name, profile, inputs);
 
+        // A node without addresses needs no successors.
+        let is_owner = !sample.is_empty();
         let node = &self.settings.node;
         let mut candidates = Vec::new();
         // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
-        if let Some(cell) = self.membership.cell()
-            && !sample.is_empty()
-        {
+        if is_owner && let Some(cell) = self.membership.cell() {
             let members = self.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
             candidates = rank_candidates(node, profile, members, count_servable);
         }
 
         // During an API outage, holdover needs successors in a cluster of any size.
         self.is_unmonitored = candidates.is_empty() && self.would_overload_coordinator() && !self.was_api_failing;
-        if candidates.is_empty() && !sample.is_empty() && !self.is_unmonitored {
+        // Without a usable cell, any member that the watch shows will do.
+        if is_owner && candidates.is_empty() && !self.is_unmonitored {
             candidates = rank_candidates(node, profile, self.roster.iter(), count_servable);
         }
         self.membership.session_mut().set_candidates(candidates);
@@ -143,7 +156,7 @@ impl Agent {
         let mut interest = Interest { replaced: self.succession.replaced_keys(&self.roster), ..Interest::default() };
         interest.peers.extend(self.succession.former_peers.contacts().cloned());
         for (node, Member { report, .. }) in self.roster.iter() {
-            if **node == *self.settings.node {
+            if self.is_own_node(node) {
                 continue;
             }
             interest.peers.extend(report.contact.clone());

@@ -58,7 +58,8 @@ impl Agent {
         let Some(Extension { until, .. }) = self.succession.extension(now) else { return REMOVE_LEFTOVERS };
         let is_store_failing = self.membership.session().store().is_failing(now);
         let tenure = if is_defended && is_store_failing { Tenure::Settled } else { Tenure::Holdover };
-        // No Lease protects these addresses, so they get the worst rank.
+        // No Lease protects these addresses, so they get the worst rank. They are announced only by ARP and NDP, so
+        // there is no AS path to lengthen.
         RoleGrant::Own { until, tenure, rank: Rank::Worst { prepend: 0 } }
     }
 }

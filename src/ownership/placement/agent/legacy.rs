@@ -47,7 +47,7 @@ impl Agent {
         Some(self.fallback_revision.unwrap_or_default())
     }
 
-    /// Switches between the plan and the leases.
+    /// Switches between the plan and the leases. A fallback to the leases ends the duties and the epoch.
     pub(super) fn update_mode(&mut self, at: Moment, inputs: &AgentInputs<'_>) {
         let mode = self.next_mode(inputs);
         let was_following_leases = self.mode == PlacementMode::Leases;
@@ -86,7 +86,8 @@ impl Agent {
 
         // An API server that has just started also denies requests. One denial is therefore enough only if the watch
         // has shown that no plan exists.
-        let is_certain = self.listed_scope.is_some() || self.failures.denials() > 1;
+        let is_repeated = self.failures.denials() > 1;
+        let is_certain = self.listed_scope.is_some() || is_repeated;
         self.failures.is_denied() && is_certain
     }
 
@@ -111,7 +112,7 @@ impl Agent {
     }
 
     /// The coordinator's decision while leases matter: to wait, to suspend the plan, or to adopt their holders.
-    pub(super) fn decide_for_leases(&mut self, at: Moment, inputs: &AgentInputs<'_>, mut term: u64) -> LeaseStep {
+    pub(super) fn decide_for_leases(&mut self, at: Moment, inputs: &AgentInputs<'_>, term: u64) -> LeaseStep {
         if self.has_service_leases() {
             let has_older_release = match inputs.census {
                 Census::Unknown => return LeaseStep::Wait,
@@ -123,19 +124,21 @@ impl Agent {
             if let Some(decision) = self.decide_suspension(at.now, has_older_release) {
                 return LeaseStep::Store(Box::new(decision));
             }
-            // Terms are roughly Unix seconds, so this one is not older than that of any adopted lease.
-            term = term.max(at.wall.seconds());
         }
 
         if self.mode != PlacementMode::Leases {
             return LeaseStep::RunPlanner;
         }
+
+        // Terms are roughly Unix seconds, so the current time is not older than the term of any per-Service lease.
+        let term = if self.has_service_leases() { term.max(at.wall.seconds()) } else { term };
         let Some(plan) = self.build_adoption_plan(inputs, term) else { return LeaseStep::Wait };
         let decision = Decision { is_made: true, plan, ..Decision::default() };
         LeaseStep::Store(Box::new(decision))
     }
 
-    /// Returns a suspended plan if all nodes have to follow the per-Service leases.
+    /// Updates the delay after an upgrade, and returns a suspended plan if all nodes have to follow the per-Service
+    /// leases.
     fn decide_suspension(&mut self, now: Instant, has_older_release: bool) -> Option<Decision> {
         let revision = self.plan_revision().unwrap_or_default();
         // A member that has fallen back on its own would serve addresses beside their owners in the plan.
@@ -174,6 +177,7 @@ impl Agent {
         // The new revision makes even an empty plan differ from the stored one.
         let mut plan = Plan { revision: since, ..Plan::default() };
         for demand in by_precedence(inputs.demands) {
+            // An address whose holder cannot serve it under a plan gets no entry, and the planner places it later.
             let Some(holder) = (inputs.lease_holder)(demand) else { continue };
             if !demand.allows(&holder) {
                 continue;
@@ -181,6 +185,7 @@ impl Agent {
             let Some(member) = self.roster.get(&holder) else { continue };
             match member.report.state {
                 MemberState::Revoked => continue,
+                // The holder would stop serving until its first renewal.
                 MemberState::Idle => return None,
                 MemberState::Active => {}
             }
@@ -188,7 +193,9 @@ impl Agent {
             let owner = Node::from(holder);
             plan.epochs.insert(owner.clone(), member.report.epoch);
             let needs_probe = self.settings.announce_mode.uses_arp() && demand.history == History::New;
+            // Routers may still have a route of kube-vip or an older release, and a longer path would lose to it.
             let entry = Entry { owner, term, prepend: 0, needs_probe, phase: Phase::Starting { since } };
+            // Of several demands for one address, the first takes precedence.
             plan.entries.entry(demand.address).or_insert(entry);
         }
         Some(plan)

@@ -27,19 +27,8 @@ impl Selector {
             return Some(Self::default());
         }
 
-        // A comma in parentheses separates values, not requirements.
-        let mut in_set = false;
-        let parts = text.split(|c| {
-            match c {
-                '(' => in_set = true,
-                ')' => in_set = false,
-                _ => {}
-            }
-            c == ',' && !in_set
-        });
-
         // One part beyond the limit is enough to detect a selector that is too long.
-        let parts = parts.take(MAX_ITEMS + 1);
+        let parts = split_requirements(text).take(MAX_ITEMS + 1);
         let requirements: Vec<Requirement> = parts.map(Requirement::parse).collect::<Option<_>>()?;
         if requirements.len() > MAX_ITEMS {
             return None;
@@ -100,6 +89,19 @@ impl Requirement {
         let is_key = self.key.splitn(2, '/').all(|part| !part.is_empty() && has_only_label_characters(part));
         is_key && self.values.iter().flatten().all(|value| has_only_label_characters(value))
     }
+}
+
+/// Splits a selector at its commas. A comma in parentheses separates values, not requirements.
+fn split_requirements(text: &str) -> impl Iterator<Item = &str> {
+    let mut in_set = false;
+    text.split(move |c| {
+        match c {
+            '(' => in_set = true,
+            ')' => in_set = false,
+            _ => {}
+        }
+        c == ',' && !in_set
+    })
 }
 
 fn has_only_label_characters(text: &str) -> bool {

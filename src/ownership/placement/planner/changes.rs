@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::super::hints::Labels;
 use super::super::plan::{Node, Plan};
-use super::super::report::{Penalty, Progress};
+use super::super::report::{Penalty, Progress, Subnet};
 use super::super::roster::Member;
 use super::super::schedule::Schedule;
 use super::super::storage::Compatibility;
@@ -61,7 +61,7 @@ pub(super) struct Context {
     /// The penalty of the healthiest node.
     lowest_penalty: Option<Penalty>,
     /// The subnets to which any node is attached.
-    subnets: BTreeSet<(IpAddr, u8)>,
+    subnets: BTreeSet<Subnet>,
     /// Whether older releases cannot read the plan, and so get no addresses.
     is_oversized: bool,
     /// The AS prepend count of a route while routers have no stale one.

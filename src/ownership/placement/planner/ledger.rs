@@ -133,9 +133,12 @@ impl Ledger {
     /// Sets or removes an entry, which is then not vacant.
     pub(super) fn put(&mut self, address: IpAddr, entry: Option<Entry>) {
         if let Some(old) = self.entries.get(&address).cloned() {
-            if !self.vacant.remove(&address) {
+            // `put_vacant` has already taken a vacant entry out of the activity totals.
+            let was_vacant = self.vacant.remove(&address);
+            if !was_vacant {
                 self.tally_activity(&old, Tally::Remove);
             }
+            // This comes last, because it forgets a node that has no address left.
             self.tally(address, &old, Tally::Remove);
         }
         if let Some(entry) = &entry {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::plan::Node;
+use super::super::plan::{NO_BARRIER, Node};
 use super::super::report::MemberState;
 use super::super::roster::Member;
 use super::super::storage::Form;
@@ -58,7 +58,8 @@ impl Planner {
         }
     }
 
-    /// Assesses an owner, and revokes its epoch if it has failed.
+    /// Assesses an owner, and revokes its epoch if it has failed. `silent_since` is the start of its timer, which is
+    /// kept only if the owner is missing, absent, or idle with an unacknowledged change.
     fn check_owner(&mut self, round: &mut Round<'_>, node: &Node, silent_since: Instant) -> OwnerStatus {
         let PlannerInputs { at: Moment { now, .. }, roster, grace, .. } = round.inputs;
         let Some(member) = roster.get(node) else {
@@ -108,11 +109,12 @@ impl Planner {
         usage.and_then(|usage| usage.awaited_revisions.last()).unwrap_or_default()
     }
 
-    /// Returns whether every node that may be serving addresses follows this plan, and revokes those that never will.
+    /// Returns whether every node that may be serving addresses follows this plan, and then clears the barrier. It
+    /// revokes the nodes that never will.
     ///
     /// A plan that replaces a lost one has a *barrier*: a revision that all active members must acknowledge before any
     /// address is placed, because they may still follow the lost plan.
-    pub(super) fn check_barrier(&mut self, round: &mut Round<'_>) -> bool {
+    pub(super) fn poll_barrier(&mut self, round: &mut Round<'_>) -> bool {
         let inputs = round.inputs;
         let barrier = round.barrier;
         let mut lagging_members = BTreeSet::new();
@@ -133,14 +135,14 @@ impl Planner {
         }
         self.behind_barrier = lagging_members;
         let have_missing_members_expired = match self.missing_member_until {
-            Some(until) if barrier > 0 => round.poll_deadline(until),
+            Some(until) if barrier != NO_BARRIER => round.poll_deadline(until),
             Some(_) | None => true,
         };
 
         let has_passed = self.behind_barrier.is_empty() && have_missing_members_expired;
         // A barrier that this round has raised is stored first. A later round clears it.
         if has_passed && barrier < round.revision {
-            round.barrier = 0;
+            round.barrier = NO_BARRIER;
         }
         has_passed
     }

@@ -4,13 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::super::fencing::Fence;
-use super::super::plan::{Entry, Node, Phase, Plan};
+use super::super::plan::{Entry, NO_BARRIER, Node, Phase, Plan};
 use super::super::roster::Member;
 use super::owners::OwnerStatus;
 use super::{PlannerInputs, next_revision};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::ownership::election::record::LAST_TERM;
+
+/// The revision of a plan if no node has ever applied an earlier one.
+const FIRST_REVISION: u64 = 1;
 
 /// The state of one round of planning. The entries of the plan that it makes are in the planner's ledger.
 pub(super) struct Round<'a> {
@@ -44,8 +47,8 @@ impl<'a> Round<'a> {
     pub(super) fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fence: Fence) -> Self {
         let revision = next_revision(current, inputs.roster);
         // If the stored plan is missing, nodes may still follow it, so its replacement gets a barrier that they must
-        // acknowledge first. Revision 1 means that no node has ever applied a plan.
-        let barrier = if revision > 1 { revision } else { 0 };
+        // acknowledge first.
+        let barrier = if revision > FIRST_REVISION { revision } else { NO_BARRIER };
         let stored = current.cloned().unwrap_or_else(|| Plan { barrier, ..Plan::default() });
         Self {
             inputs,

@@ -87,13 +87,11 @@ impl Planner {
         self.record_established_nodes(&choices.chooser, choices.newcomers);
     }
 
-    /// Chooses the node for one unit.
+    /// Chooses the node for one unit, and records what has to make a later round choose again.
     fn choose<'a>(&mut self, round: &mut Round<'a>, choices: &mut Choices<'a>, unit: &[&'a Demand]) {
-        let addresses = || unit.iter().map(|demand| demand.address);
-        let entries = || addresses().filter_map(|address| self.cache.ledger.entries().get(&address));
         // A suspect cannot acknowledge a move, and the unit must stay together.
-        if entries().any(|entry| round.is_suspect(&entry.owner)) {
-            for address in addresses() {
+        if self.entries_of(unit).any(|entry| round.is_suspect(&entry.owner)) {
+            for address in addresses_of(unit) {
                 choices.targets.set_no_target(address, NoTarget::Pinned);
             }
             return;
@@ -102,10 +100,10 @@ impl Planner {
         // If a successor took the unit during an API outage, clients already use that node. Leaving the unit there
         // avoids a second move.
         let substitute = unit.iter().find_map(|demand| self.find_substitute(round, demand));
-        let current = substitute.or_else(|| entries().find_map(Entry::destination)).cloned();
+        let current = substitute.or_else(|| self.entries_of(unit).find_map(Entry::destination)).cloned();
 
         // Only a recently placed unit may move to a node that has just joined.
-        let is_recent = addresses().all(|address| self.spread_until.get(address).is_some());
+        let is_recent = addresses_of(unit).all(|address| self.spread_until.get(address).is_some());
         let considers_newcomers = is_recent && !choices.newcomers.is_empty();
         let newcomers = if considers_newcomers { Some(&choices.newcomers) } else { None };
         let choice = choices.chooser.choose(unit, current.as_ref(), newcomers);
@@ -114,21 +112,26 @@ impl Planner {
         let is_moving = choice.node.is_some() && choice.node != current;
         let has_lost_node = current.is_some_and(|node| !choices.chooser.is_candidate(&node));
         if is_moving || has_lost_node {
-            self.cache.load_dependent.extend(addresses());
+            self.cache.load_dependent.extend(addresses_of(unit));
         }
         if choice.depends_on_all_members {
-            self.cache.member_dependent.extend(addresses());
+            self.cache.member_dependent.extend(addresses_of(unit));
         }
         if is_recent && (!considers_newcomers || choice.depends_on_load) {
-            self.cache.spread_candidates.extend(addresses());
+            self.cache.spread_candidates.extend(addresses_of(unit));
         }
         if let Some(deadline) = choice.deadline {
-            for address in addresses() {
+            for address in addresses_of(unit) {
                 self.schedule_evaluation(address, deadline);
             }
         }
 
         self.set_targets(round, choices, unit, choice);
+    }
+
+    /// The ledger's entries for the addresses of `unit`.
+    fn entries_of(&self, unit: &[&Demand]) -> impl Iterator<Item = &Entry> {
+        addresses_of(unit).filter_map(|address| self.cache.ledger.entries().get(&address))
     }
 
     /// Records where the addresses of a unit should go, and why any of its Services is not served.
@@ -183,10 +186,18 @@ impl Planner {
             member.report.progress.replaces.contains(&owner.report.node) && demand.allows(node)
         });
         // The first successor takes every address that it can serve.
-        let successors = owner.report.group.iter().flat_map(|group| &group.successors);
-        let rank = |node: &str| successors.clone().position(|successor| successor.node == node).unwrap_or(usize::MAX);
-        substitutes.map(|(node, _)| node).min_by_key(|node| rank(node))
+        substitutes.map(|(node, _)| node).min_by_key(|node| succession_rank(owner, node))
     }
+}
+
+fn addresses_of(unit: &[&Demand]) -> impl Iterator<Item = IpAddr> {
+    unit.iter().map(|demand| demand.address)
+}
+
+/// The position of `node` among the successors of `owner`. A node that is not among them comes last.
+fn succession_rank(owner: &Member, node: &str) -> usize {
+    let mut successors = owner.report.group.iter().flat_map(|group| &group.successors);
+    successors.position(|successor| successor.node == node).unwrap_or(usize::MAX)
 }
 
 /// Why the best node for an address does not announce it.
@@ -196,8 +207,7 @@ fn announcement_problem(node: &str, Member { report, .. }: &Member, address: IpA
         return Some(format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"));
     }
 
-    let is_bgp_only = report.profile.interface.is_empty();
-    if is_bgp_only && report.profile.impairments.contains(&Impairment::Disconnected) {
+    if !report.profile.uses_arp() && report.profile.impairments.contains(&Impairment::Disconnected) {
         return Some(format!("no node that can serve {address} has a BGP session; check the peers"));
     }
     None

@@ -55,7 +55,7 @@ impl Records {
         }
     }
 
-    /// Executes a command of the coordinator.
+    /// Executes a command of the coordinator or a successor.
     pub(crate) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), RequestFailure> {
         match command {
             Command::Plan(write) => self.write_plan(store, *write).await,
@@ -63,8 +63,10 @@ impl Records {
                 // The Lease is read for its owner reference; the write still requires the version that expired.
                 let lease = store.get(self.member(&report.node), self.timeout).await.map_err(classify_error)?;
                 let lease = lease.ok_or(RequestFailure::Conflict)?;
+                // A revoked member leaves the narrower watches, whatever its role was.
                 let is_coordinator = false;
                 let lease = self.member_lease(lease, Some(version), &report, is_coordinator);
+                // A member restores its own labels with each write, so a conflict leaves only the plan's to check.
                 self.put_or_relabel(store, lease, self.plan()).await
             }
         }
@@ -112,7 +114,7 @@ impl Records {
         let Some(mut lease) = store.get(name, self.timeout).await.map_err(classify_error)? else { return Ok(()) };
         let labels = lease.metadata.labels.get_or_insert_default();
         let previous_labels = labels.clone();
-        for scope in [WatchScope::All, WatchScope::Broadcast] {
+        for scope in WatchScope::WITH_PLAN {
             labels.insert(scope.label().to_owned(), label_value(&self.name_prefix));
         }
         if *labels != previous_labels {
@@ -128,8 +130,7 @@ impl Records {
             lease.metadata.resource_version = Some(version.0);
             lease.metadata.uid = Some(uid);
         }
-        let is_in_scope = |scope| matches!(scope, WatchScope::All | WatchScope::Broadcast);
-        self.fill_lease(lease, name, key, text, is_in_scope)
+        self.fill_lease(lease, name, key, text, |scope| WatchScope::WITH_PLAN.contains(&scope))
     }
 
     /// Updates `lease`, the stored member Lease, to hold `report` and to replace `version`.
@@ -142,8 +143,8 @@ impl Records {
     ) -> Lease {
         lease.metadata.resource_version = version.map(|version| version.0);
         let text = serde_json::to_string(report).unwrap_or_default();
-        let is_in_scope = |scope: WatchScope| scope.includes(report, is_coordinator);
-        let mut lease = self.fill_lease(lease, &self.member(&report.node), REPORT, text, is_in_scope);
+        let name = self.member(&report.node);
+        let mut lease = self.fill_lease(lease, &name, REPORT, text, |scope| scope.includes(report, is_coordinator));
         if let Some(cell) = report.cell() {
             let labels = lease.metadata.labels.get_or_insert_default();
             // The coordinator keeps the label's broadcast value, because all nodes watch it.

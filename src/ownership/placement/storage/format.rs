@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::plan::{Document, Entry, Node, Plan};
+use super::super::plan::{Document, Entry, Node, NodePositions, Plan};
 use super::Form;
 
 /// The number of shards. With the most addresses, one takes about 10 kB.
@@ -65,13 +65,12 @@ struct ShardDocument {
 impl Shard {
     pub(super) fn encode(revision: u64, entries: &BTreeMap<IpAddr, &Entry>) -> String {
         let nodes: BTreeSet<&Node> = entries.values().flat_map(|entry| entry.nodes()).collect();
-        let indexes: BTreeMap<&Node, usize> = nodes.iter().copied().zip(0..).collect();
-        let index = |node: &Node| indexes.get(node).copied().unwrap_or(usize::MAX);
+        let positions = NodePositions::new(nodes.iter().copied());
 
         let document = ShardDocument {
             revision,
             nodes: nodes.iter().map(ToString::to_string).collect(),
-            addresses: entries.iter().map(|(address, entry)| entry.encode(*address, index)).collect(),
+            addresses: entries.iter().map(|(address, entry)| entry.encode(*address, &positions)).collect(),
         };
         serde_json::to_string(&document).unwrap_or_default()
     }

@@ -90,9 +90,13 @@ impl PlanStore {
         let mut digests: [Option<Digest>; SHARDS] = std::array::from_fn(|index| self.layout.digest(index));
         let rewritten_indexes = self.shards_to_write(&differences, is_unchanged);
         let mut texts = Vec::new();
-        for (index, digest) in digests.iter_mut().enumerate().filter(|(index, _)| rewritten_indexes.contains(index)) {
+        for (index, digest) in digests.iter_mut().enumerate() {
+            if !rewritten_indexes.contains(&index) {
+                continue;
+            }
             let outdated_addresses = differences.remove(&index).unwrap_or_default();
             let entries = shard_entries(&self.layout, index, &outdated_addresses, &plan);
+            // An empty shard needs no Lease.
             if entries.is_empty() {
                 *digest = None;
                 continue;
@@ -103,14 +107,20 @@ impl PlanStore {
         }
 
         let head = sharded_head(&plan, &differences, digests);
-        let mut shards = Vec::new();
-        for (slot, text) in self.free_slots().into_iter().zip(texts) {
-            let version = self.slots.get(&slot).map(|lease| lease.version.clone());
-            shards.push(ShardWrite { slot, version, text });
-        }
-        PlanWrite { plan, shards, head, version }
+        PlanWrite { plan, shards: self.assign_slots(texts), head, version }
     }
 
+    /// The writes that put each of the encoded shards into a free slot.
+    fn assign_slots(&self, texts: Vec<String>) -> Vec<ShardWrite> {
+        let mut writes = Vec::new();
+        for (slot, text) in self.free_slots().into_iter().zip(texts) {
+            let version = self.slots.get(&slot).map(|lease| lease.version.clone());
+            writes.push(ShardWrite { slot, version, text });
+        }
+        writes
+    }
+
+    /// Where `plan` differs from the shards. That can only be in an entry that has changed or that the head lists.
     fn differences(&self, plan: &Plan) -> Differences {
         let stored = self.plan.as_ref().map(|plan| plan.entries.clone()).unwrap_or_default();
         let mut differences = Differences::new();
@@ -134,6 +144,7 @@ impl PlanStore {
         let mut head_bytes: usize = other_shards.iter().map(|(_, addresses)| entries_size(addresses)).sum();
         let mut head_entries: usize = other_shards.iter().map(|(_, addresses)| addresses.len()).sum();
         let may_compact = is_unchanged && self.is_head_full;
+        // Compacting to half the limit leaves room, so that the next change does not fill the head again.
         let compacted_entries = self.limits.recent / 2;
         for (index, addresses) in other_shards {
             let is_compacting =

@@ -55,7 +55,7 @@ pub(crate) fn rank_candidates<'a>(
 /// Whether `contact` is on a link on which the node with `profile` announces.
 fn is_on_link(profile: &Profile, contact: &Contact) -> bool {
     // Without ARP, no successor has to probe the owner's host.
-    if profile.interface.is_empty() {
+    if !profile.uses_arp() {
         return true;
     }
     profile.default_links().iter().any(|link| link.contains(contact.address.ip()))

@@ -7,13 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
 use std::time::Duration;
 
-use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-use super::super::report::{Impairment, Report};
+use super::super::report::{Impairment, Report, Subnet};
 use super::super::roster::Roster;
 use crate::base::time::Instant;
 use crate::ownership::liveness::Contact;
@@ -64,9 +62,6 @@ pub(crate) fn requested_cell(now: Instant, node: &str, roster: &Roster) -> Optio
     // A failed coordinator's requests stay in its Lease, so the most recent one counts.
     requests.max().map(|(_, cell)| cell)
 }
-
-/// A network address and its prefix length.
-type Subnet = (IpAddr, u8);
 
 /// A member as the assignment sees it.
 #[derive(Clone, Copy, Debug)]
@@ -151,10 +146,8 @@ fn is_assignable(report: &Report) -> bool {
 
 /// In ARP mode, the subnet on which the member receives heartbeats. Only nodes on it can probe its host.
 fn heartbeat_subnet(report: &Report, contact: &Contact) -> Option<Subnet> {
-    let has_contact =
-        |(ip, length): &Subnet| IpNetwork::new(*ip, *length).is_ok_and(|subnet| subnet.contains(contact.address.ip()));
     let links = report.profile.default_links();
-    links.iter().flat_map(|link| &link.subnets).copied().find(has_contact)
+    links.iter().find_map(|link| link.subnet_of(contact.address.ip()))
 }
 
 /// Leaves each cell to the first subnet that uses it, and takes the members on other subnets out of it. A node keeps its
@@ -191,9 +184,8 @@ fn divide_into_cells<'a>(
 
     // The largest cell stays however small it is, because its members have nowhere else to go.
     let largest = cells.iter().max_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
-    for (_, members) in cells.extract_if(.., |cell, members| members.len() < MIN_SIZE && Some(*cell) != largest) {
-        unassigned.extend(members);
-    }
+    let dissolved = cells.extract_if(.., |cell, members| members.len() < MIN_SIZE && Some(*cell) != largest);
+    unassigned.extend(dissolved.flat_map(|(_, members)| members));
 
     for member in unassigned {
         let smallest = cells.iter().min_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
@@ -225,9 +217,10 @@ fn split_oversized(cells: &mut BTreeMap<Cell, Vec<CellMember<'_>>>, used_numbers
 /// Reserves and returns the lowest number that no cell has.
 fn allocate_cell(used_numbers: &mut BTreeSet<Cell>) -> Cell {
     let mut cell = Cell(1);
-    while !used_numbers.insert(cell) {
+    while used_numbers.contains(&cell) {
         cell.0 += 1;
     }
+    used_numbers.insert(cell);
     cell
 }
 
