@@ -63,15 +63,19 @@ impl StatusWriter {
         let no_pools = BTreeMap::new();
         let mut list_at = now();
         loop {
+            // A read marks the terms as seen. A second one could hide a change from `terms.changed()` below.
+            let current_terms = terms.current();
+            let is_drained = !current_terms.contains_key(&Nodes::All);
+            let is_holder = current_terms.contains_key(&holder);
+
             let mut peers: BTreeSet<_> = self.peers.get_and_update().iter().map(|peer| peer.name.clone()).collect();
             // A drained node keeps its claims and sessions, but advertises nothing.
-            if !terms.current().contains_key(&Nodes::All) {
+            if is_drained {
                 peers.clear();
             }
             let desired = self.writer.desired.get_and_update();
             reconciler.set_services(&desired.claims, &self.announcer.get_and_update().bound, peers);
             let usage = self.usage.get_and_update();
-            let is_holder = terms.current().contains_key(&holder);
             reconciler.set_pools(if is_holder { &usage } else { &no_pools });
 
             // One step per iteration, so that each write is based on the latest inputs.
