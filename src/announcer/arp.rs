@@ -20,6 +20,7 @@ use std::time::Duration;
 
 pub(crate) use self::announcements::{Announcements, LinkFault};
 use self::cadence::{Reason, Turn};
+pub(super) use self::link::log_socket_failure;
 use self::link::{LinkError, SenderFilter};
 use self::responders::Responders;
 use crate::base::clock::{Timer, now};
@@ -55,14 +56,22 @@ impl ArpSettings {
     }
 }
 
+/// Which interface an announcer runs on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InterfaceKind {
+    /// The default interface, whose carrier the node's health check covers.
+    Default,
+    /// One that is opened when a Service needs it.
+    OnDemand,
+}
+
 /// The ARP and NDP announcer for one interface.
 #[derive(Debug)]
 pub(super) struct LinkAnnouncer {
     interface: String,
     /// The primary name, if `interface` is an altname.
     link_name: String,
-    /// Whether the node's health check already covers this interface's carrier.
-    has_health_check: bool,
+    kind: InterfaceKind,
     settings: ArpSettings,
     /// The sockets, or the reason why they are unavailable.
     lan: Result<Lan, LinkError>,
@@ -93,17 +102,16 @@ struct Burst {
 }
 
 impl LinkAnnouncer {
-    /// Creates the announcer for an interface. `has_health_check` is set if the node's health check covers its carrier.
-    /// Must be called inside a tokio runtime.
+    /// Creates the announcer for an interface. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub(super) fn new(interface: &str, has_health_check: bool, settings: ArpSettings) -> std::io::Result<Self> {
+    pub(super) fn new(interface: &str, kind: InterfaceKind, settings: ArpSettings) -> std::io::Result<Self> {
         let announcements = Announcements::new(now(), interface, settings.interval, settings.lease);
         let mut announcer = Self {
             interface: interface.to_owned(),
             link_name: interface.to_owned(),
-            has_health_check,
+            kind,
             settings,
             lan: Err(LinkError::Unopened),
             retry_at: None,
@@ -197,7 +205,8 @@ impl LinkAnnouncer {
         let result = if is_brief { lan.announce_briefly(address) } else { lan.announce(address) };
         if let Err(error) = result {
             let reason = error.to_string();
-            if self.logged_errors.insert(reason.clone()) {
+            let is_new_error = self.logged_errors.insert(reason.clone());
+            if is_new_error {
                 tracing::warn!(
                     interface = self.interface,
                     %vip,
@@ -209,6 +218,7 @@ impl LinkAnnouncer {
             return self.announcements.failed(now, turn, packets, reason);
         }
         if includes_probe {
+            // The announcement counts even if its probe fails. The next periodic turn probes again.
             let _ = lan.probe(address);
         }
 
@@ -284,7 +294,7 @@ impl LinkAnnouncer {
         [send_at, self.retry_at, self.announcements.next_timeout()].into_iter().flatten().min()
     }
 
-    /// Returns whether the reported state changed.
+    /// Ends the timers, and then reopens the sockets or sends what is due. Returns whether the reported state changed.
     fn handle_timeout(&mut self) -> bool {
         let has_timed_out = self.announcements.handle_timeout(now());
         let is_changed = match self.retry_at {
@@ -299,42 +309,46 @@ impl LinkAnnouncer {
     pub(super) async fn changed(&mut self) -> bool {
         loop {
             let next = self.next_deadline();
-            tokio::select! {
+            let is_changed = tokio::select! {
                 claims = receive_claims(&self.lan) => match claims {
-                    Ok(claims) => if self.handle_claims(&claims) { return true },
+                    Ok(claims) => self.handle_claims(&claims),
                     Err(error) => {
                         self.fail(&error);
-                        return true;
+                        true
                     }
                 },
                 // Nothing is answered after the ownership has expired.
                 error = self.responders.serve(|target| self.announcements.is_owned(&Vip::new(target), now())) => {
                     self.fail(&error);
-                    return true;
+                    true
                 }
                 Ok(()) = self.settings.relocated.changed() => {
+                    // The status changes only if a responder fails, which closes all sockets.
                     let was_open = self.lan.is_ok();
                     self.update_relocated();
-                    if was_open && self.lan.is_err() {
-                        return true;
-                    }
+                    was_open && self.lan.is_err()
                 }
-                changed = self.settings.links.changed() => match changed {
-                    Ok(()) => if self.update_link() { return true },
+                result = self.settings.links.changed() => match result {
+                    Ok(()) => self.update_link(),
                     Err(_) => return false,
                 },
                 () = self.timer.until(next) => {
-                    if self.handle_timeout() {
-                        return true;
-                    }
+                    let is_changed = self.handle_timeout();
                     // On a slow node the next packets of a burst are always due, and the announcer must see renewals.
-                    tokio::task::yield_now().await;
+                    if !is_changed {
+                        tokio::task::yield_now().await;
+                    }
+                    is_changed
                 }
+            };
+            if is_changed {
+                return true;
             }
         }
     }
 }
 
+/// Waits forever while the sockets are closed.
 async fn receive_claims(lan: &Result<Lan, LinkError>) -> std::io::Result<Vec<ObservedClaim>> {
     match lan {
         Ok(lan) => lan.receive_claims().await,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::future::select_all;
 
-use super::arp::{ArpSettings, LinkAnnouncer};
+use super::arp::{ArpSettings, InterfaceKind, LinkAnnouncer, log_socket_failure};
 use super::backend::{Backend, Directives};
 use crate::base::observed::{Agreement, BackendStatus, CombinedStatus};
 use crate::base::publish;
@@ -37,7 +37,7 @@ impl ArpBackend {
     /// # Errors
     /// If a timer cannot be created.
     pub(crate) fn open(interface: &str, settings: ArpSettings, facts: publish::Receiver<Facts>) -> io::Result<Self> {
-        let announcer = LinkAnnouncer::new(interface, true, settings.clone())?;
+        let announcer = LinkAnnouncer::new(interface, InterfaceKind::Default, settings.clone())?;
         let announcers = BTreeMap::from([(interface.into(), announcer)]);
         Ok(Self { keeps_default: true, announcers, ..Self::on_demand(interface, settings, facts) })
     }
@@ -61,18 +61,11 @@ impl ArpBackend {
         if self.announcers.contains_key(name) {
             return;
         }
-        match LinkAnnouncer::new(name, false, self.settings.clone()) {
+        match LinkAnnouncer::new(name, InterfaceKind::OnDemand, self.settings.clone()) {
             Ok(announcer) => {
                 self.announcers.insert(name.clone(), announcer);
             }
-            Err(error) => {
-                tracing::warn!(
-                    interface = %name,
-                    reason = %error,
-                    event = "lan_socket_failed",
-                    "ARP/NDP socket failed; retrying"
-                );
-            }
+            Err(error) => log_socket_failure(name, &error.to_string()),
         }
     }
 
@@ -102,6 +95,7 @@ impl ArpBackend {
         }
     }
 
+    /// Drops the announcers that have no VIP left, which closes their sockets.
     fn remove_idle_interfaces(&mut self) {
         self.announcers.retain(|name, announcer| {
             let is_permanent = self.keeps_default && *name == self.default_interface;

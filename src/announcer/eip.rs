@@ -51,6 +51,7 @@ impl DesiredAssignment {
                 (Some(term), Until::At(until)) if now < until => Self::Have { term, until },
                 // Leader election is disabled.
                 (_, Until::Forever) => Self::HandsOff,
+                // The ownership has expired, or this node is not the leader.
                 (_, Until::At(_)) => Self::GiveUp,
             },
             Some(Directive::HandsOff) => Self::HandsOff,
@@ -83,7 +84,7 @@ impl DesiredAssignment {
         match (self, before) {
             (Self::Have { term, .. }, Some(Self::Have { term: before, .. })) => term != *before,
             (Self::GiveUp, Some(Self::GiveUp)) | (Self::HandsOff, Some(Self::HandsOff)) => false,
-            _ => true,
+            (Self::Have { .. } | Self::GiveUp | Self::HandsOff, _) => true,
         }
     }
 }
@@ -126,28 +127,31 @@ impl AssignmentHistory {
     /// takes it back only after another renewal, which proves that no successor holds the lease.
     pub fn next(&mut self, desired: DesiredAssignment, assignee: &Assignee) -> AssignmentStep {
         match (desired, assignee) {
-            (DesiredAssignment::Have { term, .. }, Assignee::Here { .. }) => {
-                self.assigned_in = Some(term);
-                self.expiry_when_lost = None;
+            (DesiredAssignment::Have { .. }, Assignee::Here { .. }) => {
+                self.record_assigned(desired);
                 AssignmentStep::Nothing
             }
-            (DesiredAssignment::Have { term, until }, Assignee::Nobody | Assignee::Elsewhere { .. }) => {
-                if self.assigned_in == Some(term) {
-                    // A successor may have taken the address. Only a later expiry proves a renewal since the loss.
-                    let expiry_when_lost = *self.expiry_when_lost.get_or_insert(until);
-                    if until <= expiry_when_lost {
-                        return AssignmentStep::Wait;
-                    }
-                }
-                match assignee {
-                    Assignee::Elsewhere { id, .. } => AssignmentStep::Detach { id: id.clone() },
-                    Assignee::Nobody | Assignee::Here { .. } => AssignmentStep::Attach,
-                }
+            (DesiredAssignment::Have { term, until }, Assignee::Nobody) => {
+                self.step_to_acquire(term, until, AssignmentStep::Attach)
+            }
+            (DesiredAssignment::Have { term, until }, Assignee::Elsewhere { id, .. }) => {
+                self.step_to_acquire(term, until, AssignmentStep::Detach { id: id.clone() })
             }
             (DesiredAssignment::GiveUp, Assignee::Here { id }) => AssignmentStep::Detach { id: id.clone() },
             (DesiredAssignment::GiveUp, Assignee::Nobody | Assignee::Elsewhere { .. })
             | (DesiredAssignment::HandsOff, _) => AssignmentStep::Nothing,
         }
+    }
+
+    /// Returns `step`, unless the address was lost in this `term` and the lease has not been renewed since. The first
+    /// call after a loss records the expiry `until`.
+    fn step_to_acquire(&mut self, term: u64, until: Instant, step: AssignmentStep) -> AssignmentStep {
+        if self.assigned_in != Some(term) {
+            return step;
+        }
+        // A successor may have taken the address. Only a later expiry proves a renewal since the loss.
+        let expiry_when_lost = *self.expiry_when_lost.get_or_insert(until);
+        if until <= expiry_when_lost { AssignmentStep::Wait } else { step }
     }
 }
 

@@ -44,6 +44,14 @@ struct LookupError {
 
 type Lookup = Result<Assignee, LookupError>;
 
+/// What a round does with the assignments that it looks up.
+#[derive(Clone, Copy, Debug)]
+enum RoundKind {
+    /// Only records them, to test the API.
+    ReadOnly,
+    Correcting,
+}
+
 /// The task that reconciles Elastic IP assignments.
 #[derive(Debug)]
 pub(crate) struct ElasticIpSync<C> {
@@ -99,7 +107,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     pub(crate) async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
         loop {
-            let deadline = self.reconcile().await;
+            let deadline = self.step().await;
             tokio::select! {
                 changed = self.directives.changed() => if changed.is_err() { return Ok(()) },
                 () = timer.until(deadline) => {}
@@ -107,8 +115,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         }
     }
 
-    /// Reconciles the assignments and returns the next deadline.
-    async fn reconcile(&mut self) -> Option<Instant> {
+    /// Runs a round if one is due, and returns the next deadline.
+    async fn step(&mut self) -> Option<Instant> {
         let desired = self.read_desired();
         let has_changed = desired.len() != self.last_desired.len()
             || desired.iter().any(|(vip, assignment)| assignment.differs_from(self.last_desired.get(vip)));
@@ -132,9 +140,11 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         }
 
         // If no address needs a check, the round only tests the API.
-        let is_read_only = unsettled.is_empty();
-        let to_check = if is_read_only { desired } else { unsettled };
-        let pause = self.run_round(to_check, is_read_only).await;
+        let pause = if unsettled.is_empty() {
+            self.run_round(desired, RoundKind::ReadOnly).await
+        } else {
+            self.run_round(unsettled, RoundKind::Correcting).await
+        };
         self.check_at = now() + pause;
         Some(self.check_at.max(self.retry_after))
     }
@@ -163,13 +173,15 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         }
     }
 
-    /// Reads the assignments and, unless `is_read_only`, corrects them. Returns the delay before the next round.
-    async fn run_round(&mut self, desired: DesiredAssignments, is_read_only: bool) -> Duration {
+    /// Runs one round for these addresses, and records and logs its errors. Returns the delay before the next one.
+    async fn run_round(&mut self, desired: DesiredAssignments, kind: RoundKind) -> Duration {
         let vips: BTreeSet<Vip> = desired.keys().copied().collect();
         let guard =
             RequestGuard { directives: self.directives.clone(), desired, maybe_assigned: self.maybe_assigned.clone() };
-        let result =
-            if is_read_only { self.read_all(&vips, guard).await } else { self.reconcile_all(&vips, guard).await };
+        let result = match kind {
+            RoundKind::ReadOnly => self.read_all(&vips, guard).await,
+            RoundKind::Correcting => self.correct_all(&vips, guard).await,
+        };
 
         let pause = match result {
             Ok(pause) => {
@@ -179,6 +191,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             // The cancelled request may still take effect; the next round checks.
             Err(RoundError::Changed) => CANCEL_DELAY,
             Err(RoundError::Failed(ApiFailure { text, wait, is_ordered })) => {
+                // A delay that the provider requested outlasts a change of the desired assignments.
                 if is_ordered {
                     self.retry_after = now() + wait;
                 }
@@ -190,6 +203,10 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         };
         self.log_failures();
         pause
+    }
+
+    fn set_status(&self, vip: Vip, status: ElasticIpStatus) {
+        self.state.update(|state| *state.entry(vip).or_default() = status);
     }
 
     fn record_failure(&self, vip: Vip, text: &str) {
@@ -212,10 +229,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     async fn read_all(&mut self, vips: &BTreeSet<Vip>, mut guard: RequestGuard) -> Result<Duration, RoundError> {
         for (vip, lookup) in self.look_up(vips, &mut guard).await? {
             match lookup {
-                Ok(assignee) => {
-                    let here = matches!(assignee, Assignee::Here { .. });
-                    self.state.update(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(here, None));
-                }
+                Ok(assignee) => self.set_status(vip, ElasticIpStatus::observed(&assignee, None)),
                 Err(error) => self.record_failure(vip, &error.to_string()),
             }
         }
@@ -242,7 +256,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     }
 
     /// Corrects the assignments. Returns the delay before the next round.
-    async fn reconcile_all(&mut self, vips: &BTreeSet<Vip>, mut guard: RequestGuard) -> Result<Duration, RoundError> {
+    async fn correct_all(&mut self, vips: &BTreeSet<Vip>, mut guard: RequestGuard) -> Result<Duration, RoundError> {
         let mut pause = self.verify_interval;
         for (vip, lookup) in self.look_up(vips, &mut guard).await? {
             let assignee = match lookup {
@@ -253,7 +267,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 }
             };
 
-            match self.reconcile_one(vip, assignee, &mut guard).await {
+            match self.correct_one(vip, assignee, &mut guard).await {
                 Ok(None) => {}
                 Ok(Some(recheck)) => pause = pause.min(recheck),
                 // One address's failure must not delay the others.
@@ -268,16 +282,15 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         Ok(pause)
     }
 
-    /// Reconciles one address. Returns a delay if it needs an early recheck.
-    async fn reconcile_one(
+    /// Corrects the assignment of one address. Returns a delay if it needs an early recheck.
+    async fn correct_one(
         &mut self,
         vip: Vip,
         mut assignee: Assignee,
         guard: &mut RequestGuard,
     ) -> Result<Option<Duration>, RoundError> {
-        let subject = BTreeSet::from([vip]);
         // The other device from which the address was taken, for the log.
-        let mut from = None;
+        let mut previous_device = None;
 
         for _ in 0..MAX_STEPS {
             let desired = guard.current_assignment(vip)?;
@@ -292,24 +305,15 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                     return Ok(Some(RECHECK_DELAY));
                 }
                 AssignmentStep::Detach { id } => {
-                    guard.call(&subject, self.api.detach(&id)).await?;
-                    from = other_device(&assignee).map(str::to_owned);
-                    if from.is_none() {
+                    guard.call(&BTreeSet::from([vip]), self.api.detach(&id)).await?;
+                    previous_device = other_device(&assignee).map(str::to_owned);
+                    if previous_device.is_none() {
                         tracing::info!(%vip, event = "elastic_ip_released", "Elastic IP released");
                     }
                     assignee = Assignee::Nobody;
                 }
                 AssignmentStep::Attach => {
-                    // Recorded first, because a failed or cancelled request may still take effect.
-                    self.maybe_assigned.insert(vip);
-                    self.state.update(|state| state.entry(vip).or_default().here = None);
-                    guard.call(&subject, self.api.attach(vip.address())).await?;
-
-                    let from = from.take();
-                    tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
-                    self.histories.entry(vip).or_default().record_assigned(desired);
-                    self.state
-                        .update(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(true, desired.term()));
+                    self.assign(vip, desired, previous_device.as_deref(), guard).await?;
                     return Ok(None);
                 }
             }
@@ -318,13 +322,32 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         Ok(Some(MIN_VERIFY_INTERVAL))
     }
 
+    /// Assigns an unassigned address to this device. `from` is the device from which it was taken, for the log.
+    async fn assign(
+        &mut self,
+        vip: Vip,
+        desired: DesiredAssignment,
+        from: Option<&str>,
+        guard: &mut RequestGuard,
+    ) -> Result<(), RoundError> {
+        // Recorded first, because a failed or cancelled request may still take effect.
+        self.maybe_assigned.insert(vip);
+        self.state.update(|state| state.entry(vip).or_default().here = None);
+        guard.call(&BTreeSet::from([vip]), self.api.attach(vip.address())).await?;
+
+        tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
+        self.histories.entry(vip).or_default().record_assigned(desired);
+        self.set_status(vip, ElasticIpStatus::assigned(desired.term()));
+        Ok(())
+    }
+
     /// Records an assignment that needs no change.
     fn record_settled(&mut self, vip: Vip, assignee: &Assignee, desired: DesiredAssignment) {
         let is_here = matches!(assignee, Assignee::Here { .. });
         if !is_here {
             self.maybe_assigned.remove(&vip);
         }
-        self.state.update(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(is_here, desired.term()));
+        self.set_status(vip, ElasticIpStatus::observed(assignee, desired.term()));
     }
 
     /// Records that the address is not on this device, and warns if it was before.

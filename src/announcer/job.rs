@@ -65,12 +65,15 @@ impl Job {
 
 /// Awaits a request of the binder with [`KERNEL_TIMEOUT`], and converts its errors.
 async fn await_kernel<B: Binder>(request: impl Future<Output = Outcomes<B::Error>>) -> JobResult {
-    let failure = |error: B::Error| BindFailure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) };
     match with_timeout(KERNEL_TIMEOUT, request).await {
-        Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()),
-        Ok(Err(error)) => Err(failure(error)),
+        Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(bind_failure::<B>)).collect()),
+        Ok(Err(error)) => Err(bind_failure::<B>(error)),
         Err(timeout) => Err(BindFailure::local(timeout.to_string())),
     }
+}
+
+fn bind_failure<B: Binder>(error: B::Error) -> BindFailure {
+    BindFailure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) }
 }
 
 /// The kernel did not answer in time. The text follows "failed to ".

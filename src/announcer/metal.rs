@@ -16,9 +16,9 @@ pub(crate) fn start(
     metal: MetalConfig,
     vips: &[Vip],
 ) -> (ElasticIpBackend, publish::Receiver<ElasticIpStatuses>) {
-    let (sync, backend, moves) = ElasticIpSync::new(Equinix::new(metal), vips);
+    let (sync, backend, statuses) = ElasticIpSync::new(Equinix::new(metal), vips);
     tasks.spawn("Elastic IP sync", sync.run());
-    (backend, moves)
+    (backend, statuses)
 }
 
 /// The API client and its count of consecutive failures.

@@ -62,7 +62,9 @@ async fn await_routes(
     loading: publish::Sender<Loading>,
 ) -> Infallible {
     loop {
-        if check.is_complete(&facts.get_and_update(), &announcer.get_and_update(), &routes.get_and_update(), now()) {
+        let is_complete =
+            check.is_complete(&facts.get_and_update(), &announcer.get_and_update(), &routes.get_and_update(), now());
+        if is_complete {
             loading.send(Loading::Complete);
             tracing::info!(event = "graceful_restart_complete", "all Services are loaded; sending End-of-RIB");
             return std::future::pending().await;
@@ -89,6 +91,7 @@ struct CompletenessCheck {
 
 impl CompletenessCheck {
     /// Whether all Services are known, and each address that this node serves has a route or has failed to bind.
+    /// Remembers the first Service address that is pending.
     fn is_complete(&mut self, facts: &Facts, announcer: &AnnouncerState, route_set: &RouteSet, now: Instant) -> bool {
         let needs_host_routes = !self.has_only_named_routes;
         let is_pending = |vip: Vip| {
@@ -100,7 +103,8 @@ impl CompletenessCheck {
         if facts.is_incomplete || facts.control_plane.iter().any(|claim| is_pending(claim.vip)) {
             return false;
         }
-        !self.search_pending(&facts.services, is_pending)
+        let has_pending_service = self.search_pending(&facts.services, is_pending);
+        !has_pending_service
     }
 
     /// Whether any address is pending. Visits all of them before it reports that none is.
@@ -119,13 +123,15 @@ fn is_undecided(facts: &Facts, vip: Vip) -> bool {
     unelected.any(|claim| facts.grant(&claim.nodes) == Grant::UNKNOWN)
 }
 
-/// Whether an address that follows the flags has neither reached the route set nor failed to bind.
+/// Whether a host route that the flags call for is missing from the route set. A VIP that has failed to bind does not
+/// count, because its route may never come.
 fn lacks_host_route(facts: &Facts, announcer: &AnnouncerState, vip: Vip, route_set: &RouteSet, now: Instant) -> bool {
     is_announced(facts, vip, now)
         && !route_set.routes.contains_key(&vip.network())
         && !announcer.failures.contains_key(&vip)
 }
 
+/// Whether this node is to announce the address by the backends that the flags enable.
 fn is_announced(facts: &Facts, vip: Vip, now: Instant) -> bool {
     matches!(facts.desired(vip, now), Some(DesiredVip::Announce(announcement)) if announcement.via == Via::Configured)
 }

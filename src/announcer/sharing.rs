@@ -60,9 +60,8 @@ pub(super) struct Sharing {
 }
 
 impl Sharing {
-    /// Records whether a VIP may have the shared lifetime, which a control-plane VIP never does.
+    /// Records whether a VIP may have the shared lifetime. `service` is `None` unless it is a wanted Service address.
     pub(super) fn set_eligible(&mut self, vip: Vip, service: Option<&DesiredVip>) {
-        let expires = |desired: &DesiredVip| deadline_of(desired) != Deadline::Fixed(Until::Forever);
         if service.is_some_and(|desired| desired.is_bound() && expires(desired)) {
             self.eligible.insert(vip);
         } else {
@@ -105,16 +104,16 @@ impl Sharing {
         match desired {
             Some(desired) if desired.until(deadlines) != Until::Forever => self.join(vip, desired, deadlines),
             Some(_) | None if is_claimed => self.insert(vip, DeadlineSource::Frozen(last_deadline), last_deadline),
-            Some(_) | None => {
-                // All unclaimed members have one deadline, which is the earliest of theirs until `renew` moves it.
-                let deadline = self
-                    .cohorts
-                    .get(&DeadlineSource::Unclaimed)
-                    .map_or(last_deadline, |others| others.deadline.min(last_deadline));
-                self.insert(vip, DeadlineSource::Unclaimed, deadline);
-                self.set_deadline(&DeadlineSource::Unclaimed, deadline);
-            }
+            Some(_) | None => self.insert_unclaimed(vip, last_deadline),
         }
+    }
+
+    /// All unclaimed members have one deadline, which is the earliest of theirs until [`Self::renew`] moves it.
+    fn insert_unclaimed(&mut self, vip: Vip, last_deadline: Instant) {
+        let others = self.cohorts.get(&DeadlineSource::Unclaimed);
+        let deadline = others.map_or(last_deadline, |others| others.deadline.min(last_deadline));
+        self.insert(vip, DeadlineSource::Unclaimed, deadline);
+        self.set_deadline(&DeadlineSource::Unclaimed, deadline);
     }
 
     /// Follows the new deadlines of these grants.
@@ -126,10 +125,19 @@ impl Sharing {
         }
 
         // Unclaimed members have no next owner, so they follow the latest wanted deadline and hold up no renewal.
-        let follows_grant = |source: &DeadlineSource| matches!(source, DeadlineSource::Grant(_));
-        if let Some((&latest, _)) = self.by_deadline.iter().rfind(|(_, sources)| sources.iter().any(follows_grant)) {
+        if let Some(latest) = self.latest_granted_deadline() {
             self.set_deadline(&DeadlineSource::Unclaimed, latest);
         }
+    }
+
+    /// The latest deadline of the members that follow a grant.
+    fn latest_granted_deadline(&self) -> Option<Instant> {
+        for (deadline, sources) in self.by_deadline.iter().rev() {
+            if sources.iter().any(|source| matches!(source, DeadlineSource::Grant(_))) {
+                return Some(*deadline);
+            }
+        }
+        None
     }
 
     /// Records that the VIP is being given the shared lifetime.
@@ -170,12 +178,19 @@ impl Sharing {
     /// lifetime has ended.
     pub(super) fn overdue(&self, now: Instant) -> BTreeSet<Vip> {
         let Some((&latest, _)) = self.by_deadline.last_key_value() else { return BTreeSet::new() };
-        let overdue = self.by_deadline.iter().take_while(|&(&deadline, _)| {
+        let mut overdue = BTreeSet::new();
+        for (&deadline, sources) in &self.by_deadline {
             let blocks_renewal = deadline + TOLERANCE < latest && lifetime(Until::At(deadline), now).is_none();
-            blocks_renewal || deadline <= now + LATE
-        });
-        let cohorts = overdue.flat_map(|(_, sources)| sources).filter_map(|source| self.cohorts.get(source));
-        cohorts.flat_map(|cohort| cohort.vips.iter().copied()).collect()
+            let has_ended = deadline <= now + LATE;
+            // Deadlines ascend, so no later one is overdue either.
+            if !blocks_renewal && !has_ended {
+                break;
+            }
+            for cohort in sources.iter().filter_map(|source| self.cohorts.get(source)) {
+                overdue.extend(&cohort.vips);
+            }
+        }
+        overdue
     }
 
     /// When a member may next become overdue.
@@ -217,6 +232,10 @@ impl Sharing {
             self.by_deadline.remove(&deadline);
         }
     }
+}
+
+fn expires(desired: &DesiredVip) -> bool {
+    deadline_of(desired) != Deadline::Fixed(Until::Forever)
 }
 
 fn deadline_of(desired: &DesiredVip) -> Deadline {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use super::responders::Responders;
-use super::{Announcements, LinkAnnouncer, LinkFault};
+use super::{Announcements, InterfaceKind, LinkAnnouncer, LinkFault};
 use crate::base::clock::now;
 use crate::base::keyed::Set;
 use crate::base::time::Instant;
@@ -29,14 +29,14 @@ impl SenderFilter {
     fn new(announcements: &Announcements) -> Self {
         // IPv6 addresses sort after IPv4 addresses.
         let last_ipv4 = Vip::new(Ipv4Addr::BROADCAST.into());
-        let ipv4 = || announcements.vips(..=last_ipv4).map(Vip::address);
-        let listed: Vec<IpAddr> = ipv4().take(MAX_LISTED_SENDERS + 1).collect();
-        match (ipv4().next(), ipv4().next_back()) {
-            (Some(IpAddr::V4(first)), Some(IpAddr::V4(last))) if listed.len() > MAX_LISTED_SENDERS => {
-                Self::Between(first, last)
-            }
-            _ => Self::Listed(listed),
+        let mut addresses = announcements.vips(..=last_ipv4).map(Vip::address);
+        let listed: Vec<IpAddr> = addresses.by_ref().take(MAX_LISTED_SENDERS).collect();
+
+        // An address remains only if there are too many to list.
+        if let (Some(IpAddr::V4(first)), Some(IpAddr::V4(last))) = (listed.first(), addresses.next_back()) {
+            return Self::Between(*first, last);
         }
+        Self::Listed(listed)
     }
 }
 
@@ -69,6 +69,10 @@ fn find_link(links: &Links, interface: &str, primary_name: &mut String) -> Resul
     }
     let mac = link.mac.ok_or_else(|| LinkError::NotEthernet(interface.to_owned()))?;
     Ok((index, mac))
+}
+
+pub(in crate::announcer) fn log_socket_failure(interface: &str, reason: &str) {
+    tracing::warn!(interface, reason, event = "lan_socket_failed", "ARP/NDP socket failed; retrying");
 }
 
 impl LinkAnnouncer {
@@ -130,6 +134,7 @@ impl LinkAnnouncer {
         self.filter = Some(filter);
     }
 
+    /// Opens the sockets, announces all VIPs again, and restarts the responders.
     fn open(&mut self, index: u32, mac: Mac) {
         match Lan::on_link(index, mac) {
             Ok(lan) => self.lan = Ok(lan),
@@ -152,20 +157,15 @@ impl LinkAnnouncer {
         let hint = if error.kind() == io::ErrorKind::PermissionDenied { " (add the NET_RAW capability)" } else { "" };
         let error = LinkError::Socket(format!("{error}{hint}"));
         if self.lan.as_ref().err() != Some(&error) {
-            tracing::warn!(
-                interface = self.interface,
-                reason = error.to_string(),
-                event = "lan_socket_failed",
-                "ARP/NDP socket failed; retrying"
-            );
+            log_socket_failure(&self.interface, &error.to_string());
         }
         self.close(error, Some(now() + RETRY_INTERVAL));
     }
 
     /// Closes all sockets. Without `retry_at` the link itself is unusable, and they are reopened when it changes.
     fn close(&mut self, error: LinkError, retry_at: Option<Instant>) {
-        // The health check already reports carrier loss on a watched interface.
-        let is_covered_by_health = self.has_health_check && retry_at.is_none();
+        // The health check already reports carrier loss on the default interface.
+        let is_covered_by_health = self.kind == InterfaceKind::Default && retry_at.is_none();
         self.announcements.link_down(now(), LinkFault { reason: error.to_string(), is_covered_by_health });
         self.responders = Responders::default();
         self.lan = Err(error);

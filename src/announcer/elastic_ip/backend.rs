@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::announcer::backend::{Backend, Directives};
+use crate::announcer::eip::Assignee;
 use crate::base::observed::BackendStatus;
 use crate::base::publish;
 use crate::base::vip::Vip;
@@ -25,9 +26,17 @@ impl ElasticIpStatus {
         self.here == Some(true) && self.seen_in == Some(term)
     }
 
-    pub(super) fn new(is_here: bool, term: Option<u64>) -> Self {
-        let seen_in = if is_here { term } else { None };
-        Self { here: Some(is_here), seen_in, failure: None }
+    /// The address is assigned to this device. `term` is `None` if this node is not the leader.
+    pub(super) const fn assigned(term: Option<u64>) -> Self {
+        Self { here: Some(true), seen_in: term, failure: None }
+    }
+
+    /// The result of a lookup in `term`.
+    pub(super) const fn observed(assignee: &Assignee, term: Option<u64>) -> Self {
+        match assignee {
+            Assignee::Here { .. } => Self::assigned(term),
+            Assignee::Nobody | Assignee::Elsewhere { .. } => Self { here: Some(false), seen_in: None, failure: None },
+        }
     }
 }
 

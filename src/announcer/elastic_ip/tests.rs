@@ -220,7 +220,7 @@ async fn a_failure_is_published_until_the_next_success() {
     let mut harness = Harness::start(holder(60_000), api.clone());
     harness.wait(|status| status.failure.as_deref() == Some("list: no")).await;
     api.with(|provider| provider.failure = None);
-    harness.wait(|status| *status == ElasticIpStatus::new(true, Some(7))).await;
+    harness.wait(|status| *status == ElasticIpStatus::assigned(Some(7))).await;
     assert_eq!(api.changes(), ["attach"]);
 }
 

@@ -6,11 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Bound;
+use std::time::Duration;
 
 use super::pending::Step;
 use super::verification::Scope;
-use super::{ANCHOR, RETRY_INTERVAL, Reconciler, RunningJob};
+use super::{ANCHOR, Reconciler, RunningJob};
 use crate::announcer::operation::{Operation, Request};
+use crate::announcer::sharing::VipRange;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::{Announcement, DesiredVip, Interface, Tenure, Vip};
 use crate::host::net::Binding;
@@ -19,6 +21,8 @@ use crate::host::net::Binding;
 const BATCH_SIZE: usize = 1000;
 /// The number of IPv4 routes that one periodic verification covers.
 const ROUTES_PER_TURN: usize = 64;
+/// How long after the last verification a series of binds may still postpone the next one.
+const MAX_VERIFICATION_DELAY: Duration = Duration::from_millis(500);
 /// IPv6 addresses sort after IPv4 addresses.
 const FIRST_IPV6: Vip = Vip::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
 
@@ -121,11 +125,7 @@ impl Reconciler {
             return Some(job);
         }
 
-        // Verification restores lost routes and refreshes IPv6 routes, so a series of binds must not postpone it.
-        let is_verification_overdue = !self.sharing.is_empty() && now >= self.verification.began_at() + RETRY_INTERVAL;
-        let has_binds =
-            self.bindable_vips(now, Step::Bind).chain(self.bindable_vips(now, Step::Share)).next().is_some();
-        let may_verify = !has_binds || is_verification_overdue;
+        let may_verify = self.may_begin_verification(now);
         if let Some(job) = self.next_verification(now, may_verify) {
             return Some(job);
         }
@@ -145,9 +145,18 @@ impl Reconciler {
         NextJob::new(Operation::Check, self.pending.ready(Step::Check, may_retry).collect())
     }
 
+    /// Binds precede a verification. With a shared lifetime they do so only briefly, because verification restores
+    /// lost routes and refreshes IPv6 routes.
+    fn may_begin_verification(&self, now: Instant) -> bool {
+        let is_overdue = !self.sharing.is_empty() && now >= self.verification.began_at() + MAX_VERIFICATION_DELAY;
+        let mut binds = self.bindable_vips(now, Step::Bind).chain(self.bindable_vips(now, Step::Share));
+        is_overdue || binds.next().is_none()
+    }
+
     /// A verification takes two jobs: first the VIPs with their own lifetime, then those that share one.
     fn next_verification(&mut self, now: Instant, may_begin: bool) -> Option<NextJob> {
-        if may_begin && let Some(scope) = self.verification.begin(now) {
+        let begun = if may_begin { self.verification.begin(now) } else { None };
+        if let Some(scope) = begun {
             let separate = self.bound_in_scope(scope, |vip| !self.sharing.contains(vip) && self.can_bind(now, vip));
             if let Some(job) = NextJob::new(Operation::Bind, separate) {
                 return Some(job);
@@ -175,7 +184,6 @@ impl Reconciler {
 
     /// The routes with the shared lifetime that a periodic verification covers.
     fn select_periodic_routes(&mut self) -> Vec<Vip> {
-        let is_ipv4 = |vip: &Vip| vip.address().is_ipv4();
         let mut routes = self.bound_in_scope(Scope::Missing, |vip| is_ipv4(vip) && self.sharing.contains(vip));
 
         // An IPv6 route expires unless it is verified.
@@ -183,9 +191,11 @@ impl Reconciler {
         routes.extend(ipv6.filter(|vip| self.state.bound.contains(vip)));
 
         // The kernel reports the removal of an IPv4 route, so the others can wait for their turn.
-        let can_wait = |vip: &Vip| self.state.bound.contains(vip) && !self.missing.contains(vip);
-        let waiting = |range| self.sharing.members(range).take_while(is_ipv4).filter(can_wait);
-        routes.extend(self.route_turns.take(ROUTES_PER_TURN, waiting));
+        let turn = self.route_turns.take(ROUTES_PER_TURN, |range: VipRange| {
+            let ipv4 = self.sharing.members(range).take_while(is_ipv4);
+            ipv4.filter(|vip| self.state.bound.contains(vip) && !self.missing.contains(vip))
+        });
+        routes.extend(turn);
         routes
     }
 
@@ -210,9 +220,10 @@ impl Reconciler {
 
         let mut probes_left = max_probes;
         let mut batch = Vec::new();
-        for vip in
-            self.bindable_vips(now, step).filter(|vip| !self.has_conflict(vip) || Some(*vip) == conflict_to_probe)
-        {
+        for vip in self.bindable_vips(now, step) {
+            if self.has_conflict(&vip) && Some(vip) != conflict_to_probe {
+                continue;
+            }
             if self.needs_probe(&vip) {
                 if probes_left == 0 {
                     continue;
@@ -227,7 +238,7 @@ impl Reconciler {
         batch
     }
 
-    /// The VIP with an address conflict whose turn it is to be probed again.
+    /// Takes the next turn among the VIPs with an address conflict, and returns the one to probe again.
     fn next_conflict(&mut self, now: Instant, step: Step) -> Option<Vip> {
         if now < self.retry_at {
             return None;
@@ -290,4 +301,8 @@ impl Reconciler {
         };
         Some(Binding { address: vip.address(), interface, until, gives_way: self.needs_probe(&vip) })
     }
+}
+
+fn is_ipv4(vip: &Vip) -> bool {
+    vip.address().is_ipv4()
 }

@@ -8,26 +8,26 @@ use crate::base::vip::Vip;
 /// A position in a set of VIPs that may change between turns.
 #[derive(Debug, Default)]
 pub(super) struct RoundRobin {
-    /// The VIP with which the last turn ended.
-    last: Option<Vip>,
+    /// The VIP with which the previous turn ended.
+    cursor: Option<Vip>,
 }
 
 impl RoundRobin {
-    /// Selects up to `count` VIPs, starting after the last turn and wrapping around. `candidates` lists those in a
+    /// Selects up to `count` VIPs, starting after the cursor and wrapping around. `candidates` lists those in a
     /// range, in ascending order.
     pub(super) fn take<I>(&mut self, count: usize, candidates: impl Fn(VipRange) -> I) -> Vec<Vip>
     where
         I: Iterator<Item = Vip>,
     {
-        let start = self.last.map_or(Bound::Unbounded, Bound::Excluded);
+        let start = self.cursor.map_or(Bound::Unbounded, Bound::Excluded);
         let mut turn: Vec<Vip> = candidates((start, Bound::Unbounded)).take(count).collect();
-        if let Some(last) = self.last {
+        if let Some(cursor) = self.cursor {
             let remaining = count - turn.len();
-            turn.extend(candidates((Bound::Unbounded, Bound::Included(last))).take(remaining));
+            turn.extend(candidates((Bound::Unbounded, Bound::Included(cursor))).take(remaining));
         }
 
         if let Some(&last) = turn.last() {
-            self.last = Some(last);
+            self.cursor = Some(last);
         }
         turn
     }

@@ -77,6 +77,7 @@ impl Uplink {
     /// Expects requests in the IP version of each subnet that contains a VIP.
     fn expect_vips_in_subnets(&mut self, vips: &Set<IpAddr>) {
         for subnet in &self.subnets {
+            // The VIPs are sorted, so if any is in the subnet, the first one from its start is.
             let lowest = vips.range(subnet.network()..).next();
             if lowest.is_some_and(|vip| subnet.contains(*vip)) {
                 self.request_versions.insert(IpVersion::of(subnet.ip()));
@@ -112,7 +113,11 @@ impl Topology {
     pub(super) fn new(vips: &Vips, routers: &[Router], links: &Links) -> Self {
         let versions = ip_versions(vips.addresses());
         let mut uplinks = BTreeMap::new();
-        for (index, link) in links.iter().filter(|(index, link)| **index != LOOPBACK && link.has_carrier) {
+        for (index, link) in links {
+            if *index == LOOPBACK || !link.has_carrier {
+                continue;
+            }
+
             let mut uplink = Uplink::new(link);
             uplink.expect_vips_in_subnets(vips.addresses());
             for (name, version) in vips.interfaces() {
@@ -127,6 +132,8 @@ impl Topology {
                     uplink.request_versions.extend(&versions);
                 }
             }
+
+            // The link of a pod has neither a subnet nor requests.
             if !uplink.subnets.is_empty() || !uplink.request_versions.is_empty() {
                 uplinks.insert(*index, uplink);
             }
@@ -168,11 +175,12 @@ fn best_default_route(
     index: u32,
     expects_requests: bool,
 ) -> Option<&DefaultRoute> {
-    defaults
-        .iter()
-        .filter(|route| route.is_main || expects_requests)
-        .filter(|route| route.version == version && route.index == index)
-        .min_by_key(|route| (!route.is_main, route.metric))
+    let routes = defaults.iter().filter(|route| route.version == version && route.index == index);
+    let best_in_main = routes.clone().filter(|route| route.is_main).min_by_key(|route| route.metric);
+    if best_in_main.is_some() || !expects_requests {
+        return best_in_main;
+    }
+    routes.min_by_key(|route| route.metric)
 }
 
 /// The IP versions of these addresses, of which the IPv4 ones sort first.

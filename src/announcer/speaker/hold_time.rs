@@ -18,54 +18,47 @@ const MIN_HOLD_TIME: u64 = 3;
 /// With the default lease that is true of every hold time, so it is a warning only if routes never expire
 /// (hold time 0).
 pub(crate) fn warn_of_long_holds(
-    status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    mut status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     lease: LeaseConfig,
     config: &Config,
 ) -> impl Future<Output = ()> + Send + use<> {
     let has_path_fence = config.bgp.as_path_fence.is_some();
-    warn_of_holds(status, move |hold_time| {
-        // With the AS-path fence, failover does not depend on MED.
-        if has_path_fence && hold_time.is_some() {
-            return None;
-        }
-        hold_time_warning(hold_time, &lease)
-    })
-}
+    async move {
+        let mut warned: BTreeSet<PeerKey> = BTreeSet::new();
+        loop {
+            let hold_times = hold_times(&status.get_and_update());
+            // A peer that is removed and added again is reported again.
+            warned.retain(|peer| status.get().contains_key(peer));
+            for (peer, hold_time) in hold_times {
+                // With the AS-path fence, failover does not depend on MED.
+                let is_fenced = has_path_fence && hold_time.is_some();
+                if is_fenced || warned.contains(&peer) {
+                    continue;
+                }
+                let Some(text) = hold_time_warning(hold_time, &lease) else { continue };
+                if hold_time.is_some() {
+                    tracing::info!(%peer, event = "hold_time_long", "{text}");
+                } else {
+                    tracing::warn!(%peer, event = "hold_time_long", "{text}");
+                }
+                warned.insert(peer);
+            }
 
-/// Logs the text that `warning` returns, once per peer. A hold time of `None` stands for 0, which never expires.
-async fn warn_of_holds(
-    mut status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    warning: impl Fn(Option<Duration>) -> Option<String> + Send,
-) {
-    let mut warned: BTreeSet<PeerKey> = BTreeSet::new();
-    loop {
-        let hold_times = hold_times(&status.get_and_update());
-        warned.retain(|peer| status.get().contains_key(peer));
-        for (peer, hold_time) in hold_times {
-            if warned.contains(&peer) {
-                continue;
+            if status.changed().await.is_err() {
+                return;
             }
-            let Some(text) = warning(hold_time) else { continue };
-            warned.insert(peer.clone());
-            if hold_time.is_some() {
-                tracing::info!(%peer, event = "hold_time_long", "{text}");
-            } else {
-                tracing::warn!(%peer, event = "hold_time_long", "{text}");
-            }
-        }
-        if status.changed().await.is_err() {
-            return;
         }
     }
 }
 
-/// The negotiated hold time of each established session.
+/// The negotiated hold time of each established session. `None` stands for 0, which never expires.
 fn hold_times(statuses: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<PeerKey, Option<Duration>> {
     statuses.iter().filter_map(|(peer, status)| Some((peer.clone(), status.session()?.hold_time))).collect()
 }
 
 /// Explains why routes can outlast the lease with this hold time, if they can.
 fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option<String> {
+    // A leader may fail just before a renewal, when one retry period of its lease has passed.
     let earliest_takeover = lease.duration.saturating_sub(lease.retry_period);
     let Some(hold) = hold_time else {
         return Some(

@@ -16,21 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
 pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>, publish::Receiver<HostAddresses>) {
-    let mut log_throttle = LogThrottle::default();
-    let (watch, links_rx) = loop {
-        match LinkWatch::new().await {
-            Ok(started) => break started,
-            Err(error) if log_throttle.should_log(now(), &error.to_string()) => {
-                tracing::warn!(
-                    reason = %error,
-                    event = "link_watch_failed",
-                    "failed to list network interfaces; retrying every second"
-                );
-            }
-            Err(_) => {}
-        }
-        sleep(RETRY_INTERVAL).await;
-    };
+    let (watch, links_rx) = open_link_watch().await;
     tasks.spawn("link watch", watch.run());
 
     let mut links = links_rx.clone();
@@ -42,6 +28,25 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>,
         }
     });
     (links_rx, addresses)
+}
+
+/// Retries until the kernel lists the links.
+async fn open_link_watch() -> (LinkWatch, publish::Receiver<Links>) {
+    let mut log_throttle = LogThrottle::default();
+    loop {
+        let error = match LinkWatch::new().await {
+            Ok(opened) => return opened,
+            Err(error) => error,
+        };
+        if log_throttle.should_log(now(), &error.to_string()) {
+            tracing::warn!(
+                reason = %error,
+                event = "link_watch_failed",
+                "failed to list network interfaces; retrying every second"
+            );
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// The addresses that may be next hops. `links` does not list this node's VIPs. In IPVS mode, kube-proxy binds every

@@ -94,6 +94,7 @@ impl RouteInstaller {
         let mut verify_at = now();
         loop {
             let desired = Set::clone(&self.desired.get_and_update());
+            // A route counts as managed before it is added, because a request that fails may still take effect.
             self.managed.extend(desired.changed_keys(&self.routes.get().desired));
 
             let is_verified = now() < verify_at && self.routes.get().failure.is_none();
@@ -105,15 +106,8 @@ impl RouteInstaller {
                 failure = self.try_reconcile(&desired, scope).await;
             }
 
-            if let Some(reason) = &failure
-                && self.log_throttle.should_log(now(), reason)
-            {
-                tracing::warn!(
-                    table = self.table.id,
-                    reason,
-                    event = "kernel_route_failed",
-                    "failed to update VIP routes; retrying"
-                );
+            if let Some(reason) = &failure {
+                self.log_failure(reason);
             }
 
             if scope == Scope::All {
@@ -130,6 +124,17 @@ impl RouteInstaller {
                 () = monitor.changed() => verify_at = now(),
                 () = timer.until(Some(verify_at)) => {}
             }
+        }
+    }
+
+    fn log_failure(&mut self, reason: &str) {
+        if self.log_throttle.should_log(now(), reason) {
+            tracing::warn!(
+                table = self.table.id,
+                reason,
+                event = "kernel_route_failed",
+                "failed to update VIP routes; retrying"
+            );
         }
     }
 
@@ -163,8 +168,8 @@ impl RouteInstaller {
         }
 
         let vips: BTreeSet<Vip> = desired.changed_keys(&published.desired).chain(&self.strays).copied().collect();
-        let has_route = |vip: &Vip| published.installed.contains_key(vip) || self.strays.contains(vip);
-        let present = vips.iter().copied().filter(has_route).collect();
+        let mut present = vips.clone();
+        present.retain(|vip| published.installed.contains_key(vip) || self.strays.contains(vip));
         Ok(Survey { vips, present })
     }
 
@@ -194,13 +199,20 @@ impl RouteInstaller {
         }
         added.retain(|address| installed.contains(&Vip::new(*address)));
 
-        for address in &removed {
-            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "route removed");
-        }
-        for address in &added {
-            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "route added");
-        }
+        self.log_routes(&removed, "route removed");
+        self.log_routes(&added, "route added");
+        self.publish_installed(vips, &installed);
+        outcome
+    }
 
+    fn log_routes(&self, addresses: &[IpAddr], message: &str) {
+        for address in addresses {
+            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "{message}");
+        }
+    }
+
+    /// Publishes which of `vips` are `installed`. A route that was installed before keeps its time.
+    fn publish_installed(&self, vips: BTreeSet<Vip>, installed: &BTreeSet<Vip>) {
         let now = now();
         self.routes.update(|routes| {
             for vip in vips {
@@ -212,7 +224,6 @@ impl RouteInstaller {
                 }
             }
         });
-        outcome
     }
 
     /// The VIPs that have a route with our protocol.
