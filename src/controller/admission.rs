@@ -14,12 +14,15 @@ use ipnetwork::IpNetwork;
 
 use super::index::AddressIndex;
 use super::ipam::pool::Pool;
-use super::request::{ServiceObject, ServiceRequest};
+use super::request::{ServiceObject, ServiceRequest, TCP};
 use crate::base::vip::ObjectName;
 use crate::settings::listed;
 
 /// The namespaces that may share a Service's addresses in strict mode, separated by commas, or `*`.
 pub(super) const SHARE_WITH: &str = "vipcast.io/share-with";
+/// The prefix lengths of point-to-point subnets (RFC 3021, RFC 6164).
+const POINT_TO_POINT_V4: u8 = 31;
+const POINT_TO_POINT_V6: u8 = 127;
 
 /// The cluster and host state that restricts addresses.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +48,8 @@ impl Admission {
             Some(namespaces) => self.share_annotations.insert(name.clone(), namespaces.clone()),
             None => self.share_annotations.remove(name),
         };
-        self.foreign_addresses.put(name, if is_managed { Vec::new() } else { object.ingress() })
+        let foreign = if is_managed { Vec::new() } else { object.ingress() };
+        self.foreign_addresses.put(name, foreign)
     }
 
     /// Removes a Service. Returns the addresses that another load balancer has lost.
@@ -54,11 +58,10 @@ impl Admission {
         self.foreign_addresses.put(name, Vec::new())
     }
 
-    /// The subnets that have a network and a broadcast address. Point-to-point subnets have neither (RFC 3021,
-    /// RFC 6164).
+    /// The subnets that have a network and a broadcast address. Point-to-point subnets have neither.
     fn broadcast_subnets(&self) -> impl Iterator<Item = &IpNetwork> {
         self.subnets.iter().filter(|subnet| {
-            let point_to_point_prefix = if subnet.is_ipv4() { 31 } else { 127 };
+            let point_to_point_prefix = if subnet.is_ipv4() { POINT_TO_POINT_V4 } else { POINT_TO_POINT_V6 };
             subnet.prefix() < point_to_point_prefix
         })
     }
@@ -68,6 +71,14 @@ impl Admission {
         self.broadcast_subnets().filter(|subnet| subnet.is_ipv4()).map(|subnet| subnet.broadcast())
     }
 
+    pub(super) fn is_broadcast(&self, address: IpAddr) -> bool {
+        self.broadcasts().any(|broadcast| broadcast == address)
+    }
+
+    fn is_network_address(&self, address: IpAddr) -> bool {
+        self.broadcast_subnets().any(|subnet| subnet.network() == address)
+    }
+
     /// The addresses that are not assigned to any further Service.
     pub(super) fn unavailable(&self) -> impl Iterator<Item = IpAddr> {
         self.broadcast_subnets().map(|subnet| subnet.network()).chain(self.foreign_addresses.by_address.keys().copied())
@@ -75,8 +86,7 @@ impl Admission {
 
     /// Whether an address is among [`Self::unavailable`].
     pub(super) fn is_unavailable(&self, address: IpAddr) -> bool {
-        self.broadcast_subnets().any(|subnet| subnet.network() == address)
-            || self.foreign_addresses.by_address.contains(&address)
+        self.is_network_address(address) || self.foreign_addresses.by_address.contains(&address)
     }
 
     /// Why strict mode denies a Service a new address that `users` have, as a phrase that follows the address.
@@ -131,13 +141,13 @@ impl Admission {
                 "is a control-plane VIP, which cannot follow the pods of externalTrafficPolicy Local".to_owned(),
             );
         }
-        let port = request.ports.iter().find(|port| port.protocol == "TCP" && used_ports.contains(&port.port))?;
+        let port = request.ports.iter().find(|port| port.protocol == TCP && used_ports.contains(&port.port))?;
         Some(format!("is a control-plane VIP that already uses port {}/TCP", port.port))
     }
 
     /// Why a Service cannot use an address, as a phrase that follows the address.
     pub(super) fn refusal(&self, request: &ServiceRequest, address: IpAddr) -> Option<String> {
-        if self.broadcasts().any(|broadcast| broadcast == address) {
+        if self.is_broadcast(address) {
             return Some("is the broadcast address of a node's subnet".to_owned());
         }
 
@@ -145,7 +155,7 @@ impl Admission {
         if request.ingress.contains(&address) {
             return None;
         }
-        if self.broadcast_subnets().any(|subnet| subnet.network() == address) {
+        if self.is_network_address(address) {
             return Some("is the network address of a node's subnet".to_owned());
         }
         let other = self.foreign_addresses.by_address.get(&address).first()?;

@@ -1,16 +1,15 @@
 //! Reads annotations and collects an error for each invalid one. Performs no I/O.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU16;
 
 use ipnetwork::IpNetwork;
 
-use super::request::ServiceObject;
+use super::request::{PROTOCOLS, ServiceObject};
 use crate::settings::{listed, shortened};
 
 /// The maximum length of a list of ports or networks.
 const MAX_ITEMS: usize = 256;
-/// The protocols that have ports, with their IANA numbers.
-const PROTOCOLS: [(&str, u8); 3] = [("tcp", 6), ("udp", 17), ("sctp", 132)];
 
 /// Protocol numbers with ports. An empty list means all protocols and ports.
 pub(super) type Ports = BTreeSet<(u8, u16)>;
@@ -47,12 +46,7 @@ impl<'a> Annotations<'a> {
     }
 
     pub(super) fn ports(&mut self, key: &str) -> Option<Ports> {
-        self.list(key, "ports such as tcp:443,udp:5060,sctp:2905", |item| {
-            let (protocol, port) = item.split_once(':')?;
-            let (_, number) = PROTOCOLS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(protocol))?;
-            let port: u16 = port.parse().ok()?;
-            if port == 0 { None } else { Some((number, port)) }
-        })
+        self.list(key, "ports such as tcp:443,udp:5060,sctp:2905", parse_port)
     }
 
     pub(super) fn networks(&mut self, key: &str) -> Option<BTreeSet<IpNetwork>> {
@@ -74,4 +68,12 @@ impl<'a> Annotations<'a> {
         }
         Some(values)
     }
+}
+
+/// Parses `PROTOCOL:PORT` into the protocol's number and the port.
+fn parse_port(text: &str) -> Option<(u8, u16)> {
+    let (protocol, port) = text.split_once(':')?;
+    let (_, number) = PROTOCOLS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(protocol))?;
+    let port: NonZeroU16 = port.parse().ok()?;
+    Some((number, port.get()))
 }

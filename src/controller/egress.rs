@@ -15,6 +15,7 @@ use ipnetwork::IpNetwork;
 
 use super::annotations::{Annotations, Ports};
 use super::needs::Target;
+use super::request::family_name;
 
 pub(super) const EGRESS: &str = "kube-vip.io/egress";
 /// Forwards the connections of pods on other nodes to the owner.
@@ -96,6 +97,7 @@ impl EgressRequest {
             allowed: annotations.networks(ALLOWED).unwrap_or_default(),
             denied: annotations.networks(DENIED).unwrap_or_default(),
             ports: annotations.ports(DESTINATION_PORTS).unwrap_or_default(),
+            // Unlike a switch, this annotation is on with any other value.
             includes_cluster: !matches!(annotations.text(INCLUDES_CLUSTER), "" | "false"),
         }
     }
@@ -111,7 +113,7 @@ impl EgressRequest {
         if families.is_empty() || families.contains(&only) {
             return None;
         }
-        let family = if only { "IPv6" } else { "IPv4" };
+        let family = family_name(only);
         Some(format!("{IPV6}: \"{only}\" selects {family}, but the Service has no such address; remove the annotation"))
     }
 }

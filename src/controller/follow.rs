@@ -59,24 +59,26 @@ pub(crate) async fn run_reconciler(
     let mut release_at = None;
 
     services.admission.awaits_pool = pools.is_some();
+    // Without pools, a source that never changes takes their place in the loop.
     let mut pools = pools.unwrap_or_else(|| PoolSource::ConfigMap(publish::constant(Pool::default())));
     services.set_attachments(subnet_interfaces(&links.get_and_update()));
 
     loop {
         tokio::select! {
             Some(update) = queue.recv() => {
+                // The metrics time each event of a Service until its reconciliation, so even one without an effect
+                // needs that.
+                let is_timed = matches!(update, Update::Services(_));
                 if let Update::Services(event) = &update {
                     metrics.count_event(event);
-                    // The metrics time each event until its reconciliation, so even one without an effect needs that.
-                    reconcile_at = reconcile_at.or(Some(published_at + BATCH_INTERVAL));
                 }
                 if release_at.is_none() && update.is_list() {
                     release_at = Some(now() + RELEASE_DELAY);
                 }
                 apply_update(&mut services, update);
-                if services.is_dirty() {
-                    // Later updates do not postpone a reconciliation that is already scheduled.
-                    reconcile_at = reconcile_at.or(Some(published_at + BATCH_INTERVAL));
+                // Later updates do not postpone a reconciliation that is already scheduled.
+                if reconcile_at.is_none() && (is_timed || services.is_dirty()) {
+                    reconcile_at = Some(published_at + BATCH_INTERVAL);
                 }
             }
             Ok(()) = host.changed() => reconcile_at = Some(now()),
@@ -94,14 +96,11 @@ pub(crate) async fn run_reconciler(
             }
             () = timer.until(reconcile_at) => {
                 reconcile_at = None;
-                let needs_relist = services.update_pod_cache();
-                if needs_relist {
-                    relist.send(());
-                }
-                names.set(services.names.all());
+                update_watches(&mut services, &relist, &names);
                 let result = services.reconcile(&host.get_and_update());
                 metrics.record_reconciliation(&reconciled.get().desired, &result.desired);
-                if reconciled.set(result) {
+                let is_changed = reconciled.set(result);
+                if is_changed {
                     published_at = now();
                 }
                 // While its inputs are always ready, this task would keep its worker thread from the task it woke.
@@ -109,6 +108,15 @@ pub(crate) async fn run_reconciler(
             }
         }
     }
+}
+
+/// Has the endpoints listed again if a Service has come to need its pods, and publishes the DNS names to resolve.
+fn update_watches(services: &mut ServiceCache, relist: &publish::Sender<()>, names: &publish::Sender<Vec<String>>) {
+    let needs_relist = services.update_pod_cache();
+    if needs_relist {
+        relist.send(());
+    }
+    names.set(services.names.all());
 }
 
 /// The interface that is attached to each of this host's subnets.
@@ -156,6 +164,7 @@ fn apply_endpoints(services: &mut ServiceCache, update: WatchUpdate<Option<Endpo
     let upserted = match update {
         WatchUpdate::All { items, .. } => {
             services.clear_pods();
+            // This marks the endpoints as listed. The items are added below, together with their pods.
             services.replace_endpoints(std::iter::empty());
             items
         }

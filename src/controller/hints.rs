@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::annotations::Annotations;
-use super::request::ServiceObject;
+use super::request::{AUTO_INTERFACE, ServiceObject};
 use crate::ownership::placement::hints::{Hints, INTERFACE, MAX_ITEMS, NODE_SELECTOR, Selector};
 use crate::settings::{is_dns_subdomain, listed};
 
@@ -21,8 +21,9 @@ pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<St
         selector: selector.unwrap_or_else(|| previous.selector.clone()),
         preferred: preferred.unwrap_or_else(|| previous.preferred.clone()),
         fails_back: annotations.switch(FAIL_BACK).unwrap_or(previous.fails_back),
+        selects_interface: annotations.text(INTERFACE) == AUTO_INTERFACE,
+        // Reconciliation derives these from the endpoints and the advertisements.
         egress_nodes: BTreeSet::new(),
-        selects_interface: annotations.text(INTERFACE) == "auto",
         groups: None,
     }
 }
@@ -36,7 +37,8 @@ fn parse_preferred_nodes(annotations: &mut Annotations<'_>) -> Option<Vec<String
     let text = annotations.text(PREFERRED_NODES);
     let nodes: Vec<String> = listed(text).map(str::to_lowercase).collect();
     if nodes.len() > MAX_ITEMS || !nodes.iter().all(|node| is_dns_subdomain(node)) {
-        return annotations.invalid(PREFERRED_NODES, text, "up to 32 node names, separated by commas");
+        let expected = format!("up to {MAX_ITEMS} node names, separated by commas");
+        return annotations.invalid(PREFERRED_NODES, text, &expected);
     }
     Some(nodes)
 }

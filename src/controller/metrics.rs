@@ -36,17 +36,18 @@ pub(super) struct Metrics {
 impl Metrics {
     /// Registers the metrics. The names are constants, so an error is a bug.
     pub(super) fn new(registry: &Registry) -> Result<Self> {
-        let counter = |name: &str, help: &str, labels: &[&str]| -> Result<CounterVec> {
-            let counter = CounterVec::new(Opts::new(name, help), labels)?;
-            registry.register(Box::new(counter.clone()))?;
-            Ok(counter)
-        };
         let help = "Number of Service watch events received, by type.";
-        let events = counter("kube_vip_manager_all_services_events", help, &["type"])?;
+        let events = register_counter(registry, "kube_vip_manager_all_services_events", help, &["type"])?;
         let help = "Number of configuration errors found while reconciling the Service.";
-        let errors = counter("kube_vip_service_reconcile_errors_total", help, &["namespace", "name", "reason"])?;
+        let errors = register_counter(
+            registry,
+            "kube_vip_service_reconcile_errors_total",
+            help,
+            &["namespace", "name", "reason"],
+        )?;
         let help = "Number of times this node joined the leader election for the Service.";
-        let attempts = counter("kube_vip_service_election_attempts_total", help, &["namespace", "name"])?;
+        let attempts =
+            register_counter(registry, "kube_vip_service_election_attempts_total", help, &["namespace", "name"])?;
 
         let help = "Whether this node takes part in a leader election for the Service.";
         let elections = GaugeVec::new(Opts::new("kube_vip_service_election_loops", help), &["namespace", "name"])?;
@@ -143,17 +144,24 @@ impl Metrics {
         }
     }
 
+    /// Counts the errors and the election that are new since `before`, and sets the gauge.
     fn update_series(&self, before: Option<&ServiceVerdict>, verdict: &ServiceVerdict) {
         let (namespace, name) = verdict.name.parts();
         if !verdict.refusals.is_empty() && before.is_none_or(|before| before.refusals != verdict.refusals) {
             self.errors.with_label_values(&[namespace, name, INVALID_CONFIG]).inc();
         }
-        let is_elected = matches!(verdict.nodes, Nodes::Holder(_));
-        if is_elected && before.is_none_or(|before| before.nodes != verdict.nodes) {
+        let has_election = matches!(verdict.nodes, Nodes::Holder(_));
+        if has_election && before.is_none_or(|before| before.nodes != verdict.nodes) {
             self.attempts.with_label_values(&[namespace, name]).inc();
         }
-        self.elections.with_label_values(&[namespace, name]).set(f64::from(u8::from(is_elected)));
+        self.elections.with_label_values(&[namespace, name]).set(f64::from(has_election));
     }
+}
+
+fn register_counter(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> Result<CounterVec> {
+    let counter = CounterVec::new(Opts::new(name, help), labels)?;
+    registry.register(Box::new(counter.clone()))?;
+    Ok(counter)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use self::answer::{Answer, LookupState};
-use super::request::{ADDRESSES, MAX_ADDRESSES, ServiceObject};
+use super::request::{ADDRESSES, MAX_ADDRESSES, ServiceObject, family_name};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::settings::{is_dns_subdomain, listed, shortened};
@@ -52,7 +52,8 @@ enum Adoption {
 }
 
 impl Names {
-    /// The Service with addresses in place of its names, and warnings. `None` if it has no names.
+    /// Records a Service and the names that have to be resolved for it. Returns it with addresses in place of its
+    /// names, and warnings. `None` if it has no names.
     pub(super) fn substitute(&mut self, object: &ServiceObject) -> Option<(ServiceObject, Vec<String>)> {
         let previous = self.services.remove(&object.full_name());
         if dns_names(object).next().is_none() {
@@ -78,6 +79,7 @@ impl Names {
 
     /// The adoption after a Service has changed from `before` to `object`.
     fn next_adoption(&self, before: &ServiceObject, object: &ServiceObject, current: Adoption) -> Adoption {
+        // After an edit, the status holds the addresses of the former names.
         if annotation_items(before).ne(annotation_items(object)) {
             return Adoption::None;
         }
@@ -96,7 +98,7 @@ impl Names {
         // The addresses in the status that came from names. Each can stay with one name.
         let mut unused = object.ingress();
         unused.retain(|address| !is_listed(object, *address));
-        let families = family_names(object);
+        let families = families_of(object);
 
         for item in annotation_items(object) {
             let Some(name) = parse_dns_name(item) else {
@@ -107,7 +109,7 @@ impl Names {
             let beyond_limit = Answer::beyond_limit();
             let answer = self.answers.get(&name).unwrap_or(&beyond_limit);
             let mut has_address = false;
-            for is_v6 in families.iter().map(|family| *family == "IPv6") {
+            for &is_v6 in &families {
                 if let Some(chosen) = answer.choose(is_v6, &unused, adoption) {
                     unused.retain(|address| *address != chosen);
                     texts.push(chosen.to_string());
@@ -118,7 +120,8 @@ impl Names {
             let problem = match &answer.state {
                 LookupState::Failed(reason) => format!("cannot be resolved: {reason}"),
                 LookupState::Resolved if !has_address => {
-                    format!("has no usable {} address", families.join(" or "))
+                    let names: Vec<&str> = families.iter().copied().map(family_name).collect();
+                    format!("has no usable {} address", names.join(" or "))
                 }
                 LookupState::Resolved | LookupState::Pending => continue,
             };
@@ -191,14 +194,9 @@ impl Adoption {
     }
 }
 
-/// The IP families of a Service, IPv4 first. One that lists none has both.
-fn family_names(object: &ServiceObject) -> Vec<&'static str> {
-    let listed = &object.spec.ip_families;
-    let mut families = vec!["IPv4", "IPv6"];
-    if !listed.is_empty() {
-        families.retain(|family| listed.iter().any(|own| own == *family));
-    }
-    families
+/// Whether each IP family of a Service is IPv6, IPv4 first.
+fn families_of(object: &ServiceObject) -> Vec<bool> {
+    [false, true].into_iter().filter(|is_v6| object.spec.has_family(*is_v6)).collect()
 }
 
 /// The addresses and names in the annotation. One beyond the limit is kept, so that validation reports the excess.

@@ -48,12 +48,13 @@ pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
 /// Like [`object`], but without the parts that have no effect on this Service. A list holds all Services at once.
 fn trimmed_object(service: Service) -> ServiceObject {
     let mut object = object(service);
-    let is_load_balancer = object.spec.kind == "LoadBalancer";
+    let is_load_balancer = object.spec.is_load_balancer();
     if !is_load_balancer {
         object.annotations.clear();
         object.spec.ports = Vec::new();
     }
-    if !is_load_balancer || object.spec.external_traffic_policy.as_deref() != Some("Local") {
+    // The selector matters only with policy Local, where it restricts the sharing of addresses.
+    if !is_load_balancer || !object.spec.is_local() {
         object.spec.selector.clear();
     }
     object
@@ -72,7 +73,7 @@ impl WatchedService {
 
     /// Keeps the labels of a load balancer, by which pool objects and advertisements select it.
     pub(super) fn with_labels(mut service: Service) -> Self {
-        let labels = if service.spec.kind == "LoadBalancer" { service.metadata.labels.take() } else { None };
+        let labels = if service.spec.is_load_balancer() { service.metadata.labels.take() } else { None };
         Self { object: trimmed_object(service), labels: labels.unwrap_or_default() }
     }
 }

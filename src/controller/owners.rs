@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
+use super::reconcile::dedicated_lease;
 use super::{DesiredServices, ServiceVerdict};
 use crate::base::keyed::Map;
 use crate::base::publish;
@@ -35,10 +36,10 @@ pub(super) fn follow(
 
             let current = desired.get_and_update().verdicts.clone();
             for change in current.changes_since(&verdicts) {
-                if let Some((lease, _)) = change.old.and_then(|verdict| dedicated_lease(verdict)) {
+                if let Some((lease, _)) = change.old.and_then(|verdict| owned_lease(verdict)) {
                     lease_owners.remove(&lease);
                 }
-                lease_owners.extend(change.new.and_then(|verdict| dedicated_lease(verdict)));
+                lease_owners.extend(change.new.and_then(|verdict| owned_lease(verdict)));
             }
             verdicts = current;
             owners.set(lease_owners.clone());
@@ -52,7 +53,7 @@ pub(super) fn follow(
     }
 }
 
-/// The Leases by which this node stands in its elections.
+/// The Leases that make this node a candidate in its elections.
 fn candidate_leases(config: &Config) -> Vec<ObjectName> {
     let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
     let elections = config.election.iter().chain(services_lease);
@@ -65,15 +66,13 @@ fn node_reference(inventory: Option<&Inventory>, node: &str) -> Option<OwnerRefe
     Some(owner_reference("Node", node, &info.uid))
 }
 
-/// The lease that is named after a Service, if the Service uses it.
-fn dedicated_lease(verdict: &ServiceVerdict) -> Option<(ObjectName, OwnerReference)> {
+/// The dedicated lease of a Service, if it uses that, with the reference to the Service.
+fn owned_lease(verdict: &ServiceVerdict) -> Option<(ObjectName, OwnerReference)> {
     let lease = verdict.nodes.lease()?;
-    let (namespace, name) = verdict.name.parts();
-    let (lease_namespace, lease_name) = lease.parts();
-    let is_own = lease_namespace == namespace && lease_name.strip_prefix("kubevip-") == Some(name);
-    if !is_own {
+    if *lease != dedicated_lease(&verdict.name) {
         return None;
     }
+    let (_, name) = verdict.name.parts();
     Some((lease.clone(), owner_reference("Service", name, &verdict.request.uid)))
 }
 

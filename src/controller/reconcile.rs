@@ -38,6 +38,8 @@ use ipnetwork::IpNetwork;
 use self::advertised::PoolObjects;
 use self::endpoints::EndpointCache;
 pub(super) use self::endpoints::SliceSummary;
+#[cfg(feature = "daemon")]
+pub(super) use self::leases::dedicated_lease;
 use self::pass::Dirty;
 use self::results::Results;
 use super::ReservedBy;

@@ -18,6 +18,7 @@ use self::dhcp::extract_dhcp_requests;
 #[cfg(feature = "daemon")]
 pub(super) use self::object::or_default;
 pub use self::object::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
+pub(super) use self::object::{PROTOCOLS, TCP};
 use self::options::{annotation_warnings, parse_bgp_options, parse_interface, parse_lease};
 use super::ipam::record::Record;
 use crate::base::vip::{Attributes, Interface, ObjectName};
@@ -51,6 +52,12 @@ const DHCP_HOSTNAME: &str = "kube-vip.io/loadbalancerHostname";
 const MAC_ADDRESS: &str = "kube-vip.io/hwaddr";
 /// The status condition that marks ingress addresses as written by vipcast at the Service's request.
 pub const ASSIGNED: &str = "vipcast.io/Assigned";
+
+/// The values of `spec.ipFamilies`.
+pub(super) const IPV4_FAMILY: &str = "IPv4";
+pub(super) const IPV6_FAMILY: &str = "IPv6";
+/// The value of the interface annotation that selects the interface in the address's subnet.
+pub(super) const AUTO_INTERFACE: &str = "auto";
 
 /// Maximum number of addresses per Service.
 pub(super) const MAX_ADDRESSES: usize = 16;
@@ -149,12 +156,11 @@ impl ServiceRequest {
 #[must_use]
 pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRequest> {
     let ServiceObject { annotations, spec, status, .. } = object;
-    let is_on = |key| annotations.get(key).is_some_and(|text| text.trim() == "true");
-    if spec.kind != "LoadBalancer" || !config.class.has(spec.load_balancer_class.as_deref()) {
+    if !spec.is_load_balancer() || !config.class.has(spec.load_balancer_class.as_deref()) {
         return None;
     }
     let is_assigned = status.conditions.iter().any(|condition| condition.kind == ASSIGNED);
-    if object.is_deleted || is_on(IGNORE) {
+    if object.is_deleted || object.is_enabled(IGNORE) {
         return cleanup_request(object, is_assigned);
     }
 
@@ -162,8 +168,8 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
 
     // Collect the addresses as text. An allocation follows later edits of the spec.
     let ingress = object.ingress();
-    let (mut texts, origin) = address_texts(annotations.get(ADDRESSES), spec, &ingress, is_assigned);
-    let families: Vec<bool> = spec.ip_families.iter().map(|family| family == "IPv6").collect();
+    let (mut texts, origin) = address_texts(object, &ingress, is_assigned);
+    let families: Vec<bool> = spec.ip_families.iter().map(|family| family == IPV6_FAMILY).collect();
     let record = Record::of(object);
     if let Some(record) = &record {
         texts = record.effective(&families).iter().map(ToString::to_string).collect();
@@ -171,7 +177,7 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
     refusals.extend(override_warning(object, &texts));
     let by_dhcp = extract_dhcp_requests(&mut texts, object, &mut refusals);
 
-    let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    let is_local = spec.is_local();
     let lease = annotations.get(LEASE).and_then(|text| parse_lease(text, is_local, &object.namespace, &mut refusals));
 
     let mut addresses = parse_addresses(&texts, &families, &mut refusals);
@@ -200,21 +206,21 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
         ports: spec.ports.iter().cloned().collect(),
         is_local,
         selector: if is_local { spec.selector.clone() } else { BTreeMap::new() },
-        without_endpoints: is_on(WITHOUT_ENDPOINTS),
+        without_endpoints: object.is_enabled(WITHOUT_ENDPOINTS),
         interface,
         lease,
-        own_election: is_on(OWN_ELECTION),
+        own_election: object.is_enabled(OWN_ELECTION),
         attributes,
         ingress,
         is_assigned,
         awaits_cleanup: false,
         vip_host: annotations.get(VIP_HOST).cloned(),
-        is_open: is_on(SKIP_PORT_FILTER),
+        is_open: object.is_enabled(SKIP_PORT_FILTER),
         refusals,
     })
 }
 
-/// The request of a deleted or ignored Service; `None` if there is nothing to clean up.
+/// The request of a deleted or ignored Service. `None` for an ignored one whose status vipcast did not write.
 fn cleanup_request(object: &ServiceObject, is_assigned: bool) -> Option<ServiceRequest> {
     if !object.is_deleted && !is_assigned {
         return None;
@@ -230,7 +236,7 @@ fn cleanup_request(object: &ServiceObject, is_assigned: bool) -> Option<ServiceR
 
 /// The name of an IP family, as in `spec.ipFamilies`.
 pub(super) const fn family_name(is_v6: bool) -> &'static str {
-    if is_v6 { "IPv6" } else { "IPv4" }
+    if is_v6 { IPV6_FAMILY } else { IPV4_FAMILY }
 }
 
 /// Whether a Service with these IP families can use the address.

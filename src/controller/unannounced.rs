@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use self::members::{Members, Presence};
-use super::events::notices::NOT_SERVED;
+use super::events::notices::{NOT_SERVED, REPEAT_INTERVAL};
 use super::readiness::local_policy_reason;
 use super::reconciled::Reconciled;
 use super::reporting::Reporting;
@@ -28,8 +28,6 @@ use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// The time from a change to its check. Nodes and sessions may be starting, and one check covers all changes meanwhile.
 const CHECK_DELAY: Duration = Duration::from_secs(30);
-/// Events expire after 61 minutes, so a warning that still applies is recorded again.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(3700);
 /// The maximum number of Events from one check.
 const MAX_EVENTS: usize = 100;
 
@@ -97,16 +95,7 @@ impl UnannouncedCheck {
             reasons.extend(served.map(|verdict| (&verdict.name, NO_ROUTER_REASON.to_owned())));
         }
 
-        self.members.expire();
-        // If this node cannot write its own member Lease, a missing one means nothing.
-        let remote = served_elsewhere(reconciled, &self.writer.node);
-        if !remote.is_empty() && self.members.presence(&self.writer.node).await == Presence::Present {
-            for (service, nodes) in remote {
-                if self.members.are_all_missing(nodes).await {
-                    reasons.insert(service, no_member_reason(nodes));
-                }
-            }
-        }
+        reasons.extend(self.find_without_member(reconciled).await);
 
         let mut notices = BTreeMap::new();
         for (service, reason) in reasons {
@@ -115,6 +104,30 @@ impl UnannouncedCheck {
             }
         }
         notices
+    }
+
+    /// The Services with policy Local whose endpoints are all on nodes without vipcast, each with the reason. Reads the
+    /// member Leases that are not cached.
+    async fn find_without_member<'a>(&mut self, reconciled: &'a Reconciled) -> Vec<(&'a ObjectName, String)> {
+        self.members.expire();
+        let remote = served_elsewhere(reconciled, &self.writer.node);
+        if remote.is_empty() {
+            return Vec::new();
+        }
+        // If this node cannot write its own member Lease, a missing one means nothing.
+        let own_presence = self.members.presence(&self.writer.node).await;
+        if own_presence != Presence::Present {
+            return Vec::new();
+        }
+
+        let mut reasons = Vec::new();
+        for (service, nodes) in remote {
+            let are_all_missing = self.members.are_all_missing(nodes).await;
+            if are_all_missing {
+                reasons.push((service, no_member_reason(nodes)));
+            }
+        }
+        reasons
     }
 
     fn peers_only_with_nodes(&self) -> bool {

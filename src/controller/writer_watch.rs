@@ -46,6 +46,7 @@ pub(super) struct TermWatch {
 }
 
 impl TermWatch {
+    /// The latest terms, which count as seen: [`Self::changed`] does not report a change that this has returned.
     pub(super) fn current(&mut self) -> &Terms {
         self.tracker.update(&self.facts.get_and_update().grants);
         self.tracker.terms()
@@ -53,10 +54,13 @@ impl TermWatch {
 
     /// Waits until the terms change, which a renewal does not cause. Cancel safe.
     pub(super) async fn changed(&mut self) -> Result<(), publish::Closed> {
-        while !self.tracker.update(&self.facts.get_and_update().grants) {
+        loop {
+            let is_changed = self.tracker.update(&self.facts.get_and_update().grants);
+            if is_changed {
+                return Ok(());
+            }
             self.facts.changed().await?;
         }
-        Ok(())
     }
 }
 

@@ -72,7 +72,8 @@ impl Cluster<'_> {
 
             self.add_peers(&mut outcome.peers, &policy, &pods, location);
             outcome.states.push(self.describe_policy(assignment, &policy, location));
-            if !(policy.local_pods.is_empty() && policy.remote_pods.is_empty()) {
+            let has_pods = !policy.local_pods.is_empty() || !policy.remote_pods.is_empty();
+            if has_pods {
                 outcome.plan.policies.push(policy);
             }
             for text in warnings {
@@ -199,18 +200,20 @@ impl Cluster<'_> {
 
     /// Adds the owner that a policy forwards to, or the nodes that forward to this one.
     fn add_peers(&self, peers: &mut BTreeMap<String, Peer>, policy: &Policy, pods: &Pods, location: &Location) {
-        let peer = |node: &str, hop, is_owner| {
-            let addresses = self.nodes.get(node).cloned().unwrap_or_default();
-            Peer { hop, addresses, is_owner }
-        };
         if let (Route::Via(hop), Location::On(owner)) = (policy.route, location) {
-            peers.insert(owner.clone(), peer(owner, hop, true));
+            peers.insert(owner.clone(), Peer { hop, addresses: self.addresses_of(owner), is_owner: true });
         }
         for (pod, node) in pods {
-            if let Some(hop) = policy.remote_pods.get(pod) {
-                peers.entry(node.clone()).or_insert_with(|| peer(node, *hop, false));
+            let Some(&hop) = policy.remote_pods.get(pod) else { continue };
+            // A node that also owns an address keeps that entry.
+            if !peers.contains_key(node) {
+                peers.insert(node.clone(), Peer { hop, addresses: self.addresses_of(node), is_owner: false });
             }
         }
+    }
+
+    fn addresses_of(&self, node: &str) -> Vec<IpAddr> {
+        self.nodes.get(node).cloned().unwrap_or_default()
     }
 
     /// The addresses between which the tunnel to another node runs: the first address of its Node for which this one
@@ -266,15 +269,18 @@ fn forwarding_services(oldest_first: &[Assignment]) -> BTreeMap<IpAddr, &Service
     services
 }
 
+fn has_pod_on(assignment: &Assignment, node: &str) -> bool {
+    assignment.pods.values().any(|pod_node| pod_node == node)
+}
+
 /// A warning if the pods of another Service hold a shared address on a node where this Service has none.
 fn sharing_warning(assignment: &Assignment, all: &[Assignment], location: &Location) -> Option<String> {
     let Location::On(owner) = location else { return None };
-    let is_on_owner = |candidate: &Assignment| candidate.pods.values().any(|node| node == owner);
-    if assignment.request.covers_all_nodes || is_on_owner(assignment) {
+    if assignment.request.covers_all_nodes || has_pod_on(assignment, owner) {
         return None;
     }
     let address = assignment.target.address;
-    let other = all.iter().find(|other| other.target.address == address && is_on_owner(other))?;
+    let other = all.iter().find(|other| other.target.address == address && has_pod_on(other, owner))?;
     Some(format!(
         "pods leave with their node's address, because {address} is on node {owner} with the pods of {}; set \
          {ALL_NODES}, or choose a different address",

@@ -64,6 +64,7 @@ impl EgressTask {
 
             problems.extend(installed.errors.iter().flat_map(|error| problems_of(&needs, error)));
             self.reporter.set_problems(Feature::Egress, problems);
+            // The log says that the rules were updated, so it waits until they are in the kernel.
             if installed.errors.is_empty() && states != logged_states {
                 log_changes(&states, &logged_states);
                 logged_states.clone_from(&states);
@@ -85,17 +86,21 @@ impl EgressTask {
     /// Removes what earlier processes left, once it is known that no Service needs it.
     async fn clean_up(&mut self) -> io::Result<()> {
         let needs = self.locator.needs().await;
-        if needs.egress.iter().all(|assignment| !assignment.request.covers_all_nodes)
-            && let Err(error) = spawn_blocking(Egress::remove_leftovers).await?
-        {
-            // Without the capability or the kernel features there are no leftovers either.
-            tracing::debug!(event = "egress_cleanup_failed", "failed to {error}");
+        let needs_tunnel = needs.egress.iter().any(|assignment| assignment.request.covers_all_nodes);
+        if !needs_tunnel {
+            let result = spawn_blocking(Egress::remove_leftovers).await?;
+            if let Err(error) = result {
+                // Without the capability or the kernel features there are no leftovers either.
+                tracing::debug!(event = "egress_cleanup_failed", "failed to {error}");
+            }
         }
-        let instance = self.config.kube_vip_instance.clone();
-        if self.config.removes_kube_vip_tables
-            && let Err(error) = spawn_blocking(move || Egress::remove_kube_vip_tables(instance.as_deref())).await?
-        {
-            tracing::warn!(event = "egress_cleanup_failed", "failed to {error}");
+
+        if self.config.removes_kube_vip_tables {
+            let instance = self.config.kube_vip_instance.clone();
+            let result = spawn_blocking(move || Egress::remove_kube_vip_tables(instance.as_deref())).await?;
+            if let Err(error) = result {
+                tracing::warn!(event = "egress_cleanup_failed", "failed to {error}");
+            }
         }
         Ok(())
     }
@@ -203,6 +208,7 @@ fn next_refresh(delay: Option<Duration>, scheduled: Option<Instant>) -> Option<I
 fn problems_of(needs: &Needs, error: &StepError) -> Vec<Problem> {
     let mut all: Vec<Problem> =
         needs.egress.iter().map(|assignment| Problem::failure(&assignment.target.service, error)).collect();
+    // A dual-stack Service has two adjacent assignments.
     all.dedup();
     if all.is_empty() {
         all.push(Problem { service: None, text: format!("failed to {error}") });

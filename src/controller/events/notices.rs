@@ -2,6 +2,8 @@
 //!
 //! A [`Notice`] is an Event that has not been recorded yet.
 
+use std::time::Duration;
+
 use crate::controller::ServiceVerdict;
 use crate::controller::writer::terms::Terms;
 use crate::integrations::kube::events::Notice;
@@ -15,6 +17,9 @@ pub(super) const SERVED: &str = "Served";
 pub(in crate::controller) const NO_ADDRESS: &str = "NoAddress";
 /// The reason of an Event about a Service whose address is not announced.
 pub(in crate::controller) const NOT_SERVED: &str = "NotServed";
+
+/// Events expire after 61 minutes, so a warning that still applies is recorded again.
+pub(in crate::controller) const REPEAT_INTERVAL: Duration = Duration::from_secs(3700);
 
 /// The notices that this node records for a Service.
 pub(in crate::controller) fn notices_of(

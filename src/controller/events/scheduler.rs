@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::notices::{REFUSED, SERVED, notices_of};
+use super::notices::{REFUSED, REPEAT_INTERVAL, SERVED, notices_of};
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::schedule::Schedule;
@@ -18,12 +18,12 @@ use crate::controller::writer::view::View;
 use crate::integrations::kube::events::Notice;
 use crate::ownership::placement::demand::Age;
 
-/// Events expire after 61 minutes, so a warning that still applies is recorded again.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(3700);
 /// Delay before a warning: pods may be starting, or another controller may be about to assign an address.
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 /// Minimum interval between Events that all nodes record, which bounds the load with thousands of Services.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// The occasion of a notice without a term, and of an Event that is not kept apart from earlier ones.
+const NO_OCCASION: u64 = 0;
 
 /// When a notice is to be recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,6 +142,7 @@ impl EventScheduler {
             };
 
             if is_paced(&notice) {
+                // A permit covers one notice. Any other waits in the queue.
                 if permit == PacingPermit::Denied {
                     self.paced_queue.insert(verdict.age());
                     entries.push(NoticeState { id, due });
@@ -150,12 +151,14 @@ impl EventScheduler {
                 permit = PacingPermit::Denied;
                 self.paced_until = Some(now + MIN_INTERVAL);
             }
-            let repeat =
-                if notice.is_warning { Some(ScheduledEvent { at: now + REPEAT_INTERVAL, occasion: 0 }) } else { None };
-            entries.push(NoticeState { id, due: repeat });
+            entries.push(NoticeState { id, due: repeat_schedule(&notice, now) });
             notices.push(Notice { occasion: notice.occasion + occasion, ..notice });
         }
+        self.store_entries(now, service, entries);
+    }
 
+    /// Stores the notices of one Service, and schedules the earliest that is not due yet.
+    fn store_entries(&mut self, now: Instant, service: &ObjectName, entries: Vec<NoticeState>) {
         // A notice that is still due is waiting in the queue.
         let times = entries.iter().filter_map(|entry| entry.due).map(|due| due.at);
         if let Some(at) = times.filter(|at| now < *at).min() {
@@ -167,10 +170,10 @@ impl EventScheduler {
     }
 }
 
-/// Whether a notice may come from every node. An occasion of 0 means that the notice has no term: one with a term has a
-/// single author. Configuration errors are never delayed.
+/// Whether a notice may come from every node. One with a term has a single author, and configuration errors are never
+/// delayed.
 fn is_paced(notice: &Notice) -> bool {
-    notice.occasion == 0 && notice.reason != REFUSED
+    notice.occasion == NO_OCCASION && notice.reason != REFUSED
 }
 
 /// Whether a Service may record one of the notices that are paced.
@@ -182,14 +185,19 @@ enum PacingPermit {
     Denied,
 }
 
+/// When a notice that has just been recorded is due again. Only warnings are repeated.
+fn repeat_schedule(notice: &Notice, now: Instant) -> Option<ScheduledEvent> {
+    if notice.is_warning { Some(ScheduledEvent { at: now + REPEAT_INTERVAL, occasion: NO_OCCASION }) } else { None }
+}
+
 /// When a new notice is due. `observed_in` is the minute in which this node observed the transition, if it did.
 fn first_schedule(notice: &Notice, now: Instant, observed_in: Option<u64>) -> Option<ScheduledEvent> {
     // Using the minute merges the Events of all nodes, but keeps a later recurrence separate.
-    let minute = observed_in.unwrap_or_default();
+    let minute = observed_in.unwrap_or(NO_OCCASION);
     match notice.reason {
-        REFUSED => Some(ScheduledEvent { at: now, occasion: 0 }),
+        REFUSED => Some(ScheduledEvent { at: now, occasion: NO_OCCASION }),
         // Other nodes have already reported a Service that they announced before this node started.
-        SERVED if observed_in.is_none() && notice.occasion == 0 => None,
+        SERVED if observed_in.is_none() && notice.occasion == NO_OCCASION => None,
         SERVED => Some(ScheduledEvent { at: now, occasion: minute }),
         // The remaining reasons are warnings about a state that may be transient.
         _ => Some(ScheduledEvent { at: now + WARNING_DELAY, occasion: minute }),

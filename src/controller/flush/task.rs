@@ -12,6 +12,7 @@ use crate::controller::annotations::Ports;
 use crate::controller::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::controller::locator::{Location, Locator};
 use crate::controller::needs::{FlushNeed, Holder, Needs};
+use crate::host::net::StepError;
 use crate::host::net::conntrack::{self, Flow};
 
 /// Runs until the process exits.
@@ -30,10 +31,7 @@ pub(in crate::controller) async fn run(mut locator: Locator, mut reporter: Repor
 
         let mut problems = Vec::new();
         if !pending.is_empty() {
-            let flushes = pending.clone();
-            let deletion =
-                tokio::task::spawn_blocking(move || conntrack::delete(|flow: &Flow| is_stale(&flushes, flow)));
-            match deletion.await? {
+            match delete_entries(pending.clone()).await? {
                 Ok(count) => {
                     flushed.extend(pending.iter().map(|need| need.target.address));
                     reporter.record_flush(count);
@@ -53,6 +51,12 @@ pub(in crate::controller) async fn run(mut locator: Locator, mut reporter: Repor
     }
 }
 
+/// Deletes the selected entries on a thread that may block, and returns their number.
+async fn delete_entries(flushes: Vec<FlushNeed>) -> io::Result<Result<usize, StepError>> {
+    let deletion = tokio::task::spawn_blocking(move || conntrack::delete(|flow: &Flow| is_stale(&flushes, flow)));
+    Ok(deletion.await?)
+}
+
 /// The addresses to flush whose Service names this node as their owner.
 fn owned_addresses(node: &str, needs: &Needs) -> BTreeSet<IpAddr> {
     let holder = Holder::Elected(Some(node.to_owned()));
@@ -66,14 +70,18 @@ fn is_stale(flushes: &[FlushNeed], flow: &Flow) -> bool {
 }
 
 impl Flush {
-    /// Whether `flow` comes from or goes to `address` on a selected port. An empty list selects all ports.
+    /// Whether `flow` comes from or goes to `address` on a selected port.
     fn selects(&self, address: IpAddr, flow: &Flow) -> bool {
         let port = (flow.protocol, flow.destination.port());
-        let matches = |ports: &Ports| ports.is_empty() || ports.contains(&port);
-        let is_outbound = flow.source == address && matches(&self.outbound);
-        let is_inbound = flow.destination.ip() == address && matches(&self.inbound);
+        let is_outbound = flow.source == address && has_port(&self.outbound, port);
+        let is_inbound = flow.destination.ip() == address && has_port(&self.inbound, port);
         is_outbound || is_inbound
     }
+}
+
+/// An empty list selects all protocols and ports.
+fn has_port(ports: &Ports, port: (u8, u16)) -> bool {
+    ports.is_empty() || ports.contains(&port)
 }
 
 #[cfg(test)]

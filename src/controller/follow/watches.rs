@@ -19,6 +19,8 @@ use crate::protocols::dns;
 
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Leaves out the endpoints of headless Services, which have no load balancer and are the majority in some clusters.
+const NOT_HEADLESS: &str = "!service.kubernetes.io/headless";
 
 /// An update from one of the watches.
 pub(super) enum Update {
@@ -50,12 +52,12 @@ pub(super) fn start_watches(
 ) -> JoinSet<()> {
     let config = services.config();
     let mut tasks = JoinSet::new();
-    let scope = |select| WatchScope { namespace: config.namespace.clone().unwrap_or_default(), select };
+    let namespace = config.namespace.clone().unwrap_or_default();
+    let scope = WatchScope { namespace: namespace.clone(), select: Selector::All };
     let convert = if services.needs_labels() { WatchedService::with_labels } else { WatchedService::without_labels };
-    tasks.spawn(watch_services(api.clone(), scope(Selector::All), convert, queue.clone()));
+    tasks.spawn(watch_services(api.clone(), scope, convert, queue.clone()));
 
-    // Headless Services have no load balancer, and account for most endpoints in some clusters.
-    let scope = scope(Selector::Labels("!service.kubernetes.io/headless".to_owned()));
+    let scope = WatchScope { namespace, select: Selector::Labels(NOT_HEADLESS.to_owned()) };
     let order = if config.reads_endpoints {
         [EndpointApi::Endpoints, EndpointApi::Slices]
     } else {
@@ -145,6 +147,7 @@ async fn watch_endpoints(
     let kind = preferred.resource();
     let other = alternative.resource();
     let mut active = Some(Source::Preferred);
+    // Why the preferred API was last denied.
     let mut reason = String::new();
     loop {
         // The source is `None` if both APIs are denied.

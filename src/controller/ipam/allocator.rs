@@ -7,6 +7,7 @@ mod events;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -25,7 +26,7 @@ use crate::base::vip::{Facts, Grant, Nodes, ObjectName, Tenure};
 use crate::controller::request::pooled;
 use crate::controller::service_api::REQUEST_TIMEOUT;
 use crate::controller::writer::ServiceWriter;
-use crate::controller::{DesiredServices, Service, ServiceObject, ServiceRequest, object, read};
+use crate::controller::{DesiredServices, Service, ServiceObject, ServiceRequest, ServiceVerdict, object, read};
 use crate::integrations::kube::follow::list_all;
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::election::record::RESUMED;
@@ -119,13 +120,16 @@ impl Allocator {
         }
     }
 
-    /// Follows the gain or the loss of the lease.
+    /// Follows the gain or the loss of the lease: makes all waiting Services due, and decides when they may be listed.
     async fn change_term(&self, state: &mut AllocatorState, term: Option<u64>, nodes: &Nodes) {
         state.term = term;
         state.ledger.retry_all();
         state.ready_at = now() + TAKEOVER_DELAY;
-        if !state.has_led && self.is_first_holder(&mut state.route, nodes).await {
-            state.ready_at = now();
+        if !state.has_led {
+            let is_first_holder = self.is_first_holder(&mut state.route, nodes).await;
+            if is_first_holder {
+                state.ready_at = now();
+            }
         }
         state.has_led = true;
     }
@@ -161,7 +165,8 @@ impl Allocator {
         }
     }
 
-    /// Whether the lease is new and has had no other holder, so that no earlier allocator can still be writing.
+    /// Whether the lease is new and has had no other holder, so that no earlier allocator can still be writing. Reads
+    /// the Lease from the API.
     async fn is_first_holder(&self, route: &mut Route, nodes: &Nodes) -> bool {
         let grant = self.writer.facts.get().grant(nodes);
         if !matches!(grant, Grant::Advertise { tenure: Tenure::First, .. }) {
@@ -212,18 +217,7 @@ impl Allocator {
                 allocation: allocation.clone(),
             };
             let result = recording.write(route, timeout).await;
-            let uid = &verdict.request.uid;
-            let is_written = matches!(result, Ok(true));
-            if is_written {
-                ledger.record_annotation(uid, allocation.addresses.clone());
-                self.report_allocation(&verdict, &allocation);
-            }
-
-            // A write that was not rejected may have been applied.
-            let is_rejected = matches!(result, Err(CallError::Answer(_) | CallError::Denied(_)));
-            if !is_rejected {
-                ledger.reserve(now(), uid, Reservation { allocation, is_written, made_for: Some(verdict.clone()) });
-            }
+            self.record_write(ledger, &verdict, allocation, &result);
             match result {
                 Ok(true) => {}
                 // The Service has changed since the allocation was made.
@@ -234,6 +228,28 @@ impl Allocator {
             }
         }
         outcome
+    }
+
+    /// Enters the result of a write in the ledger, and reports the allocation if it was written.
+    fn record_write(
+        &self,
+        ledger: &mut Ledger,
+        verdict: &Arc<ServiceVerdict>,
+        allocation: Allocation,
+        result: &Result<bool, CallError>,
+    ) {
+        let uid = &verdict.request.uid;
+        let is_written = matches!(result, Ok(true));
+        if is_written {
+            ledger.record_annotation(uid, allocation.addresses.clone());
+            self.report_allocation(verdict, &allocation);
+        }
+
+        // A write that was not rejected may have been applied.
+        let is_rejected = matches!(result, Err(CallError::Answer(_) | CallError::Denied(_)));
+        if !is_rejected {
+            ledger.reserve(now(), uid, Reservation { allocation, is_written, made_for: Some(verdict.clone()) });
+        }
     }
 
     /// The timeout for a write that must end within this node's `term`. `None` if the term is over.
@@ -247,7 +263,7 @@ impl Allocator {
         Some(remaining.min(WRITE_TIMEOUT))
     }
 
-    /// Lists the existing allocations from the API, because the watch may lag.
+    /// Replaces the ledger's reservations with the allocations that the API lists, because the watch may lag.
     async fn list_reservations(&self, route: &mut Route, ledger: &mut Ledger) -> Result<(), CallError> {
         let listed = list_all::<Service>(route, REQUEST_TIMEOUT, |client| match &self.config.namespace {
             Some(namespace) => Api::namespaced(client, namespace),

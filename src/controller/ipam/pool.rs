@@ -20,6 +20,18 @@ use self::ranges::{entries, parse_cidr, parse_range};
 use crate::controller::model::{AddressPool, Range};
 use crate::controller::request::ServiceRequest;
 
+// The keys that apply to all namespaces.
+const STRICT: &str = "strict";
+const SEARCH_ORDER: &str = "search-order";
+const SKIP_ENDS: &str = "skip-end-ips-in-cidr";
+// The keys that are followed by a dash, and by a namespace or `GLOBAL`.
+const CIDR: &str = "cidr";
+const RANGE: &str = "range";
+const INTERFACE: &str = "interface";
+const ALLOW_SHARE: &str = "allow-share";
+/// Stands for the namespaces without a key of their own.
+const GLOBAL: &str = "global";
+
 /// The result of an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Allocation {
@@ -59,7 +71,7 @@ impl Pool {
 
     /// Whether strict mode is on. A misspelled value enables it rather than leaving the cluster unprotected.
     pub(crate) fn is_strict(&self) -> bool {
-        self.get("strict").is_some_and(|(_, text)| !text.eq_ignore_ascii_case("false"))
+        self.get(STRICT).is_some_and(|(_, text)| !text.eq_ignore_ascii_case("false"))
     }
 
     /// Why strict mode forbids an address in a namespace, as a phrase that follows the address.
@@ -67,6 +79,7 @@ impl Pool {
         if !self.is_strict() {
             return None;
         }
+        // A DHCP pool has no range, and admits whatever the server has leased.
         let is_leased = request.by_dhcp.iter().any(|lease| lease.known == Some(address));
         match self.for_namespace(namespace) {
             Ok(pool) if pool.spans(address) || (is_leased && pool.ranges == [BY_DHCP]) => None,
@@ -84,11 +97,11 @@ impl Pool {
 
     /// The key and value of a setting for a namespace, or else the global one.
     fn setting(&self, namespace: &str, name: &str) -> Option<(&str, &str)> {
-        self.get(&format!("{name}-{namespace}")).or_else(|| self.get(&format!("{name}-global")))
+        self.get(&format!("{name}-{namespace}")).or_else(|| self.get(&format!("{name}-{GLOBAL}")))
     }
 
     fn may_share(&self, namespace: &str) -> bool {
-        self.setting(namespace, "allow-share").is_some_and(|(_, text)| text.eq_ignore_ascii_case("true"))
+        self.setting(namespace, ALLOW_SHARE).is_some_and(|(_, text)| text.eq_ignore_ascii_case("true"))
     }
 
     fn has_value(&self, key: &str, value: &str) -> bool {
@@ -97,7 +110,7 @@ impl Pool {
 
     /// The pool that applies to a namespace.
     fn for_namespace(&self, namespace: &str) -> Result<AddressPool, PoolError> {
-        let Some((key, text)) = self.setting(namespace, "cidr").or_else(|| self.setting(namespace, "range")) else {
+        let Some((key, text)) = self.setting(namespace, CIDR).or_else(|| self.setting(namespace, RANGE)) else {
             return Err(PoolError::Missing { namespace: namespace.to_owned() });
         };
         self.pool(key, text).map_err(|InvalidRange(entry)| PoolError::Invalid { key: key.to_owned(), entry })
@@ -118,14 +131,14 @@ impl Pool {
             ranges: self.parse_ranges(text)?,
             auto_assign: true,
             avoids_ends: true,
-            is_descending: self.has_value("search-order", "desc"),
+            is_descending: self.has_value(SEARCH_ORDER, "desc"),
             scope: None,
         })
     }
 
     /// The ranges in the value of a `cidr-` or `range-` key.
     fn parse_ranges(&self, text: &str) -> Result<Vec<Range>, InvalidRange> {
-        let skips_ends = self.has_value("skip-end-ips-in-cidr", "true");
+        let skips_ends = self.has_value(SKIP_ENDS, "true");
         let mut ranges = Vec::new();
         for entry in entries(text) {
             let range = if entry.contains('/') { parse_cidr(&entry, skips_ends) } else { parse_range(&entry) };
@@ -139,7 +152,7 @@ impl Pool {
 #[cfg(feature = "daemon")]
 pub(crate) fn is_pool_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    key.starts_with("cidr-") || key.starts_with("range-")
+    matches!(key.split_once('-'), Some((CIDR | RANGE, _)))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The permissions that the mode needs beyond those for Services.
+//! The permissions that `--metallbNamespace` needs beyond those for Services.
 
 use super::object::GROUP;
 
@@ -13,6 +13,9 @@ pub(crate) struct Access {
     pub(crate) is_optional: bool,
 }
 
+/// The impacts that the watches also log if a list is denied.
+pub(super) const NO_SECRETS: &str = "BGPPeers with a passwordSecret are not applied";
+pub(super) const NO_NAMESPACES: &str = "namespaceSelectors match nothing";
 const NO_STATUS: &str = "status objects are not written";
 
 /// What is needed in MetalLB's namespace.
@@ -31,13 +34,7 @@ pub(crate) const IN_NAMESPACE: [Access; 4] = [
         impact: "no Service is served",
         is_optional: false,
     },
-    Access {
-        group: "",
-        resources: &["secrets"],
-        verbs: &["list", "watch"],
-        impact: "BGPPeers with a passwordSecret are not applied",
-        is_optional: true,
-    },
+    Access { group: "", resources: &["secrets"], verbs: &["list", "watch"], impact: NO_SECRETS, is_optional: true },
     Access {
         group: GROUP,
         resources: &["servicel2statuses", "servicebgpstatuses"],
@@ -59,6 +56,6 @@ pub(crate) const NAMESPACES: Access = Access {
     group: "",
     resources: &["namespaces"],
     verbs: &["get", "list", "watch"],
-    impact: "namespaceSelectors match nothing",
+    impact: NO_NAMESPACES,
     is_optional: true,
 };

@@ -127,7 +127,8 @@ impl ParsedBgp {
             length_v6: aggregation_length("aggregationLengthV6", spec.length_v6, HOST_V6)?,
             peers: selected_peers(spec.peers),
             communities: communities::resolve(&spec.communities, aliases)?,
-            local_pref: (local_pref > 0).then_some(local_pref),
+            // Zero stands for a field that is not set.
+            local_pref: if local_pref == 0 { None } else { Some(local_pref) },
             prepend: spec.prepend,
         };
         let is_aggregated = advertisement.length_v4 != HOST_V4 || advertisement.length_v6 != HOST_V6;
@@ -164,8 +165,8 @@ impl ParsedBgp {
             }
         }
         // One small pool must not withdraw the routes of the others.
-        if !covers_any && let Some(text) = exceeded.pop() {
-            return Err(Invalid(text));
+        if !covers_any && let Some(text) = exceeded.last() {
+            return Err(Invalid(text.clone()));
         }
         warnings.extend(exceeded);
         Ok(())
@@ -209,14 +210,12 @@ fn aggregation_length(field: &str, requested: Option<i64>, host_length: u8) -> R
 }
 
 /// The advertisements that give a route another LOCAL_PREF or AS path than an earlier one does, with a description.
+/// `names` has the name of each of `all`.
 pub(super) fn conflicts<'a>(names: &[&'a String], all: &[BgpAdvertisement]) -> Vec<(&'a String, String)> {
     let mut conflicts = Vec::new();
     for (position, (name, advertisement)) in names.iter().zip(all).enumerate() {
-        let differs = |other: &BgpAdvertisement| {
-            advertisement.local_pref != other.local_pref || advertisement.prepend != other.prepend
-        };
         let mut earlier = names.iter().zip(all).take(position);
-        if let Some((other, _)) = earlier.find(|(_, other)| differs(other) && share_routes(advertisement, other)) {
+        if let Some((other, _)) = earlier.find(|(_, other)| are_conflicting(advertisement, other)) {
             let text = format!(
                 "localPref or asPathPrepend differs from BGPAdvertisement {other} for the same routes; the highest \
                  localPref and the fewest prepends apply"
@@ -225,6 +224,11 @@ pub(super) fn conflicts<'a>(names: &[&'a String], all: &[BgpAdvertisement]) -> V
         }
     }
     conflicts
+}
+
+fn are_conflicting(first: &BgpAdvertisement, other: &BgpAdvertisement) -> bool {
+    let attributes_differ = first.local_pref != other.local_pref || first.prepend != other.prepend;
+    attributes_differ && share_routes(first, other)
 }
 
 /// Whether both certainly yield some route. With Service selectors, that depends on the Services.

@@ -30,16 +30,18 @@ pub(super) fn parse_profile(object: &Object, warnings: &mut Vec<String>) -> Resu
 }
 
 fn warn_of_unsupported_fields(spec: &BfdSpec, warnings: &mut Vec<String>) {
-    let unsupported = [
-        (spec.has_echo, "echoMode is not supported; failures are detected by control packets"),
-        (spec.has_echo && spec.echo_interval.is_some(), "echoInterval has no effect without echo packets"),
-        (spec.is_passive, "passiveMode is not supported; the node sends BFD packets without waiting for the peer"),
-        (spec.minimum_ttl.is_some(), "minimumTtl is not supported; multihop BFD accepts peers up to 50 hops away"),
-    ];
-    for (is_set, text) in unsupported {
-        if is_set {
-            warnings.push(text.to_owned());
+    if spec.has_echo {
+        warnings.push("echoMode is not supported; failures are detected by control packets".to_owned());
+        if spec.echo_interval.is_some() {
+            warnings.push("echoInterval has no effect without echo packets".to_owned());
         }
+    }
+    if spec.is_passive {
+        warnings
+            .push("passiveMode is not supported; the node sends BFD packets without waiting for the peer".to_owned());
+    }
+    if spec.minimum_ttl.is_some() {
+        warnings.push("minimumTtl is not supported; multihop BFD accepts peers up to 50 hops away".to_owned());
     }
 }
 

@@ -31,9 +31,11 @@ pub(super) fn resolve(texts: &[String], aliases: &Aliases) -> Result<Communities
 /// Parses `a:b` or `large:a:b:c`.
 fn parse_community(text: &str) -> Option<Community> {
     let large = text.strip_prefix("large:");
+    // `Community` also parses well-known names such as `no-export`. Here only a Community object defines a name.
+    let is_numeric = text.contains(':');
     match large.unwrap_or(text).parse().ok()? {
         community @ Community::Large { .. } if large.is_some() => Some(community),
-        community @ Community::Standard(_) if large.is_none() && text.contains(':') => Some(community),
+        community @ Community::Standard(_) if large.is_none() && is_numeric => Some(community),
         Community::Standard(_) | Community::Extended(_) | Community::Large { .. } => None,
     }
 }

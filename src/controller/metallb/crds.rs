@@ -1,8 +1,9 @@
 //! The CustomResourceDefinitions for clusters that never had MetalLB's.
 
+use kube::Resource as _;
 use serde_json::{Value, json};
 
-use super::object::{GROUP, Kind};
+use super::object::{GROUP, Kind, Object};
 use super::schema::Schema as _;
 use super::specs::{BfdSpec, BgpSpec, BgpStatus, CommunitySpec, L2Spec, L2Status, PeerSpec, PoolSpec, PoolStatus};
 
@@ -36,17 +37,26 @@ const STATUS_COLUMNS: &[Column] = &[
 
 /// The definitions of the configuration and status kinds.
 pub(crate) fn definitions() -> [Value; 8] {
-    let empty = || json!({"type": "object"});
     [
         definition(Kind::Pool, PoolSpec::schema(), PoolStatus::schema(), POOL_COLUMNS),
-        definition(Kind::L2Advertisement, L2Spec::schema(), empty(), L2_COLUMNS),
-        definition(Kind::BgpAdvertisement, BgpSpec::schema(), empty(), BGP_COLUMNS),
-        definition(Kind::Peer, PeerSpec::schema(), empty(), PEER_COLUMNS),
-        definition(Kind::BfdProfile, BfdSpec::schema(), empty(), &[]),
-        definition(Kind::Community, CommunitySpec::schema(), empty(), &[]),
-        definition(Kind::L2Status, empty(), L2Status::schema(), STATUS_COLUMNS),
-        definition(Kind::BgpStatus, empty(), BgpStatus::schema(), STATUS_COLUMNS),
+        definition(Kind::L2Advertisement, L2Spec::schema(), empty_schema(), L2_COLUMNS),
+        definition(Kind::BgpAdvertisement, BgpSpec::schema(), empty_schema(), BGP_COLUMNS),
+        definition(Kind::Peer, PeerSpec::schema(), empty_schema(), PEER_COLUMNS),
+        definition(Kind::BfdProfile, BfdSpec::schema(), empty_schema(), &[]),
+        definition(Kind::Community, CommunitySpec::schema(), empty_schema(), &[]),
+        definition(Kind::L2Status, empty_schema(), L2Status::schema(), STATUS_COLUMNS),
+        definition(Kind::BgpStatus, empty_schema(), BgpStatus::schema(), STATUS_COLUMNS),
     ]
+}
+
+/// The fields of the older BGPPeer are a subset of the newer one's, so both share a schema and need no conversion.
+fn served_versions(kind: Kind) -> &'static [&'static str] {
+    if kind == Kind::Peer { &["v1beta1", "v1beta2"] } else { &["v1beta1"] }
+}
+
+/// The schema of a spec or a status that has no fields.
+fn empty_schema() -> Value {
+    json!({"type": "object"})
 }
 
 fn definition(kind: Kind, spec: Value, status: Value, columns: &[Column]) -> Value {
@@ -54,22 +64,20 @@ fn definition(kind: Kind, spec: Value, status: Value, columns: &[Column]) -> Val
         .iter()
         .map(|Column { name, kind, path }| json!({"name": name, "type": kind, "jsonPath": path}))
         .collect();
-    let version = |name: &str, is_stored: bool| {
-        json!({
+
+    let stored_version = Object::version(&kind);
+    let mut versions = Vec::new();
+    for name in served_versions(kind) {
+        versions.push(json!({
             "name": name,
             "served": true,
-            "storage": is_stored,
+            "storage": *name == stored_version,
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec, "status": status}}},
             "subresources": {"status": {}},
             "additionalPrinterColumns": columns,
-        })
-    };
-    // The fields of the older BGPPeer are a subset of the newer one's, so no conversion is needed.
-    let versions = if kind == Kind::Peer {
-        vec![version("v1beta1", false), version("v1beta2", true)]
-    } else {
-        vec![version("v1beta1", true)]
-    };
+        }));
+    }
+
     json!({
         "apiVersion": Kind::Definition.api_version(),
         "kind": Kind::Definition.name(),

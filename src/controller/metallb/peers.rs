@@ -26,7 +26,9 @@ use crate::wire::bgp::Family;
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
 /// The hold time in seconds that RFC 4271 §10 suggests.
 const DEFAULT_HOLD_TIME: u64 = 90;
-/// The number of keepalives per hold time (RFC 4271 §4.4). It is also the shortest hold time in seconds.
+/// The shortest hold time other than 0, in seconds (RFC 4271 §4.2).
+const MIN_HOLD_TIME: u64 = 3;
+/// The number of keepalives per hold time (RFC 4271 §4.4).
 const KEEPALIVES_PER_HOLD_TIME: u64 = 3;
 /// The shortest delay between connection attempts, in seconds.
 const MIN_CONNECT_TIME: u64 = 1;
@@ -98,13 +100,7 @@ fn session_settings(
         (Some(_), Some(_)) | (None, None) => return Err(invalid!("set exactly one of peerAddress and interface")),
     };
 
-    // A peerASN of 0 means that the field is not set.
-    let asn = match (spec.peer_asn, spec.dynamic_asn.as_str()) {
-        (1.., "") => Some(spec.peer_asn),
-        (0, "internal") => Some(local_as),
-        (0, "external") => None,
-        _ => return Err(invalid!("set either peerASN, or dynamicASN to internal or external")),
-    };
+    let asn = peer_asn(spec, local_as)?;
     let is_internal = asn == Some(local_as);
     if is_internal && spec.is_multihop {
         return Err(invalid!("ebgpMultiHop applies only to an eBGP peer; remove it"));
@@ -112,6 +108,7 @@ fn session_settings(
 
     let port = if spec.port == 0 { BGP_PORT } else { spec.port };
     let mut settings = PeerSettings::new(host, port, asn);
+    // A numbered peer gets only the routes of its own family, unless dualStackAddressFamily is set.
     if let Some(address) = settings.host.address()
         && !spec.is_dual_stack
     {
@@ -138,6 +135,16 @@ fn session_settings(
     Ok(settings)
 }
 
+/// The peer's AS number. `None` accepts any other than `local_as`.
+fn peer_asn(spec: &PeerSpec, local_as: u32) -> Result<Option<u32>, Invalid> {
+    match (spec.peer_asn, spec.dynamic_asn.as_str()) {
+        (1.., "") => Ok(Some(spec.peer_asn)),
+        (0, "internal") => Ok(Some(local_as)),
+        (0, "external") => Ok(None),
+        _ => Err(invalid!("set either peerASN, or dynamicASN to internal or external")),
+    }
+}
+
 /// The TCP MD5 password, from the spec or from the Secret that it names.
 fn read_password(spec: &PeerSpec, store: &Store) -> Result<Option<SecretString>, Invalid> {
     let password = match (spec.password.as_str(), spec.secret.name.as_str()) {
@@ -153,7 +160,7 @@ fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
     let error = |reason: &str| invalid!("passwordSecret: Secret {} {reason}", shortened(name));
     let secret = store.get(Kind::Secret, name).ok_or_else(|| error("was not found in this namespace"))?;
     if secret.secret_type.as_deref() != Some(BASIC_AUTH) {
-        return Err(error("is not of the type kubernetes.io/basic-auth"));
+        return Err(error(&format!("is not of the type {BASIC_AUTH}")));
     }
     let encoded = secret.data.as_ref().and_then(|data| data.password.as_ref());
     let encoded = encoded.ok_or_else(|| error("lacks the key password"))?;
@@ -167,8 +174,8 @@ fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration
     let implied_hold = configured_keepalive.map(|keepalive| (keepalive * KEEPALIVES_PER_HOLD_TIME).min(MAX_TIMER));
     let configured_hold = parse_seconds("holdTime", &spec.hold_time)?;
     let hold = configured_hold.or(implied_hold).unwrap_or(DEFAULT_HOLD_TIME);
-    if (1..KEEPALIVES_PER_HOLD_TIME).contains(&hold) {
-        return Err(invalid!("holdTime {hold}s is too short; expected 0s or at least 3s"));
+    if hold != 0 && hold < MIN_HOLD_TIME {
+        return Err(invalid!("holdTime {hold}s is too short; expected 0s or at least {MIN_HOLD_TIME}s"));
     }
 
     let default_keepalive = hold / KEEPALIVES_PER_HOLD_TIME;
@@ -190,6 +197,7 @@ fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration
 fn parse_seconds(field: &str, text: &str) -> Result<Option<u64>, Invalid> {
     let duration = match text {
         "" => return Ok(None),
+        // Go accepts a zero without a unit.
         "0" => Some(SignedDuration::ZERO),
         _ => text.parse::<SignedDuration>().ok(),
     };

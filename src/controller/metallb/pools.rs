@@ -55,11 +55,15 @@ impl ParsedPool {
 
     /// Describes an overlap with one of the `others`.
     pub(super) fn overlap(&self, others: &BTreeMap<String, Self>) -> Option<Invalid> {
-        others.iter().find_map(|(name, other)| {
-            let is_shared = |range: &&Range| other.pool.ranges.iter().any(|other| overlaps(range, other));
-            let (first, last) = self.pool.ranges.iter().find(is_shared)?;
-            Some(invalid!("{first}-{last} overlaps IPAddressPool {name}; remove the addresses from one of them"))
-        })
+        for (name, other) in others {
+            for range @ (first, last) in &self.pool.ranges {
+                if other.pool.ranges.iter().any(|other_range| overlaps(range, other_range)) {
+                    let remedy = "remove the addresses from one of them";
+                    return Some(invalid!("{first}-{last} overlaps IPAddressPool {name}; {remedy}"));
+                }
+            }
+        }
+        None
     }
 
     /// The pool, with the namespaces that its selectors match now.
@@ -119,6 +123,7 @@ pub(super) fn has_block_of((first, last): &Range, length: u8) -> bool {
         (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => return false,
     };
     let host_bits = width.saturating_sub(length.into());
+    // The shift overflows for a host route, which has no host bits.
     let host_mask = u128::MAX.checked_shr(u128::BITS - host_bits).unwrap_or(0);
     // The first network that starts inside the range.
     let start = if first & host_mask == 0 { Some(first) } else { (first | host_mask).checked_add(1) };

@@ -6,10 +6,11 @@ use serde_json::{Value, json};
 
 use super::object::{Kind, Object};
 use super::store::Store;
-use super::translate::{EXCLUDE_LABEL, NodeView, Translation, Translator};
+use super::translate::{NodeView, Translation, Translator};
 use crate::base::peer::{BfdSettings, Hops};
 use crate::base::time::Instant;
 use crate::controller::model::{Coverage, PoolScope};
+use crate::controller::placement::profile::EXCLUDE_LABEL;
 use crate::integrations::kube::WatchUpdate;
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
 use crate::wire::bgp::Family;

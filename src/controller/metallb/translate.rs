@@ -19,13 +19,12 @@ use super::schema::Invalid;
 use super::store::Store;
 use crate::base::peer::{BfdSettings, DeclaredPeer};
 use crate::controller::model::{AddressPool, Model, PoolId};
+use crate::controller::placement::profile::EXCLUDE_LABEL;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::hints::Labels;
 
 /// The label that every node implicitly has. MetalLB's speakers do not see it, so a selector can tell the two apart.
 const SPEAKER_LABEL: &str = "vipcast.io/speaker";
-/// Keeps a node from announcing any Service.
-pub(crate) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// The nodes that selectors are resolved against.
 pub(crate) struct NodeView<'a> {

@@ -9,6 +9,7 @@ use kube::Client;
 use kube::api::Api;
 use tokio::sync::mpsc;
 
+use super::access::{NO_NAMESPACES, NO_SECRETS};
 use super::object::{Kind, Object};
 use super::parent::Parent;
 use super::store::Store;
@@ -119,8 +120,9 @@ impl ObjectWatch {
 
     fn watch_kind(&self, kind: Kind) -> BoxStream<'static, Update> {
         let (select, impact) = match kind {
-            Kind::Secret => (Selector::Labels(NOT_HELM.to_owned()), "BGPPeers with a passwordSecret are not applied"),
-            Kind::Namespace => (Selector::All, "namespaceSelectors match nothing"),
+            Kind::Secret => (Selector::Labels(NOT_HELM.to_owned()), NO_SECRETS),
+            Kind::Namespace => (Selector::All, NO_NAMESPACES),
+            // All other watched kinds are MetalLB's own.
             _ => (Selector::All, "if the CRD is missing, `vipcast manifest crds` prints it"),
         };
         let scope = WatchScope { namespace: self.inputs.namespace.clone(), select };
@@ -129,7 +131,8 @@ impl ObjectWatch {
         watcher.into_updates(Some(impact)).map(move |update| (kind, update)).boxed()
     }
 
-    /// Returns whether the translation may have changed.
+    /// Applies a batch to the store, and asks the API which deleted objects stay as orphans. Returns whether the
+    /// translation may have changed.
     async fn apply(&mut self, batch: Vec<Update>) -> bool {
         let mut is_changed = false;
         let mut deleted: BTreeMap<Kind, Vec<Object>> = BTreeMap::new();
@@ -176,6 +179,7 @@ impl ObjectWatch {
         }
     }
 
+    /// Translates the objects, reports the new problems, and publishes the peers and the model.
     fn publish(&mut self, nodes: &NodeView<'_>) {
         let translation = self.translator.translate(&self.store, nodes);
         for problem in translation.problems.difference(&self.reported_problems) {
@@ -200,7 +204,10 @@ impl ObjectWatch {
     fn record_event(&self, problem: &Problem) -> Notice {
         let Problem { kind, name, uid, effect, .. } = problem;
         let subject = Subject::custom(kind.api_version(), kind.name(), &self.inputs.namespace, name, uid);
-        let reason = if *effect == Effect::Partial { "UnsupportedField" } else { "InvalidConfiguration" };
+        let reason = match effect {
+            Effect::Partial => "UnsupportedField",
+            Effect::Rejected | Effect::Outdated => "InvalidConfiguration",
+        };
         let notice = Notice::warning(subject, reason, problem.to_string());
         // Drop the Event if the queue is full.
         let _ = self.inputs.notices.try_send(notice.clone());

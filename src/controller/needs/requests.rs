@@ -70,12 +70,11 @@ impl FeatureRequests {
         pods: &Pods,
     ) -> Vec<String> {
         let service = ServiceRef { name: name.clone(), uid: request.uid.clone() };
-        let target = |address: IpAddr| Target { service: service.clone(), address, holder: holder(address) };
-        let mut warnings = Vec::new();
         if let Some(flush) = &self.flush {
-            needs
-                .flushes
-                .extend(addresses.iter().map(|address| FlushNeed { target: target(*address), flush: flush.clone() }));
+            for &address in addresses {
+                let target = Target { service: service.clone(), address, holder: holder(address) };
+                needs.flushes.push(FlushNeed { target, flush: flush.clone() });
+            }
         }
 
         // A Service whose addresses were all refused gets no interface. One that waits for DHCP needs it first.
@@ -84,17 +83,18 @@ impl FeatureRequests {
             needs.vlan = self.vlan.clone().map(|vlan| VlanNeed { vlan, service: service.clone() });
         }
 
-        let Some(egress) = &self.egress else { return warnings };
+        let Some(egress) = &self.egress else { return Vec::new() };
         // Egress has one assignment per IP family, even while the Service waits for its address.
         let mut families: BTreeSet<bool> = request.addresses.iter().map(IpAddr::is_ipv6).collect();
-        warnings.extend(egress.family_refusal(&families));
+        let mut warnings = Vec::from_iter(egress.family_refusal(&families));
         if request.addresses.is_empty() {
             families.extend(&request.families);
         }
 
         let mut has_several_holders = false;
         for is_v6 in families.into_iter().filter(|is_v6| egress.covers(*is_v6)) {
-            let target = target(egress_address(addresses, is_v6));
+            let address = egress_address(addresses, is_v6);
+            let target = Target { service: service.clone(), address, holder: holder(address) };
             has_several_holders |= target.holder == Holder::Several;
 
             let mut pods = pods.clone();

@@ -13,7 +13,7 @@ use crate::controller::Readiness;
 use crate::controller::egress::Pods;
 use crate::controller::readiness::API_SERVICE;
 use crate::controller::reconcile::SliceSummary;
-use crate::controller::request::or_default;
+use crate::controller::request::{IPV6_FAMILY, or_default};
 use crate::integrations::kube::partial::{metadata, resource};
 
 /// The label of a slice that names its Service.
@@ -44,6 +44,17 @@ struct Endpoint {
 struct Conditions {
     ready: Option<bool>,
     serving: Option<bool>,
+}
+
+/// An unset condition counts as true (see EndpointConditions), except that `serving` follows `ready`.
+impl Conditions {
+    fn is_ready(&self) -> bool {
+        self.ready.unwrap_or(true)
+    }
+
+    fn is_serving(&self) -> bool {
+        self.serving.unwrap_or(self.is_ready())
+    }
 }
 
 /// An `Endpoints` object.
@@ -85,7 +96,7 @@ pub(in crate::controller) struct EndpointObject {
 impl EndpointObject {
     pub(in crate::controller) fn of_slice(slice: Slice) -> Option<Self> {
         let NamedReadiness { service, name, readiness } = slice_readiness(&slice)?;
-        let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready.unwrap_or(true));
+        let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.is_ready());
         let summary = summarize(name, &readiness, ready.filter_map(|endpoint| endpoint.node_name.as_ref()));
         Some(Self { service, summary, pods: Vec::from_iter(pods_of_slice(&slice)) })
     }
@@ -120,12 +131,9 @@ fn summarize<'a>(name: String, readiness: &Readiness, ready_nodes: impl Iterator
 fn slice_readiness(slice: &Slice) -> Option<NamedReadiness> {
     let meta = &slice.metadata;
     let service = meta.labels.as_ref()?.get(SERVICE_NAME_LABEL)?;
-    let mut readiness = Readiness { is_v6: Some(slice.address_type == "IPv6"), ..Readiness::default() };
-    for endpoint in &slice.endpoints {
-        // An unset condition counts as true (see EndpointConditions).
-        let ready = endpoint.conditions.ready.unwrap_or(true);
-        let serves = endpoint.conditions.serving.unwrap_or(ready);
-        readiness.add_endpoint(endpoint.node_name.as_deref(), ready, serves);
+    let mut readiness = Readiness { is_v6: Some(slice.address_type == IPV6_FAMILY), ..Readiness::default() };
+    for Endpoint { node_name, conditions, .. } in &slice.endpoints {
+        readiness.add_endpoint(node_name.as_deref(), conditions.is_ready(), conditions.is_serving());
     }
     let service = ObjectName::new(meta.namespace.as_deref()?, service);
     // This Service's endpoints are the API servers, whose addresses no Service may have.

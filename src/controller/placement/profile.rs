@@ -13,7 +13,7 @@ use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::report::{Attachment, Impairment, Profile};
 
 /// Kubernetes' label for nodes that load balancers should avoid.
-const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+pub(in crate::controller) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The label by which a node is found if its configured name is not that of its Node.
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The maximum number of interfaces in a profile.
@@ -101,7 +101,8 @@ impl ProfileInputs<'_> {
         if self.proxy == Proxy::Suspect {
             suspected.insert(Impairment::NoProxy);
         }
-        if self.health == NodeHealth::Healthy && static_profile.asn.is_some() && self.sessions == 0 {
+        let uses_bgp = static_profile.asn.is_some();
+        if self.health == NodeHealth::Healthy && uses_bgp && self.sessions == 0 {
             suspected.insert(Impairment::Disconnected);
         }
 
@@ -146,12 +147,14 @@ impl ProfileInputs<'_> {
     }
 }
 
+fn has_hostname(node: &NodeInfo, name: &str) -> bool {
+    node.labels.get(HOSTNAME_LABEL).is_some_and(|label| label.eq_ignore_ascii_case(name))
+}
+
 /// Whether the node's Node is ready. One that was deleted is not. An empty inventory shows nothing, because the account
 /// may be unable to list Nodes.
 fn is_ready(name: &str, inventory: &Inventory) -> bool {
-    let has_hostname =
-        |node: &&NodeInfo| node.labels.get(HOSTNAME_LABEL).is_some_and(|label| label.eq_ignore_ascii_case(name));
-    match inventory.get(name).or_else(|| inventory.values().find(has_hostname)) {
+    match inventory.get(name).or_else(|| inventory.values().find(|node| has_hostname(node, name))) {
         Some(node) => node.is_ready,
         None => inventory.is_empty(),
     }

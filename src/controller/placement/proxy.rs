@@ -52,17 +52,15 @@ enum CheckHistory {
 impl CheckHistory {
     /// The history after one more check.
     fn advance(self, now: Instant, check: &CheckResult) -> Self {
-        let (since, errors) = match self {
+        if matches!(check, CheckResult::Passed) {
+            return Self::Healthy;
+        }
+        let (since, earlier_errors) = match self {
             Self::Healthy => (now, 0),
             Self::Failing { since, errors } => (since, errors),
-            Self::Down if matches!(check, CheckResult::Passed) => return Self::Healthy,
             Self::Down => return Self::Down,
         };
-        let errors = match check {
-            CheckResult::Passed => return Self::Healthy,
-            CheckResult::Unreachable(_) => 0,
-            CheckResult::Error(_) => errors + 1,
-        };
+        let errors = if matches!(check, CheckResult::Error(_)) { earlier_errors + 1 } else { 0 };
         if errors >= MAX_ERRORS || now >= since + MAX_ABSENCE { Self::Down } else { Self::Failing { since, errors } }
     }
 
@@ -107,6 +105,8 @@ async fn run_check(prober: &mut HttpProber) -> CheckResult {
     }
 }
 
+/// Logs the failure of a kube-proxy that was healthy, and its recovery. A node without kube-proxy logs nothing, and
+/// neither does a brief absence.
 fn log_change(before: Proxy, after: Proxy, check: CheckResult) {
     match (before, after, check) {
         (Proxy::Suspect, Proxy::Down, CheckResult::Unreachable(reason) | CheckResult::Error(reason)) => tracing::warn!(

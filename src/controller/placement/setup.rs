@@ -27,7 +27,7 @@ use crate::ownership::placement::report::Profile;
 use crate::ownership::placement::storage::StorageLimits;
 use crate::ownership::stale_routes::stale_bound;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
+use crate::settings::{BgpConfig, Config, Election, LeaseConfig, ServicesConfig};
 
 /// The channels between placement and the rest of the Service controller.
 pub(crate) struct Channels {
@@ -78,15 +78,6 @@ impl PlacementSetup {
             if config.metallb_namespace.is_some() { AnnounceMode::Arp } else { AnnounceMode::of(config) };
         let uses_bgp = config.bgp.is_on && announce_mode != AnnounceMode::Arp;
         let bgp = if uses_bgp { Some(&config.bgp) } else { None };
-        // Without ARP, the profile has no default interface.
-        let interface = match &services.interface {
-            _ if !announce_mode.uses_arp() => "",
-            Interface::Named(name) => name,
-            Interface::Usual | Interface::None => interface,
-        };
-
-        // How long routers may keep the routes of this node after it has failed.
-        let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
 
         // An unset step would be detected automatically. If detection is off, a step of 0 disables the fence.
         let fence = match bgp.and_then(|bgp| bgp.as_path_fence) {
@@ -108,12 +99,7 @@ impl PlacementSetup {
         Self {
             settings,
             services: services.clone(),
-            static_profile: Profile {
-                interface: interface.to_owned(),
-                asn: bgp.map(|bgp| bgp.local_as),
-                stale_seconds,
-                ..Profile::default()
-            },
+            static_profile: static_profile(services, announce_mode, bgp, interface),
             peering: match bgp {
                 Some(_) => watch_peering(config, channels.peers.clone()),
                 None => publish::constant(None),
@@ -135,6 +121,29 @@ impl PlacementSetup {
     pub(crate) fn member_lease(&self) -> ObjectName {
         self.records.member(&self.settings.node)
     }
+}
+
+/// The parts of the profile that never change. `bgp` is `None` unless placed addresses are advertised by BGP.
+fn static_profile(
+    services: &ServicesConfig,
+    announce_mode: AnnounceMode,
+    bgp: Option<&BgpConfig>,
+    default_interface: &str,
+) -> Profile {
+    let mut profile = Profile::default();
+    // Without ARP, the profile has no default interface.
+    if announce_mode.uses_arp() {
+        profile.interface = match &services.interface {
+            Interface::Named(name) => name.to_string(),
+            Interface::Usual | Interface::None => default_interface.to_owned(),
+        };
+    }
+    if let Some(bgp) = bgp {
+        profile.asn = Some(bgp.local_as);
+        // How long routers may keep the routes of this node after it has failed.
+        profile.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
+    }
+    profile
 }
 
 /// How addresses are distributed over the nodes. `None` if they are not placed.

@@ -10,6 +10,8 @@ use crate::settings::{Election, LeaseConfig};
 
 /// Number of leases that `--servicesElection` spreads Services over, which bounds the load on the API.
 pub(super) const SHARED_LEASES: u64 = 8;
+/// Precedes the name of a Service in the name of its own lease, as in kube-vip.
+const DEDICATED_PREFIX: &str = "kubevip-";
 
 /// The nodes that can serve a Service under its lease.
 #[derive(Clone, Debug)]
@@ -64,6 +66,7 @@ impl ServiceCache {
         addresses: &[IpAddr],
     ) -> Option<EligibleNodes> {
         let lease = nodes.lease()?;
+        // All nodes take part in the election for the global lease, whichever Services use it.
         if self.config.for_all().is_some_and(|for_all| for_all.lease() == *lease) {
             return None;
         }
@@ -77,9 +80,10 @@ impl ServiceCache {
     /// Which nodes serve a Service.
     pub(super) fn nodes(&self, name: &ObjectName, request: &ServiceRequest) -> Nodes {
         let Some(lease) = &self.config.lease else { return Nodes::All };
+        let has_own_lease = request.own_election && self.config.leases_on_demand;
         match self.config.election {
             Election::Each => Nodes::Holder(spread_lease(name, request, lease)),
-            _ if request.own_election && self.config.leases_on_demand => Nodes::Holder(dedicated_lease(name)),
+            Election::One | Election::None if has_own_lease => Nodes::Holder(dedicated_lease(name)),
             Election::One => Nodes::Holder(lease.lease()),
             Election::None => Nodes::All,
         }
@@ -101,7 +105,8 @@ fn spread_lease(name: &ObjectName, request: &ServiceRequest, main: &LeaseConfig)
     ObjectName::new(&main.namespace, &format!("{}-{group}", main.name))
 }
 
-fn dedicated_lease(service: &ObjectName) -> ObjectName {
+/// The lease that belongs to one Service alone.
+pub(in crate::controller) fn dedicated_lease(service: &ObjectName) -> ObjectName {
     let (namespace, name) = service.parts();
-    ObjectName::new(namespace, &format!("kubevip-{name}"))
+    ObjectName::new(namespace, &format!("{DEDICATED_PREFIX}{name}"))
 }

@@ -127,11 +127,13 @@ impl ServiceCache {
         let mut unvisited: Vec<ObjectName> = dirty.services.iter().cloned().collect();
         while let Some(name) = unvisited.pop() {
             for address in self.request(&name).into_iter().flat_map(|request| &request.addresses) {
-                if !dirty.addresses.insert(*address) {
+                let is_new_address = dirty.addresses.insert(*address);
+                if !is_new_address {
                     continue;
                 }
                 for other in self.by_address.get(address) {
-                    if dirty.services.insert(other.clone()) {
+                    let is_new_service = dirty.services.insert(other.clone());
+                    if is_new_service {
                         unvisited.push(other.clone());
                     }
                 }

@@ -29,8 +29,7 @@ impl ServiceCache {
         {
             return Some(ReservedBy::ClusterIp);
         }
-        let is_broadcast = self.admission.broadcasts().any(|broadcast| broadcast == address);
-        if is_broadcast || self.is_node_address(address) {
+        if self.admission.is_broadcast(address) || self.is_node_address(address) {
             return Some(ReservedBy::Node);
         }
         None

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use super::{ADDRESSES, DhcpRequest, MAX_ADDRESSES, Origin, ServiceObject, ServiceSpec, family_name, has_family};
+use super::{ADDRESSES, DhcpRequest, MAX_ADDRESSES, Origin, ServiceObject, family_name, has_family};
 use crate::controller::ipam::record::ALLOCATED;
 use crate::settings::{listed, shortened, virtual_ip};
 
@@ -16,16 +16,17 @@ pub(super) fn missing_family_warning(addresses: &[IpAddr], by_dhcp: &[DhcpReques
     if has_v4 == has_v6 {
         return None;
     }
-    let missing = if has_v4 { "IPv6" } else { "IPv4" };
+    let missing = family_name(!has_v6);
     Some(format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}"))
 }
 
 /// A warning if the owner set a `loadBalancerIP` that is not among the `effective` addresses.
 pub(super) fn override_warning(object: &ServiceObject, effective: &[String]) -> Option<String> {
-    let requested = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty())?;
+    let requested = object.spec.requested_address()?;
+    // The allocator sets `loadBalancerIP` too, so an allocated address is not the owner's request.
     let allocated = object.annotations.get(ALLOCATED).map_or("", String::as_str);
-    let is_same = |text: &str| text == requested || virtual_ip(text).is_ok_and(|vip| virtual_ip(requested) == Ok(vip));
-    let is_effective = effective.iter().map(String::as_str).chain(listed(allocated)).any(is_same);
+    let mut candidates = effective.iter().map(String::as_str).chain(listed(allocated));
+    let is_effective = candidates.any(|text| is_same_address(text, requested));
     if is_effective {
         return None;
     }
@@ -33,27 +34,26 @@ pub(super) fn override_warning(object: &ServiceObject, effective: &[String]) -> 
     Some(format!("spec.loadBalancerIP {shown} is overridden by {ADDRESSES}; remove one of them"))
 }
 
+/// Whether two texts are equal, or spell the same address.
+fn is_same_address(first: &str, other: &str) -> bool {
+    first == other || virtual_ip(first).is_ok_and(|vip| virtual_ip(other) == Ok(vip))
+}
+
 /// The unparsed addresses in kube-vip's order of precedence: the annotation, then a status written by another
 /// controller, in which `loadBalancerIP` replaces the address of its family.
-pub(super) fn address_texts(
-    annotation: Option<&String>,
-    spec: &ServiceSpec,
-    ingress: &[IpAddr],
-    is_assigned: bool,
-) -> (Vec<String>, Origin) {
-    let requested = spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
-    if let Some(text) = annotation.map(|text| text.trim()).filter(|text| !text.is_empty()) {
+pub(super) fn address_texts(object: &ServiceObject, ingress: &[IpAddr], is_assigned: bool) -> (Vec<String>, Origin) {
+    if let Some(text) = object.annotation(ADDRESSES) {
         // One item beyond the limit is kept, so that `parse_addresses` reports the excess.
         return (listed(text).take(MAX_ADDRESSES + 1).map(str::to_owned).collect(), Origin::Words);
     }
 
+    let requested = object.spec.requested_address();
     // A status that vipcast wrote is the result of a request, and not itself one.
-    let requested_family = requested.and_then(|text| text.parse::<IpAddr>().ok()).map(|address| address.is_ipv4());
-    let mut foreign = Vec::new();
-    if !is_assigned {
-        let unreplaced = ingress.iter().filter(|address| Some(address.is_ipv4()) != requested_family);
-        foreign.extend(unreplaced.map(ToString::to_string));
+    let mut foreign = if is_assigned { Vec::new() } else { ingress.to_vec() };
+    if let Some(requested) = requested.and_then(|text| text.parse::<IpAddr>().ok()) {
+        foreign.retain(|address| address.is_ipv4() != requested.is_ipv4());
     }
+
     let origin = if !foreign.is_empty() {
         Origin::Status
     } else if requested.is_some() {
@@ -61,9 +61,12 @@ pub(super) fn address_texts(
     } else {
         Origin::None
     };
-    (requested.map(str::to_owned).into_iter().chain(foreign).collect(), origin)
+    let mut texts = Vec::from_iter(requested.map(str::to_owned));
+    texts.extend(foreign.iter().map(ToString::to_string));
+    (texts, origin)
 }
 
+/// The distinct valid addresses among `texts`. In `families`, `true` stands for IPv6.
 pub(super) fn parse_addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for text in texts.iter().take(MAX_ADDRESSES) {

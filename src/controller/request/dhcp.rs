@@ -3,10 +3,13 @@
 //! As in kube-vip, the unspecified address stands for DHCP. The node that obtains the lease stores the address in an
 //! annotation, from which all nodes read it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{DHCP_HOSTNAME, DhcpRequest, LEASED, MAC_ADDRESS, REQUESTED_IP, ServiceObject, family_name};
+use super::{DHCP_HOSTNAME, DhcpRequest, LEASED, MAC_ADDRESS, REQUESTED_IP, ServiceObject};
 use crate::settings::{listed, shortened};
+
+/// The addresses that request DHCP, in the order of [`LEASED`].
+const PLACEHOLDERS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
 
 /// Turns `0.0.0.0` and `::` into DHCP requests, and replaces them in `texts` with the leased addresses.
 pub(super) fn extract_dhcp_requests(
@@ -14,36 +17,36 @@ pub(super) fn extract_dhcp_requests(
     object: &ServiceObject,
     refusals: &mut Vec<String>,
 ) -> Vec<DhcpRequest> {
-    let annotation = |key: &str| object.annotations.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
     let mut requests = Vec::new();
-    for (placeholder, leased) in ["0.0.0.0", "::"].into_iter().zip(LEASED) {
-        let is_v6 = placeholder == "::";
-        let family = family_name(is_v6);
+    for (placeholder, leased_key) in PLACEHOLDERS.into_iter().zip(LEASED) {
+        let is_v6 = placeholder.is_ipv6();
+        let placeholder = placeholder.to_string();
         // A placeholder of the wrong family stays in the list and fails validation.
-        let has_family = object.spec.ip_families.is_empty() || object.spec.ip_families.iter().any(|own| own == family);
-        let is_requested = texts.iter().any(|text| text == placeholder);
-        if !has_family || !is_requested {
+        if !object.spec.has_family(is_v6) || !texts.contains(&placeholder) {
             continue;
         }
-        texts.retain(|text| text != placeholder);
-        texts.extend(annotation(leased).map(str::to_owned));
+        let leased = object.annotation(leased_key);
+        texts.retain(|text| *text != placeholder);
+        texts.extend(leased.map(str::to_owned));
 
-        // A leased address takes precedence over a requested one.
-        let requested = annotation(REQUESTED_IP).into_iter().flat_map(listed);
-        let candidates = annotation(leased).into_iter().chain(requested);
-        let known =
-            candidates.filter_map(|text| text.parse::<IpAddr>().ok()).find(|address| address.is_ipv6() == is_v6);
-        let mac = annotation(MAC_ADDRESS).and_then(|text| configured_mac(text, refusals));
         requests.push(DhcpRequest {
             is_v6,
-            host: annotation(DHCP_HOSTNAME).unwrap_or(&object.name).to_owned(),
-            mac,
-            known,
+            host: object.annotation(DHCP_HOSTNAME).unwrap_or(&object.name).to_owned(),
+            mac: object.annotation(MAC_ADDRESS).and_then(|text| configured_mac(text, refusals)),
+            known: known_address(object, leased, is_v6),
         });
     }
     requests
 }
 
+/// The address of one family to ask the server for. A `leased` address takes precedence over a requested one.
+fn known_address(object: &ServiceObject, leased: Option<&str>, is_v6: bool) -> Option<IpAddr> {
+    let requested = object.annotation(REQUESTED_IP).into_iter().flat_map(listed);
+    let mut candidates = leased.into_iter().chain(requested).filter_map(|text| text.parse::<IpAddr>().ok());
+    candidates.find(|address| address.is_ipv6() == is_v6)
+}
+
+/// Parses a MAC address, and adds a refusal if it is invalid.
 fn configured_mac(text: &str, refusals: &mut Vec<String>) -> Option<[u8; 6]> {
     let mac = parse_mac(text);
     if mac.is_none() {

@@ -5,7 +5,13 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer};
 
+use super::family_name;
 use crate::base::vip::ObjectName;
+
+/// The protocols that have ports, with their IANA numbers.
+pub(in crate::controller) const PROTOCOLS: [(&str, u8); 3] = [(TCP, IPPROTO_TCP), ("UDP", 17), ("SCTP", 132)];
+pub(in crate::controller) const TCP: &str = "TCP";
+const IPPROTO_TCP: u8 = 6;
 
 /// The fields of a Service that vipcast reads.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +41,16 @@ impl ServiceObject {
     #[must_use]
     pub fn full_name(&self) -> ObjectName {
         ObjectName::new(&self.namespace, &self.name)
+    }
+
+    /// The trimmed value of an annotation, unless it is empty.
+    pub(super) fn annotation(&self, key: &str) -> Option<&str> {
+        self.annotations.get(key).map(|text| text.trim()).filter(|text| !text.is_empty())
+    }
+
+    /// Whether an annotation is `true`.
+    pub(super) fn is_enabled(&self, key: &str) -> bool {
+        self.annotation(key) == Some("true")
     }
 
     /// The distinct addresses in the status, in its order.
@@ -85,6 +101,27 @@ pub struct ServiceSpec {
     pub ports: Vec<Port>,
 }
 
+impl ServiceSpec {
+    pub(in crate::controller) fn is_load_balancer(&self) -> bool {
+        self.kind == "LoadBalancer"
+    }
+
+    /// Whether only nodes with an endpoint serve the Service.
+    pub(in crate::controller) fn is_local(&self) -> bool {
+        self.external_traffic_policy.as_deref() == Some("Local")
+    }
+
+    /// Whether the Service can use an IP family. One that lists none can use both.
+    pub(in crate::controller) fn has_family(&self, is_v6: bool) -> bool {
+        self.ip_families.is_empty() || self.ip_families.iter().any(|family| family == family_name(is_v6))
+    }
+
+    /// The trimmed `loadBalancerIP`, unless it is empty.
+    pub(super) fn requested_address(&self) -> Option<&str> {
+        self.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty())
+    }
+}
+
 /// `ServicePort`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Port {
@@ -96,14 +133,11 @@ pub struct Port {
 }
 
 impl Port {
-    /// The protocol's number in IP.
+    /// The protocol's number in IP. As in Kubernetes, the default is TCP.
     #[must_use]
     pub fn number(&self) -> u8 {
-        match self.protocol.as_str() {
-            "UDP" => 17,
-            "SCTP" => 132,
-            _ => 6,
-        }
+        let known = PROTOCOLS.into_iter().find(|(name, _)| *name == self.protocol);
+        known.map_or(IPPROTO_TCP, |(_, number)| number)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Reads the annotations that change how a Service is announced. An invalid one adds a message to `refusals`, and
 //! affects only its own setting.
 
-use std::collections::BTreeMap;
-
-use super::{IGNORE, LEASE, OPTIONS, OWN_ELECTION, SKIP_PORT_FILTER, ServiceObject, WITHOUT_ENDPOINTS, spelling};
+use super::{
+    AUTO_INTERFACE, IGNORE, LEASE, OPTIONS, OWN_ELECTION, SKIP_PORT_FILTER, ServiceObject, WITHOUT_ENDPOINTS, spelling,
+};
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::controller::annotations::Annotations;
 use crate::ownership::placement::hints::INTERFACE;
@@ -12,6 +12,8 @@ use crate::settings::{ServicesConfig, attributes, is_dns_subdomain, is_interface
 /// Unsupported kube-vip annotations, each with an explanation.
 const UNSUPPORTED: [(&str, &str); 1] = [("kube-vip.io/forwardUPNP", "UPnP port forwarding is not supported")];
 
+/// Keeps a shared lease apart from the Leases of other programs, and from per-Service leases, which contain no dot.
+const SHARED_LEASE_PREFIX: &str = "kubevip.";
 /// Maximum number of reported errors about the BGP options.
 const MAX_OPTION_ERRORS: usize = 16;
 /// Maximum length of an error about the BGP options, in characters.
@@ -19,7 +21,7 @@ const MAX_ERROR_CHARS: usize = 200;
 
 /// A warning for each annotation that is unsupported, misspelled, or a switch that is neither on nor off.
 pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<String> {
-    let mut errors = unsupported_warnings(&object.annotations);
+    let mut errors = unsupported_warnings(object);
     errors.extend(spelling::misspelled(&object.annotations));
     let mut annotations = Annotations { object, errors: &mut errors };
     for key in [IGNORE, OWN_ELECTION, WITHOUT_ENDPOINTS, SKIP_PORT_FILTER] {
@@ -29,16 +31,23 @@ pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<String> {
     errors
 }
 
-/// A warning for each unsupported annotation.
-fn unsupported_warnings(annotations: &BTreeMap<String, String>) -> Vec<String> {
-    let is_set = |key: &str| annotations.get(key).is_some_and(|text| !matches!(text.trim(), "" | "false"));
-    UNSUPPORTED.iter().filter(|(key, _)| is_set(key)).map(|(key, why)| format!("{key} has no effect: {why}")).collect()
+/// A warning for each unsupported annotation that is not turned off.
+fn unsupported_warnings(object: &ServiceObject) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (key, explanation) in UNSUPPORTED {
+        if object.annotation(key).is_some_and(|text| text != "false") {
+            warnings.push(format!("{key} has no effect: {explanation}"));
+        }
+    }
+    warnings
 }
 
-/// The interface that an annotation names. `None` stands for the default, which `auto` is at this stage too.
+/// The interface that an annotation names. `None` stands for the default, and for [`AUTO_INTERFACE`], which is
+/// resolved later for each address.
 pub(super) fn parse_interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) -> Option<Interface> {
     let name = text.trim();
-    if config.interface == Interface::None || name.is_empty() || name == "auto" {
+    let binds_addresses = config.interface != Interface::None;
+    if !binds_addresses || name.is_empty() || name == AUTO_INTERFACE {
         return None;
     }
     if !is_interface_name(name) {
@@ -51,7 +60,7 @@ pub(super) fn parse_interface(text: &str, config: &ServicesConfig, refusals: &mu
     Some(Interface::Named(name.into()))
 }
 
-/// The shared lease that an annotation names. A prefix keeps it apart from the leases of other programs.
+/// The shared lease that an annotation names.
 pub(super) fn parse_lease(
     text: &str,
     is_local: bool,
@@ -63,8 +72,9 @@ pub(super) fn parse_lease(
         refusals.push(format!("{LEASE} has no effect with externalTrafficPolicy Local: {why}"));
         return None;
     }
-    // Per-Service lease names contain no dot.
-    let name = format!("kubevip.{}", text.rsplit('/').next().unwrap_or_default());
+    // The lease is always in the Service's namespace, so a `NAMESPACE/` prefix is dropped.
+    let without_namespace = text.rsplit('/').next().unwrap_or_default();
+    let name = format!("{SHARED_LEASE_PREFIX}{without_namespace}");
     if is_dns_subdomain(&name) {
         return Some(ObjectName::new(namespace, &name));
     }

@@ -142,9 +142,9 @@ enum RequestError {
     FamilyMismatch { field: &'static str, text: String, expected: String },
 }
 
+/// Parses the addresses that the owner has chosen. There must be exactly one for each IP family of the Service.
 fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Result<RequestedAddresses, RequestError> {
-    let in_spec = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
-    let (field, text) = match (annotation(object, REQUESTED_ADDRESSES), in_spec) {
+    let (field, text) = match (annotation(object, REQUESTED_ADDRESSES), object.spec.requested_address()) {
         (None, None) => return Ok(RequestedAddresses::Any),
         (Some(_), Some(_)) => return Err(RequestError::BothSources),
         (Some(text), None) => ("metallb.io/loadBalancerIPs", text),

@@ -15,10 +15,13 @@ use crate::settings::{distance, shortened};
 
 /// The maximum edit distance that counts as a typo.
 pub(in crate::controller) const MAX_TYPO_DISTANCE: usize = 2;
+/// The same for the prefix of a key. It is lower, because other projects have similar prefixes.
+const MAX_PREFIX_DISTANCE: usize = 1;
 /// Bounds the Events that one Service causes.
 const MAX_WARNINGS: usize = 8;
-/// The prefixes of vipcast and kube-vip as [`simplified`] returns them, with and without the top-level domain.
+/// `vipcast.io` as [`simplified`] returns it.
 const VIPCAST_PREFIX: &str = "vipcastio";
+/// The simplified prefixes of vipcast and kube-vip, with and without the top-level domain.
 const OWN_PREFIXES: [&str; 4] = [VIPCAST_PREFIX, "vipcast", "kubevipio", "kubevip"];
 
 /// The annotations that choose the addresses of a Service.
@@ -68,9 +71,8 @@ fn intended_key(key: &str) -> Option<&'static str> {
         return None;
     }
 
-    // Other projects have similar prefixes, so only one edit counts as a typo.
     let prefix = simplified(prefix);
-    if OWN_PREFIXES.iter().all(|own| distance(&prefix, own) > 1) {
+    if OWN_PREFIXES.iter().all(|own| distance(&prefix, own) > MAX_PREFIX_DISTANCE) {
         return None;
     }
 

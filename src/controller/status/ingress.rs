@@ -10,11 +10,15 @@ use serde_json::{Value, json};
 
 use crate::controller::request::ASSIGNED;
 
+/// JSON pointers into a Service.
+const INGRESS: &str = "/status/loadBalancer/ingress";
+const CONDITIONS: &str = "/status/conditions";
+
 /// Whether the status already has these addresses and the matching condition.
 pub(super) fn has_ingress(service: &Value, addresses: &[IpAddr]) -> bool {
-    let ingress = array_at(service, "/status/loadBalancer/ingress").iter().map(ingress_address);
+    let ingress = array_at(service, INGRESS).iter().map(ingress_address);
     let has_addresses = ingress.eq(addresses.iter().copied().map(Some));
-    let has_condition = array_at(service, "/status/conditions").iter().any(is_assigned_condition);
+    let has_condition = array_at(service, CONDITIONS).iter().any(is_assigned_condition);
     let needs_condition = !addresses.is_empty();
     has_addresses && has_condition == needs_condition
 }
@@ -36,7 +40,7 @@ fn is_assigned_condition(condition: &Value) -> bool {
 pub(super) fn set_ingress(service: &mut Value, addresses: &[IpAddr]) {
     let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
 
-    let mut conditions = array_at(service, "/status/conditions").to_vec();
+    let mut conditions = array_at(service, CONDITIONS).to_vec();
     conditions.retain(|condition| !is_assigned_condition(condition));
     if !addresses.is_empty() {
         conditions.push(json!({

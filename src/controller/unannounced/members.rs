@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 
-use super::REPEAT_INTERVAL;
 use crate::base::clock::{now, wall};
 use crate::base::time::Instant;
+use crate::controller::events::notices::REPEAT_INTERVAL;
 use crate::ownership::election::store::LeaseStore;
 use crate::ownership::placement::records::Records;
 
@@ -64,6 +64,7 @@ impl Members {
         true
     }
 
+    /// Reads the member Lease of a node, unless its result is cached.
     pub(super) async fn presence(&mut self, node: &str) -> Presence {
         if let Some(cached) = self.cache.get(node) {
             return cached.presence;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{AddressUsers, Allocation, BY_DHCP, Pool, PoolError};
+use super::{AddressUsers, Allocation, BY_DHCP, INTERFACE, Pool, PoolError};
 use crate::controller::model::AddressPool;
 use crate::controller::request::{Origin, ServiceRequest, family_name};
 
@@ -24,12 +24,13 @@ impl Pool {
         }
 
         let interface =
-            if is_update { None } else { self.setting(namespace, "interface").map(|(_, name)| name.to_owned()) };
+            if is_update { None } else { self.setting(namespace, INTERFACE).map(|(_, name)| name.to_owned()) };
         let pool = self.for_namespace(namespace)?;
         let is_v6_primary = request.families.first() == Some(&true);
         if pool.ranges == [BY_DHCP] && !is_update && !is_v6_primary {
-            // A DHCP server assigns the address.
-            return Ok(Allocation { addresses: vec![BY_DHCP.0], interface });
+            // The unspecified IPv4 address makes the Service request one from a DHCP server.
+            let (unspecified, _) = BY_DHCP;
+            return Ok(Allocation { addresses: vec![unspecified], interface });
         }
 
         // A Service that lists no family gets that of the pool's first range.
@@ -49,10 +50,14 @@ impl Pool {
         let mut addresses = search.find_for_families(&families)?;
 
         // The first address selects the lease, so the families keep their order.
-        let position = |new: &IpAddr| request.addresses.iter().position(|old| old.is_ipv6() == new.is_ipv6());
-        addresses.sort_by_key(|address| position(address).unwrap_or(usize::MAX));
+        addresses.sort_by_key(|address| family_position(&request.addresses, *address));
         Ok(Allocation { addresses, interface })
     }
+}
+
+/// The position of an address's family among the `earlier` addresses. A new family comes last.
+fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
+    earlier.iter().position(|old| old.is_ipv6() == address.is_ipv6()).unwrap_or(earlier.len())
 }
 
 /// The search for the addresses of one Service in one pool.

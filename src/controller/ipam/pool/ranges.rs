@@ -1,6 +1,6 @@
 //! Parses the address ranges in a value of the pool ConfigMap.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::controller::model::Range;
 use crate::controller::model::pool::{address, number};
@@ -10,10 +10,12 @@ use crate::settings::listed;
 pub(super) fn entries(text: &str) -> Vec<String> {
     let mut entries = Vec::new();
     for line in text.lines() {
-        let line = line.split('#').next().unwrap_or_default().trim();
-        for item in listed(line.strip_prefix("- ").unwrap_or(line)) {
-            let item = item.split('-').map(str::trim).collect::<Vec<_>>().join("-");
-            entries.extend(item.split_whitespace().map(str::to_owned));
+        let without_comment = line.split('#').next().unwrap_or_default().trim();
+        let without_marker = without_comment.strip_prefix("- ").unwrap_or(without_comment);
+        for item in listed(without_marker) {
+            // `first - last` must not be split at its spaces.
+            let bounds: Vec<&str> = item.split('-').map(str::trim).collect();
+            entries.extend(bounds.join("-").split_whitespace().map(str::to_owned));
         }
     }
     entries
@@ -25,14 +27,15 @@ pub(super) fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
     let base = address_text.parse::<IpAddr>().ok()?;
     let length = length.parse::<u32>().ok()?;
 
-    let bits = if base.is_ipv6() { 128 } else { 32 };
-    let host_bits = u32::checked_sub(bits, length)?;
+    let is_v6 = base.is_ipv6();
+    let bits = if is_v6 { Ipv6Addr::BITS } else { Ipv4Addr::BITS };
+    let host_bits = bits.checked_sub(length)?;
+    // The shift overflows for `::/0`, in which all bits are host bits.
     let mask = 1_u128.checked_shl(host_bits).map_or(u128::MAX, |size| size - 1);
     let first = number(base) & !mask;
     let last = number(base) | mask;
 
     // Both addresses of a /31 are usable (RFC 3021).
-    let is_v6 = base.is_ipv6();
     if skips_ends && !is_v6 && host_bits >= 2 {
         return Some((address(first + 1, is_v6), address(last - 1, is_v6)));
     }

@@ -1,15 +1,15 @@
 //! Names the entries of the pool ConfigMap that were probably meant for vipcast, but have no effect.
 
-use super::Pool;
+use super::{ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, Pool, RANGE, SEARCH_ORDER, SKIP_ENDS, STRICT};
 use crate::controller::request::spelling::MAX_TYPO_DISTANCE;
 use crate::settings::{distance, shortened};
 
 /// The keys that apply to all namespaces, with their valid values. Any value of `strict` has an effect.
 const GLOBAL_SETTINGS: [(&str, &[&str]); 3] =
-    [("strict", ANY_VALUE), ("search-order", &["asc", "desc"]), ("skip-end-ips-in-cidr", BOOLEANS)];
+    [(STRICT, ANY_VALUE), (SEARCH_ORDER, &["asc", "desc"]), (SKIP_ENDS, BOOLEANS)];
 /// The keys that end in a namespace or in `global`, with their valid values.
 const NAMESPACED_SETTINGS: [(&str, &[&str]); 4] =
-    [("cidr", ANY_VALUE), ("range", ANY_VALUE), ("interface", ANY_VALUE), ("allow-share", BOOLEANS)];
+    [(CIDR, ANY_VALUE), (RANGE, ANY_VALUE), (INTERFACE, ANY_VALUE), (ALLOW_SHARE, BOOLEANS)];
 const ANY_VALUE: &[&str] = &[];
 const BOOLEANS: &[&str] = &["true", "false"];
 /// Bounds the Events that the ConfigMap causes.
@@ -58,23 +58,28 @@ fn valid_values(key: &str) -> Option<&'static [&'static str]> {
 fn intended_global(key: &str) -> Option<String> {
     let (name, scope) = key.rsplit_once('-')?;
     let is_scoped = NAMESPACED_SETTINGS.iter().any(|(known, _)| *known == name);
-    if is_scoped && distance(scope, "global") == 1 { Some(format!("{name}-global")) } else { None }
+    if is_scoped && distance(scope, GLOBAL) == 1 { Some(format!("{name}-{GLOBAL}")) } else { None }
 }
 
 /// The known key that an unknown one resembles.
 fn intended_key(key: &str) -> Option<String> {
     let key = key.replace(['_', '.'], "-");
-    let is_close = |text: &str, name: &str| distance(text, name) <= MAX_TYPO_DISTANCE;
     if let Some((name, _)) = GLOBAL_SETTINGS.iter().find(|(name, _)| is_close(&key, name)) {
         return Some((*name).to_owned());
     }
 
     // Both the name and the namespace may contain dashes, and the namespace may be missing.
     let splits = key.match_indices('-').filter_map(|(at, _)| Some((key.get(..at)?, key.get(at + 1..)?)));
-    splits.chain([(key.as_str(), "global")]).find_map(|(start, scope)| {
-        let (name, _) = NAMESPACED_SETTINGS.iter().find(|(name, _)| is_close(start, name))?;
-        Some(format!("{name}-{scope}"))
-    })
+    for (start, scope) in splits.chain([(key.as_str(), GLOBAL)]) {
+        if let Some((name, _)) = NAMESPACED_SETTINGS.iter().find(|(name, _)| is_close(start, name)) {
+            return Some(format!("{name}-{scope}"));
+        }
+    }
+    None
+}
+
+fn is_close(text: &str, name: &str) -> bool {
+    distance(text, name) <= MAX_TYPO_DISTANCE
 }
 
 #[cfg(test)]

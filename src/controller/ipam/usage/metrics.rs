@@ -6,6 +6,7 @@ use prometheus::{GaugeVec, Opts, Registry};
 
 use super::PoolUsage;
 use crate::controller::model::PoolId;
+use crate::controller::request::{IPV4_FAMILY, IPV6_FAMILY};
 
 type Usages = BTreeMap<PoolId, PoolUsage>;
 
@@ -31,7 +32,7 @@ impl Gauges {
         Ok(Self { size, assigned })
     }
 
-    /// Registers the gauges under MetalLB's names. `family` is empty for the sum of both families.
+    /// Registers the gauges under MetalLB's names. `family` is a part of the name, and empty for the sum of both.
     fn for_metallb(registry: &Registry, family: &str) -> prometheus::Result<Self> {
         let prefix = format!("metallb_allocator_{family}addresses");
         Self::register(registry, &format!("{prefix}_total"), &format!("{prefix}_in_use_total"), &["pool"])
@@ -75,14 +76,15 @@ impl PoolMetrics {
         })
     }
 
+    /// Exports the `current` pools under vipcast's names, and removes those that only `before` has.
     pub(super) fn update(&self, before: &Usages, current: &Usages) {
         for name in before.keys().filter(|name| !current.contains_key(*name)) {
-            self.set_family([name, "IPv4"], 0, 0);
-            self.set_family([name, "IPv6"], 0, 0);
+            self.by_family.remove(&[name, IPV4_FAMILY]);
+            self.by_family.remove(&[name, IPV6_FAMILY]);
         }
         for (name, usage) in current {
-            self.set_family([name, "IPv4"], usage.assigned_v4, usage.available_v4);
-            self.set_family([name, "IPv6"], usage.assigned_v6, usage.available_v6);
+            self.set_family([name, IPV4_FAMILY], usage.assigned_v4, usage.available_v4);
+            self.set_family([name, IPV6_FAMILY], usage.assigned_v6, usage.available_v6);
         }
     }
 
@@ -95,16 +97,17 @@ impl PoolMetrics {
         }
     }
 
-    /// `current` is `None` if this node does not export these names.
+    /// Like [`Self::update`], for MetalLB's names. `current` is `None` if this node does not export them.
     pub(super) fn update_for_metallb(&self, before: &Usages, current: Option<&Usages>) {
-        let is_exported = |name: &PoolId| current.is_some_and(|current| current.contains_key(name));
-        for name in before.keys().filter(|name| !is_exported(name)) {
+        let no_pools = Usages::new();
+        let current = current.unwrap_or(&no_pools);
+        for name in before.keys().filter(|name| !current.contains_key(*name)) {
             for gauges in [&self.metallb_both, &self.metallb_v4, &self.metallb_v6] {
                 gauges.remove(&[name]);
             }
         }
 
-        for (name, usage) in current.into_iter().flatten() {
+        for (name, usage) in current {
             let available = usage.available_v4.saturating_add(usage.available_v6);
             self.metallb_both.set(&[name], usage.assigned_v4 + usage.assigned_v6, available);
             self.metallb_v4.set(&[name], usage.assigned_v4, usage.available_v4);
