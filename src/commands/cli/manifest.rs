@@ -138,7 +138,7 @@ fn usage_notes(options: &Options<'_>) -> Vec<String> {
     let is_daemon_set = request.what == ManifestKind::DaemonSet;
     let is_services_only = options.has_services() && !options.is_on(&CONTROL_PLANE);
     // With MetalLB's objects the pods tolerate the control-plane taint even without `--taint`.
-    let tolerates_taints = request.taint || options.metallb_namespace().is_some();
+    let tolerates_taints = request.taint || options.has_metallb();
     if is_daemon_set && is_services_only {
         // Every generated DaemonSet has kube-vip's name.
         notes.push(

@@ -128,7 +128,7 @@ fn tolerations(options: &Options<'_>) -> Option<Vec<Toleration>> {
         return Some(["NoSchedule", "NoExecute"].map(tolerate).to_vec());
     }
     // MetalLB's speakers also run on control-plane nodes, so advertisements and peers may select those.
-    if options.metallb_namespace().is_some() {
+    if options.has_metallb() {
         let key = Some("node-role.kubernetes.io/control-plane".to_owned());
         return Some(vec![Toleration { key, ..tolerate("NoSchedule") }]);
     }

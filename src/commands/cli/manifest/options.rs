@@ -184,11 +184,17 @@ impl<'a> Options<'a> {
     }
 
     pub fn has_services(&self) -> bool {
-        self.is_on(&SERVICES) || self.metallb_namespace().is_some()
+        self.is_on(&SERVICES) || self.has_metallb()
     }
 
-    pub fn metallb_namespace(&self) -> Option<&str> {
-        self.values(&METALLB_NAMESPACE).into_iter().find(|name| !name.is_empty())
+    /// Whether any node reads MetalLB's objects.
+    pub fn has_metallb(&self) -> bool {
+        !self.metallb_namespaces().is_empty()
+    }
+
+    /// The namespaces from which the nodes read MetalLB's objects.
+    pub fn metallb_namespaces(&self) -> BTreeSet<&str> {
+        self.values(&METALLB_NAMESPACE).into_iter().filter(|name| !name.is_empty()).collect()
     }
 
     /// Whether Node annotations or Equinix Metal supply the BGP settings at run time.

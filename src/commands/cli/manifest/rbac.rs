@@ -1,4 +1,6 @@
 //! The service account and the minimal RBAC rules for a configuration, named as in kube-vip.
+//!
+//! All nodes share the account, so the rules cover the settings of every override in the configuration file.
 
 use std::collections::BTreeSet;
 
@@ -112,7 +114,9 @@ pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
     let account =
         ServiceAccount { metadata: object_meta(NAME, Some(options.namespace())), ..ServiceAccount::default() };
     let mut documents = vec![yaml::document(&account)];
-    documents.extend(metallb_role(options));
+    for namespace in options.metallb_namespaces() {
+        documents.extend(metallb_role(options, namespace));
+    }
     let mut notes = Vec::from_iter(options.file_warning.clone());
 
     match scope {
@@ -136,12 +140,11 @@ pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
 }
 
 /// The access to MetalLB's namespace. It includes Secrets, so it is never part of the ClusterRole.
-fn metallb_role(options: &Options<'_>) -> Vec<String> {
-    let Some(namespace) = options.metallb_namespace() else { return Vec::new() };
+fn metallb_role(options: &Options<'_>, namespace: &str) -> [String; 2] {
     let rules = policy_rules(options, access::IN_NAMESPACE.iter().map(Rule::from_access).collect());
     let role = Role { metadata: object_meta(METALLB_ROLE, Some(namespace)), rules: Some(rules) };
     let binding = binding(METALLB_ROLE, namespace, options.namespace(), role_ref("Role", METALLB_ROLE));
-    vec![yaml::document(&role), yaml::document(&binding)]
+    [yaml::document(&role), yaml::document(&binding)]
 }
 
 /// What Roles cannot grant.
@@ -149,12 +152,13 @@ fn role_notes(options: &Options<'_>) -> Vec<String> {
     let nodes = "note: a Role cannot grant access to nodes; --drainOnCordon, --enableNodeLabeling, node \
                  annotations and the protection of node addresses from Services need the ClusterRole";
     let mut notes = vec![nodes.to_owned()];
-    if options.has_services() && options.first_value(&SERVICES_NAMESPACE).is_none() {
+    let watches_all_namespaces = options.values_or_default(&SERVICES_NAMESPACE).contains("");
+    if options.has_services() && watches_all_namespaces {
         let services = "note: watching Services in all namespaces needs the ClusterRole; with svc_namespace, a Role in \
                         that namespace is enough";
         notes.push(services.to_owned());
     }
-    if options.metallb_namespace().is_some() {
+    if options.has_metallb() {
         notes.push("warning: --metallbNamespace needs the ClusterRole to read nodes; remove --role".to_owned());
     }
     notes
@@ -171,7 +175,7 @@ fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
     }
     let nodes = if options.is_on(&ENABLE_NODE_LABELING) { NODE_LABELING } else { NODES };
     let mut rules = vec![LEASES, API_SERVER_DISCOVERY, nodes, EVENTS];
-    if options.metallb_namespace().is_some() {
+    if options.has_metallb() {
         rules.extend([Rule::from_access(&access::NAMESPACES), CRDS]);
     }
     for (_, rule) in service_rules(options) {
@@ -190,13 +194,14 @@ fn cluster_binding(account_namespace: &str) -> ClusterRoleBinding {
     }
 }
 
-/// The lease's namespace with a service account: the one in `--leaseName`, or else the pod's. As in kube-vip,
-/// `--namespace` is ignored then.
-fn lease_namespace<'a>(options: &'a Options<'_>) -> &'a str {
-    match options.first_value(&LEASE_NAME).and_then(|name| name.split_once('/')) {
+/// The lease's namespace on each node with a service account: the one in `--leaseName`, or else the pod's. As in
+/// kube-vip, `--namespace` is ignored then.
+fn lease_namespaces<'a>(options: &'a Options<'_>) -> impl Iterator<Item = &'a str> {
+    let names = options.values_or_default(&LEASE_NAME);
+    names.into_iter().map(|name| match name.split_once('/') {
         Some((namespace, _)) => namespace,
         None => options.namespace(),
-    }
+    })
 }
 
 /// The rules for Services and their namespaces, if Services are enabled.
@@ -204,13 +209,15 @@ fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     if !options.has_services() {
         return Vec::new();
     }
-    let namespace = options.first_value(&SERVICES_NAMESPACE).unwrap_or(options.namespace());
-    let mut rules = vec![(namespace, LEASES), (namespace, EVENTS)];
-    rules.extend(SERVICES.map(|rule| (namespace, rule)));
-    if options.is_on(&ENABLE_ENDPOINTS) {
-        rules.push((namespace, ENDPOINTS));
+    let mut rules = Vec::new();
+    for watched in options.values_or_default(&SERVICES_NAMESPACE) {
+        let namespace = if watched.is_empty() { options.namespace() } else { watched };
+        rules.extend([(namespace, LEASES), (namespace, EVENTS)]);
+        rules.extend(SERVICES.map(|rule| (namespace, rule)));
+        if options.is_on(&ENABLE_ENDPOINTS) {
+            rules.push((namespace, ENDPOINTS));
+        }
     }
-    // Overrides in the configuration file may give nodes different pools, and all nodes share the account.
     for pool in options.values(&SERVICES_POOL) {
         rules.push((pool_namespace(pool), POOL));
     }
@@ -234,10 +241,11 @@ fn rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<NamespaceRules<'a>> {
     if !options.runs_supported_mode() {
         return kube_vip_rules_by_namespace(options);
     }
-    let lease = lease_namespace(options);
     let mut groups = Vec::new();
-    add_rule(&mut groups, lease, LEASES);
-    add_rule(&mut groups, lease, EVENTS);
+    for namespace in lease_namespaces(options) {
+        add_rule(&mut groups, namespace, LEASES);
+        add_rule(&mut groups, namespace, EVENTS);
+    }
     add_rule(&mut groups, DEFAULT_NAMESPACE, API_SERVER_DISCOVERY);
     // A Node has no namespace, so its Events are stored in the default one.
     add_rule(&mut groups, DEFAULT_NAMESPACE, EVENTS);
@@ -251,7 +259,8 @@ fn rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<NamespaceRules<'a>> {
 fn kube_vip_rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<NamespaceRules<'a>> {
     let rules = KUBE_VIP_RULES.into_iter().filter(|rule| !rule.is_cluster_scoped()).collect();
     let mut groups = vec![NamespaceRules { namespace: options.namespace(), rules }];
-    for (namespace, rule) in [(lease_namespace(options), LEASES), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)] {
+    let lease_rules = lease_namespaces(options).map(|namespace| (namespace, LEASES));
+    for (namespace, rule) in lease_rules.chain([(DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)]) {
         // In the pod's namespace, kube-vip's rules already cover this one.
         if namespace != options.namespace() {
             add_rule(&mut groups, namespace, rule);

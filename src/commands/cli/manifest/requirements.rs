@@ -123,7 +123,7 @@ fn needs_kubeconfig(config: &Config) -> bool {
 /// Whether an error prevents the manifest: the options select a mode, and no file on the node can change the result.
 fn is_validation_conclusive(options: &Options<'_>) -> bool {
     let has_mode_switch = [&BGP, &ARP, &TABLE].into_iter().any(|mode| options.is_on(mode));
-    let has_mode = has_mode_switch || options.metallb_namespace().is_some();
+    let has_mode = has_mode_switch || options.has_metallb();
     let file_options = [&CONFIG_FILE, &PROVIDER_CONFIG, &METAL_KEY_FILE];
     let depends_on_files = file_options.into_iter().any(|spec| options.first_value(spec).is_some());
     has_mode && !depends_on_files

@@ -29,6 +29,14 @@ fn read(path: &Path) -> Result<String, ReadError> {
         "/etc/vipcast/pools.yaml" => {
             "services: {pool: kubevip}\narp: {}\noverrides: [{nodes: [n2], services: {pool: edge/rack2}}]"
         }
+        "/etc/vipcast/namespaces.yaml" => {
+            "vips: [10.0.0.40]\narp: {}\nelection: {leaseName: lease-a/cp}\n\
+             services: {namespace: apps-a, metallbNamespace: metallb-a}\n\
+             overrides:\n\
+             - nodes: [n2]\n  \
+               election: {leaseName: lease-b/cp}\n  \
+               services: {namespace: apps-b, metallbNamespace: metallb-b}"
+        }
         _ => return Err(ReadError::NotFound),
     };
     Ok(format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{body}\n"))
@@ -377,6 +385,17 @@ fn rbac_covers_the_pool_of_every_override() {
         let rule = rules.iter().find(|rule| rule["resources"] == json!(["configmaps"])).unwrap();
         assert_eq!(rule["resourceNames"], json!(["kubevip", "rack2"]), "{namespace}");
     }
+}
+
+#[test]
+fn rbac_covers_the_namespaces_of_every_override() {
+    let Manifest { yaml, notes } = printed("manifest rbac --role --config-file /etc/vipcast/namespaces.yaml");
+    let documents: Vec<Value> = yaml.split("---\n").map(|text| serde_saphyr::from_str(text).unwrap()).collect();
+    let roles = documents.iter().filter(|document| document["kind"] == "Role");
+    let mut namespaces: Vec<&str> = roles.map(|role| role["metadata"]["namespace"].as_str().unwrap()).collect();
+    namespaces.sort_unstable();
+    let expected = ["apps-a", "apps-b", "default", "lease-a", "lease-b", "metallb-a", "metallb-b"];
+    assert_eq!(namespaces, expected, "{notes:?}");
 }
 
 #[test]
