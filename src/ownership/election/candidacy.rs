@@ -132,7 +132,11 @@ impl Candidacy {
     async fn watch_while_enabled(&self, outputs: CandidateOutputs) -> io::Result<()> {
         let mut is_enabled = self.watches_others.clone();
         loop {
-            let _ = is_enabled.wait_for(|is_enabled| *is_enabled).await;
+            let enabled = is_enabled.wait_for(|is_enabled| *is_enabled).await;
+            if enabled.is_err() {
+                // Placement has stopped, so nothing will enable the watch again.
+                return Ok(());
+            }
             let disabled = async { is_enabled.wait_for(|is_enabled| !*is_enabled).await.is_ok() };
             tokio::select! {
                 result = self.watch_candidates(&outputs) => return result,

@@ -153,3 +153,15 @@ fn a_stored_priority_applies_to_one_process_and_the_default_is_not_stored() {
     assert_eq!(["n1/a", "n1/b"].map(|instance| StoredPriority::decode(instance, &text)), [Some(priority), None]);
     assert_eq!(StoredPriority::encode("n1/a", Priority::default()), None);
 }
+
+#[tokio::test]
+async fn a_disabled_watch_ends_when_placement_stops() {
+    let endpoints = Endpoints::fixed(vec![Etcd::new().serve(publish::constant(ServerMode::Serves)).await]);
+    let store = Arc::new(KubernetesStore::new(endpoints));
+    let channels = CensusChannels { census: publish::Sender::default(), watches_others: publish::constant(false) };
+    let candidacy = Candidacy::in_store(config(), "node-a", instance("node-a", "1"), store).with_census(channels);
+    let outputs = CandidateOutputs { others: publish::Sender::default(), all: publish::Sender::default() };
+
+    let result = tokio::time::timeout(SOON, candidacy.watch_while_enabled(outputs)).await;
+    assert!(matches!(result, Ok(Ok(()))), "{result:?}");
+}
