@@ -16,7 +16,7 @@ use crate::lab::{Lab, Net, VIP, VIP6, node_address};
 use crate::parts::apiserver;
 use crate::parts::probe::Probe;
 use crate::parts::readme::repository_file;
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::{BGP_PORT, Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -43,7 +43,6 @@ const SHORT_RESTART_TIME: u16 = 1;
 const DEBUG_LEVEL: i8 = -4;
 /// The host number of the second client on the client network.
 const SECOND_CLIENT_HOST: u8 = 11;
-const BGP_PORT: u16 = 179;
 const PING_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether a router's kernel has the routes to some addresses.

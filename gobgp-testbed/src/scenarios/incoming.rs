@@ -12,7 +12,7 @@ use super::expect::{SessionWatch, expect_not_logged, print_timing, wait_equal};
 use super::md5_diagnosis::{Counters, counters};
 use super::{Run, Scenario, TIMEOUT};
 use crate::lab::{Net, node_address};
-use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::router::{BGP_PORT, Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::scripted::{End, Event, Session};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -53,7 +53,6 @@ const ALL_PASSIVE: &str = "*;connect=passive";
 /// The host number of a host that is not a configured peer.
 const UNKNOWN_HOST: u8 = 60;
 
-const BGP_PORT: u16 = 179;
 /// Non-default BGP ports.
 const VIPCAST_PORT: u16 = 1790;
 const ROUTER_PORT: u16 = 1791;

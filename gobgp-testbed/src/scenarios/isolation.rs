@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field, log_time};
 use crate::lab::{Cut, Net};
 use crate::outcome::timing;
-use crate::parts::router::RouterKind;
+use crate::parts::router::{BGP_PORT, RouterKind};
 use crate::{clock, wait};
 
 /// A hold time long enough for a stale route to outlast any of these scenarios.
@@ -22,7 +22,6 @@ const LONG_HOLD: u16 = 60;
 const DEFAULT_HOLD: u16 = 9;
 /// The minimum hold time, so that a one-way link closes the sessions soon.
 const SHORT_HOLD: u16 = 3;
-const BGP_PORT: u16 = 179;
 /// Timing tolerance for a loaded machine.
 const SLACK: Duration = Duration::from_secs(1);
 /// How much earlier than the stored lease the holder's own deadline may be. A renewal whose response is lost extends

@@ -86,12 +86,11 @@ pub use runner::{churn, list, run_tests};
 pub use worker::work;
 
 use crate::cluster::Cluster;
+use crate::parts::router::BGP_PORT;
 use crate::site::Site;
 
 /// A generous deadline that only detects hangs. The benchmarks measure latency.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-/// The well-known TCP port of BGP. vipcast's log and status name a peer by its address and port.
-const BGP_PORT: u16 = 179;
 
 /// One scenario.
 #[derive(Debug, Clone, Copy)]

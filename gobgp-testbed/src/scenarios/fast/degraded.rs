@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::heartbeats::Role;
 use crate::lab::node_address;
 use crate::outcome::timing;
-use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::router::{BGP_PORT, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, SessionWatch, print_timing};
 use crate::site::PREFIX;
@@ -38,7 +38,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     // One router drops the leader's session.
     let session = SessionWatch::new(fixture.nodes.vipcast(first_leader)?, RouterKind::Gobgpd.address());
     let from = clock::now();
-    let rule = format!("ip saddr {} tcp dport 179 drop", node_address(first_leader));
+    let rule = format!("ip saddr {} tcp dport {BGP_PORT} drop", node_address(first_leader));
     let _filter =
         NetworkChange::table(gobgpd.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     session.wait_failure()?;

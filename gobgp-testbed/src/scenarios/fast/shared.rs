@@ -9,7 +9,7 @@ use super::setups;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::{next_node, node_address};
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::{BGP_PORT, Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::NetworkChange;
 
@@ -41,7 +41,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 /// Restarts the router so that the owner's session returns last, which makes the other nodes look healthier.
 fn restart_router(bird: &Router, owner: u8) -> Result<()> {
     bird.kill();
-    let rule = format!("ip saddr {} tcp dport 179 reject with tcp reset", node_address(owner));
+    let rule = format!("ip saddr {} tcp dport {BGP_PORT} reject with tcp reset", node_address(owner));
     let filter =
         NetworkChange::table(bird.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     sleep(DETECTION_TIME);

@@ -7,12 +7,11 @@ use anyhow::Result;
 use super::{Peering, cease_log_line, log_marks, spec, start_routers, wait_clean_exit, wait_paths_on_all};
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::router::RouterKind;
+use crate::parts::router::{BGP_PORT, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::external;
 use crate::site::Site;
 
-const BGP_PORT: u16 = 179;
 /// The longest shutdown message, in octets.
 const MAX_MESSAGE_LENGTH: usize = 255;
 
