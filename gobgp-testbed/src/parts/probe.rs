@@ -17,7 +17,7 @@ use crate::lab::node_by_ttl;
 use crate::process::Process;
 use crate::{clock, paths, wait};
 
-pub use icmp::helper;
+pub use icmp::{helper, internet_checksum};
 
 /// How late a reply may be on a busy machine without counting as lost.
 const MAX_LATENCY: Duration = Duration::from_millis(200);

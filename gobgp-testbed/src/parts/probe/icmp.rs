@@ -87,7 +87,7 @@ fn echo_request(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
 }
 
 /// The checksum of RFC 1071, for an even number of octets.
-fn internet_checksum(bytes: &[u8]) -> [u8; 2] {
+pub fn internet_checksum(bytes: &[u8]) -> [u8; 2] {
     let (words, _) = bytes.as_chunks::<2>();
     let sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
     // Adding the carry can carry once more.
