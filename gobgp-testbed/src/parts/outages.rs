@@ -32,8 +32,9 @@ fn parse_row(line: &str) -> Result<(String, Option<Duration>)> {
     let worst = match columns.next() {
         Some("unbounded") => None,
         Some(number) => {
-            let seconds = number.parse().with_context(|| format!("invalid duration: {line:?}"))?;
-            Some(Duration::from_secs_f64(seconds))
+            let seconds = number.parse().with_context(|| format!("invalid number: {line:?}"))?;
+            let outage = Duration::try_from_secs_f64(seconds).with_context(|| format!("invalid duration: {line:?}"))?;
+            Some(outage)
         }
         None => anyhow::bail!("the row has no outage: {line:?}"),
     };
