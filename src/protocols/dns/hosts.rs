@@ -12,8 +12,16 @@ const MAX_SIZE: u64 = 16 << 20;
 /// The addresses of all lines that list `name`, ignoring case and a trailing dot.
 pub(super) fn find(file: impl Read, name: &str) -> io::Result<Vec<IpAddr>> {
     let mut addresses = Vec::new();
-    for line in BufReader::new(file.take(MAX_SIZE)).split(b'\n') {
+    let mut line_start = 0;
+    // The extra byte shows whether the last line ends at the limit or continues beyond it.
+    for line in BufReader::new(file.take(MAX_SIZE + 1)).split(b'\n') {
         let line = line?;
+        let line_end = line_start + line.len() as u64;
+        // A truncated line could match the wrong name: `api.lab.example` might be cut to `api.lab`.
+        if line_end > MAX_SIZE {
+            break;
+        }
+        line_start = line_end + 1;
         if let Some(address) = address_in(&String::from_utf8_lossy(&line), name) {
             addresses.push(address);
         }
@@ -45,5 +53,24 @@ mod tests {
     fn an_entry_after_a_large_block_list_is_found() {
         let file = "0.0.0.0 blocked.example\n".repeat(50_000) + "10.0.0.1 api";
         assert_eq!(find(file.as_bytes(), "api").unwrap(), [IpAddr::from([10, 0, 0, 1])]);
+    }
+
+    /// Looks up `api` in a file that starts with a long comment, so that the limit falls between `before` and `after`.
+    fn find_at_limit(before: &str, after: &str) -> Vec<IpAddr> {
+        let comment = io::repeat(b'#').take(MAX_SIZE - before.len() as u64);
+        find(comment.chain(before.as_bytes()).chain(after.as_bytes()), "api").unwrap()
+    }
+
+    #[test]
+    fn a_line_that_crosses_the_size_limit_is_ignored() {
+        let addresses = find_at_limit("\n10.0.0.1 api\n10.0.0.2 api", ".example\n");
+        assert_eq!(addresses, [IpAddr::from([10, 0, 0, 1])]);
+    }
+
+    #[test]
+    fn a_line_that_ends_at_the_size_limit_is_used() {
+        for after in ["", "\n10.0.0.2 api\n"] {
+            assert_eq!(find_at_limit("\n10.0.0.1 api", after), [IpAddr::from([10, 0, 0, 1])], "{after:?}");
+        }
     }
 }
