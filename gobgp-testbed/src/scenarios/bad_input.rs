@@ -19,8 +19,8 @@ use super::conformance::errors::{
 };
 use super::conformance::update::{route, route6};
 use super::conformance::{
-    AS, Case, ConformanceFixture, Expected, FIRST_PORT, SessionState, good_open, open_with_hold_time, peer,
-    read_routes, run_cases, spec, still_up,
+    AS, Case, ConformanceFixture, Expected, NODE, SessionState, good_open, open_with_hold_time, read_routes, run_cases,
+    spec_with_peers, still_up,
 };
 use super::expect::print_timing;
 use super::{Run, Scenario};
@@ -69,6 +69,7 @@ fn valid_messages() -> [(SessionState, Vec<u8>); 6] {
         (SessionState::OpenSent, good_open(AS)),
         (SessionState::Established, route(&[])),
         (SessionState::Established, route6()),
+        // The shutdown message is preceded by its length (RFC 9003 §2).
         (SessionState::Established, SHUTDOWN.notification(b"\x04gone")),
         (SessionState::Established, KEEPALIVE.to_vec()),
         (SessionState::Established, route_refresh(AFI_IPV4, SAFI_UNICAST)),
@@ -114,6 +115,7 @@ fn reaction_to_shortened(message: &[u8], kind: u8, length: usize) -> Result<Expe
         // A KEEPALIVE is only a header.
         _ => HEADER_LENGTH,
     };
+    // The NOTIFICATION must quote a length that is too short for the type (RFC 4271 §6.1).
     if length < min_length {
         let field = u16::try_from(length)?.to_be_bytes();
         return Ok(Expected::Refused { error: BAD_LENGTH, data: field.to_vec() });
@@ -125,6 +127,7 @@ fn reaction_to_shortened(message: &[u8], kind: u8, length: usize) -> Result<Expe
     let attributes_length = length_field.map_or(0, u16::from_be_bytes);
     let prefixes_offset = MIN_UPDATE_LENGTH + usize::from(attributes_length);
     let error = match kind {
+        // The optional parameters are shorter than their length field claims.
         wire::OPEN => UNSPECIFIC,
         wire::UPDATE if length < prefixes_offset => MALFORMED_LIST,
         // An UPDATE with all mandatory attributes and no prefixes is valid.
@@ -137,51 +140,56 @@ fn reaction_to_shortened(message: &[u8], kind: u8, length: usize) -> Result<Expe
 
 /// One peer sends its messages one octet at a time, and another never completes a message.
 fn byte_by_byte(site: &mut Site) -> Result<()> {
-    let fixture = ConformanceFixture::new(site, 2)?;
-    let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(AS.into(), FIRST_PORT + 1));
-    let vipcast = site.vipcast(1, &spec)?;
+    const PEERS: usize = 2;
+    let fixture = ConformanceFixture::new(site, PEERS)?;
+    let spec = spec_with_peers(site, PEERS);
+    let vipcast = site.vipcast(NODE, &spec)?;
 
     let mut sessions = Vec::new();
     for listener in &fixture.listeners {
         sessions.push(listener.accept(TIMEOUT)?);
     }
-    let [slow, stalled] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
+    let [slow_session, stalled_session] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
 
-    expect_fragmented_session(slow)?;
-    expect_hold_timer_expiry(stalled)?;
+    expect_fragmented_session(slow_session)?;
+    expect_hold_timer_expiry(stalled_session)?;
     vipcast.alive()
 }
 
 /// A session whose octets arrive singly comes up and answers a ROUTE-REFRESH.
-fn expect_fragmented_session(slow: &mut Session) -> Result<()> {
+fn expect_fragmented_session(session: &mut Session) -> Result<()> {
     const PAUSE: Duration = Duration::from_millis(2);
-    slow.read_open()?;
-    slow.send_bytewise(&[&good_open(AS), KEEPALIVE].concat(), PAUSE)?;
-    slow.expect(KEEPALIVE)?;
-    let routes = read_routes(slow)?;
+    session.read_open()?;
+    session.send_bytewise(&[&good_open(AS), KEEPALIVE].concat(), PAUSE)?;
+    session.expect(KEEPALIVE)?;
+    let routes = read_routes(session)?;
 
-    slow.send_bytewise(
+    session.send_bytewise(
         &[route(&[]), route6(), KEEPALIVE.to_vec(), route_refresh(AFI_IPV6, SAFI_UNICAST)].concat(),
         PAUSE,
     )?;
     // The refreshed IPv6 route must equal the original, which came last.
-    let refreshed = read_until_ipv6_eor(slow)?;
-    ensure!(Some(&refreshed) == routes.last(), "unexpected reply to the slow ROUTE-REFRESH: {refreshed:02x?}");
-    still_up(slow, &routes)?;
+    let refreshed_route = read_until_ipv6_eor(session)?;
+    ensure!(
+        Some(&refreshed_route) == routes.last(),
+        "unexpected reply to the slow ROUTE-REFRESH: {refreshed_route:02x?}"
+    );
+    still_up(session, &routes)?;
     Ok(())
 }
 
 /// The octets of an incomplete message do not reset the hold timer.
-fn expect_hold_timer_expiry(stalled: &mut Session) -> Result<()> {
-    stalled.establish(&open_with_hold_time(MIN_HOLD_TIME))?;
-    read_routes(stalled)?;
+fn expect_hold_timer_expiry(session: &mut Session) -> Result<()> {
+    const OCTET_INTERVAL: Duration = Duration::from_millis(100);
+    session.establish(&open_with_hold_time(MIN_HOLD_TIME))?;
+    read_routes(session)?;
 
-    // Send a long UPDATE at ten octets per second, so that the hold timer expires first.
+    // Send a long UPDATE so slowly that the hold timer expires first.
     let start = clock::now();
     let mut octets = header(MAX_LENGTH, wire::UPDATE, &[0; 4000]).into_iter();
     let last_message = loop {
-        stalled.send(&[octets.next().unwrap_or_default()])?;
-        match stalled.next(Duration::from_millis(100))? {
+        session.send(&[octets.next().unwrap_or_default()])?;
+        match session.next(OCTET_INTERVAL)? {
             Event::Message(message) if message.bytes != KEEPALIVE => break message,
             Event::Message(_) | Event::Timeout => {}
             Event::End(end) => bail!("the connection ended by {end:?}"),
@@ -191,7 +199,7 @@ fn expect_hold_timer_expiry(stalled: &mut Session) -> Result<()> {
 
     print_timing("incomplete message to NOTIFICATION 4/0 (hold time 3)", clock::since(start));
     ensure!(last_message.bytes == HOLD_TIMER_EXPIRED.notification(&[]), "the last message is {last_message}");
-    let (_, end) = stalled.read_to_end(TIMEOUT)?;
+    let (_, end) = session.read_to_end(TIMEOUT)?;
     ensure!(end == End::Closed, "the connection was reset");
     Ok(())
 }

@@ -110,14 +110,28 @@ impl BfdPeering {
     }
 }
 
-/// Sends one BFD Down packet with no remote discriminator from `from` to `to`.
+/// A BFD Down packet (RFC 5880 §4.1). It has no remote discriminator, so the receiver matches it by its addresses.
+fn down_packet() -> Vec<u8> {
+    const VERSION_1: u8 = 0x20;
+    const STATE_DOWN: u8 = 0x40;
+    const MULTIPLIER: u8 = 3;
+    const LENGTH: u8 = 24;
+    let local_discriminator = 9_u32.to_be_bytes();
+    let remote_discriminator = [0; 4];
+    // Both the transmit and the receive interval are 1 s, in microseconds.
+    let interval = 1_000_000_u32.to_be_bytes();
+    let no_echo = [0; 4];
+    let header = [VERSION_1, STATE_DOWN, MULTIPLIER, LENGTH];
+    [header, local_discriminator, remote_discriminator, interval, interval, no_echo].concat()
+}
+
+/// Sends one [`down_packet`] from `from` to `to`.
 fn send_down(host: &Host, from: IpAddr, to: (IpAddr, u16), ttl: u8) -> Result<()> {
-    // RFC 5880 §4.1: version 1, state Down, multiplier 3, discriminator 9, both intervals 1 s, no echo.
-    const DOWN: [u8; 24] = [0x20, 0x40, 3, 24, 0, 0, 0, 9, 0, 0, 0, 0, 0, 15, 66, 64, 0, 15, 66, 64, 0, 0, 0, 0];
+    let packet = down_packet();
     host.in_namespace(|| {
         let socket = UdpSocket::bind((from, 0))?;
         socket.set_ttl(ttl.into())?;
-        socket.send_to(&DOWN, to)?;
+        socket.send_to(&packet, to)?;
         Ok(())
     })
 }

@@ -16,8 +16,8 @@ pub(super) mod update;
 
 pub(super) use case::{Case, Expected, SessionState, run_cases};
 pub(super) use speaker::{
-    AS, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, good_open, open_with, open_with_hold_time, peer,
-    read_routes, spec, still_up,
+    AS, ConformanceFixture, FIRST_PORT, HOLD, NODE, SPEAKER_HOST, good_open, open_with, open_with_hold_time, peer,
+    read_routes, spec, spec_with_peers, still_up,
 };
 
 use super::{Run, Scenario};

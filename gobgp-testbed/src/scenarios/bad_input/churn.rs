@@ -13,11 +13,11 @@ use crate::parts::scripted::wire::{self, header};
 use crate::parts::scripted::{Session, TIMEOUT};
 use crate::process::Process;
 use crate::scenarios::BGP_PORT;
-use crate::scenarios::conformance::codes::{HEADER_LENGTH, NO_HOLD_TIME, TYPE_OFFSET};
+use crate::scenarios::conformance::codes::{HEADER_LENGTH, INVALID_IPV4_PREFIX, NO_HOLD_TIME, TYPE_OFFSET};
 use crate::scenarios::conformance::opt_in::listen_address;
 use crate::scenarios::conformance::{
-    AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with, open_with_hold_time, peer, read_routes,
-    spec, still_up,
+    AS, ConformanceFixture, NODE, SPEAKER_HOST, good_open, open_with, open_with_hold_time, read_routes,
+    spec_with_peers, still_up,
 };
 use crate::scenarios::expect::NetworkChange;
 use crate::site::Site;
@@ -40,7 +40,8 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
     let host = site.host("scripted", SPEAKER_HOST)?;
 
     // The misbehaving peers are passive, so that vipcast accepts their connections. Debug logging is off.
-    let mut spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).without("log=-4");
+    let mut spec = spec_with_peers(site, fixture.listeners.len()).without("log=-4");
+    // The addresses are removed when this is dropped.
     let mut addresses = Vec::new();
     let mut options = Vec::new();
     for address in PEER_NUMBERS.map(|number| Net::Data.v4(number)) {
@@ -50,7 +51,7 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
     }
 
     // The well-behaved peer offers hold time 0, so that it need not send KEEPALIVEs.
-    let vipcast = site.vipcast(1, &spec.flag("bgpPeerOptions", options.join(",")))?;
+    let vipcast = site.vipcast(NODE, &spec.flag("bgpPeerOptions", options.join(",")))?;
     let mut session = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
     session.establish(&open_with_hold_time(NO_HOLD_TIME))?;
     let routes = read_routes(&mut session)?;
@@ -71,6 +72,7 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
         clock::since(start).as_secs_f64(),
         warm_up.opened
     );
+    // Otherwise, one of the two ways in which vipcast ends a connection would not have been tested.
     ensure!(warm_up.opened > 0 && refused > 0, "expected both accepted and refused connections");
     still_up(&mut session, &routes)?;
 
@@ -101,21 +103,27 @@ struct ConnectionCounts {
     refused: u32,
 }
 
+/// What the misbehaving peers send in place of a valid OPEN.
+fn malformed_payloads() -> Vec<Vec<u8>> {
+    const INVALID_TYPE: u8 = 0;
+    const INVALID_HOLD_TIME: u16 = 1;
+    const WRONG_AS: u16 = 1;
+    let wrong_marker = vec![0; HEADER_LENGTH];
+    let incomplete_marker = vec![0xff; 5];
+    vec![
+        wrong_marker,
+        wire::message(INVALID_TYPE, &[]),
+        header(HEADER_LENGTH - 1, wire::OPEN, &[]),
+        wire::update(&[], &[], INVALID_IPV4_PREFIX),
+        open_with(AS, INVALID_HOLD_TIME, &[]),
+        good_open(WRONG_AS),
+        incomplete_marker,
+    ]
+}
+
 /// Opens `count` connections and sends malformed data on each.
 fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
-    let payloads = [
-        // A wrong marker, an unknown type and an impossible length.
-        vec![0; HEADER_LENGTH],
-        wire::message(0, &[]),
-        header(HEADER_LENGTH - 1, wire::OPEN, &[]),
-        // An UPDATE before the OPEN, an invalid hold time and a wrong AS.
-        wire::update(&[], &[], &[33]),
-        open_with(AS, 1, &[]),
-        good_open(1),
-        // An incomplete header.
-        vec![0xff; 5],
-    ];
-
+    let payloads = malformed_payloads();
     let mut opened = 0;
     let mut refused = 0;
     let sources: Vec<_> = PEER_NUMBERS.map(|number| Net::Data.v4(number)).collect();

@@ -33,6 +33,7 @@ fn start_with_slow_bgpd(site: &mut Site) -> Result<BfdPeering> {
     wait_interfaces_known(&router)?;
     let spec = site.spec(NODE, &[]).peer_text(direct_peer(kind.address(), kind.asn(), FAST));
 
+    // bgpd is the last of FRR's processes. The kernel still accepts vipcast's connection for it.
     router.processes().last().context("no bgpd")?.freeze()?;
     let vipcast = site.vipcast(NODE, &spec)?;
     vipcast.wait_log(&event("session_state").field("to", "OpenSent"), TIMEOUT)?;
@@ -82,8 +83,7 @@ fn configure_profile(frr: &Router, command: &str) -> Result<()> {
 
 /// Stops vipcast. FRR must receive AdminDown and then only the Cease, and so never see a path failure.
 fn expect_graceful_shutdown(peering: &BfdPeering) -> Result<()> {
-    peering.vipcast.term()?;
-    ensure!(peering.vipcast.wait_exit(TIMEOUT)?.success(), "vipcast exited with an error");
+    peering.vipcast.terminate(TIMEOUT)?;
     let session = peering.router.wait_bfd(peering.node, "down", TIMEOUT, |session| !session.is_up())?;
     let output = peering.router.configure_bfdd(&["show bfd peers json"])?;
     ensure!(output.contains("\"remote-diagnostic\":\"administratively down\""), "{session:?} of {output}");
@@ -99,10 +99,12 @@ fn expect_graceful_shutdown(peering: &BfdPeering) -> Result<()> {
 
 /// In strict mode, BGP is not established until BFD is up.
 pub(in crate::scenarios) fn strict(site: &mut Site) -> Result<()> {
+    /// A node that does not run vipcast.
+    const IDLE_NODE: u8 = 3;
     let kind = RouterKind::Frr;
     let node = node_address(NODE);
     // The node starts without BFD at the router. The other neighbor defines the BFD profile that it gets later.
-    let other = Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(3)) };
+    let other = Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(IDLE_NODE)) };
     let neighbors = vec![Neighbor::new(node), other];
     let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
@@ -127,10 +129,10 @@ pub(in crate::scenarios) fn strict(site: &mut Site) -> Result<()> {
 
     // A path failure ends the session, which does not return until BFD does.
     let watch = SessionWatch::new(&vipcast, kind.address());
-    let blocked = NetworkChange::table(site.node(NODE)?, DROP_BFD)?;
+    let firewall = NetworkChange::table(site.node(NODE)?, DROP_BFD)?;
     let reason = watch.wait_failure()?;
     ensure!(reason.contains("BFD Down (6/10)"), "the reason is {reason:?}");
     wait::holds("no session", RETRY_OBSERVATION, || watch.never_up())?;
-    drop(blocked);
+    drop(firewall);
     router.wait_best(PREFIX, node, TIMEOUT).map(drop)
 }

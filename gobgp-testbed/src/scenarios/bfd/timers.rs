@@ -104,19 +104,19 @@ pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
 fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
     let TimerCase { kind, node_timers, .. } = FRR_TIMERS;
     let watch = SessionWatch::new(vipcast, kind.address());
-    let slower = Bfd { tx: 400, rx: 250, multiplier: 7 };
+    let slower_timers = Bfd { tx: 400, rx: 250, multiplier: 7 };
 
     // `n0` is the profile of the first neighbor, which is the IPv4 one.
     frr.configure_bfdd(&[
         "configure terminal",
         "bfd",
         "profile n0",
-        &format!("transmit-interval {}", slower.tx),
-        &format!("receive-interval {}", slower.rx),
-        &format!("detect-multiplier {}", slower.multiplier),
+        &format!("transmit-interval {}", slower_timers.tx),
+        &format!("receive-interval {}", slower_timers.rx),
+        &format!("detect-multiplier {}", slower_timers.multiplier),
     ])?;
     let local = Endpoint { address: node_address(NODE), timers: node_timers };
-    let remote = Endpoint { address: kind.address(), timers: slower };
+    let remote = Endpoint { address: kind.address(), timers: slower_timers };
     expect_negotiated(frr, vipcast, local, remote)?;
     watch.expect_unchanged()
 }
@@ -126,17 +126,19 @@ pub(in crate::scenarios) fn multihop(site: &mut Site) -> Result<()> {
     /// The host numbers on the far network. The first is that of the lab's far host.
     const FRR_HOST: u8 = 1;
     const BIRD_HOST: u8 = 2;
-    let (_middle, far) = site.lab.far_host()?;
-    let second = site.lab.host("far2", &[(Net::Far, BIRD_HOST)])?;
-    second.ip(&format!("route add default via {}", Net::Far.v4(MIDDLE)))?;
+    /// The hop limit of the routers, which leaves room for the middle router.
+    const MAX_HOPS: u8 = 3;
+    let (_middle, frr_host) = site.lab.far_host()?;
+    let bird_host = site.lab.host("far2", &[(Net::Far, BIRD_HOST)])?;
+    bird_host.ip(&format!("route add default via {}", Net::Far.v4(MIDDLE)))?;
 
     let node = node_address(NODE);
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
-    for (number, host, kind) in [(FRR_HOST, &far, RouterKind::Frr), (BIRD_HOST, &second, RouterKind::Bird)] {
+    for (number, host, kind) in [(FRR_HOST, &frr_host, RouterKind::Frr), (BIRD_HOST, &bird_host, RouterKind::Bird)] {
         let peer = IpAddr::from(Net::Far.v4(number));
         let neighbors =
-            vec![Neighbor { bfd: Some(FAST), multihop: Some(3), source: Some(peer), ..Neighbor::new(node) }];
+            vec![Neighbor { bfd: Some(FAST), multihop: Some(MAX_HOPS), source: Some(peer), ..Neighbor::new(node) }];
         routers.push((site.router_on(host, kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?, peer));
         spec = spec.peer_text(multihop_peer(peer, kind.asn(), FAST));
     }

@@ -21,11 +21,14 @@ use crate::scenarios::expect::{SessionWatch, peer_name};
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
+/// The routers that implement BFD.
 const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
 /// How long packets are counted.
 const WINDOW: Duration = Duration::from_secs(5);
 /// The tolerance for a packet's timing on a busy machine. A late packet also shortens the next gap.
 const TOLERANCE: Duration = Duration::from_millis(10);
+/// The share of packets that must be on time. A busy machine delays the others.
+const MIN_PERCENT_ON_TIME: usize = 90;
 /// The transmit interval of a session that is not Up (RFC 5880 §6.8.3).
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -52,8 +55,7 @@ pub(in crate::scenarios) fn pace(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the single-hop packets from `from` to `to` are spaced by 75 to 100% of `interval`. One in ten may be
-/// outside that range, because a busy machine delays packets.
+/// Checks that the single-hop packets from `from` to `to` are spaced by 75 to 100% of `interval`.
 fn expect_paced(packets: &[Datagram], from: IpAddr, to: IpAddr, interval: Duration) -> Result<()> {
     let sent: Vec<&Datagram> = packets.iter().filter(|packet| packet.from == from && packet.to == to).collect();
     let unexpected: Vec<&&Datagram> =
@@ -66,9 +68,14 @@ fn expect_paced(packets: &[Datagram], from: IpAddr, to: IpAddr, interval: Durati
     let (shortest, longest) = gaps.first().zip(gaps.last()).context("no packets")?;
     println!("    {} packets to {to}: {shortest:?} to {longest:?} apart, of {interval:?}", sent.len());
 
-    let allowed = (interval * 3 / 4).saturating_sub(TOLERANCE)..=interval + TOLERANCE;
+    let with_most_jitter = interval * 3 / 4;
+    let allowed = with_most_jitter.saturating_sub(TOLERANCE)..=interval + TOLERANCE;
     let on_time = gaps.iter().filter(|gap| allowed.contains(*gap)).count();
-    timing!(on_time * 10 >= gaps.len() * 9, "only {on_time} of {} within {allowed:?}: {gaps:?}", gaps.len());
+    timing!(
+        on_time * 100 >= gaps.len() * MIN_PERCENT_ON_TIME,
+        "only {on_time} of {} within {allowed:?}: {gaps:?}",
+        gaps.len()
+    );
 
     // At least one packet per interval must be sent, except at the two ends of the window.
     let intervals = WINDOW.as_millis() / interval.as_millis();
@@ -128,7 +135,7 @@ pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, 
     let watch = SessionWatch::new(vipcast, peer);
     let mark = vipcast.log().mark();
 
-    // The middle router decrements the TTL by one.
+    // The middle router decrements the TTL, so this packet arrives with one less than the minimum.
     send_down(router.host(), peer, (node, MULTIHOP_PORT), MIN_TTL)?;
     let expected = format!("TTL {}, expected {MIN_TTL} or more", MIN_TTL - 1);
     vipcast.wait_log_since(mark, &peer_event("bfd_packet_ignored", peer).field_has("reason", expected), TIMEOUT)?;

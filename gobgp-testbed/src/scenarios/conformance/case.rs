@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 
 use super::errors::ErrorCode;
 use super::speaker::VIPCAST_AS;
-use super::{AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, peer, read_routes, spec, still_up};
+use super::{AS, ConformanceFixture, FIRST_PORT, NODE, SPEAKER_HOST, good_open, peer, read_routes, spec, still_up};
 use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net};
 use crate::parts::scripted::{End, Listener, START_TIMEOUT, Session, TIMEOUT, wire};
@@ -67,42 +67,42 @@ pub(in crate::scenarios) struct Case {
     /// Identifies the case in a failure report.
     name: &'static str,
     /// Whether the peer is in vipcast's AS.
-    internal: bool,
+    is_internal: bool,
     /// The peer's OPEN, if the case begins after it.
     open: Vec<u8>,
     state: SessionState,
     /// The bytes under test.
-    send: Vec<u8>,
+    bytes: Vec<u8>,
     /// Whether the peer sends a FIN after the bytes.
     half_close: bool,
     expected: Expected,
 }
 
 impl Case {
-    /// A case in which an ordinary external peer sends `send`.
+    /// A case in which an ordinary external peer sends `bytes`.
     pub(in crate::scenarios) fn new(
         name: &'static str,
         state: SessionState,
-        send: Vec<u8>,
+        bytes: Vec<u8>,
         expected: Expected,
     ) -> Self {
-        Self { name, internal: false, open: good_open(AS), state, send, half_close: false, expected }
+        Self { name, is_internal: false, open: good_open(AS), state, bytes, half_close: false, expected }
     }
 
     /// A case that vipcast must reject with the NOTIFICATION `error` and `data`.
     pub(in crate::scenarios) fn refused(
         name: &'static str,
         state: SessionState,
-        send: Vec<u8>,
+        bytes: Vec<u8>,
         error: ErrorCode,
         data: &[u8],
     ) -> Self {
-        Self::new(name, state, send, Expected::Refused { error, data: data.to_vec() })
+        Self::new(name, state, bytes, Expected::Refused { error, data: data.to_vec() })
     }
 
     /// Puts the peer into vipcast's own AS.
     pub(in crate::scenarios) fn internal(mut self) -> Self {
-        self.internal = true;
+        self.is_internal = true;
         self.open = good_open(VIPCAST_AS);
         self
     }
@@ -133,7 +133,7 @@ impl Case {
         }
 
         let mark = vipcast.log().mark();
-        session.send(&self.send)?;
+        session.send(&self.bytes)?;
         if self.half_close {
             session.half_close()?;
         }
@@ -153,14 +153,14 @@ impl Case {
             Expected::Confirmed => drop(session.expect(wire::KEEPALIVE)?),
             Expected::StaysUp => {
                 still_up(&mut session, &routes)?;
-                let logged = close_and_read_malformed_updates(session, vipcast, mark, port)?;
-                ensure!(logged.is_empty(), "the log has {logged:?}");
+                let reports = close_and_read_malformed_updates(session, vipcast, mark, port)?;
+                ensure!(reports.is_empty(), "the log has {reports:?}");
             }
             Expected::Logged(outcome, text) => {
                 still_up(&mut session, &routes)?;
-                let logged = close_and_read_malformed_updates(session, vipcast, mark, port)?;
+                let reports = close_and_read_malformed_updates(session, vipcast, mark, port)?;
                 let line = format!("{}: {text}", outcome.as_str());
-                ensure!(logged == [line.clone()], "expected {line:?}, but the log has {logged:?}");
+                ensure!(reports == [line.clone()], "expected {line:?}, but the log has {reports:?}");
             }
         }
         Ok(())
@@ -199,16 +199,15 @@ pub(in crate::scenarios) fn run_with(
     let fixture = ConformanceFixture::new(site, cases.len())?;
     let mut spec = spec(site);
     for (case, port) in cases.iter().zip(FIRST_PORT..) {
-        let asn = if case.internal { NODE_AS } else { AS.into() };
+        let asn = if case.is_internal { NODE_AS } else { AS.into() };
         spec = spec.peer_text(peer(asn, port));
     }
-    let vipcast = site.vipcast(1, &configure(spec))?;
+    let vipcast = site.vipcast(NODE, &configure(spec))?;
 
     let mut failures = Vec::new();
     for ((case, listener), port) in cases.iter().zip(&fixture.listeners).zip(FIRST_PORT..) {
         if let Err(error) = case.run(listener, &vipcast, port) {
-            let sent = &case.send;
-            failures.push(format!("{} ({:?}, {sent:02x?}): {error:#}", case.name, case.state));
+            failures.push(format!("{} ({:?}, {:02x?}): {error:#}", case.name, case.state, case.bytes));
         }
     }
 

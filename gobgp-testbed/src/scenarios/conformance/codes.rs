@@ -21,6 +21,8 @@ pub(in crate::scenarios) const AS_TRANS: u16 = 23456;
 pub(in crate::scenarios) const NO_HOLD_TIME: u16 = 0;
 /// The shortest hold time other than [`NO_HOLD_TIME`], in seconds.
 pub(in crate::scenarios) const MIN_HOLD_TIME: u16 = 3;
+/// A prefix in an UPDATE that claims 33 bits, one more than IPv4 has.
+pub(in crate::scenarios) const INVALID_IPV4_PREFIX: &[u8] = &[33];
 
 /// The type of the optional parameter that holds capabilities (RFC 5492 §4).
 pub(in crate::scenarios) const CAPABILITIES_PARAMETER: u8 = 2;
@@ -44,9 +46,11 @@ pub(in crate::scenarios) const AFI_IPV6: u16 = 2;
 pub(in crate::scenarios) const AFI_L2VPN: u16 = 25;
 pub(in crate::scenarios) const AFI_LINK_STATE: u16 = 16388;
 pub(in crate::scenarios) const SAFI_UNICAST: u8 = 1;
+pub(in crate::scenarios) const SAFI_LABELED: u8 = 4;
 pub(in crate::scenarios) const SAFI_EVPN: u8 = 70;
 pub(in crate::scenarios) const SAFI_LINK_STATE: u8 = 71;
 pub(in crate::scenarios) const SAFI_VPN: u8 = 128;
+pub(in crate::scenarios) const SAFI_FLOWSPEC: u8 = 133;
 
 // Values of the multiprotocol capability: a two-octet AFI, a reserved octet and the SAFI (RFC 4760 §8).
 pub(in crate::scenarios) const IPV4_UNICAST: &[u8] = &[0, 1, 0, SAFI_UNICAST];

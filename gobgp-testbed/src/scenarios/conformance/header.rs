@@ -13,6 +13,11 @@ use crate::site::Site;
 /// Headers are checked in every state in which vipcast reads messages.
 const STATES: [SessionState; 3] = [SessionState::OpenSent, SessionState::OpenConfirm, SessionState::Established];
 
+/// The first message type after the known ones, which are 1 to 5.
+const UNKNOWN_MESSAGE: u8 = 6;
+/// The error code of a Cease (RFC 4271 §4.5).
+const CEASE: u8 = 6;
+
 /// The marker must be all ones in every state. vipcast rejects it at the first wrong octet (RFC 4271 §6.1).
 pub(in crate::scenarios) fn marker(site: &mut Site) -> Result<()> {
     let zero_marker = [&[0; MARKER_LENGTH], KEEPALIVE.get(MARKER_LENGTH..).unwrap_or_default()].concat();
@@ -45,6 +50,9 @@ fn corrupt_keepalive(offset: usize, octet: u8) -> Vec<u8> {
 }
 
 /// Each message type has a minimum and a maximum length (RFC 4271 §6.1).
+///
+/// A KEEPALIVE has exactly 19 octets. An OPEN has at least 29, and an UPDATE or ROUTE-REFRESH at least 23. No message
+/// has more than 4096.
 pub(in crate::scenarios) fn length(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for state in STATES {
@@ -94,11 +102,11 @@ fn bad_length(name: &'static str, state: SessionState, length: u16, kind: u8) ->
 pub(in crate::scenarios) fn kind(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for state in STATES {
-        // The known types are 1 to 5.
-        for (name, kind) in [("0", 0), ("6", 6), ("255", 255)] {
+        for (name, kind) in [("0", 0), ("6", UNKNOWN_MESSAGE), ("255", 255)] {
             cases.push(Case::refused(name, state, message(kind, &[]), BAD_TYPE, &[kind]));
         }
-        cases.push(Case::refused("6, with a body", state, message(6, &[0; 100]), BAD_TYPE, &[6]));
+        let with_body = message(UNKNOWN_MESSAGE, &[0; 100]);
+        cases.push(Case::refused("6, with a body", state, with_body, BAD_TYPE, &[UNKNOWN_MESSAGE]));
     }
     run_cases(site, &cases)
 }
@@ -108,12 +116,13 @@ pub(in crate::scenarios) fn notification_error(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for state in STATES {
         for (name, bytes) in [
-            ("length 20, below the minimum", header(20, NOTIFICATION, &[6])),
+            ("length 20, below the minimum", header(20, NOTIFICATION, &[CEASE])),
             ("length 19", header(19, NOTIFICATION, &[])),
-            ("length 4097", header(4097, NOTIFICATION, &[6, 2])),
+            ("length 4097", header(4097, NOTIFICATION, &[CEASE, 2])),
             ("an unknown code", wire::notification(99, 1, &[])),
-            ("an unknown subcode", wire::notification(6, 200, b"abc")),
+            ("an unknown subcode", wire::notification(CEASE, 200, b"abc")),
             ("code 0", wire::notification(0, 0, &[])),
+            // The first octet of the data is the length of the text (RFC 9003 §2).
             ("a text that is longer than the message", SHUTDOWN.notification(b"\xffshort")),
             ("a text that is not UTF-8", SHUTDOWN.notification(b"\x02\xff\xfe")),
             ("a valid NOTIFICATION", SHUTDOWN.notification(b"\x04gone")),

@@ -6,7 +6,8 @@ use anyhow::Result;
 
 use super::codes::{
     ADD_PATH, AFI_IPV4, AS_TRANS, CAPABILITIES_PARAMETER, EVPN, EXTENDED_FORMAT, EXTENDED_MESSAGES, FOUR_OCTET_AS,
-    GRACEFUL_RESTART, IPV4_UNICAST, KEEPALIVE_TYPE, MULTIPROTOCOL, REFRESH_CAPABILITY, ROLE, SAFI_UNICAST, VERSION,
+    GRACEFUL_RESTART, INVALID_IPV4_PREFIX, IPV4_UNICAST, KEEPALIVE_TYPE, MULTIPROTOCOL, REFRESH_CAPABILITY, ROLE,
+    SAFI_UNICAST, VERSION,
 };
 use super::errors::{
     BAD_AS, BAD_HOLD_TIME, BAD_IDENTIFIER, BAD_VERSION, ErrorCode, UNEXPECTED_IN_ESTABLISHED,
@@ -23,6 +24,10 @@ use crate::site::Site;
 const WRONG_AS: u16 = 65021;
 /// A parameter type that is not assigned.
 const UNKNOWN_PARAMETER: u8 = 77;
+/// The parameter type for authentication, which RFC 4271 has deprecated.
+const AUTHENTICATION_PARAMETER: u8 = 1;
+/// A capability code that is not assigned.
+const UNKNOWN_CAPABILITY: u8 = 200;
 
 /// An OPEN that vipcast must reject with `error`.
 fn refused(name: &'static str, open: Vec<u8>, error: ErrorCode) -> Case {
@@ -120,58 +125,76 @@ fn with_capability(code: u8, value: &[u8]) -> Vec<u8> {
 }
 
 /// Unknown parameters and inconsistent lengths are errors, and unknown capabilities are ignored (RFC 5492).
-///
-/// In the raw octets, each parameter (type 2) and each capability is a type, a length and a value.
 pub(in crate::scenarios) fn parameters(site: &mut Site) -> Result<()> {
-    let valid = capabilities(AS.into());
-    let separate = [
+    run_cases(site, &[refused_parameters(), accepted_parameters()].concat())
+}
+
+/// In the raw octets, each parameter and each capability is a type, a length and a value.
+fn refused_parameters() -> Vec<Case> {
+    let usual_parameter = parameter(CAPABILITIES_PARAMETER, &capabilities(AS.into()));
+    vec![
+        refused(
+            "type 1, deprecated authentication",
+            with_parameters(&parameter(AUTHENTICATION_PARAMETER, &[0])),
+            UNSUPPORTED_PARAMETER,
+        ),
+        refused("type 77", with_parameters(&parameter(UNKNOWN_PARAMETER, &[])), UNSUPPORTED_PARAMETER),
+        refused(
+            "type 77 after capabilities",
+            with_parameters(&[usual_parameter, parameter(UNKNOWN_PARAMETER, &[1, 2])].concat()),
+            UNSUPPORTED_PARAMETER,
+        ),
+        refused(
+            "a parameter longer than the parameter list",
+            with_parameters(&[CAPABILITIES_PARAMETER, 10, REFRESH_CAPABILITY, 0]),
+            UNSPECIFIC,
+        ),
+        refused("a parameter without its length", with_parameters(&[CAPABILITIES_PARAMETER]), UNSPECIFIC),
+        refused(
+            "a parameter list longer than the message",
+            raw_open(&[10, CAPABILITIES_PARAMETER, 2, REFRESH_CAPABILITY, 0]),
+            UNSPECIFIC,
+        ),
+        refused(
+            "a parameter list shorter than the message",
+            raw_open(&[4, CAPABILITIES_PARAMETER, 2, REFRESH_CAPABILITY, 0, 0]),
+            UNSPECIFIC,
+        ),
+        refused("a list length of 0 followed by data", raw_open(&[0, CAPABILITIES_PARAMETER, 0]), UNSPECIFIC),
+        refused("a capability longer than its parameter", open_with(AS, HOLD, &[FOUR_OCTET_AS, 40, 0, 0]), UNSPECIFIC),
+        refused(
+            "a capability without its length",
+            open_with(AS, HOLD, &[REFRESH_CAPABILITY, 0, FOUR_OCTET_AS]),
+            UNSPECIFIC,
+        ),
+        refused("a family of 3 octets", with_capability(MULTIPROTOCOL, &[0, 1, 0]), UNSPECIFIC),
+        refused("a family of 5 octets", with_capability(MULTIPROTOCOL, &[0, 1, 0, 1, 0]), UNSPECIFIC),
+        refused("a four-octet AS of 2", with_capability(FOUR_OCTET_AS, &AS.to_be_bytes()), UNSPECIFIC),
+        refused("a route refresh with a value", with_capability(REFRESH_CAPABILITY, &[0]), UNSPECIFIC),
+    ]
+}
+
+fn accepted_parameters() -> Vec<Case> {
+    let usual_capabilities = capabilities(AS.into());
+    vec![
+        confirmed("no parameters", with_parameters(&[])),
+        confirmed("an empty parameter", with_parameters(&parameter(CAPABILITIES_PARAMETER, &[]))),
+        confirmed("a parameter for each capability", with_parameters(&separate_parameters())),
+        confirmed("capabilities twice", open_with(AS, HOLD, &usual_capabilities.repeat(2))),
+        confirmed("an unknown capability", with_capability(UNKNOWN_CAPABILITY, b"anything")),
+        confirmed("graceful restart, extended messages, add-path, roles", open_with(AS, HOLD, &other_features())),
+        confirmed("an unsupported family", with_capability(MULTIPROTOCOL, EVPN)),
+    ]
+}
+
+/// Three capabilities, each in a parameter of its own.
+fn separate_parameters() -> Vec<u8> {
+    let capabilities = [
         capability(MULTIPROTOCOL, IPV4_UNICAST),
         capability(REFRESH_CAPABILITY, &[]),
         capability(FOUR_OCTET_AS, &u32::from(AS).to_be_bytes()),
     ];
-    let separate: Vec<u8> =
-        separate.iter().flat_map(|capability| parameter(CAPABILITIES_PARAMETER, capability)).collect();
-
-    run_cases(
-        site,
-        &[
-            refused("type 1, deprecated authentication", with_parameters(&parameter(1, &[0])), UNSUPPORTED_PARAMETER),
-            refused("type 77", with_parameters(&parameter(UNKNOWN_PARAMETER, &[])), UNSUPPORTED_PARAMETER),
-            refused(
-                "type 77 after capabilities",
-                with_parameters(
-                    &[parameter(CAPABILITIES_PARAMETER, &valid), parameter(UNKNOWN_PARAMETER, &[1, 2])].concat(),
-                ),
-                UNSUPPORTED_PARAMETER,
-            ),
-            refused("a parameter longer than the parameter list", with_parameters(&[2, 10, 2, 0]), UNSPECIFIC),
-            refused("a parameter without its length", with_parameters(&[2]), UNSPECIFIC),
-            refused("a parameter list longer than the message", raw_open(&[10, 2, 2, 2, 0]), UNSPECIFIC),
-            refused("a parameter list shorter than the message", raw_open(&[4, 2, 2, 2, 0, 0]), UNSPECIFIC),
-            refused("a list length of 0 followed by data", raw_open(&[0, 2, 0]), UNSPECIFIC),
-            refused(
-                "a capability longer than its parameter",
-                open_with(AS, HOLD, &[FOUR_OCTET_AS, 40, 0, 0]),
-                UNSPECIFIC,
-            ),
-            refused(
-                "a capability without its length",
-                open_with(AS, HOLD, &[REFRESH_CAPABILITY, 0, FOUR_OCTET_AS]),
-                UNSPECIFIC,
-            ),
-            refused("a family of 3 octets", with_capability(MULTIPROTOCOL, &[0, 1, 0]), UNSPECIFIC),
-            refused("a family of 5 octets", with_capability(MULTIPROTOCOL, &[0, 1, 0, 1, 0]), UNSPECIFIC),
-            refused("a four-octet AS of 2", with_capability(FOUR_OCTET_AS, &[0xfd, 0xfc]), UNSPECIFIC),
-            refused("a route refresh with a value", with_capability(REFRESH_CAPABILITY, &[0]), UNSPECIFIC),
-            confirmed("no parameters", with_parameters(&[])),
-            confirmed("an empty parameter", with_parameters(&parameter(CAPABILITIES_PARAMETER, &[]))),
-            confirmed("a parameter for each capability", with_parameters(&separate)),
-            confirmed("capabilities twice", open_with(AS, HOLD, &[valid.clone(), valid].concat())),
-            confirmed("an unknown capability", with_capability(200, b"anything")),
-            confirmed("graceful restart, extended messages, add-path, roles", open_with(AS, HOLD, &other_features())),
-            confirmed("an unsupported family", with_capability(MULTIPROTOCOL, EVPN)),
-        ],
-    )
+    capabilities.iter().flat_map(|capability| parameter(CAPABILITIES_PARAMETER, capability)).collect()
 }
 
 /// Well-formed capabilities for features that routers commonly offer.
@@ -221,13 +244,13 @@ fn extended_parameter(value: &[u8]) -> Result<Vec<u8>> {
 
 /// RFC 9072 §2: length 255 and type 255 are followed by a two-octet length, and by parameters with two-octet lengths.
 pub(in crate::scenarios) fn extended_parameters(site: &mut Site) -> Result<()> {
-    let valid = capabilities(AS.into());
-    let short_list = extended_parameter(&valid)?;
+    let usual_capabilities = capabilities(AS.into());
+    let short_list = extended_parameter(&usual_capabilities)?;
 
     // 22 unknown capabilities of 6 octets, repeated three times, exceed what a one-octet length can express.
     let unknown_capabilities: Vec<u8> = (128..150).flat_map(|code| capability(code, b"1234")).collect();
-    let oversized = extended_parameter(&[valid, unknown_capabilities.repeat(3)].concat())?;
-    let long_list = [oversized, short_list.clone()].concat();
+    let long_parameter = extended_parameter(&[usual_capabilities, unknown_capabilities.repeat(3)].concat())?;
+    let long_list = [long_parameter, short_list.clone()].concat();
 
     let cases = [
         confirmed("with a short list", extended_open(EXTENDED_FORMAT, short_list.len(), &short_list)?),
@@ -247,8 +270,16 @@ pub(in crate::scenarios) fn extended_parameters(site: &mut Site) -> Result<()> {
             extended_open(EXTENDED_FORMAT, short_list.len() - 1, &short_list)?,
             UNSPECIFIC,
         ),
-        refused("a parameter beyond its end", extended_open(EXTENDED_FORMAT, 3, &[2, 0, 9])?, UNSPECIFIC),
-        refused("a parameter with a length of one octet", extended_open(EXTENDED_FORMAT, 2, &[2, 0])?, UNSPECIFIC),
+        refused(
+            "a parameter beyond its end",
+            extended_open(EXTENDED_FORMAT, 3, &[CAPABILITIES_PARAMETER, 0, 9])?,
+            UNSPECIFIC,
+        ),
+        refused(
+            "a parameter with a length of one octet",
+            extended_open(EXTENDED_FORMAT, 2, &[CAPABILITIES_PARAMETER, 0])?,
+            UNSPECIFIC,
+        ),
         refused("cut off in its length", raw_open(&[EXTENDED_FORMAT, EXTENDED_FORMAT, 0]), UNSPECIFIC),
         refused("cut off after its type", raw_open(&[EXTENDED_FORMAT, EXTENDED_FORMAT]), UNSPECIFIC),
         refused(
@@ -265,8 +296,7 @@ pub(in crate::scenarios) fn extended_parameters(site: &mut Site) -> Result<()> {
 pub(in crate::scenarios) fn unexpected(site: &mut Site) -> Result<()> {
     // An empty UPDATE, followed by one stray octet.
     let broken_update = [update(&[], &[], &[]), vec![0xff]].concat();
-    // An IPv4 prefix cannot have 33 bits.
-    let invalid_prefix_update = update(&[], &[], &[33]);
+    let invalid_prefix_update = update(&[], &[], INVALID_IPV4_PREFIX);
     let refresh = route_refresh(AFI_IPV4, SAFI_UNICAST);
     // Version 9, AS 0, a hold time of 1 s, and a parameter list that is missing.
     let malformed_open = open_raw(9, 0, 1, ID, &[9]);

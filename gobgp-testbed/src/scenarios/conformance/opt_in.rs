@@ -10,8 +10,8 @@ use super::errors::{COLLISION, ErrorCode, REJECTED, UNSUPPORTED_CAPABILITY};
 use super::open::confirmed;
 use super::speaker::{VIPCAST_ID, open_with_identifier};
 use super::{
-    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, SessionState, good_open, open_with, peer,
-    read_routes, run_cases, spec,
+    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, NODE, SPEAKER_HOST, SessionState, good_open, open_with,
+    read_routes, run_cases, spec_with_peers,
 };
 use crate::host::Host;
 use crate::lab::Net;
@@ -24,6 +24,9 @@ use crate::wait;
 
 /// An address that is not a configured peer. No other host uses it, so no node has a stale neighbor entry for it.
 const UNKNOWN_PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 62);
+/// The BGP Identifiers just below and just above [`VIPCAST_ID`].
+const LOWER_ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
+const HIGHER_ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 12);
 
 /// Connects to vipcast's BGP port.
 fn dial(host: &Host, from: Ipv4Addr) -> Result<Session> {
@@ -48,8 +51,8 @@ enum Initiator {
 
 /// Each side opens a connection. The BGP Identifiers decide which one survives, regardless of the order of the OPENs.
 pub(in crate::scenarios) fn collision(site: &mut Site) -> Result<()> {
-    // vipcast's Identifier is 10.77.0.11, and the connection from the side with the higher one survives.
-    let cases = [(Ipv4Addr::new(10, 77, 0, 10), Initiator::Vipcast), (Ipv4Addr::new(10, 77, 0, 12), Initiator::Peer)];
+    // The connection from the side with the higher Identifier survives (RFC 4271 §6.8).
+    let cases = [(LOWER_ID, Initiator::Vipcast), (HIGHER_ID, Initiator::Peer)];
     for (id, survivor) in cases {
         for first in [Initiator::Vipcast, Initiator::Peer] {
             collide(site, id, survivor, first)
@@ -62,11 +65,12 @@ pub(in crate::scenarios) fn collision(site: &mut Site) -> Result<()> {
 
 /// Causes a collision with a peer whose Identifier is `id`. The peer sends its OPEN on the `first` connection first.
 fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator) -> Result<()> {
-    let fixture = ConformanceFixture::new(site, 1)?;
+    const PEERS: usize = 1;
+    let fixture = ConformanceFixture::new(site, PEERS)?;
     let host = site.host("scripted", SPEAKER_HOST)?;
-    let name = peer(AS.into(), FIRST_PORT);
     let options = format!("{}:{FIRST_PORT};connect=both", Net::Data.v4(SPEAKER_HOST));
-    let _vipcast = site.vipcast(1, &spec(site).peer_text(name).flag("bgpPeerOptions", options))?;
+    let spec = spec_with_peers(site, PEERS).flag("bgpPeerOptions", options);
+    let _vipcast = site.vipcast(NODE, &spec)?;
 
     let mut outgoing = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
     outgoing.read_open()?;
@@ -91,7 +95,7 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
     winner.send(KEEPALIVE)?;
     read_routes(winner)?;
 
-    // An established session wins, regardless of the Identifier.
+    // An established session wins, even against the highest Identifier.
     let mut late_connection = dial(&host, Net::Data.v4(SPEAKER_HOST))?;
     // vipcast may close the connection before the OPEN is sent.
     let _ = late_connection.send(&open_with_identifier(AS, Ipv4Addr::BROADCAST));
@@ -106,24 +110,25 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
 pub(in crate::scenarios) fn required_capability(site: &mut Site) -> Result<()> {
     let ipv6 = capability(MULTIPROTOCOL, IPV6_UNICAST);
     let ipv4 = capability(MULTIPROTOCOL, IPV4_UNICAST);
-    let unsupported = capability(MULTIPROTOCOL, EVPN);
+    let evpn = capability(MULTIPROTOCOL, EVPN);
     let both = [ipv4.clone(), ipv6.clone()].concat();
 
-    let required = [
+    let cases = [
         lacks_family("IPv4 alone", &ipv4, &ipv6),
         lacks_family("IPv6 alone", &ipv6, &ipv4),
         lacks_family("no family, which implies IPv4", &[], &ipv6),
-        lacks_family("others", &unsupported, &both),
+        lacks_family("others", &evpn, &both),
         confirmed("both", good_open(AS)),
     ];
-    run_with(site, &required, |spec| spec.flag("bgpPeerOptions", "*;require-families"))?;
+    run_with(site, &cases, |spec| spec.flag("bgpPeerOptions", "*;require-families"))?;
     site.reset()?;
 
-    let optional = [
+    // Without the option, one family is enough.
+    let cases = [
         confirmed("not required: IPv4 alone", open_offering(&ipv4)),
         confirmed("not required: IPv6 alone", open_offering(&ipv6)),
     ];
-    run_cases(site, &optional)
+    run_cases(site, &cases)
 }
 
 /// An OPEN with these multiprotocol capabilities and four-octet AS numbers.

@@ -11,7 +11,7 @@ use super::shape::check_shape;
 use super::speaker::{ID, VIPCAST_AS};
 use super::update::{self, stays_up};
 use super::{
-    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, good_open, peer, read_routes, run_cases, spec,
+    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, NODE, SPEAKER_HOST, good_open, peer, read_routes, run_cases, spec,
     still_up,
 };
 use crate::events::event;
@@ -27,6 +27,8 @@ use crate::{clock, wait};
 
 /// An AS that does not fit into two octets.
 const FOUR_OCTET_LOCAL_AS: u32 = 4_200_000_001;
+/// Far below the 30 s that RFC 4271 §10 suggests as the minimum advertisement interval for eBGP.
+const WITHDRAWAL_BOUND: Duration = Duration::from_secs(1);
 /// 10.88.0.40/32 as encoded in an UPDATE.
 const VIP_NLRI: &[u8] = &[32, 10, 88, 0, 40];
 
@@ -50,8 +52,10 @@ const AS_TRANS_UPDATE: &[u8] =
 
 /// The complete messages that withdraw the IPv4 and the IPv6 VIP.
 fn withdrawals() -> [Vec<u8>; 2] {
+    // 10.88.0.40/32 in the withdrawn routes, and fd88::40/128 in an `MP_UNREACH_NLRI`.
+    let ipv4 = b"\x00\x05\x20\x0a\x58\x00\x28\x00\x00";
     let ipv6 = b"\x00\x00\x00\x17\x80\x0f\x14\x00\x02\x01\x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40";
-    [message(wire::UPDATE, b"\x00\x05\x20\x0a\x58\x00\x28\x00\x00"), message(wire::UPDATE, ipv6)]
+    [message(wire::UPDATE, ipv4), message(wire::UPDATE, ipv6)]
 }
 
 /// Starts vipcast with one peer for each AS in `peers`, and waits for the VIPs. No OPEN has been answered yet.
@@ -61,10 +65,10 @@ fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(Rc<Process>, 
     for (asn, port) in peers.iter().zip(FIRST_PORT..) {
         spec = spec.peer_text(peer(*asn, port));
     }
-    let vipcast = site.vipcast(1, &spec.flag("localAS", local_as))?;
+    let vipcast = site.vipcast(NODE, &spec.flag("localAS", local_as))?;
     let sessions = fixture.listeners.iter().map(|listener| listener.accept(TIMEOUT)).collect::<Result<_>>()?;
 
-    let node = site.node(1)?;
+    let node = site.node(NODE)?;
     wait::until("the VIPs on lo", TIMEOUT, || {
         node.expect_bound("lo", VIP.into())?;
         node.expect_bound("lo", VIP6.into())
@@ -80,6 +84,7 @@ pub(in crate::scenarios) fn attributes(site: &mut Site) -> Result<()> {
     expect_routes(internal, VIPCAST_AS, [IBGP_UPDATE, IBGP_UPDATE6])?;
     site.reset()?;
 
+    // A peer without four-octet AS numbers cannot be sent the local AS in `AS_PATH`.
     let (_vipcast, mut sessions) = start(site, &[AS.into()], FOUR_OCTET_LOCAL_AS)?;
     let session = sessions.first_mut().context("no session")?;
     session.establish(&update::two_octet_open())?;
@@ -155,6 +160,7 @@ pub(in crate::scenarios) fn refresh(site: &mut Site) -> Result<()> {
         stays_up("an unknown family", route_refresh(AFI_L2VPN, SAFI_EVPN)),
         stays_up("another SAFI", route_refresh(AFI_IPV4, SAFI_VPN)),
         stays_up("AFI 0", route_refresh(0, 0)),
+        // The body is a two-octet AFI, the subtype and the SAFI.
         stays_up("an RFC 7313 subtype that was not negotiated", message(wire::ROUTE_REFRESH, &[0, 2, 1, 9])),
         short_refresh("length 19", 19, &[]),
         short_refresh("length 22", 22, &[0, 1, 0]),
@@ -164,8 +170,8 @@ pub(in crate::scenarios) fn refresh(site: &mut Site) -> Result<()> {
 
 /// A ROUTE-REFRESH below the minimum length. The NOTIFICATION must quote that length.
 fn short_refresh(name: &'static str, length: u16, body: &[u8]) -> Case {
-    let send = wire::header(usize::from(length), wire::ROUTE_REFRESH, body);
-    update::refused(name, send, BAD_LENGTH, &length.to_be_bytes())
+    let bytes = wire::header(usize::from(length), wire::ROUTE_REFRESH, body);
+    update::refused(name, bytes, BAD_LENGTH, &length.to_be_bytes())
 }
 
 /// On SIGTERM, vipcast withdraws its routes if the session is up, sends Cease 6/2 with a message, and closes.
@@ -211,9 +217,9 @@ pub(in crate::scenarios) fn withdrawal(site: &mut Site) -> Result<()> {
     let start = clock::now();
     vipcast.term()?;
     for expected in withdrawals() {
-        let took = session.expect(&expected)?.at.saturating_sub(start);
-        print_timing("from SIGTERM to a withdrawal", took);
-        timing!(took < Duration::from_secs(1), "a withdrawal took {took:?}");
+        let delay = session.expect(&expected)?.at.saturating_sub(start);
+        print_timing("from SIGTERM to a withdrawal", delay);
+        timing!(delay < WITHDRAWAL_BOUND, "a withdrawal took {delay:?}");
     }
     Ok(())
 }
@@ -227,7 +233,7 @@ pub(in crate::scenarios) fn import_nothing(site: &mut Site) -> Result<()> {
         routes.push(read_routes(session)?);
     }
 
-    let node = site.node(1)?;
+    let node = site.node(NODE)?;
     let before = kernel_routes(node)?;
     let sender = sessions.first_mut().context("no session")?;
     sender.send(&update::route(&[]))?;
@@ -253,16 +259,21 @@ pub(in crate::scenarios) fn ttl(site: &mut Site) -> Result<()> {
     const EBGP_PORT: u16 = FIRST_PORT;
     const IBGP_PORT: u16 = FIRST_PORT + 1;
     const MULTIHOP_PORT: u16 = FIRST_PORT + 2;
+    const EBGP_TTL: u8 = 1;
+    const IBGP_TTL: u8 = 64;
+    const MULTIHOP_TTL: u8 = 50;
+    /// vipcast sends at least a SYN, its OPEN, a KEEPALIVE and the UPDATEs.
+    const MIN_PACKETS: u64 = 4;
 
     let host = site.host("scripted", SPEAKER_HOST)?;
-    let expected_ttls = [(EBGP_PORT, 1), (IBGP_PORT, 64), (MULTIHOP_PORT, 50)];
+    let expected_ttls = [(EBGP_PORT, EBGP_TTL), (IBGP_PORT, IBGP_TTL), (MULTIHOP_PORT, MULTIHOP_TTL)];
     let counters = expected_ttls.map(|(port, ttl)| ttl_counters(port, ttl));
     let _table = NetworkChange::table(&host, &counters.join("; "))?;
 
     let fixture = ConformanceFixture::new(site, expected_ttls.len())?;
     let multihop = format!("{}:{AS}::true:{MULTIHOP_PORT}", Net::Data.v4(SPEAKER_HOST));
     let spec = spec(site).peer_text(peer(AS.into(), EBGP_PORT)).peer_text(peer(NODE_AS, IBGP_PORT));
-    let _vipcast = site.vipcast(1, &spec.peer_text(multihop))?;
+    let _vipcast = site.vipcast(NODE, &spec.peer_text(multihop))?;
     for (listener, asn) in fixture.listeners.iter().zip([AS, VIPCAST_AS, AS]) {
         let mut session = listener.accept(TIMEOUT)?;
         session.establish(&good_open(asn))?;
@@ -270,11 +281,10 @@ pub(in crate::scenarios) fn ttl(site: &mut Site) -> Result<()> {
     }
 
     for (port, ttl) in expected_ttls {
-        let right = counted_packets(&host, "scenario", &format!("right{port}"))?;
-        let wrong = counted_packets(&host, "scenario", &format!("wrong{port}"))?;
-        println!("    port {port}: {right} packets with TTL {ttl}, {wrong} with another");
-        // vipcast has sent at least a SYN, its OPEN, a KEEPALIVE and the UPDATEs.
-        ensure!(right > 3 && wrong == 0, "unexpected TTLs on port {port}");
+        let with_ttl = counted_packets(&host, "scenario", &format!("right{port}"))?;
+        let with_other_ttl = counted_packets(&host, "scenario", &format!("wrong{port}"))?;
+        println!("    port {port}: {with_ttl} packets with TTL {ttl}, {with_other_ttl} with another");
+        ensure!(with_ttl >= MIN_PACKETS && with_other_ttl == 0, "unexpected TTLs on port {port}");
     }
     Ok(())
 }

@@ -10,6 +10,9 @@ use crate::parts::scripted::{Listener, Session, TIMEOUT, wire};
 use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
 
+/// The node that runs vipcast.
+pub(in crate::scenarios) const NODE: u8 = 1;
+
 /// The scripted speaker's number on the data network.
 pub(in crate::scenarios) const SPEAKER_HOST: u8 = 20;
 
@@ -48,11 +51,21 @@ impl ConformanceFixture {
 
 /// A configuration with both VIPs, debug logging and no peers.
 pub(in crate::scenarios) fn spec(site: &Site) -> VipcastSpec {
-    site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}")).switch("log=-4")
+    site.spec(NODE, &[]).flag("address", format!("{VIP},{VIP6}")).switch("log=-4")
+}
+
+/// Like [`spec`], with `count` external peers on consecutive ports of the scripted speaker.
+pub(in crate::scenarios) fn spec_with_peers(site: &Site, count: usize) -> VipcastSpec {
+    let mut spec = spec(site);
+    for port in (FIRST_PORT..).take(count) {
+        spec = spec.peer_text(peer(AS.into(), port));
+    }
+    spec
 }
 
 /// The `--bgppeers` entry for one port of the scripted speaker.
 pub(in crate::scenarios) fn peer(asn: u32, port: u16) -> String {
+    // The fields are address, AS, password, multihop and port.
     format!("{}:{asn}::false:{port}", Net::Data.v4(SPEAKER_HOST))
 }
 
@@ -99,6 +112,8 @@ pub(in crate::scenarios) fn read_routes(session: &mut Session) -> Result<Vec<Vec
 
 /// Checks that the session is up and in sync: a ROUTE-REFRESH for IPv4 returns the first of `routes` (RFC 2918).
 pub(in crate::scenarios) fn still_up(session: &mut Session, routes: &[Vec<u8>]) -> Result<()> {
+    /// An UPDATE whose two length fields are zero.
+    const END_OF_RIB_BODY: &[u8] = &[0; 4];
     session.send(&wire::route_refresh(AFI_IPV4, SAFI_UNICAST))?;
 
     // The reply has two UPDATEs: the route, and the IPv4 End-of-RIB marker.
@@ -110,8 +125,7 @@ pub(in crate::scenarios) fn still_up(session: &mut Session, routes: &[Vec<u8>]) 
         }
     }
 
-    // The body of the marker is four zero octets.
     let route = routes.first().context("no route was received")?;
-    ensure!(received == [route.as_slice(), &[0; 4]], "the session is out of sync: {received:02x?}");
+    ensure!(received == [route.as_slice(), END_OF_RIB_BODY], "the session is out of sync: {received:02x?}");
     Ok(())
 }

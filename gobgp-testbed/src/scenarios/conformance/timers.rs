@@ -10,8 +10,8 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use super::codes::{AFI_IPV4, MIN_HOLD_TIME, NO_HOLD_TIME, SAFI_UNICAST};
 use super::errors::HOLD_TIMER_EXPIRED;
 use super::{
-    AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with_hold_time, peer, read_routes, spec,
-    still_up, update,
+    AS, ConformanceFixture, FIRST_PORT, NODE, SPEAKER_HOST, good_open, open_with_hold_time, read_routes,
+    spec_with_peers, still_up, update,
 };
 use crate::clock;
 use crate::events::{event, field};
@@ -62,11 +62,8 @@ fn start_with(
     configure: impl FnOnce(VipcastSpec) -> VipcastSpec,
 ) -> Result<(Rc<Process>, ConformanceFixture)> {
     let fixture = ConformanceFixture::new(site, peers)?;
-    let mut spec = spec(site);
-    for port in (FIRST_PORT..).take(peers) {
-        spec = spec.peer_text(peer(AS.into(), port));
-    }
-    Ok((site.vipcast(1, &configure(spec))?, fixture))
+    let spec = configure(spec_with_peers(site, peers));
+    Ok((site.vipcast(NODE, &spec)?, fixture))
 }
 
 /// Runs `work` for each listener and its case, each on its own thread.
@@ -115,15 +112,17 @@ pub(in crate::scenarios) fn hold_timer(site: &mut Site) -> Result<()> {
     let (_vipcast, fixture) = start(site, LastMessage::ALL.len())?;
     let times = in_parallel(&fixture.listeners, &LastMessage::ALL, |listener, last| time_to_expiry(listener, *last))?;
 
-    for (last, took) in LastMessage::ALL.into_iter().zip(times) {
-        print_timing(&format!("hold time 3, silent {}: 4/0 after", last.description()), took);
-        timing!(is_observed_within(took, HOLD_TIME, HOLD_TIME), "the hold timer expired after {took:?}");
+    for (last, elapsed) in LastMessage::ALL.into_iter().zip(times) {
+        print_timing(&format!("hold time 3, silent {}: 4/0 after", last.description()), elapsed);
+        timing!(is_observed_within(elapsed, HOLD_TIME, HOLD_TIME), "the hold timer expired after {elapsed:?}");
     }
     Ok(())
 }
 
 /// Returns the time from the peer's last message to the NOTIFICATION. vipcast must then connect again.
 fn time_to_expiry(listener: &Listener, last: LastMessage) -> Result<Duration> {
+    /// Within the hold time, but late enough to show whether the UPDATE restarts the timer.
+    const UPDATE_DELAY: Duration = Duration::from_secs(2);
     let mut session = listener.accept(TIMEOUT)?;
     if last == LastMessage::Open {
         session.confirm(&open_with_hold_time(MIN_HOLD_TIME))?;
@@ -131,7 +130,7 @@ fn time_to_expiry(listener: &Listener, last: LastMessage) -> Result<Duration> {
         session.establish(&open_with_hold_time(MIN_HOLD_TIME))?;
     }
     if last == LastMessage::LateUpdate {
-        thread::sleep(Duration::from_secs(2));
+        thread::sleep(UPDATE_DELAY);
         session.send(&update::route(&[]))?;
     }
     let last_sent = clock::now();
@@ -141,32 +140,34 @@ fn time_to_expiry(listener: &Listener, last: LastMessage) -> Result<Duration> {
         bail!("the last messages are {messages:?}");
     };
     ensure!(end == End::Closed, "the connection ended with {end:?}");
-    let took = notification.at.saturating_sub(last_sent);
+    let elapsed = notification.at.saturating_sub(last_sent);
 
     drop(session);
     listener.accept(TIMEOUT)?;
-    Ok(took)
+    Ok(elapsed)
 }
 
 /// Collects the intervals between vipcast's KEEPALIVEs for `duration`, while sending a KEEPALIVE every second.
 fn measure_intervals(session: &mut Session, duration: Duration) -> Result<Vec<Duration>> {
+    /// Often enough for the shortest hold time.
+    const SEND_INTERVAL: Duration = Duration::from_secs(1);
+    const READ_TIMEOUT: Duration = millis(100);
     let start = clock::now();
-    let mut sent = clock::now();
-    let mut received = Vec::new();
+    let mut last_sent = clock::now();
+    let mut arrival_times = Vec::new();
     while clock::since(start) < duration {
-        match session.next(millis(100))? {
-            Event::Message(message) if message.bytes == KEEPALIVE => received.push(message.at),
+        match session.next(READ_TIMEOUT)? {
+            Event::Message(message) if message.bytes == KEEPALIVE => arrival_times.push(message.at),
             Event::Message(_) | Event::Timeout => {}
             Event::End(end) => bail!("the session ended with {end:?}"),
         }
-        if clock::since(sent) > Duration::from_secs(1) {
-            sent = clock::now();
+        if clock::since(last_sent) > SEND_INTERVAL {
+            last_sent = clock::now();
             session.send(KEEPALIVE)?;
         }
     }
 
-    let pairs = received.iter().zip(received.iter().skip(1));
-    Ok(pairs.map(|(earlier, later)| later.saturating_sub(*earlier)).collect())
+    Ok(arrival_times.array_windows().map(|[earlier, later]| later.saturating_sub(*earlier)).collect())
 }
 
 /// Checks that all `intervals` are between `min` and `max`. Prints their range, and returns its width.
@@ -180,53 +181,75 @@ fn check_intervals(label: &str, intervals: &[Duration], min: Duration, max: Dura
     Ok(longest.saturating_sub(shortest))
 }
 
+/// A hold time whose third is shorter than [`CONFIGURED_KEEPALIVE`], in seconds.
+const SHORT_HOLD_TIME: u16 = 9;
+/// vipcast's own hold time, whose third is longer than [`CONFIGURED_KEEPALIVE`], in seconds.
+const LONG_HOLD_TIME: u16 = 30;
+/// The value of `--bgpKeepAliveInterval`.
+const CONFIGURED_KEEPALIVE: Duration = Duration::from_secs(4);
+/// The shortest time between two KEEPALIVEs (RFC 4271 §4.4).
+const MIN_KEEPALIVE: Duration = Duration::from_secs(1);
+/// Long enough for two KEEPALIVEs at the longest interval.
+const KEEPALIVE_OBSERVATION: Duration = Duration::from_secs(10);
 /// The hold time that each peer of [`keepalive`] offers. Repeated values yield more samples in the same time.
-const HOLD_TIMES: [u16; 9] = [3, 3, 3, 9, 9, 9, 30, 30, 0];
+const HOLD_TIMES: [u16; 9] = [
+    MIN_HOLD_TIME,
+    MIN_HOLD_TIME,
+    MIN_HOLD_TIME,
+    SHORT_HOLD_TIME,
+    SHORT_HOLD_TIME,
+    SHORT_HOLD_TIME,
+    LONG_HOLD_TIME,
+    LONG_HOLD_TIME,
+    NO_HOLD_TIME,
+];
 
-/// Offers a hold time, and returns the intervals between vipcast's KEEPALIVEs over 10 s.
+/// Offers a hold time, and returns the intervals between vipcast's KEEPALIVEs.
 fn keepalive_intervals(listener: &Listener, hold: u16) -> Result<Vec<Duration>> {
     let mut session = listener.accept(TIMEOUT)?;
     session.establish(&open_with_hold_time(hold))?;
     let routes = read_routes(&mut session)?;
-    let intervals = measure_intervals(&mut session, Duration::from_secs(10))?;
+    let intervals = measure_intervals(&mut session, KEEPALIVE_OBSERVATION)?;
     still_up(&mut session, &routes)?;
     Ok(intervals)
 }
 
 /// The intervals of all peers that offered `hold`, given those of each peer in [`HOLD_TIMES`].
 fn intervals_for_hold_time(by_peer: &[Vec<Duration>], hold: u16) -> Vec<Duration> {
-    let mut selected = Vec::new();
+    let mut samples = Vec::new();
     for (offered, intervals) in HOLD_TIMES.into_iter().zip(by_peer) {
         if offered == hold {
-            selected.extend_from_slice(intervals);
+            samples.extend_from_slice(intervals);
         }
     }
-    selected
+    samples
 }
 
 /// The KEEPALIVE interval is 1 s for hold time 3, 3 s for hold time 9, and the configured 4 s for hold time 30. Jitter
 /// shortens the last two by up to a quarter. No KEEPALIVEs are sent for hold time 0.
 pub(in crate::scenarios) fn keepalive(site: &mut Site) -> Result<()> {
-    let configured = |spec: VipcastSpec| spec.flag("bgpHoldTimer", 30).flag("bgpKeepAliveInterval", 4);
-    let (_vipcast, fixture) = start_with(site, HOLD_TIMES.len(), configured)?;
-    let received = in_parallel(&fixture.listeners, &HOLD_TIMES, |listener, hold| keepalive_intervals(listener, *hold))?;
+    /// Intervals that differ by less than this may differ only by errors of observation.
+    const MIN_SPREAD: Duration = millis(20);
+    let (_vipcast, fixture) = start_with(site, HOLD_TIMES.len(), |spec| {
+        spec.flag("bgpHoldTimer", LONG_HOLD_TIME).flag("bgpKeepAliveInterval", CONFIGURED_KEEPALIVE.as_secs())
+    })?;
+    let by_peer = in_parallel(&fixture.listeners, &HOLD_TIMES, |listener, hold| keepalive_intervals(listener, *hold))?;
 
-    // Jitter does not apply here, because KEEPALIVEs must be at least a second apart (RFC 4271 §4.4).
-    let intervals = intervals_for_hold_time(&received, 3);
-    check_intervals("hold time 3, times between KEEPALIVEs", &intervals, millis(1000), millis(1000))?;
+    // Jitter does not apply here, because the interval is at its minimum.
+    let intervals = intervals_for_hold_time(&by_peer, MIN_HOLD_TIME);
+    check_intervals("hold time 3, times between KEEPALIVEs", &intervals, MIN_KEEPALIVE, MIN_KEEPALIVE)?;
 
-    let intervals = intervals_for_hold_time(&received, 9);
-    let nominal = millis(3000);
+    let intervals = intervals_for_hold_time(&by_peer, SHORT_HOLD_TIME);
+    let nominal = Duration::from_secs(SHORT_HOLD_TIME.into()) / 3;
     let spread =
         check_intervals("hold time 9, times between KEEPALIVEs", &intervals, with_most_jitter(nominal), nominal)?;
-    ensure!(spread > millis(20), "no jitter");
+    ensure!(spread > MIN_SPREAD, "no jitter");
 
-    let intervals = intervals_for_hold_time(&received, 30);
-    let nominal = millis(4000);
+    let intervals = intervals_for_hold_time(&by_peer, LONG_HOLD_TIME);
     let label = "hold time 30, configured 4 s, times between KEEPALIVEs";
-    check_intervals(label, &intervals, with_most_jitter(nominal), nominal)?;
+    check_intervals(label, &intervals, with_most_jitter(CONFIGURED_KEEPALIVE), CONFIGURED_KEEPALIVE)?;
 
-    let intervals = intervals_for_hold_time(&received, NO_HOLD_TIME);
+    let intervals = intervals_for_hold_time(&by_peer, NO_HOLD_TIME);
     ensure!(intervals.is_empty(), "received KEEPALIVEs with hold time 0: {intervals:?}");
     Ok(())
 }
@@ -234,6 +257,8 @@ pub(in crate::scenarios) fn keepalive(site: &mut Site) -> Result<()> {
 /// All sessions are reset at once, as by a router restart. Jitter must spread the reconnects.
 pub(in crate::scenarios) fn jitter(site: &mut Site) -> Result<()> {
     const PEERS: usize = 12;
+    /// A small part of the 62 ms over which jitter spreads the first delay.
+    const MIN_SPREAD: Duration = millis(10);
     let (_vipcast, fixture) = start(site, PEERS)?;
     let mut sessions = Vec::new();
     for listener in &fixture.listeners {
@@ -243,18 +268,18 @@ pub(in crate::scenarios) fn jitter(site: &mut Site) -> Result<()> {
         sessions.push(session);
     }
 
-    let cut = clock::now();
+    let reset_at = clock::now();
     for session in sessions {
         session.reset()?;
     }
     let delays = in_parallel(&fixture.listeners, &[(); PEERS], |listener, ()| {
         listener.accept(TIMEOUT)?;
-        Ok(clock::since(cut))
+        Ok(clock::since(reset_at))
     })?;
 
     let label = "twelve sessions cut at once, times until they are dialled";
     let spread = check_intervals(label, &delays, with_most_jitter(FIRST_RETRY_DELAY), FIRST_RETRY_DELAY)?;
-    timing!(spread > millis(10), "no jitter");
+    timing!(spread > MIN_SPREAD, "no jitter");
     Ok(())
 }
 
@@ -271,9 +296,9 @@ fn delays_while_resetting(listener: &Listener) -> Result<Vec<Duration>> {
     let mut session = listener.accept(TIMEOUT)?;
     for _ in RETRY_DELAYS {
         session.reset()?;
-        let ended = clock::now();
+        let reset_at = clock::now();
         session = listener.accept(TIMEOUT * 2)?;
-        delays.push(clock::since(ended));
+        delays.push(clock::since(reset_at));
     }
     Ok(delays)
 }
@@ -288,9 +313,9 @@ fn delay_after_stable_session(listener: &Listener) -> Result<Duration> {
     measure_intervals(&mut session, STABLE_SESSION)?;
 
     session.reset()?;
-    let ended = clock::now();
+    let reset_at = clock::now();
     listener.accept(TIMEOUT)?;
-    Ok(clock::since(ended))
+    Ok(clock::since(reset_at))
 }
 
 /// The retry delay doubles for a peer that resets every connection. A session that lasts 10 s resets the backoff.
@@ -301,16 +326,16 @@ pub(in crate::scenarios) fn connect_retry(site: &mut Site) -> Result<()> {
         PeerBehavior::AlwaysResets => delays_while_resetting(listener),
         PeerBehavior::Recovers => Ok(vec![delay_after_stable_session(listener)?]),
     })?;
-    let [refused, stable] = delays.as_slice() else { bail!("two peers are needed") };
+    let [backoff_delays, delays_after_recovery] = delays.as_slice() else { bail!("two peers are needed") };
 
-    let in_millis: Vec<u128> = refused.iter().map(Duration::as_millis).collect();
+    let in_millis: Vec<u128> = backoff_delays.iter().map(Duration::as_millis).collect();
     println!("    figure: reconnect delays for a refusing peer: {in_millis:?} ms");
-    for (delay, nominal) in refused.iter().zip(RETRY_DELAYS) {
+    for (delay, nominal) in backoff_delays.iter().zip(RETRY_DELAYS) {
         let is_in_range = is_observed_within(*delay, with_most_jitter(nominal), nominal);
         timing!(is_in_range, "{delay:?} instead of {nominal:?} or up to a quarter less");
     }
 
-    for delay in stable {
+    for delay in delays_after_recovery {
         print_timing("reconnect delay after a 10 s session", *delay);
         timing!(*delay < FIRST_RETRY_DELAY + SLACK, "the backoff was not reset: {delay:?}");
     }
@@ -320,27 +345,33 @@ pub(in crate::scenarios) fn connect_retry(site: &mut Site) -> Result<()> {
 /// The peer keeps requesting routes and sending KEEPALIVEs, but never reads. vipcast closes the session one hold time
 /// after the buffers have filled up.
 pub(in crate::scenarios) fn send_hold(site: &mut Site) -> Result<()> {
+    const REQUESTS_PER_WRITE: usize = 100;
+    const WRITE_INTERVAL: Duration = millis(2);
+    /// The timeout for the buffers to fill up and the timer to expire.
+    const CLOSE_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
+
     let host = site.host("scripted", SPEAKER_HOST)?;
     let address = SocketAddr::from((Net::Data.v4(SPEAKER_HOST), FIRST_PORT));
     let listener = Listener::with_small_buffer(&host, address)?;
-    let vipcast = site.vipcast(1, &spec(site).peer_text(peer(AS.into(), FIRST_PORT)))?;
+    let vipcast = site.vipcast(NODE, &spec_with_peers(site, 1))?;
     let mut session = listener.accept(TIMEOUT)?;
     session.establish(&open_with_hold_time(MIN_HOLD_TIME))?;
     read_routes(&mut session)?;
 
     // The replies to the requests fill the buffers, and the KEEPALIVE keeps the ordinary hold timer from expiring.
     let start = clock::now();
-    let requests = [wire::route_refresh(AFI_IPV4, SAFI_UNICAST).repeat(100), KEEPALIVE.to_vec()].concat();
-    let took = loop {
+    let requests =
+        [wire::route_refresh(AFI_IPV4, SAFI_UNICAST).repeat(REQUESTS_PER_WRITE), KEEPALIVE.to_vec()].concat();
+    let elapsed = loop {
         // A partial write would desynchronize the session, so the first failed write ends the loop.
         match session.send(&requests) {
-            Ok(()) => thread::sleep(millis(2)),
+            Ok(()) => thread::sleep(WRITE_INTERVAL),
             Err(_) => break clock::since(start),
         }
-        ensure!(clock::since(start) < TIMEOUT * 4, "the session is still up");
+        ensure!(clock::since(start) < CLOSE_TIMEOUT, "the session is still up");
     };
-    print_timing("time to fill buffers and close a peer that does not read (hold time 3)", took);
-    ensure!(took + EARLY_MARGIN > HOLD_TIME, "the session was closed after only {took:?}");
+    print_timing("time to fill buffers and close a peer that does not read (hold time 3)", elapsed);
+    ensure!(elapsed + EARLY_MARGIN > HOLD_TIME, "the session was closed after only {elapsed:?}");
 
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
     let reason = field(&line, "reason").unwrap_or_default();

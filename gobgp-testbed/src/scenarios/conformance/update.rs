@@ -7,7 +7,7 @@ pub(in crate::scenarios) use attributes::attribute_errors;
 pub(in crate::scenarios) use structure::{duplicates, framing, mandatory, nlri, unknown_well_known};
 
 use super::case::Outcome;
-use super::codes::{IPV4_UNICAST, IPV6_UNICAST, MULTIPROTOCOL, REFRESH_CAPABILITY};
+use super::codes::{AFI_IPV6, IPV4_UNICAST, IPV6_UNICAST, MULTIPROTOCOL, REFRESH_CAPABILITY, SAFI_UNICAST};
 use super::errors::{ErrorCode, OPTIONAL_ATTRIBUTE};
 use super::speaker::ID;
 use super::{AS, Case, Expected, HOLD, SessionState, open_with};
@@ -15,6 +15,8 @@ use crate::parts::scripted::wire::{attribute, capability, update};
 
 /// 203.0.113.0/24 as encoded in an UPDATE.
 pub(in crate::scenarios) const NLRI: &[u8] = &[24, 203, 0, 113];
+/// 2001:db8::/32 as encoded in a multiprotocol attribute.
+pub(in crate::scenarios) const NLRI6: &[u8] = &[32, 0x20, 0x01, 0x0d, 0xb8];
 /// The value of an `MP_REACH_NLRI` for 2001:db8::/32 with next hop fd77::20.
 const REACH6: &[u8] = b"\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x20\x00\x20\x20\x01\x0d\xb8";
 
@@ -51,14 +53,29 @@ pub(in crate::scenarios) const PREFIX_SID: u8 = 40;
 /// A type code that is not assigned.
 pub(super) const UNKNOWN_TYPE: u8 = 77;
 
-/// ORIGIN IGP.
-pub(in crate::scenarios) fn origin() -> Vec<u8> {
-    attribute(WELL_KNOWN, ORIGIN, &[0])
+// Values of ORIGIN (RFC 4271 §4.3).
+const IGP: u8 = 0;
+const INCOMPLETE: u8 = 2;
+pub(in crate::scenarios) const INVALID_ORIGIN: u8 = 9;
+
+// Types of `AS_PATH` segments (RFC 4271 §4.3, RFC 5065 §3). A segment is its type, a count and that many ASes.
+const AS_SET: u8 = 1;
+pub(in crate::scenarios) const AS_SEQUENCE: u8 = 2;
+pub(in crate::scenarios) const AS_CONFED_SEQUENCE: u8 = 3;
+
+/// A segment that claims `count` ASes, and contains only [`AS`], encoded in four octets.
+fn segment(kind: u8, count: u8) -> Vec<u8> {
+    [[kind, count].as_slice(), &u32::from(AS).to_be_bytes()].concat()
 }
 
-/// An `AS_PATH` that consists of AS 65020, encoded in four octets.
+/// ORIGIN IGP.
+pub(in crate::scenarios) fn origin() -> Vec<u8> {
+    attribute(WELL_KNOWN, ORIGIN, &[IGP])
+}
+
+/// An `AS_PATH` that consists of [`AS`], encoded in four octets.
 pub(in crate::scenarios) fn as_path() -> Vec<u8> {
-    attribute(WELL_KNOWN, AS_PATH, b"\x02\x01\x00\x00\xfd\xfc")
+    attribute(WELL_KNOWN, AS_PATH, &segment(AS_SEQUENCE, 1))
 }
 
 /// A `NEXT_HOP` with the scripted speaker's address.
@@ -67,7 +84,7 @@ pub(in crate::scenarios) fn next_hop() -> Vec<u8> {
 }
 
 fn local_pref() -> Vec<u8> {
-    attribute(WELL_KNOWN, LOCAL_PREF, &[0, 0, 0, 100])
+    attribute(WELL_KNOWN, LOCAL_PREF, &100_u32.to_be_bytes())
 }
 
 fn reach6() -> Vec<u8> {
@@ -100,23 +117,23 @@ pub(in crate::scenarios) fn route6() -> Vec<u8> {
 }
 
 /// A case in which vipcast ends the established session with a NOTIFICATION.
-pub(in crate::scenarios) fn refused(name: &'static str, send: Vec<u8>, error: ErrorCode, data: &[u8]) -> Case {
-    Case::refused(name, SessionState::Established, send, error, data)
+pub(in crate::scenarios) fn refused(name: &'static str, bytes: Vec<u8>, error: ErrorCode, data: &[u8]) -> Case {
+    Case::refused(name, SessionState::Established, bytes, error, data)
 }
 
 /// A case in which the session stays up and no error is logged.
-pub(in crate::scenarios) fn stays_up(name: &'static str, send: Vec<u8>) -> Case {
-    Case::new(name, SessionState::Established, send, Expected::StaysUp)
+pub(in crate::scenarios) fn stays_up(name: &'static str, bytes: Vec<u8>) -> Case {
+    Case::new(name, SessionState::Established, bytes, Expected::StaysUp)
 }
 
-/// A case in which the session stays up and the routes are treated as withdrawn, with `text` as the reason.
-pub(in crate::scenarios) fn withdrawn(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
-    Case::new(name, SessionState::Established, send, Expected::Logged(Outcome::Withdrawn, text))
+/// A case in which the session stays up and the routes are treated as withdrawn, with `reason` in the log.
+pub(in crate::scenarios) fn withdrawn(name: &'static str, bytes: Vec<u8>, reason: &'static str) -> Case {
+    Case::new(name, SessionState::Established, bytes, Expected::Logged(Outcome::Withdrawn, reason))
 }
 
-/// A case in which the session stays up and an attribute is discarded, with `text` as the reason.
-pub(in crate::scenarios) fn discarded(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
-    Case::new(name, SessionState::Established, send, Expected::Logged(Outcome::Discarded, text))
+/// A case in which the session stays up and an attribute is discarded, with `reason` in the log.
+pub(in crate::scenarios) fn discarded(name: &'static str, bytes: Vec<u8>, reason: &'static str) -> Case {
+    Case::new(name, SessionState::Established, bytes, Expected::Logged(Outcome::Discarded, reason))
 }
 
 /// An UPDATE from a peer without four-octet AS numbers. `first` precedes `AS_PATH` and must include ORIGIN.
@@ -126,12 +143,28 @@ pub(in crate::scenarios) fn two_octet_route(first: &[u8]) -> Vec<u8> {
 
 /// Like [`as_path`], encoded in two octets.
 fn two_octet_path() -> Vec<u8> {
-    attribute(WELL_KNOWN, AS_PATH, &[2, 1, 253, 252])
+    attribute(WELL_KNOWN, AS_PATH, &[[AS_SEQUENCE, 1], AS.to_be_bytes()].concat())
 }
 
-/// The value of an `MP_REACH_NLRI` for 2001:db8::/32 with this next hop.
+/// The value of a multiprotocol attribute: a two-octet AFI, the SAFI and `rest` (RFC 4760 §3, §4).
+pub(in crate::scenarios) fn family_value(afi: u16, safi: u8, rest: &[u8]) -> Vec<u8> {
+    [afi.to_be_bytes().as_slice(), &[safi], rest].concat()
+}
+
+/// Like [`family_value`], for IPv6 unicast.
+pub(in crate::scenarios) fn ipv6_value(rest: &[u8]) -> Vec<u8> {
+    family_value(AFI_IPV6, SAFI_UNICAST, rest)
+}
+
+/// The value of an `MP_REACH_NLRI` for [`NLRI6`] with this next hop.
 pub(in crate::scenarios) fn reach_value(hop: &[u8; 16]) -> Vec<u8> {
-    [&[0, 2, 1, 16], hop.as_slice(), &[0, 0x20, 0x20, 1, 0x0d, 0xb8]].concat()
+    reach_value_claiming(16, hop)
+}
+
+/// Like [`reach_value`], claiming that the next hop has `length` octets.
+fn reach_value_claiming(length: u8, hop: &[u8]) -> Vec<u8> {
+    const RESERVED: u8 = 0;
+    ipv6_value(&[&[length], hop, &[RESERVED], NLRI6].concat())
 }
 
 /// An OPEN without four-octet AS numbers.
@@ -147,6 +180,6 @@ pub(in crate::scenarios) fn two_octet_open() -> Vec<u8> {
 
 /// The NOTIFICATION must quote the malformed multiprotocol attribute.
 fn multiprotocol_refused(name: &'static str, malformed: &[u8]) -> Case {
-    let send = without_nlri(&[origin(), as_path(), malformed.to_vec()]);
-    refused(name, send, OPTIONAL_ATTRIBUTE, malformed)
+    let bytes = without_nlri(&[origin(), as_path(), malformed.to_vec()]);
+    refused(name, bytes, OPTIONAL_ATTRIBUTE, malformed)
 }

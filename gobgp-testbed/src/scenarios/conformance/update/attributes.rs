@@ -1,19 +1,25 @@
 //! Error handling for malformed path attributes (RFC 7606 §3, §7).
+//!
+//! A case has a name, the UPDATE that the peer sends, and the reason that vipcast must log. If only the length of a
+//! value matters, its octets are arbitrary.
 
 use std::net::Ipv6Addr;
 
 use anyhow::Result;
 
 use super::{
-    AGGREGATOR, AS_PATH, AS4_AGGREGATOR, AS4_PATH, ATOMIC_AGGREGATE, CLUSTER_LIST, COMMUNITIES, ENTROPY_LABEL,
-    EXTENDED_COMMUNITIES, EXTENDED_LENGTH, IPV6_EXTENDED_COMMUNITIES, LARGE_COMMUNITIES, LOCAL_PREF, MED, MP_REACH,
-    MP_UNREACH, NEXT_HOP, NLRI, ONLY_TO_CUSTOMER, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN, ORIGINATOR_ID, PARTIAL,
-    PREFIX_SID, REACH6, TUNNEL_ENCAPSULATION, UNKNOWN_TYPE, WELL_KNOWN, as_path, discarded, local_pref,
-    multiprotocol_refused, next_hop, origin, reach6, refused, route, route_with, stays_up, two_octet_open,
-    two_octet_path, withdrawn, without_nlri,
+    AGGREGATOR, AS_CONFED_SEQUENCE, AS_PATH, AS_SEQUENCE, AS_SET, AS4_AGGREGATOR, AS4_PATH, ATOMIC_AGGREGATE,
+    CLUSTER_LIST, COMMUNITIES, ENTROPY_LABEL, EXTENDED_COMMUNITIES, EXTENDED_LENGTH, IGP, INCOMPLETE, INVALID_ORIGIN,
+    IPV6_EXTENDED_COMMUNITIES, LARGE_COMMUNITIES, LOCAL_PREF, MED, MP_REACH, MP_UNREACH, NEXT_HOP, NLRI,
+    ONLY_TO_CUSTOMER, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN, ORIGINATOR_ID, PARTIAL, PREFIX_SID, REACH6,
+    TUNNEL_ENCAPSULATION, UNKNOWN_TYPE, WELL_KNOWN, as_path, discarded, family_value, ipv6_value, local_pref,
+    multiprotocol_refused, next_hop, origin, reach_value_claiming, reach6, refused, route, route_with, segment,
+    stays_up, two_octet_open, two_octet_path, withdrawn, without_nlri,
 };
 use crate::parts::scripted::wire::{attribute, update};
+use crate::scenarios::conformance::codes::{AFI_IPV4, AFI_IPV6, AFI_L2VPN, SAFI_EVPN, SAFI_FLOWSPEC};
 use crate::scenarios::conformance::errors::MALFORMED_LIST;
+use crate::scenarios::conformance::speaker::ID;
 use crate::scenarios::conformance::{Case, run_cases};
 use crate::site::Site;
 
@@ -37,8 +43,8 @@ pub(in crate::scenarios) fn attribute_errors(site: &mut Site) -> Result<()> {
 fn route_replacing(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
     let replacement = attribute(flags, code, value);
     let mut attributes = Vec::new();
-    for (other, valid) in [(ORIGIN, origin()), (AS_PATH, as_path()), (NEXT_HOP, next_hop())] {
-        attributes.extend_from_slice(if other == code { &replacement } else { &valid });
+    for (other_code, valid_attribute) in [(ORIGIN, origin()), (AS_PATH, as_path()), (NEXT_HOP, next_hop())] {
+        attributes.extend_from_slice(if other_code == code { &replacement } else { &valid_attribute });
     }
     update(&[], &attributes, NLRI)
 }
@@ -49,8 +55,8 @@ fn route_adding(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
 }
 
 /// A well-known attribute with a malformed value, which withdraws the route.
-fn malformed(name: &'static str, code: u8, value: &[u8], text: &'static str) -> Case {
-    withdrawn(name, route_replacing(WELL_KNOWN, code, value), text)
+fn malformed(name: &'static str, code: u8, value: &[u8], reason: &'static str) -> Case {
+    withdrawn(name, route_replacing(WELL_KNOWN, code, value), reason)
 }
 
 fn origin_cases() -> Vec<Case> {
@@ -60,62 +66,60 @@ fn origin_cases() -> Vec<Case> {
         malformed("ORIGIN of 2 octets", ORIGIN, &[0, 0], "ORIGIN (1) is malformed, 2 octets: 0x0000"),
         withdrawn(
             "ORIGIN optional",
-            route_replacing(OPTIONAL_TRANSITIVE, ORIGIN, &[0]),
+            route_replacing(OPTIONAL_TRANSITIVE, ORIGIN, &[IGP]),
             "ORIGIN (1) has the wrong flags, 0xc0",
         ),
-        withdrawn("ORIGIN not transitive", route_replacing(0, ORIGIN, &[0]), "ORIGIN (1) has the wrong flags, 0x00"),
-        stays_up("ORIGIN partial", route_replacing(WELL_KNOWN | PARTIAL, ORIGIN, &[0])),
-        stays_up("ORIGIN with an extended length", route_replacing(WELL_KNOWN | EXTENDED_LENGTH, ORIGIN, &[2])),
+        withdrawn("ORIGIN not transitive", route_replacing(0, ORIGIN, &[IGP]), "ORIGIN (1) has the wrong flags, 0x00"),
+        stays_up("ORIGIN partial", route_replacing(WELL_KNOWN | PARTIAL, ORIGIN, &[IGP])),
+        stays_up(
+            "ORIGIN with an extended length",
+            route_replacing(WELL_KNOWN | EXTENDED_LENGTH, ORIGIN, &[INCOMPLETE]),
+        ),
     ]
 }
 
-/// A segment is its type (1 set, 2 sequence, 3 confederation), a count and that many ASes. 0, 0, 253, 252 is AS 65020.
+/// The peer is external, so its path must be neither empty nor that of a confederation.
 fn as_path_cases() -> Vec<Case> {
     vec![
-        malformed(
-            "AS_PATH of type 0",
-            AS_PATH,
-            &[0, 1, 0, 0, 253, 252],
-            "AS_PATH (2) is malformed, 6 octets: 0x00010000fdfc",
-        ),
-        malformed(
-            "AS_PATH of type 5",
-            AS_PATH,
-            &[5, 1, 0, 0, 253, 252],
-            "AS_PATH (2) is malformed, 6 octets: 0x05010000fdfc",
-        ),
+        malformed("AS_PATH of type 0", AS_PATH, &segment(0, 1), "AS_PATH (2) is malformed, 6 octets: 0x00010000fdfc"),
+        malformed("AS_PATH of type 5", AS_PATH, &segment(5, 1), "AS_PATH (2) is malformed, 6 octets: 0x05010000fdfc"),
         malformed(
             "AS_PATH of a confederation",
             AS_PATH,
-            &[3, 1, 0, 0, 253, 252],
+            &segment(AS_CONFED_SEQUENCE, 1),
             "AS_PATH (2) is malformed, 6 octets: 0x03010000fdfc",
         ),
-        malformed("AS_PATH with an empty segment", AS_PATH, &[2, 0], "AS_PATH (2) is malformed, 2 octets: 0x0200"),
+        malformed(
+            "AS_PATH with an empty segment",
+            AS_PATH,
+            &[AS_SEQUENCE, 0],
+            "AS_PATH (2) is malformed, 2 octets: 0x0200",
+        ),
         malformed(
             "AS_PATH cut off",
             AS_PATH,
-            &[2, 2, 0, 0, 253, 252],
+            &segment(AS_SEQUENCE, 2),
             "AS_PATH (2) is malformed, 6 octets: 0x02020000fdfc",
         ),
         malformed(
             "AS_PATH with one octet left",
             AS_PATH,
-            &[2, 1, 0, 0, 253, 252, 2],
+            &[segment(AS_SEQUENCE, 1), vec![AS_SEQUENCE]].concat(),
             "AS_PATH (2) is malformed, 7 octets: 0x02010000fdfc02",
         ),
         malformed(
             "AS_PATH with AS 0",
             AS_PATH,
-            &[2, 1, 0, 0, 0, 0],
+            &[AS_SEQUENCE, 1, 0, 0, 0, 0],
             "AS_PATH (2) is malformed, 6 octets: 0x020100000000",
         ),
         withdrawn(
             "AS_PATH optional",
-            route_replacing(OPTIONAL_TRANSITIVE, AS_PATH, &[2, 1, 0, 0, 253, 252]),
+            route_replacing(OPTIONAL_TRANSITIVE, AS_PATH, &segment(AS_SEQUENCE, 1)),
             "AS_PATH (2) has the wrong flags, 0xc0",
         ),
         malformed("AS_PATH empty, from another AS", AS_PATH, &[], "AS_PATH (2) is malformed, 0 octets: 0x"),
-        stays_up("AS_PATH with a set", route_replacing(WELL_KNOWN, AS_PATH, &[1, 1, 0, 0, 253, 252])),
+        stays_up("AS_PATH with a set", route_replacing(WELL_KNOWN, AS_PATH, &segment(AS_SET, 1))),
     ]
 }
 
@@ -133,7 +137,7 @@ fn next_hop_cases() -> Vec<Case> {
         malformed("NEXT_HOP 224.0.0.1", NEXT_HOP, &[224, 0, 0, 1], "NEXT_HOP (3) is malformed, 4 octets: 0xe0000001"),
         withdrawn(
             "NEXT_HOP optional",
-            route_replacing(OPTIONAL, NEXT_HOP, &[10, 77, 0, 20]),
+            route_replacing(OPTIONAL, NEXT_HOP, &ID.octets()),
             "NEXT_HOP (3) has the wrong flags, 0x80",
         ),
     ]
@@ -205,7 +209,7 @@ fn extension_cases() -> Vec<Case> {
         stays_up("EXTENDED_COMMUNITIES", route_adding(OPTIONAL_TRANSITIVE, EXTENDED_COMMUNITIES, &[0; 16])),
         discarded(
             "AS4_PATH where both have four octets",
-            route_adding(OPTIONAL_TRANSITIVE, AS4_PATH, &[2, 1, 0, 0, 253, 252]),
+            route_adding(OPTIONAL_TRANSITIVE, AS4_PATH, &segment(AS_SEQUENCE, 1)),
             "AS4_PATH (17) is not allowed in a session with four-octet ASNs",
         ),
         withdrawn(
@@ -244,7 +248,7 @@ fn extension_cases() -> Vec<Case> {
 fn ibgp_cases() -> Vec<Case> {
     let long_originator = [local_pref(), attribute(OPTIONAL, ORIGINATOR_ID, &[1; 5])].concat();
     let empty_clusters = [local_pref(), attribute(OPTIONAL, CLUSTER_LIST, &[])].concat();
-    let reflected =
+    let reflector_attributes =
         [local_pref(), attribute(OPTIONAL, ORIGINATOR_ID, &[1; 4]), attribute(OPTIONAL, CLUSTER_LIST, &[1; 8])]
             .concat();
     let empty_path = attribute(WELL_KNOWN, AS_PATH, &[]);
@@ -261,7 +265,7 @@ fn ibgp_cases() -> Vec<Case> {
             "ORIGINATOR_ID (9) is malformed, 5 octets: 0x0101010101",
         ),
         withdrawn("CLUSTER_LIST of 0 octets", route(&empty_clusters), "CLUSTER_LIST (10) is malformed, 0 octets: 0x"),
-        stays_up("ORIGINATOR_ID, CLUSTER_LIST", route(&reflected)),
+        stays_up("ORIGINATOR_ID, CLUSTER_LIST", route(&reflector_attributes)),
         stays_up("AS_PATH empty", route_with(&[origin(), empty_path, next_hop(), local_pref()])),
     ];
     cases.into_iter().map(Case::internal).collect()
@@ -274,8 +278,9 @@ fn two_octet_update(extra: Vec<u8>) -> Vec<u8> {
 
 /// Cases with a peer that does not support four-octet AS numbers.
 fn two_octet_cases() -> Vec<Case> {
-    let valid_path = attribute(OPTIONAL_TRANSITIVE, AS4_PATH, &[2, 1, 0, 1, 0, 0]);
-    let truncated_path = attribute(OPTIONAL_TRANSITIVE, AS4_PATH, &[2, 9]);
+    // The path is AS 65536, which needs four octets.
+    let valid_path = attribute(OPTIONAL_TRANSITIVE, AS4_PATH, &[AS_SEQUENCE, 1, 0, 1, 0, 0]);
+    let truncated_path = attribute(OPTIONAL_TRANSITIVE, AS4_PATH, &[AS_SEQUENCE, 9]);
     let short_aggregator = attribute(OPTIONAL_TRANSITIVE, AS4_AGGREGATOR, &[1; 6]);
 
     let cases = [
@@ -303,24 +308,27 @@ fn update_carrying(multiprotocol: Vec<u8>) -> Vec<u8> {
 
 /// An `MP_REACH_NLRI` for 2001:db8::/32 that declares a next hop of `length` octets.
 fn reach_via(length: u8, hop: &[u8]) -> Vec<u8> {
-    let value = [&[0, 2, 1, length], hop, &[0, 0x20, 0x20, 1, 0x0d, 0xb8]].concat();
-    attribute(OPTIONAL, MP_REACH, &value)
+    attribute(OPTIONAL, MP_REACH, &reach_value_claiming(length, hop))
 }
 
-/// Each value starts with a two-octet AFI and the SAFI. 0, 2, 1 is IPv6 unicast.
+/// The session ends if the prefixes cannot be located (RFC 7606 §7.11). An unsupported family is ignored, however
+/// malformed its value is.
 fn multiprotocol_cases() -> Vec<Case> {
     let loopback = reach_via(16, &Ipv6Addr::LOCALHOST.octets());
-    let transitive = attribute(OPTIONAL_TRANSITIVE, MP_REACH, REACH6);
-    let evpn = attribute(OPTIONAL, MP_REACH, &[0, 25, 70, 0, 0, 9]);
-    let flowspec = attribute(OPTIONAL, MP_UNREACH, &[0, 1, 133, 9]);
+    let transitive_reach = attribute(OPTIONAL_TRANSITIVE, MP_REACH, REACH6);
+    let evpn = attribute(OPTIONAL, MP_REACH, &family_value(AFI_L2VPN, SAFI_EVPN, &[0, 0, 9]));
+    let flowspec = attribute(OPTIONAL, MP_UNREACH, &family_value(AFI_IPV4, SAFI_FLOWSPEC, &[9]));
 
     vec![
-        multiprotocol_refused("MP_REACH_NLRI of 2 octets", &attribute(OPTIONAL, MP_REACH, &[0, 2])),
-        multiprotocol_refused("MP_REACH_NLRI without a next hop's length", &attribute(OPTIONAL, MP_REACH, &[0, 2, 1])),
-        multiprotocol_refused("MP_REACH_NLRI with a next hop of 4 octets", &reach_via(4, &[10, 77, 0, 20])),
+        multiprotocol_refused("MP_REACH_NLRI of 2 octets", &attribute(OPTIONAL, MP_REACH, &AFI_IPV6.to_be_bytes())),
+        multiprotocol_refused(
+            "MP_REACH_NLRI without a next hop's length",
+            &attribute(OPTIONAL, MP_REACH, &ipv6_value(&[])),
+        ),
+        multiprotocol_refused("MP_REACH_NLRI with a next hop of 4 octets", &reach_via(4, &ID.octets())),
         multiprotocol_refused("MP_REACH_NLRI with a next hop of 0 octets", &reach_via(0, &[])),
         multiprotocol_refused("MP_REACH_NLRI with a next hop beyond it", &reach_via(250, &[])),
-        multiprotocol_refused("MP_UNREACH_NLRI of 2 octets", &attribute(OPTIONAL, MP_UNREACH, &[0, 2])),
+        multiprotocol_refused("MP_UNREACH_NLRI of 2 octets", &attribute(OPTIONAL, MP_UNREACH, &AFI_IPV6.to_be_bytes())),
         withdrawn(
             "MP_REACH_NLRI with next hop ::1",
             update_carrying(loopback),
@@ -328,7 +336,7 @@ fn multiprotocol_cases() -> Vec<Case> {
         ),
         withdrawn(
             "MP_REACH_NLRI transitive",
-            update_carrying(transitive),
+            update_carrying(transitive_reach),
             "MP_REACH_NLRI (14) has the wrong flags, 0xc0",
         ),
         stays_up("MP_REACH_NLRI with an additional link-local next hop", update_carrying(reach_via(32, &[0xfd; 32]))),
@@ -340,15 +348,15 @@ fn multiprotocol_cases() -> Vec<Case> {
 
 /// Errors in the attribute list as a whole (RFC 7606 §4, §5.2).
 fn attribute_list_cases() -> Vec<Case> {
-    let truncated = "the attribute list is truncated";
-    let bad_origin = attribute(WELL_KNOWN, ORIGIN, &[9]);
+    let reason = "the attribute list is truncated";
+    let bad_origin = attribute(WELL_KNOWN, ORIGIN, &[INVALID_ORIGIN]);
     vec![
-        withdrawn("an attribute beyond the block", route(&[OPTIONAL_TRANSITIVE, UNKNOWN_TYPE, 9, 1]), truncated),
-        withdrawn("an attribute without its length", route(&[OPTIONAL_TRANSITIVE, UNKNOWN_TYPE]), truncated),
+        withdrawn("an attribute beyond the block", route(&[OPTIONAL_TRANSITIVE, UNKNOWN_TYPE, 9, 1]), reason),
+        withdrawn("an attribute without its length", route(&[OPTIONAL_TRANSITIVE, UNKNOWN_TYPE]), reason),
         withdrawn(
             "an extended length cut off",
             route(&[OPTIONAL_TRANSITIVE | EXTENDED_LENGTH, UNKNOWN_TYPE, 0]),
-            truncated,
+            reason,
         ),
         refused("a malformed attribute, and no prefix", without_nlri(&[bad_origin]), MALFORMED_LIST, &[]),
         refused("attributes that end early, and no prefix", update(&[], &[WELL_KNOWN], &[]), MALFORMED_LIST, &[]),

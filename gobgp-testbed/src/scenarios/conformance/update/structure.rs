@@ -3,9 +3,9 @@
 use anyhow::Result;
 
 use super::{
-    EXTENDED_LENGTH, MP_REACH, MP_UNREACH, NLRI, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN, PARTIAL, REACH6, UNKNOWN_TYPE,
-    WELL_KNOWN, as_path, discarded, local_pref, multiprotocol_refused, next_hop, origin, reach6, refused, route,
-    route_to, route_with, route6, stays_up, withdrawn, without_nlri,
+    EXTENDED_LENGTH, INVALID_ORIGIN, MP_REACH, MP_UNREACH, NLRI, NLRI6, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN, PARTIAL,
+    REACH6, UNKNOWN_TYPE, WELL_KNOWN, as_path, discarded, ipv6_value, local_pref, multiprotocol_refused, next_hop,
+    origin, reach6, refused, route, route_to, route_with, route6, stays_up, withdrawn, without_nlri,
 };
 use crate::parts::scripted::wire::{UPDATE, attribute, message, update};
 use crate::scenarios::conformance::errors::{INVALID_NETWORK, MALFORMED_LIST, UNKNOWN_WELL_KNOWN};
@@ -56,13 +56,12 @@ pub(in crate::scenarios) fn mandatory(site: &mut Site) -> Result<()> {
 
 /// Only the first copy of an attribute counts, but a repeated multiprotocol attribute ends the session (RFC 7606 §3).
 pub(in crate::scenarios) fn duplicates(site: &mut Site) -> Result<()> {
-    // 2001:db8::/32.
-    let withdrawal = unreach(b"\x20\x20\x01\x0d\xb8");
+    let withdrawal = unreach(NLRI6);
     let cases = [
         discarded("ORIGIN", route(&origin()), "ORIGIN (1) appears twice"),
         discarded(
             "ORIGIN, and the second one is malformed",
-            route(&attribute(WELL_KNOWN, ORIGIN, &[9])),
+            route(&attribute(WELL_KNOWN, ORIGIN, &[INVALID_ORIGIN])),
             "ORIGIN (1) appears twice",
         ),
         discarded("AS_PATH", route(&as_path()), "AS_PATH (2) appears twice"),
@@ -95,8 +94,8 @@ pub(in crate::scenarios) fn unknown_well_known(site: &mut Site) -> Result<()> {
 
 /// The NOTIFICATION must quote the unknown attribute.
 fn unknown_refused(name: &'static str, flags: u8, value: &[u8]) -> Case {
-    let unknown = attribute(flags, UNKNOWN_TYPE, value);
-    refused(name, route(&unknown), UNKNOWN_WELL_KNOWN, &unknown)
+    let unknown_attribute = attribute(flags, UNKNOWN_TYPE, value);
+    refused(name, route(&unknown_attribute), UNKNOWN_WELL_KNOWN, &unknown_attribute)
 }
 
 /// A prefix that cannot be parsed ends the session (RFC 7606 §5.3).
@@ -125,11 +124,11 @@ pub(in crate::scenarios) fn nlri(site: &mut Site) -> Result<()> {
 fn reach(prefixes: &[u8]) -> Vec<u8> {
     // AFI, SAFI, the next hop with its length, and a reserved octet.
     const FIXED_LENGTH: usize = 21;
-    let fixed = REACH6.get(..FIXED_LENGTH).unwrap_or_default();
-    attribute(OPTIONAL, MP_REACH, &[fixed, prefixes].concat())
+    let fixed_fields = REACH6.get(..FIXED_LENGTH).unwrap_or_default();
+    attribute(OPTIONAL, MP_REACH, &[fixed_fields, prefixes].concat())
 }
 
 /// An `MP_UNREACH_NLRI` for these IPv6 prefixes.
 fn unreach(prefixes: &[u8]) -> Vec<u8> {
-    attribute(OPTIONAL, MP_UNREACH, &[&[0, 2, 1], prefixes].concat())
+    attribute(OPTIONAL, MP_UNREACH, &ipv6_value(prefixes))
 }
