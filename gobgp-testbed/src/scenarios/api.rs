@@ -26,7 +26,8 @@ use super::expect::{management_address, wait_only_route};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{VIP, next_node, node_address};
+use crate::lab::{VIP, next_node, node_address, node_numbers};
+use crate::parts::api::Lease;
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::update_monitor::{Update, UpdateMonitor};
@@ -64,6 +65,12 @@ pub(super) const RECOVERY: &[Scenario] = &[
         run: Run::Cluster(watches::watch_restored),
     },
 ];
+
+/// The node that leads at the start of most scenarios.
+const LEADER: u8 = 1;
+const LEADER_NAME: &str = "n1";
+/// A node whose API server is used if a fault may affect that of [`LEADER`].
+const FOLLOWER: u8 = 2;
 
 /// The interval between pings.
 const PING_INTERVAL: Duration = Duration::from_millis(5);
@@ -121,7 +128,7 @@ fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(VipcastSpec) ->
 
     // A node can only switch to another API server once it has discovered that server.
     let mut knows_all_servers = event("api_endpoints");
-    for number in 1..=3 {
+    for number in node_numbers() {
         knows_all_servers = knows_all_servers.field_has("endpoints", management_address(number));
     }
     for vipcast in &vipcasts {
@@ -173,20 +180,20 @@ impl Fixture {
 
     /// Waits until both routers have only this node's route, and returns its MED.
     fn wait_only_route_via(&self, node: u8) -> Result<u32> {
-        let gobgpd = wait_only_route(&self.gobgpd, node)?;
-        let bird = wait_only_route(&self.bird, node)?;
-        ensure!(gobgpd == bird, "gobgpd has MED {gobgpd}, BIRD {bird}");
-        Ok(gobgpd)
+        let gobgpd_med = wait_only_route(&self.gobgpd, node)?;
+        let bird_med = wait_only_route(&self.bird, node)?;
+        ensure!(gobgpd_med == bird_med, "gobgpd has MED {gobgpd_med}, BIRD {bird_med}");
+        Ok(gobgpd_med)
     }
 
     /// Waits until gobgpd receives a route that beats `med`, as that of a later term does. Returns its sender.
     fn wait_med_below(&self, med: u32, within: Duration) -> Result<u8> {
         let peer = wait::until("a route with a lower MED", within, || {
             let updates = self.monitor.updates()?;
-            let preferred = updates.iter().find(|update| update.med.is_some_and(|new_med| new_med < med));
-            preferred.map(|update| update.peer).with_context(|| format!("gobgpd received {updates:?}"))
+            let better_route = updates.iter().find(|update| update.med.is_some_and(|new_med| new_med < med));
+            better_route.map(|update| update.peer).with_context(|| format!("gobgpd received {updates:?}"))
         })?;
-        (1..=3).find(|&number| node_address(number) == peer).context("an unknown host advertises the VIP")
+        node_numbers().find(|&number| node_address(number) == peer).context("an unknown host advertises the VIP")
     }
 
     /// Fails if gobgpd has received any UPDATE other than the initial leader's advertisement with `med`.
@@ -199,6 +206,20 @@ impl Fixture {
 
     fn vipcast(&self, number: u8) -> Result<&Rc<Process>> {
         self.vipcasts.get(node_index(number)?).with_context(|| format!("there is no node {number}"))
+    }
+}
+
+/// Fails unless [`LEADER`] holds the lease, and no other node has held it since `before` was read.
+fn expect_same_leader(lease: Option<Lease>, before: &Lease) -> Result<()> {
+    let lease = lease.context("there is no Lease")?;
+    ensure!(lease.holder() == LEADER_NAME && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
+    Ok(())
+}
+
+/// Kills every API server. The reset before the next scenario starts them again, with empty watch caches.
+fn kill_all_servers(cluster: &mut Cluster) {
+    for server in &mut cluster.servers {
+        server.kill();
     }
 }
 

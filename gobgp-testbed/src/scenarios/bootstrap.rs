@@ -98,6 +98,13 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     },
 ];
 
+/// The node on which `kubeadm init` runs.
+const FIRST_NODE: u8 = 1;
+const FIRST_NODE_NAME: &str = "n1";
+/// The nodes that join afterwards.
+const SECOND_NODE: u8 = 2;
+const THIRD_NODE: u8 = 3;
+
 /// The timeout for an API server to start.
 const API_START: Duration = Duration::from_secs(120);
 /// The name of kubeadm's binding, and of the group to which it grants `cluster-admin`.
@@ -124,6 +131,7 @@ impl Kubeadm {
     /// Creates an empty kubeadm directory on a node, and the client certificates.
     fn on(cluster: &Cluster, number: u8) -> Result<Self> {
         let dir = cluster.site.node(number)?.file("kubernetes");
+        // An earlier scenario may have left its files behind.
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(&dir)?;
         let admin = cluster.pki.client("kubeadm-admin", Some(BINDING))?;
@@ -146,12 +154,12 @@ impl Kubeadm {
     }
 }
 
-/// Kills all API servers except that of node 1, and returns it.
+/// Kills all API servers except that of [`FIRST_NODE`], and returns it.
 fn keep_first_server_only(cluster: &mut Cluster) -> Result<&mut ApiServer> {
     for server in cluster.servers.iter_mut().skip(1) {
         server.kill();
     }
-    cluster.server(1)
+    cluster.server(FIRST_NODE)
 }
 
 /// Fails if the node has the VIP bound or the router has a route to it.

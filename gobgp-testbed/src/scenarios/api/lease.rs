@@ -1,11 +1,14 @@
 //! Deleting, recreating or restoring the Lease must not cause dual ownership.
+//!
+//! Each new term advertises a lower MED than the last, so a lower MED shows that the cluster has elected a leader
+//! again.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
-use super::{Fixture, PING_INTERVAL, fixture};
+use super::{FOLLOWER, Fixture, LEADER, LEADER_NAME, PING_INTERVAL, fixture, kill_all_servers};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -23,15 +26,18 @@ const LEASE_DURATION: Duration = Duration::from_secs(5);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `holderIdentity` of a Lease that nobody holds.
 const NO_HOLDER: &str = "";
-/// The AS of a peer that does not exist.
+/// A `holderIdentity` that belongs to no node.
+const UNKNOWN_HOLDER: &str = "stranger";
+/// The node number and AS of a peer that does not exist.
+const ABSENT_PEER: u8 = 9;
 const ABSENT_PEER_AS: u32 = 65009;
 
 /// The administrator deletes the Lease.
 pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, 1)?;
-    let med = fixture.wait_only_route_via(1)?;
-    cluster.api(2)?.delete(LEASE)?;
-    fixture.vipcast(1)?.wait_log(&event("lease_lost").field_has("reason", "deleted"), TIMEOUT)?;
+    let fixture = fixture(cluster, LEADER)?;
+    let med = fixture.wait_only_route_via(LEADER)?;
+    cluster.api(FOLLOWER)?.delete(LEASE)?;
+    fixture.vipcast(LEADER)?.wait_log(&event("lease_lost").field_has("reason", "deleted"), TIMEOUT)?;
     expect_recovery(cluster, &fixture, med)?;
     fixture.expect_same_sessions()
 }
@@ -39,21 +45,21 @@ pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
 /// The administrator replaces the Lease with an empty one while the leader's API server hangs. The leader is
 /// therefore the last to learn that it has lost the lease.
 pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, 1)?;
-    let med = fixture.wait_only_route_via(1)?;
-    cluster.server(1)?.process()?.freeze()?;
-    replace_lease(&cluster.api(2)?, NO_HOLDER)?;
+    let fixture = fixture(cluster, LEADER)?;
+    let med = fixture.wait_only_route_via(LEADER)?;
+    cluster.server(LEADER)?.process()?.freeze()?;
+    replace_lease(&cluster.api(FOLLOWER)?, NO_HOLDER)?;
     expect_recovery(cluster, &fixture, med)?;
     fixture.expect_same_sessions()
 }
 
 /// The administrator replaces the Lease with one held by an unknown identity. The nodes wait for it to expire.
 pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, 1)?;
-    let med = fixture.wait_only_route_via(1)?;
+    let fixture = fixture(cluster, LEADER)?;
+    let med = fixture.wait_only_route_via(LEADER)?;
     let start = clock::now();
-    replace_lease(&cluster.api(2)?, "stranger")?;
-    fixture.vipcast(1)?.wait_log(&event("lease_lost"), TIMEOUT)?;
+    replace_lease(&cluster.api(FOLLOWER)?, UNKNOWN_HOLDER)?;
+    fixture.vipcast(LEADER)?.wait_log(&event("lease_lost"), TIMEOUT)?;
     let first_reply = expect_recovery(cluster, &fixture, med)?;
     ensure!(
         first_reply >= start + LEASE_DURATION,
@@ -84,18 +90,19 @@ fn replace_lease(api: &Api, holder: &str) -> Result<()> {
 pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("earlier-holder.db");
     expect_recovery_from_restore(cluster, |cluster| {
-        let mut fixture = fixture(cluster, 1)?;
-        fixture.wait_only_route_via(1)?;
+        let mut fixture = fixture(cluster, LEADER)?;
+        fixture.wait_only_route_via(LEADER)?;
         cluster.etcd.snapshot(&snapshot)?;
 
-        let first_leader = fixture.vipcast(1)?;
+        // The holder in the snapshot hands over, and returns as a follower.
+        let first_leader = fixture.vipcast(LEADER)?;
         first_leader.term()?;
         first_leader.wait_exit(TIMEOUT)?;
-        cluster.wait_holder_other_than(1, TIMEOUT)?;
+        cluster.wait_holder_other_than(LEADER, TIMEOUT)?;
 
-        let spec = cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?;
-        let restarted = cluster.site.vipcast(1, &spec)?;
-        fixture.replace_vipcast(1, restarted)?;
+        let spec = cluster.spec(LEADER, &[&fixture.gobgpd, &fixture.bird])?;
+        let follower = cluster.site.vipcast(LEADER, &spec)?;
+        fixture.replace_vipcast(LEADER, follower)?;
 
         // Two nodes advertised briefly during the handover, so only later UPDATEs are checked.
         fixture.monitor = UpdateMonitor::start(&fixture.gobgpd, PREFIX)?;
@@ -109,15 +116,15 @@ pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Resul
     let snapshot = cluster.site.lab.run.dir().join("released.db");
     expect_recovery_from_restore(cluster, |cluster| {
         // This leader only has to release the Lease, so its peer need not exist.
-        let spec = cluster.spec(1, &[])?.plain_peer(node_address(9), ABSENT_PEER_AS);
-        let previous = cluster.site.vipcast(1, &spec)?;
-        cluster.wait_holder("n1", TIMEOUT)?;
-        previous.term()?;
-        previous.wait_exit(TIMEOUT)?;
+        let spec = cluster.spec(LEADER, &[])?.plain_peer(node_address(ABSENT_PEER), ABSENT_PEER_AS);
+        let previous_leader = cluster.site.vipcast(LEADER, &spec)?;
+        cluster.wait_holder(LEADER_NAME, TIMEOUT)?;
+        previous_leader.term()?;
+        previous_leader.wait_exit(TIMEOUT)?;
         cluster.wait_holder(NO_HOLDER, TIMEOUT)?;
         cluster.etcd.snapshot(&snapshot)?;
 
-        let fixture = fixture(cluster, 1)?;
+        let fixture = fixture(cluster, LEADER)?;
         cluster.etcd.restore(&snapshot)?;
         Ok(fixture)
     })
@@ -128,7 +135,7 @@ pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result
     let snapshot = cluster.site.lab.run.dir().join("nothing.db");
     expect_recovery_from_restore(cluster, |cluster| {
         cluster.etcd.snapshot(&snapshot)?;
-        let fixture = fixture(cluster, 1)?;
+        let fixture = fixture(cluster, LEADER)?;
         cluster.etcd.restore(&snapshot)?;
         Ok(fixture)
     })
@@ -148,9 +155,7 @@ fn expect_recovery_from_restore(
     });
 
     // The watch caches are now ahead of etcd, so the next scenario needs fresh API servers.
-    for server in &mut cluster.servers {
-        server.kill();
-    }
+    kill_all_servers(cluster);
     outcome
 }
 
@@ -160,8 +165,9 @@ fn expect_recovery_from_restore(
 fn expect_recovery(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration> {
     let holder = fixture.wait_med_below(med, RECOVERY_TIMEOUT)?;
 
-    let now = clock::now();
-    let first_reply = fixture.probe.wait_reply(holder, now.saturating_sub(PING_INTERVAL), TIMEOUT)?;
+    // The same node may have led before, so earlier replies do not count.
+    let latest_ping = clock::now().saturating_sub(PING_INTERVAL);
+    let first_reply = fixture.probe.wait_reply(holder, latest_ping, TIMEOUT)?;
     let outage = fixture.probe.longest_gap(fixture.serving_since, clock::now())?;
     print_timing(&format!("n{holder} leads; longest outage"), outage);
 

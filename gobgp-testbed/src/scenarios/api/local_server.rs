@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
-use super::{MAX_GAP, fixture};
+use super::{FOLLOWER, LEADER, LEADER_NAME, MAX_GAP, expect_same_leader, fixture};
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::outcome::timing;
@@ -33,22 +33,20 @@ pub(in crate::scenarios) fn own_frozen(cluster: &mut Cluster) -> Result<()> {
 
 /// Applies `stop` to the leader's API server. gobgpd must receive no UPDATE after the first.
 fn fail_local_server(cluster: &mut Cluster, stop: fn(&mut ApiServer) -> Result<()>) -> Result<()> {
-    let fixture = fixture(cluster, 1)?;
-    let med = fixture.wait_only_route_via(1)?;
-    let before = cluster.wait_holder("n1", TIMEOUT)?;
+    let fixture = fixture(cluster, LEADER)?;
+    let med = fixture.wait_only_route_via(LEADER)?;
+    let before = cluster.wait_holder(LEADER_NAME, TIMEOUT)?;
 
     let start = clock::now();
-    stop(cluster.server(1)?)?;
-    let other_api = cluster.api(2)?;
+    stop(cluster.server(LEADER)?)?;
+    let other_api = cluster.api(FOLLOWER)?;
     wait::holds("n1 to keep the VIP and the lease", OBSERVATION, || {
         let paths = fixture.gobgpd.paths(PREFIX)?;
         ensure!(
-            paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)),
+            paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(LEADER)),
             "the paths are {paths:?}"
         );
-        let lease = other_api.lease()?.context("there is no Lease")?;
-        ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
-        Ok(())
+        expect_same_leader(other_api.lease()?, &before)
     })?;
 
     let outage = fixture.probe.longest_gap(start, clock::now())?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{API_START, Fixture, PING_INTERVAL, fixture};
+use super::{API_START, FOLLOWER, Fixture, LEADER, PING_INTERVAL, fixture, kill_all_servers};
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::events::event;
 use crate::lab::{Cut, Net};
@@ -40,12 +40,10 @@ struct Outage {
 pub(in crate::scenarios) fn refused(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| {
-            for server in &mut cluster.servers {
-                server.kill();
-            }
+            kill_all_servers(cluster);
             Ok(())
         },
-        heal: |cluster| cluster.server(2)?.restart(),
+        heal: |cluster| cluster.server(FOLLOWER)?.restart(),
         heal_rest: |cluster| cluster.servers.iter_mut().try_for_each(ApiServer::restart),
     };
     outage.run(cluster)
@@ -68,7 +66,7 @@ pub(in crate::scenarios) fn dropped(cluster: &mut Cluster) -> Result<()> {
 pub(in crate::scenarios) fn frozen(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| cluster.servers.iter().try_for_each(|server| server.process()?.freeze()),
-        heal: |cluster| cluster.server(2)?.process()?.thaw(),
+        heal: |cluster| cluster.server(FOLLOWER)?.process()?.thaw(),
         heal_rest: |cluster| cluster.servers.iter().try_for_each(|server| server.process()?.thaw()),
     };
     outage.run(cluster)
@@ -82,10 +80,10 @@ pub(in crate::scenarios) fn etcd_frozen(cluster: &mut Cluster) -> Result<()> {
 }
 
 impl Outage {
-    /// Causes the outage while n1 leads, and checks both the withdrawal and the recovery.
+    /// Causes the outage while [`LEADER`] leads, and checks both the withdrawal and the recovery.
     fn run(&self, cluster: &mut Cluster) -> Result<()> {
-        let fixture = fixture(cluster, 1)?;
-        let med = fixture.wait_only_route_via(1)?;
+        let fixture = fixture(cluster, LEADER)?;
+        let med = fixture.wait_only_route_via(LEADER)?;
 
         // The leader withdraws at its deadline, and no node advertises during the outage.
         let start = clock::now();
@@ -98,22 +96,22 @@ impl Outage {
         // The VIP returns as soon as one API server works.
         let last_before_outage = fixture.last_reply()?;
         (self.heal)(cluster)?;
-        let ready = wait_first_ready(cluster)?;
+        let ready_at = wait_first_ready(cluster)?;
         let reply = fixture.first_reply(last_before_outage + PING_INTERVAL)?;
 
         // Negative if the server accepts a lease write before it reports ready.
-        let delay = reply.received.as_secs_f64() - ready.as_secs_f64();
+        let delay = reply.received.as_secs_f64() - ready_at.as_secs_f64();
         println!("    from the first /readyz 200 to the VIP's first answer: {delay:.2} s");
-        timing!(reply.received <= ready + RECOVERY_BOUND, "the VIP was back only after {delay} s");
+        timing!(reply.received <= ready_at + RECOVERY_BOUND, "the VIP was back only after {delay} s");
 
-        // Either n1 has resumed its term, or the new term has a lower MED.
+        // Either the old leader has resumed its term, or the new term has a lower MED.
         (self.heal_rest)(cluster)?;
         for server in &cluster.servers {
             server.wait_ready(API_START)?;
         }
         let holder = cluster.wait_leader(TIMEOUT)?;
         let new_med = fixture.wait_only_route_via(holder)?;
-        let is_same_term = holder == 1 && new_med == med;
+        let is_same_term = holder == LEADER && new_med == med;
         ensure!(new_med < med || is_same_term, "MED {new_med} of n{holder} does not win against {med}");
         fixture.monitor.expect_one_at_a_time()?;
         fixture.expect_same_sessions()
@@ -136,21 +134,22 @@ fn expect_withdrawal_at_deadline(fixture: &Fixture, start: Duration, injection_t
         router.wait_gone(PREFIX, None, ADVERTISE_WINDOW + TIMEOUT)?;
     }
 
-    let lasted = fixture.last_reply()?.saturating_sub(start);
-    print_timing("from the outage to the VIP's last answer", lasted);
+    let served_for = fixture.last_reply()?.saturating_sub(start);
+    print_timing("from the outage to the VIP's last answer", served_for);
     fixture.vipcast(fixture.leader)?.wait_log(&event("lease_lost").field_has("reason", "renew"), TIMEOUT)?;
     ensure!(
-        lasted <= injection_time + ADVERTISE_WINDOW + TOLERANCE,
-        "the VIP answered for {lasted:?} of the outage, past the lease deadline"
+        served_for <= injection_time + ADVERTISE_WINDOW + TOLERANCE,
+        "the VIP answered for {served_for:?} of the outage, past the lease deadline"
     );
     // The last successful renewal may be up to one retry period older than the outage.
     timing!(
-        lasted >= ADVERTISE_WINDOW.saturating_sub(RETRY_PERIOD + TOLERANCE),
-        "the VIP answered for only {lasted:?} of the outage"
+        served_for >= ADVERTISE_WINDOW.saturating_sub(RETRY_PERIOD + TOLERANCE),
+        "the VIP answered for only {served_for:?} of the outage"
     );
     Ok(())
 }
 
+/// Checks that no router gets a route and no process exits for `duration`.
 fn expect_stays_withdrawn(fixture: &Fixture, duration: Duration) -> Result<()> {
     wait::holds("the VIP to stay withdrawn", duration, || {
         for router in [&fixture.gobgpd, &fixture.bird] {

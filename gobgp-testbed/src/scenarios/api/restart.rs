@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use super::API_START;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_address, node_numbers};
 use crate::parts::api::LEASES;
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -21,6 +21,8 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, hosts_with, management_address};
 use crate::wait;
 
+/// The node whose API server is the only one.
+const SERVER_NODE: u8 = 1;
 const RESTARTS: usize = 2;
 /// Two for each node.
 const SERVICE_COUNT: u8 = 6;
@@ -32,6 +34,8 @@ const OUTAGE: Duration = Duration::from_secs(5);
 const OBSERVATION: Duration = Duration::from_secs(8);
 /// How long the owners must stay the same before the first restart.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The timeout for the Services to be spread over the nodes and stay there for [`SETTLE_TIME`].
+const SPREAD_TIMEOUT: Duration = TIMEOUT.saturating_mul(3);
 /// Parts of the messages that blame the account.
 const PERMISSION_ADVICE: [&str; 5] = ["add the rule", "not permitted", "renew the token", "allow anonymous", "_denied"];
 
@@ -47,7 +51,8 @@ struct Ownership {
 impl Ownership {
     /// Whether the node owns a Service's address. The first address does not count, as it is the control-plane VIP.
     fn has_service(&self, number: u8) -> bool {
-        self.owners.iter().skip(1).any(|nodes| nodes.contains(&number))
+        let mut service_owners = self.owners.iter().skip(1);
+        service_owners.any(|nodes| nodes.contains(&number))
     }
 }
 
@@ -57,6 +62,7 @@ struct Fixture {
     router: Option<Rc<Router>>,
     /// The control-plane VIP, then the addresses of the Services.
     addresses: Vec<IpAddr>,
+    /// In node order.
     vipcasts: Vec<Rc<Process>>,
 }
 
@@ -80,8 +86,10 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
     for server in cluster.servers.iter_mut().skip(1) {
         server.kill();
     }
-    let api = cluster.api(1)?;
+    let api = cluster.api(SERVER_NODE)?;
     api.grant_events()?;
+
+    // With the default traffic policy, any node may own a Service, wherever its endpoint is.
     let (vip, service_addresses) = addresses.split_first().context("no addresses")?;
     for (number, address) in service_addresses.iter().enumerate() {
         let service = Service::at(&api, &format!("web-{number}"), &address.to_string())?;
@@ -89,7 +97,7 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
     }
 
     let mut vipcasts = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         let spec = spec(cluster, number, router.as_deref())?.flag("address", vip);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
@@ -102,7 +110,7 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
     Ok(())
 }
 
-/// All nodes use and check n1's API server, so they all become unhealthy and recover in any order.
+/// All nodes use and check the API server of [`SERVER_NODE`], so they all become unhealthy and recover in any order.
 fn spec(cluster: &Cluster, number: u8, router: Option<&Router>) -> Result<VipcastSpec> {
     let spec = match router {
         Some(router) => cluster.spec(number, &[router])?,
@@ -111,8 +119,8 @@ fn spec(cluster: &Cluster, number: u8, router: Option<&Router>) -> Result<Vipcas
     Ok(spec
         .switch("services")
         .switch("servicesElection")
-        .flag("k8sConfigPath", cluster.kubeconfig(1)?.display())
-        .flag("controlPlaneHealthCheckAddress", format!("https://{}:{PORT}/readyz", management_address(1)))
+        .flag("k8sConfigPath", cluster.kubeconfig(SERVER_NODE)?.display())
+        .flag("controlPlaneHealthCheckAddress", format!("https://{}:{PORT}/readyz", management_address(SERVER_NODE)))
         .flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display())
         .flag("controlPlaneHealthCheckPeriodSeconds", 1))
 }
@@ -122,7 +130,8 @@ impl Fixture {
     fn ownership(&self, cluster: &Cluster) -> Result<Ownership> {
         let mut holders = Vec::new();
         for name in ["plndr-cp-lock", "plndr-svcs-lock"] {
-            let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/{name}"))?.context("there is no Lease")?;
+            let lease =
+                cluster.api(SERVER_NODE)?.lease_at(&format!("{LEASES}/{name}"))?.context("there is no Lease")?;
             holders.push(lease.holder().to_owned());
         }
         let owners = self.addresses.iter().map(|address| self.owners(cluster, *address)).collect::<Result<_>>()?;
@@ -134,17 +143,17 @@ impl Fixture {
         if let Some(router) = &self.router {
             let paths = router.paths(&format!("{address}/32"))?;
             let advertises = |number: &u8| paths.iter().any(|path| path.next_hop == node_address(*number));
-            return Ok((1..=3).filter(advertises).collect());
+            return Ok(node_numbers().filter(advertises).collect());
         }
         hosts_with(&cluster.site.lab.nodes, address)
     }
 
     /// Waits until each address has one owner and each node has a Service, so that no planned move is left.
     fn wait_settled(&self, cluster: &Cluster) -> Result<Ownership> {
-        wait::until("the Services to be spread over the nodes", TIMEOUT * 3, || {
+        wait::until("the Services to be spread over the nodes", SPREAD_TIMEOUT, || {
             let ownership = self.ownership(cluster)?;
             ensure!(ownership.owners.iter().all(|nodes| nodes.len() == 1), "the ownership is {ownership:?}");
-            ensure!((1..=3).all(|number| ownership.has_service(number)), "the ownership is {ownership:?}");
+            ensure!(node_numbers().all(|number| ownership.has_service(number)), "the ownership is {ownership:?}");
             wait::holds("the owners to stay", SETTLE_TIME, || self.expect_ownership(cluster, &ownership))?;
             Ok(ownership)
         })
@@ -159,7 +168,7 @@ impl Fixture {
     /// Kills and restarts the API server. Every address must return to its owner in `before`.
     fn restart(&self, cluster: &mut Cluster, before: &Ownership) -> Result<()> {
         let log_marks: Vec<u64> = self.vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
-        let server = cluster.server(1)?;
+        let server = cluster.server(SERVER_NODE)?;
         server.kill();
         wait::holds("all nodes to keep running", OUTAGE, || {
             self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
@@ -167,6 +176,7 @@ impl Fixture {
         server.restart()?;
         server.wait_ready(API_START)?;
 
+        // The nodes become healthy in any order. The first must not take the addresses of the others.
         wait::holds("all nodes to leave the addresses to their owners", OBSERVATION, || {
             self.expect_no_advice_or_move(&log_marks, before)
         })?;
@@ -176,7 +186,7 @@ impl Fixture {
 
     /// Fails if a node has logged permission advice or served another node's address since its mark.
     fn expect_no_advice_or_move(&self, log_marks: &[u64], before: &Ownership) -> Result<()> {
-        for ((vipcast, mark), number) in self.vipcasts.iter().zip(log_marks).zip(1..) {
+        for ((vipcast, mark), number) in self.vipcasts.iter().zip(log_marks).zip(node_numbers()) {
             let log = vipcast.log().since(*mark);
             let advice = log.lines().find(|line| PERMISSION_ADVICE.iter().any(|text| line.contains(text)));
             ensure!(advice.is_none(), "n{number} logged permission advice: {advice:?}");

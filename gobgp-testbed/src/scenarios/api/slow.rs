@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail};
 
-use super::{MAX_GAP, fixture, fixture_with};
+use super::{LEADER, LEADER_NAME, MAX_GAP, expect_same_leader, fixture, fixture_with};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -17,6 +17,8 @@ use crate::{clock, wait};
 
 /// The API latencies to test, in order.
 const LATENCIES: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
+/// The latency of an API that is slow from the start.
+const STARTUP_LATENCY: Duration = Duration::from_secs(1);
 /// Long enough for several lease durations.
 const OBSERVATION: Duration = Duration::from_secs(11);
 /// An API server with at least this latency fails its node's health check.
@@ -32,27 +34,25 @@ fn start_proxies(cluster: &Cluster) -> Result<Vec<DelayProxy>> {
 pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
     let proxies = start_proxies(cluster)?;
     // Unlike in most of these scenarios, the health checks stay on.
-    let fixture = fixture_with(cluster, 1, |spec| spec)?;
-    let med = fixture.wait_only_route_via(1)?;
-    let before = cluster.wait_holder("n1", TIMEOUT)?;
+    let fixture = fixture_with(cluster, LEADER, |spec| spec)?;
+    let med = fixture.wait_only_route_via(LEADER)?;
+    let before = cluster.wait_holder(LEADER_NAME, TIMEOUT)?;
 
-    let [leader_proxy, others @ ..] = &proxies[..] else { bail!("no API server") };
+    let [leader_proxy, follower_proxies @ ..] = &proxies[..] else { bail!("no API server") };
     for latency in LATENCIES {
-        for proxy in others {
+        for proxy in follower_proxies {
             proxy.set_delay(latency)?;
         }
         if latency >= UNHEALTHY_LATENCY {
             // Otherwise n1 might hand over to a node that has not yet noticed its own slow API server.
             let no_healthy_candidates = event("candidates_changed").field("nodes", "");
-            fixture.vipcast(1)?.wait_log(&no_healthy_candidates, TIMEOUT)?;
+            fixture.vipcast(LEADER)?.wait_log(&no_healthy_candidates, TIMEOUT)?;
         }
         leader_proxy.set_delay(latency)?;
 
         let start = clock::now();
         wait::holds(&format!("n1 to keep the lease with a latency of {latency:?}"), OBSERVATION, || {
-            let lease = cluster.lease()?.context("there is no Lease")?;
-            ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
-            Ok(())
+            expect_same_leader(cluster.lease()?, &before)
         })?;
         let outage = fixture.probe.longest_gap(start, clock::now())?;
         print_timing(&format!("longest outage with an API latency of {latency:?}"), outage);
@@ -67,15 +67,15 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
 pub(in crate::scenarios) fn slow_from_the_start(cluster: &mut Cluster) -> Result<()> {
     let proxies = start_proxies(cluster)?;
     for proxy in &proxies {
-        proxy.set_delay(Duration::from_secs(1))?;
+        proxy.set_delay(STARTUP_LATENCY)?;
     }
-    let fixture = fixture(cluster, 1)?;
-    fixture.wait_only_route_via(1)?;
+    let fixture = fixture(cluster, LEADER)?;
+    fixture.wait_only_route_via(LEADER)?;
 
-    let killed = clock::now();
-    fixture.vipcast(1)?.kill();
-    let successor = cluster.wait_holder_other_than(1, TIMEOUT)?;
+    let killed_at = clock::now();
+    fixture.vipcast(LEADER)?.kill();
+    let successor = cluster.wait_holder_other_than(LEADER, TIMEOUT)?;
     fixture.gobgpd.wait_best(PREFIX, node_address(successor), TIMEOUT)?;
-    print_timing("leader killed to the successor's route", clock::since(killed));
+    print_timing("leader killed to the successor's route", clock::since(killed_at));
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::kill_all_servers;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, Net, node_address};
@@ -19,6 +20,14 @@ use crate::scenarios::expect::{MAIN_SLICE, management_address, print_timing};
 use crate::scenarios::{TIMEOUT, services};
 use crate::{clock, wait};
 
+/// The node whose API server vipcast watches at first, and which fails.
+const WATCHED_NODE: u8 = 1;
+/// The node that runs vipcast as a worker does, without using a local API server.
+const WORKER: u8 = 2;
+const WORKER_NAME: &str = "n2";
+/// The node whose API server stays reachable.
+const SPARE_NODE: u8 = 3;
+
 /// The longest time from a change to its route.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 /// The addresses of the Services that are created before and after the fault.
@@ -29,25 +38,28 @@ const UNDONE: &str = "10.90.0.3";
 /// By how many writes the watch caches are ahead of etcd after the restore.
 const UNDONE_WRITES: usize = 500;
 
-/// vipcast runs on n2 as on a worker, and watches n1's API server.
+/// vipcast on [`WORKER`], which advertises each Service to BIRD.
 struct Fixture {
     bird: Rc<Router>,
     vipcast: Rc<Process>,
-    /// A client for n3's API server.
+    /// A client for the API server of [`SPARE_NODE`].
     api: Api,
 }
 
 impl Fixture {
+    /// Starts vipcast, and waits until it advertises a first Service.
     fn start(cluster: &mut Cluster, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<Self> {
         cluster.wait_all_servers_listed()?;
         let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-        let api = cluster.api(3)?;
+        let api = cluster.api(SPARE_NODE)?;
 
-        // Nothing listens on n2's loopback at this port, so n2 has no local API server to prefer.
-        let spec = services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
-        let spec = configure(spec.flag("k8sConfigPath", cluster.kubeconfig(1)?.display()));
-        let vipcast = cluster.site.vipcast(2, &spec)?;
-        vipcast.wait_log(&event("api_endpoints").field_has("endpoints", management_address(3)), TIMEOUT)?;
+        // Nothing listens on the worker's loopback at this port, so it has no local API server to prefer.
+        let spec = services::spec(cluster, WORKER, &[&bird])?.flag("port", PORT + 1);
+        let spec = configure(spec.flag("k8sConfigPath", cluster.kubeconfig(WATCHED_NODE)?.display()));
+        let vipcast = cluster.site.vipcast(WORKER, &spec)?;
+
+        // vipcast can only switch to an API server that it has discovered.
+        vipcast.wait_log(&event("api_endpoints").field_has("endpoints", management_address(SPARE_NODE)), TIMEOUT)?;
         let fixture = Self { bird, vipcast, api };
         fixture.add_service(BEFORE_FAULT)?;
         Ok(fixture)
@@ -56,9 +68,9 @@ impl Fixture {
     /// Creates a Service, and returns the time from then until its route.
     fn add_service(&self, address: &str) -> Result<Duration> {
         let service = Service::at(&self.api, &format!("web-{}", address.replace('.', "-")), address)?;
-        service.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
+        service.set_endpoints(MAIN_SLICE, &[ready_on(WORKER_NAME)])?;
         let created = clock::now();
-        self.bird.wait_best(&format!("{address}/32"), node_address(2), TIMEOUT)?;
+        self.bird.wait_best(&format!("{address}/32"), node_address(WORKER), TIMEOUT)?;
         Ok(clock::since(created))
     }
 
@@ -78,14 +90,14 @@ fn with_election(spec: VipcastSpec) -> VipcastSpec {
 /// Without an election the node sends no request that could fail, so only TCP keepalive notices.
 pub(in crate::scenarios) fn watch_power_loss(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, |spec| spec)?;
-    cluster.site.lab.cut(cluster.site.node(1)?, Net::Management, Cut::Both)?;
+    cluster.site.lab.cut(cluster.site.node(WATCHED_NODE)?, Net::Management, Cut::Both)?;
     fixture.expect_prompt_route("the API server's host went silent")
 }
 
 /// The kernel still answers keepalive probes, so only the lease renewals notice.
 pub(in crate::scenarios) fn watch_frozen(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, with_election)?;
-    cluster.server(1)?.process()?.freeze()?;
+    cluster.server(WATCHED_NODE)?.process()?.freeze()?;
     fixture.expect_prompt_route("the API server froze")
 }
 
@@ -94,9 +106,7 @@ pub(in crate::scenarios) fn watch_restored(cluster: &mut Cluster) -> Result<()> 
     let outcome = restore_etcd_under_watch(cluster);
 
     // The next scenario needs fresh caches.
-    for server in &mut cluster.servers {
-        server.kill();
-    }
+    kill_all_servers(cluster);
     outcome
 }
 
@@ -114,7 +124,7 @@ fn restore_etcd_under_watch(cluster: &mut Cluster) -> Result<()> {
         server.wait_ready(TIMEOUT)?;
     }
 
-    // Each resource has its own connection to etcd.
+    // Each resource has its own connection to etcd, so a ready server may not serve Leases yet.
     wait::until("Leases to be readable", TIMEOUT, || fixture.api.lease_at(&format!("{LEASES}/plndr-svcs-lock")))?;
     fixture.expect_prompt_route("an etcd restore")?;
     fixture.bird.wait_gone(&format!("{UNDONE}/32"), None, TIMEOUT)?;

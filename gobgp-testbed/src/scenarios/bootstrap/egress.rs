@@ -18,6 +18,8 @@ use crate::{clock, wait};
 
 /// The host number of the Service's address on the data network.
 const SERVICE_HOST: u8 = 81;
+/// The port of the Service and of the pod's readiness probe. Nothing listens on it, so the pod never becomes ready.
+const MAIL_PORT: u16 = 25;
 
 /// Starts a pod behind an egress Service, and checks that its connections leave with the Service's address. The pod
 /// never becomes ready, and connects to the server every 20 ms.
@@ -27,14 +29,14 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "mail", "annotations": {ADDRESSES: vip, EGRESS: "true", ALL_NODES: "true"}},
-        "spec": {"type": "LoadBalancer", "selector": {"app": "mail"}, "ports": [{"port": 25}]},
+        "spec": {"type": "LoadBalancer", "selector": {"app": "mail"}, "ports": [{"port": MAIL_PORT}]},
     }))?;
 
     let [server_ipv4, _] = server();
     let script = format!("while :; do /busybox nc -w 1 {server_ipv4} {PORT} </dev/null; /busybox usleep 20000; done");
-    // Nothing listens on the port of the readiness probe.
     let container = json!({
-        "name": "mail", "image": BUSYBOX, "args": ["sh", "-c", script], "readinessProbe": {"tcpSocket": {"port": 25}},
+        "name": "mail", "image": BUSYBOX, "args": ["sh", "-c", script],
+        "readinessProbe": {"tcpSocket": {"port": MAIL_PORT}},
     });
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "mail", "labels": {"app": "mail"}},
@@ -50,7 +52,7 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
 /// Waits for a connection from `vip`, and returns for how long earlier ones had another source. The first connections
 /// may still use the pod's address, until vipcast has installed its rules.
 fn wait_source_translated(source_server: &SourceServer, vip: IpAddr) -> Result<Duration> {
-    let mut first_untranslated = None;
+    let mut first_connection_at = None;
     loop {
         let sources = wait::until("a connection from the pod", POD_TIMEOUT, || {
             let sources = source_server.take_sources();
@@ -58,9 +60,11 @@ fn wait_source_translated(source_server: &SourceServer, vip: IpAddr) -> Result<D
             Ok(sources)
         })?;
         if sources.contains(&vip) {
-            return Ok(first_untranslated.map_or(Duration::ZERO, clock::since));
+            return Ok(first_connection_at.map_or(Duration::ZERO, clock::since));
         }
-        let since = *first_untranslated.get_or_insert_with(clock::now);
+
+        // The timeout counts from the first connection, because the pod may take long to start.
+        let since = *first_connection_at.get_or_insert_with(clock::now);
         ensure!(clock::since(since) < POD_TIMEOUT, "the pod's source address is not {vip}");
     }
 }

@@ -12,6 +12,8 @@ use crate::wait;
 pub(super) const HELM: &str = "docs/helm.md";
 pub(super) const UPGRADE: &str = "docs/upgrading.md";
 pub(super) const UNINSTALL: &str = "docs/uninstalling.md";
+/// The image that the nodes start with.
+const CURRENT_IMAGE: &str = "docker.io/library/vipcast:0.1.0";
 /// The image to upgrade to. The guides write `NEW` for the next version, which happens to be a valid tag.
 const NEW_IMAGE: &str = "docker.io/library/vipcast:NEW";
 
@@ -19,7 +21,7 @@ const NEW_IMAGE: &str = "docker.io/library/vipcast:NEW";
 pub(super) fn prepare(node: &Node) -> Result<()> {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
     node.run(&format!("cp -r {} .", docs.display()))?;
-    node.run(&format!("ctr -n k8s.io images tag docker.io/library/vipcast:0.1.0 {NEW_IMAGE}")).map(drop)
+    node.run(&format!("ctr -n k8s.io images tag {CURRENT_IMAGE} {NEW_IMAGE}")).map(drop)
 }
 
 /// Runs the only shell block of a section, and returns its output.
@@ -34,6 +36,7 @@ pub(super) fn follow(node: &Node, page: &str, section: &str) -> Result<String> {
 /// Follows a section of the upgrade guide, and waits until the only vipcast pod is ready with the new image.
 pub(super) fn upgrade(node: &Node, section: &str) -> Result<()> {
     follow(node, UPGRADE, section)?;
+    // One line for each pod, with its name, image and readiness.
     let format = concat!(
         "{range .items[*]}",
         "{.metadata.name} {.spec.containers[0].image} {.status.containerStatuses[0].ready}",
@@ -41,11 +44,10 @@ pub(super) fn upgrade(node: &Node, section: &str) -> Result<()> {
     );
     wait::until("the pod to be ready with the new image", POD_TIMEOUT, || {
         let pods = node.run(&format!("kubectl -n kube-system get pods --request-timeout 5s -o jsonpath='{format}'"))?;
+        // The manifests keep kube-vip's names.
         let vipcast_pods: Vec<&str> = pods.lines().filter(|line| line.starts_with("kube-vip")).collect();
-        ensure!(
-            matches!(vipcast_pods[..], [only] if only.ends_with(&format!(" {NEW_IMAGE} true"))),
-            "the pods are {vipcast_pods:?}"
-        );
+        let is_upgraded = matches!(vipcast_pods[..], [pod] if pod.ends_with(&format!(" {NEW_IMAGE} true")));
+        ensure!(is_upgraded, "the pods are {vipcast_pods:?}");
         Ok(())
     })
 }
@@ -55,8 +57,8 @@ pub(super) fn remove_leases(node: &Node) -> Result<()> {
     follow(node, UNINSTALL, "Leases")?;
     let kinds = "daemonsets,pods,configmaps,leases,serviceaccounts,clusterroles,clusterrolebindings";
     let objects = node.run(&format!("kubectl get {kinds} --all-namespaces -o name"))?;
-    let is_ours = |name: &&str| ["vip", "plndr"].iter().any(|part| name.contains(part));
-    let leftovers: Vec<&str> = objects.lines().filter(is_ours).collect();
+    // The objects are named after vipcast or kube-vip, except for the Leases with kube-vip's prefix "plndr".
+    let leftovers: Vec<&str> = objects.lines().filter(|name| name.contains("vip") || name.contains("plndr")).collect();
     ensure!(leftovers.is_empty(), "these objects remain: {leftovers:?}");
     Ok(())
 }

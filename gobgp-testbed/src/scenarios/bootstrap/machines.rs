@@ -1,10 +1,11 @@
-//! Bootstrap on full nodes with containerd, kubelet and kubeadm.
+//! Bootstrap on full nodes, called machines, that run containerd, kubelet and kubeadm.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::lab::{Net, node_ipv4};
+use super::{FIRST_NODE, SECOND_NODE, THIRD_NODE};
+use crate::lab::{Net, node_ipv4, node_numbers};
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::apiserver;
 use crate::parts::node::{self, Node, PREFLIGHT};
@@ -16,6 +17,9 @@ use crate::site::Site;
 use crate::{clock, lan, wait};
 
 const PAGE: &str = "docs/getting-started.md";
+/// How many control-plane nodes the guides set up.
+pub(super) const CONTROL_PLANE_SIZE: u8 = 3;
+const PING_INTERVAL: Duration = Duration::from_millis(10);
 /// The example address and interface in the documentation.
 const ADDRESS: &str = "192.168.0.75";
 const INTERFACE: &str = "ens192";
@@ -27,9 +31,9 @@ const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     // BIRD's host is the default gateway of the nodes and the client. BIRD itself is not needed.
     site.router_host(RouterKind::Bird)?;
-    let machines = start_machines(site, 3)?;
+    let machines = start_machines(site, CONTROL_PLANE_SIZE)?;
     let [first, others @ ..] = &machines[..] else { bail!("there are no machines") };
-    let [init, account, status_command] = &blocks(PAGE, "kubeadm", "sh")?[..] else {
+    let [init, create_account, status_command] = &blocks(PAGE, "kubeadm", "sh")?[..] else {
         bail!("unexpected code blocks in {PAGE}")
     };
     // The first block writes the manifest and then runs `kubeadm init`. The other nodes need only the manifest.
@@ -38,7 +42,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     // Each node gets the static pod before `kubeadm init` or `kubeadm join`.
     first.run(manifest)?;
     let join = init_with(first, init_args)?;
-    first.run(account)?;
+    first.run(create_account)?;
     for machine in others {
         machine.run(manifest)?;
         machine.run(&format!("{join} {PREFLIGHT}"))?;
@@ -55,17 +59,18 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     expect_failover(site, first)
 }
 
-/// Powers off n1, which leads. Another node must serve the API at the VIP.
+/// Powers off the first node, which leads. Another node must serve the API at the VIP.
 fn expect_failover(site: &Site, leader: &Node) -> Result<()> {
     let probe = probe_vip(site)?;
-    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(FIRST_NODE, Duration::ZERO, TIMEOUT)?;
 
     let powered_off = clock::now();
-    site.lab.power_off(site.node(1)?)?;
+    site.lab.power_off(site.node(FIRST_NODE)?)?;
     leader.power_off();
     wait::until("another machine to answer", TIMEOUT, || {
         let replies = probe.replies_by_node(powered_off)?;
-        ensure!(replies.keys().any(|node| matches!(node, Some(2 | 3))), "the replies are {replies:?}");
+        let has_successor = replies.keys().any(|node| matches!(node, Some(SECOND_NODE | THIRD_NODE)));
+        ensure!(has_successor, "the replies are {replies:?}");
         Ok(())
     })?;
     let outage = probe.longest_gap(powered_off, clock::now())?;
@@ -79,7 +84,7 @@ fn expect_failover(site: &Site, leader: &Node) -> Result<()> {
 
 /// Pings the VIP from the client.
 pub(super) fn probe_vip(site: &Site) -> Result<Probe> {
-    Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))
+    Probe::start(&site.lab.client, lan::vip(), PING_INTERVAL)
 }
 
 /// A document's text with this lab's address and interface.
@@ -97,7 +102,7 @@ pub(super) fn init_with(machine: &Node, args: &str) -> Result<String> {
 
 /// Starts `count` nodes and imports the Kubernetes and vipcast images.
 pub(super) fn start_machines(site: &mut Site, count: u8) -> Result<Vec<Node>> {
-    let hosts_file: String = (1..=3).map(|number| format!("{} n{number}\n", node_ipv4(number))).collect();
+    let hosts_file: String = node_numbers().map(|number| format!("{} n{number}\n", node_ipv4(number))).collect();
     let machines = (1..=count)
         .map(|number| site.full_node(number, &hosts_file).context(SetupFailed))
         .collect::<Result<Vec<_>>>()?;

@@ -1,4 +1,6 @@
 //! Runs docs/without-kubernetes.md on full nodes: member election, then kubeadm through the load balancer.
+//!
+//! In a member election, a fixed list of vipcast processes elects the leader among themselves, without Kubernetes.
 
 use std::fs;
 use std::path::Path;
@@ -6,8 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::machines::{blocks, init_with, probe_vip, start_machines};
-use crate::lab::node_ipv4;
+use super::machines::{CONTROL_PLANE_SIZE, blocks, init_with, probe_vip, start_machines};
+use super::{FIRST_NODE, SECOND_NODE, THIRD_NODE};
+use crate::lab::{node_ipv4, node_numbers};
 use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::RouterKind;
@@ -28,7 +31,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     // BIRD's host is the default gateway of the nodes and the client. BIRD itself is not needed.
     site.router_host(RouterKind::Bird)?;
     let probe = probe_vip(site)?;
-    let machines = start_machines(site, 3)?;
+    let machines = start_machines(site, CONTROL_PLANE_SIZE)?;
     let [first, second, _] = &machines[..] else { bail!("there are no machines") };
     start_members(site, &machines, &probe)?;
 
@@ -59,8 +62,8 @@ fn local_peer(number: u8) -> String {
     format!("localPeer: {{id: server{number}, address: {}", node_ipv4(number))
 }
 
-/// Runs the first section. Nodes 3 and 2 start first, so that node 1, which later runs `kubeadm init`, is not the
-/// leader.
+/// Runs the first section. The members start in reverse order, so that the node which later runs `kubeadm init` is not
+/// the leader.
 fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     const SECTION: &str = "Member election";
     let configs = blocks(PAGE, SECTION, "yaml")?;
@@ -74,32 +77,36 @@ fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
 
     // Replace the documented member addresses with those of the lab.
     let mut config = config.clone();
-    for (number, documented) in (1..).zip(DOCUMENTED_MEMBERS) {
+    for (number, documented) in node_numbers().zip(DOCUMENTED_MEMBERS) {
         config = config.replace(documented, &node_ipv4(number).to_string());
     }
 
     let directory = shared_directory.display();
     let examples = examples.display();
-    let workstation = machines.first().context("there is no machine")?;
+    let [first, second, third] = machines else { bail!("expected three machines") };
     // Instead of `scp`, the nodes exchange the files through a shared directory.
     let fake_scp = format!("scp() {{ cp \"$1\" \"$2\" {directory}; }}");
-    workstation.run(&format!("cat >vipcast.yaml <<'EOF'\n{config}EOF\n{fake_scp}\n{copy}"))?;
+    first.run(&format!("cat >vipcast.yaml <<'EOF'\n{config}EOF\n{fake_scp}\n{copy}"))?;
 
-    for (number, machine) in (1..=3).zip(machines).rev() {
-        // The guide has the reader edit `localPeer` on each node.
-        let set_local_peer = format!("sed -i 's/{}/{}/' vipcast.yaml", local_peer(1), local_peer(number));
-        let output =
-            machine.run(&format!("{ALLOW_WARNINGS}\ncp {examples}/* {directory}/* .\n{set_local_peer}\n{start}"))?;
+    let fetch_files = format!("cp {examples}/* {directory}/* .");
+    start_member(third, THIRD_NODE, &fetch_files, start)?;
 
-        // The second member to start completes the quorum, so the last one finds a leader.
-        if number == 2 {
-            wait::until("one of the two members to own the VIP", TIMEOUT, || {
-                ensure!(!probe.replies_by_node(Duration::ZERO)?.is_empty(), "no reply");
-                Ok(())
-            })?;
-        } else if number == 1 {
-            ensure!(output.contains("held by"), "the status names no leader: {output}");
-        }
-    }
+    // The second member to start completes the quorum.
+    start_member(second, SECOND_NODE, &fetch_files, start)?;
+    wait::until("one of the two members to own the VIP", TIMEOUT, || {
+        ensure!(!probe.replies_by_node(Duration::ZERO)?.is_empty(), "no reply");
+        Ok(())
+    })?;
+
+    // The last one finds a leader.
+    let output = start_member(first, FIRST_NODE, &fetch_files, start)?;
+    ensure!(output.contains("held by"), "the status names no leader: {output}");
     Ok(())
+}
+
+/// Runs `fetch_files` and the guide's `start` commands on the machine with this number, and returns their output.
+fn start_member(machine: &Node, number: u8, fetch_files: &str, start: &str) -> Result<String> {
+    // The guide has the reader edit `localPeer` on each node.
+    let set_local_peer = format!("sed -i 's/{}/{}/' vipcast.yaml", local_peer(FIRST_NODE), local_peer(number));
+    machine.run(&format!("{ALLOW_WARNINGS}\n{fetch_files}\n{set_local_peer}\n{start}"))
 }

@@ -26,6 +26,11 @@ use crate::scenarios::expect::STATUS_PORT;
 use crate::site::{Site, step};
 use crate::{lan, wait};
 
+/// The two nodes of the cluster.
+const CONTROL_PLANE: u8 = 1;
+const WORKER: u8 = 2;
+/// How long a connection must stay unanswered to count as filtered.
+const FILTER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Longer than the 10 s after which kubelet detects the node's address again.
 const OBSERVATION: Duration = Duration::from_secs(12);
 /// The status port of a DaemonSet that serves only Services.
@@ -68,11 +73,12 @@ fn move_to_bgp(site: &Site, cluster: &Kubeadm, router: &Router) -> Result<()> {
     cluster.wait("delete service web")?;
     cluster.control_plane.run(&manifest_command(&["rbac", "--services"], vip)?)?;
     cluster.control_plane.run(&manifest_command(&["pod", "--bgp"], vip)?)?;
-    router.wait_best(&format!("{vip}/32"), node_address(1), POD_TIMEOUT)?;
-    site.node(1)?.expect_unbound(Net::Data.device(), vip)?;
+    router.wait_best(&format!("{vip}/32"), node_address(CONTROL_PLANE), POD_TIMEOUT)?;
+    // The pod in ARP mode has not left the VIP on the uplink.
+    site.node(CONTROL_PLANE)?.expect_unbound(Net::Data.device(), vip)?;
 
     expose_web_pod(cluster, "--bgp", ROUTED_SERVICE)?;
-    router.wait_best(&format!("{ROUTED_SERVICE}/32"), node_address(2), TIMEOUT)?;
+    router.wait_best(&format!("{ROUTED_SERVICE}/32"), node_address(WORKER), TIMEOUT)?;
     // These pods have started after the API server, so no warning is tolerated.
     expect_stable_service(site, cluster, ROUTED_SERVICE, &BTreeSet::new())
 }
@@ -83,11 +89,11 @@ fn upgrade_and_uninstall(site: &Site, cluster: &Kubeadm, router: &Router) -> Res
     let prefix = format!("{vip}/32");
     guides::follow(&cluster.control_plane, UNINSTALL, "Generated DaemonSet")?;
     guides::upgrade(&cluster.control_plane, "Static pods")?;
-    router.wait_best(&prefix, node_address(1), TIMEOUT)?;
+    router.wait_best(&prefix, node_address(CONTROL_PLANE), TIMEOUT)?;
 
     guides::follow(&cluster.control_plane, UNINSTALL, "Static pods")?;
     router.wait_gone(&prefix, None, POD_TIMEOUT)?;
-    wait::until("the VIP to be unbound", TIMEOUT, || site.node(1)?.expect_unbound("lo", vip))?;
+    wait::until("the VIP to be unbound", TIMEOUT, || site.node(CONTROL_PLANE)?.expect_unbound("lo", vip))?;
     cluster.nodes().into_iter().try_for_each(guides::clean_node)
 }
 
@@ -117,15 +123,17 @@ fn expect_own_etcd_address(cluster: &Kubeadm) -> Result<()> {
          done
          openssl x509 -noout -ext subjectAltName -in pki/etcd/peer.crt",
     )?;
-    ensure!(names.contains(&format!("IP Address:{},", node_address(1))), "etcd's peer certificate has {names}");
+    ensure!(
+        names.contains(&format!("IP Address:{},", node_address(CONTROL_PLANE))),
+        "etcd's peer certificate has {names}"
+    );
     Ok(())
 }
 
 /// Both nodes drop connections to a port that the firewall does not list.
 fn expect_firewall(site: &Site) -> Result<()> {
-    for address in [1, 2].map(|number| SocketAddr::new(node_address(number), STATUS_PORT)) {
-        let result =
-            site.lab.client.in_namespace(|| Ok(TcpStream::connect_timeout(&address, Duration::from_millis(300))))?;
+    for address in [CONTROL_PLANE, WORKER].map(|number| SocketAddr::new(node_address(number), STATUS_PORT)) {
+        let result = site.lab.client.in_namespace(|| Ok(TcpStream::connect_timeout(&address, FILTER_TIMEOUT)))?;
         ensure!(result.is_err_and(|error| error.kind() == ErrorKind::TimedOut), "{address} is not filtered");
     }
     Ok(())
@@ -163,8 +171,9 @@ fn expect_stable_service(
 /// Sends one request to the API server at the control-plane VIP, and one to the web pod at `service`.
 fn expect_both_answer(client: &Host, ca_path: &str, service: IpAddr) -> Result<()> {
     let get = |url: String| client.exec("curl", &["-fsS", "--max-time", "5", "--cacert", ca_path, &url]);
-    let api = get(format!("https://{}:{}/version", lan::vip(), apiserver::PORT))?;
-    let web = get(format!("http://{service}/hostname"))?;
-    ensure!(api.contains("gitVersion") && web.trim() == "web", "unexpected responses: {api:?} and {web:?}");
+    let api_response = get(format!("https://{}:{}/version", lan::vip(), apiserver::PORT))?;
+    let web_response = get(format!("http://{service}/hostname"))?;
+    let is_expected = api_response.contains("gitVersion") && web_response.trim() == "web";
+    ensure!(is_expected, "unexpected responses: {api_response:?} and {web_response:?}");
     Ok(())
 }

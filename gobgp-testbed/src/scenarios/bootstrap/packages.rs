@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::FIRST_NODE;
 use super::guides::{self, HELM, UNINSTALL};
 use super::machines::{blocks, probe_vip, start_machines};
 use crate::lab::Net;
+use crate::parts::apiserver;
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
@@ -27,6 +29,22 @@ const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {ap
 const INSTALL_CNI_CONFIG: &str = r#"mkdir -p /etc/cni/net.d
     echo '{"cniVersion": "0.4.0", "name": "none", "plugins": [{"type": "loopback"}]}' >/etc/cni/net.d/none.conflist"#;
 
+/// The address of the Service in docs/services.md.
+const DOCUMENTED_SERVICE_ADDRESS: &str = "192.168.0.80";
+
+/// A way to install the control-plane VIP.
+struct Package {
+    /// The name of the tool, which is also its section in the guides for upgrading and uninstalling.
+    tool: &'static str,
+    /// The section of the Helm guide that installs it.
+    install_section: &'static str,
+}
+
+const PACKAGES: [Package; 2] = [
+    Package { tool: "Helm", install_section: "Control-plane VIP" },
+    Package { tool: "kustomize", install_section: "kustomize" },
+];
+
 /// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated
 /// manifests.
 pub(super) fn run(site: &mut Site) -> Result<()> {
@@ -35,40 +53,50 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let machines = start_machines(site, 1)?;
     let [machine] = &machines[..] else { bail!("there is no machine") };
     machine.run(&format!("kubeadm init {PREFLIGHT}"))?;
-    let [names, certificate] = &blocks(HELM, "API server certificate", "sh")?[..] else {
-        bail!("unexpected code blocks in {HELM}")
-    };
+    configure_vip(machine)?;
 
-    // Do the guides' manual steps: set the VIP, and add it to the API server's certificate.
-    guides::prepare(machine)?;
-    machine.run(&format!("echo 'vips: [{}]' >>docs/kustomize/config.yaml", lan::vip()))?;
-    let editor = format!("editor() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
-    machine.run(&format!("{editor}\n{names}\n{certificate}"))?;
-
-    // Each pair is the section of the Helm guide that installs, and the section of the other two guides.
     let probe = probe_vip(site)?;
-    for (install, tool) in [("Control-plane VIP", "Helm"), ("kustomize", "kustomize")] {
-        let from = clock::now();
-        guides::follow(machine, HELM, install)?;
-        wait_for_kubernetes(machine, ROLLOUT)?;
-        let first_reply = probe.wait_reply(1, from, TIMEOUT)?;
-        print_timing(&format!("installation with {tool}"), first_reply.saturating_sub(from));
-
-        guides::upgrade(machine, tool)?;
-        let readyz = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt https://{}:6443/readyz", lan::vip());
-        wait::until("the API server to have a certificate for the address", CERTIFICATE_RELOAD, || {
-            machine.run(&readyz)
-        })?;
-
-        guides::follow(machine, UNINSTALL, tool)?;
-        let node = site.node(1)?;
-        wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound(Net::Data.device(), lan::vip()))?;
+    for package in &PACKAGES {
+        install_upgrade_and_uninstall(site, machine, &probe, package)?;
     }
 
     expose_documented_service(machine, &probe)?;
     guides::upgrade(machine, "Generated DaemonSet")?;
     guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
     guides::remove_leases(machine)
+}
+
+/// Does the guides' manual steps: sets the VIP, and adds it to the API server's certificate.
+fn configure_vip(machine: &Node) -> Result<()> {
+    let [edit_names, renew_certificate] = &blocks(HELM, "API server certificate", "sh")?[..] else {
+        bail!("unexpected code blocks in {HELM}")
+    };
+
+    guides::prepare(machine)?;
+    machine.run(&format!("echo 'vips: [{}]' >>docs/kustomize/config.yaml", lan::vip()))?;
+
+    // The guide opens an editor. This shell function makes the change in its place.
+    let editor = format!("editor() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
+    machine.run(&format!("{editor}\n{edit_names}\n{renew_certificate}")).map(drop)
+}
+
+/// The VIP must answer once the package is installed, and must be unbound once it is uninstalled.
+fn install_upgrade_and_uninstall(site: &Site, machine: &Node, probe: &Probe, package: &Package) -> Result<()> {
+    let Package { tool, install_section } = package;
+    let started = clock::now();
+    guides::follow(machine, HELM, install_section)?;
+    wait_for_kubernetes(machine, ROLLOUT)?;
+    let first_reply = probe.wait_reply(FIRST_NODE, started, TIMEOUT)?;
+    print_timing(&format!("installation with {tool}"), first_reply.saturating_sub(started));
+
+    guides::upgrade(machine, tool)?;
+    let url = format!("https://{}:{}/readyz", lan::vip(), apiserver::PORT);
+    let readyz = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt {url}");
+    wait::until("the API server to have a certificate for the address", CERTIFICATE_RELOAD, || machine.run(&readyz))?;
+
+    guides::follow(machine, UNINSTALL, tool)?;
+    let node = site.node(FIRST_NODE)?;
+    wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound(Net::Data.device(), lan::vip()))
 }
 
 /// Runs a blocking `kubectl` command. `kubeadm init` returns before the controllers and the scheduler have started, so
@@ -91,12 +119,12 @@ fn expose_documented_service(machine: &Node, probe: &Probe) -> Result<()> {
 
     // Allow workloads on the only node.
     machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
-    let from = clock::now();
+    let started = clock::now();
     machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
     wait_for_kubernetes(machine, ROLLOUT)?;
     wait_for_kubernetes(machine, "wait --for=condition=Ready pod/web")?;
-    let first_reply = probe.wait_reply(1, from, TIMEOUT)?;
-    print_timing("the documented Service", first_reply.saturating_sub(from));
+    let first_reply = probe.wait_reply(FIRST_NODE, started, TIMEOUT)?;
+    print_timing("the documented Service", first_reply.saturating_sub(started));
     wait::until("the Service's status", TIMEOUT, || {
         let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;
         ensure!(status.contains(&format!("\"ip\":\"{}\"", lan::vip())), "the status is {status}");
@@ -106,7 +134,7 @@ fn expose_documented_service(machine: &Node, probe: &Probe) -> Result<()> {
 
 /// The first code block of docs/services.md in this language, with this lab's address for the Service.
 fn services_block(language: &str) -> Result<String> {
-    let all = blocks("docs/services.md", "# ", language)?;
-    let first = all.first().context("no code block in docs/services.md")?;
-    Ok(first.replace("192.168.0.80", &lan::vip().to_string()))
+    let all_blocks = blocks("docs/services.md", "# ", language)?;
+    let first = all_blocks.first().context("no code block in docs/services.md")?;
+    Ok(first.replace(DOCUMENTED_SERVICE_ADDRESS, &lan::vip().to_string()))
 }

@@ -1,7 +1,8 @@
 //! Bootstrap with credentials whose permissions are granted later.
 //!
 //! Since kubeadm 1.29, admin.conf has no permissions until kubeadm has created a role binding with super-admin.conf.
-//! Until then vipcast cannot write its Lease.
+//! Until then vipcast cannot write its Lease. If access is denied for 5 s, vipcast assumes a bootstrap and binds the
+//! VIP without the lease, so that kubeadm can create the binding through it.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -11,7 +12,8 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::{
-    API_START, BINDING, Kubeadm, LOCAL_ENDPOINT, control_plane_endpoint, expect_not_announced, keep_first_server_only,
+    API_START, BINDING, FIRST_NODE, FIRST_NODE_NAME, Kubeadm, LOCAL_ENDPOINT, control_plane_endpoint,
+    expect_not_announced, keep_first_server_only,
 };
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
@@ -27,6 +29,17 @@ use crate::{clock, wait};
 
 /// The API path of ClusterRoleBindings.
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+
+/// Well below the 5 s of denials after which vipcast assumes a bootstrap.
+const BEFORE_BOOTSTRAP: Duration = Duration::from_secs(2);
+/// Well above those 5 s.
+const PAST_BOOTSTRAP: Duration = Duration::from_secs(8);
+/// Long enough for several denied attempts to acquire the lease.
+const DENIAL_OBSERVATION: Duration = Duration::from_secs(5);
+/// Longer than a lease duration, so that a lease which is not renewed would expire.
+const LEASE_OBSERVATION: Duration = Duration::from_secs(6);
+/// Long enough for several renewals with the new credentials.
+const RENEWAL_OBSERVATION: Duration = Duration::from_secs(4);
 
 /// The warning about a request that the API server denied.
 fn request_denied() -> Pattern {
@@ -50,15 +63,15 @@ enum Kubeconfigs {
 /// Starts vipcast next to a single, ready API server. Its admin.conf has no permissions yet.
 fn fixture(cluster: &mut Cluster, kubeconfigs: Kubeconfigs) -> Result<Fixture> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let kubeadm = Kubeadm::on(cluster, 1)?;
+    let kubeadm = Kubeadm::on(cluster, FIRST_NODE)?;
     delete_binding(cluster)?;
     keep_first_server_only(cluster)?;
     kubeadm.write(cluster, "admin.conf", &kubeadm.admin)?;
     if kubeconfigs == Kubeconfigs::WithSuperAdmin {
         kubeadm.write(cluster, "super-admin.conf", &kubeadm.super_admin)?;
     }
-    let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
-    bird.wait_established(node_address(1), TIMEOUT)?;
+    let vipcast = cluster.site.vipcast(FIRST_NODE, &kubeadm.spec(cluster, FIRST_NODE, &bird)?)?;
+    bird.wait_established(node_address(FIRST_NODE), TIMEOUT)?;
     Ok(Fixture { bird, kubeadm, vipcast })
 }
 
@@ -66,15 +79,14 @@ fn fixture(cluster: &mut Cluster, kubeconfigs: Kubeconfigs) -> Result<Fixture> {
 pub(super) fn granted_late(cluster: &mut Cluster) -> Result<()> {
     let Fixture { bird, vipcast, .. } = fixture(cluster, Kubeconfigs::AdminOnly)?;
     vipcast.wait_log(&request_denied(), TIMEOUT)?;
-    // vipcast binds the VIP without the lease only after 5 s of denials, so this stays well below that.
-    wait::holds("nothing to be bound or announced", Duration::from_secs(2), || {
-        expect_not_announced(cluster, &bird, 1)
+    wait::holds("nothing to be bound or announced", BEFORE_BOOTSTRAP, || {
+        expect_not_announced(cluster, &bird, FIRST_NODE)
     })?;
 
-    create_binding(&cluster.api(1)?)?;
-    let granted = clock::now();
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    print_timing("the binding to the route", clock::since(granted));
+    create_binding(&cluster.api(FIRST_NODE)?)?;
+    let granted_at = clock::now();
+    bird.wait_best(PREFIX, node_address(FIRST_NODE), TIMEOUT)?;
+    print_timing("the binding to the route", clock::since(granted_at));
     vipcast.never_logged(&event("bootstrap_bind"))?;
     delete_binding(cluster)
 }
@@ -86,7 +98,7 @@ pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
     vipcast.wait_log(&request_denied(), TIMEOUT)?;
     vipcast.wait_log(&event("bootstrap_bind").level("WARN"), TIMEOUT)?;
 
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(FIRST_NODE)?.clone();
     wait::until("the VIP to be bound", TIMEOUT, || node.expect_bound("lo", IpAddr::V4(VIP)))?;
     let document = Control::of(&node).wait(started, "/vips/0/bound", &json!(true))?;
     let expected = json!([{
@@ -96,7 +108,7 @@ pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
     ensure!(document.get("vips") == Some(&expected), "the document is {document:#}");
 
     // The VIP is not advertised for as long as the API denies access to the lease.
-    wait::holds("the VIP to be bound but not advertised", Duration::from_secs(5), || {
+    wait::holds("the VIP to be bound but not advertised", DENIAL_OBSERVATION, || {
         node.expect_bound("lo", IpAddr::V4(VIP))?;
         let paths = bird.paths(PREFIX)?;
         ensure!(paths.is_empty(), "BIRD has {paths:?}");
@@ -104,49 +116,47 @@ pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
     })?;
 
     create_binding_through_vip(cluster, &kubeadm)?;
-    let granted = clock::now();
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    print_timing("the binding, made through the VIP, to the route", clock::since(granted));
-    cluster.wait_holder("n1", TIMEOUT)?;
+    let granted_at = clock::now();
+    bird.wait_best(PREFIX, node_address(FIRST_NODE), TIMEOUT)?;
+    print_timing("the binding, made through the VIP, to the route", clock::since(granted_at));
+    cluster.wait_holder(FIRST_NODE_NAME, TIMEOUT)?;
     node.expect_bound("lo", IpAddr::V4(VIP))?;
     vipcast.never_logged(&event("address_unbound"))?;
 
-    // Once access has been granted, a later denial no longer counts as bootstrap. The final observation
-    // outlasts the 5 s after which a bootstrap would bind the VIP.
+    // Once access has been granted, a later denial no longer counts as bootstrap.
     delete_binding(cluster)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
     wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound("lo", IpAddr::V4(VIP)))?;
-    wait::holds("nothing to be bound again", Duration::from_secs(8), || expect_not_announced(cluster, &bird, 1))
+    wait::holds("nothing to be bound again", PAST_BOOTSTRAP, || expect_not_announced(cluster, &bird, FIRST_NODE))
 }
 
 /// Bootstrap in ARP mode. vipcast starts before the API server, binds the VIP once the server responds, and never
 /// unbinds it.
 pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
-    let kubeadm = Kubeadm::on(cluster, 1)?;
+    let kubeadm = Kubeadm::on(cluster, FIRST_NODE)?;
     delete_binding(cluster)?;
     keep_first_server_only(cluster)?.kill();
     kubeadm.write(cluster, "admin.conf", &kubeadm.admin)?;
 
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(FIRST_NODE)?.clone();
     let device = Net::Data.device();
-    let spec = cluster.lan_spec(1, device)?;
-    let vipcast = cluster.site.vipcast(1, &spec.flag("k8sConfigPath", kubeadm.admin_conf().display()))?;
+    let spec = cluster.lan_spec(FIRST_NODE, device)?;
+    let vipcast = cluster.site.vipcast(FIRST_NODE, &spec.flag("k8sConfigPath", kubeadm.admin_conf().display()))?;
 
     // Nothing is bound while the API server is down.
     vipcast.wait_log(&event("api_call_failed").field_has("endpoint", LOCAL_ENDPOINT), TIMEOUT)?;
     node.expect_unbound(device, IpAddr::V4(VIP))?;
 
     // The API server starts, and denies access to the lease.
-    cluster.server(1)?.restart()?;
-    cluster.server(1)?.wait_ready(API_START)?;
-    let ready = clock::now();
+    cluster.server(FIRST_NODE)?.restart()?;
+    cluster.server(FIRST_NODE)?.wait_ready(API_START)?;
+    let ready_at = clock::now();
     wait::until("the VIP to be bound", TIMEOUT, || node.expect_bound(device, IpAddr::V4(VIP)))?;
-    print_timing("first API response to VIP bound, without permissions", clock::since(ready));
+    print_timing("first API response to VIP bound, without permissions", clock::since(ready_at));
 
     create_binding_through_vip(cluster, &kubeadm)?;
-    cluster.wait_holder("n1", TIMEOUT)?;
-    // Observe for longer than a lease duration.
-    wait::holds("the VIP to stay", Duration::from_secs(6), || node.expect_bound(device, IpAddr::V4(VIP)))?;
+    cluster.wait_holder(FIRST_NODE_NAME, TIMEOUT)?;
+    wait::holds("the VIP to stay", LEASE_OBSERVATION, || node.expect_bound(device, IpAddr::V4(VIP)))?;
     vipcast.never_logged(&event("address_unbound"))?;
     delete_binding(cluster)
 }
@@ -156,11 +166,11 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn super_admin(cluster: &mut Cluster) -> Result<()> {
     let Fixture { bird, vipcast, .. } = fixture(cluster, Kubeconfigs::WithSuperAdmin)?;
     vipcast.wait_log(&event("super_admin_used").level("WARN"), TIMEOUT)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(FIRST_NODE), TIMEOUT)?;
 
-    create_binding(&cluster.api(1)?)?;
+    create_binding(&cluster.api(FIRST_NODE)?)?;
     vipcast.wait_log(&event("super_admin_dropped").level("INFO"), TIMEOUT)?;
-    wait::holds("the route to stay", Duration::from_secs(4), || {
+    wait::holds("the route to stay", RENEWAL_OBSERVATION, || {
         ensure!(bird.best(PREFIX)?.is_some(), "BIRD has no route");
         Ok(())
     })?;
@@ -169,13 +179,13 @@ pub(super) fn super_admin(cluster: &mut Cluster) -> Result<()> {
 
 /// Deletes the role binding, which an earlier scenario may have left behind.
 fn delete_binding(cluster: &Cluster) -> Result<()> {
-    cluster.api(1)?.delete(&format!("{BINDINGS}/{BINDING}"))
+    cluster.api(FIRST_NODE)?.delete(&format!("{BINDINGS}/{BINDING}"))
 }
 
-/// Creates the role binding as `kubeadm init` does: with super-admin.conf, from n1 through the VIP.
+/// Creates the role binding as `kubeadm init` does: with super-admin.conf, from the first node through the VIP.
 fn create_binding_through_vip(cluster: &Cluster, kubeadm: &Kubeadm) -> Result<()> {
     create_binding(&Api {
-        host: cluster.site.node(1)?.clone(),
+        host: cluster.site.node(FIRST_NODE)?.clone(),
         server: control_plane_endpoint(),
         ca: cluster.pki.ca.clone(),
         client: kubeadm.super_admin.clone(),

@@ -6,7 +6,10 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{API_START, Kubeadm, LOCAL_ENDPOINT, expect_not_announced, keep_first_server_only};
+use super::{
+    API_START, FIRST_NODE, Kubeadm, LOCAL_ENDPOINT, SECOND_NODE, THIRD_NODE, expect_not_announced,
+    keep_first_server_only,
+};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
 use crate::lab::node_address;
@@ -18,6 +21,12 @@ use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// The node that is added to a running cluster.
+const JOINING_NODE: u8 = THIRD_NODE;
+const JOINING_NODE_NAME: &str = "n3";
+/// The log must not fill up while vipcast waits for something that it cannot influence.
+const MAX_LOG_LINES: usize = 12;
+
 /// The error that vipcast logs while `reason` keeps it from using the API.
 fn api_unavailable(reason: &str) -> Pattern {
     event("api_unavailable").level("ERROR").field_has("reason", reason)
@@ -28,17 +37,14 @@ fn count_lines(vipcast: &Process, level: &str) -> usize {
     vipcast.log().since_last_start().lines().filter(|line| line.contains(level)).count()
 }
 
-/// The log must not fill up while vipcast waits for something that it cannot influence.
-const MAX_LOG_LINES: usize = 12;
-
 /// vipcast starts without a kubeconfig or API server. It reports each obstacle, and advertises once the last one is
 /// gone.
 pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let kubeadm = Kubeadm::on(cluster, 1)?;
+    let kubeadm = Kubeadm::on(cluster, FIRST_NODE)?;
     keep_first_server_only(cluster)?.kill();
-    let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
-    bird.wait_established(node_address(1), TIMEOUT)?;
+    let vipcast = cluster.site.vipcast(FIRST_NODE, &kubeadm.spec(cluster, FIRST_NODE, &bird)?)?;
+    bird.wait_established(node_address(FIRST_NODE), TIMEOUT)?;
 
     // The kubeconfig is missing, then a directory, then empty, and finally valid.
     let path = kubeadm.admin_conf();
@@ -51,18 +57,18 @@ pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
     kubeadm.write(cluster, "admin.conf", &kubeadm.super_admin)?;
     vipcast.wait_log(&event("api_endpoints").field_has("endpoints", LOCAL_ENDPOINT), TIMEOUT)?;
     vipcast.wait_log(&event("api_call_failed").field_has("endpoint", LOCAL_ENDPOINT), TIMEOUT)?;
-    expect_not_announced(cluster, &bird, 1)?;
+    expect_not_announced(cluster, &bird, FIRST_NODE)?;
 
     // The API server starts.
-    let server = cluster.server(1)?;
+    let server = cluster.server(FIRST_NODE)?;
     server.restart()?;
     let ready_watch = server.watch_ready()?;
     server.wait_ready(API_START)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let routed = clock::now();
-    let ready =
+    bird.wait_best(PREFIX, node_address(FIRST_NODE), TIMEOUT)?;
+    let routed_at = clock::now();
+    let ready_at =
         wait::until("the API server to be ready", TIMEOUT, || ready_watch.ready_at().context("it is not ready"))?;
-    print_timing("first /readyz 200 to the route", routed.saturating_sub(ready));
+    print_timing("first /readyz 200 to the route", routed_at.saturating_sub(ready_at));
 
     // The wait has not flooded the log.
     vipcast.alive()?;
@@ -77,52 +83,55 @@ pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
     // On a single-node control plane, the route returns after a restart.
     vipcast.terminate(TIMEOUT)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
-    cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop)
+    cluster.site.vipcast(FIRST_NODE, &kubeadm.spec(cluster, FIRST_NODE, &bird)?)?;
+    bird.wait_best(PREFIX, node_address(FIRST_NODE), TIMEOUT).map(drop)
 }
 
-/// n3 has the same manifest as n1 and n2, but no kubeconfig or API server yet.
+/// The joining node has the same manifest as the other two, but no kubeconfig or API server yet.
 pub(super) fn join(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let kubeadm = Kubeadm::on(cluster, 3)?;
-    cluster.server(3)?.kill();
+    let kubeadm = Kubeadm::on(cluster, JOINING_NODE)?;
+    cluster.server(JOINING_NODE)?.kill();
 
-    let mut existing: Vec<Rc<Process>> = Vec::new();
-    for number in [1, 2] {
+    let mut other_vipcasts: Vec<Rc<Process>> = Vec::new();
+    for number in [FIRST_NODE, SECOND_NODE] {
         let spec = cluster.spec(number, &[&bird])?;
-        existing.push(cluster.site.vipcast(number, &spec)?);
+        other_vipcasts.push(cluster.site.vipcast(number, &spec)?);
         bird.wait_established(node_address(number), TIMEOUT)?;
     }
     let leader = cluster.wait_leader(TIMEOUT)?;
 
-    let joining = cluster.site.vipcast(3, &kubeadm.spec(cluster, 3, &bird)?)?;
-    bird.wait_established(node_address(3), TIMEOUT)?;
-    joining.wait_log(&api_unavailable("there is no kubeconfig"), TIMEOUT)?;
-    let before: Vec<IpAddr> = bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
-    ensure!(before == [node_address(leader)], "BIRD has paths through {before:?}");
+    let joining_vipcast = cluster.site.vipcast(JOINING_NODE, &kubeadm.spec(cluster, JOINING_NODE, &bird)?)?;
+    bird.wait_established(node_address(JOINING_NODE), TIMEOUT)?;
+    joining_vipcast.wait_log(&api_unavailable("there is no kubeconfig"), TIMEOUT)?;
 
-    // n3 joins, which does not move the VIP.
+    // It has a session, but only the leader advertises.
+    let next_hops: Vec<IpAddr> = bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
+    ensure!(next_hops == [node_address(leader)], "BIRD has paths through {next_hops:?}");
+
+    // The node joins, which does not move the VIP.
     kubeadm.write(cluster, "admin.conf", &kubeadm.super_admin)?;
-    cluster.server(3)?.restart()?;
-    cluster.server(3)?.wait_ready(API_START)?;
-    wait_healthy(cluster, 3)?;
+    cluster.server(JOINING_NODE)?.restart()?;
+    cluster.server(JOINING_NODE)?.wait_ready(API_START)?;
+    wait_healthy(cluster, JOINING_NODE)?;
     ensure!(cluster.wait_leader(TIMEOUT)? == leader, "the VIP moved when a node joined");
 
     // It takes over when the other nodes shut down.
-    for vipcast in &existing {
+    for vipcast in &other_vipcasts {
         vipcast.term()?;
     }
-    cluster.wait_holder("n3", TIMEOUT)?;
-    bird.wait_best(PREFIX, node_address(3), TIMEOUT)?;
-    joining.alive()
+    cluster.wait_holder(JOINING_NODE_NAME, TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(JOINING_NODE), TIMEOUT)?;
+    joining_vipcast.alive()
 }
 
 /// Waits until a node reports in its own Lease that it is healthy.
 fn wait_healthy(cluster: &Cluster, number: u8) -> Result<()> {
     let path = format!("{LEASE}.n{number}");
     wait::until(&format!("n{number} to be a healthy candidate"), TIMEOUT, || {
-        let lease = cluster.api(1)?.lease_at(&path)?.context("nothing was reported")?;
+        let lease = cluster.api(FIRST_NODE)?.lease_at(&path)?.context("nothing was reported")?;
         let health = lease.annotation("vipcast.io/fitness").unwrap_or_default();
+        // "fit" is the stored value for a healthy node.
         ensure!(health == "fit", "the reported health is {health:?}");
         Ok(())
     })
