@@ -13,6 +13,10 @@ use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::PREFIX;
 use crate::wait;
 
+/// The node that starts first, and so acquires the lease.
+const LEADER: u8 = 1;
+const LEADER_NAME: &str = "n1";
+const FOLLOWER: u8 = 2;
 /// An address that the operator added next to the VIP.
 const OPERATOR_ADDRESS: &str = "10.99.99.99/32";
 
@@ -32,27 +36,27 @@ impl ScopedAddress {
 /// kube-vip left the VIP bound on both the leader and a follower.
 pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    for number in [1, 2] {
+    for number in [LEADER, FOLLOWER] {
         let node = cluster.site.node(number)?;
         node.ip(&format!("address add {VIP}/32 dev lo"))?;
         node.ip(&format!("address add {OPERATOR_ADDRESS} dev lo"))?;
         let spec = cluster.spec(number, &[&gobgpd])?;
         cluster.site.vipcast(number, &spec)?;
-        // n2 starts only once n1 leads.
-        cluster.wait_holder("n1", TIMEOUT)?;
+        // The follower starts only once the leader has the lease.
+        cluster.wait_holder(LEADER_NAME, TIMEOUT)?;
     }
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(LEADER), TIMEOUT)?;
 
     // The leader rebinds the VIP with host scope, so that it is never chosen as a source. The follower removes it.
     wait::until("n1's VIP to have scope host", TIMEOUT, || {
-        let addresses = scoped_addresses(cluster.site.node(1)?, LO)?;
+        let addresses = scoped_addresses(cluster.site.node(LEADER)?, LO)?;
         ensure!(addresses.contains(&ScopedAddress::new(PREFIX, "host")), "n1 has {addresses:?}");
         Ok(())
     })?;
-    wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_unbound(LO, VIP_ADDRESS))?;
+    wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(FOLLOWER)?.expect_unbound(LO, VIP_ADDRESS))?;
 
     // Neither node has touched the operator's address.
-    for number in [1, 2] {
+    for number in [LEADER, FOLLOWER] {
         let node = cluster.site.node(number)?;
         let addresses = scoped_addresses(node, LO)?;
         ensure!(
@@ -67,12 +71,13 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
 
 /// A VIP that equals the node's own address is rejected, and the address is left untouched.
 pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
+    const NODE: u8 = 3;
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let node_ip = node_ipv4(3);
-    let before = scoped_addresses(cluster.site.node(3)?, Net::Data.device())?;
-    let spec = cluster.spec(3, &[&gobgpd])?.flag("address", node_ip).flag("interface", Net::Data.device());
+    let node_ip = node_ipv4(NODE);
+    let before = scoped_addresses(cluster.site.node(NODE)?, Net::Data.device())?;
+    let spec = cluster.spec(NODE, &[&gobgpd])?.flag("address", node_ip).flag("interface", Net::Data.device());
 
-    let vipcast = cluster.site.vipcast(3, &spec)?;
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
     let status = vipcast.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(1), "vipcast exited with {status}");
 
@@ -83,7 +88,7 @@ pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
         output.lines().any(|line| expected.iter().all(|value| line.contains(value))),
         "unexpected output: {output:?}"
     );
-    ensure!(scoped_addresses(cluster.site.node(3)?, Net::Data.device())? == before, "the node's addresses changed");
+    ensure!(scoped_addresses(cluster.site.node(NODE)?, Net::Data.device())? == before, "the node's addresses changed");
     Ok(())
 }
 

@@ -1,4 +1,7 @@
 //! Scenarios 53: BGP configuration from Node annotations.
+//!
+//! With `--annotations DOMAIN`, vipcast reads its AS, source address and peers from its own Node. A key is either
+//! `DOMAIN/FIELD` for the first peer, or `DOMAIN/bgp-peers-INDEX-FIELD` for the peer with that index.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -14,7 +17,7 @@ use super::expect::{
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::{event, field};
-use crate::lab::{NODE_AS, VIP, node_address, node_address6, node_ipv4};
+use crate::lab::{NODE_AS, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::api::NODES;
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
@@ -48,10 +51,22 @@ pub(super) const ANNOTATIONS: &[Scenario] = &[
     },
 ];
 
+/// The node under test.
+const NODE: u8 = 1;
+const NODE_NAME: &str = "n1";
+/// A second node, whose API server is never stopped. The scenarios write through it.
+const OTHER_NODE: u8 = 2;
+
 /// The prefix of the annotations, as `--annotations` names it.
 const DOMAIN: &str = "metal.equinix.com";
 /// The value of `--localAS`, which the annotations must override.
 const WRONG_AS: u32 = 64999;
+/// A local AS for one peer that differs from that for the others.
+const CONFLICTING_AS: u32 = 65099;
+
+/// The indexes by which an error refers to the first peer, and to any peer.
+const FIRST_PEER: &str = "0";
+const ANY_PEER: &str = "N";
 
 /// Two passwords, in plain text and in the base64 encoding that annotations use.
 const SECRET: &str = "correct-horse";
@@ -81,18 +96,15 @@ fn create_node(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
         "apiVersion": "v1", "kind": "Node",
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": hostname}},
     });
-    cluster.api(2)?.create(NODES, &node)
+    cluster.api(OTHER_NODE)?.create(NODES, &node)
 }
 
-/// Sets or removes annotations of the Node `name`, through n2's API server.
+/// Sets or removes annotations of the Node `name`.
 fn annotate(cluster: &Cluster, name: &str, pairs: &[(&str, Value)]) -> Result<()> {
-    let path = format!("{NODES}/{name}");
-    let (code, body) = cluster.api(2)?.request("PATCH", &path, Some(&annotation_patch(pairs)))?;
-    ensure!(code == 200, "PATCH {path}: {code} {body}");
-    Ok(())
+    cluster.api(OTHER_NODE)?.merge(&format!("{NODES}/{name}"), &annotation_patch(pairs))
 }
 
-/// Starts a router that has node 1 as a neighbor at `address`.
+/// Starts a router that has [`NODE`] as a neighbor at `address`.
 fn start_router(
     cluster: &mut Cluster,
     kind: RouterKind,
@@ -103,9 +115,9 @@ fn start_router(
     cluster.site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })
 }
 
-/// The configuration of node 1. It has no peer and a wrong AS number, so both must come from the annotations.
+/// The configuration of [`NODE`]. It has no peer and a wrong AS number, so both must come from the annotations.
 fn spec(cluster: &Cluster) -> Result<VipcastSpec> {
-    Ok(cluster.spec(1, &[])?.without("bgpRouterID").flag("localAS", WRONG_AS).flag("annotations", DOMAIN))
+    Ok(cluster.spec(NODE, &[])?.without("bgpRouterID").flag("localAS", WRONG_AS).flag("annotations", DOMAIN))
 }
 
 /// Like [`spec`], with leader election off.
@@ -113,7 +125,7 @@ fn anycast_spec(cluster: &Cluster) -> Result<VipcastSpec> {
     Ok(spec(cluster)?.without("leaderElection").switch("leaderElection=false"))
 }
 
-/// The error that vipcast reports for a missing annotation. `index` is a peer's number, or `N` for any peer.
+/// The error that vipcast reports for a missing annotation.
 fn missing_error(field: &str, index: &str) -> String {
     format!("Node annotation {DOMAIN}/{field} (or {DOMAIN}/bgp-peers-{index}-{field}) is required")
 }
@@ -133,11 +145,11 @@ fn expect_waiting_status(control: &Control, started: Duration, reason: &str) -> 
     let document = control.wait(started, "/fitness/reason", &json!(reason))?;
     let pointers = ["/fitness/state", "/peers", "/mode", "/leadership", "/vips/0"];
     let actual = json!(pointers.map(|pointer| document.pointer(pointer)));
-    let unbound = json!({
-        "address": "10.88.0.40", "wanted": false, "bound": false, "announced_to": [], "withdrawing_from": [],
+    let unbound_vip = json!({
+        "address": VIP.to_string(), "wanted": false, "bound": false, "announced_to": [], "withdrawing_from": [],
         "why_not": "this node is waiting to start",
     });
-    let expected = json!(["waiting", [], "lease", null, unbound]);
+    let expected = json!(["waiting", [], "lease", null, unbound_vip]);
     ensure!(actual == expected, "{actual:#} instead of {expected:#}");
     Ok(())
 }
@@ -146,40 +158,41 @@ fn expect_waiting_status(control: &Control, started: Duration, reason: &str) -> 
 /// complete.
 fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(1), Some(SECRET))?;
+    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(NODE), Some(SECRET))?;
     let spec = spec(cluster)?;
-    let vipcast = cluster.site.vipcast(1, &spec)?;
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
     let no_node_error = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) \
          to the name of this Node";
     wait_startup_blocked(&vipcast, no_node_error)?;
-    expect_waiting_status(&Control::of(cluster.site.node(1)?), started, no_node_error)?;
+    expect_waiting_status(&Control::of(cluster.site.node(NODE)?), started, no_node_error)?;
 
     // The Node exists, but has no annotations.
-    create_node(cluster, "n1", "n1")?;
+    create_node(cluster, NODE_NAME, NODE_NAME)?;
     let missing_errors = [
-        missing_error("node-asn", "0"),
-        missing_error("src-ip", "0"),
-        missing_error("peer-ip", "N"),
-        missing_error("peer-asn", "0"),
+        missing_error("node-asn", FIRST_PEER),
+        missing_error("src-ip", FIRST_PEER),
+        missing_error("peer-ip", ANY_PEER),
+        missing_error("peer-asn", FIRST_PEER),
     ];
     wait_startup_blocked(&vipcast, &missing_errors.join("; "))?;
 
     // Some annotations are missing, and others are invalid.
-    let partial = [
+    let partial_annotations = [
         ("node-asn", json!(NODE_AS.to_string())),
-        ("src-ip", json!(node_address(1).to_string())),
+        ("src-ip", json!(node_address(NODE).to_string())),
         // Not encoded in base64.
         ("bgp-pass", json!(SECRET)),
         ("peer-multi-hop", json!("yes")),
     ];
-    annotate(cluster, "n1", &partial)?;
+    annotate(cluster, NODE_NAME, &partial_annotations)?;
     let errors = [
-        missing_error("peer-ip", "N"),
-        missing_error("peer-asn", "0"),
+        missing_error("peer-ip", ANY_PEER),
+        missing_error("peer-asn", FIRST_PEER),
         format!("{DOMAIN}/bgp-pass: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64"),
         format!("{DOMAIN}/peer-multi-hop: \"yes\" is neither \"true\" nor \"false\""),
     ];
     wait_startup_blocked(&vipcast, &errors.join("; "))?;
+    // The election has not started.
     ensure!(cluster.lease()?.is_none(), "there is a Lease");
 
     // SIGTERM ends the wait.
@@ -187,12 +200,12 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     vipcast.terminate(TIMEOUT)?;
     print_timing("SIGTERM to exit while waiting for annotations", clock::since(terminated));
     vipcast.wait_log(&event("shutdown_before_start"), Duration::ZERO)?;
-    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
+    cluster.site.node(NODE)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     // Startup continues as soon as the annotations are complete.
-    let vipcast = cluster.site.vipcast(1, &spec)?;
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
     wait_startup_blocked(&vipcast, &errors.join("; "))?;
-    let remaining = [
+    let remaining_annotations = [
         ("bgp-pass", json!(SECRET_BASE64)),
         ("peer-multi-hop", json!("false")),
         ("peer-asn", peer_asn(&gobgpd)),
@@ -200,11 +213,11 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     ];
     timed(
         "the last annotation to the route, through election and session",
-        || annotate(cluster, "n1", &remaining),
-        || gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop),
+        || annotate(cluster, NODE_NAME, &remaining_annotations),
+        || gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT).map(drop),
     )?;
-    cluster.wait_holder("n1", TIMEOUT)?;
-    wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
+    cluster.wait_holder(NODE_NAME, TIMEOUT)?;
+    wait_paths(&gobgpd, PREFIX, &[external(node_address(NODE), Some(fence(cluster)?.med))])?;
 
     // vipcast warns that the annotations override `--localAS`.
     let warning = event("config_warning").level("WARN").field("option", "--localAS (bgp_as)");
@@ -228,9 +241,9 @@ impl<'a> OtherSessions<'a> {
             watch.expect_unchanged()?;
         }
         for router in self.routers {
-            let session = router.session(node_address(1))?;
+            let session = router.session(node_address(NODE))?;
             ensure!(session.established && session.last_error.is_empty(), "{}: {session:?}", router.kind());
-            wait_paths(router, PREFIX, &[external(node_address(1), None)])?;
+            wait_paths(router, PREFIX, &[external(node_address(NODE), None)])?;
         }
         Ok(())
     }
@@ -240,7 +253,7 @@ impl<'a> OtherSessions<'a> {
 fn three_peers(gobgpd: &Router, frr: &Router, bird: &Router) -> Vec<(&'static str, Value)> {
     vec![
         ("node-asn", json!(NODE_AS.to_string())),
-        ("src-ip", json!(node_address(1).to_string())),
+        ("src-ip", json!(node_address(NODE).to_string())),
         ("bgp-pass", json!(SECRET_BASE64)),
         ("peer-asn", peer_asn(gobgpd)),
         ("peer-ip", peer_ip(gobgpd)),
@@ -256,19 +269,19 @@ fn three_peers(gobgpd: &Router, frr: &Router, bird: &Router) -> Vec<(&'static st
 /// Changes, breaks and removes the annotations of FRR. The sessions with gobgpd and BIRD must not notice.
 fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(1), Some(SECRET))?;
-    let frr = start_router(cluster, RouterKind::Frr, node_address(1), Some(SECRET))?;
-    let bird = start_router(cluster, RouterKind::Bird, node_address(1), Some(OTHER_SECRET))?;
-    create_node(cluster, "n1", "n1")?;
-    annotate(cluster, "n1", &three_peers(&gobgpd, &frr, &bird))?;
+    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(NODE), Some(SECRET))?;
+    let frr = start_router(cluster, RouterKind::Frr, node_address(NODE), Some(SECRET))?;
+    let bird = start_router(cluster, RouterKind::Bird, node_address(NODE), Some(OTHER_SECRET))?;
+    create_node(cluster, NODE_NAME, NODE_NAME)?;
+    annotate(cluster, NODE_NAME, &three_peers(&gobgpd, &frr, &bird))?;
     let spec = anycast_spec(cluster)?;
-    let vipcast = cluster.site.vipcast(1, &spec)?;
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
 
-    let path = external(node_address(1), None);
+    let path = external(node_address(NODE), None);
     for router in [&gobgpd, &frr, &bird] {
         wait_paths(router, PREFIX, std::slice::from_ref(&path))?;
     }
-    let control = Control::of(cluster.site.node(1)?);
+    let control = Control::of(cluster.site.node(NODE)?);
     let other_sessions = OtherSessions::of(&vipcast, [&gobgpd, &bird]);
 
     // A valid change restarts only the affected session.
@@ -276,7 +289,7 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     let multihop = [("bgp-peers-1-peer-multi-hop", json!("true"))];
     timed(
         "annotation change to FRR session re-established",
-        || annotate(cluster, "n1", &multihop),
+        || annotate(cluster, NODE_NAME, &multihop),
         || frr_watch.wait_change(&["to=Established"]).map(drop),
     )?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
@@ -284,8 +297,8 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
 
     // An invalid change is rejected and restarts nothing.
     let frr_watch = SessionWatch::new(&vipcast, frr.kind().address());
-    annotate(cluster, "n1", &[("bgp-peers-1-node-asn", json!("65099"))])?;
-    let conflict = format!("{DOMAIN}/node-asn is {NODE_AS} and {DOMAIN}/bgp-peers-1-node-asn is 65099");
+    annotate(cluster, NODE_NAME, &[("bgp-peers-1-node-asn", json!(CONFLICTING_AS.to_string()))])?;
+    let conflict = format!("{DOMAIN}/node-asn is {NODE_AS} and {DOMAIN}/bgp-peers-1-node-asn is {CONFLICTING_AS}");
     let errors = format!("{conflict}; the local AS number must be the same for all peers");
     control.wait(started, "/configuration/refused/mistakes", &json!([errors]))?;
     vipcast.wait_log(&event("reload_invalid").level("ERROR").field("mistake", &errors), TIMEOUT)?;
@@ -294,13 +307,13 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
 
     // Removing a peer closes only its session.
     let removal = [("bgp-peers-1-node-asn", Value::Null), ("bgp-peers-1-peer-ip", Value::Null)];
-    annotate(cluster, "n1", &removal)?;
+    annotate(cluster, NODE_NAME, &removal)?;
     wait_paths(&frr, PREFIX, &[])?;
     let document = control.wait(started, "/configuration/refused", &Value::Null)?;
     let peers = document.pointer("/peers").and_then(Value::as_array).context("no peers")?;
     let names: Vec<&Value> = peers.iter().filter_map(|peer| peer.get("peer")).collect();
-    let remaining = [&gobgpd, &bird].map(|router| json!(peer_name(router.kind().address())));
-    ensure!(names == remaining.each_ref(), "the names are {names:?}");
+    let expected_names = [&gobgpd, &bird].map(|router| json!(peer_name(router.kind().address())));
+    ensure!(names == expected_names.each_ref(), "the names are {names:?}");
     other_sessions.expect_unchanged()?;
     expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64, OTHER_SECRET, OTHER_SECRET_BASE64])
 }
@@ -308,52 +321,53 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
 /// The Node has another name than the host, and its hostname label differs in case. The BGP Identifier cannot be the
 /// IPv6 `src-ip`, so it is the node's IPv4 address.
 fn ipv6(cluster: &mut Cluster) -> Result<()> {
-    let bird = start_router(cluster, RouterKind::Bird, node_address6(1), None)?;
+    let bird = start_router(cluster, RouterKind::Bird, node_address6(NODE), None)?;
     create_node(cluster, "rack-7", "N1")?;
     // Another host's Node, which must not be chosen.
     create_node(cluster, "rack-8", "n2")?;
     let peer_annotations = [
         ("bgp-peers-0-node-asn", json!(NODE_AS.to_string())),
-        ("bgp-peers-0-src-ip", json!(node_address6(1).to_string())),
+        ("bgp-peers-0-src-ip", json!(node_address6(NODE).to_string())),
         ("bgp-peers-0-peer-asn", peer_asn(&bird)),
         ("bgp-peers-0-peer-ip", json!(bird.kind().address6().to_string())),
     ];
     annotate(cluster, "rack-7", &peer_annotations)?;
 
-    let spec = anycast_spec(cluster)?.flag("address", "10.88.0.40,fd88::40");
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-    let path = BgpPath { prefix: PREFIX6.to_owned(), ..external(node_address6(1), None) };
+    let spec = anycast_spec(cluster)?.flag("address", format!("{VIP},{VIP6}"));
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
+    let path = BgpPath { prefix: PREFIX6.to_owned(), ..external(node_address6(NODE), None) };
     wait_paths(&bird, PREFIX6, &[path])?;
-    wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
+    wait_paths(&bird, PREFIX, &[external(node_address(NODE), None)])?;
 
-    let session = bird.session(node_address6(1))?;
+    let session = bird.session(node_address6(NODE))?;
     ensure!(session.established, "the session is {session:?}");
-    vipcast.wait_log(&event("node_found_by_hostname").field("node", "rack-7").field("host", "n1"), TIMEOUT)?;
-    vipcast.wait_log(&event("starting").field("router_id", node_ipv4(1)), TIMEOUT).map(drop)
+    vipcast.wait_log(&event("node_found_by_hostname").field("node", "rack-7").field("host", NODE_NAME), TIMEOUT)?;
+    vipcast.wait_log(&event("starting").field("router_id", node_ipv4(NODE)), TIMEOUT).map(drop)
 }
 
 /// vipcast waits for its API server to read the annotations. A process that is still waiting exits cleanly on SIGTERM.
 fn api_late(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(1), None)?;
-    create_node(cluster, "n1", "n1")?;
+    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(NODE), None)?;
+    create_node(cluster, NODE_NAME, NODE_NAME)?;
     let peer_annotations = [
         ("node-asn", json!(NODE_AS.to_string())),
-        ("src-ip", json!(node_address(1).to_string())),
+        ("src-ip", json!(node_address(NODE).to_string())),
         ("peer-asn", peer_asn(&gobgpd)),
         ("peer-ip", peer_ip(&gobgpd)),
     ];
-    annotate(cluster, "n1", &peer_annotations)?;
+    annotate(cluster, NODE_NAME, &peer_annotations)?;
 
-    cluster.server(1)?.kill();
+    cluster.server(NODE)?.kill();
+    // Without a health check, only the annotations depend on the API server.
     let spec = anycast_spec(cluster)?.flag("controlPlaneHealthCheckAddress", "off");
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-    vipcast.wait_log(&event("startup_waiting").mentions("n1").mentions("Connection refused"), TIMEOUT)?;
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
+    vipcast.wait_log(&event("startup_waiting").mentions(NODE_NAME).mentions("Connection refused"), TIMEOUT)?;
 
     // A node without a Node object waits too, and exits cleanly.
-    let unregistered = cluster.site.vipcast(2, &spec.clone().flag("nodeName", "unregistered"))?;
+    let unregistered = cluster.site.vipcast(OTHER_NODE, &spec.clone().flag("nodeName", "unregistered"))?;
     unregistered.wait_log(&event("startup_waiting"), TIMEOUT)?;
     unregistered.terminate(TIMEOUT)?;
 
-    cluster.server(1)?.restart()?;
-    wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)])
+    cluster.server(NODE)?.restart()?;
+    wait_paths(&gobgpd, PREFIX, &[external(node_address(NODE), None)])
 }

@@ -15,6 +15,11 @@ use crate::lab::{Net, VIP, node_address};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::wait;
 
+const ALL_NODES: [u8; 3] = [1, 2, 3];
+/// The node that shuts down, and those that carry the traffic afterwards.
+const STOPPED_NODE: u8 = 1;
+const SURVIVORS: [u8; 2] = [2, 3];
+
 /// Returns the next hops of the VIP's route in the router's kernel.
 fn kernel_hops(router: &Router) -> Result<BTreeSet<IpAddr>> {
     let json: Value = serde_json::from_str(&router.host().ip(&format!("-j route show {VIP}"))?)?;
@@ -70,22 +75,22 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
         cluster.site.router_host(kind)?.sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
     }
 
-    // Kubernetes is unreachable from the start.
+    // Anycast must not depend on Kubernetes, so the API is unreachable from the start.
     for node in &cluster.site.lab.nodes {
         cluster.site.lab.drop_carrier(node, Net::Management)?;
     }
 
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let mut vipcasts = Vec::new();
-    for number in 1..=3 {
+    for number in ALL_NODES {
         let spec = cluster.site.spec(number, &peers);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 
     for router in &routers {
-        wait_ecmp(router, &[1, 2, 3])?;
+        wait_ecmp(router, &ALL_NODES)?;
     }
-    wait_responders_via_each(cluster, &[1, 2, 3])?;
+    wait_responders_via_each(cluster, &ALL_NODES)?;
 
     // One node shuts down. The sessions of the other two must not be affected.
     let [n1, n2, n3] = vipcasts.as_slice() else { bail!("three vipcasts are needed") };
@@ -97,12 +102,12 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     timed(
         "SIGTERM of one of three to two paths in all four routers",
         || n1.term(),
-        || routers.iter().try_for_each(|router| wait_ecmp(router, &[2, 3])),
+        || routers.iter().try_for_each(|router| wait_ecmp(router, &SURVIVORS)),
     )?;
     let status = n1.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast exited with {status}");
-    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
+    cluster.site.node(STOPPED_NODE)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
-    wait_responders_via_each(cluster, &[2, 3])?;
+    wait_responders_via_each(cluster, &SURVIVORS)?;
     watches.iter().try_for_each(SessionWatch::expect_unchanged)
 }

@@ -13,48 +13,60 @@ use crate::lab::{NODE_AS, VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 
+/// The only node that runs vipcast.
+const NODE: u8 = 1;
+const NODE_NAME: &str = "n1";
 /// A second VIP without per-VIP options.
 const PLAIN_VIP: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 41);
 const PLAIN_PREFIX: &str = "10.88.0.41/32";
 
-/// Starts all four routers with node 1 as their peer. `asn` gives each router's AS number.
+/// Starts all four routers with [`NODE`] as their peer. `asn` gives each router's AS number.
 fn start_routers(site: &mut Site, asn: impl Fn(RouterKind) -> u32) -> Result<Vec<Rc<Router>>> {
-    let neighbors = vec![Neighbor::new(node_address(1))];
-    let conf = |kind| RouterConfig { asn: asn(kind), neighbors: neighbors.clone(), ..RouterConfig::new(kind) };
-    RouterKind::ALL.into_iter().map(|kind| site.router(kind, conf(kind))).collect()
+    let neighbors = vec![Neighbor::new(node_address(NODE))];
+    let mut routers = Vec::new();
+    for kind in RouterKind::ALL {
+        let config = RouterConfig { asn: asn(kind), neighbors: neighbors.clone(), ..RouterConfig::new(kind) };
+        routers.push(site.router(kind, config)?);
+    }
+    Ok(routers)
 }
 
-/// Starts node 1 with these per-peer and per-VIP options.
+/// Starts vipcast with these per-peer and per-VIP options.
 fn start_vipcast(site: &mut Site, asn: impl Fn(RouterKind) -> u32, peers: &[String], vips: &[String]) -> Result<()> {
     let mut spec = site
-        .spec(1, &[])
+        .spec(NODE, &[])
         .flag("address", format!("{VIP},{PLAIN_VIP},{VIP6}"))
         .flag("bgpPeerOptions", peers.join(","))
         .flag("vipOptions", vips.join(","));
     for kind in RouterKind::ALL {
         spec = spec.plain_peer(kind.address(), asn(kind));
     }
-    site.vipcast(1, &spec).map(drop)
+    site.vipcast(NODE, &spec).map(drop)
+}
+
+/// The communities for the peer in `asn`: a standard, a large and an extended one.
+fn peer_communities(asn: u32) -> [String; 3] {
+    [format!("{asn}:1"), format!("{asn}:1:2"), format!("rt:{asn}:3")]
 }
 
 /// Returns `path` with the VIP's communities and those configured for the peer in `asn`.
 fn with_communities(path: BgpPath, vip_communities: &[&str], asn: u32) -> BgpPath {
-    let peer_communities = [format!("{asn}:1"), format!("{asn}:1:2"), format!("rt:{asn}:3")];
-    let communities = vip_communities.iter().map(|&community| community.to_owned()).chain(peer_communities).collect();
+    let vip_communities = vip_communities.iter().map(|&community| community.to_owned());
+    let communities = vip_communities.chain(peer_communities(asn)).collect();
     BgpPath { communities, ..path }
 }
 
 /// Per-peer and per-VIP communities of every type and notation are merged without duplicates.
 pub(super) fn communities(site: &mut Site) -> Result<()> {
+    /// 65002:1 is also configured for the peer in that AS, which must receive it only once.
     const IPV4_COMMUNITIES: &str =
         "no-export no-peer 65000:40 65002:1 4200000001:40:1 rt:4200000001:40 rt:10.0.0.1:40 soo:65000:40";
+    /// `NO_ADVERTISE` (RFC 1997), given by number.
+    const IPV6_COMMUNITY: &str = "65535:65282";
     let routers = start_routers(site, RouterKind::asn)?;
-    let peer_options = RouterKind::ALL.map(|kind| {
-        let address = kind.address();
-        let asn = kind.asn();
-        format!("{address};community={asn}:1 {asn}:1:2 rt:{asn}:3")
-    });
-    let vips = [format!("{VIP};community={IPV4_COMMUNITIES}"), format!("{VIP6};community=65535:65282")];
+    let peer_options =
+        RouterKind::ALL.map(|kind| format!("{};community={}", kind.address(), peer_communities(kind.asn()).join(" ")));
+    let vips = [format!("{VIP};community={IPV4_COMMUNITIES}"), format!("{VIP6};community={IPV6_COMMUNITY}")];
     start_vipcast(site, RouterKind::asn, &peer_options, &vips)?;
 
     // Routers show the well-known communities by number: `no-export` is 65535:65281, and `no-peer` 65535:65284.
@@ -70,15 +82,15 @@ pub(super) fn communities(site: &mut Site) -> Result<()> {
     ];
     for router in &routers {
         let asn = router.kind().asn();
-        let route = external(node_address(1), None);
+        let route = external(node_address(NODE), None);
         let expected = with_communities(route.clone(), &ipv4_communities, asn);
         wait_paths(router, PREFIX, &[expected])?;
 
-        let plain = BgpPath { prefix: PLAIN_PREFIX.to_owned(), ..route.clone() };
-        wait_paths(router, PLAIN_PREFIX, &[with_communities(plain, &[], asn)])?;
+        let plain_path = BgpPath { prefix: PLAIN_PREFIX.to_owned(), ..route.clone() };
+        wait_paths(router, PLAIN_PREFIX, &[with_communities(plain_path, &[], asn)])?;
 
-        let ipv6_path = BgpPath { prefix: PREFIX6.to_owned(), next_hop: node_address6(1), ..route };
-        wait_paths(router, PREFIX6, &[with_communities(ipv6_path, &["65535:65282"], asn)])?;
+        let ipv6_path = BgpPath { prefix: PREFIX6.to_owned(), next_hop: node_address6(NODE), ..route };
+        wait_paths(router, PREFIX6, &[with_communities(ipv6_path, &[IPV6_COMMUNITY], asn)])?;
     }
     Ok(())
 }
@@ -118,9 +130,9 @@ pub(super) fn metrics(site: &mut Site) -> Result<()> {
 
     for router in &routers {
         let peer_metrics = Metrics::for_peer(router.kind());
-        wait_paths(router, PREFIX, &[prepended_path(PREFIX, node_address(1), VIP_METRICS)])?;
-        wait_paths(router, PLAIN_PREFIX, &[prepended_path(PLAIN_PREFIX, node_address(1), peer_metrics)])?;
-        wait_paths(router, PREFIX6, &[prepended_path(PREFIX6, node_address6(1), VIP6_METRICS)])?;
+        wait_paths(router, PREFIX, &[prepended_path(PREFIX, node_address(NODE), VIP_METRICS)])?;
+        wait_paths(router, PLAIN_PREFIX, &[prepended_path(PLAIN_PREFIX, node_address(NODE), peer_metrics)])?;
+        wait_paths(router, PREFIX6, &[prepended_path(PREFIX6, node_address6(NODE), VIP6_METRICS)])?;
     }
     Ok(())
 }
@@ -143,15 +155,16 @@ pub(super) fn inside_the_as(site: &mut Site) -> Result<()> {
     let routers = start_routers(site, |_| NODE_AS)?;
     let peer_options =
         RouterKind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), peer_local_pref(kind)));
+    // The options of the VIP take precedence over those of the peer.
     let vips = [format!("{VIP};local-pref={VIP_LOCAL_PREF};med={VIP_MED}")];
     start_vipcast(site, |_| NODE_AS, &peer_options, &vips)?;
 
     for router in &routers {
-        let with_options = external(node_address(1), Some(VIP_MED));
-        wait_paths(router, PREFIX, &[over_ibgp(with_options, VIP_LOCAL_PREF)])?;
+        let vip_path = external(node_address(NODE), Some(VIP_MED));
+        wait_paths(router, PREFIX, &[over_ibgp(vip_path, VIP_LOCAL_PREF)])?;
 
-        let plain = BgpPath { prefix: PLAIN_PREFIX.to_owned(), ..external(node_address(1), None) };
-        wait_paths(router, PLAIN_PREFIX, &[over_ibgp(plain, peer_local_pref(router.kind()))])?;
+        let plain_path = BgpPath { prefix: PLAIN_PREFIX.to_owned(), ..external(node_address(NODE), None) };
+        wait_paths(router, PLAIN_PREFIX, &[over_ibgp(plain_path, peer_local_pref(router.kind()))])?;
     }
     Ok(())
 }
@@ -161,18 +174,19 @@ fn over_ibgp(path: BgpPath, local_pref: u32) -> BgpPath {
     BgpPath { as_path: Vec::new(), local_pref: Some(local_pref), ..path }
 }
 
-/// With an election, a configured MED replaces the fencing MED for that peer only, and vipcast logs a warning.
+/// With an election, a configured MED replaces the fencing MED for that peer only, and vipcast logs a warning. The
+/// fencing MED falls with each term, so that the newest leader's route wins.
 pub(super) fn under_a_lease(cluster: &mut Cluster) -> Result<()> {
     const MED: u32 = 5;
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let option = format!("{};med={MED}", RouterKind::Gobgpd.address());
-    let spec = cluster.spec(1, &[&gobgpd, &bird])?.flag("bgpPeerOptions", option);
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-    cluster.wait_holder("n1", TIMEOUT)?;
+    let spec = cluster.spec(NODE, &[&gobgpd, &bird])?.flag("bgpPeerOptions", option);
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
+    cluster.wait_holder(NODE_NAME, TIMEOUT)?;
 
-    wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(MED))])?;
-    wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
+    wait_paths(&gobgpd, PREFIX, &[external(node_address(NODE), Some(MED))])?;
+    wait_paths(&bird, PREFIX, &[external(node_address(NODE), Some(fence(cluster)?.med))])?;
     let warning = event("config_warning").level("WARN").field_has("option", "--bgpPeerOptions").mentions("med");
     vipcast.wait_log(&warning, TIMEOUT).map(drop)
 }

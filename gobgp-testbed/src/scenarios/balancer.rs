@@ -35,6 +35,16 @@ pub(super) const BALANCERS: &[Scenario] = &[
     },
 ];
 
+/// The node that owns the VIP and runs the load balancers. Its API server is the one that is killed.
+const OWNER: u8 = 1;
+/// The node whose API server is frozen and thawed.
+const FREEZING_NODE: u8 = 2;
+/// The node whose API server always works.
+const HEALTHY_NODE: u8 = 3;
+const ALL_NODES: [u8; 3] = [OWNER, FREEZING_NODE, HEALTHY_NODE];
+
+/// The timeout for the load balancer to find out which backends work.
+const DISCOVERY_TIMEOUT: Duration = TIMEOUT.saturating_mul(2);
 /// The longest time to detect a frozen backend.
 const FROZEN_BOUND: Duration = Duration::from_secs(3);
 /// The port of a load balancer with statically listed backends.
@@ -42,49 +52,54 @@ const STATIC_PORT: u16 = 8443;
 /// How many connections are made to find out which backends respond.
 const CONNECTIONS: usize = 30;
 
-/// Freezes and kills API servers behind the load balancer on n1, while a client connects through the VIP.
+/// Freezes and kills API servers behind the load balancer, while a client connects through the VIP.
 fn run(cluster: &mut Cluster) -> Result<()> {
     // The server is frozen before vipcast starts, so vipcast has no history for it. Its kernel still accepts
     // connections.
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    cluster.server(2)?.process()?.freeze()?;
+    cluster.server(FREEZING_NODE)?.process()?.freeze()?;
     start_balancer(cluster, &bird)?;
-    wait_responders(cluster, &[1, 3])?;
+    wait_responders(cluster, &[OWNER, HEALTHY_NODE])?;
 
     // The static backends are not declared as API servers, but the responsive ones identify themselves as such.
     let static_address = SocketAddr::new(VIP.into(), STATIC_PORT);
-    wait::until("the frozen static backend to be skipped", TIMEOUT * 2, || {
+    wait::until("the frozen static backend to be skipped", DISCOVERY_TIMEOUT, || {
         (0..CONNECTIONS).try_for_each(|_| cluster.https_at(static_address).map(drop))
     })?;
 
-    cluster.server(2)?.process()?.thaw()?;
-    wait_responders(cluster, &[1, 2, 3])?;
-    let started_connect = clock::now();
+    cluster.server(FREEZING_NODE)?.process()?.thaw()?;
+    wait_responders(cluster, &ALL_NODES)?;
+    let request_start = clock::now();
     cluster.https(VIP.into())?;
-    print_timing("connection latency", clock::since(started_connect));
+    print_timing("connection latency", clock::since(request_start));
 
     // A request right after a backend dies must not fail.
-    cluster.server(1)?.kill();
-    let remaining = responders(cluster)?;
-    ensure!(remaining == BTreeSet::from([2, 3]), "responses came from {remaining:?} after one backend was killed");
+    cluster.server(OWNER)?.kill();
+    let survivors = responders(cluster)?;
+    ensure!(
+        survivors == BTreeSet::from([FREEZING_NODE, HEALTHY_NODE]),
+        "responses came from {survivors:?} after one backend was killed"
+    );
 
     expect_frozen_backend_skipped(cluster)
 }
 
-/// Starts vipcast on n1 with one load balancer for the discovered API servers, and one that lists them statically.
+/// Starts vipcast with one load balancer for the discovered API servers, and one that lists them statically.
 fn start_balancer(cluster: &mut Cluster, bird: &Router) -> Result<()> {
-    let backends = [1, 2, 3].map(|number| SocketAddr::new(node_address(number), apiserver::PORT).to_string()).join(" ");
-    let spec = cluster.spec(1, &[bird])?.switch("enableLoadBalancer").flag("controlPlaneHealthCheckAddress", "off");
+    let backends = ALL_NODES.map(|number| SocketAddr::new(node_address(number), apiserver::PORT).to_string()).join(" ");
+    // Without a health check, the owner keeps the VIP when its own API server is killed.
+    let spec = cluster.spec(OWNER, &[bird])?.switch("enableLoadBalancer").flag("controlPlaneHealthCheckAddress", "off");
     let spec = spec.flag("loadBalancers", format!("{STATIC_PORT};backends={backends}"));
-    install_firewall(cluster.site.node(1)?, &[apiserver::PORT, STATIC_PORT])?;
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    // The load balancers must work if the firewall admits only their configured ports.
+    install_firewall(cluster.site.node(OWNER)?, &[apiserver::PORT, STATIC_PORT])?;
+    let vipcast = cluster.site.vipcast(OWNER, &spec)?;
+    bird.wait_best(PREFIX, node_address(OWNER), TIMEOUT)?;
     vipcast.wait_log(&event("balancer_listening"), TIMEOUT).map(drop)
 }
 
-/// Freezes n2's API server. It delays clients only until it is detected, and is used again once it has thawed.
+/// Freezes one API server. It delays clients only until it is detected, and is used again once it has thawed.
 fn expect_frozen_backend_skipped(cluster: &mut Cluster) -> Result<()> {
-    cluster.server(2)?.process()?.freeze()?;
+    cluster.server(FREEZING_NODE)?.process()?.freeze()?;
     let started = clock::now();
     let mut longest = Duration::ZERO;
     while clock::since(started) < FROZEN_BOUND {
@@ -95,18 +110,22 @@ fn expect_frozen_backend_skipped(cluster: &mut Cluster) -> Result<()> {
     }
     print_timing("client delay with a frozen API server", longest);
     timing!(longest < FROZEN_BOUND, "a client waited for {longest:?}");
-    let remaining = responders(cluster)?;
-    ensure!(remaining == BTreeSet::from([3]), "responses came from {remaining:?} while one backend is frozen");
+    let survivors = responders(cluster)?;
+    ensure!(
+        survivors == BTreeSet::from([HEALTHY_NODE]),
+        "responses came from {survivors:?} while one backend is frozen"
+    );
 
-    cluster.server(2)?.process()?.thaw()?;
+    cluster.server(FREEZING_NODE)?.process()?.thaw()?;
     wait::until("the thawed API server to answer again", TIMEOUT, || {
-        ensure!(responders(cluster)?.contains(&2), "not yet");
+        ensure!(responders(cluster)?.contains(&FREEZING_NODE), "not yet");
         Ok(())
     })
 }
 
+/// Waits until exactly the `expected` nodes respond at the VIP.
 fn wait_responders(cluster: &Cluster, expected: &[u8]) -> Result<()> {
-    wait::until("these API servers to answer at the virtual IP", TIMEOUT * 2, || {
+    wait::until("these API servers to answer at the virtual IP", DISCOVERY_TIMEOUT, || {
         let responders = responders(cluster)?;
         ensure!(responders == expected.iter().copied().collect(), "responses came from {responders:?}");
         Ok(())

@@ -15,7 +15,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{VIP, VIP6, node_address, node_address6};
+use crate::lab::{VIP, VIP6, node_address, node_address6, node_numbers};
 use crate::outcome::{skip, timing};
 use crate::parts::api::LEASE;
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -80,6 +80,13 @@ pub(super) const BINDING: &[Scenario] = &[
     },
 ];
 
+/// The node that starts first. It leads if there is an election, and most scenarios run no other.
+const NODE: u8 = 1;
+const NODE_NAME: &str = "n1";
+/// The node that takes over from [`NODE`].
+const SUCCESSOR: u8 = 2;
+const SUCCESSOR_NAME: &str = "n2";
+
 /// The interface that the VIP is bound to.
 const DEVICE: &str = "vip0";
 
@@ -98,45 +105,49 @@ fn delete_device(node: &Host) -> Result<()> {
 /// Without an election, the route follows the existence of the interface.
 fn interface_recreated(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let node = site.node(1)?.clone();
+    let node = site.node(NODE)?.clone();
     create_device(&node)?;
-    let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]).flag("interface", DEVICE))?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let vipcast = site.vipcast(NODE, &site.spec(NODE, &[&gobgpd]).flag("interface", DEVICE))?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
 
     delete_device(&node)?;
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
 
     create_device(&node)?;
     let start = clock::now();
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
     print_timing("interface recreated to advertisement", clock::since(start));
     node.expect_bound(DEVICE, IpAddr::V4(VIP))?;
 
     delete_device(&node)?;
     let output = vipcast.output();
-    ensure!(output.matches("to=Established").count() == 1, "the session was reset: {output}");
+    let times_established = output.matches("to=Established").count();
+    ensure!(times_established == 1, "the session was reset: {output}");
     Ok(())
 }
 
 /// The leader's interface is deleted, so it cannot bind the VIP and hands over.
 fn interface_gone(cluster: &mut Cluster) -> Result<()> {
+    const TAKEOVER_TIMEOUT: Duration = TIMEOUT.saturating_mul(2);
+    /// Long enough for several renewals of the lease.
+    const FAILBACK_OBSERVATION: Duration = Duration::from_secs(3);
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let nodes = [cluster.site.node(1)?.clone(), cluster.site.node(2)?.clone()];
+    let nodes = [cluster.site.node(NODE)?.clone(), cluster.site.node(SUCCESSOR)?.clone()];
     let mut vipcasts = Vec::new();
-    for (node, number) in nodes.iter().zip(1..) {
+    for (node, number) in nodes.iter().zip([NODE, SUCCESSOR]) {
         create_device(node)?;
         let spec = cluster.spec(number, &[&gobgpd])?.flag("interface", DEVICE);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
-        // n2 starts only once n1 leads.
-        cluster.wait_holder("n1", TIMEOUT)?;
+        // The successor starts only once the first node leads.
+        cluster.wait_holder(NODE_NAME, TIMEOUT)?;
     }
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
 
     let [leader_node, _] = &nodes;
     let start = clock::now();
     delete_device(leader_node)?;
-    cluster.wait_holder("n2", TIMEOUT * 2)?;
-    gobgpd.wait_best(PREFIX, node_address(2), TIMEOUT)?;
+    cluster.wait_holder(SUCCESSOR_NAME, TAKEOVER_TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(SUCCESSOR), TIMEOUT)?;
     print_timing("leader's interface deleted to takeover", clock::since(start));
 
     // The bind was retried several times, but the failure is logged only once.
@@ -145,9 +156,9 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
 
     // There is no failback.
     create_device(leader_node)?;
-    wait::holds("n2 to keep the lease", Duration::from_secs(3), || {
+    wait::holds("n2 to keep the lease", FAILBACK_OBSERVATION, || {
         let lease = cluster.lease()?.context("there is no Lease")?;
-        ensure!(lease.holder() == "n2", "{:?} holds the lease", lease.holder());
+        ensure!(lease.holder() == SUCCESSOR_NAME, "{:?} holds the lease", lease.holder());
         Ok(())
     })?;
     nodes.iter().try_for_each(delete_device)
@@ -176,32 +187,39 @@ const MISCONFIGURATIONS: [Misconfiguration; 3] = [
 /// Each misconfigured node takes the lease from the previous one and fails too. The last hands over to a working node.
 fn cannot_serve(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(NODE)?.clone();
     create_device(&node)?;
     node.sysctl(&[&format!("net.ipv6.conf.{DEVICE}.disable_ipv6=1")])?;
 
     let mut vipcasts = Vec::new();
-    for (number, misconfiguration) in (1..).zip(MISCONFIGURATIONS) {
+    for (number, misconfiguration) in node_numbers().zip(MISCONFIGURATIONS) {
         let spec = (misconfiguration.apply)(cluster.spec(number, &[&gobgpd])?.flag("address", VIP6));
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
-        wait::until(&format!("n{number} to report the failure"), TIMEOUT, || {
-            let candidate = cluster.api(1)?.lease_at(&format!("{LEASE}.n{number}"))?.context("nothing was reported")?;
-            let reason = candidate.annotation("vipcast.io/reason").unwrap_or_default();
-            ensure!(reason.contains(misconfiguration.reason), "unexpected reason: {reason:?}");
-            Ok(())
-        })?;
+        wait_reported_failure(cluster, number, misconfiguration.reason)?;
     }
 
     // n1 returns with a working configuration.
     let n1 = vipcasts.first().context("no vipcast")?;
     n1.term()?;
     n1.wait_exit(TIMEOUT)?;
-    let spec = cluster.spec(1, &[&gobgpd])?.flag("address", VIP6);
-    cluster.site.vipcast(1, &spec)?;
-    cluster.wait_holder("n1", TIMEOUT)?;
-    gobgpd.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
+    let spec = cluster.spec(NODE, &[&gobgpd])?.flag("address", VIP6);
+    cluster.site.vipcast(NODE, &spec)?;
+    cluster.wait_holder(NODE_NAME, TIMEOUT)?;
+    gobgpd.wait_best(PREFIX6, node_address6(NODE), TIMEOUT)?;
     delete_device(&node)
+}
+
+/// Waits until a node gives `expected` as the reason why it cannot serve. Each candidate reports its health in a Lease
+/// of its own.
+fn wait_reported_failure(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
+    let path = format!("{LEASE}.n{number}");
+    wait::until(&format!("n{number} to report the failure"), TIMEOUT, || {
+        let lease = cluster.api(NODE)?.lease_at(&path)?.context("nothing was reported")?;
+        let reason = lease.annotation("vipcast.io/reason").unwrap_or_default();
+        ensure!(reason.contains(expected), "unexpected reason: {reason:?}");
+        Ok(())
+    })
 }
 
 /// Long enough for several renewals of the lease and the address.
@@ -213,12 +231,12 @@ const MAX_GAP: Duration = Duration::from_millis(500);
 fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     let ArpAndBgp { gobgpd, vipcasts, probe } = ArpAndBgp::start(cluster)?;
     let leader = vipcasts.first().context("no vipcast")?;
-    let route = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    probe.wait_reply(1, clock::now(), TIMEOUT)?;
+    let route = gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
+    probe.wait_reply(NODE, clock::now(), TIMEOUT)?;
 
     // Wait for a second candidate, so that a handover would be possible.
-    leader.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
-    let before = cluster.wait_holder("n1", TIMEOUT)?;
+    leader.wait_log(&event("candidates_changed").field_has("nodes", SUCCESSOR_NAME), TIMEOUT)?;
+    let before = cluster.wait_holder(NODE_NAME, TIMEOUT)?;
     let session = SessionWatch::new(leader, gobgpd.kind().address());
 
     let start = clock::now();
@@ -227,7 +245,7 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     };
     wait::holds("the lease and the route to stay during and after the lock", LOCK_DURATION * 2, || {
         let lease = cluster.lease()?.context("there is no Lease")?;
-        ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
+        ensure!(lease.holder() == NODE_NAME && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
         ensure!(gobgpd.best(PREFIX)?.as_ref() == Some(&route), "the route changed");
         Ok(())
     })?;

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 
 use super::preflight::inspect;
 use super::{Run, Scenario, TIMEOUT};
-use crate::lab::{self, node_address};
+use crate::lab::{self, node_address, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 
@@ -62,30 +62,34 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
     },
 ];
 
+/// The node under test.
+const NODE: u8 = 1;
+
+/// An altname is an alternative name of an interface. Two nodes each get one for their uplink, and vipcast must accept
+/// it wherever it takes an interface.
+///
 /// One altname is within the 15-byte limit of primary names, and one is beyond it.
 fn altnames(site: &mut Site) -> Result<()> {
     let router = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    for (number, name) in [(1, "enp0s3"), (2, "uplink-with-a-long-altname")] {
+    for (number, name) in node_numbers().zip(["enp0s3", "uplink-with-a-long-altname"]) {
         let node = site.node(number)?.clone();
         node.ip(&format!("link property add dev data0 altname {name}"))?;
 
         let spec = site.spec(number, &[&router]).flag("interface", name).flag("sourceIF", name);
         let vipcast = site.vipcast(number, &spec)?;
-        let advertised = router.wait_best(PREFIX, node_address(number), TIMEOUT);
-        let unnumbered = spec.clone().without_peers().peer_text(format!("unnumbered:{name}"));
-        let inspection = inspect(&node, &unnumbered);
+        let route_result = router.wait_best(PREFIX, node_address(number), TIMEOUT);
+        let unnumbered_spec = spec.clone().without_peers().peer_text(format!("unnumbered:{name}"));
+        let inspection = inspect(&node, &unnumbered_spec);
 
         // Remove the altname before any result is checked, so that a failure does not affect later scenarios.
         node.ip(&format!("link property del dev data0 altname {name}"))?;
-        advertised?;
+        route_result?;
 
         let findings = inspection?.checks;
         // `check` reports on the kernel only if the configuration is valid.
         ensure!(findings.contains_key("kernel"), "the configuration was rejected: {findings:#?}");
-        ensure!(
-            !findings.values().any(|finding| finding.text.contains("does not exist")),
-            "the altname is not found: {findings:#?}"
-        );
+        let is_missing = findings.values().any(|finding| finding.text.contains("does not exist"));
+        ensure!(!is_missing, "the altname is not found: {findings:#?}");
         node.expect_bound("data0", lab::VIP.into())?;
         vipcast.terminate(TIMEOUT)?;
     }

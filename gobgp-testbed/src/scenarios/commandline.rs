@@ -16,6 +16,11 @@ use crate::lab::VIP;
 use crate::parts::vipcast::VipcastSpec;
 use crate::wait;
 
+/// The node on which vipcast is started.
+const NODE: u8 = 1;
+/// The node whose API server is in the kubeconfig, so that any attempt to reach it leaves [`NODE`] and is counted.
+const API_NODE: u8 = 2;
+
 /// An invalid command line and the exact output that it must produce.
 struct ErrorCase {
     spec: VipcastSpec,
@@ -24,10 +29,10 @@ struct ErrorCase {
 
 /// Each error is reported with its value and a remedy. vipcast exits with 1, changes nothing and sends nothing.
 pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(NODE)?.clone();
 
-    // Use another node's API server, so that any attempt to reach it leaves this node and is counted.
-    let valid = VipcastSpec::manager()
+    // Each case adds its errors to this configuration.
+    let valid_spec = VipcastSpec::manager()
         .switch("bgp")
         .switch("controlplane")
         .switch("leaderElection")
@@ -35,9 +40,9 @@ pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
         .flag("interface", "lo")
         .flag("bgppeers", "10.77.0.1:65001")
         .flag("nodeName", "n1")
-        .flag("k8sConfigPath", cluster.kubeconfig(2)?.display());
+        .flag("k8sConfigPath", cluster.kubeconfig(API_NODE)?.display());
 
-    // Count the packets to BGP peers and to the other API servers.
+    // Count the packets to BGP peers and to the API servers of n2 and n3.
     node.nft(
         "table inet watch { counter attempts { }; chain out { type filter hook output priority 0; \
          tcp dport 179 counter name attempts; \
@@ -48,8 +53,8 @@ pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
     let before = wait::until("a route to each address of the host", TIMEOUT, || settled_host_state(&node))?;
 
     let interface_error = unknown_interface_error(&node)?;
-    let mut cases = single_errors(&valid, &interface_error);
-    cases.push(combined_errors(&valid, &interface_error));
+    let mut cases = single_errors(&valid_spec, &interface_error);
+    cases.push(combined_errors(&valid_spec, &interface_error));
     cases.push(unknown_flag());
     for ErrorCase { spec, output } in &cases {
         expect_rejected(&node, spec, output)?;
@@ -63,8 +68,8 @@ pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn error_case(spec: VipcastSpec, output: &[&str]) -> ErrorCase {
-    ErrorCase { spec, output: error_report(output) }
+fn error_case(spec: VipcastSpec, errors: &[&str]) -> ErrorCase {
+    ErrorCase { spec, output: error_report(errors) }
 }
 
 /// The lines that vipcast prints for these configuration errors.
@@ -98,6 +103,7 @@ fn long_password() -> String {
 /// The error lists the interfaces in the kernel's order. Some kernels add their own devices to every namespace.
 fn unknown_interface_error(node: &Host) -> Result<String> {
     let table = node.exec("cat", &["/proc/net/dev"])?;
+    // Each row of an interface starts with its name and a colon. The headings have no colon.
     let rows = table.lines().filter_map(|line| line.split_once(':'));
     let names: Vec<&str> = rows.map(|(name, _)| name.trim()).collect();
     Ok(format!(
@@ -117,9 +123,9 @@ fn peer_as_error(text: &str) -> String {
 }
 
 /// One case for each error.
-fn single_errors(valid: &VipcastSpec, interface_error: &str) -> Vec<ErrorCase> {
-    let wrong_flag = |name: &str, value: &str, output: &str| error_case(valid.clone().flag(name, value), &[output]);
-    let with_peer = || valid.clone().flag("peerAddress", "10.77.0.2");
+fn single_errors(valid_spec: &VipcastSpec, interface_error: &str) -> Vec<ErrorCase> {
+    let wrong_flag = |name: &str, value: &str, error: &str| error_case(valid_spec.clone().flag(name, value), &[error]);
+    let with_peer = || valid_spec.clone().flag("peerAddress", "10.77.0.2");
     vec![
         wrong_flag("address", "10.88.0.400", BAD_ADDRESS),
         wrong_flag("localAS", "0", AS_ZERO),
@@ -127,16 +133,16 @@ fn single_errors(valid: &VipcastSpec, interface_error: &str) -> Vec<ErrorCase> {
         error_case(with_peer().flag("peerPass", long_password()), &[LONG_PASSWORD]),
         wrong_flag("bgpHoldTimer", "1", &hold_time_error("1")),
         wrong_flag("bgpHoldTimer", "2", &hold_time_error("2")),
-        error_case(valid.clone().flag("leaseDuration", 5).flag("leaseRenewDuration", 5), &[RENEW_TOO_LONG]),
+        error_case(valid_spec.clone().flag("leaseDuration", 5).flag("leaseRenewDuration", 5), &[RENEW_TOO_LONG]),
         wrong_flag("interface", "eth9", interface_error),
         error_case(
-            valid.clone().without("bgppeers"),
+            valid_spec.clone().without("bgppeers"),
             &["--bgppeers (bgp_peers): no peer is configured; set host:AS here, or use --peerAddress"],
         ),
         wrong_flag("bgppeers", "fd77::1:65001", MISSING_BRACKETS),
-        error_case(valid.clone().flag("sourceIP", "10.77.0.11").flag("sourceIF", "data0"), &[BOTH_SOURCES]),
+        error_case(valid_spec.clone().flag("sourceIP", "10.77.0.11").flag("sourceIF", "data0"), &[BOTH_SOURCES]),
         error_case(
-            valid.clone().flag("bgppeers", "10.77.0.1,10.77.0.1:65001:secret:maybe"),
+            valid_spec.clone().flag("bgppeers", "10.77.0.1,10.77.0.1:65001:secret:maybe"),
             &[
                 "--bgppeers (bgp_peers): peer 1: AS number is missing; expected host:AS, AS 1 to 4294967295",
                 "--bgppeers (bgp_peers): peer 2: multihop (not shown) is not true or false; for a password with a \
@@ -147,8 +153,8 @@ fn single_errors(valid: &VipcastSpec, interface_error: &str) -> Vec<ErrorCase> {
 }
 
 /// One case with all errors that can occur together, in the order in which vipcast reports them.
-fn combined_errors(valid: &VipcastSpec, interface_error: &str) -> ErrorCase {
-    let spec = valid
+fn combined_errors(valid_spec: &VipcastSpec, interface_error: &str) -> ErrorCase {
+    let spec = valid_spec
         .clone()
         .flag("address", "10.88.0.400")
         .flag("interface", "eth9")
@@ -162,8 +168,8 @@ fn combined_errors(valid: &VipcastSpec, interface_error: &str) -> ErrorCase {
         .flag("peerAddress", "10.77.0.1")
         .flag("peerAS", AS_TOO_LARGE)
         .flag("peerPass", long_password());
-    let hold = hold_time_error("2");
-    let asn = peer_as_error(AS_TOO_LARGE);
+    let hold_error = hold_time_error("2");
+    let as_error = peer_as_error(AS_TOO_LARGE);
     error_case(
         spec,
         &[
@@ -171,10 +177,10 @@ fn combined_errors(valid: &VipcastSpec, interface_error: &str) -> ErrorCase {
             interface_error,
             RENEW_TOO_LONG,
             AS_ZERO,
-            &hold,
+            &hold_error,
             BOTH_SOURCES,
             MISSING_BRACKETS,
-            &asn,
+            &as_error,
             LONG_PASSWORD,
         ],
     )

@@ -25,6 +25,9 @@ use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// The node of the scenarios that need only one.
+const NODE: u8 = 1;
+const NODE_NAME: &str = "n1";
 /// The bound for an immediate takeover on a busy machine.
 const PROMPT_BOUND: Duration = Duration::from_secs(2);
 /// The margin beyond a required waiting time on a busy machine.
@@ -33,8 +36,11 @@ const SLACK: Duration = Duration::from_secs(4);
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(1);
 /// The `leaseTransitions` of a Lease that another client has written. A takeover must continue the count.
 const EARLIER_TRANSITIONS: u64 = 3;
+/// The `leaseDurationSeconds` of that Lease. It is far above [`PROMPT_BOUND`], so waiting for expiry would be noticed.
+const OTHER_LEASE_SECONDS: u64 = 15;
 
-/// Three contests in parallel, each on its own Lease. They cover both client-go versions, timings and directions.
+/// Three contests in parallel, each on its own node and Lease. They cover both client-go versions, both timings and
+/// both directions.
 pub(super) fn both_directions(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let mut contests = [
@@ -53,7 +59,8 @@ pub(super) fn both_directions(cluster: &mut Cluster) -> Result<()> {
 /// The leading contender is killed. vipcast waits one lease duration from the last renewal, and not much longer.
 fn contender_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     for contest in &mut *contests {
-        contest.start_contender(cluster)?.wait_event(STARTED_LEADING, TIMEOUT)?;
+        let contender = contest.start_contender(cluster)?;
+        contender.wait_event(STARTED_LEADING, TIMEOUT)?;
         contest.start_vipcast(cluster)?;
         contest.wait_vipcast_follows()?;
     }
@@ -63,10 +70,10 @@ fn contender_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()>
     }
     let outages = wait_takeovers(cluster, contests, Contest::node_name)?;
     for (contest, outage) in contests.iter().zip(outages) {
-        let lease = contest.timing.lease();
+        let lease_duration = contest.timing.lease();
         contest.print_timing("contender killed -9 -> vipcast takes the lease this long after its last renewal", outage);
-        ensure!(outage >= lease, "{} took a {lease:?} lease after only {outage:?}", contest.name());
-        timing!(outage < lease + SLACK, "{} took a {lease:?} lease after {outage:?}", contest.name());
+        ensure!(outage >= lease_duration, "{} took a {lease_duration:?} lease after only {outage:?}", contest.name());
+        timing!(outage < lease_duration + SLACK, "{} took a {lease_duration:?} lease after {outage:?}", contest.name());
         contest.wait_route()?;
     }
     Ok(())
@@ -88,12 +95,12 @@ fn vipcast_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Result
         contest.term_vipcast()?;
     }
     for contest in &mut *contests {
-        let released = contest.wait_vipcast_exit()?;
-        let acquired = contest.contender()?.wait_event(STARTED_LEADING, TIMEOUT)?;
-        let took = acquired.saturating_sub(released);
+        let released_at = contest.wait_vipcast_exit()?;
+        let acquired_at = contest.contender()?.wait_event(STARTED_LEADING, TIMEOUT)?;
+        let delay = acquired_at.saturating_sub(released_at);
         let label = "vipcast releases the lease -> contender leads (polling every 1 to 2.2 retry periods)";
-        contest.print_timing(label, took);
-        timing!(took < contest.timing.max_poll_interval() + PROMPT_BOUND, "the contender took {took:?}");
+        contest.print_timing(label, delay);
+        timing!(delay < contest.timing.max_poll_interval() + PROMPT_BOUND, "the contender took {delay:?}");
         contest.expect_no_route()?;
     }
     Ok(())
@@ -109,10 +116,11 @@ fn contender_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Resu
     for contest in &mut *contests {
         // If the signal interrupts a renewal, client-go's release fails with a conflict.
         wait_renewal(cluster, contest)?;
-        let terminated = contest.term_contender()?;
-        let took = contest.wait_vipcast_leads(terminated)?.saturating_sub(terminated);
-        contest.print_timing("SIGTERM to the contender -> vipcast leads", took);
-        timing!(took < PROMPT_BOUND, "vipcast took {took:?}");
+        let terminated_at = contest.term_contender()?;
+        let acquired_at = contest.wait_vipcast_leads(terminated_at)?;
+        let delay = acquired_at.saturating_sub(terminated_at);
+        contest.print_timing("SIGTERM to the contender -> vipcast leads", delay);
+        timing!(delay < PROMPT_BOUND, "vipcast took {delay:?}");
         contest.wait_route()?;
     }
     Ok(())
@@ -123,8 +131,8 @@ fn wait_renewal(cluster: &Cluster, contest: &Contest) -> Result<()> {
     // Renewals are at least a second apart, so none is in flight at this age.
     let ages = Duration::from_millis(300)..Duration::from_millis(700);
     wait::until("a recent renewal", TIMEOUT, || {
-        let renewed = contest.lease(cluster)?.time("renewTime")?;
-        let age = clock::wall().saturating_sub(renewed);
+        let renewed_at = contest.lease(cluster)?.time("renewTime")?;
+        let age = clock::wall().saturating_sub(renewed_at);
         ensure!(ages.contains(&age), "the last one was {age:?} ago");
         Ok(())
     })
@@ -141,11 +149,17 @@ fn vipcast_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     }
     let outages = wait_takeovers(cluster, contests, |_| IDENTITY.to_owned())?;
     for (contest, outage) in contests.iter().zip(outages) {
-        let lease = contest.timing.lease();
+        let lease_duration = contest.timing.lease();
         let poll_interval = contest.timing.max_poll_interval();
         contest.print_timing("vipcast killed -9 -> contender takes the lease this long after its last renewal", outage);
-        ensure!(outage + MAX_CLOCK_LEAD >= lease, "a {lease:?} lease was taken after only {outage:?}");
-        timing!(outage < lease + poll_interval + SLACK, "a {lease:?} lease was taken after {outage:?}");
+        ensure!(
+            outage + MAX_CLOCK_LEAD >= lease_duration,
+            "a {lease_duration:?} lease was taken after only {outage:?}"
+        );
+        timing!(
+            outage < lease_duration + poll_interval + SLACK,
+            "a {lease_duration:?} lease was taken after {outage:?}"
+        );
         contest.contender()?.wait_event(STARTED_LEADING, TIMEOUT)?;
         contest.expect_no_route()?;
     }
@@ -154,9 +168,10 @@ fn vipcast_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
 
 /// vipcast at 5/3/1 follows an old contender at 15/10/2, which freezes for longer than vipcast's own lease duration.
 pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
+    /// Between the two lease durations, and within the contender's renew deadline.
     const FREEZE: Duration = Duration::from_secs(8);
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let mut contest = Contest::begin(cluster, &gobgpd, 1, Version::Old, Timing::SLOW)?;
+    let mut contest = Contest::begin(cluster, &gobgpd, NODE, Version::Old, Timing::SLOW)?;
     contest.start_contender(cluster)?.wait_event(STARTED_LEADING, TIMEOUT)?;
     contest.start_vipcast_with(cluster, Timing::FAST)?;
     contest.wait_vipcast_follows()?;
@@ -206,9 +221,9 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
 
 /// vipcast immediately takes a Lease that was released in any of the forms that other clients write.
 pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
-    let null_times = json!({"holderIdentity": "", "leaseDurationSeconds": 15, "acquireTime": null, "renewTime": null,
-        "leaseTransitions": EARLIER_TRANSITIONS});
-    let without_holder = json!({"leaseDurationSeconds": 15, "leaseTransitions": EARLIER_TRANSITIONS});
+    let null_times = json!({"holderIdentity": "", "leaseDurationSeconds": OTHER_LEASE_SECONDS, "acquireTime": null,
+        "renewTime": null, "leaseTransitions": EARLIER_TRANSITIONS});
+    let without_holder = json!({"leaseDurationSeconds": OTHER_LEASE_SECONDS, "leaseTransitions": EARLIER_TRANSITIONS});
     expect_takeover_after_release(cluster, "an empty holder, null times", null_times)?;
     expect_takeover_after_release(cluster, "no holder at all", without_holder)
 }
@@ -219,30 +234,30 @@ fn expect_takeover_after_release(cluster: &mut Cluster, release_form: &str, rele
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     // Expiry counts from when vipcast sees the Lease, so the time in it does not matter.
     let time = "2026-01-01T00:00:00.000000Z";
-    let held_spec = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": time,
+    let held_spec = json!({"holderIdentity": "other", "leaseDurationSeconds": OTHER_LEASE_SECONDS, "acquireTime": time,
         "renewTime": time, "leaseTransitions": EARLIER_TRANSITIONS});
     put_lease(cluster, held_spec)?;
 
-    let spec = cluster.spec(1, &[&gobgpd])?;
-    let vipcast = cluster.site.vipcast(1, &spec)?;
+    let spec = cluster.spec(NODE, &[&gobgpd])?;
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
     vipcast.wait_log(&event("leader_changed").field("holder", "other"), TIMEOUT)?;
-    gobgpd.wait_established(node_address(1), TIMEOUT)?;
+    gobgpd.wait_established(node_address(NODE), TIMEOUT)?;
 
-    let released = clock::wall();
+    let released_at = clock::wall();
     put_lease(cluster, released_spec)?;
-    let lease = cluster.wait_holder("n1", TIMEOUT)?;
-    let took = lease.time("acquireTime")?.saturating_sub(released);
+    let lease = cluster.wait_holder(NODE_NAME, TIMEOUT)?;
+    let delay = lease.time("acquireTime")?.saturating_sub(released_at);
 
-    println!("    figure: released by {release_form} -> vipcast takes it: {:.3} s", took.as_secs_f64());
-    timing!(took < PROMPT_BOUND, "the takeover took {took:?}");
+    println!("    figure: released by {release_form} -> vipcast takes it: {:.3} s", delay.as_secs_f64());
+    timing!(delay < PROMPT_BOUND, "the takeover took {delay:?}");
     ensure!(lease.transitions() == EARLIER_TRANSITIONS + 1, "transitions: {}", lease.transitions());
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
     Ok(())
 }
 
 /// Creates or replaces the control plane's Lease.
 fn put_lease(cluster: &Cluster, spec: Value) -> Result<()> {
-    let api = cluster.api(1)?;
+    let api = cluster.api(NODE)?;
     let mut lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {"name": "plndr-cp-lock", "namespace": "kube-system"}, "spec": spec});
 

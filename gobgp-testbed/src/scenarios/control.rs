@@ -12,6 +12,11 @@ pub(super) use expected::{anycast, peer, take_events, vip, with};
 
 use super::{Run, Scenario};
 
+/// The node whose control socket is tested. It starts first, and so leads if there is an election.
+const NODE: u8 = 1;
+/// The second node, in the scenarios that have one.
+const OTHER_NODE: u8 = 2;
+
 /// The scenarios of this module.
 pub(super) const ALL: &[Scenario] = &[
     Scenario {

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
+use super::NODE;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, Net, VIP, node_address};
@@ -22,6 +23,8 @@ const OBSERVATION: Duration = Duration::from_secs(6);
 const LOOPBACK_ADDRESSES: usize = 2;
 /// How many VIPs each reload adds or removes.
 const RELOADED_VIPS: usize = 2000;
+/// How often they are added and removed. The second round adds VIPs that vipcast has had before.
+const RELOAD_ROUNDS: usize = 2;
 
 /// 10,000 addresses in 10.90.0.0/16: the hosts 1 to 250 of each of the first 40 /24 networks.
 fn many_vips() -> Vec<String> {
@@ -35,19 +38,20 @@ fn many_vips() -> Vec<String> {
 /// One leader advertises 10,000 VIPs, and withdraws and unbinds all of them when it loses the API.
 pub(super) fn many(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(NODE)?.clone();
     let file = node.file("many.yaml");
     let vips = many_vips();
     write_vips(&file, &vips)?;
-    let spec = cluster.spec(1, &[&bird])?.without("address").env("config_file", file.display());
+    let spec = cluster.spec(NODE, &[&bird])?.without("address").env("config_file", file.display());
     let start = clock::now();
-    let vipcast = cluster.site.vipcast(1, &spec)?;
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
 
     wait::until("all routes", BULK_TIMEOUT, || expect_route_count(&bird, vips.len()))?;
     print_timing("all VIPs are announced after", clock::since(start));
 
-    // Removing one address must not cost any route.
-    node.ip("address del 10.90.0.1/32 dev lo")?;
+    // Another program removes the first VIP. vipcast must rebind it without withdrawing any route.
+    let first_vip = vips.first().context("no VIP")?;
+    node.ip(&format!("address del {first_vip}/32 dev lo"))?;
     wait::holds("all routes to stay", OBSERVATION, || expect_route_count(&bird, vips.len()))?;
 
     // Check the session now. A slow machine may not send all withdrawals before the lease ends, which resets it.
@@ -58,8 +62,8 @@ pub(super) fn many(cluster: &mut Cluster) -> Result<()> {
     wait::until("no routes", BULK_TIMEOUT, || expect_route_count(&bird, 0))?;
     print_timing("API partition to all VIPs withdrawn", clock::since(cut_at));
     wait::until("all to be unbound", TIMEOUT * 2, || {
-        let remaining = node.addresses("lo")?.len();
-        ensure!(remaining <= LOOPBACK_ADDRESSES, "{remaining} addresses are still bound");
+        let bound_count = node.addresses("lo")?.len();
+        ensure!(bound_count <= LOOPBACK_ADDRESSES, "{bound_count} addresses are still bound");
         Ok(())
     })?;
     print_timing("API partition to all VIPs unbound", clock::since(cut_at));
@@ -88,16 +92,16 @@ fn write_vips(file: &Path, vips: &[String]) -> Result<()> {
 /// Adds and removes 2,000 VIPs twice by rewriting the configuration file.
 pub(super) fn add_and_remove(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let file = site.node(1)?.file("vips.yaml");
+    let file = site.node(NODE)?.file("vips.yaml");
     let one_vip = vec![VIP.to_string()];
     write_vips(&file, &one_vip)?;
-    let spec = site.spec(1, &[&bird]).without("address").env("config_file", file.display());
-    let vipcast = site.vipcast(1, &spec)?;
-    let route = bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let spec = site.spec(NODE, &[&bird]).without("address").env("config_file", file.display());
+    let vipcast = site.vipcast(NODE, &spec)?;
+    let route = bird.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
 
     let mut all_vips = one_vip.clone();
     all_vips.extend(many_vips().into_iter().take(RELOADED_VIPS));
-    for _ in 0..2 {
+    for _ in 0..RELOAD_ROUNDS {
         write_vips(&file, &all_vips)?;
         wait::until("all routes", TIMEOUT, || expect_route_count(&bird, all_vips.len()))?;
         write_vips(&file, &one_vip)?;

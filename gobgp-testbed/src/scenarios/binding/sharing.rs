@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{DEVICE, create_device, delete_device};
+use super::{DEVICE, NODE, NODE_NAME, SUCCESSOR, SUCCESSOR_NAME, create_device, delete_device};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
@@ -16,30 +16,34 @@ use crate::scenarios::expect::print_timing;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-/// The second vipcast's VIP.
+/// The VIP of a second lease or a second vipcast.
 const OTHER_VIP: &str = "10.88.0.41";
+/// The VIP with which the second vipcast restarts.
+const REPLACEMENT_VIP: &str = "10.88.0.42";
+/// The longest time for vipcast to notice that its VIP was removed, and to bind it again.
+const REBIND_BOUND: Duration = Duration::from_secs(1);
 
 /// n1 leads the default lease and n2 the lease of a second VIP. When n1 hands over, the second VIP must not notice.
 pub(super) fn two_leases(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let other_prefix = format!("{OTHER_VIP}/32");
-    let n1 = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let n1 = cluster.site.vipcast(NODE, &cluster.spec(NODE, &[&bird])?)?;
+    bird.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
 
     // Only n2 has the second VIP, so it leads that lease.
-    let spec = cluster.spec(2, &[&bird])?.flag("address", format!("{VIP},{OTHER_VIP}"));
-    let n2 = cluster.site.vipcast(2, &spec.flag("vipOptions", format!("{OTHER_VIP};lease=other")))?;
-    let route = bird.wait_best(&other_prefix, node_address(2), TIMEOUT)?;
-    cluster.wait_holder("n1", TIMEOUT)?;
-    cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP))?;
+    let spec = cluster.spec(SUCCESSOR, &[&bird])?.flag("address", format!("{VIP},{OTHER_VIP}"));
+    let n2 = cluster.site.vipcast(SUCCESSOR, &spec.flag("vipOptions", format!("{OTHER_VIP};lease=other")))?;
+    let route = bird.wait_best(&other_prefix, node_address(SUCCESSOR), TIMEOUT)?;
+    cluster.wait_holder(NODE_NAME, TIMEOUT)?;
+    cluster.site.node(SUCCESSOR)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     // A handover needs each node to know the other as a healthy candidate.
-    n2.wait_log(&event("candidates_changed").field_has("nodes", "n1"), TIMEOUT)?;
-    n1.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+    n2.wait_log(&event("candidates_changed").field_has("nodes", NODE_NAME), TIMEOUT)?;
+    n1.wait_log(&event("candidates_changed").field_has("nodes", SUCCESSOR_NAME), TIMEOUT)?;
     n1.term()?;
-    bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(SUCCESSOR), TIMEOUT)?;
     n1.wait_exit(TIMEOUT)?;
-    cluster.wait_holder("n2", TIMEOUT)?;
+    cluster.wait_holder(SUCCESSOR_NAME, TIMEOUT)?;
 
     ensure!(bird.best(&other_prefix)?.as_ref() == Some(&route), "the other lease's route changed");
     n2.never_logged(&event("route_withdrawn").field("prefix", &other_prefix))?;
@@ -54,15 +58,15 @@ pub(super) fn two_leases(cluster: &mut Cluster) -> Result<()> {
 /// Another program removes the VIP. vipcast binds it again without withdrawing the route.
 pub(super) fn flushed(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let vipcast = site.vipcast(NODE, &site.spec(NODE, &[&gobgpd]))?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
 
-    let node = site.node(1)?;
+    let node = site.node(NODE)?;
 
-    // `ip address flush` repeats until nothing is left, so it would also remove the rebound VIP.
+    // Delete the address once. `ip address flush` repeats until nothing is left, and would remove the rebound VIP too.
     let start = clock::now();
     node.ip(&format!("address del {VIP}/32 dev lo"))?;
-    wait::promptly("the VIP to be bound again", Duration::from_secs(1), || node.expect_bound("lo", IpAddr::V4(VIP)))?;
+    wait::promptly("the VIP to be bound again", REBIND_BOUND, || node.expect_bound("lo", IpAddr::V4(VIP)))?;
     print_timing("the VIP was removed; bound again after", clock::since(start));
     vipcast.never_logged(&event("route_withdrawn"))
 }
@@ -71,24 +75,25 @@ pub(super) fn flushed(site: &mut Site) -> Result<()> {
 pub(super) fn two_vipcasts(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let node = site.node(1)?.clone();
+    let node = site.node(NODE)?.clone();
     let other_vip = OTHER_VIP.parse()?;
-    let first_spec = site.spec(1, &[&gobgpd]);
-    let second_spec = site.spec(1, &[&bird]).flag("address", OTHER_VIP);
+    let first_spec = site.spec(NODE, &[&gobgpd]);
+    let second_spec = site.spec(NODE, &[&bird]).flag("address", OTHER_VIP);
 
     let _first = first_spec.start(&node)?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
 
     let second = second_spec.start_as("second", &node)?;
-    bird.wait_best(&format!("{OTHER_VIP}/32"), node_address(1), TIMEOUT)?;
+    bird.wait_best(&format!("{OTHER_VIP}/32"), node_address(NODE), TIMEOUT)?;
     node.expect_bound("lo", VIP.into())?;
 
-    // After a kill and a restart with another VIP, the stale VIP is removed and the first instance's VIP stays.
+    // A killed process leaves its VIP bound.
     second.kill();
     node.expect_bound("lo", other_vip)?;
-    let third_vip = "10.88.0.42";
-    let _restarted = second_spec.flag("address", third_vip).start_as("second", &node)?;
-    bird.wait_best(&format!("{third_vip}/32"), node_address(1), TIMEOUT)?;
+
+    // Its replacement removes that stale VIP, but not the VIP of the process that is still running.
+    let _restarted = second_spec.flag("address", REPLACEMENT_VIP).start_as("second", &node)?;
+    bird.wait_best(&format!("{REPLACEMENT_VIP}/32"), node_address(NODE), TIMEOUT)?;
     wait::until("the stale VIP to be removed", TIMEOUT, || node.expect_unbound("lo", other_vip))?;
     node.expect_bound("lo", VIP.into())
 }
@@ -98,9 +103,9 @@ pub(super) fn other_copy(site: &mut Site) -> Result<()> {
     const PORT: u16 = 7000;
     const MESSAGE: &[u8] = b"still here";
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let node = site.node(1)?.clone();
-    let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let node = site.node(NODE)?.clone();
+    let vipcast = site.vipcast(NODE, &site.spec(NODE, &[&gobgpd]))?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
 
     // Another program binds the same address to its own device, and opens a connection to it.
     create_device(&node)?;
@@ -108,13 +113,15 @@ pub(super) fn other_copy(site: &mut Site) -> Result<()> {
     let (mut client, mut server) = node.in_namespace(|| {
         let listener = TcpListener::bind((VIP, PORT))?;
         let client = TcpStream::connect((VIP, PORT))?;
-        Ok((client, listener.accept()?.0))
+        let (server, _) = listener.accept()?;
+        Ok((client, server))
     })?;
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     node.expect_unbound("lo", IpAddr::V4(VIP))?;
 
+    // The connection has survived the unbinding.
     client.write_all(MESSAGE)?;
     let mut received = [0; MESSAGE.len()];
     server.read_exact(&mut received).context("the connection was reset")?;

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 
 use anyhow::{Result, ensure};
 
+use super::NODE;
 use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::vipcast::VipcastSpec;
@@ -16,26 +17,35 @@ use crate::{lan, wait};
 const NODE_HOST: u8 = 83;
 /// The host number of the IPv6-only node.
 const IPV6_NODE_HOST: u8 = 84;
+/// The prefix length of the data network.
+const LAN_PREFIX_LENGTH: u8 = 24;
+/// An address outside every network of the lab (RFC 5737). Only its route is looked up.
+const REMOTE_ADDRESS: &str = "198.51.100.1";
 /// The solicited-node multicast group of the IPv6 VIP, fd77::75.
 const SOLICITED_NODE_GROUP: &str = "ff02::1:ff00:75";
 
 /// A single node in ARP mode, without an election.
 fn arp_spec(site: &Site, vip: IpAddr) -> VipcastSpec {
-    site.spec(1, &[]).without("bgp").switch("arp").switch("singleNode").flag("interface", "data0").flag("address", vip)
+    site.spec(NODE, &[])
+        .without("bgp")
+        .switch("arp")
+        .switch("singleNode")
+        .flag("interface", "data0")
+        .flag("address", vip)
 }
 
 /// Waits until `data0` lists exactly these IPv4 addresses, in this order.
 fn wait_order(node: &Host, expected: &[IpAddr]) -> Result<()> {
     wait::until("the address order", TIMEOUT, || {
-        let listed: Vec<IpAddr> = node.addresses("data0")?.into_iter().filter(IpAddr::is_ipv4).collect();
-        ensure!(listed == expected, "expected {expected:?}, found {listed:?}");
+        let addresses: Vec<IpAddr> = node.addresses("data0")?.into_iter().filter(IpAddr::is_ipv4).collect();
+        ensure!(addresses == expected, "expected {expected:?}, found {addresses:?}");
         Ok(())
     })
 }
 
 /// Fails if the kernel would use the VIP as the source address toward another network.
 fn expect_not_source(node: &Host, vip: IpAddr) -> Result<()> {
-    let route = node.ip("route get 198.51.100.1 oif data0")?;
+    let route = node.ip(&format!("route get {REMOTE_ADDRESS} oif data0"))?;
     ensure!(!route.contains(&format!("src {vip} ")), "the VIP is a source address: {route}");
     Ok(())
 }
@@ -55,7 +65,7 @@ pub(super) fn ipv4_order(site: &mut Site) -> Result<()> {
         wait_order(&node, &[vip, node_ip])?;
         readd_node_address(&node, &spec, node_ip, vip)?;
     }
-    readd_node_address(&node, &arp_spec(site, vip).env("vip_subnet", 24), node_ip, vip)
+    readd_node_address(&node, &arp_spec(site, vip).env("vip_subnet", LAN_PREFIX_LENGTH), node_ip, vip)
 }
 
 /// Starts vipcast, then removes and restores the node's own address, as a DHCP client may.
@@ -64,11 +74,13 @@ fn readd_node_address(node: &Host, spec: &VipcastSpec, node_ip: IpAddr, vip: IpA
     wait_order(node, &[node_ip, vip])?;
     expect_not_source(node, vip)?;
 
-    node.ip(&format!("address del {node_ip}/24 dev data0"))?;
+    // Even as the only address, the VIP must not become a source.
+    node.ip(&format!("address del {node_ip}/{LAN_PREFIX_LENGTH} dev data0"))?;
     wait::until("the VIP to get scope host", TIMEOUT, || expect_not_source(node, vip))?;
     wait_order(node, &[vip])?;
 
-    node.ip(&format!("address add {node_ip}/24 dev data0"))?;
+    // The node's address returns, and must come first again.
+    node.ip(&format!("address add {node_ip}/{LAN_PREFIX_LENGTH} dev data0"))?;
     wait_order(node, &[node_ip, vip])?;
     expect_not_source(node, vip)?;
 
@@ -90,6 +102,7 @@ pub(super) fn ipv6_order(site: &mut Site) -> Result<()> {
     wait::until("the VIP to leave data0", TIMEOUT, || node.expect_unbound("data0", vip))?;
     node.expect_bound("lo", vip)?;
 
+    // The neighbor can resolve the VIP, although the uplink does not have it.
     let listener = node.in_namespace(|| Ok(TcpListener::bind("[::]:0")?))?;
     let server = SocketAddr::new(vip, listener.local_addr()?.port());
     neighbor.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;

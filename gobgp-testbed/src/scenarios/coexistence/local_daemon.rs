@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, ensure};
 
+use super::NODE;
 use crate::host::Host;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -32,8 +33,8 @@ const OVER_IPV6: Loopback = Loopback { peer: IpAddr::V6(Ipv6Addr::LOCALHOST), so
 
 /// BIRD with the documented configuration, over IPv4 and over IPv6. Each session carries both families.
 pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
-    let documented = blocks("docs/routers.md", "A routing daemon on the node", "bird")?;
-    let documented = documented.first().context("docs/routers.md has no configuration for a local BIRD")?;
+    let config_blocks = blocks("docs/routers.md", "A routing daemon on the node", "bird")?;
+    let ipv4_session = config_blocks.first().context("docs/routers.md has no configuration for a local BIRD")?;
 
     // The router peers with the daemon, not with vipcast.
     let mut conf = RouterConfig::new(RouterKind::Frr);
@@ -42,27 +43,31 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     }
     let router = site.router(RouterKind::Frr, conf)?;
 
-    let node = site.node(1)?.clone();
+    let node = site.node(NODE)?.clone();
 
     // The guide shows only IPv4, so derive a second session for IPv6.
-    let documented_ipv6 =
-        documented.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
-    let text = format!("{}{documented}{documented_ipv6}", uplink_config());
+    let ipv6_session =
+        ipv4_session.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
+    let text = format!("{}{ipv4_session}{ipv6_session}", uplink_config());
     site.router_on(&node, RouterKind::Bird, RouterConfig { text: Some(text), ..RouterConfig::new(RouterKind::Bird) })?;
 
     for Loopback { peer, source } in [OVER_IPV4, OVER_IPV6] {
-        let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
+        let spec = site.spec(NODE, &[]).flag("address", format!("{VIP},{VIP6}"));
         let spec = spec.plain_peer(peer, DAEMON_AS).flag("sourceIP", source);
-        let before = peer_finding(&node, &spec)?;
-        let reachable = format!("is reachable from {source}, and is in AS {DAEMON_AS}");
-        ensure!(before == Finding::new(Verdict::Good, reachable), "before the start, check reported {before:?}");
 
-        let vipcast = site.vipcast(1, &spec)?;
-        router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-        router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
-        let during = peer_finding(&node, &spec)?;
-        let running = "has a session with the running vipcast; not probed";
-        ensure!(during == Finding::new(Verdict::Good, running), "while vipcast runs, check reported {during:?}");
+        // Before vipcast starts, `check` connects to the daemon.
+        let finding = peer_finding(&node, &spec)?;
+        let text = format!("is reachable from {source}, and is in AS {DAEMON_AS}");
+        ensure!(finding == Finding::new(Verdict::Good, text), "before the start, check reported {finding:?}");
+
+        let vipcast = site.vipcast(NODE, &spec)?;
+        router.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
+        router.wait_best(PREFIX6, node_address6(NODE), TIMEOUT)?;
+
+        // While the session is up, `check` leaves it alone.
+        let finding = peer_finding(&node, &spec)?;
+        let text = "has a session with the running vipcast; not probed";
+        ensure!(finding == Finding::new(Verdict::Good, text), "while vipcast runs, check reported {finding:?}");
 
         vipcast.terminate(TIMEOUT)?;
         router.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -81,7 +86,7 @@ fn peer_finding(node: &Host, spec: &VipcastSpec) -> Result<Finding> {
 
 /// The daemon's own session with the router.
 fn uplink_config() -> String {
-    let node_ip = node_address(1);
+    let node_ip = node_address(NODE);
     let router = RouterKind::Frr.address();
     let asn = RouterKind::Frr.asn();
     let export = "import none; export where source = RTS_BGP;";

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::NODE;
 use crate::events::event;
 use crate::host::Host;
 use crate::json::Lookup as _;
@@ -25,11 +26,11 @@ use crate::{clock, wait};
 
 const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
 /// The route that the CNI advertises.
-const PODS: &str = "10.244.1.0/24";
+const POD_PREFIX: &str = "10.244.1.0/24";
 /// The host number of the node's second address.
 const SECOND_HOST: u8 = 111;
 /// Long enough for several connection attempts, and for a new session to start watching for other speakers.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// The interval at which a blocked session checks again, and time for the handshake on a busy machine.
 const MAX_TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 /// The logged reasons for yielding: while the other speaker has a session, and while vipcast waits for it to return.
@@ -38,7 +39,7 @@ const OTHER_AWAITED: &str = "waiting for another BGP speaker";
 /// The flag that every report of a conflict must suggest.
 const REMEDY: &str = "--sourceIP";
 
-/// FRR and BIRD, which accept both of n1's addresses, and the flags with which n1 peers with them.
+/// FRR and BIRD, which accept both of the node's addresses, and the flags with which vipcast peers with them.
 struct Fixture {
     node: Host,
     routers: Vec<Rc<Router>>,
@@ -47,14 +48,14 @@ struct Fixture {
 
 impl Fixture {
     fn new(site: &mut Site) -> Result<Self> {
-        let neighbors = [node_address(1), Net::Data.v4(SECOND_HOST).into()].map(Neighbor::new).to_vec();
-        let mut spec = site.spec(1, &[]);
+        let neighbors = [node_address(NODE), Net::Data.v4(SECOND_HOST).into()].map(Neighbor::new).to_vec();
+        let mut spec = site.spec(NODE, &[]);
         let mut routers = Vec::new();
         for kind in KINDS {
             routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
             spec = spec.peer_text(direct_peer(kind.address(), kind.asn(), FAST));
         }
-        Ok(Self { node: site.node(1)?.clone(), routers, spec })
+        Ok(Self { node: site.node(NODE)?.clone(), routers, spec })
     }
 
     fn wait_route(&self, prefix: &str, next_hop: IpAddr) -> Result<()> {
@@ -63,7 +64,7 @@ impl Fixture {
 
     /// Returns one string per router that changes whenever its session with the node's address does.
     fn session_markers(&self) -> Result<Vec<String>> {
-        self.routers.iter().map(|router| router.session_marker(node_address(1))).collect()
+        self.routers.iter().map(|router| router.session_marker(node_address(NODE))).collect()
     }
 
     /// Fails unless `vipcast check` has this verdict for each router, with a text that starts with `prefix`.
@@ -90,8 +91,9 @@ fn wait_conflict(vipcast: &Process, mark: u64, reason: &str) -> Result<()> {
 /// BIRD as Calico runs it: it listens on port 179, connects as well, and offers Graceful Restart.
 fn cni_config() -> RouterConfig {
     let text = format!(
-        "log stderr all;\nrouter id {};\nprotocol device {{}}\nprotocol static {{ ipv4; route {PODS} blackhole; }}\n{}",
-        node_address(1),
+        "log stderr all;\nrouter id {};\nprotocol device {{}}\n\
+         protocol static {{ ipv4; route {POD_PREFIX} blackhole; }}\n{}",
+        node_address(NODE),
         KINDS.map(cni_session).concat()
     );
     RouterConfig { text: Some(text), ..RouterConfig::new(RouterKind::Bird) }
@@ -109,19 +111,19 @@ fn cni_session(kind: RouterKind) -> String {
 /// The CNI is there first, restarts, is removed, and then starts after vipcast.
 pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     let fixture = Fixture::new(site)?;
-    let node_ip = node_address(1);
+    let node_ip = node_address(NODE);
     let cni = site.router_on(&fixture.node, RouterKind::Bird, cni_config())?;
-    fixture.wait_route(PODS, node_ip)?;
+    fixture.wait_route(POD_PREFIX, node_ip)?;
     let markers_before = fixture.session_markers()?;
     fixture.expect_findings(&fixture.spec, Verdict::Wrong, "already has a session with bird on this host")?;
     expect_second_address_works(&fixture)?;
 
     // The CNI is connected first.
     let started = clock::now();
-    let vipcast = site.vipcast(1, &fixture.spec)?;
+    let vipcast = site.vipcast(NODE, &fixture.spec)?;
     let watches = KINDS.map(|kind| SessionWatch::from_start(&vipcast, kind.address()));
     wait_conflict(&vipcast, vipcast.start_offset(), OTHER_CONNECTED)?;
-    wait::holds("the CNI's sessions", SETTLE, || {
+    wait::holds("the CNI's sessions", SETTLE_TIME, || {
         let markers = fixture.session_markers()?;
         ensure!(markers == markers_before, "{markers:?}, before {markers_before:?}");
         Ok(())
@@ -130,29 +132,29 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     let error = status.text_at("/peers/0/last_error");
     ensure!(error.contains(REMEDY), "the status is {status:#}");
 
-    // The CNI restarts.
+    // The CNI restarts. vipcast waits for it instead of taking the sessions.
     let mark = vipcast.log().mark();
     cni.kill();
     wait_conflict(&vipcast, mark, OTHER_AWAITED)?;
     cni.restart()?;
     wait_conflict(&vipcast, mark, OTHER_CONNECTED)?;
-    fixture.wait_route(PODS, node_ip)?;
+    fixture.wait_route(POD_PREFIX, node_ip)?;
     for watch in &watches {
         watch.never_up()?;
     }
 
-    // The CNI is removed.
+    // The CNI is removed, and vipcast connects.
     cni.stop()?;
     let stopped = clock::now();
     fixture.wait_route(PREFIX, node_ip)?;
     print_timing("CNI stopped to vipcast's route", clock::since(stopped));
-    std::thread::sleep(SETTLE);
 
-    // The CNI starts after vipcast.
+    // The CNI starts after vipcast, whose new sessions watch for other speakers only after a delay.
+    std::thread::sleep(SETTLE_TIME);
     let mark = vipcast.log().mark();
     let started = clock::now();
     cni.restart()?;
-    fixture.wait_route(PODS, node_ip)?;
+    fixture.wait_route(POD_PREFIX, node_ip)?;
     print_timing("CNI started after vipcast to its route", clock::since(started));
     wait_conflict(&vipcast, mark, OTHER_CONNECTED)?;
 
@@ -180,19 +182,23 @@ fn expect_second_address_works(fixture: &Fixture) -> Result<()> {
 /// first yield.
 pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
     let fixture = Fixture::new(site)?;
-    let node_ip = node_address(1);
-    let first = site.vipcast(1, &fixture.spec)?;
+    let node_ip = node_address(NODE);
+    let first = site.vipcast(NODE, &fixture.spec)?;
     fixture.wait_route(PREFIX, node_ip)?;
-    std::thread::sleep(SETTLE);
+
+    // Let the first process start watching for other speakers, so that it could yield by mistake.
+    std::thread::sleep(SETTLE_TIME);
     let watches = KINDS.map(|kind| SessionWatch::new(&first, kind.address()));
 
     // Probe each router's port, then start a second process.
     for kind in KINDS {
-        drop(fixture.node.in_namespace(|| Ok(TcpStream::connect(SocketAddr::new(kind.address(), BGP_PORT))?))?);
+        let router_port = SocketAddr::new(kind.address(), BGP_PORT);
+        let connection = fixture.node.in_namespace(|| Ok(TcpStream::connect(router_port)?))?;
+        drop(connection);
     }
     let second = fixture.spec.start_as("second", &fixture.node)?;
     wait_conflict(&second, second.start_offset(), OTHER_CONNECTED)?;
-    wait::holds("the first process's sessions", SETTLE, || {
+    wait::holds("the first process's sessions", SETTLE_TIME, || {
         watches.iter().try_for_each(SessionWatch::expect_unchanged)
     })?;
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::NODE;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{NODE_AS, VIP, node_address};
@@ -17,6 +18,12 @@ use crate::{paths, wait};
 /// All passwords contain "Sesame", which the log is searched for.
 const ENV_PASSWORD: &str = "Sesame-in-a-variable";
 const FILE_PASSWORD: &str = "Sesame-in-a-file";
+/// The value of `--localAS`, which its variable overrides.
+const OVERRIDDEN_AS: u32 = 64999;
+/// The value of `--log` for the debug level.
+const DEBUG_LEVEL: i8 = -4;
+/// The width that the help must fit into.
+const MAX_COLUMNS: usize = 100;
 
 /// Variables take precedence over flags, with a warning for each conflict. The documented alternative spellings are
 /// accepted. Passwords from a variable or a file are never logged, and the debug log consists only of JSON lines.
@@ -30,10 +37,10 @@ pub(in crate::scenarios) fn precedence_and_secrets(cluster: &mut Cluster) -> Res
         routers.push(cluster.site.router(kind, conf)?);
     }
 
-    let node = cluster.site.node(1)?.clone();
-    let vipcast = cluster.site.vipcast(1, &conflicting_spec(cluster, &node)?)?;
+    let node = cluster.site.node(NODE)?.clone();
+    let vipcast = cluster.site.vipcast(NODE, &conflicting_spec(cluster, &node)?)?;
     for router in &routers {
-        let best = router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+        let best = router.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
         ensure!(best.as_path == [NODE_AS], "{} has {best:?}", router.kind());
     }
     cluster.wait_holder("n1", TIMEOUT)?;
@@ -49,22 +56,25 @@ fn conflicting_spec(cluster: &Cluster, node: &Host) -> Result<VipcastSpec> {
     let file = node.file("password");
     std::fs::write(&file, FILE_PASSWORD)?;
     Ok(cluster
-        .spec(1, &[])?
+        .spec(NODE, &[])?
         .without("controlplane")
         .without("leaderElection")
+        // Alternative spellings.
         .switch("controlPlane")
         .flag("cidr", 32)
         .switch("multiHop=false")
-        .flag("localAS", 64999)
+        // Three flags, each followed by the variable that overrides it. The peer in the variable is gobgpd.
+        .flag("localAS", OVERRIDDEN_AS)
         .env("bgp_as", NODE_AS)
         .switch("leaderElection=false")
         .env("vip_leaderelection", "true")
         .flag("bgppeers", "10.77.0.99:65099:Sesame-in-a-flag")
         .env("bgp_peers", format!("10.77.0.1:65001:{ENV_PASSWORD}"))
+        // BIRD, with its password in a file.
         .flag("peerAddress", "10.77.0.2")
         .flag("peerAS", 65002)
         .flag("peerPassFile", file.display())
-        .flag("log", -4)
+        .flag("log", DEBUG_LEVEL)
         .flag("logFormat", "json"))
 }
 
@@ -85,14 +95,14 @@ fn check_log(output: &str) -> Result<()> {
 /// Every line has the standard fields, and only fields that `docs/monitoring.md` lists.
 fn expect_documented_fields(lines: &[Value]) -> Result<()> {
     let guide = include_str!("../../../../docs/monitoring.md");
-    let (_, documented) = guide.split_once("## Logs").context("no section on logs")?;
+    let (_, log_section) = guide.split_once("## Logs").context("no section on logs")?;
     for line in lines {
         let fields = ["timestamp", "level", "target", "message"].map(|field| line.get(field).and_then(Value::as_str));
         ensure!(fields.iter().all(Option::is_some), "a field is missing in {line}");
 
         let mut names = line.as_object().into_iter().flat_map(|fields| fields.keys());
-        let undocumented = names.find(|name| !documented.contains(&format!("`{name}`")));
-        ensure!(undocumented.is_none(), "docs/monitoring.md does not have {undocumented:?}, which is in {line}");
+        let unlisted_field = names.find(|name| !log_section.contains(&format!("`{name}`")));
+        ensure!(unlisted_field.is_none(), "docs/monitoring.md does not have {unlisted_field:?}, which is in {line}");
     }
     Ok(())
 }
@@ -112,7 +122,7 @@ fn expect_conflict_warnings(lines: &[Value]) -> Result<()> {
             "vip_leaderelection (--leaderElection)",
             format!("vip_leaderelection is \"true\" and --leaderElection is \"false\", {rule}"),
         ),
-        ("bgp_as (--localAS)", format!("bgp_as is \"65000\" and --localAS is \"64999\", {rule}")),
+        ("bgp_as (--localAS)", format!("bgp_as is \"{NODE_AS}\" and --localAS is \"{OVERRIDDEN_AS}\", {rule}")),
         ("bgp_peers (--bgppeers)", format!("differs from --bgppeers, {rule}")),
     ];
     let expected = expected.map(|(option, text)| (Value::from(option), Value::from(text)));
@@ -120,11 +130,11 @@ fn expect_conflict_warnings(lines: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// `--help` prints to standard output, exits with 0, and fits into 100 columns.
+/// `--help` prints to standard output, exits with 0, and fits into [`MAX_COLUMNS`].
 fn check_help(node: &Host) -> Result<()> {
     let help = wait::until("help", TIMEOUT, || node.exec(paths::vipcast()?, &["manager", "--help"]))?;
-    let wide: Vec<&str> = help.lines().filter(|line| line.chars().count() > 100).collect();
-    ensure!(wide.is_empty(), "too wide: {wide:?}");
+    let wide_lines: Vec<&str> = help.lines().filter(|line| line.chars().count() > MAX_COLUMNS).collect();
+    ensure!(wide_lines.is_empty(), "too wide: {wide_lines:?}");
 
     let explains_precedence = help.contains("variable takes precedence over a flag");
     ensure!(explains_precedence, "the help does not explain the precedence:\n{help}");

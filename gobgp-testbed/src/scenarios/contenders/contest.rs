@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field};
+use crate::json::Lookup as _;
 use crate::lab::node_address;
 use crate::parts::api::{LEASES, Lease};
 use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
@@ -26,7 +27,7 @@ const STOPPED_LEADING: &str = "stopped leading";
 
 /// A candidate started or stopped leading. The derived order is chronological, because `millis` comes first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Change {
+struct LeadershipChange {
     /// Unix time in milliseconds, which is the resolution of client-go's log.
     millis: u128,
     transition: Transition,
@@ -43,8 +44,7 @@ enum Transition {
 /// vipcast and a client-go contender on one node, competing for one Lease.
 pub(super) struct Contest {
     node: u8,
-    /// The name of the Lease.
-    lease: String,
+    lease_name: String,
     /// The client-go version that the contender is built with.
     version: Version,
     pub(super) timing: Timing,
@@ -54,7 +54,7 @@ pub(super) struct Contest {
     /// The latest contender, likewise.
     contender: Option<Candidate>,
     /// The history of leadership. A process's log is added when it is replaced, and at the end.
-    changes: Vec<Change>,
+    changes: Vec<LeadershipChange>,
 }
 
 impl Contest {
@@ -70,7 +70,7 @@ impl Contest {
         cluster.site.node(node)?;
         Ok(Self {
             node,
-            lease: format!("duel{node}"),
+            lease_name: format!("duel{node}"),
             version,
             timing,
             gobgpd: Rc::clone(gobgpd),
@@ -95,7 +95,7 @@ impl Contest {
     }
 
     pub(super) fn lease(&self, cluster: &Cluster) -> Result<Lease> {
-        cluster.api(self.node)?.lease_at(&format!("{LEASES}/{}", self.lease))?.context("there is no Lease")
+        cluster.api(self.node)?.lease_at(&format!("{LEASES}/{}", self.lease_name))?.context("there is no Lease")
     }
 
     /// Starts a new contender, after adding the previous one's log to the history.
@@ -103,8 +103,9 @@ impl Contest {
         let kubeconfig = cluster.kubeconfig(self.node)?;
         self.collect_contender_changes();
         let config =
-            CandidateConfig { lease: &self.lease, identity: IDENTITY, version: self.version, timing: self.timing };
-        Ok(self.contender.insert(Candidate::start(cluster.site.node(self.node)?, &kubeconfig, config)?))
+            CandidateConfig { lease: &self.lease_name, identity: IDENTITY, version: self.version, timing: self.timing };
+        let contender = Candidate::start(cluster.site.node(self.node)?, &kubeconfig, config)?;
+        Ok(self.contender.insert(contender))
     }
 
     pub(super) fn contender(&self) -> Result<&Candidate> {
@@ -120,7 +121,7 @@ impl Contest {
     pub(super) fn start_vipcast_with(&mut self, cluster: &mut Cluster, timing: Timing) -> Result<()> {
         let spec = cluster
             .spec(self.node, &[&self.gobgpd])?
-            .flag("leaseName", &self.lease)
+            .flag("leaseName", &self.lease_name)
             .flag("leaseDuration", timing.lease_duration_secs)
             .flag("leaseRenewDuration", timing.renew_deadline_secs)
             .flag("leaseRetry", timing.retry_period_secs)
@@ -142,7 +143,7 @@ impl Contest {
     /// Waits until vipcast sees the contender as the holder and has a session, then checks that it advertises nothing.
     pub(super) fn wait_vipcast_follows(&self) -> Result<()> {
         let line = self.vipcast_line(&event("leader_changed"))?;
-        ensure!(text(&line, "holder") == IDENTITY, "the log line is {line}");
+        ensure!(line.text_at("/holder") == IDENTITY, "the log line is {line}");
         self.gobgpd.wait_established(node_address(self.node), TIMEOUT)?;
         self.expect_no_route()
     }
@@ -150,7 +151,7 @@ impl Contest {
     /// Waits until vipcast logs that it acquired the lease, and returns that time. It must not be before `from`.
     pub(super) fn wait_vipcast_leads(&self, from: Duration) -> Result<Duration> {
         let line = self.vipcast_line(&event("lease_acquired"))?;
-        let at = clock::parse(text(&line, "timestamp"))?;
+        let at = clock::parse(line.text_at("/timestamp"))?;
         ensure!(at >= from, "vipcast led at {at:?}, before {from:?}");
         Ok(at)
     }
@@ -205,11 +206,12 @@ impl Contest {
     pub(super) fn wait_vipcast_exit(&self) -> Result<Duration> {
         let status = self.vipcast()?.wait_exit(TIMEOUT)?;
         ensure!(status.code() == Some(0), "vipcast on n{} exited with {status}", self.node);
-        clock::parse(text(&self.vipcast_line(&event("lease_released"))?, "timestamp"))
+        let line = self.vipcast_line(&event("lease_released"))?;
+        clock::parse(line.text_at("/timestamp"))
     }
 
     fn record(&mut self, candidate: &str, transition: Transition, at: Duration) {
-        self.changes.push(Change { millis: at.as_millis(), transition, candidate: candidate.to_owned() });
+        self.changes.push(LeadershipChange { millis: at.as_millis(), transition, candidate: candidate.to_owned() });
     }
 
     /// Adds the leadership changes in the current contender's log to the history.
@@ -258,7 +260,7 @@ impl Contest {
 }
 
 /// Counts the terms of leadership in the sorted `changes`, and fails if two terms overlap.
-fn count_terms(changes: &[Change]) -> Result<usize> {
+fn count_terms(changes: &[LeadershipChange]) -> Result<usize> {
     let mut leader: Option<&str> = None;
     let mut terms = 0;
     for change in changes {
@@ -295,11 +297,14 @@ pub(super) fn wait_takeovers(
     wait::until("all Leases to be taken over", longest_bound + TIMEOUT, || {
         for ((contest, previous), delay) in contests.iter().zip(&mut previous_leases).zip(&mut delays) {
             let current = contest.lease(cluster)?;
+            // This takeover has already been measured.
             if delay.is_some() {
                 continue;
             }
             if current.holder() == successor(contest) {
-                *delay = Some(current.time("acquireTime")?.saturating_sub(previous.time("renewTime")?));
+                let acquired_at = current.time("acquireTime")?;
+                let renewed_at = previous.time("renewTime")?;
+                *delay = Some(acquired_at.saturating_sub(renewed_at));
             } else {
                 *previous = current;
             }
@@ -309,24 +314,19 @@ pub(super) fn wait_takeovers(
     })
 }
 
-/// Returns a string field of a JSON log line, or an empty string.
-pub(super) fn text<'a>(line: &'a Value, field: &str) -> &'a str {
-    line.get(field).and_then(Value::as_str).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn start(millis: u128, candidate: &str) -> Change {
-        Change { millis, transition: Transition::Started, candidate: candidate.to_owned() }
+    fn start(millis: u128, candidate: &str) -> LeadershipChange {
+        LeadershipChange { millis, transition: Transition::Started, candidate: candidate.to_owned() }
     }
 
-    fn stop(millis: u128, candidate: &str) -> Change {
-        Change { millis, transition: Transition::Stopped, candidate: candidate.to_owned() }
+    fn stop(millis: u128, candidate: &str) -> LeadershipChange {
+        LeadershipChange { millis, transition: Transition::Stopped, candidate: candidate.to_owned() }
     }
 
-    fn count(changes: &[Change]) -> Option<usize> {
+    fn count(changes: &[LeadershipChange]) -> Option<usize> {
         let mut changes = changes.to_vec();
         changes.sort();
         count_terms(&changes).ok()

@@ -6,9 +6,11 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::contest::{STARTED_LEADING, text};
+use super::contest::STARTED_LEADING;
+use super::{NODE, NODE_NAME};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::json::Lookup as _;
 use crate::lab::{VIP, node_address};
 use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -16,6 +18,9 @@ use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
+
+/// The annotation of the Lease that tells two processes with the same node name apart.
+const INSTANCE_ANNOTATION: &str = "vipcast.io/instance";
 
 /// One of the two processes on the node, and the router that it peers with.
 #[derive(Clone, Copy)]
@@ -35,13 +40,13 @@ impl Instance<'_> {
 pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let first_spec = cluster.spec(1, &[&gobgpd])?.flag("logFormat", "json");
-    let first = cluster.site.vipcast(1, &first_spec)?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let first_spec = cluster.spec(NODE, &[&gobgpd])?.flag("logFormat", "json");
+    let first = cluster.site.vipcast(NODE, &first_spec)?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
     let monitor = watch_addresses(cluster)?;
 
-    let second_spec = cluster.spec(1, &[&bird])?.flag("logFormat", "json");
-    let second = second_spec.start_as("twin", cluster.site.node(1)?)?;
+    let second_spec = cluster.spec(NODE, &[&bird])?.flag("logFormat", "json");
+    let second = second_spec.start_as("twin", cluster.site.node(NODE)?)?;
 
     // Either process may step down.
     let first = Instance { vipcast: &first, router: &gobgpd };
@@ -54,23 +59,23 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
         Ok((first, second))
     })?;
 
-    bird.wait_established(node_address(1), TIMEOUT)?;
-    winner.router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    bird.wait_established(node_address(NODE), TIMEOUT)?;
+    winner.router.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
     loser.router.wait_gone(PREFIX, None, TIMEOUT)?;
 
     // The loser's error names the winner's instance, and the loser keeps its session.
-    let lease = cluster.wait_holder("n1", TIMEOUT)?;
-    let instance = lease.annotation("vipcast.io/instance").unwrap_or_default().to_owned();
+    let lease = cluster.wait_holder(NODE_NAME, TIMEOUT)?;
+    let instance = lease.annotation(INSTANCE_ANNOTATION).unwrap_or_default().to_owned();
     let line = wait_duplicate_identity_line(loser.vipcast)?;
-    ensure!(text(&line, "level") == "ERROR" && text(&line, "instance") == instance, "{line} but {:#}", lease.0);
+    ensure!(line.text_at("/level") == "ERROR" && line.text_at("/instance") == instance, "{line} but {:#}", lease.0);
     loser.vipcast.alive()?;
-    ensure!(loser.router.session(node_address(1))?.established, "the loser's session is down");
+    ensure!(loser.router.session(node_address(NODE))?.established, "the loser's session is down");
 
     // When the loser exits, the winner's lease, route and address are not affected.
     loser.vipcast.terminate(TIMEOUT)?;
-    let lease = cluster.wait_holder("n1", TIMEOUT)?;
-    ensure!(lease.annotation("vipcast.io/instance") == Some(&instance), "the Lease changed hands: {:#}", lease.0);
-    winner.router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let lease = cluster.wait_holder(NODE_NAME, TIMEOUT)?;
+    ensure!(lease.annotation(INSTANCE_ANNOTATION) == Some(&instance), "the Lease changed hands: {:#}", lease.0);
+    winner.router.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
     expect_address_untouched(cluster, &monitor)?;
     winner.vipcast.alive()
 }
@@ -79,24 +84,28 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
 /// route and keeps the address. It leads again when the other candidate has died.
 pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let spec = cluster.spec(1, &[&gobgpd])?.flag("logFormat", "json");
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let spec = cluster.spec(NODE, &[&gobgpd])?.flag("logFormat", "json");
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
     let monitor = watch_addresses(cluster)?;
 
-    let config =
-        CandidateConfig { lease: "plndr-cp-lock", identity: "n1", version: Version::Current, timing: Timing::FAST };
-    let duplicate = Candidate::start(cluster.site.node(1)?, &cluster.kubeconfig(1)?, config)?;
+    let config = CandidateConfig {
+        lease: "plndr-cp-lock",
+        identity: NODE_NAME,
+        version: Version::Current,
+        timing: Timing::FAST,
+    };
+    let duplicate = Candidate::start(cluster.site.node(NODE)?, &cluster.kubeconfig(NODE)?, config)?;
     duplicate.wait_event(STARTED_LEADING, TIMEOUT)?;
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
 
     let line = wait_duplicate_identity_line(&vipcast)?;
-    ensure!(text(&line, "level") == "ERROR", "the log line is {line}");
+    ensure!(line.text_at("/level") == "ERROR", "the log line is {line}");
     duplicate.process().alive()?;
-    ensure!(gobgpd.session(node_address(1))?.established, "vipcast's session is down");
+    ensure!(gobgpd.session(node_address(NODE))?.established, "vipcast's session is down");
 
     duplicate.process().kill();
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
     expect_address_untouched(cluster, &monitor)?;
     vipcast.alive()
 }
@@ -106,15 +115,15 @@ fn wait_duplicate_identity_line(vipcast: &Process) -> Result<Value> {
     Ok(serde_json::from_str(&line)?)
 }
 
-/// Starts recording every address change on n1.
+/// Starts recording every address change on the node.
 fn watch_addresses(cluster: &Cluster) -> Result<Process> {
     const TEST_ADDRESS: &str = "192.0.2.1";
-    let monitor = cluster.site.node(1)?.spawn("addresses", Path::new("/usr/sbin/ip"), |command| {
+    let monitor = cluster.site.node(NODE)?.spawn("addresses", Path::new("/usr/sbin/ip"), |command| {
         command.args(["monitor", "address"]);
     })?;
 
     // Toggle a test address until the monitor reports it, which shows that the monitor is listening.
-    let node = cluster.site.node(1)?;
+    let node = cluster.site.node(NODE)?;
     let add = format!("address add {TEST_ADDRESS}/32 dev lo");
     let delete = format!("address del {TEST_ADDRESS}/32 dev lo");
     node.ip(&add)?;
@@ -128,10 +137,10 @@ fn watch_addresses(cluster: &Cluster) -> Result<Process> {
     Ok(monitor)
 }
 
-/// Fails if the VIP is not bound on n1, or if `monitor` has seen it removed or added.
+/// Fails if the VIP is not bound on the node, or if `monitor` has seen it removed or added.
 fn expect_address_untouched(cluster: &Cluster, monitor: &Process) -> Result<()> {
     monitor.alive()?;
-    cluster.site.node(1)?.expect_bound("lo", IpAddr::V4(VIP))?;
+    cluster.site.node(NODE)?.expect_bound("lo", IpAddr::V4(VIP))?;
     let output = monitor.output();
     let changes: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
     ensure!(changes.is_empty(), "the address was changed: {changes:?}");

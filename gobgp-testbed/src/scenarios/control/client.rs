@@ -1,6 +1,10 @@
 //! Runs vipcast's control commands on a node, and reads its status document.
+//!
+//! Values that differ between runs are masked or removed, so that scenarios can compare whole documents. A timestamp is
+//! first checked against `started`, the time just before the process was started.
 
 use std::path::PathBuf;
+use std::process::Output;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -30,6 +34,21 @@ pub(in crate::scenarios) struct CommandOutput {
     pub(super) err: String,
 }
 
+impl CommandOutput {
+    pub(super) fn parse(output: Output) -> Result<Self> {
+        Ok(Self {
+            code: output.status.code().context("the command was killed by a signal")?,
+            out: String::from_utf8(output.stdout)?,
+            err: String::from_utf8(output.stderr)?,
+        })
+    }
+
+    /// The output of a command that fails with `message`.
+    pub(super) fn failure(message: &str) -> Self {
+        Self { code: 1, out: String::new(), err: format!("vipcast: {message}\n") }
+    }
+}
+
 impl Control {
     /// The control socket of the vipcast on `node`.
     pub(in crate::scenarios) fn of(node: &Host) -> Self {
@@ -40,11 +59,7 @@ impl Control {
     pub(in crate::scenarios) fn run(&self, args: &[&str]) -> Result<CommandOutput> {
         let mut command = self.node.command(paths::vipcast()?);
         let output = command.args(args).arg("--controlSocket").arg(&self.socket).output()?;
-        Ok(CommandOutput {
-            code: output.status.code().context("the command was killed by a signal")?,
-            out: String::from_utf8(output.stdout)?,
-            err: String::from_utf8(output.stderr)?,
-        })
+        CommandOutput::parse(output)
     }
 
     /// Runs a command that must succeed and print a one-line confirmation.
@@ -92,8 +107,8 @@ impl Control {
     pub(in crate::scenarios) fn wait(&self, started: Duration, pointer: &str, expected: &Value) -> Result<Value> {
         wait::until(&format!("{pointer} of the status to be {expected}"), TIMEOUT, || {
             let document = self.status(started)?;
-            let part = document.pointer(pointer);
-            ensure!(part == Some(expected), "{part:?} in {document:#}");
+            let actual = document.pointer(pointer);
+            ensure!(actual == Some(expected), "{actual:?} in {document:#}");
             Ok(document)
         })
     }
@@ -130,6 +145,7 @@ fn mask_varying_values(value: &mut Value, max_age: Duration) -> Result<()> {
                 return Ok(());
             }
             fields.retain(|name, _| !VOLATILE_FIELDS.contains(&name.as_str()));
+            // Null stays, because it shows that the value is absent.
             for name in MASKED_FIELDS {
                 if let Some(field) = fields.get_mut(name)
                     && !field.is_null()

@@ -1,4 +1,4 @@
-//! Status and drain with leader election.
+//! Status and drain with leader election. The status calls a healthy node "fit".
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::client::CommandOutput;
 use super::status::expect_status_table;
-use super::{Control, MASKED, peer, take_events, vip, with};
+use super::{Control, MASKED, NODE, OTHER_NODE, peer, take_events, vip, with};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -20,31 +20,25 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
 use crate::site::PREFIX;
 
-/// A node's part in the election.
-#[derive(Clone, Copy)]
-enum Role {
-    Holder,
-    Follower,
-}
-
-/// The expected `leadership` object in a node's status while n1 leads and n2 follows.
-fn expected_leadership(role: Role) -> Value {
-    // Only the holder reports the term, the time that is left and the other candidates.
-    let (role, masked_if_holder, healthy_others) = match role {
-        Role::Holder => ("holder", json!(MASKED), json!(["n2"])),
-        Role::Follower => ("follower", Value::Null, json!([])),
-    };
+/// The expected `leadership` object in n2's status while n1 leads.
+fn follower_leadership() -> Value {
     json!({
         "lease": "kube-system/plndr-cp-lock",
-        "role": role,
+        "role": "follower",
         "holder": "n1",
-        "term": masked_if_holder,
-        "seconds_left": masked_if_holder,
+        "term": null,
+        "seconds_left": null,
         "since": MASKED,
         "last_holder": null,
-        "fit_others": healthy_others,
+        "fit_others": [],
         "handover": null,
     })
+}
+
+/// The same in n1's status. Only the holder reports the term, the time that is left and the other healthy candidates.
+fn holder_leadership() -> Value {
+    let holder_fields = json!({"role": "holder", "term": MASKED, "seconds_left": MASKED, "fit_others": ["n2"]});
+    with(follower_leadership(), holder_fields)
 }
 
 /// Waits until the router has only the route of `leader`, with the MED of the current term.
@@ -58,15 +52,16 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let mut controls = Vec::new();
-    for number in [1, 2] {
+    for number in [NODE, OTHER_NODE] {
         let spec = cluster.spec(number, &[&bird])?;
         cluster.site.vipcast(number, &spec)?;
+        // n2 starts only once n1 leads.
         cluster.wait_holder("n1", TIMEOUT)?;
         controls.push(Control::of(cluster.site.node(number)?));
     }
     let [n1, n2] = controls.as_slice() else { bail!("two nodes are needed") };
-    wait_leader_route(cluster, &bird, 1)?;
-    bird.wait_established(node_address(2), TIMEOUT)?;
+    wait_leader_route(cluster, &bird, NODE)?;
+    bird.wait_established(node_address(OTHER_NODE), TIMEOUT)?;
     expect_leader_and_follower(n1, n2, started)?;
 
     // The drain of the leader is a handover.
@@ -74,43 +69,52 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     n1.drain()?;
     print_timing("drain duration on the leader", clock::since(drain_start));
     cluster.wait_holder("n2", TIMEOUT)?;
-    wait_leader_route(cluster, &bird, 2)?;
-    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
+    wait_leader_route(cluster, &bird, OTHER_NODE)?;
+    cluster.site.node(NODE)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
-    // Both nodes report it.
-    let mut document = n1.wait(started, "/leadership/holder", &json!("n2"))?;
-    let events = take_events(&mut document)?;
-    expect_handover_events(&events)?;
+    expect_handover_reported(n1, n2, started)?;
 
-    ensure!(document.text_at("/fitness/state") == "drained", "the document is {document:#}");
-    ensure!(document.text_at("/vips/0/why_not") == "n2 holds the lease", "the document is {document:#}");
-    let document = n2.wait(started, "/leadership/role", &json!("holder"))?;
-    let last_holder = document.pointer("/leadership/last_holder").cloned().context("no last holder")?;
-    ensure!(last_holder == json!({"node": "n1", "fenced": true}), "the last holder is {last_holder}");
-
-    // No other node can take over, so the VIP stays and the command reports why.
-    n2.wait(started, "/leadership/fit_others", &json!([]))?;
-    let timed_out = CommandOutput {
-        code: 1,
-        out: String::new(),
-        err: "vipcast: drain timed out after 1 s: this node holds the lease and no other node is healthy; the drain \
-             continues, see vipcast status\n"
-            .to_owned(),
-    };
-    let output = n2.run(&["drain", "--timeout", "1"])?;
-    ensure!(output == timed_out, "{output:?} instead of {timed_out:?}");
-    wait_leader_route(cluster, &bird, 2)?;
+    // No other node can take over from n2, so the VIP stays there.
+    expect_drain_timeout(n2, started)?;
+    wait_leader_route(cluster, &bird, OTHER_NODE)?;
 
     // The drain continues as soon as another node is available.
     n1.undrain()?;
     cluster.wait_holder("n1", TIMEOUT)?;
-    wait_leader_route(cluster, &bird, 1)?;
+    wait_leader_route(cluster, &bird, NODE)?;
 
     // n2 becomes a candidate again, without taking the lease back.
     n2.drain()?;
     n2.undrain()?;
     n2.wait(started, "/fitness/state", &json!("fit"))?;
     cluster.wait_holder("n1", Duration::ZERO).map(drop)
+}
+
+/// Checks the status of both nodes after the drained n1 has handed over to n2.
+fn expect_handover_reported(n1: &Control, n2: &Control, started: Duration) -> Result<()> {
+    let mut document = n1.wait(started, "/leadership/holder", &json!("n2"))?;
+    let events = take_events(&mut document)?;
+    expect_handover_events(&events)?;
+
+    ensure!(document.text_at("/fitness/state") == "drained", "the document is {document:#}");
+    ensure!(document.text_at("/vips/0/why_not") == "n2 holds the lease", "the document is {document:#}");
+
+    let document = n2.wait(started, "/leadership/role", &json!("holder"))?;
+    let last_holder = document.pointer("/leadership/last_holder").cloned().context("no last holder")?;
+    ensure!(last_holder == json!({"node": "n1", "fenced": true}), "the last holder is {last_holder}");
+    Ok(())
+}
+
+/// Drains a leader that has no healthy successor. The command must time out and report why.
+fn expect_drain_timeout(leader: &Control, started: Duration) -> Result<()> {
+    leader.wait(started, "/leadership/fit_others", &json!([]))?;
+    let expected = CommandOutput::failure(
+        "drain timed out after 1 s: this node holds the lease and no other node is healthy; the drain continues, see \
+         vipcast status",
+    );
+    let output = leader.run(&["drain", "--timeout", "1"])?;
+    ensure!(output == expected, "{output:?} instead of {expected:?}");
+    Ok(())
 }
 
 /// Checks the events that the leader records from the start of its drain.
@@ -137,9 +141,9 @@ fn expect_handover_events(events: &[String]) -> Result<()> {
 fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> Result<()> {
     // The leader counts the follower as a candidate once the follower's session is up.
     n1.wait(started, "/leadership/fit_others", &json!(["n2"]))?;
-    let document = n1.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
+    let document = n1.wait(started, "/vips/0", &vip(&VIP.to_string(), &[RouterKind::Bird]))?;
     expect_field(&document, "mode", json!("lease"))?;
-    expect_field(&document, "leadership", expected_leadership(Role::Holder))?;
+    expect_field(&document, "leadership", holder_leadership())?;
     expect_field(&document, "peers", json!([peer(RouterKind::Bird, &[PREFIX])]))?;
     expect_status_table(n1, &["held by this node, n1, term ", "healthy candidates: n2", "healthy for"])?;
 
@@ -147,8 +151,8 @@ fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> 
         "wanted": false, "bound": false, "announced_to": [], "why_not": "n1 holds the lease",
     });
     let document = n2.wait(started, "/peers", &json!([peer(RouterKind::Bird, &[])]))?;
-    expect_field(&document, "vips", json!([with(vip("10.88.0.40", &[]), follower_fields)]))?;
-    expect_field(&document, "leadership", expected_leadership(Role::Follower))?;
+    expect_field(&document, "vips", json!([with(vip(&VIP.to_string(), &[]), follower_fields)]))?;
+    expect_field(&document, "leadership", follower_leadership())?;
     let health = json!({"state": "fit", "since": MASKED, "reason": null, "last_error": null});
     expect_field(&document, "fitness", health)
 }
@@ -164,10 +168,10 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let spec =
-        cluster.spec(1, &[&bird])?.switch("drainOnCordon").without("leaderElection").switch("leaderElection=false");
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-    let control = Control::of(cluster.site.node(1)?);
-    let path = external(node_address(1), None);
+        cluster.spec(NODE, &[&bird])?.switch("drainOnCordon").without("leaderElection").switch("leaderElection=false");
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
+    let control = Control::of(cluster.site.node(NODE)?);
+    let path = external(node_address(NODE), None);
     wait_paths(&bird, PREFIX, std::slice::from_ref(&path))?;
 
     // The Node does not exist yet. vipcast logs a warning and continues.
@@ -176,23 +180,23 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     // A cordon drains the node.
     let cordoned_node =
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": true}});
-    cluster.api(1)?.create(NODES, &cordoned_node)?;
-    let cordoned = json!({
+    cluster.api(NODE)?.create(NODES, &cordoned_node)?;
+    let cordon_drain = json!({
         "drained": true, "by_hand": false, "persistent": false, "cordoned": true, "since": MASKED, "done": true,
     });
-    control.wait(started, "/drain", &cordoned)?;
+    control.wait(started, "/drain", &cordon_drain)?;
     wait_paths(&bird, PREFIX, &[])?;
 
     // A manual undrain does not override the cordon.
     let output = control.run(&["undrain"])?;
     ensure!(output.code == 0 && output.out.contains("cordoned"), "the output is {output:?}");
-    control.wait(started, "/drain", &cordoned)?;
+    control.wait(started, "/drain", &cordon_drain)?;
 
     // The drain ends with the cordon.
-    cluster.api(1)?.delete(&format!("{NODES}/n1"))?;
+    cluster.api(NODE)?.delete(&format!("{NODES}/n1"))?;
     let schedulable_node = with(cordoned_node, json!({"spec": {"unschedulable": false}}));
-    cluster.api(1)?.create(NODES, &schedulable_node)?;
+    cluster.api(NODE)?.create(NODES, &schedulable_node)?;
     wait_paths(&bird, PREFIX, std::slice::from_ref(&path))?;
     control.wait(started, "/drain/drained", &json!(false))?;
-    cluster.api(1)?.delete(&format!("{NODES}/n1"))
+    cluster.api(NODE)?.delete(&format!("{NODES}/n1"))
 }

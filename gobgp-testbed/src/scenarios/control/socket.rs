@@ -10,9 +10,9 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connec
 use serde_json::json;
 
 use super::client::CommandOutput;
-use super::{Control, vip};
+use super::{Control, NODE, OTHER_NODE, vip};
 use crate::events::event;
-use crate::lab::node_address;
+use crate::lab::{VIP, node_address};
 use crate::parts::router::{BgpPath, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{SessionWatch, external, print_timing, wait_paths};
@@ -22,11 +22,6 @@ use crate::{clock, paths, wait};
 /// The number of idle connections that `bad_clients` attempts.
 const IDLE_CONNECTIONS: usize = 200;
 
-/// The output of a command that fails with `message`.
-fn failure(message: &str) -> CommandOutput {
-    CommandOutput { code: 1, out: String::new(), err: format!("vipcast: {message}\n") }
-}
-
 fn expect_output(output: CommandOutput, expected: &CommandOutput) -> Result<()> {
     ensure!(output == *expected, "{output:?} instead of {expected:?}");
     Ok(())
@@ -35,7 +30,7 @@ fn expect_output(output: CommandOutput, expected: &CommandOutput) -> Result<()> 
 /// Covers a missing socket, an unprivileged user, a socket in use, a stale socket and a frozen process.
 pub(super) fn availability(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let node = site.node(1)?.clone();
+    let node = site.node(NODE)?.clone();
     let control = Control::of(&node);
 
     // A process that an earlier scenario killed may have left its socket behind.
@@ -46,42 +41,44 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
          --controlSocket"
     );
     for args in [["status"], ["drain"], ["undrain"]] {
-        expect_output(control.run(&args)?, &failure(&absent_error))?;
+        expect_output(control.run(&args)?, &CommandOutput::failure(&absent_error))?;
     }
 
     // Only root may use the socket.
     let started = clock::now();
-    let first = site.vipcast(1, &site.spec(1, &[&bird]))?;
+    let first = site.vipcast(NODE, &site.spec(NODE, &[&bird]))?;
     control.wait(started, "/node", &json!("n1"))?;
     let mode = std::fs::metadata(&control.socket)?.permissions().mode() & 0o777;
     ensure!(mode == 0o600, "the socket has mode {mode:o}");
     expect_unprivileged_user_denied(&path)?;
 
     // The second process advertises anyway, and takes over the socket when the first has died.
-    let second_spec = site.spec(2, &[&bird]).flag("controlSocket", &path);
-    let second = site.vipcast(2, &second_spec)?;
-    let in_use = event("control_socket_failed").level("WARN").field_has("reason", &path).mentions("--controlSocket");
-    second.wait_log(&in_use, TIMEOUT)?;
+    let second_spec = site.spec(OTHER_NODE, &[&bird]).flag("controlSocket", &path);
+    let second = site.vipcast(OTHER_NODE, &second_spec)?;
+    let in_use_warning =
+        event("control_socket_failed").level("WARN").field_has("reason", &path).mentions("--controlSocket");
+    second.wait_log(&in_use_warning, TIMEOUT)?;
 
-    let best = external(node_address(1), None);
-    let other = BgpPath { best: false, ..external(node_address(2), None) };
-    wait_paths(&bird, PREFIX, &[best, other])?;
+    let first_path = external(node_address(NODE), None);
+    let second_path = BgpPath { best: false, ..external(node_address(OTHER_NODE), None) };
+    wait_paths(&bird, PREFIX, &[first_path, second_path])?;
     control.wait(started, "/node", &json!("n1"))?;
 
+    // The socket of a killed process remains, but refuses connections.
     first.kill();
     let stale_error = format!("failed to connect to {path}: connection refused; check that vipcast is running");
     let output = control.run(&["status"])?;
 
     // The second process may already have taken over.
-    ensure!(output.code == 0 || output == failure(&stale_error), "the output is {output:?}");
-    let killed = clock::now();
+    ensure!(output.code == 0 || output == CommandOutput::failure(&stale_error), "the output is {output:?}");
+    let killed_at = clock::now();
     control.wait(started, "/node", &json!("n2"))?;
-    print_timing("first process killed to the second serving the socket", clock::since(killed));
+    print_timing("first process killed to the second serving the socket", clock::since(killed_at));
 
     // A request to a frozen process times out.
     second.freeze()?;
     let timeout_error = format!("request to {path} timed out after 5 s; vipcast may be hung or stopped");
-    expect_output(control.run(&["status"])?, &failure(&timeout_error))?;
+    expect_output(control.run(&["status"])?, &CommandOutput::failure(&timeout_error))?;
     second.thaw()?;
 
     // A clean exit removes the socket.
@@ -102,26 +99,22 @@ fn expect_unprivileged_user_denied(path: &str) -> Result<()> {
         .arg(&vipcast)
         .args(["status", "--controlSocket", path])
         .output();
+    // Remove the copy even if the command could not be run.
     std::fs::remove_file(&vipcast)?;
 
-    let output = output?;
-    let result = CommandOutput {
-        code: output.status.code().unwrap_or_default(),
-        out: String::from_utf8(output.stdout)?,
-        err: String::from_utf8(output.stderr)?,
-    };
-    let denied = format!("failed to connect to {path}: permission denied; run this command as root");
-    expect_output(result, &failure(&denied))
+    let output = CommandOutput::parse(output?)?;
+    let denied_error = format!("failed to connect to {path}: permission denied; run this command as root");
+    expect_output(output, &CommandOutput::failure(&denied_error))
 }
 
 /// Malformed requests and idle connections affect neither the session nor the route.
 pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let started = clock::now();
-    let vipcast = site.vipcast(1, &site.spec(1, &[&bird]))?;
-    let control = Control::of(site.node(1)?);
-    wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
-    control.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
+    let vipcast = site.vipcast(NODE, &site.spec(NODE, &[&bird]))?;
+    let control = Control::of(site.node(NODE)?);
+    wait_paths(&bird, PREFIX, &[external(node_address(NODE), None)])?;
+    control.wait(started, "/vips/0", &vip(&VIP.to_string(), &[RouterKind::Bird]))?;
     let watch = SessionWatch::new(&vipcast, bird.kind().address());
 
     let oversized_request = vec![b'{'; 1 << 20];
@@ -150,10 +143,11 @@ pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
     print_timing(&format!("response time with {} idle clients", connections.len()), clock::since(request_start));
     drop(connections);
 
+    // The drain request with the unknown version has had no effect.
     control.wait(started, "/drain/drained", &json!(false))?;
     watch.expect_unchanged()?;
     vipcast.alive()?;
-    wait_paths(&bird, PREFIX, &[external(node_address(1), None)])
+    wait_paths(&bird, PREFIX, &[external(node_address(NODE), None)])
 }
 
 /// vipcast must answer a malformed request with an error, or close the connection.

@@ -3,11 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Control, MASKED, anycast, peer, take_events, vip, with};
+use super::{Control, MASKED, NODE, anycast, peer, take_events, vip, with};
 use crate::clock;
 use crate::events::event;
 use crate::json::Lookup as _;
-use crate::lab::node_address;
+use crate::lab::{VIP, VIP6, node_address};
 use crate::parts::bird;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
@@ -24,45 +24,46 @@ const FAMILY_MISSING: &str = "the peer did not negotiate this address family";
 /// The passwords at the two ends of the session with FRR, which differ.
 const ROUTER_PASSWORD: &str = "another-one";
 const NODE_PASSWORD: &str = "the-right-one";
+/// Where the status has FRR, which is the last of the three peers by address.
+const FRR_STATUS: &str = "/peers/2";
 /// The width that the `status` table must fit into.
 const MAX_COLUMNS: usize = 100;
 
 /// Three routers: one receives both routes, one does not negotiate IPv6, and one has a different password.
 pub(super) fn status(site: &mut Site) -> Result<()> {
     let started = clock::now();
-    let node = node_address(1);
+    let node = node_address(NODE);
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let neighbors = vec![Neighbor { password: Some(ROUTER_PASSWORD.to_owned()), ..Neighbor::new(node) }];
     let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
 
     let spec = site
-        .spec(1, &[&gobgpd, &bird])
-        .flag("address", "10.88.0.40,fd88::40")
+        .spec(NODE, &[&gobgpd, &bird])
+        .flag("address", format!("{VIP},{VIP6}"))
         .flag(
             "bgpPeerOptions",
             format!("{};description=spine 1,{};families=ipv4", gobgpd.kind().address(), bird.kind().address()),
         )
         .md5_peer(frr.kind().address(), frr.asn(), NODE_PASSWORD);
-    site.vipcast(1, &spec)?;
-    let control = Control::of(site.node(1)?);
+    site.vipcast(NODE, &spec)?;
+    let control = Control::of(site.node(NODE)?);
 
     // Wait for FRR's failure, which comes last, and compare with the routers' own view.
-    let mut document = control.wait(started, "/peers/2/last_error", &json!(MD5_TIMEOUT))?;
-    let both = [PREFIX, PREFIX6];
-    expect_routers(&[&gobgpd, &bird, &frr], &[(RouterKind::Gobgpd, &both), (RouterKind::Bird, &[PREFIX])])?;
+    let mut document = control.wait(started, &format!("{FRR_STATUS}/last_error"), &json!(MD5_TIMEOUT))?;
+    expect_router_view(&gobgpd, &[PREFIX, PREFIX6])?;
+    expect_router_view(&bird, &[PREFIX])?;
+    expect_router_view(&frr, &[])?;
 
     // The session is either between two attempts or in one.
-    let state = document.text_at("/peers/2/state").to_owned();
+    let state = document.text_at(&format!("{FRR_STATUS}/state")).to_owned();
     ensure!(["Idle", "Connect"].contains(&state.as_str()), "the session with FRR is {state}");
 
-    let expected = expected_status(&state);
-
     let text = document.to_string();
-    ensure!(
-        ![NODE_PASSWORD, ROUTER_PASSWORD].iter().any(|password| text.contains(password)),
-        "a password is in {text}"
-    );
+    let has_password = text.contains(NODE_PASSWORD) || text.contains(ROUTER_PASSWORD);
+    ensure!(!has_password, "a password is in {text}");
+
+    let expected = expected_status(&state);
     let events = take_events(&mut document)?;
     ensure!(document == expected, "{document:#} instead of {expected:#}");
 
@@ -82,8 +83,8 @@ fn expected_status(frr_state: &str) -> Value {
     let unsendable = json!([{"route": PREFIX6, "why": FAMILY_MISSING}]);
     let vips = [
         // A peer that was never established does not count against a VIP.
-        vip("10.88.0.40", &[RouterKind::Gobgpd, RouterKind::Bird]),
-        with(vip("fd88::40", &[RouterKind::Gobgpd]), json!({"why_not": why_not})),
+        vip(&VIP.to_string(), &[RouterKind::Gobgpd, RouterKind::Bird]),
+        with(vip(&VIP6.to_string(), &[RouterKind::Gobgpd]), json!({"why_not": why_not})),
     ];
     let peers = [
         with(peer(RouterKind::Gobgpd, &[PREFIX, PREFIX6]), json!({"description": "spine 1"})),
@@ -93,18 +94,15 @@ fn expected_status(frr_state: &str) -> Value {
     with(anycast("n1"), json!({"vips": vips, "peers": peers}))
 }
 
-/// Checks the routers' own view: only those in `established_routes` have a session with node 1, and each has exactly
-/// the listed routes.
-fn expect_routers(routers: &[&Router], established_routes: &[(RouterKind, &[&str])]) -> Result<()> {
-    for router in routers {
-        let routes = established_routes.iter().find(|(kind, _)| *kind == router.kind()).map(|(_, routes)| *routes);
-        let session = router.session(node_address(1))?;
-        ensure!(session.established == routes.is_some(), "{} has {session:?}", router.kind());
-        for prefix in [PREFIX, PREFIX6] {
-            let paths = router.paths(prefix)?;
-            let expected = usize::from(routes.is_some_and(|routes| routes.contains(&prefix)));
-            ensure!(paths.len() == expected, "{} has {paths:?} to {prefix}", router.kind());
-        }
+/// Checks that the router has exactly the routes to `prefixes`. A router without routes must have no session either.
+fn expect_router_view(router: &Router, prefixes: &[&str]) -> Result<()> {
+    let session = router.session(node_address(NODE))?;
+    let needs_session = !prefixes.is_empty();
+    ensure!(session.established == needs_session, "{} has {session:?}", router.kind());
+    for prefix in [PREFIX, PREFIX6] {
+        let paths = router.paths(prefix)?;
+        let expected_count = usize::from(prefixes.contains(&prefix));
+        ensure!(paths.len() == expected_count, "{} has {paths:?} to {prefix}", router.kind());
     }
     Ok(())
 }
@@ -130,8 +128,8 @@ fn expect_startup_events(mut events: Vec<String>) -> Result<()> {
 pub(super) fn expect_status_table(control: &Control, fragments: &[&str]) -> Result<()> {
     let output = control.run(&["status"])?;
     ensure!(output.code == 0 && output.err.is_empty(), "the output is {output:?}");
-    let wide: Vec<&str> = output.out.lines().filter(|line| line.chars().count() > MAX_COLUMNS).collect();
-    ensure!(wide.is_empty(), "too wide: {wide:?}");
+    let wide_lines: Vec<&str> = output.out.lines().filter(|line| line.chars().count() > MAX_COLUMNS).collect();
+    ensure!(wide_lines.is_empty(), "too wide: {wide_lines:?}");
     for fragment in fragments {
         ensure!(output.out.contains(fragment), "{fragment:?} is not in\n{}", output.out);
     }
@@ -146,13 +144,13 @@ pub(super) fn expect_status_table(control: &Control, fragments: &[&str]) -> Resu
 pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
     const MESSAGE: &str = "rack 7 is being moved";
     let started = clock::now();
-    let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(1)) }];
+    let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(NODE)) }];
     let bird = site.router(RouterKind::Bird, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Bird) })?;
-    let spec = site.spec(1, &[&bird]).flag("bgpPeerOptions", "*;bfd;bfd-rx=50;bfd-tx=50;bfd-multiplier=3");
-    let vipcast = site.vipcast(1, &spec)?;
-    let control = Control::of(site.node(1)?);
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    control.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
+    let spec = site.spec(NODE, &[&bird]).flag("bgpPeerOptions", "*;bfd;bfd-rx=50;bfd-tx=50;bfd-multiplier=3");
+    let vipcast = site.vipcast(NODE, &spec)?;
+    let control = Control::of(site.node(NODE)?);
+    bird.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
+    control.wait(started, "/vips/0", &vip(&VIP.to_string(), &[RouterKind::Bird]))?;
 
     // The detection time is 3 × 50 ms.
     let bfd = json!({
@@ -162,11 +160,11 @@ pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
     control.wait(started, "/peers/0", &with_bfd)?;
 
     // The status shows the router's message.
-    bird.shut_down(node_address(1), MESSAGE)?;
+    bird.shut_down(node_address(NODE), MESSAGE)?;
     let text = format!("Cease/Administrative Shutdown (6/2): \"{MESSAGE}\"");
-    let received = json!({"at": MASKED, "text": text});
-    let document = control.wait(started, "/peers/0/last_received", &received)?;
-    ensure!(!bird.session(node_address(1))?.established, "the session is up");
+    let last_received = json!({"at": MASKED, "text": text});
+    let document = control.wait(started, "/peers/0/last_received", &last_received)?;
+    ensure!(!bird.session(node_address(NODE))?.established, "the session is up");
     let last_down = json!({"at": MASKED, "text": format!("received NOTIFICATION: {text}")});
     let peer = document.pointer("/peers/0").context("no peer")?;
     ensure!(
@@ -180,18 +178,23 @@ pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
     control.run_ok(&["log", "debug"])?;
     // `peer0` is BIRD's protocol for its first neighbor.
     bird::query(bird.host(), &["enable", "peer0"])?;
-    wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
+    wait_paths(&bird, PREFIX, &[external(node_address(NODE), None)])?;
     vipcast.wait_log(&event("end_of_rib").level("DEBUG"), TIMEOUT)?;
     let mut document = control.wait(started, "/peers/0/times_up", &json!(2))?;
 
     // The events and the metrics have the whole history.
-    let mut events = take_events(&mut document)?;
+    expect_session_history(take_events(&mut document)?, &text)?;
+
+    let notifications = r#"vipcast_bgp_notifications_total{code="6/2",direction="received",peer="10.77.0.2:179"} 1"#;
+    expect_metrics(site.node(NODE)?, &[notifications, r#"vipcast_bgp_sessions_total{peer="10.77.0.2:179"} 2"#])
+}
+
+/// Checks the events of a session with BIRD that came up, was ended by `notification`, and came up again.
+fn expect_session_history(mut events: Vec<String>, notification: &str) -> Result<()> {
     events.retain(|event| event.starts_with("peer: "));
     let session = format!("peer: the session with {}", peer_name(RouterKind::Bird.address()));
     let came_up = format!("{session} came up");
-    let expected = [came_up.clone(), format!("{session} went down: received NOTIFICATION: {text}"), came_up];
+    let expected = [came_up.clone(), format!("{session} went down: received NOTIFICATION: {notification}"), came_up];
     ensure!(events == expected, "{events:#?} instead of {expected:#?}");
-
-    let notifications = r#"vipcast_bgp_notifications_total{code="6/2",direction="received",peer="10.77.0.2:179"} 1"#;
-    expect_metrics(site.node(1)?, &[notifications, r#"vipcast_bgp_sessions_total{peer="10.77.0.2:179"} 2"#])
+    Ok(())
 }
