@@ -11,12 +11,11 @@
 //!   go unnoticed.
 //! - An owner that may have been replaced during an outage is *absent*, and serves nothing until it knows.
 //!
-//! ```text
-//! sending_write ─► confirm ─► renew ─► until, role_grant
-//!       │             │         │
-//!       ▼             ▼         ▼
-//!      Guard, StoreHealth ─► Holdover ─► holdover_grant
-//! ```
+//! The caller reports each write in three steps:
+//!
+//! 1. [`Session::sending_write`] before it is sent. The owner depends on the named successors from then on.
+//! 2. [`Session::confirm`] once it is known to be stored.
+//! 3. [`Session::renew`] if it holds the Lease. Only this step grants an entitlement.
 //!
 //! Both callers also share the rules in `fence`, `handover` and `instance`.
 //!
@@ -25,15 +24,16 @@
 mod absence;
 mod fence;
 mod handover;
+mod holdover;
 mod instance;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::base::vip::{Assignment, Grant, Rank, Role, RoleGrant, Tenure};
+use crate::base::vip::{Rank, RoleGrant, Tenure};
 use crate::ownership::liveness::{
-    AnnounceMode, Contact, Evidence, Extension, Group, Guard, Holdover, Interest, Protection, StoreHealth,
+    AnnounceMode, Contact, Evidence, Group, Guard, Holdover, Interest, Protection, StoreHealth,
 };
 use crate::settings::LeaseConfig;
 
@@ -72,6 +72,7 @@ pub(crate) struct Announcement {
 }
 
 impl Announcement {
+    /// The grant until `until`, or until the announcement's own limit.
     fn grant(&self, until: Instant, tenure: Tenure, rank: Rank) -> RoleGrant {
         let until = self.limit.map_or(until, |limit| limit.min(until));
         RoleGrant::Own { until, tenure, rank }
@@ -105,7 +106,7 @@ pub(crate) struct Session {
 // Requests and their outcomes.
 impl Session {
     pub(crate) fn new(config: LeaseConfig, mode: AnnounceMode, policy: HoldoverPolicy) -> Self {
-        // Only ARP addresses of members are taken over during an outage.
+        // During an outage, a successor takes over only placed Service addresses that are announced by ARP alone.
         let is_replaceable = policy == HoldoverPolicy::AnyMode && mode == AnnounceMode::Arp;
         Self {
             config,
@@ -245,7 +246,7 @@ impl Session {
         self.guard.group(now)
     }
 
-    /// What an owner needs from the failure detector.
+    /// What an owner needs from the failure detector: heartbeats to its possible successors.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
         Interest { targets: self.guard.targets(), is_store_failing: self.store.is_failing(now), ..Interest::default() }
     }
@@ -253,81 +254,11 @@ impl Session {
     /// How the Lease is protected, for the status. `obstacle` is the caller's own reason for naming no successors.
     pub(crate) fn protection(&self, is_holding_over: bool, obstacle: Option<String>) -> Protection {
         let mut protection = self.guard.protection(is_holding_over);
+        // The guard gives a reason only if the record names no successors. The caller's is then the real cause.
         if protection.reason.is_some() && obstacle.is_some() {
             protection.reason = obstacle;
         }
         protection
-    }
-}
-
-// Holdover.
-impl Session {
-    pub(crate) fn allows_holdover(&self) -> bool {
-        match self.policy {
-            HoldoverPolicy::Off => false,
-            HoldoverPolicy::ArpOnly => self.mode == AnnounceMode::Arp,
-            HoldoverPolicy::AnyMode => true,
-        }
-    }
-
-    /// Rules out holdover until the next renewal.
-    pub(crate) fn forgo_holdover(&mut self) {
-        self.holdover = Holdover::default();
-    }
-
-    /// Extends the ownership if renewals fail and that is safe. `is_alone` is whether it is known that no other node
-    /// could take over.
-    pub(crate) fn hold_over(&mut self, now: Instant, is_alone: bool) {
-        // An ARP owner receives its successor's announcement. An owner of routes would not notice a successor, so it
-        // needs to know that there can be none.
-        let is_safe = self.mode == AnnounceMode::Arp || is_alone || self.guard.is_outage_shared();
-        if self.allows_holdover() && is_safe {
-            self.holdover.extend(now, &self.store);
-        }
-    }
-
-    /// The ownership at `now`, if the Lease alone does not grant it.
-    pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
-        if self.is_absent() { None } else { self.extension_ignoring_absence(now) }
-    }
-
-    fn extension_ignoring_absence(&self, now: Instant) -> Option<Extension> {
-        if !self.allows_holdover() {
-            return None;
-        }
-        self.holdover.extension(now, &self.guard)
-    }
-
-    /// What the leader of an election may announce in holdover. `None` if it is not in holdover.
-    pub(crate) fn holdover_grant(&self, now: Instant, tenure: Tenure, term: u64, prepend: u8) -> Option<Grant> {
-        // An election holds over only with ARP alone, so there are no routes to rank.
-        let announcement = Announcement { tenure, holdover_prepend: 0, limit: None };
-        let assignment = Assignment { role: Role::Serve { tenure, limit: None }, term, prepend, stale_until: None };
-        let grant = self.holdover_role_grant(now, &announcement)?;
-        Some(grant.of(&assignment))
-    }
-
-    fn holdover_role_grant(&self, now: Instant, announcement: &Announcement) -> Option<RoleGrant> {
-        // An address that no node has served yet may belong to another host.
-        if announcement.tenure == Tenure::First {
-            return None;
-        }
-
-        let extension = self.extension(now)?;
-        if !extension.is_unleased {
-            return Some(announcement.regular_grant(extension.until));
-        }
-
-        // Without the Lease the owner must lose to any successor. With ARP it yields to the first other host that
-        // announces the address, and routers prefer any other route to its own.
-        let prepend = announcement.holdover_prepend;
-        if self.mode.uses_arp() || announcement.tenure.yields() {
-            return Some(announcement.grant(extension.until, Tenure::Holdover, Rank::Worst { prepend }));
-        }
-        // Routers may still have a failed predecessor's route, which would beat the worst preference. That is judged
-        // once per extension, because each change of the grant makes its readers evaluate all addresses.
-        let rank = Rank::WorstUnlessStale { prepend, at: extension.since };
-        Some(announcement.grant(extension.until, announcement.tenure, rank))
     }
 
     /// When [`Self::interest`] or [`Self::extension`] next changes, if [`Self::hold_over`] and

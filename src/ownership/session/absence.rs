@@ -83,6 +83,7 @@ impl Session {
     /// `is_reported_replaced` is whether a live member's Lease says that it serves this node's addresses.
     pub(crate) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
         let is_fenced = self.is_fenced();
+        // A fenced owner keeps serving only in holdover.
         let has_stopped = is_fenced && self.extension_ignoring_absence(now).is_none();
         if has_stopped {
             self.begin_absence();
@@ -102,6 +103,7 @@ impl Session {
             is_reported_replaced,
         };
         let is_over = absence.update(now, &observation);
+        // An owner that still cannot serve stays absent, because a successor may yet take over.
         if is_over && !has_stopped {
             tracker.absence = None;
         }
@@ -156,6 +158,7 @@ impl Absence {
 
         let acknowledgements = &observation.evidence.promises;
         let is_replaced = acknowledgements.values().any(|promise| promise.is_replaced);
+        // A successor reports a takeover in its acknowledgements or, once the API is back, in its Lease.
         if is_replaced || observation.is_reported_replaced {
             return self.wait_for_coordinator(now, observation);
         }

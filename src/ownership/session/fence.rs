@@ -1,9 +1,14 @@
 //! The prepend counts of the AS-path fence. The caller keeps track of which routes may be stale.
 //!
-//! ```text
-//! 0 ◄─ step ─ … ◄─ step ─ full ─ step ─► standby, holdover ─ step ─► holdover of a predecessor
-//!    each new owner
-//! ```
+//! Routers prefer the shortest AS path. Each new owner therefore prepends its AS one *step* less often than the route
+//! that it must beat. With the default step, the counts are:
+//!
+//! | Route | Prepend count |
+//! |---|---|
+//! | An owner that follows failed ones | 9, 6, 3 and finally 0 |
+//! | An owner while no route is stale | 12 |
+//! | A standby node, or an owner in holdover | 15 |
+//! | An owner in holdover that was handing over | 18 |
 
 use crate::base::vip::Tenure;
 
@@ -42,12 +47,14 @@ impl FenceStep {
         stale.saturating_sub(self.0)
     }
 
+    /// One step more than any owner prepends.
     const fn standby(self) -> u8 {
         self.full_prepend().saturating_add(self.0)
     }
 
     /// The prepend count of a route that no Lease protects. It loses to any owner's, even if the fence is off.
     pub(crate) fn holdover(self, tenure: Tenure) -> u8 {
+        // A step of zero turns the fence off, and would not make this path longer than any other.
         let step = if self.0 == 0 { Self(DEFAULT_STEP) } else { self };
         // If the outage has interrupted a move, the successor may be in holdover too, and its route must win.
         if tenure == Tenure::Ending { step.standby().saturating_add(step.0) } else { step.standby() }

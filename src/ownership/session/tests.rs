@@ -1,6 +1,6 @@
 use super::*;
 use crate::base::time::Until;
-use crate::base::vip::Preference;
+use crate::base::vip::{Assignment, Grant, Preference, Role};
 
 fn at(millis: u64) -> Instant {
     Instant::from_boot(Duration::from_millis(millis))
