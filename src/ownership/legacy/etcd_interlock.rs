@@ -11,6 +11,8 @@
 //!   kube-vip key is gone, a final placeholder gives kube-vip one lease duration to withdraw.
 //!
 //! The Lease and the guards are always compared and written in one transaction.
+//!
+//! An *etcd lease* is etcd's TTL object, to which keys are attached. It is unrelated to the Kubernetes-style Lease.
 
 use k8s_openapi::api::coordination::v1::Lease;
 
@@ -110,15 +112,23 @@ impl Interlock {
             return stored_lease(&renewal, lease);
         }
 
+        // Otherwise the transaction has read kube-vip's directories instead.
         match self.evaluate_election(&renewal) {
             KubeVipState::Leads(node) => {
-                let mut txn = compare_and_swap(&placeholder(&lease, Some(node)))?;
-                txn.success.extend(self.delete_guards());
-                client.txn(txn).await?;
+                self.store_kube_vip_leader(client, &lease, node).await?;
+                // The conflict makes the elector read the placeholder.
                 Err(conflict(&lease))
             }
             KubeVipState::Absent(conditions) => self.claim(client, lease, &holder, conditions).await,
         }
+    }
+
+    /// Stores the placeholder that names `leader` in place of `claim`, and gives up the guards.
+    async fn store_kube_vip_leader(&self, client: &Client, claim: &Lease, leader: String) -> Result<(), CallError> {
+        let mut txn = compare_and_swap(&placeholder(claim, Some(leader)))?;
+        txn.success.extend(self.delete_guards());
+        client.txn(txn).await?;
+        Ok(())
     }
 
     /// Takes the guards and stores `lease`. If kube-vip led until now, it stores the final placeholder instead.
@@ -130,7 +140,7 @@ impl Interlock {
         conditions: Vec<Compare>,
     ) -> Result<Lease, CallError> {
         let kube_vip_has_led =
-            lease.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEADER_ANNOTATION));
+            lease.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(LEADER_ANNOTATION));
         let final_placeholder = if kube_vip_has_led { Some(placeholder(&lease, None)) } else { None };
         let mut txn = compare_and_swap(final_placeholder.as_ref().unwrap_or(&lease))?;
         txn.compare.extend(conditions);
@@ -147,16 +157,17 @@ impl Interlock {
 
     /// Evaluates a read of [`Self::ranges`].
     fn evaluate_election(&self, read: &TxnResponse) -> KubeVipState {
-        let directories = read.responses.iter().filter_map(|response| response.response_range.as_ref());
+        let listings = read.responses.iter().filter_map(|response| response.response_range.as_ref());
         let mut conditions = Vec::new();
-        for ((listed, range), guard) in directories.zip(self.ranges()).zip(self.guards()) {
+        let directories = self.ranges().into_iter().zip(self.guards());
+        for (listing, (range, guard)) in listings.zip(directories) {
             // A guard is older than all candidates, so they are still waiting.
-            if let Some(existing) = listed.kvs.iter().find(|stored| stored.key == guard.as_bytes()) {
-                conditions.push(Compare::modified_at(&guard, existing.mod_revision));
+            if let Some(guard_key) = listing.kvs.iter().find(|stored| stored.key == guard.as_bytes()) {
+                conditions.push(Compare::modified_at(&guard, guard_key.mod_revision));
                 continue;
             }
 
-            let candidates = listed.kvs.iter().filter(|stored| is_candidate(stored));
+            let candidates = listing.kvs.iter().filter(|stored| is_candidate(stored));
             if let Some(oldest) = candidates.min_by_key(|stored| stored.create_revision) {
                 return KubeVipState::Leads(String::from_utf8_lossy(&oldest.value).to_lowercase());
             }
@@ -199,43 +210,53 @@ mod tests {
     use super::*;
     use crate::ownership::election::store::etcd::proto::{RangeResponse, ResponseHeader, ResponseOp};
 
-    /// Key, value, etcd lease and revision.
-    type Key = (&'static str, &'static str, i64, i64);
+    /// The etcd revision at which the directories are read.
+    const READ_REVISION: i64 = 20;
 
-    fn evaluate_election(current: &[Key], legacy: &[Key]) -> KubeVipState {
-        let stored = |&(key, value, lease, revision): &Key| KeyValue {
+    /// A key that is attached to the etcd lease `lease_id`, and was created at `revision`.
+    fn key(key: &str, value: &str, lease_id: i64, revision: i64) -> KeyValue {
+        KeyValue {
             key: key.into(),
             value: value.into(),
-            lease,
+            lease: lease_id,
             create_revision: revision,
             mod_revision: revision,
-        };
+        }
+    }
+
+    /// Evaluates the keys in the directories of kube-vip 1.2 and of its older releases.
+    fn evaluate_election(current: &[KeyValue], legacy: &[KeyValue]) -> KubeVipState {
         let responses = [current, legacy].map(|keys| ResponseOp {
-            response_range: Some(RangeResponse { kvs: keys.iter().map(stored).collect(), ..RangeResponse::default() }),
+            response_range: Some(RangeResponse { kvs: keys.to_vec(), ..RangeResponse::default() }),
         });
-        let read =
-            TxnResponse { header: ResponseHeader { revision: 20 }, succeeded: false, responses: responses.into() };
+        let read = TxnResponse {
+            header: ResponseHeader { revision: READ_REVISION },
+            succeeded: false,
+            responses: responses.into(),
+        };
         Interlock { name: ObjectName::new("ns", "vip"), lease_id: 1, ttl_seconds: 5 }.evaluate_election(&read)
     }
 
     #[test]
     fn the_oldest_candidate_in_either_directory_leads() {
         assert_eq!(
-            evaluate_election(&[("ns-vip/1f", "n1", 31, 9), ("ns-vip/-2a", "N2", -42, 8)], &[]),
+            evaluate_election(&[key("ns-vip/1f", "n1", 0x1f, 9), key("ns-vip/-2a", "N2", -0x2a, 8)], &[]),
             KubeVipState::Leads("n2".to_owned())
         );
         assert_eq!(
-            evaluate_election(&[("ns-vip/vipcast.ns", "n3", 1, 4)], &[("vip/1f", "n1", 31, 9)]),
+            evaluate_election(&[key("ns-vip/vipcast.ns", "n3", 1, 4)], &[key("vip/1f", "n1", 0x1f, 9)]),
             KubeVipState::Leads("n1".to_owned())
         );
     }
 
     #[test]
     fn queued_candidates_and_unrelated_keys_do_not_block_a_claim() {
-        let queued = [("ns-vip/1f", "n1", 31, 9), ("ns-vip/vipcast.ns", "n3", 7, 4)];
-        let unrelated = [("vip/0", "", 0, 2), ("vip/vipcast.other", "n4", 5, 3)];
-        let expected =
-            vec![Compare::modified_at("ns-vip/vipcast.ns", 4), Compare::created_before(RangeRequest::under("vip"), 21)];
+        let queued = [key("ns-vip/1f", "n1", 0x1f, 9), key("ns-vip/vipcast.ns", "n3", 7, 4)];
+        let unrelated = [key("vip/0", "", 0, 2), key("vip/vipcast.other", "n4", 5, 3)];
+        let expected = vec![
+            Compare::modified_at("ns-vip/vipcast.ns", 4),
+            Compare::created_before(RangeRequest::under("vip"), READ_REVISION + 1),
+        ];
         assert_eq!(evaluate_election(&queued, &unrelated), KubeVipState::Absent(expected));
     }
 }

@@ -39,6 +39,7 @@ impl ServiceLease {
     async fn run(mut self, condition_tx: publish::Sender<Condition>, others_tx: publish::Sender<OtherCandidates>) {
         loop {
             let (condition, others) = self.evaluate();
+            // The condition can start a handover, so the election must know the right successors first.
             others_tx.set(others);
             condition_tx.set(condition);
 

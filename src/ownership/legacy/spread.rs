@@ -24,10 +24,6 @@ pub(crate) struct LeaseSpread<'a> {
     pub(crate) is_held: bool,
 }
 
-fn degraded(health: NodeHealth, reason: String) -> Condition {
-    Condition { health, reason, ..Condition::default() }
-}
-
 impl LeaseSpread<'_> {
     /// Adjusts this node's `condition` for the lease, and ranks the other eligible candidates. Any eligible node claims
     /// a vacant lease immediately; the holder then hands it over to the preferred node.
@@ -44,13 +40,13 @@ impl LeaseSpread<'_> {
 
         let own_rank = self.rank(self.node);
         let is_healthy_holder = self.is_held && condition.health == NodeHealth::Healthy;
-        let preferred = others.healthy.first().filter(|first| self.rank(&first.node) > own_rank);
-        if is_healthy_holder && let Some(preferred) = preferred {
-            let reason = format!("{} is the preferred holder of this lease", preferred.node);
+        let preferred_holder = others.healthy.first().filter(|first| self.rank(&first.node) > own_rank);
+        if is_healthy_holder && let Some(preferred_holder) = preferred_holder {
+            let reason = format!("{} is the preferred holder of this lease", preferred_holder.node);
             // Do not fall back to a lower-ranked node if the preferred one has just failed.
             others.healthy.retain(|other| self.rank(&other.node) > own_rank);
             // This state makes the elector hand over, and still lets it claim if no other node does.
-            return (degraded(NodeHealth::Disconnected, reason), others);
+            return (substitute_condition(NodeHealth::Disconnected, reason), others);
         }
         (condition.clone(), others)
     }
@@ -59,12 +55,12 @@ impl LeaseSpread<'_> {
     fn condition_without_endpoint(&self, condition: &Condition) -> Condition {
         // A node whose health is unknown never claims the lease.
         if !self.is_held {
-            return degraded(NodeHealth::Unknown, NO_ENDPOINT.to_owned());
+            return substitute_condition(NodeHealth::Unknown, NO_ENDPOINT.to_owned());
         }
         match condition.health {
             // A drained holder hands over immediately.
             NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected => {
-                degraded(NodeHealth::Drained, NO_ENDPOINT.to_owned())
+                substitute_condition(NodeHealth::Drained, NO_ENDPOINT.to_owned())
             }
             NodeHealth::Unknown | NodeHealth::Unhealthy | NodeHealth::Drained => condition.clone(),
         }
@@ -81,42 +77,52 @@ impl LeaseSpread<'_> {
     }
 }
 
+/// A condition that replaces this node's real health for one lease.
+fn substitute_condition(health: NodeHealth, reason: String) -> Condition {
+    Condition { health, reason, ..Condition::default() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn others(names: &[&str]) -> OtherCandidates {
-        let of = |name: &&str| Candidate { node: (*name).to_owned(), instance: format!("{name}/1") };
-        OtherCandidates { healthy: names.iter().map(of).collect(), ..OtherCandidates::default() }
+        let candidate = |name: &&str| Candidate { node: (*name).to_owned(), instance: format!("{name}/1") };
+        OtherCandidates { healthy: names.iter().map(candidate).collect(), ..OtherCandidates::default() }
     }
 
     fn healthy() -> Condition {
         Condition { health: NodeHealth::Healthy, reason: String::new(), ..Condition::default() }
     }
 
-    /// The preferred holder of each lease.
-    fn holders(nodes: &[&str], leases: usize) -> Vec<String> {
-        let holder = |number| {
+    /// Whether `node`, as the holder, keeps the lease instead of handing it over to another of `nodes`.
+    fn keeps_lease(lease: &ObjectName, node: &str, nodes: &[&str]) -> bool {
+        let other_nodes: Vec<&str> = nodes.iter().copied().filter(|other| *other != node).collect();
+        let spread = LeaseSpread { lease, eligible: None, node, is_held: true };
+        let (condition, _) = spread.adjust(&healthy(), &others(&other_nodes));
+        condition == healthy()
+    }
+
+    /// The preferred holder of each of `count` leases. Asserts that each has exactly one.
+    fn holders(nodes: &[&str], count: usize) -> Vec<String> {
+        let mut holders = Vec::new();
+        for number in 0..count {
             let lease = ObjectName::new("kube-system", &format!("plndr-svcs-lock-{number}"));
-            let wants = |node: &&&str| {
-                let rest: Vec<&str> = nodes.iter().copied().filter(|other| *other != **node).collect();
-                let spread = LeaseSpread { lease: &lease, eligible: None, node, is_held: true };
-                spread.adjust(&healthy(), &others(&rest)).0 == healthy()
-            };
-            let all: Vec<&&str> = nodes.iter().filter(wants).collect();
-            assert_eq!(all.len(), 1);
-            (*all[0]).to_owned()
-        };
-        (0..leases).map(holder).collect()
+            let keepers: Vec<&str> = nodes.iter().copied().filter(|node| keeps_lease(&lease, node, nodes)).collect();
+            assert_eq!(keepers.len(), 1);
+            holders.push(keepers[0].to_owned());
+        }
+        holders
     }
 
     #[test]
     fn leases_are_spread_and_only_those_of_a_removed_node_move() {
-        let three = holders(&["n1", "n2", "n3"], 100);
-        let two = holders(&["n1", "n2"], 100);
-        let count = |node: &str| three.iter().filter(|holder| *holder == node).count();
-        assert!(["n1", "n2", "n3"].iter().all(|node| (20..=47).contains(&count(node))), "{three:?}");
-        assert!(three.iter().zip(&two).all(|(before, after)| before == after || before == "n3"));
+        let with_n3 = holders(&["n1", "n2", "n3"], 100);
+        let without_n3 = holders(&["n1", "n2"], 100);
+        let count = |node: &str| with_n3.iter().filter(|holder| *holder == node).count();
+        // Each node gets roughly a third of the leases.
+        assert!(["n1", "n2", "n3"].iter().all(|node| (20..=47).contains(&count(node))), "{with_n3:?}");
+        assert!(with_n3.iter().zip(&without_n3).all(|(before, after)| before == after || before == "n3"));
     }
 
     #[test]
