@@ -1,4 +1,12 @@
 //! Leader election on a Lease, compatible with client-go. The Lease is stored in Kubernetes, in etcd or by the nodes.
+//!
+//! From the inside out:
+//!
+//! - `elector` is the state machine that decides which request to send, and whether this node leads.
+//! - `participant` derives the elector's inputs from this node's health and the other candidates.
+//! - `lease` is the task that runs one participant against the lease `store`.
+//! - `candidacy` is the task that publishes this node's health in a Lease of its own, and watches those of the others.
+//! - `groups` starts and stops these tasks for the control plane and for Services.
 
 pub(crate) mod access;
 #[cfg(feature = "daemon")]
@@ -34,7 +42,7 @@ pub(crate) mod store;
 
 #[cfg(feature = "daemon")]
 pub(crate) use candidacy::{Candidacy, CandidateOutputs};
-pub(crate) use grant::{AnnounceRule, without_election};
+pub(crate) use grant::{AnnounceRule, grant_without_election};
 #[cfg(feature = "daemon")]
 pub(crate) use lease::{ElectionInputs, LeaseElection, Releaser, Report, ShutdownCommand, Withdrawal, moment};
 
@@ -61,7 +69,8 @@ pub struct Candidate {
 pub(crate) struct OtherCandidates {
     /// The healthy candidates, most preferred first.
     pub(crate) healthy: Vec<Candidate>,
-    /// No candidate has sent a heartbeat recently. Any that exist can take over only after a release.
+    /// Whether no other node has written a candidate Lease recently. Others may still run for election, as kube-vip
+    /// does, but they cannot receive an offer.
     pub(crate) are_unknown: bool,
 }
 
@@ -103,6 +112,6 @@ pub enum Leadership {
 }
 
 impl Leadership {
-    /// Before anything is known.
+    /// The role before the Lease has been read, and after this node's term has ended without a known successor.
     pub const UNKNOWN: Self = Self::Follower { holder: None, standby_until: None };
 }

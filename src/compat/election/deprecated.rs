@@ -28,7 +28,7 @@ impl Table {
         self.others(now).fit
     }
 
-    /// Whether no candidate has sent a heartbeat recently.
+    /// Whether no other node has written its candidate Lease recently.
     #[doc(hidden)]
     #[deprecated(note = "use `others(now).are_unknown`")]
     #[must_use]

@@ -55,8 +55,8 @@ impl Circumstances {
                 is_absent: import(self.silent, Clone::clone),
                 has_unclaimed: publish::constant(false),
             },
-            announced: import(self.announced, Clone::clone),
-            stale: import(self.stale, Clone::clone),
+            announced_term: import(self.announced, Clone::clone),
+            stale_bound: import(self.stale, Clone::clone),
             fence: self.fence.0,
         }
     }
@@ -83,7 +83,7 @@ impl LeaseElection {
     ) -> (Self, Releaser) {
         let store = Arc::new(KubernetesStore::new(endpoints));
         let (election, releaser) =
-            election::LeaseElection::in_store(config, identity, instance, store, inputs.into_internal());
+            election::LeaseElection::new(config, identity, instance, store, inputs.into_internal());
         (Self { election, history: watch::Sender::default(), access: watch::Sender::default() }, Releaser(releaser))
     }
 
@@ -178,7 +178,7 @@ impl Candidacy {
     /// Creates the candidacy. The arguments are those of [`LeaseElection::new`].
     #[must_use]
     pub fn new(config: LeaseConfig, identity: &str, instance: String, endpoints: Endpoints) -> Self {
-        Self(election::Candidacy::in_store(config, identity, instance, Arc::new(KubernetesStore::new(endpoints))))
+        Self(election::Candidacy::new(config, identity, instance, Arc::new(KubernetesStore::new(endpoints))))
     }
 
     /// Publishes the URL of this node's status page.

@@ -2,6 +2,9 @@
 //!
 //! Preserves the released `vipcast::election::elector`. Each method forwards to the daemon's `Elector`, and converts
 //! its inputs and actions.
+//!
+//! The released names cannot change. *Fitness* is a node's health, *stale* is the fence's stale bound, and a node is
+//! *silent* once its VIPs are withdrawn.
 
 mod types;
 

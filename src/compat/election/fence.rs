@@ -2,6 +2,10 @@
 //!
 //! Preserves the released `vipcast::election::fence`. Each method forwards to `ownership::election::fence`, and
 //! converts its notices.
+//!
+//! A leader prepends its AS less often than its predecessor did, so that routers prefer its route to a stale one.
+//!
+//! The released names cannot change. *Notes* are the fencing annotations of a record, and `took` confirms a write.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! Preserves these parts of the released `vipcast::election`. [`Others`] converts to the daemon's `OtherCandidates`,
 //! [`Neighbour`] to `OtherNode`, and [`Share`] to `LeaseSpread`.
+//!
+//! The released names cannot change. *Fit* means healthy, *able* means eligible, and to *stand* is to run for election.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +19,7 @@ use crate::ownership::legacy::LeaseSpread;
 pub struct Others {
     /// The healthy candidates, most preferred first.
     pub fit: Vec<Candidate>,
-    /// No candidate has sent a heartbeat recently. Any that exist can take over only after a release.
+    /// No node has written a candidate Lease recently. Any that exist can take over only after a release.
     pub are_unknown: bool,
 }
 
@@ -67,7 +69,7 @@ impl Released for Neighbour {
     }
 }
 
-/// One of several leases, as this node sees it.
+/// What decides whether this node should hold one per-Service lease.
 #[derive(Clone, Copy, Debug)]
 pub struct Share<'a> {
     /// The lease's name.

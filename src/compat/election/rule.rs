@@ -2,6 +2,8 @@
 //!
 //! Preserves these parts of the released `vipcast::election`. [`Rule`] wraps the daemon's `AnnounceRule`, and converts
 //! its `Grant` to a [`Mandate`].
+//!
+//! The released names cannot change. A *mandate* is what a node may announce, and *fitness* is its health.
 
 use std::time::Duration;
 
@@ -38,5 +40,5 @@ impl Rule {
 /// VIPs are kept until the first health check. With `fail_open`, an unhealthy node advertises a last-resort route.
 #[must_use]
 pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
-    Mandate::from_grant(election::without_election(fitness.into_internal(), fail_open))
+    Mandate::from_grant(election::grant_without_election(fitness.into_internal(), fail_open))
 }

@@ -33,23 +33,23 @@ pub enum Access {
 }
 
 impl Access {
-    /// Records the response to a read sent at `sent`.
-    pub(crate) fn record_read(&mut self, sent: Instant, denied: bool) {
+    /// Records the response to a read sent at `sent`. `is_denied` is true for a 403, and false for a success.
+    pub(crate) fn record_read(&mut self, sent: Instant, is_denied: bool) {
         *self = match *self {
-            Self::Unknown if denied => Self::Denied { first: sent, last: sent },
-            Self::Denied { first, .. } if denied => Self::Denied { first, last: sent },
+            Self::Unknown if is_denied => Self::Denied { first: sent, last: sent },
+            Self::Denied { first, .. } if is_denied => Self::Denied { first, last: sent },
             Self::Unknown | Self::Denied { .. } | Self::Granted => Self::Granted,
         };
     }
 
     /// When the bootstrap rule expires for a node that has been healthy since `healthy_since`. A denial is valid for
     /// `renew_deadline`, like a lease renewal.
-    #[must_use]
-    pub fn bootstrap(self, healthy_since: Instant, renew_deadline: Duration) -> Option<Instant> {
+    pub(crate) fn bootstrap_until(self, healthy_since: Instant, renew_deadline: Duration) -> Option<Instant> {
         let Self::Denied { first, last } = self else { return None };
         // A server that is not ready denies all requests, so only a denial since then counts.
-        let applies = last >= healthy_since && last.saturating_since(first) >= BOOTSTRAP_DELAY;
-        if !applies {
+        let is_denied_while_healthy = last >= healthy_since;
+        let has_persisted = last.saturating_since(first) >= BOOTSTRAP_DELAY;
+        if !is_denied_while_healthy || !has_persisted {
             return None;
         }
         Some((last + renew_deadline).min(first + MAX_BOOTSTRAP_TIME))
@@ -65,19 +65,19 @@ mod tests {
     }
 
     fn bootstrap(access: Access, healthy_since: u64) -> Option<Instant> {
-        access.bootstrap(at(healthy_since), Duration::from_secs(3))
+        access.bootstrap_until(at(healthy_since), Duration::from_secs(3))
     }
 
     #[test]
     fn one_successful_read_ends_the_rule_for_good() {
         let mut access = Access::Unknown;
-        for (sent, denied, expected) in [
+        for (sent, is_denied, expected) in [
             (1, true, Access::Denied { first: at(1), last: at(1) }),
             (9, true, Access::Denied { first: at(1), last: at(9) }),
             (10, false, Access::Granted),
             (11, true, Access::Granted),
         ] {
-            access.record_read(at(sent), denied);
+            access.record_read(at(sent), is_denied);
             assert_eq!(access, expected);
         }
     }

@@ -3,6 +3,9 @@
 //! Only the leader writes the shared Lease, because any other write would make its renewal conflict. Each candidate
 //! writes its identity and health to `<lease>.<node>`, on change and every 12 seconds. Entries age on the local clock
 //! from the last observed change; their timestamps only reveal that they changed.
+//!
+//! A failed node's Lease stays in the store and still reports good health. So an entry that is known only from a list
+//! is less trustworthy than one whose write the watch has delivered.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,12 +31,12 @@ pub const SESSIONS: &str = "vipcast.io/heard-by";
 /// The annotation with the URL of the candidate's status page.
 pub const PAGE: &str = "vipcast.io/page";
 
-/// The maximum interval between heartbeats.
+/// The maximum interval between two writes of a candidate Lease.
 pub const PERIOD: Duration = Duration::from_secs(12);
 /// The range of the factor by which [`PERIOD`] is shortened, so that nodes that started together do not write together.
 #[cfg(feature = "daemon")]
 pub(crate) const PERIOD_JITTER: std::ops::RangeInclusive<f64> = 0.9..=1.0;
-/// A candidate expires after this long without an update, which tolerates one lost heartbeat.
+/// A candidate expires after this long without an update, which tolerates one lost write.
 pub const GONE_AFTER: Duration = Duration::from_secs(25);
 
 /// All health states, for parsing.
@@ -46,7 +49,7 @@ const HEALTH_STATES: [NodeHealth; 6] = [
     NodeHealth::Drained,
 ];
 
-/// Encodes a health state for the [`HEALTH`] annotation.
+/// Encodes a health state for the [`HEALTH`] annotation. Older releases read these values, so they cannot change.
 pub(crate) const fn encode_health(health: NodeHealth) -> &'static str {
     match health {
         NodeHealth::Unknown => "unknown",
@@ -99,7 +102,7 @@ impl CandidateRecord {
     /// Whether this record predates `other` from the same node. Version and timestamp must agree, because a clock can
     /// be set back and an etcd restore rewinds versions.
     fn is_before(&self, other: &Self) -> bool {
-        self.version.is_before(&other.version) == Some(true) && self.renewed <= other.renewed
+        self.version.is_older_than(&other.version) && self.renewed <= other.renewed
     }
 }
 
@@ -114,6 +117,15 @@ pub(crate) struct CandidateTable {
     updated_at: Instant,
     /// Whether the initial list has been received. Later events are live updates.
     is_listed: bool,
+}
+
+/// How a record has reached this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    /// A list, which may show a Lease that was last written long ago.
+    List,
+    /// A watch event for a write, which proves that the node is alive.
+    LiveUpdate,
 }
 
 /// A candidate's Lease, and what the watch has shown of its history.
@@ -150,12 +162,14 @@ struct Rank {
     /// Whether the process does not place Service addresses, and would serve them all itself.
     is_older_release: bool,
     /// Whether no live update has been seen and all priorities are equal. Such a candidate ranks behind the live ones,
-    /// however many sessions it has.
+    /// however many sessions it has. If priorities differ this rule is off, or a new leader would ignore them for up to
+    /// a [`PERIOD`].
     is_demoted: bool,
     sessions: Reverse<usize>,
     priority: Reverse<u8>,
     /// Whether no live update has been seen, so that the node may have failed long ago.
     is_only_listed: bool,
+    /// The candidate that has been healthy longest wins a tie.
     healthy_since: Option<Instant>,
 }
 
@@ -170,23 +184,22 @@ impl CandidateTable {
     pub(crate) fn replace(&mut self, now: Instant, version: &Version, records: Vec<CandidateRecord>) {
         self.entries.retain(|node, entry| {
             let is_in_list = records.iter().any(|record| record.candidate.node == *node);
-            is_in_list || version.is_before(&entry.record.version) == Some(true)
+            is_in_list || version.is_older_than(&entry.record.version)
         });
         for record in records {
-            let is_live = false;
-            self.update(now, record, is_live);
+            self.update(now, record, Source::List);
         }
         self.is_listed = true;
     }
 
     /// Adds or updates one candidate.
     pub(crate) fn set(&mut self, now: Instant, record: CandidateRecord) {
-        self.update(now, record, self.is_listed);
+        let source = if self.is_listed { Source::LiveUpdate } else { Source::List };
+        self.update(now, record, source);
     }
 
-    /// Stores `record` unless it repeats or predates the stored one. `is_live` is true if it proves that the node is
-    /// alive.
-    fn update(&mut self, now: Instant, record: CandidateRecord, is_live: bool) {
+    /// Stores `record` unless it repeats or predates the stored one.
+    fn update(&mut self, now: Instant, record: CandidateRecord, source: Source) {
         if record.candidate.node == self.own_node {
             return;
         }
@@ -196,10 +209,11 @@ impl CandidateTable {
         }
 
         // An expired entry starts afresh. A list does not prove it alive: the change may predate its failure.
-        let unexpired = previous.filter(|entry| !entry.is_expired(now));
-        let is_alive = is_live || unexpired.is_some_and(|entry| entry.is_alive);
+        let current_entry = previous.filter(|entry| !entry.is_expired(now));
+        let is_alive = source == Source::LiveUpdate || current_entry.is_some_and(|entry| entry.is_alive);
 
-        let same_process = unexpired.filter(|entry| entry.record.candidate.instance == record.candidate.instance);
+        // A restart interrupts the time for which a node has been healthy.
+        let same_process = current_entry.filter(|entry| entry.record.candidate.instance == record.candidate.instance);
         let was_healthy_since = same_process.and_then(|entry| entry.healthy_since);
         let is_healthy = record.health == NodeHealth::Healthy;
         let healthy_since = if is_healthy { Some(was_healthy_since.unwrap_or(now)) } else { None };
@@ -213,15 +227,13 @@ impl CandidateTable {
         self.entries.remove(node);
     }
 
-    /// The healthy candidates, ordered by most routers, then by longest time healthy. Candidates known only from a list
-    /// may have failed long ago and come last. An older release would take all Services, so it follows even those.
+    /// The healthy candidates in the order of their [`Rank`], if all have the default priority.
     pub(crate) fn others(&self, now: Instant) -> OtherCandidates {
-        self.by_priority(now, |_| Priority::default())
+        self.others_by_priority(now, |_| Priority::default())
     }
 
-    /// Like [`Self::others`]; among candidates with equally many routers, a higher priority comes first. If
-    /// priorities differ, being known only from a list just breaks ties, or a new leader would ignore them for 12 s.
-    pub(crate) fn by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> OtherCandidates {
+    /// The healthy candidates in the order of their [`Rank`]. `priority` returns the priority of a node.
+    pub(crate) fn others_by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> OtherCandidates {
         let mut healthy: Vec<&Entry> = self.entries.values().filter(|entry| entry.is_healthy(now)).collect();
 
         let priority_of = |entry: &Entry| priority(&entry.record.candidate.node).value;
@@ -240,7 +252,7 @@ impl CandidateTable {
         OtherCandidates { healthy, are_unknown: now >= self.unknown_at() }
     }
 
-    /// Whether any unexpired candidate is an older vipcast.
+    /// Whether any unexpired candidate is an older vipcast, which does not place Service addresses.
     #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
     pub(crate) fn census(&self, at: Moment) -> Census {
         if !self.is_listed {
@@ -263,8 +275,11 @@ impl CandidateTable {
     /// All unexpired candidates, with the health that they report.
     #[must_use]
     pub(crate) fn statuses(&self, now: Instant) -> Vec<OtherNode> {
-        let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));
-        unexpired.map(|entry| entry.record.status()).collect()
+        self.unexpired_entries(now).map(|entry| entry.record.status()).collect()
+    }
+
+    fn unexpired_entries(&self, now: Instant) -> impl Iterator<Item = &Entry> {
+        self.entries.values().filter(move |entry| !entry.is_expired(now))
     }
 
     /// When to conclude that no other vipcast publishes a candidate Lease.
@@ -274,8 +289,7 @@ impl CandidateTable {
 
     /// When an expiry next changes the result of [`CandidateTable::others`].
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));
-        let expiries = unexpired.map(|entry| entry.changed_at + GONE_AFTER);
+        let expiries = self.unexpired_entries(now).map(|entry| entry.changed_at + GONE_AFTER);
         expiries.chain([self.unknown_at()]).filter(|at| now < *at).min()
     }
 }

@@ -108,7 +108,7 @@ impl Directory {
 
     /// The possible successors, most preferred first.
     pub(crate) fn others(&self, now: Instant) -> OtherCandidates {
-        self.table.by_priority(now, |node| self.priority_of(node))
+        self.table.others_by_priority(now, |node| self.priority_of(node))
     }
 
     fn priority_of(&self, node: &str) -> Priority {

@@ -9,12 +9,18 @@
 //!   succeeded and counts from its send time.
 //! - A conflicting record ends the leadership. A watch event that may be stale is first confirmed by a read.
 //! - A leader that shuts down or becomes unhealthy offers the lease to a healthy candidate (`handover`), and keeps
-//!   announcing until the successor has advertised its routes.
+//!   announcing until the successor has advertised its routes (`overlap`).
 //! - A leader that has named successors in the record stops serving when they no longer acknowledge its heartbeats
 //!   (`protection`). They may then claim the lease before it expires (`failover`).
 //! - Processes on one host that serve different VIPs are *siblings*, and hold the lease together (`sharing`).
 //! - A healthy leader offers the lease to a candidate with a higher priority that asks for fail-back.
 //! - An unhealthy leader that knows no other vipcast withdraws and releases the lease (`yielding`).
+//!
+//! Two different things are called a fence. The *AS-path fence* ([`Fence`], `fencing`) makes routers prefer a new
+//! leader's routes. A leader is *fenced* (`protection`) while its successors may take over.
+//!
+//! Every input is processed in three steps: [`Elector::apply_elapsed_time`], the input itself (`responses`), and
+//! [`Elector::advance`], which queues the next request (`requests`).
 //!
 //! The elector does no I/O and reads no clock. After losing the lease it campaigns again. Early or repeated calls have
 //! no effect.
@@ -29,11 +35,14 @@ mod failover_notice;
 mod fencing;
 mod following;
 mod handover;
+mod leadership;
+mod overlap;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
 mod protection;
 mod requests;
 mod responses;
 mod sharing;
+mod shutdown;
 mod types;
 mod yielding;
 
@@ -54,7 +63,9 @@ use damping::Damping;
 use draft::Author;
 use failover::Failover;
 pub use handover::DWELL;
-use handover::{Offers, Overlap};
+use handover::Offers;
+use overlap::Overlap;
+use shutdown::{ReleaseOutcome, Shutdown};
 pub(crate) use types::{Action, Event, Input, Loss, ReadFailed, WriteError};
 pub use types::{Attempt, Moment};
 use types::{Freshness, Holding, Write};
@@ -91,35 +102,6 @@ enum Provenance {
     Sibling,
 }
 
-/// The shutdown phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Shutdown {
-    Running,
-    /// Holding the lease until a successor accepts it.
-    HandingOver,
-    /// The handover succeeded, or no candidate is left.
-    HandedOver,
-    /// The VIPs are withdrawn, and the lease is to be released.
-    Releasing,
-    Done,
-}
-
-impl Shutdown {
-    /// Whether this node has stopped announcing for good. A successful write then confers no leadership.
-    const fn has_withdrawn(self) -> bool {
-        matches!(self, Self::Releasing | Self::Done)
-    }
-}
-
-/// How the release at shutdown has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReleaseOutcome {
-    /// The record now has no holder.
-    Stored,
-    /// This process did not hold the lease, or has left it to a sibling.
-    Skipped,
-}
-
 /// The request that awaits its response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct InFlight {
@@ -142,6 +124,8 @@ pub(crate) struct Elector {
     config: LeaseConfig,
     /// This process's fields in the records that it writes.
     author: Author,
+
+    // The Lease, and this node's role.
     /// The last known state of the Lease.
     view: View,
     /// The entitlement, the successors and holdover. It applies only while `view` is [`View::Ours`].
@@ -149,12 +133,16 @@ pub(crate) struct Elector {
     /// Whether `BecameHolder` has been reported without a subsequent `Lost`.
     is_leader: bool,
     shutdown: Shutdown,
+
+    // This node and the other candidates.
     /// This node's health, which decides whether it campaigns, and whether it hands over as leader.
     health: NodeHealth,
     /// Whether this node runs no API server for the VIP's clients.
     is_worker: bool,
     /// The candidates that could receive a handover.
     others: OtherCandidates,
+
+    // Changes of leader.
     /// The handover offers made so far.
     offers: Offers,
     /// Set while this node keeps announcing after a successor has acquired the lease.
@@ -169,10 +157,12 @@ pub(crate) struct Elector {
     outranked_at: Option<Instant>,
     /// The candidates that outrank this node by priority.
     ranking: Ranking,
-    /// When standby routes expire: see [`Leadership::Follower`].
+    /// When standby routes expire: see [`super::Leadership::Follower`].
     standby_until: Option<Instant>,
     /// Until when a sibling may be serving under the lease.
     sibling_serves_until: Option<Instant>,
+
+    // Requests to the lease store.
     /// Writes that were sent and are not known to have failed.
     unconfirmed: Vec<Write>,
     /// The request that awaits its response. No other request is sent meanwhile.
@@ -191,6 +181,8 @@ pub(crate) struct Elector {
     pre_restore_version: Option<Version>,
     /// The ID of the last request.
     last_attempt: u64,
+
+    // Outputs. Each event is reported only once.
     /// The holder that was last reported.
     last_holder: Option<String>,
     /// The process in the last [`Event::DuplicateIdentity`], while it holds the lease.
@@ -240,7 +232,7 @@ impl Elector {
 
     /// Processes a watch event or a response.
     pub(crate) fn handle(&mut self, at: Moment, input: Input) {
-        self.expire(at.now);
+        self.apply_elapsed_time(at.now);
         match input {
             Input::Watched { version, record } => {
                 self.apply_stored_state(at.now, Some(version), record, Freshness::MaybeStale)
@@ -253,18 +245,7 @@ impl Elector {
 
     /// Processes the deadlines that have passed at `at`.
     pub(crate) fn handle_timeout(&mut self, at: Moment) {
-        self.expire(at.now);
-        self.advance(at);
-    }
-
-    /// Stops campaigning and announcing, and releases the lease if it is held. Reports [`Event::Released`] when done.
-    pub(crate) fn release(&mut self, at: Moment) {
-        self.expire(at.now);
-        if !self.shutdown.has_withdrawn() {
-            self.shutdown = Shutdown::Releasing;
-            self.overlap = None;
-            self.step_down(Loss::Released);
-        }
+        self.apply_elapsed_time(at.now);
         self.advance(at);
     }
 
@@ -314,8 +295,8 @@ impl Elector {
         record.spec.duration().unwrap_or_default().max(self.config.duration)
     }
 
-    /// Applies the passage of time. Every input starts with this, so that none acts on an expired entitlement.
-    fn expire(&mut self, now: Instant) {
+    /// Ends what has expired by `now`. Every input starts with this, so that none acts on an expired entitlement.
+    fn apply_elapsed_time(&mut self, now: Instant) {
         self.update_failover(now);
         if self.is_holder() && !self.session.is_entitled(now) {
             self.step_down(Loss::Expired);
@@ -330,12 +311,6 @@ impl Elector {
             self.is_leader = false;
             self.report(Event::Lost(loss));
         }
-    }
-
-    /// Ends the election, which completes [`Self::release`].
-    fn finish_release(&mut self, outcome: ReleaseOutcome) {
-        self.shutdown = Shutdown::Done;
-        self.report(Event::Released { was_held: outcome == ReleaseOutcome::Stored });
     }
 
     fn report(&mut self, event: Event) {

@@ -103,7 +103,8 @@ impl Fence {
         Self { automatic: AutomaticFencing::Disabled, ..Self::new(asn, None) }
     }
 
-    /// Turns fencing on for good, also in the current term. Returns whether that is a change.
+    /// Turns fencing on for good, also in the current term, unless the operator has configured it.
+    /// Returns whether that is a change.
     #[cfg(feature = "daemon")]
     pub(crate) fn require(&mut self) -> bool {
         let is_new = self.automatic == AutomaticFencing::Undecided && self.step.is_none();
@@ -120,12 +121,7 @@ impl Fence {
 
     /// Applies another holder's record. Its routes may persist for its lease duration plus its stale bound.
     pub(crate) fn observe(&mut self, now: Instant, record: &Record) {
-        // Other clients preserve the annotations, which then describe an earlier holder. A release keeps them valid.
-        let is_released_by_vipcast = record.spec.holder().is_none() && record.instance().is_some();
-        let is_of_vipcast = record.is_of_vipcast() || is_released_by_vipcast;
-        let annotations = if is_of_vipcast { record.fence_annotations() } else { FenceAnnotations::default() };
-        let own_bound = self.stale_bound.unwrap_or_default();
-        let stale = annotations.stale.unwrap_or_else(|| own_bound.max(FOREIGN_STALE_BOUND));
+        let annotations = valid_annotations(record);
 
         let was_unfenced = self.last_annotations.is_some_and(|last| last.prepend.is_none());
         let is_same_term = self.last_term.is_some() && self.last_term == record.term();
@@ -134,7 +130,9 @@ impl Fence {
             self.stale_routes.remove(&NO_PREPEND);
         }
 
-        let lifetime = record.spec.duration().unwrap_or_default() + stale;
+        let own_bound = self.stale_bound.unwrap_or_default();
+        let stale_bound = annotations.stale.unwrap_or_else(|| own_bound.max(FOREIGN_STALE_BOUND));
+        let lifetime = record.spec.duration().unwrap_or_default() + stale_bound;
         self.record_stale_route(now, annotations.prepend.unwrap_or(NO_PREPEND), lifetime);
         self.last_annotations = Some(annotations);
         self.last_term = record.term();
@@ -149,6 +147,7 @@ impl Fence {
     /// The annotations for a renewal. They record the shortest path that a router may still have.
     pub(crate) fn renewal_annotations(&self, now: Instant) -> FenceAnnotations {
         let Some(own_term) = self.own_term else { return self.claim_annotations(now) };
+        // After the path has grown to the full margin, a router may still have the shorter one.
         let prepend = match (own_term.prepend, self.shortest_prepend(now)) {
             (Some(prepend), Some(shortest)) => Some(prepend.min(shortest)),
             (prepend, _) => prepend,
@@ -163,6 +162,7 @@ impl Fence {
             notices = self.begin_term(now, term, record.fence_annotations().prepend);
         }
 
+        // This node's own route becomes a stale one if it loses the lease, and a later claim must beat it.
         let lifetime = record.spec.duration().unwrap_or_default() + self.stale_bound.unwrap_or_default();
         self.record_stale_route(now, self.prepend(), lifetime);
         self.last_annotations = Some(record.fence_annotations());
@@ -172,8 +172,9 @@ impl Fence {
     /// Starts a term whose claim has stored the prepend count `prepend`.
     fn begin_term(&mut self, now: Instant, term: u64, prepend: Option<u8>) -> Vec<Notice> {
         let mut notices = Vec::new();
-        let is_automatic = self.step.is_none() && self.automatic == AutomaticFencing::Undecided;
-        if is_automatic && let Some((theirs, ours)) = self.other_as() {
+        // Report if only the predecessor's AS has turned fencing on, because the fence was then off for this failover.
+        let is_undecided = self.step.is_none() && self.automatic == AutomaticFencing::Undecided;
+        if is_undecided && let Some((theirs, ours)) = self.other_as() {
             notices.push(Notice::OtherAs { theirs, ours });
         }
 
@@ -184,6 +185,7 @@ impl Fence {
             notices.push(Notice::Exhausted { clear_in: at.saturating_since(now) });
         }
 
+        // A shortened path returns to the full margin when the stale routes have expired.
         let is_shortened = prepend.is_some_and(|prepend| prepend < self.full_margin());
         self.own_term = Some(OwnTerm {
             term,
@@ -230,7 +232,7 @@ impl Fence {
         Some(Notice::Restored)
     }
 
-    /// When [`Self::handle_timeout`] has something to do.
+    /// When [`Self::handle_timeout`] or [`Self::enable_in_term`] has something to do.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.own_term.and_then(|own_term| own_term.stale_until).or(self.enable_in_term_at())
     }
@@ -240,11 +242,12 @@ impl Fence {
         self.own_term.and_then(|own_term| own_term.prepend).unwrap_or(NO_PREPEND)
     }
 
+    /// The annotations for the count `prepend`, if earlier leaders' routes last until `stale_until`.
     fn annotations(&self, now: Instant, prepend: Option<u8>, stale_until: Option<Instant>) -> FenceAnnotations {
         let Some(asn) = self.asn else { return FenceAnnotations::default() };
         // A successor may never have seen the earlier leaders, so the bound covers their routes too.
         let earlier_routes = stale_until.map(|at| at.saturating_since(now)).unwrap_or_default();
-        let stale = self.stale_bound.map(|stale| stale.max(earlier_routes)).map(whole_seconds);
+        let stale = self.stale_bound.map(|own_bound| whole_seconds(own_bound.max(earlier_routes)));
         FenceAnnotations { asn: Some(asn), prepend, stale }
     }
 
@@ -289,12 +292,25 @@ impl Fence {
 
     /// The lowest prepend count that a router may still have.
     fn shortest_prepend(&self, now: Instant) -> Option<u8> {
-        self.stale_routes.iter().find(|(_, until)| **until > now).map(|(prepend, _)| *prepend)
+        // The map is ordered by the count.
+        let (prepend, _) = self.stale_routes.iter().find(|(_, until)| **until > now)?;
+        Some(*prepend)
     }
 
     /// When the last route of an earlier leader expires.
     fn stale_routes_expire_at(&self, now: Instant) -> Option<Instant> {
         self.stale_routes.values().copied().filter(|until| *until > now).max()
+    }
+}
+
+/// The fencing annotations that describe the current or last holder of `record`. Empty if that is not a vipcast.
+fn valid_annotations(record: &Record) -> FenceAnnotations {
+    // Other clients preserve the annotations, which then describe an earlier holder. A release keeps them valid.
+    let is_released_by_vipcast = record.spec.holder().is_none() && record.instance().is_some();
+    if record.is_of_vipcast() || is_released_by_vipcast {
+        record.fence_annotations()
+    } else {
+        FenceAnnotations::default()
     }
 }
 

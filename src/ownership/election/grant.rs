@@ -1,5 +1,8 @@
 //! Derives what this node may announce from its leadership or, without an election, from its health. Pure; the
 //! simulation uses it too.
+//!
+//! A node that must withdraw also decides about *leftovers*: VIPs that are still bound, for example by a previous
+//! process.
 
 use std::time::Duration;
 
@@ -64,6 +67,7 @@ impl AnnounceRule {
                 if let Some(standby) = self.standby_grant(health, *standby_until) {
                     return standby;
                 }
+                // Another node serves the VIPs, so they must not stay bound here.
                 if holder.is_some() {
                     return Grant::Withdraw(Leftovers::Remove);
                 }
@@ -76,13 +80,15 @@ impl AnnounceRule {
         }
     }
 
-    /// The grant for standby routes, if they are enabled and this node could serve.
-    fn standby_grant(&self, health: NodeHealth, until: Option<Instant>) -> Option<Grant> {
+    /// The grant for a follower's standby routes, which lose to any leader's. `None` unless they are enabled, this node
+    /// could serve, and a leader has been seen, which sets `standby_until`.
+    fn standby_grant(&self, health: NodeHealth, standby_until: Option<Instant>) -> Option<Grant> {
         if health != NodeHealth::Healthy {
             return None;
         }
         let preference = Preference::worst(self.standby_prepend?);
-        Some(Grant::Advertise { until: Until::At(until?), term: None, tenure: Tenure::Settled, preference })
+        let until = Until::At(standby_until?);
+        Some(Grant::Advertise { until, term: None, tenure: Tenure::Settled, preference })
     }
 
     /// Updates the [bootstrap rule](super::access), and returns its expiry if it applies.
@@ -98,7 +104,8 @@ impl AnnounceRule {
 
         // Once the lease is readable the last expiry is kept, which leaves time to acquire it.
         if access != Access::Granted {
-            self.bootstrap_until = self.healthy_since.and_then(|since| access.bootstrap(since, self.renew_deadline));
+            self.bootstrap_until =
+                self.healthy_since.and_then(|since| access.bootstrap_until(since, self.renew_deadline));
         }
 
         if !self.is_bootstrap_enabled || !is_backend_healthy {
@@ -110,7 +117,7 @@ impl AnnounceRule {
 
 /// Without an election, all healthy nodes advertise equal routes (anycast, ECMP), regardless of session state. Leftover
 /// VIPs are kept until the first health check. With `fail_open`, an unhealthy node advertises a last-resort route.
-pub(crate) const fn without_election(health: NodeHealth, fail_open: bool) -> Grant {
+pub(crate) const fn grant_without_election(health: NodeHealth, fail_open: bool) -> Grant {
     let preference = match health {
         NodeHealth::Unknown => return Grant::UNKNOWN,
         NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected => {
@@ -127,7 +134,7 @@ pub(crate) const fn without_election(health: NodeHealth, fail_open: bool) -> Gra
 mod tests {
     use super::*;
 
-    const EVERY: [NodeHealth; 6] = [
+    const HEALTH_STATES: [NodeHealth; 6] = [
         NodeHealth::Unknown,
         NodeHealth::Healthy,
         NodeHealth::Starting,
@@ -164,8 +171,8 @@ mod tests {
         };
         assert_eq!(grant(&held), advertises);
         // Only a holder with this node's name is a duplicate.
-        let all = [None, Some("n1"), Some("n2")].map(|holder| grant(&follower(holder, None)));
-        assert_eq!(all, [Leftovers::Keep, Leftovers::Foreign, Leftovers::Remove].map(withdraws));
+        let grants = [None, Some("n1"), Some("n2")].map(|holder| grant(&follower(holder, None)));
+        assert_eq!(grants, [Leftovers::Keep, Leftovers::Foreign, Leftovers::Remove].map(withdraws));
     }
 
     #[test]
@@ -179,10 +186,10 @@ mod tests {
             preference: Preference::worst(15),
         };
         // Without a holder, the lease has just been released or deleted.
-        let all = [None, Some("n1"), Some("n2")].map(|holder| standby(holder, Some(at(5)), NodeHealth::Healthy));
-        assert_eq!(all, [advertises, withdraws(Leftovers::Foreign), advertises]);
+        let grants = [None, Some("n1"), Some("n2")].map(|holder| standby(holder, Some(at(5)), NodeHealth::Healthy));
+        assert_eq!(grants, [advertises, withdraws(Leftovers::Foreign), advertises]);
         assert_eq!(standby(Some("n2"), None, NodeHealth::Healthy), withdraws(Leftovers::Remove));
-        for health in EVERY.into_iter().filter(|health| *health != NodeHealth::Healthy) {
+        for health in HEALTH_STATES.into_iter().filter(|health| *health != NodeHealth::Healthy) {
             assert_eq!(standby(Some("n2"), Some(at(5)), health), withdraws(Leftovers::Remove));
         }
     }
@@ -211,16 +218,16 @@ mod tests {
         let equal = advertises(Preference::default());
         let worst = advertises(Preference::worst(6));
         let removes = withdraws(Leftovers::Remove);
-        let all = |fail_open| EVERY.map(|health| without_election(health, fail_open));
-        assert_eq!(all(false), [Grant::UNKNOWN, equal, equal, equal, removes, removes]);
-        assert_eq!(all(true), [Grant::UNKNOWN, equal, equal, equal, worst, removes]);
+        let grants = |fail_open| HEALTH_STATES.map(|health| grant_without_election(health, fail_open));
+        assert_eq!(grants(false), [Grant::UNKNOWN, equal, equal, equal, removes, removes]);
+        assert_eq!(grants(true), [Grant::UNKNOWN, equal, equal, equal, worst, removes]);
     }
 
     #[test]
     fn later_terms_are_preferred_and_the_worst_preference_loses_to_all() {
         let terms = [1, 2, 1_790_000_000, 1_790_000_001, u64::from(u32::MAX)];
-        let fences: Vec<Preference> = terms.into_iter().map(|term| Preference::of_term(term, 0)).collect();
-        assert!(fences.is_sorted_by(|a, b| a.med > b.med && a.local_pref < b.local_pref));
+        let preferences: Vec<Preference> = terms.into_iter().map(|term| Preference::of_term(term, 0)).collect();
+        assert!(preferences.is_sorted_by(|a, b| a.med > b.med && a.local_pref < b.local_pref));
         assert_eq!(
             Preference::of_term(u64::MAX, 3),
             Preference { med: Some(0), local_pref: Some(u32::MAX), prepend: 3 }

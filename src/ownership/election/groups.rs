@@ -1,12 +1,14 @@
 //! Runs an election for every lease that a VIP depends on, and publishes the resulting grants.
 //!
-//! Control-plane leases and Service leases form separate groups, each with its own view of this node's health.
+//! Control-plane leases and Service leases form separate groups, each with its own view of this node's health. Each
+//! group has a *main* lease: the configured one, after which its candidate Leases are named.
 
 mod group;
 mod instance;
 mod node;
 mod presence;
 mod publisher;
+mod running;
 mod supervisor;
 mod unelected;
 
@@ -30,7 +32,7 @@ use crate::ownership::liveness::Liveness;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
 pub(crate) use group::Leases;
-use group::{Group, Purpose};
+use group::{ALL_NODES, Group, Purpose};
 use node::{NodeContext, Outputs};
 
 /// The node's state that the elections read.
@@ -106,6 +108,7 @@ impl ElectionsHandle {
         }
 
         if let Some(main) = services_lease(config) {
+            // An instance ID describes its workload, so Services have another one than the control plane.
             let node = NodeContext { instance: handle.services.instance.clone(), ..node };
             let census = CensusChannels { census, watches_others: handle.services.observes.subscribe() };
             let group = services_group(main.clone(), leases, config, conditions, node, census);
@@ -147,12 +150,14 @@ fn services_lease(config: &Config) -> Option<&LeaseConfig> {
 /// The published state before any election has started.
 fn initial_elections(config: &Config) -> Elections {
     // Without a control-plane lease, the main lease is the one that decides about all Services.
-    let mut for_all_services = config.services.as_ref().and_then(ServicesConfig::for_all);
-    if for_all_services.is_none() && config.places_services() {
-        for_all_services = services_lease(config);
+    let mut all_services_lease = config.services.as_ref().and_then(ServicesConfig::for_all);
+    // With placement, the holder of the Services lease does so by assigning their addresses.
+    if all_services_lease.is_none() && config.places_services() {
+        all_services_lease = services_lease(config);
     }
-    let main = config.election.as_ref().or(for_all_services).map(LeaseConfig::lease);
+    let main = config.election.as_ref().or(all_services_lease).map(LeaseConfig::lease);
 
+    // With an election for each Service, leases come and go with the Services.
     let is_per_service = config.services.as_ref().is_some_and(|services| services.election == Election::Each);
     Elections { is_enabled: main.is_some() || is_per_service, main, ..Elections::default() }
 }
@@ -160,7 +165,7 @@ fn initial_elections(config: &Config) -> Elections {
 /// The elections for the control-plane VIPs. `main` is the configured lease.
 fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditions, node: NodeContext) -> Group {
     // The set of leases is fixed, and every node is eligible for each.
-    let leases = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
+    let leases = claims::leases(config).into_iter().map(|lease| (lease.lease(), ALL_NODES)).collect();
     Group {
         main,
         leases: publish::constant(leases),
@@ -199,6 +204,7 @@ fn services_group(
     }
 }
 
+/// Publishes the grant for the addresses that `nodes` may serve. Readers wake only if it has changed.
 fn publish_grant(facts: &publish::Sender<Facts>, nodes: Nodes, grant: Grant) {
     facts.update_if(|facts| facts.grants.put(nodes, Some(grant)));
 }

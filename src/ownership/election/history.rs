@@ -1,10 +1,15 @@
 //! The observed history of a lease, for status output and Events. Pure.
+//!
+//! The fields of [`History`] are part of the released Rust API, and cannot be renamed.
 
 use std::time::Duration;
 
 use super::elector::{Event, Loss};
 use super::record::{MicroTime, Record};
 use crate::base::time::Instant;
+
+/// The number of lease durations without a renewal after which a lease counts as abandoned.
+const ABANDONED_AFTER_DURATIONS: u32 = 2;
 
 /// What this process has observed of a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +30,7 @@ pub struct History {
     pub taken_from: Option<String>,
     /// Why this node lost the lease. Cleared when it is reacquired.
     pub lost: Option<String>,
-    /// Whether the loss was voluntary.
+    /// Whether that loss was voluntary: a handover or a release.
     pub is_given_up: bool,
     /// The number of leader changes.
     pub changes: u64,
@@ -61,13 +66,14 @@ impl History {
         self.uid.clone_from(&record.uid);
         let Some(node) = record.spec.holder() else { return };
 
+        // A list, a read or an edit of the metadata repeats the timestamp, and is no renewal.
         let renew_time = record.spec.renew_time;
-        if self.renewed.as_ref().is_none_or(|renewed| renewed.renew_time != renew_time) {
+        if self.renewed.as_ref().is_none_or(|renewal| renewal.renew_time != renew_time) {
             self.renewed = Some(Renewal { at: now, renew_time, duration: record.spec.duration() });
         }
 
         let holder = ObservedHolder { node: node.to_owned(), fenced: record.is_of_vipcast() };
-        if self.holder.as_ref().is_some_and(|before| before.node != holder.node) {
+        if self.holder.as_ref().is_some_and(|previous| previous.node != holder.node) {
             self.former = self.holder.take();
             self.changes += 1;
         }
@@ -75,12 +81,16 @@ impl History {
         self.is_first = record.is_unserved();
     }
 
-    /// Whether the lease has not been renewed for twice its duration. Any node with write access would have acquired
-    /// it.
-    #[must_use]
-    pub fn is_old(&self, now: Instant) -> bool {
+    /// Whether no holder has served the lease's VIPs yet, so that their addresses may still belong to other hosts.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn is_unserved(&self) -> bool {
+        self.is_first
+    }
+
+    /// Whether the lease has gone unrenewed for so long that any node with write access would have acquired it.
+    pub(crate) fn is_abandoned(&self, now: Instant) -> bool {
         let Some(renewal) = &self.renewed else { return false };
-        renewal.duration.is_some_and(|duration| now >= renewal.at + duration * 2)
+        renewal.duration.is_some_and(|duration| now >= renewal.at + duration * ABANDONED_AFTER_DURATIONS)
     }
 
     /// Applies an elector event.
@@ -123,36 +133,37 @@ mod tests {
     #[test]
     fn the_former_holder_is_the_last_other_one() {
         let mut history = History::default();
-        let seen = |history: &mut History, holder: Option<&str>| {
+        let former_after = |history: &mut History, holder: Option<&str>| {
             let spec = Spec { holder: holder.map(str::to_owned), ..Spec::default() };
             history.observe(Instant::from_boot(Duration::ZERO), &Record { spec, ..Record::default() });
             history.former.as_ref().map(|former| former.node.clone())
         };
-        assert_eq!(seen(&mut history, None), None);
-        assert_eq!(seen(&mut history, Some("n1")), None);
-        assert_eq!(seen(&mut history, Some("n1")), None);
-        assert_eq!(seen(&mut history, None), None);
-        assert_eq!(seen(&mut history, Some("n2")).as_deref(), Some("n1"));
-        assert_eq!(seen(&mut history, Some("n1")).as_deref(), Some("n2"));
+        assert_eq!(former_after(&mut history, None), None);
+        assert_eq!(former_after(&mut history, Some("n1")), None);
+        assert_eq!(former_after(&mut history, Some("n1")), None);
+        assert_eq!(former_after(&mut history, None), None);
+        assert_eq!(former_after(&mut history, Some("n2")).as_deref(), Some("n1"));
+        assert_eq!(former_after(&mut history, Some("n1")).as_deref(), Some("n2"));
         assert_eq!(history.former, Some(ObservedHolder { node: "n2".to_owned(), fenced: false }));
         assert_eq!(history.changes, 2);
     }
 
     #[test]
-    fn lease_is_old_after_two_durations_without_a_renewal() {
+    fn lease_is_abandoned_after_two_durations_without_a_renewal() {
         let mut history = History::default();
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
-        let mut see = |now, renewed| {
+        // Observes a record with a duration of 3 s. Returns whether it is abandoned 5 and 6 s later.
+        let mut abandonment_after = |now, renewed| {
             let holder = Some("n1".to_owned());
             let renew_time = Some(MicroTime(renewed));
             let spec = Spec { holder, renew_time, duration_seconds: Some(3), ..Spec::default() };
             history.observe(at(now), &Record { spec, ..Record::default() });
-            [now + 5, now + 6].map(|later| history.is_old(at(later)))
+            [now + 5, now + 6].map(|later| history.is_abandoned(at(later)))
         };
-        assert_eq!(see(10, 1), [false, true]);
+        assert_eq!(abandonment_after(10, 1), [false, true]);
         // An unchanged timestamp is not a renewal.
-        assert_eq!(see(12, 1), [true, true]);
-        assert_eq!(see(13, 2), [false, true]);
+        assert_eq!(abandonment_after(12, 1), [true, true]);
+        assert_eq!(abandonment_after(13, 2), [false, true]);
     }
 
     #[test]
@@ -161,6 +172,7 @@ mod tests {
         let from = "n3".to_owned();
         let process = "n3/8c1f".to_owned();
         let mut history = History::default();
+        // Returns the recipient of the offer, the predecessor, and the reason for the loss.
         let apply = |history: &mut History, event: &Event| {
             history.handle_event(event);
             (history.offered_to.clone(), history.taken_from.clone(), history.lost.clone())

@@ -18,7 +18,6 @@ use std::io;
 use futures::StreamExt as _;
 
 use crate::base::clock::{self, Timer};
-use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::Grant;
 use crate::integrations::kube::{CallError, Endpoints};
@@ -36,7 +35,7 @@ use failure::FailedCall;
 use holder::HolderTracker;
 pub(crate) use inputs::{ElectionInputs, FailoverInputs, Withdrawal};
 use requests::{Requests, Response};
-pub(crate) use shutdown::{Releaser, ShutdownCommand};
+pub(crate) use shutdown::{Releaser, ShutdownCommand, ShutdownListener};
 
 /// The outcome of an election so far. Its parts belong to one instant, so no reader pairs a new holder with an old
 /// role.
@@ -56,16 +55,14 @@ pub(crate) struct LeaseElection {
     /// Makes all decisions.
     participant: Participant,
     store: SharedStore,
-    /// The API servers behind the store.
+    /// The API servers behind the store. An unhealthy leader yields only if another node runs one.
     endpoints: Endpoints,
     inputs: ElectionInputs,
     failover: FailoverInputs,
     /// This election's connection to the failure detector.
     detector: Client,
-    /// The shutdown commands from the [`Releaser`].
-    command: publish::Receiver<ShutdownCommand>,
-    /// Signals that a requested handover has finished.
-    handed_over: publish::Sender<bool>,
+    /// Receives the commands of the [`Releaser`].
+    shutdown: ShutdownListener,
     /// The last rejection, to log it only once.
     rejection: Option<String>,
     /// The last failed request, until the election recovers from it.
@@ -75,20 +72,22 @@ pub(crate) struct LeaseElection {
 }
 
 impl LeaseElection {
-    /// Creates the election on `store`. `identity` is the node's name, and `instance` is this process's ID.
-    pub(crate) fn in_store(
+    /// Creates the election without heartbeats or standby routes: see [`Self::with_failover`].
+    /// `identity` is the node's name, and `instance` is this process's ID.
+    pub(crate) fn new(
         config: LeaseConfig,
         identity: &str,
         instance: String,
         store: SharedStore,
         inputs: ElectionInputs,
     ) -> (Self, Releaser) {
-        let (releaser, command, handed_over) = Releaser::new();
+        let (releaser, shutdown) = Releaser::new();
         let identity = identity.to_lowercase();
         let mut elector = Elector::new(config.clone(), &identity, instance);
         elector.set_fence(inputs.fence.clone());
 
-        let rule = AnnounceRule::new(identity.clone(), None, config.renew_deadline);
+        let standby_prepend = None;
+        let rule = AnnounceRule::new(identity.clone(), standby_prepend, config.renew_deadline);
         let failover = FailoverInputs::default();
         let election = Self {
             detector: failover.liveness.client(config.lease().to_string()),
@@ -99,8 +98,7 @@ impl LeaseElection {
             store,
             inputs,
             failover,
-            command,
-            handed_over,
+            shutdown,
             rejection: None,
             failure: None,
             holder: HolderTracker::default(),
@@ -135,7 +133,7 @@ impl LeaseElection {
             self.update_detector(at.now);
             publish(self.build_report(at.now));
 
-            let release_by = match *self.command.get() {
+            let release_by = match *self.shutdown.command.get() {
                 ShutdownCommand::Release(deadline) => Some(deadline),
                 ShutdownCommand::Run | ShutdownCommand::HandOver => None,
             };
@@ -145,18 +143,19 @@ impl LeaseElection {
 
             let deadline = [self.participant.next_deadline(at.now), release_by].into_iter().flatten().min();
             let awaits_withdrawal = self.participant.elector().awaits_withdrawal();
+            // The order is fixed, so that the detector's evidence, which may fence the leader, is applied first.
             tokio::select! {
                 biased;
                 () = self.failover.changed() => self.update_inputs(),
                 response = requests.response() => self.handle_response(response),
                 Some(input) = watch.next() => self.handle_input(input),
-                Ok(()) = self.command.changed() => self.apply_command(),
+                Ok(()) = self.shutdown.command.changed() => self.apply_command(),
                 Ok(()) = self.inputs.condition.changed() => self.update_inputs(),
                 Ok(()) = self.inputs.others.changed() => self.update_inputs(),
                 Ok(()) = self.endpoints.changed() => self.update_inputs(),
                 () = self.inputs.withdrawal.changed(), if awaits_withdrawal => self.update_inputs(),
-                Ok(()) = self.inputs.announced.changed() => self.update_inputs(),
-                Ok(()) = self.inputs.stale.changed() => self.update_inputs(),
+                Ok(()) = self.inputs.announced_term.changed() => self.update_inputs(),
+                Ok(()) = self.inputs.stale_bound.changed() => self.update_inputs(),
                 () = timer.until(deadline) => {}
             }
         }
@@ -204,9 +203,9 @@ impl LeaseElection {
             others: &others,
             rivals: &rivals,
             evidence: self.failover.liveness.evidence.get_and_update(),
-            stale: *self.inputs.stale.get_and_update(),
+            stale: *self.inputs.stale_bound.get_and_update(),
             is_withdrawn: self.inputs.withdrawal.is_complete(),
-            announced: *self.inputs.announced.get_and_update(),
+            announced: *self.inputs.announced_term.get_and_update(),
         };
         self.participant.observe(moment(), observation);
     }
@@ -214,15 +213,15 @@ impl LeaseElection {
     /// Turns the AS path fence on, and logs that, if routers cannot compare this node's MED with a rival's.
     fn enable_fence_if_needed(&mut self, rivals: &Rivals) {
         let peering = self.failover.peering.get_and_update();
-        let Some(own) = &*peering else { return };
-        let incomparable_node = self.participant.require_fence(own, rivals);
+        let Some(own_peering) = &*peering else { return };
+        let incomparable_node = self.participant.require_fence(own_peering, rivals);
         if let Some(node) = incomparable_node {
             log::fence_enabled(&self.config.lease().to_string(), node);
         }
     }
 
     fn apply_command(&mut self) {
-        let command = *self.command.get_and_update();
+        let command = *self.shutdown.command.get_and_update();
         match command {
             ShutdownCommand::Run => {}
             ShutdownCommand::HandOver => {
@@ -236,6 +235,7 @@ impl LeaseElection {
 
     /// Records how a request ended, for the log, the bootstrap rule and the status, and passes the response on.
     fn handle_response(&mut self, Response { sent, input, outcome }: Response) {
+        // `Answer` is a rejection of the request itself. The store logs the failures of its servers.
         let rejection = outcome.error.as_ref().filter(|error| matches!(error, CallError::Answer(_)));
         self.log_rejection(rejection.map(ToString::to_string));
         if let Some(is_denied) = outcome.is_read_denied() {
@@ -279,16 +279,16 @@ impl LeaseElection {
         let mut is_released = false;
         while let Some(action) = self.participant.poll_action(now) {
             match action {
-                Action::Get { attempt } => requests.start(attempt, None),
+                Action::Get { attempt } => requests.start_read(attempt),
                 Action::Create { attempt, record } | Action::Update { attempt, record } => {
-                    requests.start(attempt, Some(record));
+                    requests.start_write(attempt, record);
                 }
                 Action::Report(event) => {
                     if matches!(event, Event::Released { .. }) {
                         is_released = true;
                     }
                     if matches!(event, Event::HandedOver { .. }) {
-                        self.handed_over.send(true);
+                        self.shutdown.handed_over.send(true);
                     }
                     self.log_event(now, &event);
                 }

@@ -22,12 +22,16 @@ pub(crate) fn label_value(lease: &str) -> String {
 
 /// A DNS label made of a readable prefix and a digest, which keeps `cp_1` and `cp+1` distinct.
 fn with_digest(name: &str) -> String {
-    let readable = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' });
+    let label_chars = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' });
     let suffix_length = "-".len() + 2 * DIGEST_BYTES;
-    let prefix: String = readable.take(MAX_LABEL_LENGTH - suffix_length).collect();
-    let hash = digest(&SHA256, name.as_bytes());
-    let suffix: String = hash.as_ref().iter().take(DIGEST_BYTES).map(|byte| format!("{byte:02x}")).collect();
-    format!("{prefix}-{suffix}")
+    let prefix: String = label_chars.take(MAX_LABEL_LENGTH - suffix_length).collect();
+    format!("{prefix}-{}", hex_digest(name, DIGEST_BYTES))
+}
+
+/// The first `bytes` bytes of the SHA-256 digest of `text`, in hexadecimal.
+pub(super) fn hex_digest(text: &str, bytes: usize) -> String {
+    let hash = digest(&SHA256, text.as_bytes());
+    hash.as_ref().iter().take(bytes).map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

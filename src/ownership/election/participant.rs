@@ -67,6 +67,7 @@ pub(crate) struct Participant {
     recovery: Recovery,
     /// `None` unless [`Policy::compares_sessions`] is set.
     session_comparison: Option<SessionComparison>,
+    /// This node's priority, if priorities apply to the lease.
     priority: Option<u8>,
 }
 
@@ -89,7 +90,7 @@ impl Participant {
     pub(crate) fn set_policy(&mut self, policy: Policy) {
         self.elector.set_announce_mode(policy.announce_mode, policy.wants_holdover);
         self.rule = policy.rule;
-        self.session_comparison = policy.compares_sessions.then(SessionComparison::default);
+        self.session_comparison = if policy.compares_sessions { Some(SessionComparison::default()) } else { None };
         self.priority = policy.priority;
     }
 
@@ -117,9 +118,9 @@ impl Participant {
 
     /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate. Returns
     /// that candidate's node if the fence was off.
-    pub(crate) fn require_fence<'a>(&mut self, own: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
+    pub(crate) fn require_fence<'a>(&mut self, own_peering: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
         for (node, rival) in rivals {
-            if rival.peering.as_ref().is_some_and(|theirs| own.needs_path_fence(theirs)) {
+            if rival.peering.as_ref().is_some_and(|peering| own_peering.needs_path_fence(peering)) {
                 let was_off = self.elector.require_fence();
                 return if was_off { Some(node) } else { None };
             }
@@ -131,7 +132,7 @@ impl Participant {
     pub(crate) fn observe(&mut self, at: Moment, observation: Observation<'_>) {
         // The elector must know the grace period before it learns of a successor, or it could hand over at once.
         self.update_recovery(at.now, &observation);
-        let healthy = self.usable_candidates(&observation);
+        let successors = self.possible_successors(&observation);
 
         self.health = observation.condition.health;
         self.elector.set_worker(observation.is_worker);
@@ -139,7 +140,8 @@ impl Participant {
         self.elector.set_health(at, self.health);
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = observation.others.are_unknown && observation.has_other_servers;
-        self.elector.set_candidates(at, OtherCandidates { healthy: healthy.clone(), are_unknown });
+        self.elector.set_candidates(at, OtherCandidates { healthy: successors.clone(), are_unknown });
+
         if observation.is_withdrawn {
             self.elector.record_withdrawal(at);
         }
@@ -147,12 +149,12 @@ impl Participant {
             self.elector.record_announcement(at, term);
         }
 
-        self.compare_sessions(at.now, &observation, &healthy);
-        self.compare_priorities(at.now, &observation, &healthy);
+        self.compare_sessions(at.now, &observation, &successors);
+        self.compare_priorities(at.now, &observation, &successors);
 
         // The leader names its successors from these, in this order.
-        let healthy_rivals = healthy.iter().filter_map(|candidate| observation.rivals.get(&candidate.node));
-        let contacts = healthy_rivals.filter_map(|rival| rival.contact.clone()).collect();
+        let rivals = successors.iter().filter_map(|candidate| observation.rivals.get(&candidate.node));
+        let contacts = rivals.filter_map(|rival| rival.contact.clone()).collect();
         self.elector.set_evidence(at, observation.evidence, contacts);
     }
 
@@ -171,37 +173,38 @@ impl Participant {
     }
 
     /// The candidates that report good health and have no fault, most preferred first.
-    fn usable_candidates(&self, observation: &Observation<'_>) -> Vec<Candidate> {
+    fn possible_successors(&self, observation: &Observation<'_>) -> Vec<Candidate> {
         let Observation { rivals, others, .. } = observation;
-        let mut healthy = others.healthy.clone();
-        healthy.retain(|candidate| !self.recovery.is_failing(&candidate.instance));
+        let mut candidates = others.healthy.clone();
+        candidates.retain(|candidate| !self.recovery.is_failing(&candidate.instance));
         // A node in a rack without uplink is still healthy until the loss has been confirmed, so it goes last.
-        healthy.sort_by_key(|candidate| {
+        candidates.sort_by_key(|candidate| {
             let contact = rivals.get(&candidate.node).and_then(|rival| rival.contact.as_ref());
             contact.is_some_and(Contact::has_lost_uplink)
         });
-        healthy
+        candidates
     }
 
     /// Schedules a handover if this node has lost BGP sessions that the best candidate still has.
-    fn compare_sessions(&mut self, now: Instant, observation: &Observation<'_>, healthy: &[Candidate]) {
+    fn compare_sessions(&mut self, now: Instant, observation: &Observation<'_>, successors: &[Candidate]) {
         let Some(comparison) = &mut self.session_comparison else { return };
-        let best = healthy.first().and_then(|candidate| observation.rivals.get(&candidate.node));
-        let best_sessions = best.map_or(0, |rival| rival.sessions);
+        let best_rival = successors.first().and_then(|candidate| observation.rivals.get(&candidate.node));
+        let best_sessions = best_rival.map_or(0, |rival| rival.sessions);
         let handover_at = comparison.update(now, observation.condition.established_sessions, best_sessions);
         self.elector.set_outranked_at(handover_at);
     }
 
     /// Updates which candidates claim before this node, and to which it fails back.
-    fn compare_priorities(&mut self, now: Instant, observation: &Observation<'_>, healthy: &[Candidate]) {
+    fn compare_priorities(&mut self, now: Instant, observation: &Observation<'_>, successors: &[Candidate]) {
         let Some(own_priority) = self.priority else { return };
+        // A candidate has a promise in force for as long as it acknowledges this node's heartbeats.
         let promises = &observation.evidence.promises;
-        let mut ranked = Vec::new();
-        for candidate in healthy {
+        let mut candidates = Vec::new();
+        for candidate in successors {
             let Some(rival) = observation.rivals.get(&candidate.node) else { continue };
             let acknowledges_heartbeats =
                 rival.contact.as_ref().is_some_and(|contact| promises.contains_key(&contact.key));
-            ranked.push(HealthyCandidate {
+            candidates.push(HealthyCandidate {
                 candidate,
                 priority: rival.priority,
                 sessions: rival.sessions,
@@ -209,7 +212,7 @@ impl Participant {
                 lease_written_at: rival.written_at,
             });
         }
-        self.elector.ranking_mut().update(now, own_priority, observation.condition.established_sessions, &ranked);
+        self.elector.ranking_mut().update(now, own_priority, observation.condition.established_sessions, &candidates);
     }
 
     /// Processes a watch event or a response.
@@ -220,12 +223,13 @@ impl Participant {
         self.elector.handle(at, input);
     }
 
-    /// Returns the elector's next action.
+    /// Returns the elector's next action, and records its events in the history.
     pub(crate) fn poll_action(&mut self, now: Instant) -> Option<Action> {
         self.history.is_ending = self.elector.is_ending();
         let action = self.elector.poll_action()?;
         if let Action::Report(event) = &action {
             self.history.handle_event(event);
+            // The elector reports self-fencing as an expiry, which would mislead the operator.
             if self.is_self_fencing(now, event) {
                 self.history.lost = Some(FENCED_REASON.to_owned());
             }
@@ -251,7 +255,7 @@ impl Participant {
         let tenure = self.tenure();
         let lease_grant = self.rule.grant(now, &leadership, self.health, self.access).at(tenure);
         // An address that no node has served yet is not worth keeping, and may belong to another host.
-        if self.history.is_first {
+        if self.history.is_unserved() {
             return lease_grant;
         }
         self.elector.holdover(now).unwrap_or(lease_grant)
@@ -261,7 +265,7 @@ impl Participant {
     fn tenure(&self) -> Tenure {
         if self.elector.is_ending() {
             Tenure::Ending
-        } else if self.history.is_first {
+        } else if self.history.is_unserved() {
             Tenure::First
         } else {
             Tenure::Settled

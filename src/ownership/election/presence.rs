@@ -60,6 +60,8 @@ impl PresenceTracker {
             let claims = old_facts.claims_of(vip).chain(facts.claims_of(vip));
             changes.leases.extend(claims.filter_map(|claim| claim.nodes.lease()).cloned());
         }
+
+        // A changed grant may have a new term, which `presence` compares with the counts.
         changes.leases.extend(facts.grants.changed_keys(&old_facts.grants).filter_map(Nodes::lease).cloned());
         changes
     }
@@ -117,6 +119,7 @@ impl Tallies {
     /// Adds or subtracts what `vip` contributes.
     fn count(&mut self, vip: Vip, facts: &Facts, announcer: &AnnouncerState, weight: isize) {
         self.count_terms(vip, facts, announcer, weight);
+        // An outstanding VIP is advertised, or withdrawn without confirmation.
         let is_present = announcer.bound.contains(&vip) || announcer.backend.outstanding.contains(&vip);
         if is_present {
             self.count_present(vip, facts, weight);
@@ -137,13 +140,13 @@ impl Tallies {
     /// Counts an address that is bound or advertised, for the lease that must wait for its withdrawal.
     fn count_present(&mut self, vip: Vip, facts: &Facts, weight: isize) {
         let mut claims = facts.claims_of(vip);
-        let Some(first) = claims.next() else {
+        let Some(first_claim) = claims.next() else {
             self.unclaimed += weight;
             return;
         };
         // A shared address may stay for the sake of another claim.
-        if let Some(lease) = first.nodes.lease()
-            && claims.all(|claim| claim.nodes == first.nodes)
+        if let Some(lease) = first_claim.nodes.lease()
+            && claims.all(|claim| claim.nodes == first_claim.nodes)
         {
             self.update_tally(lease, |tally| tally.present += weight);
         }
@@ -159,14 +162,17 @@ impl Tallies {
     }
 }
 
-/// Whether the VIP is new and another host uses it. Such a VIP does not delay a handover.
+/// Whether the VIP is new and another host uses it. Every node would fail to serve it, so it does not
+/// delay a handover.
 fn has_conflict(claim: &Claim, announcer: &AnnouncerState) -> bool {
     claim.is_new && announcer.failures.get(&claim.vip).is_some_and(|failure| failure.is_everywhere)
 }
 
 /// The term in which the VIP is bound and advertised.
 fn advertised_in(claim: &Claim, announcer: &AnnouncerState) -> Option<u64> {
-    if claim.interface != Interface::None && !announcer.bound.contains(&claim.vip) {
+    // Without an interface, kube-proxy handles the traffic and the VIP is never bound.
+    let needs_binding = claim.interface != Interface::None;
+    if needs_binding && !announcer.bound.contains(&claim.vip) {
         return None;
     }
     announcer.backend.advertised.get(&claim.vip).copied()

@@ -91,7 +91,8 @@ impl Ranking {
             Some(_) | None => now,
         };
 
-        // A write from before its acknowledgements stopped does not show that it is alive.
+        // A write from before its acknowledgements stopped does not show that it is alive. So a known target that has
+        // no counted write needs one from `since` or later.
         let needs_new_write =
             previous.is_some_and(|previous| previous.acknowledges_heartbeats || previous.lease_written_at.is_none());
         let lease_written_at = if acknowledges_heartbeats {
@@ -113,11 +114,12 @@ impl Ranking {
     /// The fail-back of a leader that acquired the lease at `acquired_at`. A failed predecessor still looks healthy in
     /// its candidate Lease, so a target needs a sign of life, and its delay starts no earlier than the takeover.
     pub(crate) fn failback(&self, acquired_at: Instant) -> Option<Failback> {
-        let best = self.failback_targets.iter().find(|target| {
+        let best_target = self.failback_targets.iter().find(|target| {
             let has_written = target.lease_written_at.is_some_and(|at| at > acquired_at);
             target.acknowledges_heartbeats || has_written
         })?;
-        Some(Failback { to: best.candidate.clone(), at: best.since.max(acquired_at) + best.delay })
+        let delay_start = best_target.since.max(acquired_at);
+        Some(Failback { to: best_target.candidate.clone(), at: delay_start + best_target.delay })
     }
 }
 
@@ -127,6 +129,9 @@ mod tests {
 
     const OWN_PRIORITY: u8 = 100;
     const OWN_SESSIONS: usize = 2;
+    const FAILBACK_DELAY: Duration = Duration::from_secs(30);
+    /// The second at which this node acquired the lease.
+    const ACQUIRED_AT: u64 = 10;
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))
@@ -136,21 +141,22 @@ mod tests {
         Candidate { node: node.to_owned(), instance: format!("{node}/1") }
     }
 
-    fn healthy_candidate(candidate: &Candidate, value: u8, sessions: usize) -> HealthyCandidate<'_> {
-        let priority = Priority { value, failback: Some(Duration::from_secs(30)) };
+    fn healthy_candidate(candidate: &Candidate, priority: u8, sessions: usize) -> HealthyCandidate<'_> {
+        let priority = Priority { value: priority, failback: Some(FAILBACK_DELAY) };
         HealthyCandidate { candidate, priority, sessions, acknowledges_heartbeats: true, lease_written_at: None }
     }
 
-    /// Applies `others`, and returns the fail-back of a leader since second 10.
+    /// Applies `others`, and returns the node and the second of the pending fail-back.
     fn failback_after(ranking: &mut Ranking, now: u64, others: &[HealthyCandidate<'_>]) -> Option<(String, u64)> {
         ranking.update(at(now), OWN_PRIORITY, OWN_SESSIONS, others);
-        ranking.failback(at(10)).map(|failback| (failback.to.node, failback.at.since_boot().as_secs()))
+        ranking.failback(at(ACQUIRED_AT)).map(|failback| (failback.to.node, failback.at.since_boot().as_secs()))
     }
 
     #[test]
     fn sessions_take_precedence_and_equal_priorities_change_nothing() {
         let a = candidate("a");
         let b = candidate("b");
+        // Returns the number of candidates ahead, that number if `a` was the last holder, and the fail-back target.
         let rank = |others: &[HealthyCandidate<'_>]| {
             let mut ranking = Ranking::default();
             let to = failback_after(&mut ranking, 0, others).map(|(node, _)| node);
@@ -173,13 +179,21 @@ mod tests {
         let due = |seconds| Some(("a".to_owned(), seconds));
         assert_eq!(failback_after(&mut ranking, 0, &[healthy]), due(40));
         assert_eq!(failback_after(&mut ranking, 15, &[healthy]), due(40));
+
+        // The candidate becomes unhealthy.
         assert_eq!(failback_after(&mut ranking, 16, &[]), None);
         assert_eq!(failback_after(&mut ranking, 17, &[healthy]), due(47));
+
+        // It loses a session.
         assert_eq!(failback_after(&mut ranking, 18, &[HealthyCandidate { sessions: 1, ..healthy }]), None);
         assert_eq!(failback_after(&mut ranking, 19, &[healthy]), due(49));
+
+        // It misses heartbeats.
         let silent = HealthyCandidate { acknowledges_heartbeats: false, lease_written_at: Some(at(19)), ..healthy };
         assert_eq!([20, 21].map(|now| failback_after(&mut ranking, now, &[silent])), [None, None]);
         assert_eq!(failback_after(&mut ranking, 22, &[healthy]), due(52));
+
+        // It restarts.
         let restarted = Candidate { instance: "a/2".to_owned(), ..a.clone() };
         assert_eq!(failback_after(&mut ranking, 23, &[healthy_candidate(&restarted, 200, 2)]), due(53));
     }

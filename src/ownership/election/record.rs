@@ -1,10 +1,16 @@
 //! The lease record: the fields that client-go compares, and vipcast's annotations.
+//!
+//! client-go, and thus kube-vip, preserves annotations when it takes over. They describe the current holder only if
+//! [`INSTANCE`] names that holder's node.
+//!
+//! A handover leaves three annotations in turn: the leader writes [`OFFER`], the successor's claim replaces it by
+//! [`FROM`], and the successor adds [`ACKNOWLEDGED`] once it advertises the VIPs.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The annotation with the holder's term, a decimal number. Under another holder it is only a floor.
+/// The annotation with the holder's term, a decimal number. Under a foreign holder it is only a lower bound.
 pub const TERM: &str = "vipcast.io/term";
 /// The highest valid term. Terms are encoded in 32-bit route attributes.
 pub const LAST_TERM: u64 = u32::MAX as u64;
@@ -73,7 +79,7 @@ impl Spec {
     /// The record's lease duration. `None` if it is absent or not positive.
     #[must_use]
     pub fn duration(&self) -> Option<Duration> {
-        let seconds = u64::try_from(self.duration_seconds?).ok().filter(|&s| s > 0)?;
+        let seconds = u64::try_from(self.duration_seconds?).ok().filter(|&seconds| seconds > 0)?;
         Some(Duration::from_secs(seconds))
     }
 }
@@ -163,7 +169,8 @@ impl Record {
     /// The instance that the lease is offered to, if the offer belongs to this exact record.
     #[must_use]
     pub fn offered_to(&self) -> Option<&str> {
-        let (term, rest) = self.annotations.get(OFFER)?.split_once(' ')?;
+        let offer = self.annotations.get(OFFER)?;
+        let (term, rest) = offer.split_once(' ')?;
         let (renewed, instance) = rest.split_once(' ')?;
         let is_same_term = term.parse().ok() == self.term();
         let is_same_renewal = renewed.parse().ok().map(MicroTime) == self.spec.renew_time;
@@ -174,17 +181,28 @@ impl Record {
         (is_same_term && is_same_renewal && is_from_holder).then_some(instance)
     }
 
-    /// Whether the holder took the lease because `instance` offered it in `term`.
-    #[must_use]
-    pub fn is_from(&self, term: u64, instance: &str) -> bool {
-        self.annotations.get(FROM).is_some_and(|from| *from == format!("{term} {instance}"))
+    /// Offers the lease to `instance` in this record only. The record's `renewTime` must already be set.
+    pub(super) fn set_offer(&mut self, term: u64, instance: &str) {
+        if let Some(MicroTime(renewed)) = self.spec.renew_time {
+            self.annotations.insert(OFFER.to_owned(), format!("{term} {renewed} {instance}"));
+        }
+    }
+
+    /// The instance whose offer the holder has accepted, if that offer was made in `term`.
+    pub(crate) fn predecessor_in(&self, term: u64) -> Option<&str> {
+        self.annotations.get(FROM)?.strip_prefix(&format!("{term} "))
+    }
+
+    /// Records that the holder accepts the offer that `instance` made in `term`.
+    pub(super) fn set_predecessor(&mut self, term: u64, instance: &str) {
+        self.annotations.insert(FROM.to_owned(), format!("{term} {instance}"));
     }
 
     /// Whether the holder has confirmed that its routes are advertised.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
-        let acknowledged = self.annotations.get(ACKNOWLEDGED).and_then(|text| text.parse().ok());
-        acknowledged.is_some() && acknowledged == self.term()
+        let acknowledged_term = self.annotations.get(ACKNOWLEDGED).and_then(|text| text.parse().ok());
+        acknowledged_term.is_some() && acknowledged_term == self.term()
     }
 
     /// Whether no holder of this Lease is known to have advertised the VIPs.
@@ -200,8 +218,7 @@ impl Record {
     }
 
     /// Whether this record is the result of `written`, ignoring the version and foreign annotations.
-    #[must_use]
-    pub fn is_write(&self, written: &Self) -> bool {
+    pub(crate) fn is_result_of(&self, written: &Self) -> bool {
         self.spec == written.spec && self.term() == written.term() && self.instance() == written.instance()
     }
 }
@@ -218,6 +235,11 @@ impl Version {
         let this: u64 = self.0.parse().ok()?;
         let other: u64 = other.0.parse().ok()?;
         Some(this < other)
+    }
+
+    /// Whether `self` is known to have been written before `other`. Versions that cannot be compared are not.
+    pub(crate) fn is_older_than(&self, other: &Self) -> bool {
+        self.is_before(other) == Some(true)
     }
 }
 

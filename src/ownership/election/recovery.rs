@@ -15,7 +15,7 @@ const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(RECONNECT_MARGI
 /// The time after the backoff in which the session is established and the health follows.
 const RECONNECT_MARGIN: Duration = Duration::from_secs(2);
 /// How long the leader may need after another node to pass its health check again.
-const CHECK_TIME: Duration = Duration::from_secs(5);
+const HEALTH_CHECK_TIME: Duration = Duration::from_secs(5);
 
 /// What a node reports about itself.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +53,7 @@ impl FaultHistory {
             NodeHealth::Disconnected | NodeHealth::Unhealthy => true,
             // A node still counts as healthy for a second after its last session has ended.
             NodeHealth::Healthy => self.had_sessions && report.sessions == 0,
+            // Startup and a drain are not faults.
             NodeHealth::Unknown | NodeHealth::Starting | NodeHealth::Drained => false,
         };
 
@@ -89,7 +90,7 @@ impl Recovery {
         others: impl Iterator<Item = (&'a String, HealthReport)>,
     ) {
         self.own.update(now, own);
-        self.recovery_time = if own.health == NodeHealth::Unhealthy { CHECK_TIME } else { RECONNECT_TIME };
+        self.recovery_time = if own.health == NodeHealth::Unhealthy { HEALTH_CHECK_TIME } else { RECONNECT_TIME };
 
         // Rebuilding the map forgets the processes that are no longer candidates.
         let mut previous = std::mem::take(&mut self.others);
@@ -114,6 +115,7 @@ impl Recovery {
         let mut has_any_failed = false;
         for other in self.others.values() {
             let was_healthy = other.first_healthy_at.is_some_and(|at| at < failed_at);
+            // A candidate that became healthy only later says nothing about the extent of the fault.
             if !was_healthy {
                 continue;
             }
@@ -163,6 +165,7 @@ mod tests {
     const UNHEALTHY: HealthReport = HealthReport { health: NodeHealth::Unhealthy, sessions: 1 };
 
     /// Applies the health of the leader and of two candidates, one step per second. Returns the end of the grace.
+    /// It comes 12 s after the first recovery from a lost session, and 5 s after one from a failed health check.
     fn grace_after(steps: &[[HealthReport; 3]]) -> Option<u64> {
         let names = ["a".to_owned(), "b".to_owned()];
         let mut recovery = Recovery::default();

@@ -50,15 +50,39 @@ impl SessionComparison {
 mod tests {
     use super::*;
 
+    #[derive(Clone, Copy)]
+    struct Sessions {
+        own: usize,
+        best_other: usize,
+    }
+
+    const ALL_UP: Sessions = Sessions { own: 2, best_other: 2 };
+    const BEHIND: Sessions = Sessions { own: 1, best_other: 2 };
+    const BOTH_DEGRADED: Sessions = Sessions { own: 1, best_other: 1 };
+
+    /// Applies the numbers of sessions at `second`. Returns the time of the handover in milliseconds.
+    fn handover_at(comparison: &mut SessionComparison, second: u64, sessions: Sessions) -> Option<u128> {
+        let now = Instant::from_boot(Duration::from_secs(second));
+        let handover_at = comparison.update(now, sessions.own, sessions.best_other);
+        handover_at.map(|at| at.since_boot().as_millis())
+    }
+
     #[test]
     fn only_a_loss_that_the_other_nodes_do_not_share_causes_a_prompt_handover() {
-        let mut comparison = SessionComparison::default();
-        let mut update = |(seconds, own, other)| {
-            let handover_at = comparison.update(Instant::from_boot(Duration::from_secs(seconds)), own, other);
-            handover_at.map(|at| at.since_boot().as_millis())
-        };
-        assert_eq!([(0, 1, 2), (1, 2, 2)].map(&mut update), [None, None]);
-        assert_eq!([(10, 1, 2), (12, 1, 2), (13, 2, 2)].map(&mut update), [Some(13_500), Some(13_500), None]);
-        assert_eq!([(20, 1, 2), (21, 1, 1), (40, 1, 2)].map(&mut update), [Some(23_500), None, Some(70_000)]);
+        let comparison = &mut SessionComparison::default();
+
+        // A node that is still connecting has lost nothing.
+        assert_eq!(handover_at(comparison, 0, BEHIND), None);
+        assert_eq!(handover_at(comparison, 1, ALL_UP), None);
+
+        // Only this node loses a session.
+        assert_eq!(handover_at(comparison, 10, BEHIND), Some(13_500));
+        assert_eq!(handover_at(comparison, 12, BEHIND), Some(13_500));
+        assert_eq!(handover_at(comparison, 13, ALL_UP), None);
+
+        // The other node loses it a second later, and is the first to reconnect.
+        assert_eq!(handover_at(comparison, 20, BEHIND), Some(23_500));
+        assert_eq!(handover_at(comparison, 21, BOTH_DEGRADED), None);
+        assert_eq!(handover_at(comparison, 40, BEHIND), Some(70_000));
     }
 }

@@ -28,17 +28,17 @@ pub(crate) struct ElectionState {
 impl ElectionState {
     /// Whether the lease names another holder that has stopped renewing it.
     pub(crate) fn is_old(&self, now: Instant) -> bool {
-        matches!(self.leadership, Leadership::Follower { holder: Some(_), .. }) && self.history.is_old(now)
+        matches!(self.leadership, Leadership::Follower { holder: Some(_), .. }) && self.history.is_abandoned(now)
     }
 
     /// Describes missing renewals and a failed request, for `vipcast status`.
     fn problem(&self, now: Instant) -> Option<String> {
         // A vacant lease is normal if no node is eligible, so it counts only while this node fails to acquire it.
-        let is_stale = self.is_old(now) || (self.failure.is_some() && self.history.is_old(now));
+        let is_stale = self.is_old(now) || (self.failure.is_some() && self.history.is_abandoned(now));
 
         let mut problems = Vec::new();
-        if is_stale && let Some(last) = &self.history.renewed {
-            problems.push(format!("no renewal seen for {} s", now.saturating_since(last.at).as_secs()));
+        if is_stale && let Some(renewal) = &self.history.renewed {
+            problems.push(format!("no renewal seen for {} s", now.saturating_since(renewal.at).as_secs()));
         }
         if let Some(failure) = &self.failure {
             problems.push(failure.describe(now));
@@ -76,14 +76,19 @@ pub(crate) struct Elections {
 impl Elections {
     /// Describes a lease that is not being renewed or whose last request failed, preferring the main lease.
     pub(crate) fn problem(&self, now: Instant) -> Option<String> {
-        let others = self.all.iter().filter(|(lease, _)| self.main.as_ref() != Some(lease));
-        let all = self.main().into_iter().chain(others);
-        let mut problems = all.filter_map(|(lease, state)| Some(format!("lease {lease}: {}", state.problem(now)?)));
-        let first = problems.next()?;
-        Some(match problems.count() {
-            0 => first,
-            more => format!("{first} ({} leases are affected)", more + 1),
-        })
+        let other_elections = self.all.iter().filter(|(lease, _)| self.main.as_ref() != Some(lease));
+        let elections = self.main().into_iter().chain(other_elections);
+        let mut problems = elections.filter_map(|(lease, state)| {
+            let problem = state.problem(now)?;
+            Some(format!("lease {lease}: {problem}"))
+        });
+
+        let first_problem = problems.next()?;
+        let affected_leases = 1 + problems.count();
+        if affected_leases == 1 {
+            return Some(first_problem);
+        }
+        Some(format!("{first_problem} ({affected_leases} leases are affected)"))
     }
 
     /// The election for the main lease.

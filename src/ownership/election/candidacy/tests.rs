@@ -10,7 +10,7 @@ use super::*;
 use crate::base::vip::NodeHealth;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
-use crate::ownership::election::candidates::{HEALTH, REASON};
+use crate::ownership::election::candidates::{HEALTH, LEASE, REASON};
 use crate::ownership::election::record::INSTANCE;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::{Candidate, instance};
@@ -44,7 +44,7 @@ impl Node {
         let outputs = CandidateOutputs { others: others_tx, all: publish::Sender::default() };
         let endpoints = Endpoints::fixed(vec![etcd.serve(mode).await]);
         let store = Arc::new(KubernetesStore::new(endpoints));
-        tokio::spawn(Candidacy::in_store(config(), name, instance(name, "1"), store).run(own, outputs));
+        tokio::spawn(Candidacy::new(config(), name, instance(name, "1"), store).run(own, outputs));
         Self { condition, others }
     }
 
@@ -159,7 +159,7 @@ async fn a_disabled_watch_ends_when_placement_stops() {
     let endpoints = Endpoints::fixed(vec![Etcd::new().serve(publish::constant(ServerMode::Serves)).await]);
     let store = Arc::new(KubernetesStore::new(endpoints));
     let channels = CensusChannels { census: publish::Sender::default(), watches_others: publish::constant(false) };
-    let candidacy = Candidacy::in_store(config(), "node-a", instance("node-a", "1"), store).with_census(channels);
+    let candidacy = Candidacy::new(config(), "node-a", instance("node-a", "1"), store).with_census(channels);
     let outputs = CandidateOutputs { others: publish::Sender::default(), all: publish::Sender::default() };
 
     let result = tokio::time::timeout(SOON, candidacy.watch_while_enabled(outputs)).await;

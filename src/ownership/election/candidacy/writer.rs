@@ -1,10 +1,15 @@
-//! Stores this node's candidate Lease.
+//! Keeps this node's candidate Lease up to date.
+
+use std::io;
 
 use k8s_openapi::api::coordination::v1::Lease;
 
 use super::Candidacy;
+use crate::base::clock::{self, Timer};
+use crate::base::publish;
 use crate::base::vip::{Condition, ObjectName};
 use crate::integrations::kube::{CallError, Rejection};
+use crate::ownership::election::candidates::{PERIOD, PERIOD_JITTER};
 use crate::ownership::election::store::LeaseStore;
 
 /// Writes this node's candidate Lease.
@@ -21,8 +26,38 @@ impl Writer {
         Self { store, stored: None, rejection: None }
     }
 
-    /// Returns whether the write succeeded.
-    pub(super) async fn write(&mut self, candidacy: &Candidacy, condition: &Condition) -> bool {
+    /// Writes this node's candidate Lease periodically, and when its health, peering or heartbeat contact changes.
+    pub(super) async fn run(
+        mut self,
+        candidacy: &Candidacy,
+        mut conditions: publish::Receiver<Condition>,
+    ) -> io::Result<()> {
+        let mut timer = Timer::new()?;
+        let mut evidence = candidacy.heartbeats.liveness.evidence.clone();
+        let mut peering = candidacy.peering.clone();
+        loop {
+            // This only marks the value as seen. `Candidacy::build_lease` reads it.
+            peering.get_and_update();
+            let condition = conditions.get_and_update();
+            let contact = candidacy.contact();
+            let is_written = self.write(candidacy, &condition).await;
+
+            // The jitter keeps nodes that started together from writing together.
+            let period = PERIOD.mul_f64(rand::random_range(PERIOD_JITTER));
+            let pause = if is_written { period } else { candidacy.config.retry_period };
+            let next_write_at = clock::now() + pause;
+            let contact_changed = async { evidence.wait_for(|evidence| evidence.own != contact).await.is_ok() };
+            tokio::select! {
+                Ok(()) = conditions.changed() => {}
+                Ok(()) = peering.changed() => {}
+                true = contact_changed => {}
+                () = timer.until(Some(next_write_at)) => {}
+            }
+        }
+    }
+
+    /// Writes the Lease once. Returns whether that succeeded.
+    async fn write(&mut self, candidacy: &Candidacy, condition: &Condition) -> bool {
         match self.try_write(candidacy, condition).await {
             Ok(stored) => {
                 self.stored = Some(stored);
@@ -30,6 +65,7 @@ impl Writer {
                 true
             }
             Err(error) => {
+                // The stored version may have changed, so the next attempt reads it again.
                 self.stored = None;
                 self.log_rejection(candidacy, error);
                 false
@@ -51,6 +87,7 @@ impl Writer {
     /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
     fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
         let CallError::Answer(rejection) = error else { return };
+        // `Doubled` is a conflict after a request was sent to several servers.
         let is_conflict = matches!(rejection, Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled);
         if !is_conflict && self.rejection.as_ref() != Some(&rejection) {
             let lease = format!("{}/{}", candidacy.config.namespace, candidacy.lease_name(&candidacy.node));

@@ -212,7 +212,8 @@ fn priority_ranks_below_health_and_sessions_and_above_seniority() {
     );
     table.set(at(3), record("n4", 1, NodeHealth::Unhealthy, 1));
     let priority = |node: &str| Priority { value: if node >= "n4" { 200 } else { 100 }, failback: None };
-    let ranked: Vec<String> = table.by_priority(at(3), priority).healthy.into_iter().map(|one| one.node).collect();
+    let ranked: Vec<String> =
+        table.others_by_priority(at(3), priority).healthy.into_iter().map(|one| one.node).collect();
     assert_eq!(ranked, ["n3", "n5", "n2"]);
     assert_eq!(nodes(&table, 3), ["n3", "n2", "n5"]);
 }

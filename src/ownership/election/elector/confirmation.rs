@@ -19,9 +19,11 @@ impl Elector {
         self.retries_left = IMMEDIATE_RETRIES;
         self.not_before = now;
 
+        // This must be read first, because the session starts a new entitlement with this write.
         let was_entitled = self.session.is_entitled(now);
         self.confirm_in_session(now, write);
 
+        // Only a release has no term.
         let Some(term) = write.kind.term() else {
             self.confirm_release(now, record);
             return;
@@ -29,7 +31,7 @@ impl Elector {
 
         // If the watch confirmed this write before the response, keep the state, which may have advanced since.
         if let View::Ours(holding) = &mut self.view
-            && holding.record.is_write(&write.record)
+            && holding.record.is_result_of(&write.record)
         {
             holding.record = record;
             self.update_failover(now);
@@ -92,6 +94,7 @@ impl Elector {
             renew_at: write.sent + self.config.retry_period,
             acquired_at: now,
             entitled_since: now,
+            // Routers need as long to switch as at the end of a handover.
             settled_at: overlap_end(now),
             is_last_resort: false,
             ack_pending: false,
@@ -102,6 +105,7 @@ impl Elector {
 
         match (&write.kind, &self.view) {
             (WriteKind::Claim { origin, is_last_resort, .. }, _) => {
+                // The node may have recovered while the claim was in flight.
                 holding.is_last_resort = *is_last_resort && self.health == NodeHealth::Unhealthy;
                 if matches!(origin, Origin::Offer { .. }) {
                     // The previous leader keeps serving until this one acknowledges that it advertises.
@@ -116,6 +120,7 @@ impl Elector {
                 holding.announced = previous.announced;
                 holding.release_at = previous.release_at;
                 holding.offer.clone_from(offer);
+                // A gap between two entitlements restarts the time for which the store counts as available.
                 if was_entitled {
                     holding.entitled_since = previous.entitled_since;
                 }
@@ -127,6 +132,7 @@ impl Elector {
                     holding.ack_pending = previous.ack_pending;
                 }
             }
+            // A renewal without a previous state counts as an acquisition. A release never gets here.
             (WriteKind::Renewal { .. } | WriteKind::Release, _) => {}
         }
         holding

@@ -71,8 +71,8 @@ impl Damping {
 
     /// Like [`Self::earliest_handover_at`], for a leader that is unhealthy or has no BGP session.
     pub(super) fn unhealthy_handover_at(&self, holding: &Holding) -> Instant {
-        let delays = self.recovered_at.into_iter().chain(self.grace_until);
-        delays.fold(self.earliest_handover_at(holding), Instant::max)
+        let grace_periods = self.recovered_at.into_iter().chain(self.grace_until);
+        grace_periods.fold(self.earliest_handover_at(holding), Instant::max)
     }
 }
 
@@ -84,6 +84,7 @@ mod tests {
     fn a_steadily_slow_store_postpones_a_handover_only_once() {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
         let mut damping = Damping::default();
+        // Each write is the second at which it is confirmed, and its latency. The fourth one has waited out an outage.
         let recovered_at = [(2, 2), (4, 2), (6, 2), (26, 20), (28, 2)].map(|(now, waited)| {
             damping.record_write(at(now), Duration::from_secs(waited));
             damping.recovered_at

@@ -62,14 +62,14 @@ impl Author {
     /// Builds a claim that replaces `previous` or creates the Lease. As in client-go, the transition count and acquire
     /// time change only with the holder's name.
     pub(super) fn draft_claim(&self, previous: Option<&Record>, term: u64, wall: MicroTime, origin: &Origin) -> Record {
-        let (transitions, acquired) = match previous.map(|record| &record.spec) {
+        let (transitions, acquire_time) = match previous.map(|record| &record.spec) {
             None => (0, wall),
-            Some(old) if old.holder() == Some(&self.identity) => {
-                (old.transitions.unwrap_or(0), old.acquire_time.unwrap_or(wall))
+            Some(spec) if spec.holder() == Some(&self.identity) => {
+                (spec.transitions.unwrap_or(0), spec.acquire_time.unwrap_or(wall))
             }
-            Some(old) => (old.transitions.unwrap_or(0).saturating_add(1), wall),
+            Some(spec) => (spec.transitions.unwrap_or(0).saturating_add(1), wall),
         };
-        let spec = Spec { transitions: Some(transitions), acquire_time: Some(acquired), ..Spec::default() };
+        let spec = Spec { transitions: Some(transitions), acquire_time: Some(acquire_time), ..Spec::default() };
         let mut record = self.draft_as_holder(previous, term, spec, wall);
 
         if *origin == Origin::Joined {
@@ -87,7 +87,7 @@ impl Author {
         match origin {
             Origin::Vacant | Origin::Joined => {}
             Origin::Resumed => annotate(&mut record, RESUMED, self.instance.clone()),
-            Origin::Offer { term, instance } => annotate(&mut record, FROM, format!("{term} {instance}")),
+            Origin::Offer { term, instance } => record.set_predecessor(*term, instance),
         }
         record
     }
@@ -101,7 +101,9 @@ impl Author {
         };
         let mut record = self.draft_as_holder(Some(&holding.record), holding.term, spec, at.wall);
 
+        // An offer is valid for one record only.
         record.annotations.remove(OFFER);
+        // The addresses have now been served, so later holders need not suspect that another host uses them.
         if holding.announced {
             record.annotations.remove(UNSERVED);
         }
@@ -114,8 +116,8 @@ impl Author {
         if *acknowledges {
             annotate(&mut record, ACKNOWLEDGED, holding.term.to_string());
         }
-        if let (Some(to), Some(renewed)) = (offer, record.spec.renew_time) {
-            annotate(&mut record, OFFER, format!("{} {} {}", holding.term, renewed.0, to.instance));
+        if let Some(successor) = offer {
+            record.set_offer(holding.term, &successor.instance);
         }
         record
     }
@@ -123,11 +125,11 @@ impl Author {
     /// A copy of `previous` that names this process. `base` has the fields that depend on the kind of write.
     fn draft_as_holder(&self, previous: Option<&Record>, term: u64, base: Spec, wall: MicroTime) -> Record {
         let mut record = previous.cloned().unwrap_or_default();
-        let last = record.spec.renew_time;
+        let last_renew_time = record.spec.renew_time;
         record.spec = Spec {
             holder: Some(self.identity.clone()),
             duration_seconds: Some(self.duration_seconds),
-            renew_time: Some(next_renew_time(last, wall)),
+            renew_time: Some(next_renew_time(last_renew_time, wall)),
             ..base
         };
         record.annotations.insert(TERM.to_owned(), term.to_string());
@@ -138,13 +140,13 @@ impl Author {
     /// Builds a release as client-go does: an empty holder and a duration of one second. The term annotation remains as
     /// a lower bound for the next term.
     pub(super) fn draft_release(current: &Record, wall: MicroTime) -> Record {
-        let at = next_renew_time(current.spec.renew_time, wall);
+        let released_at = next_renew_time(current.spec.renew_time, wall);
         let mut released = Record {
             spec: Spec {
                 holder: Some(String::new()),
                 duration_seconds: Some(RELEASED_DURATION_SECONDS),
-                acquire_time: Some(at),
-                renew_time: Some(at),
+                acquire_time: Some(released_at),
+                renew_time: Some(released_at),
                 transitions: current.spec.transitions,
                 ..Spec::default()
             },
@@ -172,11 +174,12 @@ pub(super) fn next_renew_time(last: Option<MicroTime>, wall: MicroTime) -> Micro
     let Some(last) = last else { return wall };
     match last.seconds().checked_sub(wall.seconds()) {
         // Keep the clock's fraction of a second, so that timestamps do not repeat after an etcd restore.
-        Some(ahead) if ahead < MAX_LEAD_SECONDS => {
+        Some(lead_seconds) if lead_seconds < MAX_LEAD_SECONDS => {
             let next_second = last.0.div_euclid(MicroTime::PER_SECOND).saturating_add(1);
             let fraction = wall.0.rem_euclid(MicroTime::PER_SECOND);
             MicroTime(next_second.saturating_mul(MicroTime::PER_SECOND).saturating_add(fraction))
         }
+        // The stored time is implausibly far ahead, or already in an earlier second.
         Some(_) | None => wall,
     }
 }

@@ -1,13 +1,13 @@
-//! Decides when this node may announce, and when it may run for election.
+//! Decides whether this node may claim a free lease, and how long it first waits for better candidates.
+//!
+//! The delay grows as a node's health gets worse, so the best node claims first without any agreement among the nodes.
 
 use std::time::Duration;
 
-use super::types::{Holding, Moment};
+use super::types::Moment;
 use super::{Elector, Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
-use crate::ownership::election::Leadership;
-use crate::ownership::election::record::Record;
 
 /// The number of retry periods that a node without a BGP session waits before it claims a vacant lease.
 const DISCONNECTED_PERIODS: u32 = 2;
@@ -21,8 +21,9 @@ const PRIORITY_STEPS: u32 = 3;
 impl Elector {
     /// Updates this node's health. The elector claims nothing before the first call.
     pub(crate) fn set_health(&mut self, at: Moment, health: NodeHealth) {
-        self.expire(at.now);
+        self.apply_elapsed_time(at.now);
         self.health = health;
+        // A leader that has recovered is no longer a last resort, and yields again after its next failure.
         if let View::Ours(holding) = &mut self.view
             && health != NodeHealth::Unhealthy
         {
@@ -43,43 +44,6 @@ impl Elector {
         if self.is_worker { self.config.duration } else { Duration::ZERO }
     }
 
-    /// This node's leadership state at `now`.
-    pub(crate) fn leadership(&self, now: Instant) -> Leadership {
-        if let Some(overlap) = &self.overlap
-            && now < overlap.until
-        {
-            let successor = Some(overlap.to.node.clone());
-            let prepend = self.fence.prepend();
-            return Leadership::Held { until: overlap.until, term: overlap.term, prepend, successor };
-        }
-
-        match &self.view {
-            View::Ours(holding) => self.own_leadership(now, holding),
-            View::Theirs { record, .. } if !self.is_own_leftover(record) => {
-                let holder = self.holder_of(record);
-                Leadership::Follower { holder, standby_until: self.standby_until }
-            }
-            View::Absent { .. } => Leadership::Follower { holder: None, standby_until: self.standby_until },
-            View::Unknown | View::Theirs { .. } => Leadership::UNKNOWN,
-        }
-    }
-
-    /// Having written the record is not enough: the entitlement must last, and the release must not have begun.
-    fn own_leadership(&self, now: Instant, holding: &Holding) -> Leadership {
-        let is_withdrawing = holding.release_at.is_some() || self.shutdown.has_withdrawn();
-        match self.session.until() {
-            Some(until) if now < until && !is_withdrawing => {
-                Leadership::Held { until, term: holding.term, prepend: self.fence.prepend(), successor: None }
-            }
-            Some(_) | None => Leadership::UNKNOWN,
-        }
-    }
-
-    /// Whether the record was left by this node, rather than by a running process with the same name.
-    fn is_own_leftover(&self, record: &Record) -> bool {
-        self.last_duplicate.is_none() && record.spec.holder() == Some(&self.author.identity)
-    }
-
     /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period
     /// for which standby routes outlast the lease.
     fn priority_delay(&self) -> Duration {
@@ -90,6 +54,7 @@ impl Elector {
                 self.ranking.count_ahead(record.spec.holder())
             }
             View::Absent { .. } => self.ranking.count_ahead(None),
+            // This node already has the lease, or there is nothing to claim.
             View::Theirs { provenance: Provenance::Predecessor | Provenance::Sibling, .. }
             | View::Unknown
             | View::Ours(_) => 0,
@@ -101,11 +66,15 @@ impl Elector {
     /// When this node may claim a lease that is vacant from `free_at`. `None` if it is not eligible.
     pub(super) fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let period = self.config.retry_period;
+        let has_healthy_candidate = !self.others.healthy.is_empty();
         let delay = match self.health {
             NodeHealth::Healthy | NodeHealth::Starting => self.priority_delay(),
+            // Nothing shows yet that this node could serve.
             NodeHealth::Unknown => return None,
-            // The remaining states are last resorts.
-            _ if !self.others.healthy.is_empty() => return None,
+            // These states are last resorts, which leave the lease to any healthy candidate.
+            NodeHealth::Disconnected | NodeHealth::Drained | NodeHealth::Unhealthy if has_healthy_candidate => {
+                return None;
+            }
             NodeHealth::Disconnected => period * DISCONNECTED_PERIODS,
             NodeHealth::Drained => period * DRAINED_PERIODS,
             // With a long retry period, an unhealthy node must still rank behind a drained one.

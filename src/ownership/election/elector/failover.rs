@@ -77,33 +77,36 @@ impl Elector {
     pub(crate) fn set_evidence(&mut self, at: Moment, evidence: Arc<Evidence>, candidates: Vec<Contact>) {
         self.session.set_candidates(candidates);
         self.session.set_evidence(at.now, evidence);
-        self.expire(at.now);
+        self.apply_elapsed_time(at.now);
         self.detect_failed_leader(at.now);
         self.advance(at);
     }
 
     /// Lets the leader's record expire early if this process is its successor and all promises have ended.
     fn detect_failed_leader(&mut self, now: Instant) {
+        // A rolled-back record is outdated, and one of a predecessor or a sibling needs no takeover.
         let View::Theirs { free_at, provenance: Provenance::Regular, .. } = &mut self.view else { return };
         let Some(leader) = &mut self.failover.leader else { return };
-        if leader.gate == ClaimGate::LeaderFailed || now >= *free_at {
+        let has_expired = leader.gate == ClaimGate::LeaderFailed || now >= *free_at;
+        if has_expired {
             return;
         }
 
+        // Only a record that names successors can expire early, and only for a process that receives heartbeats.
         let evidence = self.session.evidence();
         let Some(group) = &leader.group else { return };
-        let Some(own) = &evidence.own else { return };
+        let Some(own_contact) = &evidence.own else { return };
         if !evidence.has_failed(group, leader.seen_at) {
             return;
         }
 
         // The second successor waits a moment, so that the claims do not collide.
-        let is_first = group.rank(own.key) == Some(0);
-        *free_at = if is_first { now } else { now + evidence.interval };
+        let is_first_successor = group.rank(own_contact.key) == Some(0);
+        *free_at = if is_first_successor { now } else { now + evidence.interval };
         leader.gate = ClaimGate::LeaderFailed;
     }
 
-    /// What this election needs from the failure detector.
+    /// Which heartbeats this election needs from the failure detector. A follower passes on the leader's group.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
         if self.is_holder() {
             return self.session.interest(now);
@@ -127,40 +130,44 @@ impl Elector {
         self.failover.was_early_takeover = leader.is_some_and(|leader| leader.gate == ClaimGate::LeaderFailed);
     }
 
-    /// Applies a changed record of another process.
+    /// Applies a changed record of another process, and decides what a claim against it has to wait for.
     pub(super) fn watch_leader(&mut self, now: Instant, record: &Record) {
         let FailoverNotice { group, holdover, .. } = FailoverNotice::of(record);
         let has_leader = record.spec.holder().is_some_and(|holder| holder != self.author.identity);
         let gate = if holdover {
             ClaimGate::ReadAtExpiry
         } else if has_leader && self.failover.grants_head_start {
-            // The read starts early enough not to delay a failover.
+            // After half the lease duration a renewal is overdue, and the read still ends before the lease does.
             ClaimGate::ReadAt(now + self.lifetime_of(record) / 2)
         } else {
+            // There is no other leader, or head starts are off.
             ClaimGate::Open
         };
         let was_failing = matches!(self.health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
         self.failover.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
 
+        // The record has replaced this process's writes, and proves that the store accepts writes.
         self.session.forget_writes();
         self.session.store_answered(now);
     }
 
-    /// Applies a successful read that was sent at `sent`.
+    /// Applies a successful read that was sent at `sent`. If a claim was waiting for it, the claim is now scheduled.
     pub(super) fn record_read(&mut self, now: Instant, sent: Instant) {
-        let was_failing = self.session.store().is_failing(now);
+        let was_store_failing = self.session.store().is_failing(now);
+        // A store can serve reads while writes fail, so a read proves nothing to the holder.
         if !self.is_holder() {
             self.session.store_answered(now);
         }
 
         let View::Theirs { free_at, .. } = &self.view else { return };
         let Some(leader) = &mut self.failover.leader else { return };
-        let head_start = if was_failing { self.config.retry_period * HEAD_START_PERIODS } else { Duration::ZERO };
+        let head_start = if was_store_failing { self.config.retry_period * HEAD_START_PERIODS } else { Duration::ZERO };
         let claim_at = match leader.gate {
             ClaimGate::ReadAtExpiry if sent >= *free_at => now + head_start,
             ClaimGate::StoreRecovery => now + head_start,
             // A read that has waited out an outage succeeds too, and may do so before the leader's renewal.
             ClaimGate::ReadAt(at) if sent >= at => now + head_start,
+            // The read was sent too early to count, or the claim does not wait for one.
             ClaimGate::ReadAtExpiry
             | ClaimGate::ReadAt(_)
             | ClaimGate::Open
@@ -172,6 +179,7 @@ impl Elector {
 
     /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
     pub(super) fn record_store_failure(&mut self) {
+        // The leader probably cannot renew either, so its head start counts from the store's next answer.
         if let Some(leader) = &mut self.failover.leader
             && self.failover.grants_head_start
             && matches!(leader.gate, ClaimGate::ReadAt(_) | ClaimGate::NotBefore(_))
@@ -185,6 +193,7 @@ impl Elector {
         let View::Theirs { .. } = self.view else { return None };
         match self.failover.leader.as_ref()?.gate {
             ClaimGate::ReadAt(at) => Some(at),
+            // The read is repeated as often as the pause after a failure allows.
             ClaimGate::StoreRecovery => Some(self.not_before),
             ClaimGate::Open | ClaimGate::ReadAtExpiry | ClaimGate::NotBefore(_) | ClaimGate::LeaderFailed => None,
         }

@@ -1,4 +1,6 @@
-//! AS-path fencing in the elector: the state stored in each record, and the resulting prepend count.
+//! Connects the elector to the AS-path [`Fence`], which makes routers prefer a new leader's routes to stale ones.
+//!
+//! Each claim and renewal stores the fence's state in the record, so that a successor knows which path it must beat.
 
 use std::time::Duration;
 
@@ -48,10 +50,11 @@ impl Elector {
         if self.is_holder() {
             self.fence.enable_in_term(now);
         }
-        if let Some(notice @ Notice::Restored) = self.fence.handle_timeout(now)
-            && self.is_leader
-        {
-            self.report(Event::Fence(notice));
+
+        // The margin is restored after a term has ended too, but only a leader's route changes.
+        let notice = self.fence.handle_timeout(now);
+        if notice == Some(Notice::Restored) && self.is_leader {
+            self.report(Event::Fence(Notice::Restored));
         }
     }
 

@@ -1,15 +1,17 @@
 //! Interprets records written by other candidates: their holder and their expiry.
+//!
+//! Timestamps in a record come from another clock, so its expiry counts from when this node first sees it.
 
+use super::types::Event;
 use super::{Duplicate, Elector, IMMEDIATE_RETRIES, Provenance, View};
 use crate::base::time::Instant;
-use crate::ownership::election::elector::types::Event;
 use crate::ownership::election::record::Record;
 use crate::ownership::session::Relation;
 
 impl Elector {
     /// Applies a changed record that this process does not hold: restarts the timers that depend on it, and reports a
     /// new holder or a duplicate process. `is_rolled_back` is whether an etcd restore has brought the record back.
-    pub(super) fn observe(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
+    pub(super) fn follow_record(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
         self.fence.observe(now, &record);
         self.watch_leader(now, &record);
         let holder = record.spec.holder();
@@ -51,12 +53,13 @@ impl Elector {
             return Provenance::RolledBack;
         }
 
-        // At startup, a record with this node's name was left by a crashed process. Resume its lease, unless that
-        // process had itself resumed it less than a minute before.
+        // At startup, a record with this node's name was left by a crashed process. Its lease is resumed, unless that
+        // process had only just resumed it too, because a crash loop must not retain the lease.
         let is_leftover = self.view == View::Unknown && record.spec.holder() == Some(&self.author.identity);
         match self.relation(record) {
             Some(Relation::Sibling) => Provenance::Sibling,
             None if is_leftover && !record.is_resumed() => Provenance::Predecessor,
+            // Another host with this node's name counts as another node.
             Some(Relation::OtherHost) | None => Provenance::Regular,
         }
     }
@@ -66,7 +69,8 @@ impl Elector {
         if record.spec.holder().is_none() {
             // A released lease is free at once. One that was recreated or restored may still have a leader.
             let is_rolled_back = provenance == Provenance::RolledBack;
-            return self.previous_expiry(record, is_rolled_back).map_or(now, |expiry| expiry.max(now));
+            let previous_expiry = self.previous_expiry(record, is_rolled_back);
+            return previous_expiry.map_or(now, |expiry| expiry.max(now));
         }
         match provenance {
             Provenance::Predecessor => now,
@@ -111,6 +115,7 @@ impl Elector {
 
         let ours = self.author.duration_seconds;
         let Some(theirs) = record.spec.duration_seconds else { return };
+        // A released record has a nominal duration, which is no mismatch.
         if holder.is_some() && theirs != ours && self.reported_duration != Some(theirs) {
             self.reported_duration = Some(theirs);
             self.report(Event::DurationMismatch { theirs, ours });

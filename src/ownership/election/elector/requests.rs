@@ -1,4 +1,6 @@
-//! Selects the next request to the lease store.
+//! Selects the next request to the lease store, and queues it once it is due.
+//!
+//! Requests are not scheduled in advance. The next one is derived from the elector's state after every input.
 
 use super::draft::{Author, Origin, next_renew_time};
 use super::types::{Action, Attempt, Moment, Write, WriteKind};
@@ -11,6 +13,7 @@ use crate::ownership::election::record::{LAST_TERM, MicroTime, Record};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Request {
     Read,
+    /// Acquire a lease that is vacant or has expired.
     Claim,
     /// Accept a handover offer.
     Accept,
@@ -24,17 +27,23 @@ impl Elector {
         let at_once = self.not_before;
         match (self.shutdown, &self.view) {
             (Shutdown::Done, _) => None,
+            // The known state is in doubt, and every other request would be based on it.
             _ if self.needs_read => Some((at_once, Request::Read)),
 
             (Shutdown::Releasing, View::Ours(_)) => Some((at_once, Request::Release)),
+            // This process cannot be the holder, so there is nothing to release.
             (Shutdown::Releasing, _) if self.unconfirmed.is_empty() => None,
             // An unconfirmed claim may have succeeded, and must then be released.
             (Shutdown::Releasing, _) => Some((at_once, Request::Read)),
 
             (Shutdown::Running | Shutdown::HandingOver | Shutdown::HandedOver, View::Ours(holding)) => {
                 match holding.release_at {
+                    // This node is unhealthy, and yields the lease.
                     Some(at) => Some((at, Request::Release)),
-                    None => Some((self.session.write_at(self.renew_at(holding)), Request::Renew)),
+                    None => {
+                        let renew_at = self.renew_at(holding);
+                        Some((self.session.write_at(renew_at), Request::Renew))
+                    }
                 }
             }
             // A node that shuts down does not campaign.
@@ -132,7 +141,7 @@ impl Elector {
                 Some((Author::draft_release(&holding.record, wall), WriteKind::Release))
             }
             (Request::Renew, View::Ours(holding)) => {
-                let acknowledges = holding.ack_pending && holding.announced;
+                let acknowledges = holding.is_acknowledgement_due();
                 let kind = WriteKind::Renewal { term: holding.term, acknowledges, offer: self.next_offer(at.now) };
                 let record = self.author.draft_renewal(holding, &kind, Moment { wall, ..at });
                 Some((record, kind))
@@ -141,6 +150,7 @@ impl Elector {
             (Request::Accept, View::Theirs { record, .. }) => {
                 let origin = Origin::of_offer(record);
                 let record = self.author.draft_claim(Some(record), term, wall, &origin);
+                // Only a healthy node accepts an offer.
                 Some((record, WriteKind::Claim { term, origin, is_last_resort: false }))
             }
             (Request::Read, _) => None,
@@ -168,7 +178,8 @@ impl Elector {
 
     /// Writes are identified by their timestamp, so it must differ from that of every unconfirmed write.
     fn unique_timestamp(&self, wall: MicroTime) -> MicroTime {
-        match self.unconfirmed.iter().filter_map(|write| write.record.spec.renew_time).max() {
+        let timestamps = self.unconfirmed.iter().filter_map(|write| write.record.spec.renew_time);
+        match timestamps.max() {
             Some(latest) if wall <= latest => next_renew_time(Some(latest), wall),
             Some(_) | None => wall,
         }
@@ -179,8 +190,8 @@ impl Elector {
     fn next_term(&self, at: Moment) -> u64 {
         // The number of terms that must remain available above the clock's value.
         const TERM_HEADROOM: u64 = 1 << 24;
-        let next = self.highest_term.saturating_add(1);
-        let seconds = at.wall.seconds();
-        if seconds <= LAST_TERM - TERM_HEADROOM { next.max(seconds) } else { next }
+        let next_term = self.highest_term.saturating_add(1);
+        let clock_term = at.wall.seconds();
+        if clock_term <= LAST_TERM - TERM_HEADROOM { next_term.max(clock_term) } else { next_term }
     }
 }

@@ -45,16 +45,18 @@ impl Elector {
                     Some(_) | None => self.needs_read = true,
                 }
             }
+            // The write was not applied, because another one came first.
             Err(WriteError::Conflict | WriteError::AlreadyExists) => {
                 self.unconfirmed.retain(|write| write.attempt != attempt);
                 self.needs_read = true;
                 self.retry_immediately(now, sent);
             }
-            // Only a read can show whether the write was applied.
+            // The conflict may be with a copy of this write, so it stays unconfirmed until a read shows the outcome.
             Err(WriteError::HedgedConflict) => {
                 self.needs_read = true;
                 self.retry_immediately(now, sent);
             }
+            // The response is as good as a consistent read that finds no Lease.
             Err(WriteError::NotFound) => {
                 self.unconfirmed.retain(|write| write.attempt != attempt);
                 self.retry_immediately(now, sent);
@@ -90,16 +92,14 @@ impl Elector {
     fn is_outdated(&self, version: &Version) -> bool {
         match &self.view {
             View::Unknown => false,
-            View::Absent { version: deleted, .. } => version == deleted || version.is_before(deleted) == Some(true),
-            View::Theirs { record, .. } | View::Ours(Holding { record, .. }) => {
-                version.is_before(&record.version) == Some(true)
-            }
+            View::Absent { version: deletion, .. } => version == deletion || version.is_older_than(deletion),
+            View::Theirs { record, .. } | View::Ours(Holding { record, .. }) => version.is_older_than(&record.version),
         }
     }
 
     /// Whether `version` may date from before an etcd restore.
     fn may_predate_restore(&self, version: &Version) -> bool {
-        self.pre_restore_version.as_ref().is_some_and(|highest| highest.is_before(version) != Some(true))
+        self.pre_restore_version.as_ref().is_some_and(|highest| !highest.is_older_than(version))
     }
 
     /// Applies an observed state of the Lease. `version` is `None` if a consistent read found no object.
@@ -124,13 +124,15 @@ impl Elector {
 
         // From here on, an outdated version comes from a consistent read, so the store has been restored.
         let is_rolled_back = is_outdated;
+        // The mark of an earlier restore stays if it already covers this version.
         if is_rolled_back && !may_predate_restore {
             self.pre_restore_version = Some(self.known_version());
         }
 
         if let Some(record) = &record {
             self.highest_term = self.highest_term.max(record.term().unwrap_or(0));
-            let own_write = self.unconfirmed.iter().find(|write| record.is_write(&write.record)).cloned();
+            // The record may be the result of a write whose response was lost, or has yet to arrive.
+            let own_write = self.unconfirmed.iter().find(|write| record.is_result_of(&write.record)).cloned();
             if let Some(write) = own_write {
                 self.confirm_write(now, &write, record.clone());
                 return;
@@ -163,7 +165,9 @@ impl Elector {
                 let term = holding.term;
                 self.handle_replacement(now, record, term, is_rolled_back);
             }
-            View::Unknown | View::Absent { .. } | View::Theirs { .. } => self.observe(now, record, is_rolled_back),
+            View::Unknown | View::Absent { .. } | View::Theirs { .. } => {
+                self.follow_record(now, record, is_rolled_back)
+            }
         }
     }
 
@@ -189,6 +193,7 @@ impl Elector {
     /// Handles a record that has replaced the one that this process held in `term`.
     fn handle_replacement(&mut self, now: Instant, record: Record, term: u64, is_rolled_back: bool) {
         let names_this_node = record.spec.holder() == Some(&self.author.identity);
+        // The restored record is probably this process's own earlier one, so it is not followed like another holder's.
         if is_rolled_back && names_this_node {
             self.step_down(Loss::RolledBack);
             let free_at = self.own_lease_free_at(now);
@@ -205,14 +210,14 @@ impl Elector {
         } else {
             self.step_down(Loss::Taken { by: self.holder_of(&record) });
         }
-        self.observe(now, record, is_rolled_back);
+        self.follow_record(now, record, is_rolled_back);
     }
 
     /// Drops the unconfirmed writes that a newer, different record has made impossible. During release, any consistent
-    /// read drops them.
+    /// read drops them, because the elector would otherwise keep reading.
     fn forget_impossible_writes(&mut self, version: Option<&Version>, record: Option<&Record>, freshness: Freshness) {
         let has_changed = self.known_record().map(|previous| &previous.spec) != record.map(|record| &record.spec);
-        let is_newer = version.is_some_and(|version| self.known_version().is_before(version) == Some(true));
+        let is_newer = version.is_some_and(|version| self.known_version().is_older_than(version));
         let is_final_read = self.shutdown.has_withdrawn() && freshness == Freshness::Consistent;
         if (is_newer && has_changed) || is_final_read {
             self.forget_unconfirmed();

@@ -7,8 +7,8 @@
 use super::types::Holding;
 use super::{Elector, Provenance, View};
 use crate::base::time::Instant;
-use crate::ownership::election::record::{FROM, Record};
-use crate::ownership::session::{Relation, is_same_holder};
+use crate::ownership::election::record::Record;
+use crate::ownership::session::Relation;
 
 impl Elector {
     /// How the holder in `record` is related to this process.
@@ -71,12 +71,5 @@ impl Elector {
         if self.is_shared(now) && !is_release {
             draft.spec.duration_seconds = draft.spec.duration_seconds.max(record.spec.duration_seconds);
         }
-    }
-
-    /// Whether the holder in `record` accepted an offer that this process or a sibling made in `term`.
-    pub(super) fn is_successor(&self, record: &Record, term: u64) -> bool {
-        let Some(from) = record.annotations.get(FROM) else { return false };
-        let Some((_term, instance)) = from.split_once(' ') else { return false };
-        record.is_from(term, instance) && is_same_holder(instance, &self.author.instance)
     }
 }

@@ -1,4 +1,4 @@
-//! The elector's inputs and outputs.
+//! The elector's inputs and outputs, and the state that it keeps about its own writes.
 
 use std::fmt;
 
@@ -232,12 +232,14 @@ pub(super) struct Write {
 /// What a write is for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum WriteKind {
+    /// Acquires the lease.
     Claim {
         term: u64,
         origin: Origin,
         /// Whether this node was unhealthy and no other node claimed the lease.
         is_last_resort: bool,
     },
+    /// Extends a held lease.
     Renewal {
         term: u64,
         /// Confirms to the previous leader that the routes are advertised.
@@ -245,6 +247,7 @@ pub(super) enum WriteKind {
         /// The recipient of a handover offer.
         offer: Option<Candidate>,
     },
+    /// Clears the holder.
     Release,
 }
 
@@ -282,4 +285,11 @@ pub(super) struct Holding {
     pub offer: Option<Candidate>,
     /// When to release the lease, if this node is yielding.
     pub release_at: Option<Instant>,
+}
+
+impl Holding {
+    /// Whether the next renewal must confirm to the previous leader that this term's routes are advertised.
+    pub(super) const fn is_acknowledgement_due(&self) -> bool {
+        self.ack_pending && self.announced
+    }
 }

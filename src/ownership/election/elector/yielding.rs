@@ -1,5 +1,8 @@
-//! An unhealthy leader without a known vipcast successor (among kube-vip nodes, or without permission for candidate
-//! Leases) withdraws and releases the lease. It runs again when it recovers, or if no other node takes over.
+//! *Yielding*: an unhealthy leader that knows no successor withdraws its VIPs and releases the lease.
+//!
+//! A handover needs a candidate Lease. kube-vip publishes none, nor does a vipcast without the permission to, so such
+//! nodes can take over only after a release. This node remains a candidate, and claims the lease again when it
+//! recovers or if no other node does.
 
 use std::time::Duration;
 
@@ -12,9 +15,9 @@ use crate::base::vip::NodeHealth;
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Elector {
-    /// Records that all VIPs are withdrawn and unbound.
+    /// Records that all VIPs are withdrawn and unbound, so that a pending release need not wait for its timeout.
     pub(crate) fn record_withdrawal(&mut self, at: Moment) {
-        self.expire(at.now);
+        self.apply_elapsed_time(at.now);
         if let View::Ours(Holding { release_at: Some(release_at), .. }) = &mut self.view {
             *release_at = at.now.min(*release_at);
         }
@@ -31,6 +34,7 @@ impl Elector {
     /// so they get the dwell time to reappear.
     pub(super) fn yield_at(&self) -> Option<Instant> {
         let View::Ours(holding) = &self.view else { return None };
+        // Only a failed health check is a reason to yield. A drain or lost BGP sessions are not.
         if !self.is_leader || self.shutdown != Shutdown::Running || self.health != NodeHealth::Unhealthy {
             return None;
         }
@@ -55,6 +59,7 @@ impl Elector {
 
     /// Records a release after which this node remains a candidate.
     pub(super) fn finish_yielding(&mut self) {
+        // The lease has no holder now, and the next one is reported as a change.
         self.last_holder = None;
         self.report(Event::Yielded);
     }

@@ -19,8 +19,12 @@ use crate::ownership::election::{
 use crate::ownership::health::Health;
 use crate::settings::{LeaseConfig, Priority};
 
-/// The required leases, each with its eligible nodes. `None` means all nodes.
-pub(crate) type Leases = Map<ObjectName, Option<BTreeSet<String>>>;
+/// The required leases, each with its eligible nodes.
+pub(crate) type Leases = Map<ObjectName, EligibleNodes>;
+
+/// The names of the nodes that can serve a lease's VIPs, or [`ALL_NODES`].
+pub(crate) type EligibleNodes = Option<BTreeSet<String>>;
+pub(super) const ALL_NODES: EligibleNodes = None;
 
 /// The configuration and inputs of a group.
 pub(super) struct Group {
@@ -55,15 +59,15 @@ pub(super) enum Purpose {
 impl Group {
     /// Starts the group's tasks.
     pub(super) fn start(self, tasks: &mut Tasks) -> Releaser {
-        let (releaser, command, handed_over) = Releaser::new();
+        let (releaser, shutdown) = Releaser::new();
         let (others, others_rx) = publish::channel(OtherCandidates::default());
-        let (published, published_rx) = publish::channel(Condition::default());
+        let (condition_tx, condition_rx) = publish::channel(Condition::default());
         let node = &self.node;
         tokio::spawn(publish_condition(
             self.condition.clone(),
             node.silent_sessions.clone(),
-            command.clone(),
-            published,
+            shutdown.command.clone(),
+            condition_tx,
         ));
 
         let candidacy = self.candidacy();
@@ -72,22 +76,21 @@ impl Group {
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let main_lease = node.outputs.elections.get().main.clone();
         let is_main_group = main_lease.is_none_or(|lease| lease == self.main.lease());
-        let all = if is_main_group { node.outputs.other_nodes.clone() } else { publish::Sender::default() };
-        tasks.spawn("candidate leases", candidacy.run(published_rx, CandidateOutputs { others, all }));
+        let other_nodes = if is_main_group { node.outputs.other_nodes.clone() } else { publish::Sender::default() };
+        tasks.spawn("candidate leases", candidacy.run(condition_rx, CandidateOutputs { others, all: other_nodes }));
 
-        tasks.spawn("elections", supervisor::supervise(self, others_rx, rivals, command, handed_over));
+        tasks.spawn("elections", supervisor::supervise(self, others_rx, rivals, shutdown));
         releaser
     }
 
     /// This node's candidacy, which serves all leases of the group.
     fn candidacy(&self) -> Candidacy {
         let node = &self.node;
-        let mut candidacy =
-            Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone())
-                .with_page(node.page.clone())
-                .with_liveness(&node.liveness)
-                .with_priority(self.priority.unwrap_or_default())
-                .with_peering(node.peering.clone());
+        let mut candidacy = Candidacy::new(self.main.clone(), &node.name, node.instance.clone(), node.store.clone())
+            .with_page(node.page.clone())
+            .with_liveness(&node.liveness)
+            .with_priority(self.priority.unwrap_or_default())
+            .with_peering(node.peering.clone());
         if let Some(channels) = self.census.clone() {
             candidacy = candidacy.with_census(channels);
         }
@@ -98,42 +101,42 @@ impl Group {
     pub(super) fn policy(&self, name: &ObjectName) -> Policy {
         let rule = AnnounceRule::new(self.node.name.clone(), self.node.standby_prepend, self.main.renew_deadline);
         let is_control_plane = self.purpose == Purpose::ControlPlane;
+        let is_main_lease = *name == self.main.lease();
         Policy {
+            // kubeadm needs only the control-plane VIP to create a cluster.
             rule: if is_control_plane { rule } else { rule.without_bootstrap() },
             announce_mode: self.node.announce_mode,
-            wants_holdover: if *name == self.main.lease() {
-                self.holdover_on_main_lease
-            } else {
-                self.holdover_on_other_leases
-            },
+            wants_holdover: if is_main_lease { self.holdover_on_main_lease } else { self.holdover_on_other_leases },
             compares_sessions: is_control_plane,
             priority: self.priority.map(|priority| priority.value),
         }
     }
 }
 
-/// Publishes this node's health for the other candidates, and reports it as drained during shutdown. A session whose
-/// router is silent does not count.
+/// Publishes this node's health for the other candidates, who choose their successors by it.
 async fn publish_condition(
     mut condition: publish::Receiver<Condition>,
     mut silent_sessions: publish::Receiver<usize>,
     mut command: publish::Receiver<ShutdownCommand>,
-    published: publish::Sender<Condition>,
+    condition_tx: publish::Sender<Condition>,
 ) {
     loop {
-        let mut actual = Condition::clone(&condition.get_and_update());
-        let silent = *silent_sessions.get_and_update();
-        actual.established_sessions = actual.established_sessions.saturating_sub(silent);
+        // Hold timers expire at different times on different nodes. A session whose router is silent stops counting
+        // before any of them, so that this node does not look better than a leader with the same fault.
+        let mut own_condition = Condition::clone(&condition.get_and_update());
+        let silent_count = *silent_sessions.get_and_update();
+        own_condition.established_sessions = own_condition.established_sessions.saturating_sub(silent_count);
 
-        let reported = match *command.get_and_update() {
-            ShutdownCommand::Run => actual,
+        let report = match *command.get_and_update() {
+            ShutdownCommand::Run => own_condition,
+            // A drained node is never offered the lease.
             ShutdownCommand::HandOver | ShutdownCommand::Release(_) => Condition {
                 health: NodeHealth::Drained,
                 reason: "vipcast is shutting down".to_owned(),
                 ..Condition::default()
             },
         };
-        published.set(reported);
+        condition_tx.set(report);
 
         tokio::select! {
             Ok(()) = condition.changed() => {}

@@ -3,19 +3,20 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use ring::digest::{SHA256, digest};
-
 use crate::base::files;
 use crate::ownership::election::instance;
+use crate::ownership::election::names::hex_digest;
 use crate::ownership::legacy::releases::PLACING;
 use crate::settings::Config;
 
+/// The size limit of the kernel's boot ID, which is a UUID.
 const MAX_BOOT_ID_SIZE: u64 = 64;
 /// How much of a SHA-256 digest identifies a host or a workload.
 const FINGERPRINT_BYTES: usize = 6;
 
 /// The ID for control-plane leases. The workload is the set of VIPs at startup.
 pub(super) fn for_control_plane(config: &Config) -> String {
+    // The set makes the ID independent of the order in which the VIPs are configured.
     let vips: BTreeSet<String> = config.vips.iter().map(ToString::to_string).collect();
     build_id(&config.node_name, None, &Vec::from_iter(vips).join(","))
 }
@@ -26,6 +27,7 @@ pub(super) fn for_services(config: &Config) -> String {
         Some(services) => format!("{}/{}", services.namespace.as_deref().unwrap_or_default(), services.class.name),
         None => String::new(),
     };
+    // The marker lets other nodes tell this process from an older release, which does not place addresses.
     let marker = if config.places_services() { Some(PLACING) } else { None };
     build_id(&config.node_name, marker, &selector)
 }
@@ -33,10 +35,11 @@ pub(super) fn for_services(config: &Config) -> String {
 /// Builds an ID whose nonce starts with `marker`. It ends after the nonce if the host cannot be identified.
 fn build_id(node: &str, marker: Option<char>, workload: &str) -> String {
     let nonce = format!("{}{:016x}", String::from_iter(marker), rand::random::<u64>());
-    match read_host_identity() {
-        Some(host) => instance(node, &format!("{nonce}.{}.{}", fingerprint(&host), fingerprint(workload))),
-        None => instance(node, &nonce),
-    }
+    let Some(host) = read_host_identity() else { return instance(node, &nonce) };
+
+    let host_hash = hex_digest(&host, FINGERPRINT_BYTES);
+    let workload_hash = hex_digest(workload, FINGERPRINT_BYTES);
+    instance(node, &format!("{nonce}.{host_hash}.{workload_hash}"))
 }
 
 /// Identifies the running kernel and network namespace, which all host-network pods of a node share.
@@ -44,9 +47,4 @@ fn read_host_identity() -> Option<String> {
     let boot_id = files::read_to_string(Path::new("/proc/sys/kernel/random/boot_id"), MAX_BOOT_ID_SIZE).ok()?;
     let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
     Some(format!("{boot_id}{}", namespace.display()))
-}
-
-fn fingerprint(text: &str) -> String {
-    let hash = digest(&SHA256, text.as_bytes());
-    hash.as_ref().iter().take(FINGERPRINT_BYTES).map(|byte| format!("{byte:02x}")).collect()
 }

@@ -69,6 +69,7 @@ impl NodeContext {
         tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.peers.clone(), stale_bound_tx));
 
         let bgp = &config.bgp;
+        // Without a configured step, the fence still turns itself on when needed, unless that detection is disabled.
         let is_fence_off = bgp.as_path_fence.is_none() && !config.detects_path_fence;
         let fence = if is_fence_off { Fence::off(bgp.local_as) } else { Fence::new(bgp.local_as, bgp.as_path_fence) };
         Self {

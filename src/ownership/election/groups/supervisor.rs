@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
@@ -10,33 +9,26 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::group::{Group, Leases, Purpose};
+use super::group::{EligibleNodes, Group, Leases, Purpose};
 use super::presence::PresenceNotifier;
 use super::publisher::Publisher;
-use crate::base::clock::{now, timeout_at};
+use super::running::{RunningElection, run_election};
 use crate::base::publish;
 use crate::base::tasks::Error;
-use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::ownership::election::directory::Rivals;
-use crate::ownership::election::lease::FailoverInputs;
-use crate::ownership::election::{
-    ElectionInputs, Leadership, LeaseElection, OtherCandidates, Releaser, Report, ShutdownCommand, Withdrawal,
-};
+use crate::ownership::election::lease::{FailoverInputs, ShutdownListener};
+use crate::ownership::election::{ElectionInputs, LeaseElection, OtherCandidates, Releaser, ShutdownCommand};
 use crate::ownership::legacy::ServiceLease;
 use crate::settings::LeaseConfig;
 
-/// The timeout for each step that ends an unused election: unbinding its addresses, and releasing the lease.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Returns the task that runs the group's elections until `command` releases them. `others` and `rivals` describe the
-/// other candidates, and `handed_over` signals that all handovers have finished.
+/// Returns the task that runs the group's elections until `shutdown` releases them. `others` and `rivals` describe the
+/// other candidates.
 pub(super) fn supervise(
     group: Group,
     others: publish::Receiver<OtherCandidates>,
     rivals: publish::Receiver<Rivals>,
-    command: publish::Receiver<ShutdownCommand>,
-    handed_over: publish::Sender<bool>,
+    shutdown: ShutdownListener,
 ) -> impl Future<Output = Result<(), Error>> + Send {
     // The first failure ends the task, so the channel needs no more room.
     let (failure_tx, failures) = mpsc::channel(1);
@@ -51,7 +43,7 @@ pub(super) fn supervise(
         releasing: BTreeSet::new(),
         releases: FuturesUnordered::new(),
     };
-    supervisor.run(command, handed_over, failures)
+    supervisor.run(shutdown, failures)
 }
 
 /// The task that keeps one election running for each lease of a group.
@@ -74,10 +66,10 @@ struct Supervisor {
 }
 
 impl Supervisor {
+    /// Follows the required leases until shutdown. Fails if an election cannot run.
     async fn run(
         mut self,
-        mut command: publish::Receiver<ShutdownCommand>,
-        handed_over: publish::Sender<bool>,
+        mut shutdown: ShutdownListener,
         mut failures: mpsc::Receiver<io::Error>,
     ) -> Result<(), Error> {
         // Holds at most one future. The loop keeps running beside it, because the elections still need to learn whether
@@ -86,8 +78,8 @@ impl Supervisor {
         let mut is_handing_over = false;
         loop {
             self.presence.update();
-            let current = *command.get_and_update();
-            match current {
+            let command = *shutdown.command.get_and_update();
+            match command {
                 ShutdownCommand::Run => self.apply_leases(),
                 ShutdownCommand::HandOver if is_handing_over => {}
                 ShutdownCommand::HandOver => {
@@ -103,9 +95,9 @@ impl Supervisor {
 
             tokio::select! {
                 () = self.presence.changed() => {}
-                Ok(()) = command.changed() => {}
+                Ok(()) = shutdown.command.changed() => {}
                 Ok(()) = self.group.leases.changed(), if !is_handing_over => {}
-                Some(()) = handover.next() => handed_over.send(true),
+                Some(()) = handover.next() => shutdown.handed_over.send(true),
                 Some(name) = self.releases.next() => self.remove_ended(&name),
                 Some(error) = failures.recv() => return Err(Error::Io(error)),
             }
@@ -115,8 +107,8 @@ impl Supervisor {
     /// Starts, updates or ends the elections of the leases that have changed.
     fn apply_leases(&mut self) {
         let leases = self.group.leases.get_and_update();
-        let before = std::mem::replace(&mut self.applied_leases, Leases::clone(&leases));
-        for change in leases.changes_since(&before) {
+        let previous_leases = std::mem::replace(&mut self.applied_leases, Leases::clone(&leases));
+        for change in leases.changes_since(&previous_leases) {
             let name = change.key;
             match change.new {
                 // `remove_ended` makes it count as new once the release has finished.
@@ -128,7 +120,7 @@ impl Supervisor {
     }
 
     /// Starts the election for a lease, or updates its eligible nodes.
-    fn require_election(&mut self, name: &ObjectName, eligible: Option<BTreeSet<String>>) {
+    fn require_election(&mut self, name: &ObjectName, eligible: EligibleNodes) {
         if let Some(election) = self.running.get(name) {
             election.eligible.set(eligible);
             return;
@@ -137,20 +129,17 @@ impl Supervisor {
         self.running.insert(name.clone(), election);
     }
 
-    fn start_election(
-        &mut self,
-        name: &ObjectName,
-        eligible: publish::Sender<Option<BTreeSet<String>>>,
-    ) -> RunningElection {
+    /// Connects a new election to the group's inputs and outputs, and spawns its tasks.
+    fn start_election(&mut self, name: &ObjectName, eligible: publish::Sender<EligibleNodes>) -> RunningElection {
         let group = &self.group;
         let node = &group.node;
-        let (withdrawal, announced) = self.presence.subscribe(name);
+        let (withdrawal, announced_term) = self.presence.subscribe(name);
         let mut inputs = ElectionInputs {
             condition: group.condition.clone(),
             others: self.others.clone(),
             withdrawal: withdrawal.clone(),
-            announced,
-            stale: node.stale_bound.clone(),
+            announced_term,
+            stale_bound: node.stale_bound.clone(),
             fence: node.fence.clone(),
         };
 
@@ -169,6 +158,7 @@ impl Supervisor {
             (inputs.condition, inputs.others) = lease.spawn(&mut tasks);
         }
 
+        // All leases of a group have the main lease's timers.
         let (namespace, short_name) = name.parts();
         let config = LeaseConfig { name: short_name.to_owned(), namespace: namespace.to_owned(), ..group.main.clone() };
         let failover = FailoverInputs {
@@ -178,7 +168,7 @@ impl Supervisor {
             api_health: group.api_health.clone(),
         };
         let (election, releaser) =
-            LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), inputs);
+            LeaseElection::new(config, &node.name, node.instance.clone(), node.store.clone(), inputs);
         let election = election.with_failover(group.policy(name), failover);
         let publisher = Publisher::new(name.clone(), node.outputs.clone());
         tasks.spawn(run_election(election, publisher, is_held, self.failure_tx.clone()));
@@ -202,47 +192,6 @@ impl Supervisor {
         let outputs = &self.group.node.outputs;
         outputs.facts.update_if(|facts| facts.grants.put(Nodes::Holder(name.clone()), None));
         outputs.elections.update_if(|elections| elections.all.put(name.clone(), None));
-    }
-}
-
-/// The supervisor's handle on the election for one lease.
-struct RunningElection {
-    releaser: Releaser,
-    /// Shows when the lease's VIPs are gone, so that it can be released.
-    withdrawal: Withdrawal,
-    /// The nodes that can serve its VIPs.
-    eligible: publish::Sender<Option<BTreeSet<String>>>,
-    /// The election's tasks, which are aborted when this is dropped.
-    tasks: JoinSet<()>,
-}
-
-impl RunningElection {
-    /// Ends an unused election, releasing the lease once its VIPs are unbound.
-    async fn end(mut self) {
-        timeout_at(now() + RELEASE_TIMEOUT, self.withdrawal.completed()).await;
-        self.release(now() + RELEASE_TIMEOUT).await;
-    }
-
-    async fn release(mut self, deadline: Instant) {
-        self.releaser.release(deadline).await;
-        // The tasks must outlive the release, and none may publish the state afterwards.
-        self.tasks.shutdown().await;
-    }
-}
-
-/// Runs one election and publishes its reports.
-async fn run_election(
-    election: LeaseElection,
-    mut publisher: Publisher,
-    is_held: publish::Sender<bool>,
-    failure_tx: mpsc::Sender<io::Error>,
-) {
-    let publish = |report: Report| {
-        is_held.set(matches!(report.state.leadership, Leadership::Held { .. }));
-        publisher.publish(report);
-    };
-    if let Err(error) = election.run(publish).await {
-        let _ = failure_tx.send(error).await;
     }
 }
 

@@ -3,7 +3,7 @@
 use super::publish_grant;
 use crate::base::publish;
 use crate::base::vip::{Condition, Facts, NodeHealth, Nodes};
-use crate::ownership::election::without_election;
+use crate::ownership::election::grant_without_election;
 use crate::ownership::health::monitor::Conditions;
 use crate::settings::Config;
 
@@ -31,7 +31,7 @@ async fn advertise_while_healthy(
 ) {
     loop {
         let health = condition.get_and_update().health;
-        publish_grant(&facts, Nodes::Healthy, without_election(health, fail_open));
+        publish_grant(&facts, Nodes::Healthy, grant_without_election(health, fail_open));
         if condition.changed().await.is_err() {
             return;
         }
@@ -43,7 +43,7 @@ async fn advertise_unless_drained(mut drained: publish::Receiver<bool>, facts: p
     loop {
         let health = if *drained.get_and_update() { NodeHealth::Drained } else { NodeHealth::Healthy };
         let fail_open = false;
-        publish_grant(&facts, Nodes::All, without_election(health, fail_open));
+        publish_grant(&facts, Nodes::All, grant_without_election(health, fail_open));
         if drained.changed().await.is_err() {
             return;
         }

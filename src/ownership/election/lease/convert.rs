@@ -68,7 +68,7 @@ fn to_api_time(MicroTime(micros): MicroTime) -> Option<meta::MicroTime> {
     Timestamp::from_microsecond(micros).ok().map(meta::MicroTime)
 }
 
-/// Classifies the error of a create or update request for the elector.
+/// Classifies the error of a create or update request for the elector. `Answer` is a rejection by the store.
 pub(super) fn to_write_error(error: CallError, is_creation: bool) -> WriteError {
     match error {
         CallError::Answer(Rejection::Conflict) => WriteError::Conflict,

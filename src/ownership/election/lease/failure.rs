@@ -53,6 +53,7 @@ impl Outcome {
         match &self.error {
             None => Some(false),
             Some(CallError::Denied(_)) => Some(true),
+            // Any other rejection or failure says nothing about the account's permissions.
             Some(CallError::Answer(_) | CallError::Failed(_)) => None,
         }
     }

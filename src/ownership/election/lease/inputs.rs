@@ -20,10 +20,10 @@ pub(crate) struct ElectionInputs {
     /// Whether the lease's VIPs are gone from this node.
     pub(crate) withdrawal: Withdrawal,
     /// The term for which the VIPs are bound and advertised to every established peer.
-    pub(crate) announced: publish::Receiver<Option<u64>>,
+    pub(crate) announced_term: publish::Receiver<Option<u64>>,
     /// How long routers may keep this node's routes after it fails.
-    pub(crate) stale: publish::Receiver<Duration>,
-    /// The AS path fence.
+    pub(crate) stale_bound: publish::Receiver<Duration>,
+    /// The initial state of the AS path fence.
     pub(crate) fence: Fence,
 }
 

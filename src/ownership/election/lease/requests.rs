@@ -35,8 +35,16 @@ impl Requests {
         Self { config, idle_store: Some(store), in_flight: None }
     }
 
+    pub(super) fn start_read(&mut self, attempt: Attempt) {
+        self.start(attempt, None);
+    }
+
+    pub(super) fn start_write(&mut self, attempt: Attempt, record: Record) {
+        self.start(attempt, Some(record));
+    }
+
     /// Starts a write of `record`, or a read if there is none.
-    pub(super) fn start(&mut self, attempt: Attempt, record: Option<Record>) {
+    fn start(&mut self, attempt: Attempt, record: Option<Record>) {
         // The elector never has two attempts in flight.
         let Some(mut store) = self.idle_store.take() else { return };
         let config = self.config.clone();
@@ -82,9 +90,9 @@ async fn write(
         record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
     }
 
-    let stored = store.put(convert::to_lease(&record, config), config.renew_deadline).await;
-    let error = stored.as_ref().err().cloned();
-    let result = stored.map(convert::to_record).map_err(|error| convert::to_write_error(error, is_creation));
+    let response = store.put(convert::to_lease(&record, config), config.renew_deadline).await;
+    let error = response.as_ref().err().cloned();
+    let result = response.map(convert::to_record).map_err(|error| convert::to_write_error(error, is_creation));
 
     // A lost compare-and-swap is part of the election, and no error for the status.
     let has_failed = matches!(result, Err(WriteError::Failed(_)));

@@ -22,12 +22,20 @@ pub(crate) struct Releaser {
     pub(crate) handed_over: publish::Receiver<bool>,
 }
 
+/// The election's end of a [`Releaser`]. Dropping it signals that the election has ended.
+#[derive(Debug)]
+pub(crate) struct ShutdownListener {
+    pub(crate) command: publish::Receiver<ShutdownCommand>,
+    /// Set when a requested handover has finished.
+    pub(crate) handed_over: publish::Sender<bool>,
+}
+
 impl Releaser {
-    /// Also returns the election's ends of the channels: the commands, and the signal that the handover has finished.
-    pub(crate) fn new() -> (Self, publish::Receiver<ShutdownCommand>, publish::Sender<bool>) {
+    /// Creates the handle, and the election's end of it.
+    pub(crate) fn new() -> (Self, ShutdownListener) {
         let (command, command_rx) = publish::channel(ShutdownCommand::Run);
         let (handed_over, handed_over_rx) = publish::channel(false);
-        (Self { command, handed_over: handed_over_rx }, command_rx, handed_over)
+        (Self { command, handed_over: handed_over_rx }, ShutdownListener { command: command_rx, handed_over })
     }
 
     /// Stops campaigning and offers a held lease to a healthy candidate. Returns when the successor advertises, or when

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::base::publish;
 use crate::base::vip::{Condition, NodeHealth};
 use crate::integrations::kube::Endpoint;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
@@ -43,13 +44,13 @@ impl Candidate {
             }),
             others: publish::constant(OtherCandidates::default()),
             withdrawal: Withdrawal { is_absent: publish::constant(true), has_unclaimed: publish::constant(false) },
-            announced: publish::constant(None),
-            stale: publish::constant(Duration::from_secs(18)),
+            announced_term: publish::constant(None),
+            stale_bound: publish::constant(Duration::from_secs(18)),
             fence: Fence::default(),
         };
         let id = crate::ownership::election::instance(name, "1");
         let store = Arc::new(KubernetesStore::new(endpoints));
-        let (election, releaser) = LeaseElection::in_store(config(), name, id, store, inputs);
+        let (election, releaser) = LeaseElection::new(config(), name, id, store, inputs);
         tokio::spawn(election.run(move |report| _ = tx.set(report.state.leadership)));
         Self { leadership, releaser }
     }

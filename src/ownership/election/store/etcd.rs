@@ -1,6 +1,9 @@
 //! Stores Leases in etcd, as JSON under `/vipcast/leases/NAMESPACE/NAME`.
 //!
 //! A Lease's `resourceVersion` is the key's modification revision, and its `uid` is the creation revision.
+//!
+//! kube-vip holds its etcd election under other keys. Writes of the control-plane Lease therefore go through the
+//! [`Interlock`], which keeps both programs from leading at once.
 
 pub(crate) mod client;
 mod endpoint;
@@ -55,14 +58,14 @@ impl EtcdStore {
         control_plane: Option<&LeaseConfig>,
         vips: &Vips,
     ) -> Result<Self, OpenError> {
-        let endpoints = Endpoint::all(config, vips)?;
+        let endpoints = Endpoint::from_config(config, vips)?;
         Ok(Self { failover: Failover::new(endpoints), interlock: control_plane.map(Interlock::new) })
     }
 
     /// The key prefixes that the etcd user must be able to read and write.
     pub(crate) fn prefixes(&self) -> Vec<String> {
-        let elections = self.interlock.iter().flat_map(Interlock::directories);
-        [ROOT.to_owned()].into_iter().chain(elections).map(|directory| directory + "/").collect()
+        let kube_vip_directories = self.interlock.iter().flat_map(Interlock::directories);
+        [ROOT.to_owned()].into_iter().chain(kube_vip_directories).map(|directory| directory + "/").collect()
     }
 
     /// Checks quorum and permissions at every endpoint without modifying a key. Returns each URL with its result.
@@ -78,6 +81,8 @@ impl EtcdStore {
         // etcd authorizes both branches of a transaction. Without comparisons it never executes the failure branch.
         let failure = self.prefixes().iter().map(|prefix| RequestOp::put(prefix, "", None)).collect();
         client.txn(TxnRequest { failure, ..TxnRequest::default() }).await?;
+
+        // Without a control-plane lease there is nothing to read.
         let Some(interlock) = &self.interlock else { return Ok(Probe { lease: None, kube_vip_leader: None }) };
         let kube_vip_leader = interlock.leader(&client).await?;
         let lease = read(client, key_of(&interlock.name)).await?;
@@ -130,6 +135,7 @@ async fn read(client: Client, key: String) -> Result<Option<Lease>, CallError> {
     lease.map_err(|error| CallError::Failed(format!("etcd key {key} is not a valid Lease ({error}); delete the key")))
 }
 
+/// Stores `lease`. `interlock` is set if it is the control-plane Lease.
 async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Result<Lease, CallError> {
     if let Some(interlock) = interlock {
         return interlock.write(&client, lease).await;
@@ -142,6 +148,7 @@ async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Re
 pub(crate) fn compare_and_swap(lease: &Lease) -> Result<TxnRequest, CallError> {
     let key = key_of(&name_of(lease));
     let revision: i64 = match &lease.metadata.resource_version {
+        // A version that is not a revision cannot match the key's.
         Some(version) => version.parse().map_err(|_| conflict(lease))?,
         // A missing key has revision 0.
         None => 0,
@@ -159,6 +166,7 @@ pub(crate) fn stored_lease(response: &TxnResponse, mut lease: Lease) -> Result<L
         return Err(conflict(&lease));
     }
     let revision = response.header.revision.to_string();
+    // The write has created the key, so this is also its creation revision.
     if lease.metadata.resource_version.is_none() {
         lease.metadata.uid = Some(revision.clone());
     }
@@ -172,14 +180,15 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
         Selector::Named(name) => RangeRequest::single(&key_of(&ObjectName::new(&namespace, name))),
         Selector::Labels(_) | Selector::All => RangeRequest::under(&format!("{ROOT}/{namespace}")),
     };
-    let listed = client.range(range.clone()).await?;
+    let listing = client.range(range.clone()).await?;
     // A key that is not a valid Lease is skipped here. Reading it reports the error.
-    let leases = listed.kvs.iter().filter_map(|stored| decode(stored).ok());
+    let leases = listing.kvs.iter().filter_map(|stored| decode(stored).ok());
     let items = leases.filter(|lease| is_selected(&select, lease)).collect();
-    let list = WatchUpdate::All { version: listed.header.revision.to_string(), items };
+    let list = WatchUpdate::All { version: listing.header.revision.to_string(), items };
 
     let RangeRequest { key, range_end } = range;
-    let start_revision = listed.header.revision.saturating_add(1);
+    let start_revision = listing.header.revision.saturating_add(1);
+    // `prev_kv` adds the previous value to each event, which `watch_update` needs for deletions.
     let responses = client.watch(WatchCreateRequest { key, range_end, start_revision, prev_kv: true }).await?;
     let changes = responses.map(move |response| match response {
         Ok(response) => watch_updates(response, &select),
@@ -191,6 +200,7 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
 
 /// The selected changes in `response`, or the reason why etcd has ended the watch.
 fn watch_updates(response: WatchResponse, select: &Selector) -> Vec<Result<WatchUpdate<Lease>, CallError>> {
+    // The start revision has been compacted, so the caller must list again.
     if response.compact_revision > 0 {
         return vec![Err(CallError::Answer(Rejection::Expired))];
     }
@@ -200,6 +210,7 @@ fn watch_updates(response: WatchResponse, select: &Selector) -> Vec<Result<Watch
     response.events.iter().filter_map(|event| watch_update(event, select)).map(Ok).collect()
 }
 
+/// Converts one event. `None` if its value is not a valid Lease, or is not selected.
 fn watch_update(event: &Event, select: &Selector) -> Option<WatchUpdate<Lease>> {
     let is_deleted = event.r#type == DELETE;
     // A deletion has no value, so the selector is matched against the previous one.
@@ -209,6 +220,7 @@ fn watch_update(event: &Event, select: &Selector) -> Option<WatchUpdate<Lease>> 
     Some(if is_deleted { WatchUpdate::Gone(lease) } else { WatchUpdate::Changed(lease) })
 }
 
+/// Parses a stored Lease, and derives its UID and version from the key's revisions.
 fn decode(stored: &KeyValue) -> serde_json::Result<Lease> {
     let mut lease: Lease = serde_json::from_slice(&stored.value)?;
     lease.metadata.uid = Some(stored.create_revision.to_string());

@@ -53,6 +53,7 @@ impl KubernetesStore {
 impl LeaseStore for KubernetesStore {
     fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
         let route = self.endpoints.route(purpose).for_leases();
+        // Renewals cannot wait out a long `Retry-After`, because the leader would have to withdraw the VIP.
         let route = if purpose == RENEWALS { route.for_lease_renewal() } else { route };
         Box::new(Self { endpoints: self.endpoints.clone(), route, last_seen: None })
     }
@@ -84,9 +85,12 @@ impl LeaseStore for KubernetesStore {
         timeout: Duration,
         idle: publish::Receiver<Duration>,
     ) -> BoxStream<'static, WatchUpdate<Lease>> {
-        stream::unfold(Watcher::<Lease>::new(self.route, scope, timeout), move |mut leases| {
+        stream::unfold(Watcher::<Lease>::new(self.route, scope, timeout), move |mut watcher| {
             let idle = *idle.get();
-            async move { Some((leases.next(idle).await, leases)) }
+            async move {
+                let update = watcher.next(idle).await;
+                Some((update, watcher))
+            }
         })
         .boxed()
     }

@@ -33,6 +33,7 @@ pub(crate) fn local_member(
     is_clean: bool,
 ) -> Result<(Member, impl Future<Output = ()> + Send + use<>), OpenError> {
     let key = config.key_file.as_deref().map(read_key).transpose()?;
+    // A trailing newline in the file is not part of the secret.
     let secret = key.as_deref().map(<[u8]>::trim_ascii_end);
     Member::create(config.clone(), secret, lease_duration, is_clean).map_err(|error| OpenError::InvalidKey {
         path: config.key_file.clone().unwrap_or_default(),
@@ -90,17 +91,19 @@ async fn read(member: Member, key: String, timeout: Duration) -> Result<Option<L
     stored.map(decode).transpose()
 }
 
+/// Replaces the Lease by compare-and-swap. Unlike in the other stores, the writer chooses the new version.
 async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Lease, CallError> {
-    let expected = lease.metadata.resource_version.as_ref().and_then(|version| version.parse::<u64>().ok());
-    // Versions follow the wall clock, so none is reused after all members have restarted.
+    let expected_version = lease.metadata.resource_version.as_ref().and_then(|version| version.parse::<u64>().ok());
+    // Versions follow the wall clock, so none is reused after all members have restarted. They still rise if
+    // the clock is behind the previous version.
     let now = u64::try_from(clock::wall().as_micros()).unwrap_or_default();
-    let version = expected.map_or(now, |expected| now.max(expected.saturating_add(1)));
+    let version = expected_version.map_or(now, |previous| now.max(previous.saturating_add(1)));
     // A recreated Lease must differ in its UID, and no version is used twice.
-    if expected.is_none() {
+    if expected_version.is_none() {
         lease.metadata.uid = Some(version.to_string());
     }
 
-    let replace = Operation::Replace(expected, Versioned { number: version, value: to_json(&lease)? });
+    let replace = Operation::Replace(expected_version, Versioned { number: version, value: to_json(&lease)? });
     let key = name_of(&lease).to_string();
     match member.propose(&key, replace, timeout).await {
         Ok(Some(stored)) => decode(stored),
@@ -110,6 +113,7 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
     }
 }
 
+/// Reads each Lease of the namespace from a majority, and then follows the values that this member learns.
 async fn list_and_watch(member: Member, scope: WatchScope, timeout: Duration) -> Result<Events, CallError> {
     let prefix = format!("{}/", scope.namespace);
     let mut items = Vec::new();

@@ -76,9 +76,10 @@ impl Client {
 
     /// Restarts the TTL of the etcd lease `id`, and grants the lease if it does not exist.
     pub(crate) async fn keep_alive(&self, id: i64, ttl: i64) -> Result<(), CallError> {
-        let renewed: LeaseKeepAliveResponse =
+        let response: LeaseKeepAliveResponse =
             self.unary("/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id }).await.map_err(call_error)?;
-        if renewed.ttl > 0 {
+        // etcd answers with a TTL of zero if the lease does not exist.
+        if response.ttl > 0 {
             return Ok(());
         }
         match self.unary("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl, id }).await {
@@ -126,11 +127,13 @@ fn require_grpc(response: hyper::Result<Response<Incoming>>) -> Result<Response<
 
 /// Converts a gRPC status, and adds the remedy for common misconfigurations.
 pub(super) fn call_error(status: Status) -> CallError {
+    // Only a status that was created on the client has a source.
     if let Some(source) = status.source() {
         return transport_error(source);
     }
 
     let message = status.message();
+    // With authentication on, etcd reports an empty user name if the request carries no user.
     if status.code() == Code::PermissionDenied || message.contains("user name is empty") {
         return CallError::Denied(format!(
             "{message}; the Common Name of --etcdCert must be an etcd user with access to the prefixes that \
@@ -149,6 +152,7 @@ pub(super) fn call_error(status: Status) -> CallError {
 pub(super) fn transport_error(error: &(dyn Error + 'static)) -> CallError {
     let chain = std::iter::successors(Some(error), |&error| error.source());
     let cause = chain.last().unwrap_or(error).to_string();
+    // The server has refused HTTP/2 in the TLS handshake (ALPN).
     if cause.contains("NoApplicationProtocol") {
         return CallError::Failed(HTTP_ONLY.to_owned());
     }

@@ -56,7 +56,7 @@ impl fmt::Debug for Endpoint {
 
 impl Endpoint {
     /// Creates the configured endpoints. It validates the URLs and certificate files, but does not connect.
-    pub(super) fn all(etcd: &EtcdConfig, vips: &Vips) -> Result<Vec<Self>, OpenError> {
+    pub(super) fn from_config(etcd: &EtcdConfig, vips: &Vips) -> Result<Vec<Self>, OpenError> {
         let tls = load_tls(etcd)?;
         let config = Arc::new(etcd.clone());
 
@@ -84,9 +84,9 @@ impl Endpoint {
     where
         F: Future<Output = Result<T, CallError>>,
     {
-        let reusable = Option::clone(&self.connection.get()).filter(|client| !client.is_closed());
-        let is_new_plaintext = reusable.is_none() && !self.is_tls();
-        let client = match reusable {
+        let open_client = Option::clone(&self.connection.get()).filter(|client| !client.is_closed());
+        let is_new_plaintext = open_client.is_none() && !self.is_tls();
+        let client = match open_client {
             Some(client) => client,
             None => self.reconnect(timeout).await?,
         };
@@ -97,13 +97,13 @@ impl Endpoint {
             Err(_) => {
                 // A half-open connection would stall every later request.
                 self.connection.send(None);
-                CallError::Failed(format!("timed out after {timeout:?}"))
+                CallError::timeout(timeout)
             }
         };
 
-        // Without TLS, etcd's HTTP port closes HTTP/2 connections without a response.
-        let was_rejected = is_new_plaintext && is_http2_error(&error);
-        if was_rejected {
+        // Without TLS, etcd's HTTP port closes HTTP/2 connections without a response. A request in HTTP/1 tells
+        // that port from a failed server, so that the error can name the remedy.
+        if is_new_plaintext && is_http2_error(&error) {
             let serves_http1 = tokio::time::timeout(timeout, self.serves_http1()).await.unwrap_or(false);
             if serves_http1 {
                 return Err(CallError::Failed(HTTP_ONLY.to_owned()));

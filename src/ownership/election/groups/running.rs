@@ -1,0 +1,60 @@
+//! The tasks of one election in a group, and how they end.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::group::EligibleNodes;
+use super::publisher::Publisher;
+use crate::base::clock::{now, timeout_at};
+use crate::base::publish;
+use crate::base::time::Instant;
+use crate::ownership::election::{Leadership, LeaseElection, Releaser, Report, Withdrawal};
+
+/// The timeout for each step that ends an unused election: unbinding its addresses, and releasing the lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The supervisor's handle on the election for one lease.
+pub(super) struct RunningElection {
+    pub(super) releaser: Releaser,
+    /// Shows when the lease's VIPs are gone, so that it can be released.
+    pub(super) withdrawal: Withdrawal,
+    /// The nodes that can serve its VIPs.
+    pub(super) eligible: publish::Sender<EligibleNodes>,
+    /// The election's tasks, which are aborted when this is dropped.
+    pub(super) tasks: JoinSet<()>,
+}
+
+impl RunningElection {
+    /// Ends an unused election, releasing the lease once its VIPs are unbound.
+    pub(super) async fn end(mut self) {
+        timeout_at(now() + RELEASE_TIMEOUT, self.withdrawal.completed()).await;
+        self.release(now() + RELEASE_TIMEOUT).await;
+    }
+
+    /// Releases the lease by `deadline`, and stops the election's tasks.
+    pub(super) async fn release(mut self, deadline: Instant) {
+        self.releaser.release(deadline).await;
+        // The tasks must outlive the release, and none may publish the state afterwards.
+        self.tasks.shutdown().await;
+    }
+}
+
+/// Runs one election and publishes its reports. `failure_tx` receives the error if it cannot run.
+pub(super) async fn run_election(
+    election: LeaseElection,
+    mut publisher: Publisher,
+    is_held: publish::Sender<bool>,
+    failure_tx: mpsc::Sender<io::Error>,
+) {
+    let publish = |report: Report| {
+        is_held.set(matches!(report.state.leadership, Leadership::Held { .. }));
+        publisher.publish(report);
+    };
+    if let Err(error) = election.run(publish).await {
+        // The send fails only if the supervisor has already ended.
+        let _ = failure_tx.send(error).await;
+    }
+}
