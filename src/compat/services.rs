@@ -6,22 +6,24 @@
 //! The released names cannot change. `Wanted` is the request of one Service, `Asked` is the desired state of all, and
 //! to *see* an object is to apply it.
 
+mod request;
 mod state;
 #[cfg(feature = "daemon")]
 mod tasks;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
+pub use self::request::{ByDhcp, Origin, Wanted, read};
 pub use self::state::{Asked, Host, Verdict};
 #[cfg(feature = "daemon")]
 pub use self::tasks::{Assigner, Leaser, Writer, follow, follow_nodes, follow_pool};
 use super::convert::Released as _;
 use crate::base::vip::ObjectName;
-use crate::controller::ipam::pool::{Allocation, Pool};
+use crate::controller::ipam::pool::{AddressUsers, Allocation, Pool};
 pub use crate::controller::{
-    DhcpRequest as ByDhcp, Ingress, LoadBalancer, Origin, Port, Readiness, ReservedBy as Whose,
-    ServiceCache as Services, ServiceObject as Object, ServiceRequest as Wanted, ServiceSpec as Spec,
-    ServiceStatus as Status, StatusCondition as Condition, read,
+    Ingress, LoadBalancer, Port, Readiness, ReservedBy as Whose, ServiceCache as Services, ServiceObject as Object,
+    ServiceSpec as Spec, ServiceStatus as Status, StatusCondition as Condition,
 };
 
 /// IP address management for Services.
@@ -31,7 +33,15 @@ pub mod ipam {
 
     /// Address pools in the ConfigMap format of kube-vip-cloud-provider.
     pub mod pool {
-        pub use crate::controller::ipam::pool::{AddressUsers as Taken, Allocation as Grant, Pool};
+        use std::collections::BTreeMap;
+        use std::net::IpAddr;
+        use std::sync::Arc;
+
+        use crate::compat::services::Wanted;
+        pub use crate::controller::ipam::pool::{Allocation as Grant, Pool};
+
+        /// The Services that use each address. An address with an empty list cannot be shared.
+        pub type Taken = BTreeMap<IpAddr, Vec<Arc<Wanted>>>;
     }
 }
 
@@ -70,21 +80,20 @@ impl Readiness {
     }
 }
 
-impl Wanted {
-    /// Whether both Services can share an address: their ports differ and the same nodes serve them.
-    #[must_use]
-    pub fn goes_with(&self, other: &Self) -> bool {
-        self.can_share_with(other)
-    }
-}
-
 impl Pool {
     /// Chooses addresses for a Service in this namespace.
     ///
     /// # Errors
     /// If the pool is missing, invalid or exhausted.
     pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &ipam::pool::Taken) -> Result<Allocation, String> {
+        let mut address_users = AddressUsers::new();
+        for (address, users) in taken {
+            address_users.insert(*address, users.iter().map(|user| Arc::new(user.to_internal())).collect());
+        }
+
+        // The released signature has neither the Service's current addresses nor the namespaces of the other Services.
         let current_addresses: &[IpAddr] = &[];
-        self.allocate(namespace, wanted, current_addresses, taken, |_| false).map_err(|error| error.to_string())
+        let allocation = self.allocate(namespace, &wanted.to_internal(), current_addresses, &address_users, |_| false);
+        allocation.map_err(|error| error.to_string())
     }
 }

@@ -75,10 +75,8 @@ pub(crate) use reconcile::HostState;
 pub use reconcile::ServiceCache;
 pub use reconciled::ReservedBy;
 pub(crate) use reconciled::{DesiredServices, ServiceVerdict};
-pub use request::{
-    DhcpRequest, Ingress, LoadBalancer, Origin, Port, ServiceObject, ServiceRequest, ServiceSpec, ServiceStatus,
-    StatusCondition, read,
-};
+pub(crate) use request::{AddressSource, DhcpRequest, ServiceRequest, read};
+pub use request::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
 #[cfg(feature = "daemon")]
 pub(crate) use {
     follow::run_reconciler,

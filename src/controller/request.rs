@@ -1,6 +1,6 @@
 //! Parses and validates the spec and annotations of one Service, into a [`ServiceRequest`].
 //!
-//! Parsing never fails. An invalid setting is left out and adds a message to [`ServiceRequest::refusals`], which
+//! Parsing never fails. An invalid setting is left out and adds a message to [`ServiceRequest::errors`], which
 //! becomes an Event. This file has kube-vip's annotations; [`pooled`] has MetalLB's.
 
 mod addresses;
@@ -51,7 +51,7 @@ const REQUESTED_IP: &str = "kube-vip.io/requestedIP";
 const DHCP_HOSTNAME: &str = "kube-vip.io/loadbalancerHostname";
 const MAC_ADDRESS: &str = "kube-vip.io/hwaddr";
 /// The status condition that marks ingress addresses as written by vipcast at the Service's request.
-pub const ASSIGNED: &str = "vipcast.io/Assigned";
+pub(super) const ASSIGNED: &str = "vipcast.io/Assigned";
 
 /// The values of `spec.ipFamilies`.
 pub(super) const IPV4_FAMILY: &str = "IPv4";
@@ -62,86 +62,85 @@ pub(super) const AUTO_INTERFACE: &str = "auto";
 /// Maximum number of addresses per Service.
 pub(super) const MAX_ADDRESSES: usize = 16;
 
-/// The source of a Service's addresses. The variant names are part of the released API: `Words` stands for an explicit
-/// request, and `Over` for a Service that is no longer served.
+/// Where the addresses of a Service come from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Origin {
-    /// The annotation or `loadBalancerIP`.
-    Words,
-    /// A status written by another controller.
+pub(crate) enum AddressSource {
+    /// The address annotation or `spec.loadBalancerIP`, which the user or the allocator has set.
+    Explicit,
+    /// The status, which another controller has written or, with MetalLB's pools, the allocator.
     Status,
     /// The Service requests no address and is eligible for allocation.
     #[default]
     None,
-    /// The Service is being deleted or is ignored.
-    Over,
+    /// The Service is being deleted or is ignored, so it gets no address. Only cleanup remains.
+    Withdrawn,
 }
 
 /// A request for an address by DHCP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DhcpRequest {
+pub(crate) struct DhcpRequest {
     /// Whether to use DHCPv6.
-    pub is_v6: bool,
+    pub(crate) is_v6: bool,
     /// The hostname to send.
-    pub host: String,
+    pub(crate) hostname: String,
     /// The MAC address, if configured.
-    pub mac: Option<[u8; 6]>,
-    /// The leased or requested address.
-    pub known: Option<IpAddr>,
+    pub(crate) mac: Option<[u8; 6]>,
+    /// The address to ask the server for: the one that is leased, or else the one that the user requests.
+    pub(crate) preferred_address: Option<IpAddr>,
 }
 
 /// The validated request of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServiceRequest {
+pub(crate) struct ServiceRequest {
     /// Distinguishes the Service from a later one with the same name.
-    pub uid: String,
+    pub(crate) uid: String,
     /// The creation time. The older Service wins an address conflict.
-    pub created: i64,
+    pub(crate) created: i64,
     /// The valid addresses.
-    pub addresses: Vec<IpAddr>,
+    pub(crate) addresses: Vec<IpAddr>,
     /// The addresses to lease by DHCP.
-    pub by_dhcp: Vec<DhcpRequest>,
+    pub(crate) dhcp_requests: Vec<DhcpRequest>,
     /// The source of the addresses.
-    pub origin: Origin,
+    pub(crate) address_source: AddressSource,
     /// Whether each of its families is IPv6, starting with the primary one.
-    pub families: Vec<bool>,
+    pub(crate) families: Vec<bool>,
     /// Whether a dual-stack Service accepts a single family.
-    pub one_is_enough: bool,
+    pub(crate) allows_single_stack: bool,
     /// The ports.
-    pub ports: BTreeSet<Port>,
+    pub(crate) ports: BTreeSet<Port>,
     /// Whether only nodes with an endpoint serve it.
-    pub is_local: bool,
+    pub(crate) is_local: bool,
     /// The pod selector, kept only for policy Local, where it restricts address sharing.
-    pub selector: BTreeMap<String, String>,
+    pub(crate) selector: BTreeMap<String, String>,
     /// Whether the Service is announced without endpoints.
-    pub without_endpoints: bool,
+    pub(crate) allows_no_endpoints: bool,
     /// The interface to bind to; `None` for the default.
-    pub interface: Option<Interface>,
+    pub(crate) interface: Option<Interface>,
     /// The lease whose holder serves the Service, if it names one.
-    pub lease: Option<ObjectName>,
+    pub(crate) lease: Option<ObjectName>,
     /// Whether the Service requests a dedicated lease.
-    pub own_election: bool,
+    pub(crate) wants_dedicated_lease: bool,
     /// The BGP attributes; `None` if the annotation is invalid.
-    pub attributes: Option<Attributes>,
+    pub(crate) attributes: Option<Attributes>,
     /// The addresses in its status.
-    pub ingress: Vec<IpAddr>,
-    /// Whether vipcast wrote the ingress addresses.
-    pub is_assigned: bool,
+    pub(crate) ingress: Vec<IpAddr>,
+    /// Whether vipcast wrote the ingress addresses, as the condition [`ASSIGNED`] shows.
+    pub(crate) is_status_ours: bool,
     /// Whether it is being deleted, and waits for a cloud provider.
-    pub awaits_cleanup: bool,
+    pub(crate) awaits_cleanup: bool,
     /// The node named by the `vipHost` annotation.
-    pub vip_host: Option<String>,
+    pub(crate) vip_host: Option<String>,
     /// Whether the Service is exempt from port filtering.
-    pub is_open: bool,
-    /// Validation errors.
-    pub refusals: Vec<String>,
+    pub(crate) skips_port_filter: bool,
+    /// The errors in its settings. Each becomes an Event.
+    pub(crate) errors: Vec<String>,
 }
 
 impl ServiceRequest {
     /// Whether a node has already served the Service at this address. A status alone does not show that: another load
     /// balancer may have written it, and may still be answering.
     #[must_use]
-    pub fn was_served_at(&self, address: IpAddr) -> bool {
+    pub(crate) fn was_served_at(&self, address: IpAddr) -> bool {
         self.ingress.contains(&address) && self.vip_host.is_some()
     }
 
@@ -154,81 +153,82 @@ impl ServiceRequest {
 
 /// Parses a Service. Returns `None` if vipcast does not manage it.
 #[must_use]
-pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRequest> {
+pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRequest> {
     let ServiceObject { annotations, spec, status, .. } = object;
     if !spec.is_load_balancer() || !config.class.has(spec.load_balancer_class.as_deref()) {
         return None;
     }
-    let is_assigned = status.conditions.iter().any(|condition| condition.kind == ASSIGNED);
+    let is_status_ours = status.conditions.iter().any(|condition| condition.kind == ASSIGNED);
     if object.is_deleted || object.is_enabled(IGNORE) {
-        return cleanup_request(object, is_assigned);
+        return cleanup_request(object, is_status_ours);
     }
 
-    let mut refusals = annotation_warnings(object);
+    let mut errors = annotation_warnings(object);
 
     // Collect the addresses as text. An allocation follows later edits of the spec.
     let ingress = object.ingress();
-    let (mut texts, origin) = address_texts(object, &ingress, is_assigned);
+    let (mut texts, address_source) = address_texts(object, &ingress, is_status_ours);
     let families: Vec<bool> = spec.ip_families.iter().map(|family| family == IPV6_FAMILY).collect();
     let record = Record::of(object);
     if let Some(record) = &record {
         texts = record.effective(&families).iter().map(ToString::to_string).collect();
     }
-    refusals.extend(override_warning(object, &texts));
-    let by_dhcp = extract_dhcp_requests(&mut texts, object, &mut refusals);
+    errors.extend(override_warning(object, &texts));
+    let dhcp_requests = extract_dhcp_requests(&mut texts, object, &mut errors);
 
     let is_local = spec.is_local();
-    let lease = annotations.get(LEASE).and_then(|text| parse_lease(text, is_local, &object.namespace, &mut refusals));
+    let lease = annotations.get(LEASE).and_then(|text| parse_lease(text, is_local, &object.namespace, &mut errors));
 
-    let mut addresses = parse_addresses(&texts, &families, &mut refusals);
-    if origin == Origin::None && config.pool.is_some() {
+    // Validate the addresses.
+    let mut addresses = parse_addresses(&texts, &families, &mut errors);
+    if address_source == AddressSource::None && config.pool.is_some() {
         // `kubectl replace` drops the allocation but not the status, which applies until the allocator restores it.
         addresses.extend(ingress.iter().filter(|address| has_family(&families, **address)));
     }
 
     // The allocator adds a missing family itself, so only other Services need a warning.
-    let one_is_enough = spec.ip_family_policy.as_deref() != Some("RequireDualStack");
-    let is_pooled = config.pool.is_some() && (record.is_some() || origin == Origin::None);
-    if !one_is_enough && !is_pooled {
-        refusals.extend(missing_family_warning(&addresses, &by_dhcp));
+    let allows_single_stack = spec.ip_family_policy.as_deref() != Some("RequireDualStack");
+    let is_pooled = config.pool.is_some() && (record.is_some() || address_source == AddressSource::None);
+    if !allows_single_stack && !is_pooled {
+        errors.extend(missing_family_warning(&addresses, &dhcp_requests));
     }
 
-    let interface = annotations.get(INTERFACE).and_then(|text| parse_interface(text, config, &mut refusals));
-    let attributes = parse_bgp_options(object, &mut refusals);
+    let interface = annotations.get(INTERFACE).and_then(|text| parse_interface(text, config, &mut errors));
+    let attributes = parse_bgp_options(object, &mut errors);
     Some(ServiceRequest {
         uid: object.uid.clone(),
         created: object.created,
-        by_dhcp,
-        origin,
+        dhcp_requests,
+        address_source,
         addresses,
         families,
-        one_is_enough,
+        allows_single_stack,
         ports: spec.ports.iter().cloned().collect(),
         is_local,
         selector: if is_local { spec.selector.clone() } else { BTreeMap::new() },
-        without_endpoints: object.is_enabled(WITHOUT_ENDPOINTS),
+        allows_no_endpoints: object.is_enabled(WITHOUT_ENDPOINTS),
         interface,
         lease,
-        own_election: object.is_enabled(OWN_ELECTION),
+        wants_dedicated_lease: object.is_enabled(OWN_ELECTION),
         attributes,
         ingress,
-        is_assigned,
+        is_status_ours,
         awaits_cleanup: false,
         vip_host: annotations.get(VIP_HOST).cloned(),
-        is_open: object.is_enabled(SKIP_PORT_FILTER),
-        refusals,
+        skips_port_filter: object.is_enabled(SKIP_PORT_FILTER),
+        errors,
     })
 }
 
 /// The request of a deleted or ignored Service. `None` for an ignored one whose status vipcast did not write.
-fn cleanup_request(object: &ServiceObject, is_assigned: bool) -> Option<ServiceRequest> {
-    if !object.is_deleted && !is_assigned {
+fn cleanup_request(object: &ServiceObject, is_status_ours: bool) -> Option<ServiceRequest> {
+    if !object.is_deleted && !is_status_ours {
         return None;
     }
     Some(ServiceRequest {
         uid: object.uid.clone(),
-        origin: Origin::Over,
-        is_assigned,
+        address_source: AddressSource::Withdrawn,
+        is_status_ours,
         awaits_cleanup: object.awaits_cleanup,
         ..ServiceRequest::default()
     })

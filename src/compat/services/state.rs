@@ -119,7 +119,7 @@ impl Released for Verdict {
             awaits_cleanup,
         } = internal.clone();
         Self {
-            wanted: request,
+            wanted: Arc::new(Wanted::from_internal(&request)),
             nodes: Nodes::from_internal(&nodes),
             name,
             addresses,
@@ -152,7 +152,7 @@ impl Released for Verdict {
             awaits_cleanup,
         } = self.clone();
         ServiceVerdict {
-            request: wanted,
+            request: Arc::new(wanted.to_internal()),
             pool_request: None,
             nodes: nodes.to_internal(),
             name,

@@ -222,7 +222,7 @@ fn rank_of(pool: &AddressPool) -> Rank {
 fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, occupancy: &Occupancy<'_>) -> Option<Vec<IpAddr>> {
     let families = applicant.families();
     let mut acceptable = vec![families];
-    if applicant.request.one_is_enough && families.len() > 1 {
+    if applicant.request.allows_single_stack && families.len() > 1 {
         acceptable.extend(families.chunks(1));
     }
 

@@ -97,8 +97,8 @@ impl DhcpLeaser {
     ) {
         let mut without_task = BTreeMap::new();
         for verdict in requesters.values() {
-            for request in &verdict.request.by_dhcp {
-                let start = LeaseStart { address: request.known, subject: verdict.subject() };
+            for request in &verdict.request.dhcp_requests {
+                let start = LeaseStart { address: request.preferred_address, subject: verdict.subject() };
                 without_task.insert(self.lease_spec(verdict, request), start);
             }
         }
@@ -134,7 +134,7 @@ impl DhcpLeaser {
             service: verdict.name.clone(),
             uid: verdict.request.uid.clone(),
             is_v6: request.is_v6,
-            host: request.host.clone(),
+            hostname: request.hostname.clone(),
             mac: request.mac,
             interface,
         }
@@ -156,7 +156,7 @@ fn update_requesters(
             is_changed = true;
         }
         if let Some(verdict) = change.new
-            && !verdict.request.by_dhcp.is_empty()
+            && !verdict.request.dhcp_requests.is_empty()
         {
             requesters.insert(change.key.clone(), verdict.clone());
             is_changed = true;

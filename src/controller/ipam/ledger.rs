@@ -20,7 +20,7 @@ use crate::base::vip::ObjectName;
 use crate::controller::index::Index;
 use crate::controller::model::Model;
 use crate::controller::schedule::Schedule;
-use crate::controller::{DesiredServices, Origin, ServiceRequest, ServiceVerdict};
+use crate::controller::{AddressSource, DesiredServices, ServiceRequest, ServiceVerdict};
 use crate::ownership::placement::demand::Age;
 
 /// How long an allocation stays reserved without appearing in the watch. It exceeds the watch's idle timeout.
@@ -147,7 +147,7 @@ impl Ledger {
         self.dirty_uids.insert(verdict.request.uid.clone());
         self.dirty_addresses.extend(verdict.assigned());
         // A Service with addresses in its annotation needs another one if a host on the LAN uses one of them.
-        if verdict.needs_address && verdict.request.origin == Origin::Words {
+        if verdict.needs_address && verdict.request.address_source == AddressSource::Explicit {
             for address in verdict.request.addresses.iter().filter(|address| !verdict.addresses.contains(address)) {
                 self.occupied_until.insert(*address, now + OCCUPIED_TTL);
                 self.dirty_addresses.insert(*address);
@@ -171,7 +171,7 @@ impl Ledger {
         // A DHCP pool allocates the unspecified address, which the watch shows as a DHCP request.
         let request = &verdict.request;
         let is_in_watch = |address: &IpAddr| {
-            request.addresses.contains(address) || (address.is_unspecified() && !request.by_dhcp.is_empty())
+            request.addresses.contains(address) || (address.is_unspecified() && !request.dhcp_requests.is_empty())
         };
         let Some(reservation) = self.reservations.get(uid) else { return };
         if reservation.allocation.addresses.iter().all(is_in_watch) {
@@ -326,7 +326,7 @@ impl Ledger {
         let is_in_namespace =
             |other: &ServiceRequest| self.names_by_uid.get(&other.uid).is_some_and(|name| name.parts().0 == namespace);
         let allocation = pool.allocate(namespace, request, &verdict.addresses, &self.taken, is_in_namespace)?;
-        let is_stored = request.origin == Origin::Words
+        let is_stored = request.address_source == AddressSource::Explicit
             && self.annotated_addresses.get(&request.uid) == Some(&allocation.addresses);
         if is_stored {
             return Ok(None);
@@ -341,7 +341,7 @@ fn sharing_key_of(verdict: &ServiceVerdict) -> Option<&str> {
 
 /// Whether an allocation for one version of a Service also suits the other.
 pub(super) fn is_same_request(a: &ServiceRequest, b: &ServiceRequest) -> bool {
-    a.origin == b.origin && a.addresses == b.addresses && a.families == b.families && a.ports == b.ports
+    a.address_source == b.address_source && a.addresses == b.addresses && a.families == b.families && a.ports == b.ports
 }
 
 /// Whether an address suits the same Services as `before`, which is empty if the users were unknown.

@@ -42,7 +42,7 @@ pub struct Allocation {
 }
 
 /// The Services that use each address. An address with an empty list cannot be shared.
-pub type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
+pub(crate) type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
 
 /// The pool `0.0.0.0/32`, with which each Service gets its address by DHCP.
 const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
@@ -80,7 +80,7 @@ impl Pool {
             return None;
         }
         // A DHCP pool has no range, and admits whatever the server has leased.
-        let is_leased = request.by_dhcp.iter().any(|lease| lease.known == Some(address));
+        let is_leased = request.dhcp_requests.iter().any(|lease| lease.preferred_address == Some(address));
         match self.for_namespace(namespace) {
             Ok(pool) if pool.spans(address) || (is_leased && pool.ranges == [BY_DHCP]) => None,
             Ok(pool) => Some(format!("is outside pool {} (strict mode)", pool.name)),
@@ -168,10 +168,10 @@ mod tests {
         Port { protocol: "TCP".to_owned(), port }
     }
 
-    fn request<'a>(namespace: &'a str, families: &[bool], one_is_enough: bool) -> (&'a str, ServiceRequest) {
+    fn request<'a>(namespace: &'a str, families: &[bool], allows_single_stack: bool) -> (&'a str, ServiceRequest) {
         let families = families.to_vec();
         let ports = [port(80)].into();
-        (namespace, ServiceRequest { families, one_is_enough, ports, ..ServiceRequest::default() })
+        (namespace, ServiceRequest { families, allows_single_stack, ports, ..ServiceRequest::default() })
     }
 
     fn grant(

@@ -20,7 +20,7 @@ use crate::controller::objects::WatchedService;
 use crate::controller::request::pooled::{self, PoolRequest};
 use crate::controller::request::{ADDRESSES, VIP_HOST};
 use crate::controller::service_api::{Part, edit_service};
-use crate::controller::{Origin, Service, ServiceRequest, ServiceVerdict, read};
+use crate::controller::{AddressSource, Service, ServiceRequest, ServiceVerdict, read};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::placement::hints::INTERFACE;
 use crate::settings::ServicesConfig;
@@ -66,7 +66,8 @@ impl Recording {
                 let request = read(&current.object, &self.config);
                 let is_unchanged = request.is_some_and(|request| self.matches_request(&request, None));
                 // Addresses without a record were not written by the allocator, and are never overwritten.
-                let has_foreign_addresses = self.verdict.request.origin != Origin::None && record.is_none();
+                let has_foreign_addresses =
+                    self.verdict.request.address_source != AddressSource::None && record.is_none();
                 if !is_unchanged || has_foreign_addresses {
                     return false;
                 }

@@ -31,7 +31,7 @@ impl FeatureRequests {
         config: &ServicesConfig,
         request: &mut ServiceRequest,
     ) -> Self {
-        let mut annotations = Annotations { object, errors: &mut request.refusals };
+        let mut annotations = Annotations { object, errors: &mut request.errors };
         let mut requests = Self {
             egress: egress::EgressRequest::read(&mut annotations, previous.egress),
             flush: Flush::read(&mut annotations, previous.flush),
@@ -46,7 +46,7 @@ impl FeatureRequests {
         if !binds_addresses && requests.vlan.is_some() {
             requests.vlan = None;
             let remedy = "set --bgpAttachIPToInterface, or remove the annotation";
-            request.refusals.push(format!("{VLAN} has no effect because Service addresses are not bound; {remedy}"));
+            request.errors.push(format!("{VLAN} has no effect because Service addresses are not bound; {remedy}"));
         }
         if let Some(vlan) = &requests.vlan {
             request.interface = Some(Interface::Named(vlan.name()));
@@ -54,7 +54,7 @@ impl FeatureRequests {
 
         // Replies must reach the node that translated the connection.
         if requests.egress.is_some() && config.election == Election::None {
-            request.own_election = true;
+            request.wants_dedicated_lease = true;
         }
         requests
     }

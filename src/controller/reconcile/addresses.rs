@@ -52,7 +52,7 @@ impl ServiceCache {
                 request,
                 nodes,
                 addresses: Vec::with_capacity(request.addresses.len()),
-                refusals: request.refusals.clone(),
+                refusals: request.errors.clone(),
             };
             self.admit_addresses(&mut service, &occupants, &mut free_slots);
 

@@ -80,7 +80,7 @@ impl ServiceCache {
     /// Which nodes serve a Service.
     pub(super) fn nodes(&self, name: &ObjectName, request: &ServiceRequest) -> Nodes {
         let Some(lease) = &self.config.lease else { return Nodes::All };
-        let has_own_lease = request.own_election && self.config.leases_on_demand;
+        let has_own_lease = request.wants_dedicated_lease && self.config.leases_on_demand;
         match self.config.election {
             Election::Each => Nodes::Holder(spread_lease(name, request, lease)),
             Election::One | Election::None if has_own_lease => Nodes::Holder(dedicated_lease(name)),
@@ -96,7 +96,7 @@ fn spread_lease(name: &ObjectName, request: &ServiceRequest, main: &LeaseConfig)
         return named.clone();
     }
     // With policy Local, the eligible nodes differ from Service to Service.
-    if request.is_local || request.own_election {
+    if request.is_local || request.wants_dedicated_lease {
         return dedicated_lease(name);
     }
     // Hash the address, so that Services that share it keep their lease when one of them is deleted.

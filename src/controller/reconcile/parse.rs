@@ -10,7 +10,7 @@ use crate::controller::annotations::Annotations;
 use crate::controller::hints;
 use crate::controller::needs::requests::FeatureRequests;
 use crate::controller::request::pooled::{self, PooledService};
-use crate::controller::request::{Origin, ServiceObject, ServiceRequest, WEIGHTED, read};
+use crate::controller::request::{AddressSource, ServiceObject, ServiceRequest, WEIGHTED, read};
 use crate::ownership::placement::hints::{Hints, Labels};
 
 impl ServiceCache {
@@ -41,7 +41,7 @@ impl ServiceCache {
         if is_weighted {
             self.weighted_services.insert(name.clone());
         }
-        if request.origin != Origin::Over {
+        if request.address_source != AddressSource::Withdrawn {
             let requests = FeatureRequests::read(object, previous_requests, &self.config, &mut request);
             if requests.egress.is_some() {
                 self.egress_services.insert(name.clone());
@@ -50,7 +50,7 @@ impl ServiceCache {
                 self.feature_requests.insert(name.clone(), requests);
             }
         }
-        let hints = hints::read(object, &previous_hints, &mut request.refusals);
+        let hints = hints::read(object, &previous_hints, &mut request.errors);
         if hints != Hints::default() {
             self.hints.insert(name.clone(), Arc::new(hints));
         }
@@ -59,7 +59,8 @@ impl ServiceCache {
         if request.attributes.is_none() {
             request.attributes = self.request(name).and_then(|before| before.attributes.clone());
         }
-        if request.origin == Origin::None && !request.addresses.is_empty() && request.interface.is_none() {
+        if request.address_source == AddressSource::None && !request.addresses.is_empty() && request.interface.is_none()
+        {
             // The pool's interface annotation was dropped together with the allocation.
             request.interface = self.request(name).and_then(|before| before.interface.clone());
         }
@@ -69,25 +70,25 @@ impl ServiceCache {
     /// Parses a Service with the addresses of its DNS names. Only the names of managed Services are resolved.
     fn read_with_names(&mut self, object: &ServiceObject) -> Option<ServiceRequest> {
         let request = read(object, &self.config);
-        if request.as_ref().is_none_or(|request| request.origin == Origin::Over) {
+        if request.as_ref().is_none_or(|request| request.address_source == AddressSource::Withdrawn) {
             self.names.remove(&object.full_name());
             return request;
         }
         let Some((resolved, warnings)) = self.names.substitute(object) else { return request };
         let mut request = read(&resolved, &self.config)?;
-        request.refusals.extend(warnings);
+        request.errors.extend(warnings);
         Some(request)
     }
 }
 
 /// Whether a Service asks for weighted ECMP and can have it. Otherwise a request adds a refusal.
 fn read_weighted(object: &ServiceObject, request: &mut ServiceRequest) -> bool {
-    let mut annotations = Annotations { object, errors: &mut request.refusals };
-    if annotations.switch(WEIGHTED) != Some(true) || request.origin == Origin::Over {
+    let mut annotations = Annotations { object, errors: &mut request.errors };
+    if annotations.switch(WEIGHTED) != Some(true) || request.address_source == AddressSource::Withdrawn {
         return false;
     }
     if !request.is_local {
-        request.refusals.push(format!("{WEIGHTED} has no effect; set externalTrafficPolicy to Local"));
+        request.errors.push(format!("{WEIGHTED} has no effect; set externalTrafficPolicy to Local"));
     }
     request.is_local
 }

@@ -126,7 +126,7 @@ impl ServiceCache {
     /// Whether a Service that has been assigned or announced requests an address, and has it in its status.
     fn is_assigned_to_service(&self, address: IpAddr) -> bool {
         let mut assigned =
-            self.requests_with(address).filter(|request| request.is_assigned || request.vip_host.is_some());
+            self.requests_with(address).filter(|request| request.is_status_ours || request.vip_host.is_some());
         assigned.any(|request| request.addresses.contains(&address) && request.ingress.contains(&address))
     }
 }

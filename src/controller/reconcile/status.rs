@@ -5,25 +5,36 @@
 use std::net::IpAddr;
 
 use super::ServiceCache;
-use crate::controller::{Origin, ReservedBy, ServiceRequest};
+use crate::controller::{AddressSource, ReservedBy, ServiceRequest};
 
 /// How the status of a Service relates to its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StatusState {
     /// It is right, or vipcast does not write it.
     Settled,
+    /// It has to be written.
     Outdated,
     /// It is outdated, but the host that answers for one of its addresses may be the node that still serves it.
     ServedElsewhere,
 }
 
 impl ServiceCache {
-    /// `usable` are those of the `admitted` addresses that no other host answers for.
-    pub(super) fn status_state(&self, request: &ServiceRequest, admitted: &[IpAddr], usable: &[IpAddr]) -> StatusState {
-        let has_conflict = usable != admitted;
-        // Only a status that vipcast wrote is retracted: the other host may be its author.
-        let may_write = self.config.writes_status && (!has_conflict || request.is_assigned);
-        if !may_write || !self.is_status_wrong(request, usable) {
+    /// Compares the status with `usable_addresses`: those of the `admitted_addresses` that no other host answers for.
+    pub(super) fn status_state(
+        &self,
+        request: &ServiceRequest,
+        admitted_addresses: &[IpAddr],
+        usable_addresses: &[IpAddr],
+    ) -> StatusState {
+        if !self.config.writes_status {
+            return StatusState::Settled;
+        }
+        // The host that answers may be another load balancer, whose status vipcast must not retract.
+        let has_conflict = usable_addresses != admitted_addresses;
+        if has_conflict && !request.is_status_ours {
+            return StatusState::Settled;
+        }
+        if !self.is_status_wrong(request, usable_addresses) {
             return StatusState::Settled;
         }
 
@@ -31,29 +42,44 @@ impl ServiceCache {
         if has_conflict && names_other_node { StatusState::ServedElsewhere } else { StatusState::Outdated }
     }
 
-    /// Whether the status needs an update. A status written by another controller is left alone. So is an address that
-    /// only this host may reject, because other nodes would write it back.
+    /// Whether the status of a Service that has these `addresses` needs an update.
     fn is_status_wrong(&self, request: &ServiceRequest, addresses: &[IpAddr]) -> bool {
-        match request.origin {
-            Origin::Status => return false,
-            Origin::Over => return request.is_assigned,
-            Origin::None if request.addresses.is_empty() => return request.is_assigned,
-            Origin::Words | Origin::None => {}
+        match request.address_source {
+            // The status is the input here, and belongs to whoever wrote it.
+            AddressSource::Status => false,
+            // No address is requested, so the status has to be cleared if vipcast wrote it.
+            AddressSource::Withdrawn => request.is_status_ours,
+            AddressSource::None if request.addresses.is_empty() => request.is_status_ours,
+            // A Service without a source has addresses if it has lost its allocation, but not its status.
+            AddressSource::Explicit | AddressSource::None => self.status_differs_from(request, addresses),
         }
+    }
 
-        let refused = request.addresses.iter().filter(|address| !addresses.contains(address));
-        let disputed: Vec<&IpAddr> = refused.filter(|address| self.is_reserved_locally(**address)).collect();
-        let undisputed = request.ingress.iter().filter(|address| !disputed.contains(address));
-        if !undisputed.eq(addresses) {
+    /// Whether the status has other addresses than these, or is wrong about the `vipcast.io/Assigned` condition.
+    fn status_differs_from(&self, request: &ServiceRequest, addresses: &[IpAddr]) -> bool {
+        // Other nodes may accept an address that this one refuses, and would write it back. It is not compared.
+        let mut local_refusals = request.addresses.clone();
+        local_refusals.retain(|address| !addresses.contains(address) && self.is_reserved_locally(*address));
+        let mut ingress = request.ingress.clone();
+        ingress.retain(|address| !local_refusals.contains(address));
+        if ingress != addresses {
             return true;
         }
 
-        // The addresses are right, so only the condition that marks them can be wrong.
-        if addresses.is_empty() { request.is_assigned && disputed.is_empty() } else { !request.is_assigned }
+        // The condition has to be present if and only if the Service has an address.
+        let has_condition = request.is_status_ours;
+        if !addresses.is_empty() {
+            return !has_condition;
+        }
+        // After a local refusal, the Service may still have an address on other nodes, so the condition stays.
+        has_condition && local_refusals.is_empty()
     }
 
     /// Whether an address is reserved for a reason that other nodes may not know.
     fn is_reserved_locally(&self, address: IpAddr) -> bool {
-        matches!(self.reserved_by(address), Some(ReservedBy::Router | ReservedBy::ControlPlane | ReservedBy::Node))
+        match self.reserved_by(address) {
+            Some(ReservedBy::Router | ReservedBy::ControlPlane | ReservedBy::Node) => true,
+            Some(ReservedBy::ApiServer | ReservedBy::ClusterIp) | None => false,
+        }
     }
 }

@@ -10,7 +10,7 @@ use super::endpoints::EndpointSync;
 use crate::base::vip::Interface;
 use crate::controller::readiness::local_policy_reason;
 use crate::controller::request::{ADDRESSES, OPTIONS, family_name};
-use crate::controller::{Origin, Readiness, ServiceRequest};
+use crate::controller::{AddressSource, Readiness, ServiceRequest};
 
 /// Why this node cannot serve an address.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ impl ServiceCache {
                 "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
             return Some(UnservedReason::Everywhere(reason.to_owned()));
         }
-        let needs_endpoints = request.is_local || !request.without_endpoints;
+        let needs_endpoints = request.is_local || !request.allows_no_endpoints;
         if !is_denied && needs_endpoints && !readiness.has_endpoints() {
             let family = family_name(address.is_ipv6());
             return Some(UnservedReason::Everywhere(format!("no ready {family} endpoints")));
@@ -92,14 +92,18 @@ impl ServiceCache {
 
     /// Why a Service has no address. `is_valid` means that it has no refusals.
     pub(super) fn no_address_reason(&self, request: &ServiceRequest, is_valid: bool) -> UnservedReason {
-        if is_valid && !request.by_dhcp.is_empty() {
+        if is_valid && !request.dhcp_requests.is_empty() {
             return UnservedReason::NoAddress("waiting for a DHCP lease");
         }
-        match request.origin {
-            Origin::Over => UnservedReason::NoAddress("the Service is being deleted or is ignored"),
-            Origin::Words | Origin::Status => UnservedReason::NoAddress("none of the requested addresses is usable"),
-            Origin::None if self.has_pools() => UnservedReason::NoAddress("waiting for an address from the pool"),
-            Origin::None => UnservedReason::Everywhere(format!(
+        match request.address_source {
+            AddressSource::Withdrawn => UnservedReason::NoAddress("the Service is being deleted or is ignored"),
+            AddressSource::Explicit | AddressSource::Status => {
+                UnservedReason::NoAddress("none of the requested addresses is usable")
+            }
+            AddressSource::None if self.has_pools() => {
+                UnservedReason::NoAddress("waiting for an address from the pool")
+            }
+            AddressSource::None => UnservedReason::Everywhere(format!(
                 "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool \
                  (svc_pool)"
             )),

@@ -14,7 +14,7 @@ use super::unserved::UnservedReason;
 use crate::base::vip::{Interface, Nodes, ObjectName, Vip};
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::needs::ServiceNeeds;
-use crate::controller::{Origin, ServiceRequest, ServiceVerdict};
+use crate::controller::{AddressSource, ServiceRequest, ServiceVerdict};
 
 impl ServiceCache {
     /// Computes the claims, the demands and the verdict of one Service.
@@ -109,7 +109,7 @@ impl ServiceCache {
         accepted: &[IpAddr],
     ) -> bool {
         if let (Some(pooled), Some(applicant)) = (&self.pooled, applicant) {
-            return request.origin != Origin::Over && applicant.needs_allocation(&pooled.model);
+            return request.address_source != AddressSource::Withdrawn && applicant.needs_allocation(&pooled.model);
         }
         self.config.pool.is_some() && self.needs_allocation(name, request, accepted)
     }
@@ -119,12 +119,12 @@ impl ServiceCache {
         // Without status updates, nothing records whether an address was ever announced.
         let is_occupied =
             |address: &IpAddr| self.config.writes_status && self.host.answered_elsewhere.contains_key(address);
-        match request.origin {
-            Origin::None => true,
-            Origin::Words => {
+        match request.address_source {
+            AddressSource::None => true,
+            AddressSource::Explicit => {
                 self.records.get(name).is_some_and(|record| record.needs_update(request, accepted, is_occupied))
             }
-            Origin::Status | Origin::Over => false,
+            AddressSource::Status | AddressSource::Withdrawn => false,
         }
     }
 }

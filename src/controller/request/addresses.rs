@@ -1,18 +1,18 @@
 //! Finds the addresses that a Service requests.
 //!
 //! They may come from an annotation, from `spec.loadBalancerIP`, from a status that another controller wrote, from the
-//! allocator, or from DHCP. An invalid one is left out, and adds a message to `refusals`.
+//! allocator, or from DHCP. An invalid one is left out, and adds a message to `errors`.
 
 use std::net::IpAddr;
 
-use super::{ADDRESSES, DhcpRequest, MAX_ADDRESSES, Origin, ServiceObject, family_name, has_family};
+use super::{ADDRESSES, AddressSource, DhcpRequest, MAX_ADDRESSES, ServiceObject, family_name, has_family};
 use crate::controller::ipam::record::ALLOCATED;
 use crate::settings::{listed, shortened, virtual_ip};
 
 /// A warning if a Service that requires both IP families requests only one.
-pub(super) fn missing_family_warning(addresses: &[IpAddr], by_dhcp: &[DhcpRequest]) -> Option<String> {
-    let has_v4 = addresses.iter().any(IpAddr::is_ipv4) || by_dhcp.iter().any(|request| !request.is_v6);
-    let has_v6 = addresses.iter().any(IpAddr::is_ipv6) || by_dhcp.iter().any(|request| request.is_v6);
+pub(super) fn missing_family_warning(addresses: &[IpAddr], dhcp_requests: &[DhcpRequest]) -> Option<String> {
+    let has_v4 = addresses.iter().any(IpAddr::is_ipv4) || dhcp_requests.iter().any(|request| !request.is_v6);
+    let has_v6 = addresses.iter().any(IpAddr::is_ipv6) || dhcp_requests.iter().any(|request| request.is_v6);
     if has_v4 == has_v6 {
         return None;
     }
@@ -41,53 +41,57 @@ fn is_same_address(first: &str, other: &str) -> bool {
 
 /// The unparsed addresses in kube-vip's order of precedence: the annotation, then a status written by another
 /// controller, in which `loadBalancerIP` replaces the address of its family.
-pub(super) fn address_texts(object: &ServiceObject, ingress: &[IpAddr], is_assigned: bool) -> (Vec<String>, Origin) {
+pub(super) fn address_texts(
+    object: &ServiceObject,
+    ingress: &[IpAddr],
+    is_status_ours: bool,
+) -> (Vec<String>, AddressSource) {
     if let Some(text) = object.annotation(ADDRESSES) {
         // One item beyond the limit is kept, so that `parse_addresses` reports the excess.
-        return (listed(text).take(MAX_ADDRESSES + 1).map(str::to_owned).collect(), Origin::Words);
+        return (listed(text).take(MAX_ADDRESSES + 1).map(str::to_owned).collect(), AddressSource::Explicit);
     }
 
     let requested = object.spec.requested_address();
     // A status that vipcast wrote is the result of a request, and not itself one.
-    let mut foreign = if is_assigned { Vec::new() } else { ingress.to_vec() };
+    let mut foreign = if is_status_ours { Vec::new() } else { ingress.to_vec() };
     if let Some(requested) = requested.and_then(|text| text.parse::<IpAddr>().ok()) {
         foreign.retain(|address| address.is_ipv4() != requested.is_ipv4());
     }
 
-    let origin = if !foreign.is_empty() {
-        Origin::Status
+    let address_source = if !foreign.is_empty() {
+        AddressSource::Status
     } else if requested.is_some() {
-        Origin::Words
+        AddressSource::Explicit
     } else {
-        Origin::None
+        AddressSource::None
     };
     let mut texts = Vec::from_iter(requested.map(str::to_owned));
     texts.extend(foreign.iter().map(ToString::to_string));
-    (texts, origin)
+    (texts, address_source)
 }
 
 /// The distinct valid addresses among `texts`. In `families`, `true` stands for IPv6.
-pub(super) fn parse_addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) -> Vec<IpAddr> {
+pub(super) fn parse_addresses(texts: &[String], families: &[bool], errors: &mut Vec<String>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for text in texts.iter().take(MAX_ADDRESSES) {
         let shown = shortened(text);
         let address = match virtual_ip(text) {
             Ok(vip) => vip.address(),
             Err(reason) => {
-                refusals.push(format!("{shown} {reason}"));
+                errors.push(format!("{shown} {reason}"));
                 continue;
             }
         };
 
         if !has_family(families, address) {
             let family = family_name(address.is_ipv6());
-            refusals.push(format!("{shown} is an {family} address, but spec.ipFamilies does not include that family"));
+            errors.push(format!("{shown} is an {family} address, but spec.ipFamilies does not include that family"));
         } else if !addresses.contains(&address) {
             addresses.push(address);
         }
     }
     if texts.len() > MAX_ADDRESSES {
-        refusals.push(format!("more than {MAX_ADDRESSES} addresses requested; using the first {MAX_ADDRESSES}"));
+        errors.push(format!("more than {MAX_ADDRESSES} addresses requested; using the first {MAX_ADDRESSES}"));
     }
     addresses
 }

@@ -15,7 +15,7 @@ const PLACEHOLDERS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6
 pub(super) fn extract_dhcp_requests(
     texts: &mut Vec<String>,
     object: &ServiceObject,
-    refusals: &mut Vec<String>,
+    errors: &mut Vec<String>,
 ) -> Vec<DhcpRequest> {
     let mut requests = Vec::new();
     for (placeholder, leased_key) in PLACEHOLDERS.into_iter().zip(LEASED) {
@@ -31,26 +31,26 @@ pub(super) fn extract_dhcp_requests(
 
         requests.push(DhcpRequest {
             is_v6,
-            host: object.annotation(DHCP_HOSTNAME).unwrap_or(&object.name).to_owned(),
-            mac: object.annotation(MAC_ADDRESS).and_then(|text| configured_mac(text, refusals)),
-            known: known_address(object, leased, is_v6),
+            hostname: object.annotation(DHCP_HOSTNAME).unwrap_or(&object.name).to_owned(),
+            mac: object.annotation(MAC_ADDRESS).and_then(|text| configured_mac(text, errors)),
+            preferred_address: preferred_address(object, leased, is_v6),
         });
     }
     requests
 }
 
 /// The address of one family to ask the server for. A `leased` address takes precedence over a requested one.
-fn known_address(object: &ServiceObject, leased: Option<&str>, is_v6: bool) -> Option<IpAddr> {
+fn preferred_address(object: &ServiceObject, leased: Option<&str>, is_v6: bool) -> Option<IpAddr> {
     let requested = object.annotation(REQUESTED_IP).into_iter().flat_map(listed);
     let mut candidates = leased.into_iter().chain(requested).filter_map(|text| text.parse::<IpAddr>().ok());
     candidates.find(|address| address.is_ipv6() == is_v6)
 }
 
-/// Parses a MAC address, and adds a refusal if it is invalid.
-fn configured_mac(text: &str, refusals: &mut Vec<String>) -> Option<[u8; 6]> {
+/// Parses a MAC address, and adds an error if it is invalid.
+fn configured_mac(text: &str, errors: &mut Vec<String>) -> Option<[u8; 6]> {
     let mac = parse_mac(text);
     if mac.is_none() {
-        refusals.push(format!("{MAC_ADDRESS}: {} is not a valid MAC address; using a generated one", shortened(text)));
+        errors.push(format!("{MAC_ADDRESS}: {} is not a valid MAC address; using a generated one", shortened(text)));
     }
     mac
 }

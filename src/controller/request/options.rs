@@ -1,4 +1,4 @@
-//! Reads the annotations that change how a Service is announced. An invalid one adds a message to `refusals`, and
+//! Reads the annotations that change how a Service is announced. An invalid one adds a message to `errors`, and
 //! affects only its own setting.
 
 use super::{
@@ -44,14 +44,14 @@ fn unsupported_warnings(object: &ServiceObject) -> Vec<String> {
 
 /// The interface that an annotation names. `None` stands for the default, and for [`AUTO_INTERFACE`], which is
 /// resolved later for each address.
-pub(super) fn parse_interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) -> Option<Interface> {
+pub(super) fn parse_interface(text: &str, config: &ServicesConfig, errors: &mut Vec<String>) -> Option<Interface> {
     let name = text.trim();
     let binds_addresses = config.interface != Interface::None;
     if !binds_addresses || name.is_empty() || name == AUTO_INTERFACE {
         return None;
     }
     if !is_interface_name(name) {
-        refusals.push(format!(
+        errors.push(format!(
             "{INTERFACE}: {} is not a valid interface name; using the default interface",
             shortened(name)
         ));
@@ -61,15 +61,10 @@ pub(super) fn parse_interface(text: &str, config: &ServicesConfig, refusals: &mu
 }
 
 /// The shared lease that an annotation names.
-pub(super) fn parse_lease(
-    text: &str,
-    is_local: bool,
-    namespace: &str,
-    refusals: &mut Vec<String>,
-) -> Option<ObjectName> {
+pub(super) fn parse_lease(text: &str, is_local: bool, namespace: &str, errors: &mut Vec<String>) -> Option<ObjectName> {
     if is_local {
         let why = "the pods of Services that share a lease may be on different nodes";
-        refusals.push(format!("{LEASE} has no effect with externalTrafficPolicy Local: {why}"));
+        errors.push(format!("{LEASE} has no effect with externalTrafficPolicy Local: {why}"));
         return None;
     }
     // The lease is always in the Service's namespace, so a `NAMESPACE/` prefix is dropped.
@@ -78,20 +73,20 @@ pub(super) fn parse_lease(
     if is_dns_subdomain(&name) {
         return Some(ObjectName::new(namespace, &name));
     }
-    refusals.push(format!("{LEASE}: {} is not a valid lease name; using the default lease", shortened(text)));
+    errors.push(format!("{LEASE}: {} is not a valid lease name; using the default lease", shortened(text)));
     None
 }
 
 /// The BGP attributes; `None` if the annotation is invalid.
-pub(super) fn parse_bgp_options(object: &ServiceObject, refusals: &mut Vec<String>) -> Option<Attributes> {
+pub(super) fn parse_bgp_options(object: &ServiceObject, errors: &mut Vec<String>) -> Option<Attributes> {
     let Some(text) = object.annotations.get(OPTIONS) else { return Some(Attributes::default()) };
     match attributes(text) {
         Ok(attributes) => Some(attributes),
-        Err(errors) => {
-            for error in errors.iter().take(MAX_OPTION_ERRORS) {
+        Err(option_errors) => {
+            for error in option_errors.iter().take(MAX_OPTION_ERRORS) {
                 // The errors quote input of any length.
                 let shown: String = error.chars().take(MAX_ERROR_CHARS).collect();
-                refusals.push(format!("{OPTIONS}: {shown}"));
+                errors.push(format!("{OPTIONS}: {shown}"));
             }
             None
         }

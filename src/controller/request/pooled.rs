@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::{
-    ADDRESSES, IGNORE, OPTIONS, Origin, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family,
+    ADDRESSES, AddressSource, IGNORE, OPTIONS, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family,
 };
 use crate::controller::model::PoolId;
 use crate::ownership::placement::hints::Labels;
@@ -78,27 +78,27 @@ pub(in crate::controller) fn read(
     let mut request = super::read(&without_addresses, config)?;
     request.ingress = object.ingress();
     // A finalizer can keep a deleted Service, and with it the addresses in its status.
-    if request.origin == Origin::Over {
+    if request.address_source == AddressSource::Withdrawn {
         return Some(PooledService { request, pool_request: PoolRequest::default() });
     }
 
     request.addresses = usable_addresses(&request.ingress, &request.families);
     if !request.ingress.is_empty() {
-        request.origin = Origin::Status;
+        request.address_source = AddressSource::Status;
     }
-    request.refusals.extend(super::spelling::misspelled_for_metallb(&object.annotations));
+    request.errors.extend(super::spelling::misspelled_for_metallb(&object.annotations));
     if has_kube_vip_addresses {
         let remedy = format!("use metallb.io/{REQUESTED_ADDRESSES}");
-        request.refusals.push(format!("{ADDRESSES} has no effect with --metallbNamespace; {remedy}"));
+        request.errors.push(format!("{ADDRESSES} has no effect with --metallbNamespace; {remedy}"));
     }
     if has_options {
-        request.refusals.push(format!("{OPTIONS} has no effect with --metallbNamespace; use a BGPAdvertisement"));
+        request.errors.push(format!("{OPTIONS} has no effect with --metallbNamespace; use a BGPAdvertisement"));
     }
 
     let addresses = match requested_addresses(object, &request) {
         Ok(addresses) => addresses,
         Err(error) => {
-            request.refusals.push(error.to_string());
+            request.errors.push(error.to_string());
             RequestedAddresses::Invalid
         }
     };
@@ -211,7 +211,7 @@ mod tests {
     fn the_status_is_served_whatever_the_service_requests() {
         let key = "metallb.io/loadBalancerIPs";
         let exactly = RequestedAddresses::Exactly(vec![[10, 0, 0, 1].into()]);
-        for (annotations, in_spec, expected, refusals) in [
+        for (annotations, in_spec, expected, errors) in [
             (vec![], Some("10.0.0.1"), exactly.clone(), 0),
             (vec![(key, " 10.0.0.1 ")], None, exactly, 0),
             (vec![(key, "10.0.0.1")], Some("10.0.0.1"), RequestedAddresses::Invalid, 1),
@@ -225,7 +225,7 @@ mod tests {
             let PooledService { request, pool_request } = parse(&annotations, in_spec);
             assert_eq!(request.addresses, [IpAddr::from([10, 0, 0, 9])], "{annotations:?}");
             assert_eq!(pool_request.addresses, expected, "{annotations:?}");
-            assert_eq!(request.refusals.len(), refusals, "{:?}", request.refusals);
+            assert_eq!(request.errors.len(), errors, "{:?}", request.errors);
         }
     }
 }

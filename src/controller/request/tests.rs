@@ -35,12 +35,12 @@ fn balanced(annotations: &[(&str, &str)]) -> ServiceRequest {
     service(r#"{"type": "LoadBalancer", "ipFamilies": ["IPv4"]}"#, "{}", annotations).unwrap()
 }
 
-fn of(wanted: ServiceRequest) -> (Vec<String>, Origin) {
-    (wanted.addresses.iter().map(ToString::to_string).collect(), wanted.origin)
+fn of(wanted: ServiceRequest) -> (Vec<String>, AddressSource) {
+    (wanted.addresses.iter().map(ToString::to_string).collect(), wanted.address_source)
 }
 
-fn addresses(texts: &[&str], origin: Origin) -> (Vec<String>, Origin) {
-    (texts.iter().map(|text| (*text).to_owned()).collect(), origin)
+fn addresses(texts: &[&str], address_source: AddressSource) -> (Vec<String>, AddressSource) {
+    (texts.iter().map(|text| (*text).to_owned()).collect(), address_source)
 }
 
 #[test]
@@ -50,15 +50,18 @@ fn the_annotation_takes_precedence_over_status_and_spec() {
     let status = |ip: &str| format!(r#"{{"loadBalancer": {{"ingress": [{{"ip": "{ip}"}}]}}}}"#);
     let annotation = [(ADDRESSES, "10.0.0.3, fd00::3")];
     let all = |spec, status: &str, annotations| of(service(spec, status, annotations).unwrap());
-    assert_eq!(all(desired, &status("10.0.0.2"), &annotation), addresses(&["10.0.0.3", "fd00::3"], Origin::Words));
-    assert_eq!(all(desired, &status("10.0.0.2"), &[]), addresses(&["10.0.0.1"], Origin::Words));
-    assert_eq!(all(desired, &status("fd00::2"), &[]), addresses(&["10.0.0.1", "fd00::2"], Origin::Status));
-    assert_eq!(all(has, &status("10.0.0.2"), &[]), addresses(&["10.0.0.2"], Origin::Status));
-    assert_eq!(all(has, "{}", &[]), addresses(&[], Origin::None));
+    assert_eq!(
+        all(desired, &status("10.0.0.2"), &annotation),
+        addresses(&["10.0.0.3", "fd00::3"], AddressSource::Explicit)
+    );
+    assert_eq!(all(desired, &status("10.0.0.2"), &[]), addresses(&["10.0.0.1"], AddressSource::Explicit));
+    assert_eq!(all(desired, &status("fd00::2"), &[]), addresses(&["10.0.0.1", "fd00::2"], AddressSource::Status));
+    assert_eq!(all(has, &status("10.0.0.2"), &[]), addresses(&["10.0.0.2"], AddressSource::Status));
+    assert_eq!(all(has, "{}", &[]), addresses(&[], AddressSource::None));
     // A status that vipcast wrote is removed together with the request.
     let ours =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.2"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
-    assert_eq!(all(has, ours, &[]), addresses(&[], Origin::None));
+    assert_eq!(all(has, ours, &[]), addresses(&[], AddressSource::None));
 }
 
 #[test]
@@ -75,11 +78,12 @@ fn a_deleted_or_ignored_service_is_only_cleaned_up() {
     let ours =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.2"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     let ignored = service(r#"{"type": "LoadBalancer"}"#, ours, &[(ADDRESSES, "10.0.0.2"), (IGNORE, "true")]);
-    let over = ServiceRequest { origin: Origin::Over, is_assigned: true, ..ServiceRequest::default() };
+    let over =
+        ServiceRequest { address_source: AddressSource::Withdrawn, is_status_ours: true, ..ServiceRequest::default() };
     assert_eq!(ignored, Some(over.clone()));
     let spec = serde_json::from_str(r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.2"}"#).unwrap();
     let deleted = ServiceObject { spec, is_deleted: true, awaits_cleanup: true, ..ServiceObject::default() };
-    let expected = ServiceRequest { is_assigned: false, awaits_cleanup: true, ..over };
+    let expected = ServiceRequest { is_status_ours: false, awaits_cleanup: true, ..over };
     assert_eq!(read(&deleted, &config()), Some(expected));
 }
 
@@ -104,8 +108,8 @@ fn invalid_values_are_reported_and_the_rest_applies() {
         "kube-vip.io/serviceInterface: \"a name that is none\" is not a valid interface name; using the default interface".to_owned(),
         "vipcast.io/options: unknown key \"communty\"; did you mean community?".to_owned(),
     ];
-    assert_eq!(wanted.refusals, expected);
-    assert_eq!(of(wanted), addresses(&["10.0.0.9"], Origin::Words));
+    assert_eq!(wanted.errors, expected);
+    assert_eq!(of(wanted), addresses(&["10.0.0.9"], AddressSource::Explicit));
 }
 
 #[test]
@@ -114,7 +118,7 @@ fn a_local_service_shares_no_lease() {
     let wanted = service(local, "{}", &[(LEASE, "shared"), ("kube-vip.io/forwardUPNP", "false")]).unwrap();
     let refused = "kube-vip.io/leaseName has no effect with externalTrafficPolicy Local: the pods of Services that share a \
                    lease may be on different nodes";
-    assert_eq!((wanted.lease, wanted.refusals), (None, vec![refused.to_owned()]));
+    assert_eq!((wanted.lease, wanted.errors), (None, vec![refused.to_owned()]));
 }
 
 #[test]
@@ -128,22 +132,22 @@ fn a_dhcp_request_uses_the_leased_address() {
     let of = |annotations: &[(&str, &str)]| {
         let wanted = balanced(annotations);
         let addresses: Vec<String> = wanted.addresses.iter().map(ToString::to_string).collect();
-        (addresses.join(","), wanted.by_dhcp, wanted.refusals)
+        (addresses.join(","), wanted.dhcp_requests, wanted.errors)
     };
-    let by_dhcp = |host: &str, mac, known: Option<&str>| DhcpRequest {
+    let dhcp_request = |host: &str, mac, known: Option<&str>| DhcpRequest {
         is_v6: false,
-        host: host.to_owned(),
+        hostname: host.to_owned(),
         mac,
-        known: known.map(|ip| ip.parse().unwrap()),
+        preferred_address: known.map(|ip| ip.parse().unwrap()),
     };
     let any = (ADDRESSES, "0.0.0.0");
-    assert_eq!(of(&[any]), (String::new(), vec![by_dhcp("web", None, None)], vec![]));
+    assert_eq!(of(&[any]), (String::new(), vec![dhcp_request("web", None, None)], vec![]));
     let got = (LEASED[0], "10.0.0.7");
-    assert_eq!(of(&[any, got]), ("10.0.0.7".to_owned(), vec![by_dhcp("web", None, Some("10.0.0.7"))], vec![]));
+    assert_eq!(of(&[any, got]), ("10.0.0.7".to_owned(), vec![dhcp_request("web", None, Some("10.0.0.7"))], vec![]));
     // As kube-vip left it.
     let theirs = [any, (REQUESTED_IP, "fd00::8,10.0.0.8"), (MAC_ADDRESS, "00:00:6c:01:02:03"), (DHCP_HOSTNAME, "shop")];
     let mac = Some([0, 0, 0x6c, 1, 2, 3]);
-    assert_eq!(of(&theirs), (String::new(), vec![by_dhcp("shop", mac, Some("10.0.0.8"))], vec![]));
+    assert_eq!(of(&theirs), (String::new(), vec![dhcp_request("shop", mac, Some("10.0.0.8"))], vec![]));
     let wrong = "kube-vip.io/hwaddr: \"00:00\" is not a valid MAC address; using a generated one".to_owned();
     assert_eq!(of(&[any, (MAC_ADDRESS, "00:00")]).2, [wrong]);
 }

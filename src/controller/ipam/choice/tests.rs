@@ -45,9 +45,9 @@ impl Case {
         self
     }
 
-    fn dual_stack(mut self, one_is_enough: bool) -> Self {
+    fn dual_stack(mut self, allows_single_stack: bool) -> Self {
         self.request.families = vec![true, false];
-        self.request.one_is_enough = one_is_enough;
+        self.request.allows_single_stack = allows_single_stack;
         self
     }
 

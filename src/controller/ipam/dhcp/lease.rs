@@ -31,7 +31,7 @@ pub(super) struct LeaseSpec {
     pub(super) uid: String,
     pub(super) is_v6: bool,
     /// The hostname that is sent to the DHCP server.
-    pub(super) host: String,
+    pub(super) hostname: String,
     /// The configured MAC address. `None` for a generated one.
     pub(super) mac: Option<[u8; 6]>,
     pub(super) interface: Arc<str>,
@@ -48,7 +48,7 @@ pub(super) async fn maintain_lease(
     let mut route = writer.api.route("DHCP address allocation");
     // The UID distinguishes Services of the same name in other clusters on this LAN.
     let name = format!("{} {}", spec.service, spec.uid);
-    let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, initial_address);
+    let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.hostname, spec.is_v6, initial_address);
     let mut dhcp_client = dhcp_client.with_mac(spec.mac);
     let mut last_error = None;
     loop {
@@ -119,7 +119,7 @@ fn write_retry_delay(spec: &LeaseSpec, address: IpAddr, error: &CallError) -> Du
 fn recorded_address(writer: &ServiceWriter, spec: &LeaseSpec) -> Option<IpAddr> {
     let desired = writer.desired.get();
     let verdict = desired.verdicts.get(&spec.service).filter(|verdict| verdict.request.uid == spec.uid)?;
-    verdict.request.by_dhcp.iter().find(|request| request.is_v6 == spec.is_v6)?.known
+    verdict.request.dhcp_requests.iter().find(|request| request.is_v6 == spec.is_v6)?.preferred_address
 }
 
 /// Sets or removes the address annotation. Returns whether it changed.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::{AddressUsers, Allocation, BY_DHCP, INTERFACE, Pool, PoolError};
 use crate::controller::model::AddressPool;
-use crate::controller::request::{Origin, ServiceRequest, family_name};
+use crate::controller::request::{AddressSource, ServiceRequest, family_name};
 
 impl Pool {
     /// Chooses addresses for a Service that already has the `assigned` ones. In strict mode, it shares an address only
@@ -18,7 +18,7 @@ impl Pool {
         is_in_namespace: impl Fn(&ServiceRequest) -> bool,
     ) -> Result<Allocation, PoolError> {
         // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
-        let is_update = request.origin == Origin::Words && !assigned.is_empty();
+        let is_update = request.address_source == AddressSource::Explicit && !assigned.is_empty();
         if is_update && assigned.len() >= request.families.len() {
             return Ok(Allocation { addresses: assigned.to_vec(), interface: None });
         }
@@ -78,7 +78,7 @@ struct AddressSearch<'a> {
 impl AddressSearch<'_> {
     /// One address for each of the `families`, in which `true` stands for IPv6.
     fn find_for_families(&self, families: &[bool]) -> Result<Vec<IpAddr>, PoolError> {
-        let may_lack_family = self.request.one_is_enough && families.len() > 1;
+        let may_lack_family = self.request.allows_single_stack && families.len() > 1;
         let key = self.pool.name.to_string();
         let mut addresses = Vec::new();
         for &is_v6 in families {
