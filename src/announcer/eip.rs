@@ -7,107 +7,102 @@ use super::backend::Directive;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::Deadlines;
 
-/// The assignment of an address, as reported by the provider.
+/// The device to which the provider has assigned an address. `id` identifies the assignment, not the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Assignee {
-    /// No device.
-    Nobody,
+pub(crate) enum Assignee {
+    Unassigned,
     /// This node's device.
-    Here {
-        /// The assignment.
+    ThisDevice {
         id: String,
     },
-    /// Another device.
-    Elsewhere {
-        /// The assignment.
+    OtherDevice {
         id: String,
-        /// The device.
         device: String,
     },
 }
 
 /// The desired assignment of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DesiredAssignment {
+pub(crate) enum DesiredAssignment {
     /// Assign it to this node, which holds the lease.
-    Have {
+    Assign {
         /// The holder's term.
         term: u64,
         /// When ownership expires unless the lease is renewed.
         until: Instant,
     },
-    /// Release it.
-    GiveUp,
+    /// Unassign it if it is assigned to this node.
+    Release,
     /// Leave it unchanged: it is not bound yet, the leader is unknown, or another process on this node leads.
-    HandsOff,
+    Unchanged,
 }
 
 impl DesiredAssignment {
     /// Derives the desired assignment from a directive. `maybe_assigned` is set if this process may have assigned the
     /// address.
-    pub(crate) fn of(directive: Option<&Directive>, deadlines: &Deadlines, now: Instant, maybe_assigned: bool) -> Self {
+    pub(crate) fn from_directive(
+        directive: Option<&Directive>,
+        deadlines: &Deadlines,
+        now: Instant,
+        maybe_assigned: bool,
+    ) -> Self {
         match directive {
             Some(Directive::Announce(announcement)) => match (announcement.term, announcement.until(deadlines)) {
-                (Some(term), Until::At(until)) if now < until => Self::Have { term, until },
+                (Some(term), Until::At(until)) if now < until => Self::Assign { term, until },
                 // Leader election is disabled.
-                (_, Until::Forever) => Self::HandsOff,
+                (_, Until::Forever) => Self::Unchanged,
                 // The ownership has expired, or this node is not the leader.
-                (_, Until::At(_)) => Self::GiveUp,
+                (_, Until::At(_)) => Self::Release,
             },
-            Some(Directive::HandsOff) => Self::HandsOff,
-            Some(Directive::KeepLeftover) if !maybe_assigned => Self::HandsOff,
-            Some(Directive::KeepLeftover) | None => Self::GiveUp,
+            Some(Directive::HandsOff) => Self::Unchanged,
+            // No other owner is known, so an assignment from a previous run stays. One of this process does not.
+            Some(Directive::KeepLeftover) if !maybe_assigned => Self::Unchanged,
+            Some(Directive::KeepLeftover) | None => Self::Release,
         }
     }
 
     /// The holder's term.
-    #[must_use]
-    pub const fn term(self) -> Option<u64> {
+    pub(crate) const fn term(self) -> Option<u64> {
         match self {
-            Self::Have { term, .. } => Some(term),
-            Self::GiveUp | Self::HandsOff => None,
+            Self::Assign { term, .. } => Some(term),
+            Self::Release | Self::Unchanged => None,
         }
     }
 
     /// When ownership expires unless the lease is renewed.
-    #[must_use]
-    pub const fn end(self) -> Option<Instant> {
+    pub(crate) const fn expiry(self) -> Option<Instant> {
         match self {
-            Self::Have { until, .. } => Some(until),
-            Self::GiveUp | Self::HandsOff => None,
+            Self::Assign { until, .. } => Some(until),
+            Self::Release | Self::Unchanged => None,
         }
     }
 
-    /// Whether this differs from `before` by more than a renewal.
-    #[must_use]
-    pub(crate) fn differs_from(self, before: Option<&Self>) -> bool {
-        match (self, before) {
-            (Self::Have { term, .. }, Some(Self::Have { term: before, .. })) => term != *before,
-            (Self::GiveUp, Some(Self::GiveUp)) | (Self::HandsOff, Some(Self::HandsOff)) => false,
-            (Self::Have { .. } | Self::GiveUp | Self::HandsOff, _) => true,
+    /// Whether this differs from `previous` by more than a renewal.
+    pub(crate) fn differs_from(self, previous: Option<&Self>) -> bool {
+        match (self, previous) {
+            (Self::Assign { term, .. }, Some(Self::Assign { term: previous_term, .. })) => term != *previous_term,
+            (Self::Release, Some(Self::Release)) | (Self::Unchanged, Some(Self::Unchanged)) => false,
+            (Self::Assign { .. } | Self::Release | Self::Unchanged, _) => true,
         }
     }
 }
 
 /// The next action for one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AssignmentStep {
+pub(crate) enum AssignmentStep {
     /// The assignment is correct.
-    Nothing,
+    Done,
     /// Check again after the next lease renewal.
-    Wait,
-    /// Remove this assignment.
-    Detach {
-        /// Its ID.
-        id: String,
-    },
+    AwaitRenewal,
+    /// Delete the assignment with this ID.
+    Unassign { id: String },
     /// Assign the address to this node's device.
-    Attach,
+    Assign,
 }
 
-/// The assignment history of one address.
+/// Remembers whether one address was assigned to this device in the current term, and has been lost since.
 #[derive(Clone, Debug, Default)]
-pub struct AssignmentHistory {
+pub(crate) struct AssignmentHistory {
     /// The last term in which the address was assigned to this device.
     assigned_in: Option<u64>,
     /// The ownership expiry at the time the assignment was found missing.
@@ -117,7 +112,7 @@ pub struct AssignmentHistory {
 impl AssignmentHistory {
     /// Records that the address was assigned to this device.
     pub(crate) const fn record_assigned(&mut self, desired: DesiredAssignment) {
-        if let DesiredAssignment::Have { term, .. } = desired {
+        if let DesiredAssignment::Assign { term, .. } = desired {
             self.assigned_in = Some(term);
             self.expiry_when_lost = None;
         }
@@ -125,33 +120,34 @@ impl AssignmentHistory {
 
     /// The next step towards `desired`. A new leader takes the address from any device. A leader that loses it mid-term
     /// takes it back only after another renewal, which proves that no successor holds the lease.
-    pub fn next(&mut self, desired: DesiredAssignment, assignee: &Assignee) -> AssignmentStep {
+    pub(crate) fn next_step(&mut self, desired: DesiredAssignment, assignee: &Assignee) -> AssignmentStep {
         match (desired, assignee) {
-            (DesiredAssignment::Have { .. }, Assignee::Here { .. }) => {
+            (DesiredAssignment::Assign { .. }, Assignee::ThisDevice { .. }) => {
                 self.record_assigned(desired);
-                AssignmentStep::Nothing
+                AssignmentStep::Done
             }
-            (DesiredAssignment::Have { term, until }, Assignee::Nobody) => {
-                self.step_to_acquire(term, until, AssignmentStep::Attach)
+            (DesiredAssignment::Assign { term, until }, Assignee::Unassigned) => {
+                self.step_to_acquire(term, until, AssignmentStep::Assign)
             }
-            (DesiredAssignment::Have { term, until }, Assignee::Elsewhere { id, .. }) => {
-                self.step_to_acquire(term, until, AssignmentStep::Detach { id: id.clone() })
+            (DesiredAssignment::Assign { term, until }, Assignee::OtherDevice { id, .. }) => {
+                self.step_to_acquire(term, until, AssignmentStep::Unassign { id: id.clone() })
             }
-            (DesiredAssignment::GiveUp, Assignee::Here { id }) => AssignmentStep::Detach { id: id.clone() },
-            (DesiredAssignment::GiveUp, Assignee::Nobody | Assignee::Elsewhere { .. })
-            | (DesiredAssignment::HandsOff, _) => AssignmentStep::Nothing,
+            (DesiredAssignment::Release, Assignee::ThisDevice { id }) => AssignmentStep::Unassign { id: id.clone() },
+            (DesiredAssignment::Release, Assignee::Unassigned | Assignee::OtherDevice { .. })
+            | (DesiredAssignment::Unchanged, _) => AssignmentStep::Done,
         }
     }
 
     /// Returns `step`, unless the address was lost in this `term` and the lease has not been renewed since. The first
     /// call after a loss records the expiry `until`.
     fn step_to_acquire(&mut self, term: u64, until: Instant, step: AssignmentStep) -> AssignmentStep {
-        if self.assigned_in != Some(term) {
+        let was_lost_in_this_term = self.assigned_in == Some(term);
+        if !was_lost_in_this_term {
             return step;
         }
         // A successor may have taken the address. Only a later expiry proves a renewal since the loss.
         let expiry_when_lost = *self.expiry_when_lost.get_or_insert(until);
-        if until <= expiry_when_lost { AssignmentStep::Wait } else { step }
+        if until <= expiry_when_lost { AssignmentStep::AwaitRenewal } else { step }
     }
 }
 
@@ -162,84 +158,98 @@ mod tests {
     use super::*;
     use crate::base::vip::Announcement;
 
-    fn at(seconds: u64) -> Instant {
-        Instant::from_boot(Duration::from_secs(seconds))
+    const TERM: u64 = 7;
+    const NOW: Instant = Instant::from_boot(Duration::from_secs(9));
+    /// The expiry of the ownership, before and after a renewal.
+    const EXPIRY: Instant = Instant::from_boot(Duration::from_secs(10));
+    const RENEWED_EXPIRY: Instant = Instant::from_boot(Duration::from_secs(11));
+
+    const LEADER: DesiredAssignment = DesiredAssignment::Assign { term: TERM, until: EXPIRY };
+    const RENEWED_LEADER: DesiredAssignment = DesiredAssignment::Assign { term: TERM, until: RENEWED_EXPIRY };
+
+    const OWN_ASSIGNMENT: &str = "a";
+    const OTHER_ASSIGNMENT: &str = "b";
+
+    fn this_device() -> Assignee {
+        Assignee::ThisDevice { id: OWN_ASSIGNMENT.to_owned() }
     }
 
-    fn have(term: u64, until: u64) -> DesiredAssignment {
-        DesiredAssignment::Have { term, until: at(until) }
+    fn other_device() -> Assignee {
+        Assignee::OtherDevice { id: OTHER_ASSIGNMENT.to_owned(), device: "d".to_owned() }
     }
 
-    fn here() -> Assignee {
-        Assignee::Here { id: "a".to_owned() }
+    fn unassign(id: &str) -> AssignmentStep {
+        AssignmentStep::Unassign { id: id.to_owned() }
     }
 
-    fn elsewhere() -> Assignee {
-        Assignee::Elsewhere { id: "b".to_owned(), device: "d".to_owned() }
+    fn announce(term: Option<u64>, until: Until) -> Option<Directive> {
+        Some(Directive::Announce(Announcement { term, ..Announcement::new(until) }.into()))
     }
 
-    fn detach(id: &str) -> AssignmentStep {
-        AssignmentStep::Detach { id: id.to_owned() }
+    /// The desired assignment if this process has not assigned the address, and if it may have.
+    fn desired_for(directive: Option<Directive>) -> [DesiredAssignment; 2] {
+        [false, true].map(|maybe_assigned| {
+            DesiredAssignment::from_directive(directive.as_ref(), &Deadlines::default(), NOW, maybe_assigned)
+        })
     }
 
     #[test]
     fn a_new_leader_takes_the_address_from_any_device() {
         let mut history = AssignmentHistory::default();
-        assert_eq!(history.next(have(7, 10), &elsewhere()), detach("b"));
-        assert_eq!(history.next(have(7, 10), &Assignee::Nobody), AssignmentStep::Attach);
-        assert_eq!(history.next(have(7, 11), &here()), AssignmentStep::Nothing);
+        assert_eq!(history.next_step(LEADER, &other_device()), unassign(OTHER_ASSIGNMENT));
+        assert_eq!(history.next_step(LEADER, &Assignee::Unassigned), AssignmentStep::Assign);
+        assert_eq!(history.next_step(RENEWED_LEADER, &this_device()), AssignmentStep::Done);
     }
 
     #[test]
     fn a_lost_address_is_reassigned_only_after_a_renewal() {
         let mut history = AssignmentHistory::default();
-        assert_eq!(history.next(have(7, 10), &here()), AssignmentStep::Nothing);
-        for assignee in [elsewhere(), Assignee::Nobody, elsewhere()] {
-            assert_eq!(history.next(have(7, 10), &assignee), AssignmentStep::Wait);
+        assert_eq!(history.next_step(LEADER, &this_device()), AssignmentStep::Done);
+        for assignee in [other_device(), Assignee::Unassigned, other_device()] {
+            assert_eq!(history.next_step(LEADER, &assignee), AssignmentStep::AwaitRenewal);
         }
-        assert_eq!(history.next(have(7, 11), &elsewhere()), detach("b"));
-        assert_eq!(history.next(have(7, 11), &Assignee::Nobody), AssignmentStep::Attach);
-        assert_eq!(history.next(have(7, 11), &here()), AssignmentStep::Nothing);
+        assert_eq!(history.next_step(RENEWED_LEADER, &other_device()), unassign(OTHER_ASSIGNMENT));
+        assert_eq!(history.next_step(RENEWED_LEADER, &Assignee::Unassigned), AssignmentStep::Assign);
+        assert_eq!(history.next_step(RENEWED_LEADER, &this_device()), AssignmentStep::Done);
+
         // Each loss needs its own renewal, but a new term needs none.
-        assert_eq!(history.next(have(7, 11), &Assignee::Nobody), AssignmentStep::Wait);
-        assert_eq!(history.next(have(8, 11), &elsewhere()), detach("b"));
+        assert_eq!(history.next_step(RENEWED_LEADER, &Assignee::Unassigned), AssignmentStep::AwaitRenewal);
+        let next_term = DesiredAssignment::Assign { term: TERM + 1, until: RENEWED_EXPIRY };
+        assert_eq!(history.next_step(next_term, &other_device()), unassign(OTHER_ASSIGNMENT));
     }
 
     #[test]
     fn a_release_removes_only_this_devices_assignment() {
         let mut history = AssignmentHistory::default();
-        let steps =
-            [here(), elsewhere(), Assignee::Nobody].map(|assignee| history.next(DesiredAssignment::GiveUp, &assignee));
-        assert_eq!(steps, [detach("a"), AssignmentStep::Nothing, AssignmentStep::Nothing]);
-        let steps = [here(), elsewhere(), Assignee::Nobody]
-            .map(|assignee| history.next(DesiredAssignment::HandsOff, &assignee));
-        assert_eq!(steps, [AssignmentStep::Nothing, AssignmentStep::Nothing, AssignmentStep::Nothing]);
+        assert_eq!(history.next_step(DesiredAssignment::Release, &this_device()), unassign(OWN_ASSIGNMENT));
+        for assignee in [other_device(), Assignee::Unassigned] {
+            assert_eq!(history.next_step(DesiredAssignment::Release, &assignee), AssignmentStep::Done);
+        }
+        for assignee in [this_device(), other_device(), Assignee::Unassigned] {
+            assert_eq!(history.next_step(DesiredAssignment::Unchanged, &assignee), AssignmentStep::Done);
+        }
     }
 
     #[test]
     fn only_an_unexpired_leader_wants_the_address() {
-        let announce =
-            |term, until| Some(Directive::Announce(Announcement { term, ..Announcement::new(until) }.into()));
-        let desired = |directive: &Option<Directive>, maybe_assigned| {
-            DesiredAssignment::of(directive.as_ref(), &Deadlines::default(), at(9), maybe_assigned)
-        };
-        let both =
-            |directive: Option<Directive>| [false, true].map(|maybe_assigned| desired(&directive, maybe_assigned));
-        assert_eq!(both(announce(Some(7), Until::At(at(10)))), [have(7, 10); 2]);
-        assert_eq!(both(announce(Some(7), Until::At(at(9)))), [DesiredAssignment::GiveUp; 2]);
-        assert_eq!(both(announce(None, Until::At(at(10)))), [DesiredAssignment::GiveUp; 2]);
-        assert_eq!(both(announce(None, Until::Forever)), [DesiredAssignment::HandsOff; 2]);
-        assert_eq!(both(Some(Directive::KeepLeftover)), [DesiredAssignment::HandsOff, DesiredAssignment::GiveUp]);
-        assert_eq!(both(Some(Directive::HandsOff)), [DesiredAssignment::HandsOff; 2]);
-        assert_eq!(both(None), [DesiredAssignment::GiveUp; 2]);
+        use DesiredAssignment::{Release, Unchanged};
+
+        assert_eq!(desired_for(announce(Some(TERM), Until::At(EXPIRY))), [LEADER; 2]);
+        assert_eq!(desired_for(announce(Some(TERM), Until::At(NOW))), [Release; 2]);
+        assert_eq!(desired_for(announce(None, Until::At(EXPIRY))), [Release; 2]);
+        assert_eq!(desired_for(announce(None, Until::Forever)), [Unchanged; 2]);
+        assert_eq!(desired_for(Some(Directive::KeepLeftover)), [Unchanged, Release]);
+        assert_eq!(desired_for(Some(Directive::HandsOff)), [Unchanged; 2]);
+        assert_eq!(desired_for(None), [Release; 2]);
     }
 
     #[test]
     fn a_renewal_does_not_change_the_desired_assignment() {
-        assert!(!have(7, 10).differs_from(Some(&have(7, 11))));
-        assert!(have(7, 10).differs_from(Some(&have(8, 10))));
-        assert!(have(7, 10).differs_from(Some(&DesiredAssignment::GiveUp)));
-        assert!(!DesiredAssignment::GiveUp.differs_from(Some(&DesiredAssignment::GiveUp)));
-        assert!(DesiredAssignment::GiveUp.differs_from(None));
+        let next_term = DesiredAssignment::Assign { term: TERM + 1, until: EXPIRY };
+        assert!(!LEADER.differs_from(Some(&RENEWED_LEADER)));
+        assert!(LEADER.differs_from(Some(&next_term)));
+        assert!(LEADER.differs_from(Some(&DesiredAssignment::Release)));
+        assert!(!DesiredAssignment::Release.differs_from(Some(&DesiredAssignment::Release)));
+        assert!(DesiredAssignment::Release.differs_from(None));
     }
 }

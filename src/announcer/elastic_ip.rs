@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub use self::api::{ApiFailure, Assignments, ElasticIpApi};
+pub(crate) use self::api::{ApiFailure, Assignments, ElasticIpApi};
 pub(crate) use self::backend::ElasticIpBackend;
 pub use self::backend::{ElasticIpStatus, ElasticIpStatuses};
 use self::guard::{DesiredAssignments, RequestGuard, RoundError};
@@ -79,8 +79,8 @@ pub(crate) struct ElasticIpSync<C> {
 impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Creates the task, its backend and a receiver for its state. Sends no requests.
     pub(crate) fn new(api: C, vips: &[Vip]) -> (Self, ElasticIpBackend, publish::Receiver<ElasticIpStatuses>) {
-        let unknown = vips.iter().map(|vip| (*vip, ElasticIpStatus::default()));
-        let (state, statuses) = publish::channel(unknown.collect());
+        let initial_statuses = vips.iter().map(|vip| (*vip, ElasticIpStatus::default()));
+        let (state, statuses) = publish::channel(initial_statuses.collect());
         let (directives, directives_rx) = publish::channel(Directives::default());
 
         let at = now();
@@ -118,6 +118,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Runs a round if one is due, and returns the next deadline.
     async fn step(&mut self) -> Option<Instant> {
         let desired = self.read_desired();
+        // A change, other than a renewal, needs a round at once, and restarts the backoff.
         let has_changed = desired.len() != self.last_desired.len()
             || desired.iter().any(|(vip, assignment)| assignment.differs_from(self.last_desired.get(vip)));
         if has_changed {
@@ -126,24 +127,24 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         }
         self.last_desired.clone_from(&desired);
 
-        let mut unsettled = desired.clone();
-        unsettled.retain(|vip, assignment| self.needs_check(vip, *assignment));
-        if self.has_responded && unsettled.is_empty() {
+        let mut to_check = desired.clone();
+        to_check.retain(|vip, assignment| self.needs_check(vip, *assignment));
+        if self.has_responded && to_check.is_empty() {
             return None;
         }
 
         // Ownership may expire before the next round, and the address must then be released.
         let next_round = self.check_at.max(self.retry_after);
         if now() < next_round {
-            let expiries = unsettled.values().filter_map(|assignment| assignment.end());
+            let expiries = to_check.values().filter_map(|assignment| assignment.expiry());
             return expiries.chain([next_round]).min();
         }
 
         // If no address needs a check, the round only tests the API.
-        let pause = if unsettled.is_empty() {
+        let pause = if to_check.is_empty() {
             self.run_round(desired, RoundKind::ReadOnly).await
         } else {
-            self.run_round(unsettled, RoundKind::Correcting).await
+            self.run_round(to_check, RoundKind::Correcting).await
         };
         self.check_at = now() + pause;
         Some(self.check_at.max(self.retry_after))
@@ -156,9 +157,13 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
         let mut desired = DesiredAssignments::new();
         for vip in directives.vips.keys().chain(&observed_vips) {
-            let may_be_assigned = self.maybe_assigned.contains(vip);
-            let assignment =
-                DesiredAssignment::of(directives.vips.get(vip), &directives.deadlines, now(), may_be_assigned);
+            let maybe_assigned = self.maybe_assigned.contains(vip);
+            let assignment = DesiredAssignment::from_directive(
+                directives.vips.get(vip),
+                &directives.deadlines,
+                now(),
+                maybe_assigned,
+            );
             desired.insert(*vip, assignment);
         }
         desired
@@ -167,9 +172,9 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Whether an address needs checking: it is owned, or its release is unconfirmed.
     fn needs_check(&self, vip: &Vip, desired: DesiredAssignment) -> bool {
         match desired {
-            DesiredAssignment::Have { .. } => true,
-            DesiredAssignment::GiveUp => self.state.get().get(vip).is_none_or(|status| status.here != Some(false)),
-            DesiredAssignment::HandsOff => false,
+            DesiredAssignment::Assign { .. } => true,
+            DesiredAssignment::Release => self.state.get().get(vip).is_none_or(|status| !status.is_released()),
+            DesiredAssignment::Unchanged => false,
         }
     }
 
@@ -190,15 +195,15 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             }
             // The cancelled request may still take effect; the next round checks.
             Err(RoundError::Changed) => CANCEL_DELAY,
-            Err(RoundError::Failed(ApiFailure { text, wait, is_ordered })) => {
+            Err(RoundError::Failed(ApiFailure { text, retry_delay, is_delay_requested })) => {
                 // A delay that the provider requested outlasts a change of the desired assignments.
-                if is_ordered {
-                    self.retry_after = now() + wait;
+                if is_delay_requested {
+                    self.retry_after = now() + retry_delay;
                 }
                 for vip in vips {
                     self.record_failure(vip, &text);
                 }
-                wait
+                retry_delay
             }
         };
         self.log_failures();
@@ -219,6 +224,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             self.state.get().values().filter_map(|status| status.failure.clone()).collect();
         let text = Vec::from_iter(failures).join("; ");
         if text.is_empty() {
+            // The first failure after a recovery is logged at once.
             self.log_throttle = LogThrottle::default();
         } else if self.log_throttle.should_log(now(), &text) {
             tracing::error!(event = "elastic_ip_failed", "failed to {text}");
@@ -243,7 +249,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         guard: &mut RequestGuard,
     ) -> Result<Vec<(Vip, Lookup)>, RoundError> {
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
-        let mut assignments = guard.call(vips, self.api.look(&addresses)).await?;
+        let mut assignments = guard.call(vips, self.api.look_up(&addresses)).await?;
 
         let mut lookups = Vec::new();
         for vip in vips {
@@ -271,9 +277,9 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 Ok(None) => {}
                 Ok(Some(recheck)) => pause = pause.min(recheck),
                 // One address's failure must not delay the others.
-                Err(RoundError::Failed(ApiFailure { text, wait, is_ordered: false })) => {
+                Err(RoundError::Failed(ApiFailure { text, retry_delay, is_delay_requested: false })) => {
                     self.record_failure(vip, &text);
-                    pause = pause.min(wait);
+                    pause = pause.min(retry_delay);
                 }
                 Err(error) => return Err(error),
             }
@@ -294,31 +300,33 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
         for _ in 0..MAX_STEPS {
             let desired = guard.current_assignment(vip)?;
-            let step = self.histories.entry(vip).or_default().next(desired, &assignee);
+            let step = self.histories.entry(vip).or_default().next_step(desired, &assignee);
             match step {
-                AssignmentStep::Nothing => {
+                AssignmentStep::Done => {
                     self.record_settled(vip, &assignee, desired);
                     return Ok(None);
                 }
-                AssignmentStep::Wait => {
+                AssignmentStep::AwaitRenewal => {
                     self.record_lost(vip, &assignee);
                     return Ok(Some(RECHECK_DELAY));
                 }
-                AssignmentStep::Detach { id } => {
-                    guard.call(&BTreeSet::from([vip]), self.api.detach(&id)).await?;
+                AssignmentStep::Unassign { id } => {
+                    guard.call(&BTreeSet::from([vip]), self.api.unassign(&id)).await?;
                     previous_device = other_device(&assignee).map(str::to_owned);
+                    // Without another device, the assignment was this node's own. A move is logged by `assign`.
                     if previous_device.is_none() {
                         tracing::info!(%vip, event = "elastic_ip_released", "Elastic IP released");
                     }
-                    assignee = Assignee::Nobody;
+                    assignee = Assignee::Unassigned;
                 }
-                AssignmentStep::Attach => {
+                AssignmentStep::Assign => {
                     self.assign(vip, desired, previous_device.as_deref(), guard).await?;
                     return Ok(None);
                 }
             }
         }
 
+        // The address has not settled within these steps, so it is looked up again soon.
         Ok(Some(MIN_VERIFY_INTERVAL))
     }
 
@@ -332,8 +340,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     ) -> Result<(), RoundError> {
         // Recorded first, because a failed or cancelled request may still take effect.
         self.maybe_assigned.insert(vip);
-        self.state.update(|state| state.entry(vip).or_default().here = None);
-        guard.call(&BTreeSet::from([vip]), self.api.attach(vip.address())).await?;
+        self.state.update(|state| state.entry(vip).or_default().forget_assignment());
+        guard.call(&BTreeSet::from([vip]), self.api.assign(vip.address())).await?;
 
         tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
         self.histories.entry(vip).or_default().record_assigned(desired);
@@ -343,8 +351,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
     /// Records an assignment that needs no change.
     fn record_settled(&mut self, vip: Vip, assignee: &Assignee, desired: DesiredAssignment) {
-        let is_here = matches!(assignee, Assignee::Here { .. });
-        if !is_here {
+        if !matches!(assignee, Assignee::ThisDevice { .. }) {
             self.maybe_assigned.remove(&vip);
         }
         self.set_status(vip, ElasticIpStatus::observed(assignee, desired.term()));
@@ -352,8 +359,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
     /// Records that the address is not on this device, and warns if it was before.
     fn record_lost(&self, vip: Vip, assignee: &Assignee) {
-        let was_here = self.state.get().get(&vip).is_some_and(|status| status.here == Some(true));
-        if was_here {
+        let was_assigned = self.state.get().get(&vip).is_some_and(ElasticIpStatus::is_assigned);
+        if was_assigned {
             tracing::warn!(
                 %vip,
                 to = other_device(assignee),
@@ -361,15 +368,15 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 "Elastic IP was unassigned from this device by another client"
             );
         }
-        self.state.update(|state| state.entry(vip).or_default().here = Some(false));
+        self.state.update(|state| state.entry(vip).or_default().record_unassigned());
     }
 }
 
 /// The other device to which the address is assigned.
 fn other_device(assignee: &Assignee) -> Option<&str> {
     match assignee {
-        Assignee::Elsewhere { device, .. } => Some(device),
-        Assignee::Nobody | Assignee::Here { .. } => None,
+        Assignee::OtherDevice { device, .. } => Some(device),
+        Assignee::Unassigned | Assignee::ThisDevice { .. } => None,
     }
 }
 

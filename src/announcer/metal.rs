@@ -40,10 +40,10 @@ impl Equinix {
                 self.failures = 0;
                 Ok(value)
             }
-            Err(MetalError { text, again, .. }) => {
+            Err(MetalError { text, again: retry, .. }) => {
                 self.failures = self.failures.saturating_add(1);
-                let is_ordered = matches!(again, Retry::After(_));
-                Err(ApiFailure { text, wait: retry_delay(again, self.failures), is_ordered })
+                let is_delay_requested = matches!(retry, Retry::After(_));
+                Err(ApiFailure { text, retry_delay: retry_delay(retry, self.failures), is_delay_requested })
             }
         }
     }
@@ -55,9 +55,9 @@ impl Equinix {
         let mut assignments = Assignments::new();
         for (address, lookup) in lookups {
             let assignee = lookup.map(|assignment| match assignment {
-                None => Assignee::Nobody,
-                Some(Assignment { id, device }) if device == own_device => Assignee::Here { id },
-                Some(Assignment { id, device }) => Assignee::Elsewhere { id, device },
+                None => Assignee::Unassigned,
+                Some(Assignment { id, device }) if device == own_device => Assignee::ThisDevice { id },
+                Some(Assignment { id, device }) => Assignee::OtherDevice { id, device },
             });
             assignments.insert(address, assignee.map_err(|error| error.to_string()));
         }
@@ -66,17 +66,17 @@ impl Equinix {
 }
 
 impl ElasticIpApi for Equinix {
-    async fn look(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
+    async fn look_up(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
         let lookups = self.look_up_assignees(addresses).await;
         self.track_failures(lookups)
     }
 
-    async fn attach(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
+    async fn assign(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
         let result = self.metal.attach(address).await;
         self.track_failures(result)
     }
 
-    async fn detach(&mut self, id: &str) -> Result<(), ApiFailure> {
+    async fn unassign(&mut self, id: &str) -> Result<(), ApiFailure> {
         let result = self.metal.detach(id).await;
         self.track_failures(result)
     }

@@ -7,7 +7,9 @@
 //! and `Told` is the status that it reports.
 
 mod backends;
+mod cloud;
 mod deprecated;
+pub mod eip;
 mod medium;
 mod orders;
 mod state;
@@ -26,14 +28,12 @@ use super::vip::{Facts, Vip};
 use crate::announcer;
 
 pub use self::backends::{ElasticIps, Installer, Lans, Mover, Table};
+pub use self::cloud::{Assignments, Cloud, Trouble};
 pub use self::medium::Medium;
 pub use self::orders::{Order, Orders, View, orders, steps};
 pub use self::state::{Audience, State, Told};
 pub use super::bgp::backend::Bgp;
-pub use crate::announcer::{
-    ApiFailure as Trouble, Assignments, Binder, ElasticIpApi as Cloud, ElasticIpStatus as Moved,
-    ElasticIpStatuses as Moves, Steps,
-};
+pub use crate::announcer::{Binder, ElasticIpStatus as Moved, ElasticIpStatuses as Moves, Steps};
 pub use crate::base::observed::BindFailure as Failure;
 
 // The deprecated name of `Cloud`. Rust cannot mark a re-export as deprecated.
@@ -43,42 +43,6 @@ pub use Cloud as Elastic;
 #[doc(hidden)]
 #[allow(deprecated, reason = "re-exports deprecated items")]
 pub use self::deprecated::{Held, Keep, attributes, routes};
-
-/// Decides when to assign or release an Elastic IP, which a provider routes to a single device.
-pub mod eip {
-    use super::{Order, Released};
-    use crate::base::time::Instant;
-    use crate::base::vip::Deadlines;
-
-    #[doc(hidden)]
-    #[allow(deprecated, reason = "re-exports deprecated items")]
-    pub use super::deprecated::due;
-    pub use crate::announcer::eip::{
-        Assignee as Assigned, AssignmentHistory as Keeper, AssignmentStep as Step, DesiredAssignment as Stand,
-    };
-
-    impl Stand {
-        /// Derives the desired assignment from an order. `touched` is set if this process may have assigned the
-        /// address.
-        #[must_use]
-        pub fn new(order: Option<&Order>, now: Instant, touched: bool) -> Self {
-            Self::of(order.map(Order::to_internal).as_ref(), &Deadlines::default(), now, touched)
-        }
-
-        /// Whether this differs from `before` by more than a renewal.
-        #[must_use]
-        pub fn is_other(self, before: Option<&Self>) -> bool {
-            self.differs_from(before)
-        }
-    }
-
-    impl Keeper {
-        /// Records that the address was assigned to this device.
-        pub const fn attached(&mut self, stand: Stand) {
-            self.record_assigned(stand);
-        }
-    }
-}
 
 /// The task that reconciles VIPs with [`Facts`] and publishes their [`State`].
 #[derive(Debug)]

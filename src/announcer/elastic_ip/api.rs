@@ -9,24 +9,24 @@ use crate::announcer::eip::Assignee;
 
 /// A failed API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApiFailure {
+pub(crate) struct ApiFailure {
     /// The operation and cause; follows "failed to ".
-    pub text: String,
+    pub(crate) text: String,
     /// When to try again.
-    pub wait: Duration,
+    pub(crate) retry_delay: Duration,
     /// Whether the provider requested the delay. Otherwise a leadership change ends it early.
-    pub is_ordered: bool,
+    pub(crate) is_delay_requested: bool,
 }
 
 /// The assignment of each address, or the lookup error.
-pub type Assignments = BTreeMap<IpAddr, Result<Assignee, String>>;
+pub(crate) type Assignments = BTreeMap<IpAddr, Result<Assignee, String>>;
 
 /// A provider's Elastic IP API. A cancelled call may still take effect.
-pub trait ElasticIpApi: Send + 'static {
+pub(crate) trait ElasticIpApi: Send + 'static {
     /// Looks up the assignments of these addresses.
-    fn look(&mut self, addresses: &[IpAddr]) -> impl Future<Output = Result<Assignments, ApiFailure>> + Send;
+    fn look_up(&mut self, addresses: &[IpAddr]) -> impl Future<Output = Result<Assignments, ApiFailure>> + Send;
     /// Assigns an unassigned address to this device.
-    fn attach(&mut self, address: IpAddr) -> impl Future<Output = Result<(), ApiFailure>> + Send;
+    fn assign(&mut self, address: IpAddr) -> impl Future<Output = Result<(), ApiFailure>> + Send;
     /// Removes an assignment. An unknown ID counts as success.
-    fn detach(&mut self, id: &str) -> impl Future<Output = Result<(), ApiFailure>> + Send;
+    fn unassign(&mut self, id: &str) -> impl Future<Output = Result<(), ApiFailure>> + Send;
 }

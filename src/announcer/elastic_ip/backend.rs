@@ -23,7 +23,26 @@ impl ElasticIpStatus {
     /// Whether the assignment to this device was confirmed in this term.
     #[must_use]
     pub fn is_here_in(&self, term: u64) -> bool {
-        self.here == Some(true) && self.seen_in == Some(term)
+        self.is_assigned() && self.seen_in == Some(term)
+    }
+
+    /// Whether the address is known to be assigned to this device.
+    pub(super) fn is_assigned(&self) -> bool {
+        self.here == Some(true)
+    }
+
+    /// Whether the address is known not to be assigned to this device.
+    pub(super) fn is_released(&self) -> bool {
+        self.here == Some(false)
+    }
+
+    pub(super) const fn record_unassigned(&mut self) {
+        self.here = Some(false);
+    }
+
+    /// Makes the assignment unknown, because a request may be changing it.
+    pub(super) const fn forget_assignment(&mut self) {
+        self.here = None;
     }
 
     /// The address is assigned to this device. `term` is `None` if this node is not the leader.
@@ -34,8 +53,10 @@ impl ElasticIpStatus {
     /// The result of a lookup in `term`.
     pub(super) const fn observed(assignee: &Assignee, term: Option<u64>) -> Self {
         match assignee {
-            Assignee::Here { .. } => Self::assigned(term),
-            Assignee::Nobody | Assignee::Elsewhere { .. } => Self { here: Some(false), seen_in: None, failure: None },
+            Assignee::ThisDevice { .. } => Self::assigned(term),
+            Assignee::Unassigned | Assignee::OtherDevice { .. } => {
+                Self { here: Some(false), seen_in: None, failure: None }
+            }
         }
     }
 }
@@ -58,10 +79,10 @@ impl Backend for ElasticIpBackend {
     /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
     fn status(&mut self) -> Option<BackendStatus> {
         let mut status = BackendStatus::default();
-        let addresses = self.statuses.get_and_update();
-        for (vip, address) in addresses.iter() {
-            if address.here == Some(true)
-                && let Some(term) = address.seen_in
+        let elastic_ips = self.statuses.get_and_update();
+        for (vip, elastic_ip) in elastic_ips.iter() {
+            if elastic_ip.is_assigned()
+                && let Some(term) = elastic_ip.seen_in
             {
                 status.advertised.insert(*vip, term);
             }

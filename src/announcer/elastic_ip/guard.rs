@@ -17,6 +17,7 @@ use crate::base::vip::Vip;
 pub(super) enum RoundError {
     /// The desired assignment changed.
     Changed,
+    /// A request failed.
     Failed(ApiFailure),
 }
 
@@ -37,7 +38,7 @@ impl RequestGuard {
     /// round began.
     pub(super) fn current_assignment(&mut self, vip: Vip) -> Result<DesiredAssignment, RoundError> {
         let directives = self.directives.get_and_update();
-        let desired = DesiredAssignment::of(
+        let desired = DesiredAssignment::from_directive(
             directives.vips.get(&vip),
             &directives.deadlines,
             now(),
@@ -46,7 +47,7 @@ impl RequestGuard {
         if desired.differs_from(self.desired.get(&vip)) { Err(RoundError::Changed) } else { Ok(desired) }
     }
 
-    /// Runs a request that concerns these addresses.
+    /// Runs a request that concerns these addresses, and cancels it if the desired assignment of any of them changes.
     pub(super) async fn call<T>(
         &mut self,
         vips: &BTreeSet<Vip>,
@@ -54,17 +55,17 @@ impl RequestGuard {
     ) -> Result<T, RoundError> {
         tokio::pin!(call);
         loop {
-            let mut earliest_end = None;
+            let mut earliest_expiry = None;
             for vip in vips {
                 let desired = self.current_assignment(*vip)?;
-                earliest_end = desired.end().into_iter().chain(earliest_end).min();
+                earliest_expiry = desired.expiry().into_iter().chain(earliest_expiry).min();
             }
 
             // After a change or an expiry, the next iteration cancels the request unless the lease was just renewed.
             tokio::select! {
                 result = &mut call => return result.map_err(RoundError::Failed),
                 Ok(()) = self.directives.changed() => {}
-                () = wait_for_expiry(earliest_end) => {}
+                () = wait_for_expiry(earliest_expiry) => {}
             }
         }
     }

@@ -62,24 +62,24 @@ impl FakeApi {
 }
 
 impl ElasticIpApi for FakeApi {
-    async fn look(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
+    async fn look_up(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
         self.request("look".to_owned()).await?;
         let assigned = |address| {
             self.with(|provider| match provider.assigned.get(address) {
-                None => Assignee::Nobody,
-                Some((id, OWN)) => Assignee::Here { id: id.to_string() },
-                Some((id, device)) => Assignee::Elsewhere { id: id.to_string(), device: (*device).to_owned() },
+                None => Assignee::Unassigned,
+                Some((id, OWN)) => Assignee::ThisDevice { id: id.to_string() },
+                Some((id, device)) => Assignee::OtherDevice { id: id.to_string(), device: (*device).to_owned() },
             })
         };
         Ok(addresses.iter().map(|address| (*address, Ok(assigned(address)))).collect())
     }
 
-    async fn attach(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
+    async fn assign(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
         self.request("attach".to_owned()).await?;
         if self.with(|provider| provider.refused == Some(address)) {
             let text = "assign: no".to_owned();
-            let wait = Duration::from_millis(50);
-            return Err(ApiFailure { text, wait, is_ordered: false });
+            let retry_delay = Duration::from_millis(50);
+            return Err(ApiFailure { text, retry_delay, is_delay_requested: false });
         }
         self.assign_to(address, OWN);
         if let Some(directives) = self.with(|provider| provider.removes.take()) {
@@ -88,7 +88,7 @@ impl ElasticIpApi for FakeApi {
         Ok(())
     }
 
-    async fn detach(&mut self, id: &str) -> Result<(), ApiFailure> {
+    async fn unassign(&mut self, id: &str) -> Result<(), ApiFailure> {
         self.request(format!("detach {id}")).await?;
         self.with(|provider| provider.assigned.retain(|_, (known, _)| known.to_string() != id));
         Ok(())
@@ -215,8 +215,10 @@ async fn expiry_cancels_a_request() {
 #[tokio::test]
 async fn a_failure_is_published_until_the_next_success() {
     let api = FakeApi::default();
-    let wait = Duration::from_millis(50);
-    api.with(|provider| provider.failure = Some(ApiFailure { text: "list: no".to_owned(), wait, is_ordered: true }));
+    let retry_delay = Duration::from_millis(50);
+    api.with(|provider| {
+        provider.failure = Some(ApiFailure { text: "list: no".to_owned(), retry_delay, is_delay_requested: true })
+    });
     let mut harness = Harness::start(holder(60_000), api.clone());
     harness.wait(|status| status.failure.as_deref() == Some("list: no")).await;
     api.with(|provider| provider.failure = None);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::cloud::CloudApi;
 use super::orders::to_directives;
 use super::{Bgp, Cloud, Medium, Moves, Orders, Told};
 use crate::announcer::{
@@ -37,7 +38,8 @@ impl Lans {
         lease: Duration,
         links: watch::Receiver<Links>,
     ) -> io::Result<Self> {
-        let (_, facts) = publish::channel(vip::Facts::default());
+        // The facts only identify control-plane VIPs, which are announced first. This signature provides none.
+        let facts = publish::constant(vip::Facts::default());
         let links = channel::import(links, Links::clone);
         ArpBackend::open(interface, ArpSettings::new(garp_interval, lease, links), facts).map(Self)
     }
@@ -83,13 +85,13 @@ pub struct ElasticIps(ElasticIpBackend);
 
 /// The task that reconciles Elastic IP assignments.
 #[derive(Debug)]
-pub struct Mover<C>(ElasticIpSync<C>);
+pub struct Mover<C>(ElasticIpSync<CloudApi<C>>);
 
 impl<C: Cloud> Mover<C> {
     /// Creates the task, its backend and a receiver for its state. Sends no requests.
     pub fn new(api: C, vips: &[Vip]) -> (Self, ElasticIps, watch::Receiver<Moves>) {
-        let (sync, backend, moves) = ElasticIpSync::new(api, vips);
-        (Self(sync), ElasticIps(backend), channel::export(moves, Moves::clone))
+        let (sync, backend, statuses) = ElasticIpSync::new(CloudApi(api), vips);
+        (Self(sync), ElasticIps(backend), channel::export(statuses, Moves::clone))
     }
 
     /// Runs until the backend is dropped.
