@@ -59,7 +59,7 @@ pub mod fsm {
 
 /// The Generalized TTL Security Mechanism (RFC 5082).
 pub mod gtsm {
-    pub use crate::protocols::bgp::gtsm::{Diagnosis as Evidence, dropped, lowest_ttl};
+    pub use crate::protocols::bgp::gtsm::{Diagnosis as Evidence, lowest_ttl, parse_drop_counter as dropped};
 }
 
 /// TCP-MD5 password rotation for one peer.

@@ -38,12 +38,12 @@ impl Released for Status {
         Self {
             view: internal.view,
             since: internal.since,
-            ups: internal.ups,
+            ups: internal.up_count,
             failures: internal.failures,
             last_failure: internal.last_failure,
             last_cause: internal.last_cause,
             trouble: internal.error.clone(),
-            ignored: internal.ignored.clone(),
+            ignored: internal.discard_reason.clone(),
         }
     }
 
@@ -51,12 +51,12 @@ impl Released for Status {
         SessionStatus {
             view: self.view,
             since: self.since,
-            ups: self.ups,
+            up_count: self.ups,
             failures: self.failures,
             last_failure: self.last_failure,
             last_cause: self.last_cause,
             error: self.trouble.clone(),
-            ignored: self.ignored.clone(),
+            discard_reason: self.ignored.clone(),
         }
     }
 }

@@ -67,7 +67,7 @@ impl AdjOut {
     /// Whether all pending withdrawals have been polled.
     #[must_use]
     pub fn is_withdrawn(&self) -> bool {
-        self.inner.is_withdrawn()
+        self.inner.has_polled_all_withdrawals()
     }
 
     /// Whether any polled withdrawal still needs an offset from [`Self::told_at`].
@@ -83,7 +83,7 @@ impl AdjOut {
 
     /// Records the stream offset acknowledged by the peer's TCP. Returns whether any update was newly delivered.
     pub fn delivered(&mut self, acknowledged: u64) -> bool {
-        self.inner.delivered(acknowledged)
+        self.inner.record_acknowledged(acknowledged)
     }
 
     /// Whether [`Self::poll`] has no pending updates.

@@ -63,6 +63,9 @@ impl Backend for Bgp {
 
 /// Converts routes to the released type, in which each carries its own deadline instead of a shared one.
 fn export_routes(set: &bgp::RouteSet) -> RouteSet {
-    let fixed = set.routes.iter().map(|(prefix, route)| (*prefix, route.as_ref().clone().fixed(&set.deadlines)));
-    fixed.map(|(prefix, route)| (prefix, Announcement::from_internal(&route))).collect()
+    let mut routes = RouteSet::new();
+    for (prefix, route) in set.routes.iter() {
+        routes.insert(*prefix, Announcement::from_internal(&route.fixed(&set.deadlines)));
+    }
+    routes
 }

@@ -5,6 +5,8 @@
 //! The released API passes routes and peer status on `watch` channels, so both are copied. It also promises that a
 //! route is listed as outstanding before a peer can advertise it, which `StatusMirror` maintains across the copy.
 
+mod mirror;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,14 +14,12 @@ use std::time::Duration;
 use secrecy::SecretString;
 use tokio::sync::watch;
 
-use super::{Changes, Error, HostAddresses, PeerKey, PeerStatus, RouteSet, SpeakerConfig, import_routes};
-use crate::base::clock::{now, sleep_until};
+use self::mirror::StatusMirror;
+use super::{Changes, Error, HostAddresses, PeerKey, PeerStatus, RouteSet, SpeakerConfig};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::compat::channel;
-use crate::compat::convert::Released;
 use crate::protocols::bgp;
-use crate::protocols::bgp::fsm::StateName;
 
 /// A configured BGP speaker, ready to run.
 #[derive(Debug)]
@@ -37,98 +37,6 @@ pub struct SpeakerHandle {
     mirror: StatusMirror,
 }
 
-/// Copies the status of the peers to the released channel.
-#[derive(Clone, Debug)]
-struct StatusMirror {
-    /// The desired routes, as the peers receive them.
-    routes: publish::Receiver<bgp::RouteSet>,
-    /// The status that the daemon's peers report.
-    source: publish::Receiver<BTreeMap<PeerKey, bgp::PeerStatus>>,
-    /// The released channel.
-    sink: watch::Sender<BTreeMap<PeerKey, PeerStatus>>,
-}
-
-impl StatusMirror {
-    /// Copies the current status, and wakes the receivers if it has changed.
-    fn refresh(&self) {
-        // The snapshot is taken under the channel's lock, so that concurrent calls cannot publish an older one last.
-        self.sink.send_if_modified(|published| {
-            let peers = self.snapshot();
-            let is_changed = *published != peers;
-            *published = peers;
-            is_changed
-        });
-    }
-
-    /// The status in the released type.
-    ///
-    /// The copy lags behind the peers, and could miss an advertisement. Each unexpired desired route is therefore
-    /// listed as outstanding for every connected peer, even before the peer has read it.
-    fn snapshot(&self) -> BTreeMap<PeerKey, PeerStatus> {
-        // A status that is read after a route set covers all earlier route sets.
-        let desired = self.routes.get();
-        let unexpired = desired.routes.iter().filter(|(_, route)| !route.until(&desired.deadlines).is_over(now()));
-        let unexpired: Vec<_> = unexpired.map(|(prefix, _)| *prefix).collect();
-
-        let mut peers = BTreeMap::new();
-        for (key, internal) in self.source.get().iter() {
-            let mut peer = PeerStatus::from_internal(internal);
-            // States are ordered as a session passes through them, and a connection exists from OpenSent on.
-            if peer.state >= StateName::OpenSent {
-                let sendable = unexpired.iter().filter(|prefix| !internal.unsendable.contains_key(*prefix));
-                peer.outstanding.extend(sendable);
-            }
-            peers.insert(key.clone(), peer);
-        }
-        peers
-    }
-
-    /// Passes a route set to the peers. The caller's borrow blocks the next one until the status covers this one.
-    fn pass_routes(&self, source: &mut watch::Receiver<RouteSet>, sink: &publish::Sender<bgp::RouteSet>) {
-        let routes = source.borrow_and_update();
-        sink.send(import_routes(&routes));
-        self.refresh();
-    }
-
-    /// Passes on routes until their sender is gone, which the peers then see. Never completes.
-    async fn follow_routes(&self, mut source: watch::Receiver<RouteSet>, sink: publish::Sender<bgp::RouteSet>) {
-        while source.changed().await.is_ok() {
-            self.pass_routes(&mut source, &sink);
-        }
-        sink.send(bgp::RouteSet::default());
-        drop(sink);
-        self.refresh();
-        std::future::pending().await
-    }
-
-    /// Refreshes the copy when the status changes, and when a route expires, which a peer may not report. Never
-    /// completes.
-    async fn follow_status(&self) {
-        let mut source = self.source.clone();
-        let mut routes = self.routes.clone();
-        loop {
-            let expiry = next_expiry(&routes.get_and_update(), now());
-            self.refresh();
-            let expired = async {
-                match expiry {
-                    Some(at) => sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                Ok(()) = source.changed() => {}
-                Ok(()) = routes.changed() => {}
-                () = expired => {}
-            }
-        }
-    }
-}
-
-fn next_expiry(set: &bgp::RouteSet, now: Instant) -> Option<Instant> {
-    let ends = set.routes.values().filter_map(|route| route.until(&set.deadlines).end());
-    ends.filter(|end| now < *end).min()
-}
-
 impl Speaker {
     /// Validates the timers, source addresses and TCP-MD5 keys, and starts the watchdog thread. Also binds the listener
     /// and starts the BFD thread if any peer needs them.
@@ -138,8 +46,7 @@ impl Speaker {
     pub fn new(config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
         let (speaker, handle) = bgp::Speaker::new(config)?;
         let routes = publish::Sender::default();
-        let mirror =
-            StatusMirror { routes: routes.subscribe(), source: handle.status(), sink: watch::Sender::default() };
+        let mirror = StatusMirror::new(routes.subscribe(), handle.status());
         mirror.refresh();
         Ok((Self { inner: speaker, routes, mirror: mirror.clone() }, SpeakerHandle { inner: handle, mirror }))
     }
@@ -157,6 +64,7 @@ impl Speaker {
         let Self { inner, routes: sink, mirror } = self;
         mirror.pass_routes(&mut routes, &sink);
         let speaker = inner.run(sink.subscribe(), channel::import(addresses, Clone::clone));
+        // Only the speaker completes. The mirror runs for as long as it does.
         let result = tokio::select! {
             result = speaker => result,
             () = mirror.follow_routes(routes, sink) => Ok(()),
@@ -172,7 +80,7 @@ impl SpeakerHandle {
     /// while publishing routes: the status is written while the routes are borrowed, so this could deadlock.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<BTreeMap<PeerKey, PeerStatus>> {
-        self.mirror.sink.subscribe()
+        self.mirror.subscribe()
     }
 
     /// Subscribes to the active configuration.
@@ -237,12 +145,17 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
+    use crate::base::clock::now;
+    use crate::base::peer::BGP_PORT;
     use crate::base::time::Until;
     use crate::compat::announce::{Bgp, Medium, Order, Orders, Told};
     use crate::compat::bgp::{Connect, LocalEnd, PeerHost, PeerSettings};
     use crate::compat::vip::{Announcement, Vip};
 
     const TIMEOUT: Duration = Duration::from_secs(20);
+    const ROUTER_AS: u32 = 1;
+    const NODE_AS: u32 = 2;
+    const TERM: u64 = 7;
 
     fn vip() -> Vip {
         Vip::new([192, 0, 2, 1].into())
@@ -255,7 +168,7 @@ mod tests {
     fn speaker(local_as: u32, peer: PeerSettings) -> (Speaker, SpeakerHandle) {
         let config = SpeakerConfig {
             local_as,
-            router_id: Ipv4Addr::from_bits(0x0a00_0000 + local_as),
+            router_id: Ipv4Addr::new(10, 0, 0, local_as.try_into().unwrap()),
             hold_time: Duration::from_secs(90),
             keepalive: Duration::from_secs(30),
             listen_port: 0,
@@ -270,53 +183,21 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_connected_peer_lists_a_route_before_it_has_read_it() {
-        let key = peer(179, 1).key();
-        let routes = RouteSet::from([(vip().network(), Announcement::new(Until::Forever))]);
-        for (state, count) in [(StateName::Idle, 0), (StateName::OpenSent, 1), (StateName::Established, 1)] {
-            let status = bgp::PeerStatus { state, ..bgp::PeerStatus::unknown(now(), false) };
-            let (_, source) = publish::channel(BTreeMap::from([(key.clone(), status)]));
-            let sink = publish::Sender::default();
-            let mirror = StatusMirror { routes: sink.subscribe(), source, sink: watch::Sender::default() };
-            mirror.pass_routes(&mut watch::channel(routes.clone()).1, &sink);
-            assert_eq!(mirror.sink.borrow()[&key].outstanding.len(), count, "{state}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_route_that_the_peer_never_read_is_not_outstanding_after_it_expires() {
-        let key = peer(179, 1).key();
-        let status = bgp::PeerStatus { state: StateName::Established, ..bgp::PeerStatus::unknown(now(), false) };
-        let (_statuses, source) = publish::channel(BTreeMap::from([(key.clone(), status)]));
-        let sink = publish::Sender::default();
-        let mirror = StatusMirror { routes: sink.subscribe(), source, sink: watch::Sender::default() };
-
-        let until = now() + Duration::from_millis(50);
-        let routes = RouteSet::from([(vip().network(), Announcement::new(Until::At(until)))]);
-        mirror.pass_routes(&mut watch::channel(routes).1, &sink);
-        let mut published = mirror.sink.subscribe();
-        tokio::select! {
-            _ = tokio::time::timeout(TIMEOUT, mirror.follow_status()) => panic!("the route is still outstanding"),
-            result = published.wait_for(|peers| peers[&key].outstanding.is_empty()) => assert!(result.is_ok()),
-        }
-        assert!(now() >= until);
-    }
-
     #[tokio::test]
     async fn the_released_backend_advertises_and_withdraws_through_the_released_speaker() {
         let (_, addresses) = watch::channel(HostAddresses::new());
         let source = LocalEnd::Address(Ipv4Addr::LOCALHOST.into());
-        let (router, router_handle) = speaker(1, PeerSettings { connect: Connect::Passive, source, ..peer(179, 2) });
+        let (router, router_handle) =
+            speaker(ROUTER_AS, PeerSettings { connect: Connect::Passive, source, ..peer(BGP_PORT, NODE_AS) });
         tokio::spawn(router.run(watch::channel(RouteSet::new()).1, addresses.clone()));
 
-        let (node, handle) = speaker(2, peer(router_handle.listens_at()[0].port(), 1));
+        let (node, handle) = speaker(NODE_AS, peer(router_handle.listens_at()[0].port(), ROUTER_AS));
         let (mut backend, routes) = Bgp::new(handle.status());
         let running = tokio::spawn(node.run(routes, addresses));
 
-        let announcement = Announcement { term: Some(7), ..Announcement::new(Until::Forever) };
+        let announcement = Announcement { term: Some(TERM), ..Announcement::new(Until::Forever) };
         backend.tell(&Orders::from([(vip(), Order::Announce(announcement))]));
-        wait_for(&mut backend, |told| told.out.get(&vip()) == Some(&7)).await;
+        wait_for(&mut backend, |told| told.out.get(&vip()) == Some(&TERM)).await;
         backend.tell(&Orders::new());
         assert_eq!(backend.told().unwrap().outstanding, [vip()].into());
         wait_for(&mut backend, |told| told.outstanding.is_empty()).await;

@@ -34,7 +34,7 @@ pub(crate) struct SessionStatus {
     /// When the session entered its current state.
     pub(crate) since: Instant,
     /// The number of transitions to Up.
-    pub(crate) ups: u64,
+    pub(crate) up_count: u64,
     /// The number of path failures: transitions out of Up that were not administrative on either side.
     pub(crate) failures: u64,
     /// Why the path last failed.
@@ -44,7 +44,7 @@ pub(crate) struct SessionStatus {
     /// The error that prevents sending or receiving packets, if any.
     pub(crate) error: Option<String>,
     /// The reason for the first packet discard since the last state change.
-    pub(crate) ignored: Option<String>,
+    pub(crate) discard_reason: Option<String>,
 }
 
 impl SessionStatus {
@@ -59,12 +59,12 @@ impl SessionStatus {
                 detection_time: None,
             },
             since: now,
-            ups: 0,
+            up_count: 0,
             failures: 0,
             last_failure: None,
             last_cause: None,
             error: None,
-            ignored: None,
+            discard_reason: None,
         }
     }
 }
@@ -83,24 +83,27 @@ pub(super) struct DesiredSession {
 /// State shared between the thread and its handles.
 #[derive(Debug)]
 pub(super) struct Shared {
-    desired: Mutex<Table>,
+    desired: Mutex<SessionTable>,
     /// The eventfd that interrupts the thread's sleep.
     pub(super) wakeup: OwnedFd,
 }
 
-/// The desired state of all sessions, keyed by handle number.
+/// Identifies a [`SessionHandle`] and its session. IDs are never reused.
+pub(super) type SessionId = u64;
+
+/// The desired state of all sessions.
 #[derive(Debug, Default)]
-pub(super) struct Table {
-    pub(super) sessions: BTreeMap<u64, DesiredSession>,
-    /// The number of the most recently created handle.
-    last_number: u64,
+pub(super) struct SessionTable {
+    pub(super) sessions: BTreeMap<SessionId, DesiredSession>,
+    /// The ID of the most recently created handle.
+    last_id: SessionId,
     /// The service and all handles have been dropped.
     pub(super) is_closed: bool,
 }
 
 impl Shared {
     /// Updates the desired state and wakes the thread.
-    fn update<R>(&self, change: impl FnOnce(&mut Table) -> R) -> R {
+    fn update<R>(&self, change: impl FnOnce(&mut SessionTable) -> R) -> R {
         let result = self.with_table(change);
         self.wake();
         result
@@ -112,7 +115,7 @@ impl Shared {
         let _ = rustix::io::write(&self.wakeup, &1_u64.to_ne_bytes());
     }
 
-    pub(super) fn with_table<R>(&self, access: impl FnOnce(&mut Table) -> R) -> R {
+    pub(super) fn with_table<R>(&self, access: impl FnOnce(&mut SessionTable) -> R) -> R {
         access(&mut self.desired.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -148,6 +151,7 @@ impl Service {
             let slack = u64::try_from(TIMER_SLACK.as_nanos()).ok().and_then(NonZeroU64::new);
             let _ = rustix::thread::set_current_timer_slack(slack);
 
+            // The thread must not log, so the caller logs the result.
             let result = scheduling::set_realtime_priority();
             let _ = priority_tx.send(result);
             thread.run();
@@ -168,13 +172,13 @@ impl Service {
     /// Creates a session, which starts once its path is set.
     pub(crate) fn session(&self, settings: BfdSettings, now: Instant) -> SessionHandle {
         let (status, receiver) = publish::channel(SessionStatus::new(now));
-        let number = self.shared().update(|table| {
-            table.last_number += 1;
+        let id = self.shared().update(|table| {
+            table.last_id += 1;
             let desired = DesiredSession { settings, path: None, is_stopping: false, status };
-            table.sessions.insert(table.last_number, desired);
-            table.last_number
+            table.sessions.insert(table.last_id, desired);
+            table.last_id
         });
-        SessionHandle { service: self.clone(), number, status: receiver }
+        SessionHandle { service: self.clone(), id, status: receiver }
     }
 
     fn shared(&self) -> &Shared {
@@ -187,8 +191,8 @@ impl Service {
 #[derive(Debug)]
 pub(crate) struct SessionHandle {
     service: Service,
-    /// The session's key in the [`Table`].
-    number: u64,
+    /// The session's key in the [`SessionTable`].
+    id: SessionId,
     status: publish::Receiver<SessionStatus>,
 }
 
@@ -228,7 +232,7 @@ impl SessionHandle {
 
     fn update_desired(&self, change: impl FnOnce(&mut DesiredSession)) {
         self.service.shared().update(|table| {
-            if let Some(desired) = table.sessions.get_mut(&self.number) {
+            if let Some(desired) = table.sessions.get_mut(&self.id) {
                 change(desired);
             }
         });

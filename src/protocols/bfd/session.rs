@@ -248,6 +248,7 @@ impl Session {
             Input::Received(packet) => self.handle_packet(now, &packet),
             Input::AdminDown if self.state == State::AdminDown => {}
             Input::AdminDown => {
+                // §6.8.16: keep transmitting for one Detection Time, so that the remote system learns the reason.
                 let remote_detection_time = self.interval().unwrap_or(SLOW_TX_INTERVAL) * self.config.multiplier.into();
                 self.remove_at = Some(now + remote_detection_time);
                 self.diagnostic = Diagnostic::ADMINISTRATIVELY_DOWN;
@@ -270,12 +271,12 @@ impl Session {
     /// Handles expiry of the Detection Time (§6.8.4). The remote variables are reset even in Down (§6.8.1,
     /// RemoteDiscr), because the next packet may come from a different system.
     fn expire(&mut self, now: Instant) {
-        let time = self.detection_time();
+        let detection_time = self.detection_time();
         let was_active = matches!(self.state, State::Init | State::Up);
         self.remote = Remote::INITIAL;
         if was_active {
             self.diagnostic = Diagnostic::DETECTION_TIME_EXPIRED;
-            self.transition(State::Down, Cause::Expired(time));
+            self.transition(State::Down, Cause::Expired(detection_time));
         }
         // No remote system is left to complete a Poll Sequence.
         self.polling = false;
@@ -292,11 +293,12 @@ impl Session {
             self.polling = false;
         }
 
+        // §6.8.6: in AdminDown, a packet only updates the variables above. Not even a Poll is answered.
         if self.state == State::AdminDown {
             return;
         }
-        let next = self.next_state(packet);
-        if let Some((state, cause)) = next {
+        let state_change = self.next_state(packet);
+        if let Some((state, cause)) = state_change {
             if state == State::Down {
                 self.diagnostic = Diagnostic::NEIGHBOR_SIGNALED_DOWN;
             }
@@ -306,7 +308,7 @@ impl Session {
         if packet.poll {
             // The Final packet also carries the new state. A local Poll is deferred to the next packet (§6.5).
             self.send_final();
-        } else if next.is_some() {
+        } else if state_change.is_some() {
             // §6.8.7: a state change is sent at once, without waiting for the transmit timer.
             self.send(now);
         }
@@ -327,11 +329,11 @@ impl Session {
 
     fn transition(&mut self, to: State, cause: Cause) {
         let from = self.state;
-        let before = self.desired_min_tx();
+        let previous_interval = self.desired_min_tx();
         self.state = to;
         self.actions.push_back(Action::Changed(Change { from, to, cause }));
         // §6.8.3: an interval change starts a Poll Sequence. AdminDown needs no confirmation.
-        let has_new_interval = self.desired_min_tx() != before;
+        let has_new_interval = self.desired_min_tx() != previous_interval;
         self.polling = to != State::AdminDown && (self.polling || has_new_interval);
     }
 
@@ -345,10 +347,11 @@ impl Session {
 
     /// The transmit interval (§6.8.2), or `None` if the remote system has disabled periodic packets (§6.8.7).
     fn interval(&self) -> Option<Duration> {
-        let both_up = self.state == State::Up && self.remote.state == State::Up;
-        let is_on_demand = self.remote.demand && both_up && !self.polling;
-        let is_periodic = !self.remote.required_min_rx.is_zero() && !is_on_demand;
-        if !is_periodic {
+        // Demand mode applies only while both systems are Up, and a Poll Sequence is transmitted in spite of it.
+        let are_both_up = self.state == State::Up && self.remote.state == State::Up;
+        let is_in_demand_mode = self.remote.demand && are_both_up && !self.polling;
+        // A Required Min RX Interval of zero asks for no periodic packets at all.
+        if self.remote.required_min_rx.is_zero() || is_in_demand_mode {
             return None;
         }
         Some(self.desired_min_tx().max(self.remote.required_min_rx))
@@ -382,8 +385,8 @@ impl Session {
     /// Sends a periodic or triggered packet and restarts the transmit timer.
     fn send(&mut self, now: Instant) {
         // §6.8.7: with a multiplier of 1 the next packet must come before the interval is over.
-        let highest = if self.config.multiplier == 1 { MAX_JITTER_SINGLE_PACKET } else { MAX_JITTER };
-        self.last_transmission = Some(Transmission { at: now, per_mille: self.jitter.per_mille(highest) });
+        let max_jitter = if self.config.multiplier == 1 { MAX_JITTER_SINGLE_PACKET } else { MAX_JITTER };
+        self.last_transmission = Some(Transmission { at: now, per_mille: self.jitter.per_mille(max_jitter) });
         let packet = Packet { poll: self.polling, ..self.packet() };
         self.actions.push_back(Action::Send(packet));
     }
@@ -394,6 +397,7 @@ impl Session {
         self.actions.push_back(Action::Send(packet));
     }
 
+    /// A control packet with the current state, and with neither the Poll nor the Final bit.
     fn packet(&self) -> Packet {
         Packet {
             diagnostic: self.diagnostic,

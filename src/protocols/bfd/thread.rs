@@ -7,8 +7,9 @@
 //! Packets are processed before timers, so those queued while the thread was descheduled count as on time. The thread
 //! never logs, because logging may block; it reports through each session's status.
 
+mod running_session;
+
 use std::collections::BTreeMap;
-use std::io;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -16,15 +17,16 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::service::{DesiredSession, SessionStatus, Shared};
-use super::session::{Action, Change, Config, Input, Session};
-use super::socket::{Endpoint, Listener, Path, Sender};
+use self::running_session::{Listeners, RunningSession};
+use super::service::{DesiredSession, SessionId, SessionStatus, Shared};
+use super::session::{Config, Input, Session};
+use super::socket::{Endpoint, Path};
 use crate::base::clock;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::host::sockopt::datagram::Datagram;
 use crate::protocols::bfd::BfdSettings;
-use crate::wire::bfd::{Packet, State, decode};
+use crate::wire::bfd::{State, decode};
 
 /// The maximum number of packets read from one socket between timer checks. Enough for 255 sessions at 10 ms.
 const MAX_BURST: usize = 256;
@@ -35,36 +37,13 @@ const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 /// The poll timeout when no timer is running.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
 
-/// Why a session cannot send or receive packets.
-#[derive(Debug, thiserror::Error)]
-enum SocketError {
-    #[error("UDP port {port} on {local} is in use; stop the other BFD daemon on this node")]
-    PortInUse { local: IpAddr, port: u16 },
-    #[error("failed to bind UDP port {port} on {local}: {source}")]
-    Bind { local: IpAddr, port: u16, source: io::Error },
-    #[error("failed to open a socket on {local}: {source}")]
-    Open { local: IpAddr, source: io::Error },
-    #[error("failed to send to {remote}: {source}")]
-    Send { remote: IpAddr, source: io::Error },
-}
-
 /// All sessions and their sockets.
 pub(super) struct Thread {
     shared: Arc<Shared>,
-    /// The sessions that have a path, by the number of their handle.
-    sessions: BTreeMap<u64, RunningSession>,
+    /// The sessions that have a path.
+    sessions: BTreeMap<SessionId, RunningSession>,
     /// The receive sockets. Each is opened by the first send of a session that needs it.
-    listeners: BTreeMap<Endpoint, Listener>,
-}
-
-/// A session with its sockets.
-struct RunningSession {
-    session: Session,
-    path: Path,
-    endpoint: Endpoint,
-    /// The transmit socket. It is opened by the first send, and again after a send has failed in Down.
-    sender: Option<Sender>,
-    status: publish::Sender<SessionStatus>,
+    listeners: Listeners,
 }
 
 impl Thread {
@@ -97,9 +76,9 @@ impl Thread {
         let mut counter = [0; 8];
         let is_woken = rustix::io::read(&self.shared.wakeup, &mut counter).is_ok();
         if is_woken {
-            let desired = self.shared.with_table(|table| table.sessions.clone());
-            for (number, desired) in desired {
-                self.reconcile_session(now, number, desired);
+            let desired_sessions = self.shared.with_table(|table| table.sessions.clone());
+            for (id, desired) in desired_sessions {
+                self.reconcile_session(now, id, desired);
             }
         }
 
@@ -113,11 +92,11 @@ impl Thread {
 
     /// Removes the sessions that have shut down, and closes the receive sockets that no session uses.
     fn remove_finished(&mut self, now: Instant) {
-        let finished = self.sessions.iter().filter(|(_, running)| running.is_finished(now));
-        let finished: Vec<u64> = finished.map(|(number, _)| *number).collect();
-        for number in finished {
-            self.sessions.remove(&number);
-            self.shared.with_table(|table| table.sessions.remove(&number));
+        let finished_sessions = self.sessions.iter().filter(|(_, running)| running.is_finished(now));
+        let finished_ids: Vec<SessionId> = finished_sessions.map(|(id, _)| *id).collect();
+        for id in finished_ids {
+            self.sessions.remove(&id);
+            self.shared.with_table(|table| table.sessions.remove(&id));
             // Another session may be waiting for these endpoints.
             self.shared.wake();
         }
@@ -127,23 +106,23 @@ impl Thread {
     }
 
     /// Starts, replaces or shuts down the session of one handle.
-    fn reconcile_session(&mut self, now: Instant, number: u64, desired: DesiredSession) {
-        let running_path = self.sessions.get(&number).map(|running| &running.path);
+    fn reconcile_session(&mut self, now: Instant, id: SessionId, desired: DesiredSession) {
+        let running_path = self.sessions.get(&id).map(|running| &running.path);
         let has_new_path = running_path.is_some() && running_path != desired.path.as_ref();
         if has_new_path {
             // The peer on the old path, if any, will time out.
-            self.sessions.remove(&number);
+            self.sessions.remove(&id);
             // Another session may be waiting for the old endpoints.
             self.shared.wake();
         }
 
         if desired.is_stopping {
-            self.shut_down(now, number, &desired.status);
+            self.shut_down(now, id, &desired.status);
             return;
         }
 
         let Some(path) = desired.path else { return };
-        if self.sessions.contains_key(&number) {
+        if self.sessions.contains_key(&id) {
             return;
         }
 
@@ -155,13 +134,12 @@ impl Thread {
         }
 
         let session = Session::new(self.config(desired.settings));
-        let running = RunningSession { session, path, endpoint, sender: None, status: desired.status };
-        self.sessions.insert(number, running);
+        self.sessions.insert(id, RunningSession::new(session, path, desired.status));
     }
 
     /// Moves a session to AdminDown (RFC 5880 §6.8.16).
-    fn shut_down(&mut self, now: Instant, number: u64, status: &publish::Sender<SessionStatus>) {
-        if let Some(running) = self.sessions.get_mut(&number) {
+    fn shut_down(&mut self, now: Instant, id: SessionId, status: &publish::Sender<SessionStatus>) {
+        if let Some(running) = self.sessions.get_mut(&id) {
             running.session.handle(now, Input::AdminDown);
             running.run_actions(now, &mut self.listeners);
             return;
@@ -172,7 +150,7 @@ impl Thread {
             status.view.state = State::AdminDown;
             status.since = now;
         });
-        self.shared.with_table(|table| table.sessions.remove(&number));
+        self.shared.with_table(|table| table.sessions.remove(&id));
     }
 
     fn config(&self, settings: BfdSettings) -> Config {
@@ -183,9 +161,9 @@ impl Thread {
     /// Picks a random unused discriminator.
     fn unused_discriminator(&self) -> NonZeroU32 {
         loop {
-            let Some(number) = NonZeroU32::new(rand::random()) else { continue };
-            if self.sessions.values().all(|running| running.session.discriminator() != number) {
-                return number;
+            let Some(candidate) = NonZeroU32::new(rand::random()) else { continue };
+            if self.sessions.values().all(|running| running.session.discriminator() != candidate) {
+                return candidate;
             }
         }
     }
@@ -193,17 +171,17 @@ impl Thread {
     /// Processes received packets. Returns true if more may be queued.
     fn receive(&mut self, now: Instant) -> bool {
         let mut is_flooded = false;
-        let mut received = Vec::new();
+        let mut datagrams = Vec::new();
         for (endpoint, listener) in &self.listeners {
             for count in 1..=MAX_BURST {
                 // A persistent error will recur in the next iteration.
                 let Ok(datagram) = listener.receive() else { break };
-                received.push((endpoint.clone(), datagram));
+                datagrams.push((endpoint.clone(), datagram));
                 is_flooded |= count == MAX_BURST;
             }
         }
 
-        for (endpoint, datagram) in received {
+        for (endpoint, datagram) in datagrams {
             self.handle_datagram(now, &endpoint, &datagram);
         }
         is_flooded
@@ -213,6 +191,7 @@ impl Thread {
     /// any nonzero Your Discriminator are then checked against it.
     fn handle_datagram(&mut self, now: Instant, endpoint: &Endpoint, datagram: &Datagram) {
         let from: IpAddr = datagram.from.ip();
+        // A packet from an address without a session is dropped silently, as there is no status to report it in.
         let Some(running) = self.sessions.values_mut().find(|running| running.is_between(endpoint, from)) else {
             return;
         };
@@ -229,7 +208,8 @@ impl Thread {
             Err(reason) => return running.report_discard(&reason.to_string()),
         };
 
-        if packet.your_discriminator.is_some_and(|number| number != running.session.discriminator()) {
+        // The field is empty until the peer has received a packet from this session.
+        if packet.your_discriminator.is_some_and(|discriminator| discriminator != running.session.discriminator()) {
             return running.report_discard("Your Discriminator matches no session with this peer");
         }
 
@@ -246,12 +226,7 @@ impl Thread {
 
     /// Blocks until a packet arrives, a timer is due or the desired state changes.
     fn sleep(&self) {
-        let deadlines = self
-            .sessions
-            .values()
-            .flat_map(|running| [running.session.next_deadline(), running.session.remove_at()].into_iter().flatten());
-        let now = clock::now();
-        let wait = deadlines.min().map_or(IDLE_WAIT, |deadline| deadline.saturating_since(now).min(IDLE_WAIT));
+        let wait = self.time_to_next_deadline();
         let timeout =
             Timespec { tv_sec: i64::try_from(wait.as_secs()).unwrap_or(0), tv_nsec: i64::from(wait.subsec_nanos()) };
 
@@ -264,104 +239,13 @@ impl Thread {
             Err(_) => std::thread::sleep(FLOOD_PAUSE),
         }
     }
-}
 
-impl RunningSession {
-    /// Whether the session receives the packets that `remote` sends to `endpoint`.
-    fn is_between(&self, endpoint: &Endpoint, remote: IpAddr) -> bool {
-        self.endpoint == *endpoint && self.path.remote == remote
-    }
-
-    /// Whether AdminDown has been signaled long enough to remove the session.
-    fn is_finished(&self, now: Instant) -> bool {
-        self.session.remove_at().is_some_and(|at| now >= at)
-    }
-
-    /// Executes the session's actions and publishes its status.
-    fn run_actions(&mut self, now: Instant, listeners: &mut BTreeMap<Endpoint, Listener>) {
-        let mut changes = Vec::new();
-        let mut last_send = None;
-        while let Some(action) = self.session.poll_action() {
-            match action {
-                Action::Send(packet) => last_send = Some(self.send(&packet, listeners)),
-                Action::Changed(change) => changes.push(change),
-            }
+    fn time_to_next_deadline(&self) -> Duration {
+        let next_deadline = self.sessions.values().filter_map(RunningSession::next_deadline).min();
+        match next_deadline {
+            Some(deadline) => deadline.saturating_since(clock::now()).min(IDLE_WAIT),
+            None => IDLE_WAIT,
         }
-
-        let view = self.session.view();
-        // Only a send reveals whether the sockets work, so the previous error stays until the next one.
-        let error = match last_send {
-            Some(result) => result.err().map(|error| error.to_string()),
-            None => self.status.get().error.clone(),
-        };
-
-        // Most packets change nothing, and must not wake the readers of the status.
-        let is_same_view = self.status.get().view == view;
-        let is_same_error = self.status.get().error == error;
-        if is_same_view && is_same_error && changes.is_empty() {
-            return;
-        }
-
-        self.status.update(|status| {
-            status.view = view;
-            status.error = error;
-            for change in &changes {
-                record_change(status, now, change);
-            }
-        });
-    }
-
-    /// Sends a packet, opening the sockets if needed. A failed send is not retried, as the next packet is due soon.
-    fn send(&mut self, packet: &Packet, listeners: &mut BTreeMap<Endpoint, Listener>) -> Result<(), SocketError> {
-        if !listeners.contains_key(&self.endpoint) {
-            let listener = self.endpoint.open_listener().map_err(|error| self.bind_error(error))?;
-            listeners.insert(self.endpoint.clone(), listener);
-        }
-
-        let sender = match &self.sender {
-            Some(sender) => sender,
-            None => {
-                let sender =
-                    self.path.open_sender().map_err(|source| SocketError::Open { local: self.path.local, source })?;
-                self.sender.insert(sender)
-            }
-        };
-
-        let Err(source) = sender.send(&packet.encode()) else { return Ok(()) };
-
-        // The interface may have been recreated. While Up, leave failure detection to the timers.
-        if self.session.state() == State::Down {
-            self.sender = None;
-            // Other sessions may share the receive socket. Keep it if this peer is merely unreachable.
-            let is_unreachable = matches!(
-                source.kind(),
-                io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable | io::ErrorKind::PermissionDenied
-            );
-            if !is_unreachable {
-                listeners.remove(&self.endpoint);
-            }
-        }
-        Err(SocketError::Send { remote: self.path.remote, source })
-    }
-
-    fn bind_error(&self, source: io::Error) -> SocketError {
-        let local = self.path.local;
-        let port = self.endpoint.port;
-        match source.kind() {
-            io::ErrorKind::AddrInUse => SocketError::PortInUse { local, port },
-            _ => SocketError::Bind { local, port, source },
-        }
-    }
-
-    /// Reports the first discarded packet since the last state change.
-    fn report_discard(&self, reason: &str) {
-        self.status.update_if(|status| {
-            let is_first = status.ignored.is_none();
-            if is_first {
-                status.ignored = Some(reason.to_owned());
-            }
-            is_first
-        });
     }
 }
 
@@ -376,17 +260,4 @@ fn report_duplicate(status: &publish::Sender<SessionStatus>, path: &Path) {
         status.error = Some(error);
         is_new
     });
-}
-
-fn record_change(status: &mut SessionStatus, now: Instant, change: &Change) {
-    status.since = now;
-    if change.to == State::Up {
-        status.ups += 1;
-    }
-    if change.is_failure() {
-        status.failures += 1;
-        status.last_failure = Some(change.cause);
-    }
-    status.last_cause = Some(change.cause);
-    status.ignored = None;
 }

@@ -1,7 +1,7 @@
 //! The Adj-RIB-Out (RFC 4271 §3.2): the routes that a peer should have, compared with those sent in this session. Pure.
 //!
 //! ```text
-//! set_routes ─► queued ─► poll ─► record_offset ─► delivered
+//! set_routes ─► queued ─► poll ─► record_offset ─► record_acknowledged
 //! ```
 //!
 //! Each step visits only the routes that it changes, and a renewal visits none. Each route that the peer may hold has a
@@ -107,6 +107,7 @@ pub(crate) struct AdjOut {
     to_withdraw: BTreeSet<IpNetwork>,
     /// The prefixes whose advertisement has not been polled yet.
     to_announce: BTreeSet<IpNetwork>,
+    /// The families whose End-of-RIB marker has not been polled yet.
     pending_end_of_rib: BTreeSet<Family>,
     /// Families with a pending route refresh. Repeated requests are coalesced.
     to_resend: BTreeSet<Family>,
@@ -129,7 +130,8 @@ pub(crate) struct AdjOut {
     /// The stream offset that the peer has acknowledged at the TCP level.
     acknowledged: u64,
 
-    // Edited in place, so that readers of the peer's status find the changes without visiting the other routes.
+    // The peer's status, described at the accessors of the same names. These are edited in place, so that readers find
+    // the changes without visiting the other routes.
     outstanding: Set<IpNetwork>,
     announced: Map<IpNetwork, Advertised>,
     unsendable: Map<IpNetwork, Unsendable>,
@@ -189,18 +191,19 @@ impl AdjOut {
 
     /// Replaces the desired routes, ignoring expired ones.
     pub(crate) fn set_routes(&mut self, now: Instant, routes: &RouteSet) {
-        let previous = self.desired.deadlines().clone();
-        for prefix in self.desired.update(now, &self.policy, routes) {
+        let previous_deadlines = self.desired.deadlines().clone();
+        let affected_prefixes = self.desired.update(now, &self.policy, routes);
+        for prefix in affected_prefixes {
             let desired = self.desired.get(prefix);
-            let unsendable = match &desired {
+            let unsendable_reason = match &desired {
                 Some(Err(reason)) => Some(*reason),
                 Some(Ok(_)) | None => None,
             };
-            self.unsendable.put(prefix, unsendable);
+            self.unsendable.put(prefix, unsendable_reason);
 
             match desired {
                 Some(Ok(route)) => self.queue_advertisement(prefix, route),
-                Some(Err(_)) | None => self.queue_withdrawal(prefix, &previous),
+                Some(Err(_)) | None => self.queue_withdrawal(prefix, &previous_deadlines),
             }
             self.update_status(prefix);
         }
@@ -226,15 +229,15 @@ impl AdjOut {
     }
 
     /// Queues a withdrawal if the peer has the route.
-    fn queue_withdrawal(&mut self, prefix: IpNetwork, previous: &Deadlines) {
+    fn queue_withdrawal(&mut self, prefix: IpNetwork, previous_deadlines: &Deadlines) {
         self.to_announce.remove(&prefix);
         let Some(sent) = self.sent.get_mut(&prefix) else { return };
         self.to_withdraw.insert(prefix);
 
         // The route keeps the time that it had while it was desired. A renewal for other routes must not extend it, and
         // a grant that has disappeared must not reset the session before the withdrawal can arrive.
-        let fixed = Deadline::Fixed(previous.resolve(&sent.deadline));
-        self.deadline_counts.replace(&mut sent.deadline, fixed);
+        let fixed_deadline = Deadline::Fixed(previous_deadlines.resolve(&sent.deadline));
+        self.deadline_counts.replace(&mut sent.deadline, fixed_deadline);
     }
 
     /// Handles a ROUTE-REFRESH (RFC 2918): queues the family's routes, followed by an End-of-RIB.
@@ -275,6 +278,7 @@ impl AdjOut {
         self.pending_end_of_rib.pop_first().map(|family| Update::EndOfRib(family).into())
     }
 
+    /// Queues the family's advertised routes again, followed by an End-of-RIB.
     fn queue_refresh(&mut self, family: Family) {
         let advertised = self.announced.clone();
         for prefix in advertised.keys().filter(|prefix| Family::of(**prefix) == family) {
@@ -294,13 +298,15 @@ impl AdjOut {
         Update::Withdraw(prefix).into()
     }
 
+    /// Records a route as sent, in place of any earlier advertisement or undelivered withdrawal of the prefix.
     fn advertise(&mut self, now: Instant, prefix: IpNetwork, route: DesiredRoute) -> PendingUpdate {
         let DesiredRoute { path, deadline, term } = route;
         let update = Update::Announce(path.to_route(prefix));
-        let before = self.sent.get(&prefix);
-        let is_repeated = before.is_some_and(|sent| *sent.path == path);
-        let since = before.map_or(now, |sent| sent.since);
+        let previous_route = self.sent.get(&prefix);
+        let is_repeated = previous_route.is_some_and(|sent| *sent.path == path);
+        let since = previous_route.map_or(now, |sent| sent.since);
 
+        // The expiry must cover the route before the caller writes it.
         let until = self.desired.deadlines().resolve(&deadline);
         self.expiry = [self.expiry, until.end()].into_iter().flatten().min();
         self.deadline_counts.add(&deadline);
@@ -324,12 +330,14 @@ impl AdjOut {
     fn share_path(&self, prefix: IpNetwork, path: Path) -> Arc<Path> {
         let below = self.sent.range(..prefix).next_back();
         let above = self.sent.range(prefix..).next();
-        let equal = below.into_iter().chain(above).find(|(_, sent)| *sent.path == path);
-        equal.map_or_else(|| Arc::new(path), |(_, sent)| sent.path.clone())
+        match below.into_iter().chain(above).find(|(_, sent)| *sent.path == path) {
+            Some((_, sent)) => sent.path.clone(),
+            None => Arc::new(path),
+        }
     }
 
     /// Whether all pending withdrawals have been polled.
-    pub(crate) fn is_withdrawn(&self) -> bool {
+    pub(crate) fn has_polled_all_withdrawals(&self) -> bool {
         self.to_withdraw.is_empty()
     }
 
@@ -356,14 +364,15 @@ impl AdjOut {
     }
 
     /// Records the stream offset acknowledged by the peer's TCP. Returns whether any update was newly delivered.
-    pub(crate) fn delivered(&mut self, acknowledged: u64) -> bool {
+    pub(crate) fn record_acknowledged(&mut self, acknowledged: u64) -> bool {
         self.acknowledged = self.acknowledged.max(acknowledged);
-        let count = self.unacknowledged.partition_point(|batch| batch.offset <= acknowledged);
-        if count == 0 {
+        let delivered_batches = self.unacknowledged.partition_point(|batch| batch.offset <= acknowledged);
+        if delivered_batches == 0 {
             return false;
         }
 
-        let prefixes: Vec<IpNetwork> = self.unacknowledged.drain(..count).flat_map(|batch| batch.prefixes).collect();
+        let batches = self.unacknowledged.drain(..delivered_batches);
+        let prefixes: Vec<IpNetwork> = batches.flat_map(|batch| batch.prefixes).collect();
         for prefix in prefixes {
             // The prefix may have been withdrawn again in a later batch.
             if let Some(withdrawn) = self.withdrawn.get(&prefix)
@@ -380,8 +389,10 @@ impl AdjOut {
 
     /// Whether [`Self::poll`] has no pending updates.
     pub(crate) fn is_drained(&self) -> bool {
-        let is_announced = self.to_announce.is_empty() && self.to_resend.is_empty();
-        self.to_withdraw.is_empty() && is_announced && self.pending_end_of_rib.is_empty()
+        self.to_withdraw.is_empty()
+            && self.to_announce.is_empty()
+            && self.to_resend.is_empty()
+            && self.pending_end_of_rib.is_empty()
     }
 
     /// Whether any sent update is unacknowledged.

@@ -22,7 +22,9 @@ pub struct Changes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     Nothing,
+    /// The running session takes the new settings.
     Adjusted,
+    /// The session is reset.
     Restarted,
 }
 
@@ -32,18 +34,24 @@ impl Changes {
     pub fn between(before: &SpeakerConfig, after: &SpeakerConfig) -> Self {
         let mut changes = Self::default();
         for peer in &after.peers {
-            let former = before.peers.iter().find(|former| former.key() == peer.key());
-            let list = match former.map(|former| classify_change(before, former, after, peer)) {
-                None => &mut changes.added,
-                Some(Effect::Restarted) => &mut changes.restarted,
-                Some(Effect::Adjusted) => &mut changes.adjusted,
-                Some(Effect::Nothing) => continue,
+            let key = peer.key();
+            let Some(old_peer) = before.peers.iter().find(|old_peer| old_peer.key() == key) else {
+                changes.added.push(key);
+                continue;
             };
-            list.push(peer.key());
+            match classify_change(before, old_peer, after, peer) {
+                Effect::Restarted => changes.restarted.push(key),
+                Effect::Adjusted => changes.adjusted.push(key),
+                Effect::Nothing => {}
+            }
         }
 
-        let is_gone = |key: &PeerKey| after.peers.iter().all(|peer| peer.key() != *key);
-        changes.removed = before.peers.iter().map(PeerSettings::key).filter(is_gone).collect();
+        for key in before.peers.iter().map(PeerSettings::key) {
+            if after.peers.iter().all(|peer| peer.key() != key) {
+                changes.removed.push(key);
+            }
+        }
+
         let Self { added, removed, restarted, adjusted } = &mut changes;
         for list in [added, removed, restarted, adjusted] {
             list.sort();
@@ -90,8 +98,8 @@ mod tests {
     use super::*;
     use crate::protocols::bgp::{Attributes, Connect, Hops, PeerHost};
 
-    fn peer(last: u8) -> PeerSettings {
-        PeerSettings::new(PeerHost::Address(IpAddr::from([10, 0, 0, last])), 179, Some(65000))
+    fn peer(last_octet: u8) -> PeerSettings {
+        PeerSettings::new(PeerHost::Address(IpAddr::from([10, 0, 0, last_octet])), 179, Some(65000))
     }
 
     fn config(peers: Vec<PeerSettings>) -> SpeakerConfig {

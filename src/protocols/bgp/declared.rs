@@ -38,6 +38,7 @@ pub(super) struct SessionOptions {
     pub(super) overrides: Option<SpeakerOverrides>,
     /// A fixed pause between connection attempts, which replaces the backoff.
     pub(super) connect_retry: Option<Duration>,
+    /// The VRF device to which the session is bound.
     pub(super) vrf: Option<String>,
 }
 
@@ -63,13 +64,18 @@ impl SessionOptions {
         }
     }
 
+    /// Whether a declaration decides the session's settings, and not the flags.
+    pub(super) const fn is_declared(&self) -> bool {
+        self.overrides.is_some()
+    }
+
     /// The speaker's settings as they apply to this session, without peers.
     pub(super) fn speaker_config(&self, config: &SpeakerConfig) -> SpeakerConfig {
-        let shared = SpeakerConfig { peers: Vec::new(), ..*config };
+        let from_flags = SpeakerConfig { peers: Vec::new(), ..*config };
         let Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, .. }) = self.overrides else {
-            return shared;
+            return from_flags;
         };
-        SpeakerConfig { local_as, router_id: router_id.unwrap_or(config.router_id), hold_time, keepalive, ..shared }
+        SpeakerConfig { local_as, router_id: router_id.unwrap_or(config.router_id), hold_time, keepalive, ..from_flags }
     }
 
     /// Whether the change to `other` resets the session, apart from what [`Self::speaker_config`] covers.
@@ -112,7 +118,8 @@ impl Sessions {
         }
     }
 
-    /// Adds declared peers to `flags`. A rejected peer keeps its last accepted declaration, if any.
+    /// Returns the successor of `self`: the sessions of `flags`, with the declared peers added. A rejected peer keeps
+    /// its last accepted declaration, if any, so that a faulty edit does not end its session.
     pub(super) fn merged(
         &self,
         flags: SpeakerConfig,
@@ -123,31 +130,34 @@ impl Sessions {
         let mut declared: Vec<&DeclaredPeer> = declared.iter().collect();
         declared.sort_by_key(|peer| !self.is_in_effect(peer));
 
-        let mut next = Self::new(flags);
+        let mut merged = Self::new(flags);
         for peer in declared {
-            let Err(reason) = next.add(peer, allows_graceful_restart) else { continue };
+            let result = merged.add(peer, allows_graceful_restart);
+            let Err(reason) = result else { continue };
             let keeps_previous = match self.accepted.get(&peer.name) {
-                Some(previous) => next.add(previous, allows_graceful_restart).is_ok(),
+                Some(previous) => merged.add(previous, allows_graceful_restart).is_ok(),
                 None => false,
             };
             if keeps_previous {
-                next.problems.insert(peer.name.clone(), format!("{reason}; keeping the previous settings"));
+                merged.problems.insert(peer.name.clone(), format!("{reason}; keeping the previous settings"));
             } else {
-                next.rejected.insert(peer.settings.key(), reason.to_string());
-                next.problems.insert(peer.name.clone(), reason.to_string());
+                merged.rejected.insert(peer.settings.key(), reason.to_string());
+                merged.problems.insert(peer.name.clone(), reason.to_string());
             }
         }
-        next
+        merged
     }
 
-    /// Whether a declaration already decides the settings of its session, and has no new cause for a conflict.
+    /// Whether a declaration already decides the settings of its session. One whose address, VRF or use of BFD has
+    /// changed counts as new, because these can conflict with a session that is in use, which must win.
     fn is_in_effect(&self, peer: &DeclaredPeer) -> bool {
         let Some(accepted) = self.accepted.get(&peer.name) else { return false };
-        let is_same_path = accepted.settings.key() == peer.settings.key() && accepted.vrf == peer.vrf;
+        let is_same_session = accepted.settings.key() == peer.settings.key() && accepted.vrf == peer.vrf;
         let has_same_bfd = accepted.settings.bfd.is_some() == peer.settings.bfd.is_some();
-        is_same_path && has_same_bfd && !self.overruled.contains(&peer.name)
+        is_same_session && has_same_bfd && !self.overruled.contains(&peer.name)
     }
 
+    /// The options of a session. They are the default if no declaration names it.
     pub(super) fn options_of(&self, key: &PeerKey) -> SessionOptions {
         self.options.get(key).cloned().unwrap_or_default()
     }
@@ -164,8 +174,8 @@ impl Sessions {
         let options = SessionOptions::of(peer);
         let settings = validated_settings(peer, &options, &self.config)?;
         let key = settings.key();
-        let existing = self.config.peers.iter().find(|session| session.key() == key).cloned();
-        let problem = match existing {
+        let existing_session = self.config.peers.iter().find(|session| session.key() == key).cloned();
+        let warning = match existing_session {
             Some(session) => self.join_session(&session, peer, &settings, &options)?,
             None => {
                 self.config.check_bfd(&settings)?;
@@ -179,8 +189,8 @@ impl Sessions {
             }
         };
 
-        if let Some(problem) = problem {
-            self.problems.insert(peer.name.clone(), problem);
+        if let Some(warning) = warning {
+            self.problems.insert(peer.name.clone(), warning);
         }
         self.accepted.insert(peer.name.clone(), peer.clone());
         Ok(())
@@ -195,28 +205,30 @@ impl Sessions {
         options: &SessionOptions,
     ) -> Result<Option<String>, Rejection> {
         let key = settings.key();
-        let mut shared = self.options_of(&key);
-        if shared.vrf != options.vrf {
+        let mut session_options = self.options_of(&key);
+        // The status and the metrics identify a peer by address and port alone.
+        if session_options.vrf != options.vrf {
             return Err(Rejection::OtherVrf(key));
         }
 
         // A different description does not justify a warning.
         let settings = PeerSettings { description: session.description.clone(), ..settings.clone() };
-        let change = classify_change(
-            &shared.speaker_config(&self.config),
+        let effect = classify_change(
+            &session_options.speaker_config(&self.config),
             session,
             &options.speaker_config(&self.config),
             &settings,
         );
-        let differs =
-            change != Effect::Nothing || shared.needs_reset(options) || shared.connect_retry != options.connect_retry;
-        let source = if shared.overrides.is_some() { "another BGPPeer" } else { "the flags" };
-        let warning = format!("the session with {key} is shared with {source}, whose different settings apply");
+        let has_different_settings = effect != Effect::Nothing
+            || session_options.needs_reset(options)
+            || session_options.connect_retry != options.connect_retry;
+        let owner = if session_options.is_declared() { "another BGPPeer" } else { "the flags" };
+        let warning = format!("the session with {key} is shared with {owner}, whose different settings apply");
 
-        Arc::make_mut(&mut shared.names).insert(peer.name.clone());
-        self.options.insert(key, shared);
+        Arc::make_mut(&mut session_options.names).insert(peer.name.clone());
+        self.options.insert(key, session_options);
         self.overruled.insert(peer.name.clone());
-        Ok(if differs { Some(warning) } else { None })
+        Ok(if has_different_settings { Some(warning) } else { None })
     }
 }
 

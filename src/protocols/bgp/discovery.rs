@@ -26,8 +26,9 @@ use crate::wire::ndp::{self, Message};
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two advertisements.
 const MIN_DELAY_BETWEEN_RAS: Duration = Duration::from_secs(1);
-/// The identifier of all echo requests. The sequence number of a reply shows which multicast group was asked.
+/// The identifier of all echo requests: "vp" in ASCII.
 const ECHO_ID: u16 = 0x7670;
+// The sequence number of a reply shows whether the request went to all routers or to all nodes.
 const SEQ_ROUTERS: u16 = 1;
 const SEQ_NODES: u16 = 2;
 /// The maximum number of messages read at once, so that a flood cannot starve other work.
@@ -46,14 +47,15 @@ pub enum Error {
     #[error("on {0} {1}")]
     Lookup(String, LookupError),
     /// A socket operation failed.
-    #[error("discover the router on {}: {}{}", .0, .1, hint(.1))]
+    #[error("discover the router on {}: {}{}", .0, .1, capability_hint(.1))]
     Socket(String, io::Error),
     /// The discovery task dropped the request.
     #[error("discover the router on {0}: cancelled")]
-    Ended(String),
+    Cancelled(String),
 }
 
-fn hint(error: &io::Error) -> &'static str {
+/// The likely fix for a socket error, as a suffix of its message.
+fn capability_hint(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::PermissionDenied { ": unnumbered peers need the capability NET_RAW" } else { "" }
 }
 
@@ -62,17 +64,17 @@ type ReplySender = oneshot::Sender<Result<Ipv6Addr, Error>>;
 
 /// A lookup in progress.
 #[derive(Debug)]
-pub(super) struct Search {
+pub(super) struct PendingLookup {
     interface: String,
     reply: oneshot::Receiver<Result<Ipv6Addr, Error>>,
 }
 
-impl Search {
+impl PendingLookup {
     /// Waits for the result. Cancel-safe, but must not be called again after it completes.
     pub(super) async fn outcome(&mut self) -> Result<Ipv6Addr, Error> {
         match (&mut self.reply).await {
             Ok(result) => result,
-            Err(_) => Err(Error::Ended(self.interface.clone())),
+            Err(_) => Err(Error::Cancelled(self.interface.clone())),
         }
     }
 }
@@ -100,12 +102,12 @@ impl Discovery {
     }
 
     /// Starts a lookup, cancelling any in progress.
-    pub(super) fn find(&self) -> Search {
-        let (reply, outcome) = oneshot::channel();
+    pub(super) fn start_lookup(&self) -> PendingLookup {
+        let (reply, reply_rx) = oneshot::channel();
         // The queue is full only if the task has not run since the previous, now abandoned, request. This request then
         // fails, and the next connection attempt retries it.
         let _ = self.requests.try_send(reply);
-        Search { interface: self.interface.clone(), reply: outcome }
+        PendingLookup { interface: self.interface.clone(), reply: reply_rx }
     }
 }
 
@@ -148,10 +150,10 @@ impl DiscoveryTask {
     async fn run(mut self, mut request_rx: mpsc::Receiver<ReplySender>) {
         loop {
             self.run_timers(now());
-            let deadline = self.lookup.next_deadline().into_iter().chain([self.next_advertisement]).min();
+            let deadline = [self.lookup.next_deadline(), Some(self.next_advertisement)].into_iter().flatten().min();
             tokio::select! {
                 reply = request_rx.recv() => match reply {
-                    Some(reply) => self.begin(reply),
+                    Some(reply) => self.begin_lookup(reply),
                     None => return,
                 },
                 datagrams = IcmpSocket::receive(self.socket.as_ref()) => self.handle_datagrams(datagrams),
@@ -161,7 +163,7 @@ impl DiscoveryTask {
     }
 
     /// Starts a lookup. A requester that was still waiting sees its lookup as cancelled.
-    fn begin(&mut self, reply: ReplySender) {
+    fn begin_lookup(&mut self, reply: ReplySender) {
         match self.open() {
             Ok(()) => {
                 let now = now();
@@ -179,6 +181,7 @@ impl DiscoveryTask {
     /// Opens the socket, or reopens it if the interface was recreated under the same name.
     fn open(&mut self) -> Result<(), Error> {
         let socket_error = |error| Error::Socket(self.interface.clone(), error);
+        // Looking up the index needs a socket. This one is kept only if the current one is missing or outdated.
         let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking().cloexec(), Some(Protocol::ICMPV6));
         let socket = socket.map_err(socket_error)?;
         let name = primary_name(&self.interface);
@@ -209,36 +212,44 @@ impl DiscoveryTask {
         };
 
         for datagram in datagrams {
-            let SocketAddr::V6(from) = datagram.from else { continue };
-            // RFC 4861 §6.1.2: only link-local sources are accepted as neighbours.
-            let from = *from.ip();
-            if !from.is_unicast_link_local() {
-                continue;
-            }
+            self.handle_datagram(now, &datagram);
+        }
+    }
 
-            let response = match ndp::decode(datagram.bytes(), datagram.hops) {
-                Some(Message::RouterAdvertisement { lifetime }) => Response::Advertisement { lifetime },
-                Some(Message::EchoReply { identifier: ECHO_ID, sequence: SEQ_ROUTERS }) => Response::RouterEcho,
-                Some(Message::EchoReply { identifier: ECHO_ID, sequence: SEQ_NODES }) => Response::NodeEcho,
-                Some(Message::RouterSolicitation) => {
-                    self.advertise_soon(now);
-                    continue;
-                }
-                Some(Message::EchoReply { .. } | Message::NeighborAdvertisement { .. }) | None => continue,
-            };
+    /// Answers a router solicitation, and passes the responses to probes on to the lookup.
+    fn handle_datagram(&mut self, now: Instant, datagram: &Datagram) {
+        let SocketAddr::V6(from) = datagram.from else { return };
+        // RFC 4861 §6.1.2: only link-local sources are accepted as neighbours.
+        let from = *from.ip();
+        if !from.is_unicast_link_local() {
+            return;
+        }
 
-            // A new router may not know this node yet, and would reject its connection.
-            let is_new_router = self.lookup.handle_response(now, from, response);
-            if is_new_router {
+        let response = match ndp::decode(datagram.bytes(), datagram.hops) {
+            Some(Message::RouterAdvertisement { lifetime }) => Response::Advertisement { lifetime },
+            Some(Message::EchoReply { identifier: ECHO_ID, sequence: SEQ_ROUTERS }) => Response::RouterEcho,
+            Some(Message::EchoReply { identifier: ECHO_ID, sequence: SEQ_NODES }) => Response::NodeEcho,
+            Some(Message::RouterSolicitation) => {
                 self.advertise_soon(now);
+                return;
             }
+            Some(Message::EchoReply { .. } | Message::NeighborAdvertisement { .. }) | None => return,
+        };
+
+        // A new router may not know this node yet, and would reject its connection.
+        let is_new_router = self.lookup.handle_response(now, from, response);
+        if is_new_router {
+            self.advertise_soon(now);
         }
     }
 
     /// Moves the next router advertisement forward as far as [`MIN_DELAY_BETWEEN_RAS`] allows.
     fn advertise_soon(&mut self, now: Instant) {
-        let soon = self.last_advertisement.map_or(now, |at| at + MIN_DELAY_BETWEEN_RAS);
-        self.next_advertisement = self.next_advertisement.min(soon.max(now));
+        let earliest_time = match self.last_advertisement {
+            Some(sent_at) => now.max(sent_at + MIN_DELAY_BETWEEN_RAS),
+            None => now,
+        };
+        self.next_advertisement = self.next_advertisement.min(earliest_time);
     }
 
     /// Sends the advertisement and the probes that are due, and reports a finished lookup.

@@ -18,7 +18,7 @@ pub const fn lowest_ttl(hops: u8) -> u8 {
 
 /// Parses this network namespace's TCPMinTTLDrop counter from `/proc/net/netstat`. Returns `None` if it is missing.
 #[must_use]
-pub fn dropped(netstat: &str) -> Option<u64> {
+pub fn parse_drop_counter(netstat: &str) -> Option<u64> {
     let (_, value) = tcp_ext_counters(netstat)?.find(|(name, _)| *name == "TCPMinTTLDrop")?;
     value.parse().ok()
 }
@@ -43,21 +43,23 @@ pub struct Diagnosis {
 /// Formats the diagnosis for the operator.
 impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lowest = lowest_ttl(self.hops);
+        let min_ttl = lowest_ttl(self.hops);
         let distance =
             if self.hops == 1 { "not directly connected".to_owned() } else { format!("over {} hops away", self.hops) };
         match self.dropped {
-            Some(0) => write!(f, "ttl-security is on: no segment was received, not even with a TTL below {lowest}"),
-            Some(dropped) => write!(
-                f,
-                "ttl-security is on: {dropped} segment{} with a TTL below {lowest} {} dropped: the peer does not use \
-                 ttl-security, or is {distance}, or its port is closed (a reset has the default TTL)",
-                if dropped == 1 { "" } else { "s" },
-                if dropped == 1 { "was" } else { "were" },
-            ),
+            Some(0) => write!(f, "ttl-security is on: no segment was received, not even with a TTL below {min_ttl}"),
+            Some(count) => {
+                let segments = if count == 1 { "segment" } else { "segments" };
+                let were = if count == 1 { "was" } else { "were" };
+                write!(
+                    f,
+                    "ttl-security is on: {count} {segments} with a TTL below {min_ttl} {were} dropped: the peer does \
+                     not use ttl-security, or is {distance}, or its port is closed (a reset has the default TTL)"
+                )
+            }
             None => write!(
                 f,
-                "ttl-security is on: segments with a TTL below {lowest} are dropped, which happens if the peer does \
+                "ttl-security is on: segments with a TTL below {min_ttl} are dropped, which happens if the peer does \
                  not use ttl-security or is {distance}"
             ),
         }
@@ -77,9 +79,9 @@ mod tests {
     fn the_kernels_counter_is_found_by_name() {
         let netstat =
             "TcpExt: SyncookiesSent TCPMinTTLDrop TCPMD5Failure\nTcpExt: 1 22 3\nIpExt: InNoRoutes\nIpExt: 0\n";
-        assert_eq!(dropped(netstat), Some(22));
-        assert_eq!(dropped("TcpExt: SyncookiesSent\nTcpExt: 1\n"), None);
-        assert_eq!(dropped(""), None);
+        assert_eq!(parse_drop_counter(netstat), Some(22));
+        assert_eq!(parse_drop_counter("TcpExt: SyncookiesSent\nTcpExt: 1\n"), None);
+        assert_eq!(parse_drop_counter(""), None);
     }
 
     #[test]

@@ -44,14 +44,14 @@ pub(super) struct Listener {
     /// The addresses that the sockets are bound to. They differ from the requested ones if the port is 0.
     addresses: publish::Sender<Vec<SocketAddr>>,
     /// The error message if permission to bind the port was denied.
-    denied: Option<String>,
+    permission_error: Option<String>,
 }
 
 impl Listener {
     /// Binds the sockets needed by peers that accept incoming connections, if any.
     ///
     /// # Errors
-    /// Returns the first error. A permission error is reported by [`Self::denied`] instead, because outgoing
+    /// Returns the first error. A permission error is reported by [`Self::permission_error`] instead, because outgoing
     /// connections still work.
     pub(super) fn bind(config: &SpeakerConfig) -> Result<Self, Error> {
         let mut listener = Self {
@@ -59,11 +59,11 @@ impl Listener {
             queues: publish::Sender::default(),
             accept_tasks: BTreeMap::new(),
             addresses: publish::Sender::default(),
-            denied: None,
+            permission_error: None,
         };
         let bindings = bindings(config)?;
-        let bound = listener.listen_at(bindings.iter())?;
-        lock(&listener.sockets).extend(bound);
+        let sockets = listener.listen_at(bindings.iter())?;
+        lock(&listener.sockets).extend(sockets);
         listener.publish_addresses();
         Ok(listener)
     }
@@ -73,21 +73,21 @@ impl Listener {
         &mut self,
         bindings: impl Iterator<Item = (&'a SocketAddr, &'a Vec<&'a PeerSettings>)>,
     ) -> Result<Vec<(SocketAddr, Socket)>, Error> {
-        self.denied = None;
-        let mut bound = Vec::new();
-        for (at, peers) in bindings {
-            match listen(*at, peers) {
-                Ok(socket) => bound.push((*at, socket)),
-                Err(error @ Error::PortDenied(_)) => self.denied = Some(error.to_string()),
+        self.permission_error = None;
+        let mut sockets = Vec::new();
+        for (address, peers) in bindings {
+            match listen(*address, peers) {
+                Ok(socket) => sockets.push((*address, socket)),
+                Err(error @ Error::PortDenied(_)) => self.permission_error = Some(error.to_string()),
                 Err(error) => return Err(error),
             }
         }
-        Ok(bound)
+        Ok(sockets)
     }
 
     /// The error message if permission to bind the port was denied.
-    pub(super) fn denied(&self) -> Option<&str> {
-        self.denied.as_deref()
+    pub(super) fn permission_error(&self) -> Option<&str> {
+        self.permission_error.as_deref()
     }
 
     /// Subscribes to the listen addresses.
@@ -96,8 +96,7 @@ impl Listener {
     }
 
     fn publish_addresses(&self) {
-        let addresses =
-            lock(&self.sockets).values().filter_map(|socket| socket.local_addr().ok()?.as_socket()).collect();
+        let addresses = lock(&self.sockets).values().filter_map(bound_address).collect();
         self.addresses.send(addresses);
     }
 
@@ -125,15 +124,16 @@ impl Listener {
     ///
     /// # Errors
     /// Fails if a socket cannot be registered with the runtime.
-    pub(super) fn accept(&mut self) -> io::Result<()> {
-        for (at, socket) in &*lock(&self.sockets) {
-            if self.accept_tasks.contains_key(at) {
+    pub(super) fn start_accepting(&mut self) -> io::Result<()> {
+        for (address, socket) in &*lock(&self.sockets) {
+            if self.accept_tasks.contains_key(address) {
                 continue;
             }
+            // The task gets a duplicate, so that keys can still be set on the original.
             let listener = TcpListener::from_std(socket.try_clone()?.into())?;
             let mut task = JoinSet::new();
             task.spawn(accept_loop(listener, self.queues.subscribe()));
-            self.accept_tasks.insert(*at, task);
+            self.accept_tasks.insert(*address, task);
         }
         Ok(())
     }
@@ -146,8 +146,10 @@ impl Listener {
     pub(super) async fn reconfigure(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
         let previous = bindings(before)?;
         let desired = bindings(after)?;
-        let added: Vec<SocketAddr> = desired.keys().filter(|at| !previous.contains_key(at)).copied().collect();
-        let removed: Vec<SocketAddr> = previous.keys().filter(|at| !desired.contains_key(at)).copied().collect();
+        let added: Vec<SocketAddr> =
+            desired.keys().filter(|address| !previous.contains_key(address)).copied().collect();
+        let removed: Vec<SocketAddr> =
+            previous.keys().filter(|address| !desired.contains_key(address)).copied().collect();
 
         // A wildcard and a specific address cannot listen on the same port, so these must close first. The other
         // removed sockets stay open until the change has succeeded.
@@ -156,15 +158,16 @@ impl Listener {
         self.close(&overlapping).await;
 
         // `listen_at` clears the permission error, which still applies if no address is new.
-        let bound = if added.is_empty() {
+        let new_sockets = if added.is_empty() {
             Ok(Vec::new())
         } else {
-            self.listen_at(desired.iter().filter(|(at, _)| added.contains(at)))
+            self.listen_at(desired.iter().filter(|(address, _)| added.contains(address)))
         };
 
-        let result = bound.and_then(|bound| self.activate(bound, md5_addresses(before), &desired));
+        let result = new_sockets.and_then(|sockets| self.activate(sockets, &desired, &md5_addresses(before)));
         match &result {
             Ok(()) => self.close(&removed).await,
+            // Roll back. The new sockets close first, because they may occupy the ports of the overlapping ones.
             Err(_) => {
                 self.close(&added).await;
                 self.restore_keys(&previous, after);
@@ -179,30 +182,30 @@ impl Listener {
     /// Updates the keys of existing sockets and starts accepting on the new ones.
     fn activate(
         &mut self,
-        bound: Vec<(SocketAddr, Socket)>,
-        previous: BTreeSet<IpAddr>,
+        new_sockets: Vec<(SocketAddr, Socket)>,
         desired: &Bindings<'_>,
+        previously_keyed: &BTreeSet<IpAddr>,
     ) -> Result<(), Error> {
-        self.set_keys(desired, &previous)?;
-        lock(&self.sockets).extend(bound);
-        self.accept().map_err(Error::Accept)
+        self.set_keys(desired, previously_keyed)?;
+        lock(&self.sockets).extend(new_sockets);
+        self.start_accepting().map_err(Error::Accept)
     }
 
     /// Installs the peers' keys on each socket and removes the obsolete keys among `previously_keyed`.
     fn set_keys(&self, bindings: &Bindings<'_>, previously_keyed: &BTreeSet<IpAddr>) -> Result<(), Error> {
         let sockets = lock(&self.sockets);
-        for (at, peers) in bindings {
-            let Some(socket) = sockets.get(at) else { continue };
+        for (address, peers) in bindings {
+            let Some(socket) = sockets.get(address) else { continue };
             for peer in peers {
                 set_key(socket, peer)?;
             }
 
-            for &address in previously_keyed {
-                let host = PeerHost::Address(address);
-                let is_keyed = peers.iter().any(|peer| peer.host == host && peer.password.is_some());
-                if address.is_ipv4() == at.is_ipv4() && !is_keyed {
+            for &peer_ip in previously_keyed {
+                let host = PeerHost::Address(peer_ip);
+                let needs_key = peers.iter().any(|peer| peer.host == host && peer.password.is_some());
+                if peer_ip.is_ipv4() == address.is_ipv4() && !needs_key {
                     // The key may not be installed on this socket.
-                    let _ = sockopt::remove_md5_key(socket, address);
+                    let _ = sockopt::remove_md5_key(socket, peer_ip);
                 }
             }
         }
@@ -220,26 +223,27 @@ impl Listener {
         }
     }
 
-    async fn close(&mut self, bindings: &[SocketAddr]) {
-        for at in bindings {
-            if let Some(mut task) = self.accept_tasks.remove(at) {
+    /// Stops listening on these addresses. Their ports are free once this returns.
+    async fn close(&mut self, addresses: &[SocketAddr]) {
+        for address in addresses {
+            if let Some(mut task) = self.accept_tasks.remove(address) {
                 // Wait until the task has closed its descriptor.
                 task.shutdown().await;
             }
-            lock(&self.sockets).remove(at);
+            lock(&self.sockets).remove(address);
         }
     }
 
     /// Reopens sockets that were closed for a replacement that failed.
-    fn reopen(&mut self, bindings: &[SocketAddr], previous: &Bindings<'_>) {
-        for (at, peers) in previous.iter().filter(|(at, _)| bindings.contains(at)) {
-            match listen(*at, peers) {
+    fn reopen(&mut self, addresses: &[SocketAddr], previous: &Bindings<'_>) {
+        for (address, peers) in previous.iter().filter(|(address, _)| addresses.contains(address)) {
+            match listen(*address, peers) {
                 Ok(socket) => {
-                    lock(&self.sockets).insert(*at, socket);
+                    lock(&self.sockets).insert(*address, socket);
                 }
                 Err(error) => {
                     tracing::error!(
-                        address = %at,
+                        %address,
                         reason = %error,
                         event = "bgp_listen_failed",
                         "failed to reopen the BGP listener"
@@ -248,10 +252,14 @@ impl Listener {
             }
         }
 
-        if let Err(error) = self.accept() {
+        if let Err(error) = self.start_accepting() {
             tracing::error!(reason = %error, event = "bgp_listen_failed", "failed to resume accepting BGP connections");
         }
     }
+}
+
+fn bound_address(socket: &Socket) -> Option<SocketAddr> {
+    socket.local_addr().ok()?.as_socket()
 }
 
 fn lock(sockets: &Sockets) -> MutexGuard<'_, BTreeMap<SocketAddr, Socket>> {
@@ -269,8 +277,8 @@ impl ListenerKeys {
     /// Returns the error from `setsockopt`.
     pub(super) fn set(&self, peer: IpAddr, password: &SecretString) -> io::Result<()> {
         let sockets = lock(&self.0);
-        for (at, socket) in sockets.iter() {
-            if at.is_ipv4() == peer.is_ipv4() {
+        for (address, socket) in sockets.iter() {
+            if address.is_ipv4() == peer.is_ipv4() {
                 sockopt::set_md5_key(socket, peer, password)?;
             }
         }

@@ -38,8 +38,11 @@ pub enum Response {
 /// The rank of a neighbour, in increasing order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
+    /// It answered only the echo request to all nodes.
     Node,
+    /// It answered the echo request to all routers, or advertised a Router Lifetime of zero.
     Router,
+    /// It advertised a Router Lifetime that has not ended.
     DefaultRouter,
 }
 
@@ -60,8 +63,9 @@ impl fmt::Display for LookupError {
             }
             Self::Several(addresses) => {
                 f.write_str("several neighbours could be the router: ")?;
-                for (n, address) in addresses.iter().enumerate() {
-                    write!(f, "{}{address}", if n == 0 { "" } else { ", " })?;
+                for (index, address) in addresses.iter().enumerate() {
+                    let separator = if index == 0 { "" } else { ", " };
+                    write!(f, "{separator}{address}")?;
                 }
                 f.write_str(
                     "; unnumbered peering needs a point-to-point link, so configure the router's address instead",
@@ -71,10 +75,11 @@ impl fmt::Display for LookupError {
     }
 }
 
-/// The neighbours of one interface, and the look-up under way.
+/// The neighbours of one interface, and the lookup under way.
 #[derive(Clone, Debug, Default)]
 pub struct Lookup {
-    /// The advertised default routers and their expiry times.
+    /// The advertised default routers and their expiry times. They are kept between lookups, because a router
+    /// rate-limits its advertisements and may answer only the echo request.
     default_routers: BTreeMap<Ipv6Addr, Instant>,
     search: Option<Search>,
 }
@@ -87,7 +92,7 @@ struct Search {
     /// When a sole candidate is selected. `None` until a router has responded.
     settled_at: Option<Instant>,
     /// When the lookup times out.
-    ends_at: Instant,
+    timeout_at: Instant,
     /// The highest rank that each neighbour has shown.
     responses: BTreeMap<Ipv6Addr, Rank>,
 }
@@ -97,12 +102,12 @@ impl Lookup {
     pub fn begin(&mut self, now: Instant) {
         self.default_routers.retain(|_, until| *until > now);
         self.search =
-            Some(Search { probe_at: now, settled_at: None, ends_at: now + TIMEOUT, responses: BTreeMap::new() });
+            Some(Search { probe_at: now, settled_at: None, timeout_at: now + TIMEOUT, responses: BTreeMap::new() });
     }
 
     /// Records a message. Returns true for a new default router, which may not have discovered this node yet.
     pub(crate) fn handle_response(&mut self, now: Instant, from: Ipv6Addr, response: Response) -> bool {
-        let is_new = match response {
+        let is_new_default_router = match response {
             Response::Advertisement { lifetime } => self.record_advertisement(now, from, lifetime),
             Response::RouterEcho | Response::NodeEcho => false,
         };
@@ -117,15 +122,17 @@ impl Lookup {
         if let Some(search) = &mut self.search {
             search.handle_response(now, from, rank);
         }
-        is_new
+        is_new_default_router
     }
 
     /// Updates the default routers. Returns whether `from` has just become one.
     fn record_advertisement(&mut self, now: Instant, from: Ipv6Addr, lifetime: Duration) -> bool {
+        // RFC 4861 §6.3.4: a lifetime of zero withdraws the default router.
         if lifetime.is_zero() {
             self.default_routers.remove(&from);
             return false;
         }
+        // If the table is full, only expired entries make room.
         if self.default_routers.len() >= MAX_NEIGHBOURS && !self.default_routers.contains_key(&from) {
             self.default_routers.retain(|_, until| *until > now);
             if self.default_routers.len() >= MAX_NEIGHBOURS {
@@ -160,7 +167,7 @@ impl Lookup {
         let search = self.search.as_ref()?;
         // With several candidates, the lookup runs until its timeout.
         let settled_at = if search.candidates().len() == 1 { search.settled_at } else { None };
-        [Some(search.probe_at), settled_at, Some(search.ends_at)].into_iter().flatten().min()
+        [Some(search.probe_at), settled_at, Some(search.timeout_at)].into_iter().flatten().min()
     }
 }
 
@@ -171,6 +178,7 @@ impl Search {
         }
         let best_rank = self.responses.entry(from).or_insert(rank);
         *best_rank = rank.max(*best_rank);
+        // A plain node is selected only at the timeout, because a router may still respond.
         if rank > Rank::Node {
             self.settled_at.get_or_insert(now + SETTLE_TIME);
         }
@@ -178,21 +186,21 @@ impl Search {
 
     /// The neighbours that have the highest rank.
     fn candidates(&self) -> Vec<Ipv6Addr> {
-        let highest = self.responses.values().max();
-        let best = self.responses.iter().filter(|(_, rank)| Some(*rank) == highest);
-        best.map(|(&from, _)| from).collect()
+        let highest_rank = self.responses.values().max();
+        let candidates = self.responses.iter().filter(|(_, rank)| Some(*rank) == highest_rank);
+        candidates.map(|(&from, _)| from).collect()
     }
 
     fn outcome(&self, now: Instant) -> Option<Result<Ipv6Addr, LookupError>> {
         let is_settled = self.settled_at.is_some_and(|at| now >= at);
-        let is_over = now >= self.ends_at;
-        if !is_settled && !is_over {
+        let is_timed_out = now >= self.timeout_at;
+        if !is_settled && !is_timed_out {
             return None;
         }
         match self.candidates().as_slice() {
             [router] => Some(Ok(*router)),
             // An advertisement may still break the tie by identifying the default router.
-            _ if !is_over => None,
+            _ if !is_timed_out => None,
             [] => Some(Err(LookupError::Nobody)),
             several => Some(Err(LookupError::Several(several.to_vec()))),
         }
@@ -201,6 +209,7 @@ impl Search {
 
 #[cfg(test)]
 mod tests {
+    use super::Response::{NodeEcho, RouterEcho};
     use super::*;
 
     const START: Instant = Instant::from_boot(Duration::from_secs(1000));
@@ -213,30 +222,37 @@ mod tests {
         Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, last)
     }
 
-    /// A response: the time in milliseconds, the neighbour and the message.
-    type TimedResponse = (u64, u16, Response);
+    const TIMEOUT_MS: u64 = 3600;
+    const SETTLE_MS: u64 = 200;
+
+    #[derive(Clone, Copy, Debug)]
+    struct TimedResponse {
+        /// The time since the start of the lookup.
+        delay: Duration,
+        from: Ipv6Addr,
+        response: Response,
+    }
+
+    fn after(millis: u64, from: Ipv6Addr, response: Response) -> TimedResponse {
+        TimedResponse { delay: Duration::from_millis(millis), from, response }
+    }
 
     const ROUTER: Response = Response::Advertisement { lifetime: Duration::from_secs(30) };
     const NO_DEFAULT_ROUTER: Response = Response::Advertisement { lifetime: Duration::ZERO };
 
     /// Runs a lookup with these responses. Returns its duration in milliseconds and its result.
-    fn run(lookup: &mut Lookup, from: Instant, responses: &[TimedResponse]) -> (u64, Result<Ipv6Addr, LookupError>) {
-        lookup.begin(from);
-        let mut responses = responses.to_vec();
+    fn run(lookup: &mut Lookup, start: Instant, responses: &[TimedResponse]) -> (u64, Result<Ipv6Addr, LookupError>) {
+        lookup.begin(start);
+        let mut responses = responses.iter().peekable();
         loop {
-            let deadline = lookup.next_deadline().unwrap();
-            let next = responses.first().map(|(millis, ..)| from + Duration::from_millis(*millis));
-            let now = match next {
-                Some(next) if next <= deadline => {
-                    let (_, neighbour, response) = responses.remove(0);
-                    lookup.handle_response(next, ip(neighbour), response);
-                    next
-                }
-                _ => deadline,
-            };
+            let mut now = lookup.next_deadline().unwrap();
+            if let Some(next) = responses.next_if(|next| start + next.delay <= now) {
+                now = start + next.delay;
+                lookup.handle_response(now, next.from, next.response);
+            }
             lookup.poll_probe(now);
             if let Some(outcome) = lookup.outcome(now) {
-                return (u64::try_from((now - from).as_millis()).unwrap(), outcome);
+                return (u64::try_from((now - start).as_millis()).unwrap(), outcome);
             }
         }
     }
@@ -249,16 +265,22 @@ mod tests {
     fn the_highest_ranked_neighbour_is_selected() {
         let several = |addresses: &[u16]| Err(LookupError::Several(addresses.iter().map(|last| ip(*last)).collect()));
         let cases: [(&[TimedResponse], _); 9] = [
-            (&[], (3600, Err(LookupError::Nobody))),
-            (&[(1, 1, Response::RouterEcho)], (201, Ok(ip(1)))),
-            (&[(1, 1, Response::NodeEcho), (1, 2, Response::NodeEcho), (2, 1, Response::RouterEcho)], (202, Ok(ip(1)))),
-            (&[(1, 1, Response::RouterEcho), (9, 2, Response::RouterEcho)], (3600, several(&[1, 2]))),
-            (&[(1, 1, Response::RouterEcho), (1, 2, Response::RouterEcho), (900, 2, ROUTER)], (900, Ok(ip(2)))),
-            (&[(5, 1, NO_DEFAULT_ROUTER), (6, 2, Response::RouterEcho), (7, 3, ROUTER)], (205, Ok(ip(3)))),
-            (&[(5, 1, ROUTER), (6, 2, ROUTER)], (3600, several(&[1, 2]))),
+            (&[], (TIMEOUT_MS, Err(LookupError::Nobody))),
+            (&[after(1, ip(1), RouterEcho)], (1 + SETTLE_MS, Ok(ip(1)))),
+            (
+                &[after(1, ip(1), NodeEcho), after(1, ip(2), NodeEcho), after(2, ip(1), RouterEcho)],
+                (2 + SETTLE_MS, Ok(ip(1))),
+            ),
+            (&[after(1, ip(1), RouterEcho), after(9, ip(2), RouterEcho)], (TIMEOUT_MS, several(&[1, 2]))),
+            (&[after(1, ip(1), RouterEcho), after(1, ip(2), RouterEcho), after(900, ip(2), ROUTER)], (900, Ok(ip(2)))),
+            (
+                &[after(5, ip(1), NO_DEFAULT_ROUTER), after(6, ip(2), RouterEcho), after(7, ip(3), ROUTER)],
+                (5 + SETTLE_MS, Ok(ip(3))),
+            ),
+            (&[after(5, ip(1), ROUTER), after(6, ip(2), ROUTER)], (TIMEOUT_MS, several(&[1, 2]))),
             // If no router responds, a single other neighbour is selected.
-            (&[(1, 7, Response::NodeEcho)], (3600, Ok(ip(7)))),
-            (&[(1, 7, Response::NodeEcho), (2, 8, Response::NodeEcho)], (3600, several(&[7, 8]))),
+            (&[after(1, ip(7), NodeEcho)], (TIMEOUT_MS, Ok(ip(7)))),
+            (&[after(1, ip(7), NodeEcho), after(2, ip(8), NodeEcho)], (TIMEOUT_MS, several(&[7, 8]))),
         ];
         for (responses, expected) in cases {
             assert_eq!(outcome(responses), expected, "{responses:?}");
@@ -271,15 +293,17 @@ mod tests {
         assert!(lookup.handle_response(START, ip(1), ROUTER));
         assert!(!lookup.handle_response(at(10), ip(1), ROUTER));
         assert!(!lookup.handle_response(at(10), ip(2), NO_DEFAULT_ROUTER));
-        let both = [(1, 1, Response::RouterEcho), (1, 2, Response::RouterEcho)];
-        assert_eq!(run(&mut lookup, at(1000), &both), (201, Ok(ip(1))));
+        let both = [after(1, ip(1), RouterEcho), after(1, ip(2), RouterEcho)];
+        assert_eq!(run(&mut lookup, at(1000), &both), (1 + SETTLE_MS, Ok(ip(1))));
         // The router was replaced, so the old one does not respond.
-        assert_eq!(run(&mut lookup, at(9000), &both[1..]), (201, Ok(ip(2))));
+        assert_eq!(run(&mut lookup, at(9000), &both[1..]), (1 + SETTLE_MS, Ok(ip(2))));
+        // The lifetime has ended, so both routers have the same rank.
         let several = Err(LookupError::Several(vec![ip(1), ip(2)]));
-        assert_eq!(run(&mut lookup, at(40_000), &both), (3600, several.clone()));
+        assert_eq!(run(&mut lookup, at(40_000), &both), (TIMEOUT_MS, several.clone()));
+        // A lifetime of zero ends the preference early.
         assert!(lookup.handle_response(at(50_000), ip(1), ROUTER));
         assert!(!lookup.handle_response(at(51_000), ip(1), NO_DEFAULT_ROUTER));
-        assert_eq!(run(&mut lookup, at(52_000), &both), (3600, several));
+        assert_eq!(run(&mut lookup, at(52_000), &both), (TIMEOUT_MS, several));
     }
 
     #[test]
@@ -288,12 +312,12 @@ mod tests {
         assert_eq!((lookup.poll_probe(START), lookup.outcome(START), lookup.next_deadline()), (false, None, None));
         lookup.begin(START);
         assert_eq!(lookup.next_deadline(), Some(START));
-        let probed: Vec<u64> = (0..3600).filter(|millis| lookup.poll_probe(at(*millis))).collect();
+        let probed: Vec<u64> = (0..TIMEOUT_MS).filter(|millis| lookup.poll_probe(at(*millis))).collect();
         assert_eq!(probed, [0, 1000, 2000, 3000]);
-        assert_eq!(lookup.outcome(at(3599)), None);
-        assert_eq!(lookup.next_deadline(), Some(at(3600)));
-        assert_eq!(lookup.outcome(at(3600)), Some(Err(LookupError::Nobody)));
-        assert_eq!((lookup.outcome(at(3601)), lookup.next_deadline()), (None, None));
+        assert_eq!(lookup.outcome(at(TIMEOUT_MS - 1)), None);
+        assert_eq!(lookup.next_deadline(), Some(at(TIMEOUT_MS)));
+        assert_eq!(lookup.outcome(at(TIMEOUT_MS)), Some(Err(LookupError::Nobody)));
+        assert_eq!((lookup.outcome(at(TIMEOUT_MS + 1)), lookup.next_deadline()), (None, None));
     }
 
     #[test]

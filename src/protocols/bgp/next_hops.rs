@@ -35,23 +35,33 @@ impl OwnAddresses {
     ) -> Self {
         let link_networks = networks_on_link(local, interface, host);
         let mut addresses = link_networks.iter().map(IpNetwork::ip);
-        let beside = addresses.find(|&other| {
+        let other_family_address = addresses.find(|&other| {
             let is_other_family = other.is_ipv4() != local.is_ipv4();
             is_other_family && !is_link_local(other) && is_eligible(other)
         });
-        Self { session: local, beside, link_local: link_local_beside(local, peer, &link_networks) }
+        let link_local = link_local_next_hop(local, peer, &link_networks);
+        Self { session: local, beside: other_family_address, link_local }
     }
 
-    /// The first address that `of_family` accepts: the session's, or else that of the other family.
-    fn find<A>(&self, of_family: impl Fn(IpAddr) -> Option<A>) -> Option<A> {
-        [Some(self.session), self.beside].into_iter().flatten().find_map(of_family)
+    /// The session's address, followed by that of the other family.
+    fn candidates(&self) -> impl Iterator<Item = IpAddr> {
+        [Some(self.session), self.beside].into_iter().flatten()
+    }
+
+    fn next_hop_v4(&self) -> Option<NextHop> {
+        self.candidates().find_map(|address| match address {
+            IpAddr::V4(v4) => Some(NextHop::V4(v4)),
+            IpAddr::V6(_) => None,
+        })
     }
 
     /// The IPv6 next hop (RFC 2545 §3): the global address, followed by the link-local one if the peer is on-link. A
     /// link-local session uses only its own address, because the peer might prefer an unreachable global one.
-    fn v6(&self) -> Option<NextHop> {
-        match (self.find(global), self.link_local) {
+    fn next_hop_v6(&self) -> Option<NextHop> {
+        let global = self.candidates().find_map(global_v6);
+        match (global, self.link_local) {
             (Some(global), link_local) => Some(NextHop::V6 { global, link_local }),
+            // The first field is mandatory, so it carries the link-local address.
             (None, Some(link_local)) => Some(NextHop::V6 { global: link_local, link_local: None }),
             (None, None) => None,
         }
@@ -75,7 +85,7 @@ fn networks_on_link(local: IpAddr, interface: Option<&str>, host: &HostAddresses
 }
 
 /// The link-local address on the link of `local`, if the session uses IPv6 and `peer` is on-link.
-fn link_local_beside(local: IpAddr, peer: IpAddr, link_networks: &[IpNetwork]) -> Option<Ipv6Addr> {
+fn link_local_next_hop(local: IpAddr, peer: IpAddr, link_networks: &[IpNetwork]) -> Option<Ipv6Addr> {
     let IpAddr::V6(v6) = local else { return None };
     if v6.is_unicast_link_local() {
         return Some(v6);
@@ -85,8 +95,8 @@ fn link_local_beside(local: IpAddr, peer: IpAddr, link_networks: &[IpNetwork]) -
         return None;
     }
     link_networks.iter().find_map(|network| match network.ip() {
-        IpAddr::V6(v6) => Some(v6).filter(Ipv6Addr::is_unicast_link_local),
-        IpAddr::V4(_) => None,
+        IpAddr::V6(v6) if v6.is_unicast_link_local() => Some(v6),
+        IpAddr::V4(_) | IpAddr::V6(_) => None,
     })
 }
 
@@ -113,27 +123,24 @@ impl NextHops {
     pub fn choose(own: &OwnAddresses, settings: &PeerSettings, negotiated: &Negotiated) -> Self {
         let v6 = match settings.next_hop_v6 {
             Some(global) => Some(NextHop::V6 { global, link_local: None }),
-            None => own.v6(),
+            None => own.next_hop_v6(),
         };
 
         let may_use_v6 = negotiated.extended_next_hop && own.session.is_ipv6();
         let v4 = match settings.next_hop_v4 {
             Some(address) => Some(NextHop::V4(address)),
             None if may_use_v6 && v6.is_some() => v6,
-            None => own.find(|address| match address {
-                IpAddr::V4(v4) => Some(NextHop::V4(v4)),
-                IpAddr::V6(_) => None,
-            }),
+            None => own.next_hop_v4(),
         };
         Self { v4, v6 }
     }
 }
 
 /// Returns the address if it is IPv6 and valid beyond the link.
-fn global(address: IpAddr) -> Option<Ipv6Addr> {
+fn global_v6(address: IpAddr) -> Option<Ipv6Addr> {
     match address {
-        IpAddr::V6(v6) => Some(v6).filter(|v6| !v6.is_unicast_link_local()),
-        IpAddr::V4(_) => None,
+        IpAddr::V6(v6) if !v6.is_unicast_link_local() => Some(v6),
+        IpAddr::V4(_) | IpAddr::V6(_) => None,
     }
 }
 

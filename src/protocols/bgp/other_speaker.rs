@@ -17,7 +17,7 @@ pub(crate) const REMEDY: &str =
 
 /// The local and remote address of a session. The local port is not meaningful.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ends {
+pub(super) struct Endpoints {
     pub(super) local: SocketAddr,
     pub(super) remote: SocketAddr,
 }
@@ -33,7 +33,7 @@ pub(crate) struct OtherSpeaker {
     pub(super) is_routing_daemon: bool,
 }
 
-impl Ends {
+impl Endpoints {
     fn has_addresses_of(&self, socket: &TcpSocket) -> bool {
         // Several links can have the same link-local addresses.
         let is_same_link = match self.remote {
@@ -59,26 +59,27 @@ impl Ends {
     }
 }
 
-/// Finds another process's connection between `ends`, including one that it has accepted on `listen_port`.
-pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeaker>> {
+/// Finds another process's connection between `endpoints`, including one that it has accepted on `listen_port`.
+pub(super) fn find(endpoints: Endpoints, listen_port: u16) -> io::Result<Option<OtherSpeaker>> {
     let listeners = list(Selector::ListeningOn(listen_port))?;
+    // Without a listener, no process accepts sessions, so only outgoing connections are listed.
     let listen_port = if listeners.is_empty() { None } else { Some(listen_port) };
-    let before = ends.connections(listen_port)?;
-    if before.is_empty() {
+    let first_listing = endpoints.connections(listen_port)?;
+    if first_listing.is_empty() {
         return Ok(None);
     }
 
-    // This process opens and closes sockets concurrently. Only one that is listed both before and after reading the
-    // descriptors is certain to be another process's if it is not among them.
-    let own_inodes = own_sockets()?;
-    let mut others = ends.connections(listen_port)?;
-    others.retain(|socket| {
-        let was_listed = before.iter().any(|earlier| earlier.inode == socket.inode);
+    // A socket belongs to another process if this one has no descriptor for it. But this process opens and closes
+    // sockets concurrently, so the test is valid only for a socket that exists both before and after it.
+    let own_inodes = own_socket_inodes()?;
+    let mut foreign_sockets = endpoints.connections(listen_port)?;
+    foreign_sockets.retain(|socket| {
+        let was_listed = first_listing.iter().any(|earlier| earlier.inode == socket.inode);
         was_listed && !own_inodes.contains(&socket.inode)
     });
 
     // Prefer an established connection to one that is still connecting.
-    let Some(socket) = others.iter().max_by_key(|socket| socket.state == TcpState::Established) else {
+    let Some(socket) = foreign_sockets.iter().max_by_key(|socket| socket.state == TcpState::Established) else {
         return Ok(None);
     };
 
@@ -92,33 +93,34 @@ pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeak
     }))
 }
 
-/// Waits until another process has tried to open a session between `ends`, and the connection has closed.
+/// Waits until another process has tried to open a session between `endpoints`, and the connection has closed.
 ///
 /// A router rejects such an attempt within milliseconds, so polling would miss it. A port probe sends no data and is
 /// ignored. So are the connections that already exist, which include this process's and those of its predecessor.
-pub(super) async fn rejected_attempt(ends: Ends) -> io::Result<()> {
-    let existing = list(Selector::RemotePort(ends.remote.port()))?;
-    let closed = ClosedSockets::to_port(ends.remote.port())?;
+pub(super) async fn wait_for_rejected_attempt(endpoints: Endpoints) -> io::Result<()> {
+    let existing_sockets = list(Selector::RemotePort(endpoints.remote.port()))?;
+    let closed_sockets = ClosedSockets::to_port(endpoints.remote.port())?;
     loop {
-        let socket = closed.next().await?;
-        let is_new = existing.iter().all(|earlier| earlier.local != socket.local);
-        if is_new && socket.has_sent_data && ends.has_addresses_of(&socket) {
+        let socket = closed_sockets.next().await?;
+        let is_new = existing_sockets.iter().all(|earlier| earlier.local != socket.local);
+        if is_new && socket.has_sent_data && endpoints.has_addresses_of(&socket) {
             return Ok(());
         }
     }
 }
 
 /// The inodes of this process's sockets.
-fn own_sockets() -> io::Result<BTreeSet<u32>> {
-    sockets_of(Path::new("/proc/self"))
+fn own_socket_inodes() -> io::Result<BTreeSet<u32>> {
+    socket_inodes_of(Path::new("/proc/self"))
 }
 
-fn sockets_of(process: &Path) -> io::Result<BTreeSet<u32>> {
+fn socket_inodes_of(process: &Path) -> io::Result<BTreeSet<u32>> {
     let descriptors = fs::read_dir(process.join("fd"))?.flatten();
     let targets = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
     Ok(targets.filter_map(|target| socket_inode(&target)).collect())
 }
 
+/// Parses the target of a descriptor's link in `/proc`, such as `socket:[1234]`.
 fn socket_inode(link: &Path) -> Option<u32> {
     link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
 }
@@ -127,7 +129,8 @@ impl OtherSpeaker {
     /// The name of its process, if this user may inspect it. Reads the descriptors of all processes.
     pub(crate) fn process_name(&self) -> Option<String> {
         let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
-        let owner = processes.find(|process| sockets_of(process).is_ok_and(|sockets| sockets.contains(&self.inode)))?;
+        let owner =
+            processes.find(|process| socket_inodes_of(process).is_ok_and(|sockets| sockets.contains(&self.inode)))?;
         Some(fs::read_to_string(owner.join("comm")).ok()?.trim().to_owned())
     }
 }
@@ -144,19 +147,19 @@ mod tests {
     fn a_conflict_is_an_open_connection_of_another_process_between_the_same_addresses() {
         let router = TcpListener::bind("127.0.0.1:0").unwrap();
         let remote = router.local_addr().unwrap();
-        let from = |local: &str| find(Ends { local: local.parse().unwrap(), remote }, remote.port()).unwrap();
+        let find_from = |local: &str| find(Endpoints { local: local.parse().unwrap(), remote }, remote.port()).unwrap();
         let stream = TcpStream::connect(remote).unwrap();
         let accepted = router.accept().unwrap();
-        assert_eq!(from("127.0.0.1:0"), None);
+        assert_eq!(find_from("127.0.0.1:0"), None, "this process's own connection");
 
         // The child keeps the socket until its input ends.
         let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(OwnedFd::from(stream)).spawn().unwrap();
-        let other = from("127.0.0.1:0").unwrap();
+        let other = find_from("127.0.0.1:0").unwrap();
         assert_eq!((other.is_connected, other.is_routing_daemon), (true, false));
-        assert_eq!(from("127.0.0.2:0"), None);
+        assert_eq!(find_from("127.0.0.2:0"), None, "another local address");
 
         child.wait().unwrap();
-        assert_eq!(from("127.0.0.1:0"), None);
+        assert_eq!(find_from("127.0.0.1:0"), None);
         drop(accepted);
     }
 }

@@ -10,7 +10,8 @@
 //!
 //! The methods of [`Peer`] are grouped by job:
 //!
-//! - Opening a connection: `attempt` for outgoing ones, `admission` for incoming ones, and then `established`.
+//! - Opening a connection: `attempt` for outgoing ones, `admission` for incoming ones, and then `setup` and
+//!   `established` for both.
 //! - Using it: `input` and `output`.
 //! - Ending it: `closing` for one connection, and `stop` for the whole session.
 //! - Optional features: `bfd`, `password` for TCP-MD5 rotation, `restart` for Graceful Restart, and `conflict` for
@@ -34,6 +35,7 @@ mod probe;
 mod repeated_failure;
 mod restart;
 mod route_log;
+mod setup;
 mod status;
 mod stop;
 mod traffic;
@@ -55,7 +57,7 @@ use self::link::Link;
 use self::password::PasswordProbe;
 use self::repeated_failure::RepeatedFailure;
 use self::restart::Restart;
-use self::stop::Stopping;
+use self::stop::{Shutdown, StopCause};
 use super::RouteSet;
 use super::declared::SessionOptions;
 use super::discovery::Discovery;
@@ -145,7 +147,7 @@ pub(super) struct Peer {
     /// Whether the route channel is still open.
     routes_open: bool,
     /// The shutdown in progress.
-    stopping: Option<Stopping>,
+    shutdown: Option<Shutdown>,
     /// Whether the speaker-wide stop request has been received.
     is_stop_requested: bool,
     timer: Timer,
@@ -154,19 +156,19 @@ pub(super) struct Peer {
 impl Peer {
     /// Creates a peer in Idle. Must be called inside a tokio runtime.
     pub(super) fn new(
-        machine: fsm::Config,
+        fsm_config: fsm::Config,
         target: Target,
         settings: PeerSettings,
         context: PeerContext,
     ) -> io::Result<Self> {
         let bfd = Bfd::new(context.bfd.as_ref(), &settings, clock::now());
         let options = context.desired.get().options.clone();
-        let mut fsm = Peering::new(machine.clone(), settings.connect);
+        let mut fsm = Peering::new(fsm_config.clone(), settings.connect);
         fsm.set_connect_retry(options.connect_retry);
         Ok(Self {
-            local_as: machine.local_as,
-            ibgp: machine.is_ibgp(),
-            conflict: Conflict::new(Duration::from_secs(machine.hold_time.into())),
+            local_as: fsm_config.local_as,
+            ibgp: fsm_config.is_ibgp(),
+            conflict: Conflict::new(Duration::from_secs(fsm_config.hold_time.into())),
             fsm,
             options,
             keys: Keys::new(settings.password.clone()),
@@ -185,7 +187,7 @@ impl Peer {
             bfd,
             routes_changed: true,
             routes_open: true,
-            stopping: None,
+            shutdown: None,
             is_stop_requested: false,
             timer: Timer::new()?,
         })
@@ -207,12 +209,14 @@ impl Peer {
         }
     }
 
+    /// Whether a shutdown has stopped both state machines and closed both connections.
     fn is_session_shut_down(&self) -> bool {
         let is_idle = self.fsm.is_stopped() && self.links.iter().all(|link| matches!(link, Link::None));
-        self.stopping.is_some() && is_idle
+        self.shutdown.is_some() && is_idle
     }
 
-    /// Performs all work that is ready, starting with timers.
+    /// Performs all work that is ready. Timers come first, so that an expired route resets its connection before
+    /// anything is written. A step can give the state machine new actions, so the steps repeat until it has none.
     fn run_ready_work(&mut self) {
         loop {
             let now = clock::now();
@@ -246,7 +250,8 @@ impl Peer {
             biased;
             () = self.timer.until(deadline) => return,
             request = self.context.stop.changed(), if !self.is_stop_requested => {
-                self.on_stop_request(request.is_ok());
+                let cause = if request.is_ok() { StopCause::Requested } else { StopCause::HandlesDropped };
+                self.on_stop_request(cause);
                 return;
             }
             routes = self.context.routes.changed(), if self.routes_open => {
@@ -254,6 +259,7 @@ impl Peer {
                 self.routes_changed = true;
                 return;
             }
+            // Draining changes the attributes of every route.
             Ok(()) = self.context.draining.changed() => {
                 self.routes_changed = true;
                 return;
@@ -261,6 +267,7 @@ impl Peer {
             Ok(()) = self.context.desired.changed() => return self.on_desired_state(clock::now()),
             Ok(()) = self.context.passwords.changed() => return self.on_password_change(clock::now()),
             Ok(()) = self.context.addresses.changed() => return self.update_next_hops(),
+            // `end_deferral` reads the new value in the next round.
             () = Restart::changed(&mut self.restart) => return,
             () = Bfd::changed(&mut self.bfd) => return self.on_bfd_change(clock::now()),
             result = PasswordProbe::wait(&mut self.password_probe) => {
@@ -281,18 +288,18 @@ impl Peer {
     /// Whether UPDATEs are pending and the write buffer has room. If it is full, socket readiness wakes the task.
     fn has_pending_updates(&self) -> bool {
         self.links.iter().any(|link| match link {
-            Link::Live(live) if !live.is_closing() && live.connection.has_room() => {
-                live.adj_out.as_ref().is_some_and(|adj| !adj.is_drained())
+            Link::Connected(link) if !link.is_closing() && link.connection.has_room() => {
+                link.adj_out.as_ref().is_some_and(|adj_out| !adj_out.is_drained())
             }
-            Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => false,
+            Link::Connected(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => false,
         })
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let stopping = self.stopping.as_ref().and_then(Stopping::next_deadline);
+        let shutdown = self.shutdown.as_ref().and_then(Shutdown::next_deadline);
         let links = self.links.iter().filter_map(Link::next_deadline).min();
         let bfd = self.bfd.as_ref().and_then(Bfd::next_deadline);
-        [self.fsm.next_deadline(), links, stopping, bfd, self.conflict.next_deadline()].into_iter().flatten().min()
+        [self.fsm.next_deadline(), links, shutdown, bfd, self.conflict.next_deadline()].into_iter().flatten().min()
     }
 
     /// Whether the outgoing side waits for its next attempt.
@@ -303,8 +310,8 @@ impl Peer {
     /// Returns a predicate that matches VIPs, which must not be used as the source address.
     fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Send + Sync + 'static {
         let routes = self.context.routes.clone();
-        let avoided = self.settings.avoid_source.clone();
-        move |address| avoided.contains(&address) || routes.get().routes.contains_key(&IpNetwork::from(address))
+        let avoided_sources = self.settings.avoid_source.clone();
+        move |address| avoided_sources.contains(&address) || routes.get().routes.contains_key(&IpNetwork::from(address))
     }
 
     fn run_actions(&mut self, now: Instant) {
@@ -314,23 +321,25 @@ impl Peer {
                 Action::Send(message) => self.send(now, side, message),
                 Action::Up(negotiated) => self.on_established(now, side, &negotiated),
                 Action::Resend(family) => {
-                    if let Some(adj) = self.links[side].adj_out_mut() {
-                        adj.resend(family);
+                    if let Some(adj_out) = self.links[side].adj_out_mut() {
+                        adj_out.resend(family);
                     }
                 }
-                Action::Close(how) => self.close(now, side, how),
+                Action::Close(mode) => self.close(now, side, mode),
                 Action::Changed { from, to, reason } => self.on_state_change(now, side, from, to, &reason),
             }
         }
     }
 
+    /// Executes [`Action::Send`]: queues the message, and records it in the counters and the status.
     fn send(&mut self, now: Instant, side: Side, mut message: Outgoing) {
+        // The state machine does not know about Graceful Restart, so the capability is added here.
         if let (Outgoing::Open(open), Some(restart)) = (&mut message, &self.restart) {
-            restart.offer(open);
+            restart.add_capability(open);
         }
 
         let session = self.fsm.session(side);
-        let Link::Live(live) = &mut self.links[side] else { return };
+        let Link::Connected(link) = &mut self.links[side] else { return };
         if let Outgoing::Notification(notification) = &message {
             let record = StatusMessage { at: now, text: notification.to_string() };
             self.context.status.update(|status| status.last_sent = Some(record));
@@ -339,9 +348,10 @@ impl Peer {
 
         // A KEEPALIVE behind pending output is redundant, and skipping it keeps the buffer bounded. Before Established
         // it is always sent, because it confirms the peer's OPEN.
-        let is_redundant = message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
+        let is_established = link.adj_out.is_some();
+        let is_redundant = message == Outgoing::Keepalive && is_established && !link.connection.is_flushed();
         if !is_redundant {
-            live.connection.queue(&message, &session);
+            link.connection.queue(&message, &session);
             self.traffic.record_sent(message.kind(), 1);
             tracing::debug!(peer = %self.settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
         }

@@ -1,4 +1,6 @@
 //! A single connection attempt to a peer, for preflight checks.
+//!
+//! The attempt sends no OPEN, so it never becomes a session. It classifies what the peer does by itself.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,7 +13,7 @@ use tokio::time::timeout;
 
 use super::BGP_PORT;
 use super::error::Error;
-use super::other_speaker::{self, Ends, OtherSpeaker};
+use super::other_speaker::{self, Endpoints, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
 use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
 use crate::wire::bgp::{Inbox, MAX_LEN, Message, Session, decode};
@@ -59,10 +61,11 @@ pub(crate) async fn reach(
     }
 
     let stream = match target.connect(&|address| peer.avoid_source.contains(&address)) {
+        // A network failure is a finding about the peer. Any other error is one of the configuration.
         Err(Error::Socket { step: STEP_FIND_ROUTE | STEP_CONNECT, source, .. }) => {
             return Ok(Reach::Failed(source.to_string()));
         }
-        stream => stream?,
+        result => result?,
     };
 
     let Ok(writable) = timeout(connect_timeout, stream.writable()).await else { return Ok(Reach::TimedOut) };
@@ -82,8 +85,9 @@ pub(crate) fn connected_speaker(peer: &PeerSettings, config: &SpeakerConfig) -> 
     let Ok((local, remote)) = peer.target(config).ends(&|address| peer.avoid_source.contains(&address)) else {
         return Ok(None);
     };
+    // The other speaker may have accepted its connection on the standard port, or on the configured one.
     for listen_port in BTreeSet::from([BGP_PORT, config.listen_port]) {
-        let speaker = other_speaker::find(Ends { local, remote }, listen_port)?;
+        let speaker = other_speaker::find(Endpoints { local, remote }, listen_port)?;
         if speaker.is_some_and(|other| other.is_connected) {
             return Ok(speaker);
         }
@@ -98,6 +102,7 @@ async fn classify_connection(stream: TcpStream) -> io::Result<Reach> {
     Ok(result.unwrap_or(Reach::Answers { from, asn: None }))
 }
 
+/// Reads until one message is complete, and classifies it. `from` is the local address.
 async fn read_first_message(mut stream: TcpStream, from: SocketAddr) -> Reach {
     let mut inbox = Inbox::default();
     let mut buffer = [0; MAX_LEN];
@@ -106,6 +111,7 @@ async fn read_first_message(mut stream: TcpStream, from: SocketAddr) -> Reach {
             return match decode(frame, &Session::default()) {
                 Ok(Message::Open(open)) => Reach::Answers { from, asn: Some(open.asn) },
                 Ok(Message::Notification(notification)) => Reach::Rejects(notification.to_string()),
+                // The peer is reachable, but has not revealed its AS.
                 Ok(_) | Err(_) => Reach::Answers { from, asn: None },
             };
         }

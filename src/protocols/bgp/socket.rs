@@ -65,16 +65,16 @@ impl Target {
         if let Some(source) = self.source_address(is_vip)? {
             socket
                 .bind(&SocketAddr::new(source, 0).into())
-                .map_err(|e| self.socket_error("bind to the source address", e))?;
+                .map_err(|error| self.socket_error("bind to the source address", error))?;
         }
 
         match socket.connect(&self.remote()?) {
             Ok(()) => {}
             // The socket is non-blocking, so the handshake continues in the background.
-            Err(e) if e.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error()) => {}
-            Err(e) => return Err(self.socket_error(STEP_CONNECT, e)),
+            Err(error) if error.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error()) => {}
+            Err(error) => return Err(self.socket_error(STEP_CONNECT, error)),
         }
-        TcpStream::from_std(socket.into()).map_err(|e| self.socket_error("register the socket", e))
+        TcpStream::from_std(socket.into()).map_err(|error| self.socket_error("register the socket", error))
     }
 
     /// Binds the socket to the source interface or the VRF. The interface takes precedence, because it belongs to a VRF
@@ -85,11 +85,11 @@ impl Target {
             && Some(name.as_str()) != vrf
         {
             let result = socket.bind_device(Some(primary_name(name).as_bytes()));
-            return result.map_err(|e| self.socket_error("bind to the source interface", e));
+            return result.map_err(|error| self.socket_error("bind to the source interface", error));
         }
 
         let Some(vrf) = vrf else { return Ok(()) };
-        socket.bind_device(Some(vrf.as_bytes())).map_err(|e| self.socket_error("bind to the VRF device", e))
+        socket.bind_device(Some(vrf.as_bytes())).map_err(|error| self.socket_error("bind to the VRF device", error))
     }
 
     /// The local and remote addresses that a new connection would use. The ports are not meaningful.
@@ -99,10 +99,11 @@ impl Target {
     pub fn ends(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<(SocketAddr, SocketAddr), Error> {
         let local = match self.source_address(is_vip)? {
             Some(address) => address,
-            None => self.lookup_source(None).map_err(|e| self.socket_error(STEP_FIND_ROUTE, e))?,
+            None => self.lookup_source(None).map_err(|error| self.socket_error(STEP_FIND_ROUTE, error))?,
         };
         let remote = self.remote()?.as_socket().unwrap_or(self.peer);
         let local = match (local, remote) {
+            // Both ends are on one link, so they share the scope.
             (IpAddr::V6(v6), SocketAddr::V6(remote)) => SocketAddrV6::new(v6, 0, 0, remote.scope_id()).into(),
             (local, _) => SocketAddr::new(local, 0),
         };
@@ -114,7 +115,10 @@ impl Target {
     /// # Errors
     /// Fails if the socket cannot be configured with the key.
     pub fn probe(&self) -> Result<(), Error> {
-        if self.password.is_some() { self.open_socket().map(|_| ()) } else { Ok(()) }
+        if self.password.is_some() {
+            self.open_socket()?;
+        }
+        Ok(())
     }
 
     /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
@@ -137,28 +141,29 @@ impl Target {
     fn open_socket(&self) -> Result<Socket, Error> {
         let domain = Domain::for_address(self.peer);
         let socket = Socket::new(domain, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))
-            .map_err(|e| self.socket_error("open a socket", e))?;
+            .map_err(|error| self.socket_error("open a socket", error))?;
         if self.peer.is_ipv6() {
             // An IPv4-mapped peer address would bypass the key, which is set for the native address.
-            socket.set_only_v6(true).map_err(|e| self.socket_error("set IPv6 only", e))?;
+            socket.set_only_v6(true).map_err(|error| self.socket_error("set IPv6 only", error))?;
         }
 
         self.set_options(&socket)?;
         if let Some(password) = &self.password {
             let peer = PeerKey::from(self.peer);
             check_password_length(peer.clone(), password)?;
-            sockopt::set_md5_key(&socket, self.peer.ip(), password).map_err(|e| Error::Md5Refused(peer, e))?;
+            sockopt::set_md5_key(&socket, self.peer.ip(), password).map_err(|error| Error::Md5Refused(peer, error))?;
         }
         Ok(socket)
     }
 
     fn set_options(&self, socket: &Socket) -> Result<(), Error> {
-        self.set_ttl_and_traffic_class(socket).map_err(|e| self.socket_error("set the TTL", e))?;
-        if let Some(lowest) = self.lowest_ttl {
-            sockopt::set_min_ttl(socket, self.peer.ip(), lowest).map_err(|e| Error::TtlRefused(self.peer.into(), e))?;
+        self.set_ttl_and_traffic_class(socket).map_err(|error| self.socket_error("set the TTL", error))?;
+        if let Some(min_ttl) = self.lowest_ttl {
+            sockopt::set_min_ttl(socket, self.peer.ip(), min_ttl)
+                .map_err(|error| Error::TtlRefused(self.peer.into(), error))?;
         }
-        socket.set_tcp_keepalive(&KEEPALIVE).map_err(|e| self.socket_error("set TCP options", e))?;
-        socket.set_tcp_nodelay(true).map_err(|e| self.socket_error("set TCP options", e))
+        socket.set_tcp_keepalive(&KEEPALIVE).map_err(|error| self.socket_error("set TCP options", error))?;
+        socket.set_tcp_nodelay(true).map_err(|error| self.socket_error("set TCP options", error))
     }
 
     fn set_ttl_and_traffic_class(&self, socket: &Socket) -> io::Result<()> {
@@ -179,7 +184,7 @@ impl Target {
         let (SocketAddr::V6(v6), LocalEnd::Interface(name)) = (self.peer, &self.source) else {
             return Ok(self.peer.into());
         };
-        let index = interface_index(name).map_err(|e| self.socket_error("find the source interface", e))?;
+        let index = interface_index(name).map_err(|error| self.socket_error("find the source interface", error))?;
         let scope = if v6.ip().is_unicast_link_local() { index } else { 0 };
         Ok(SocketAddrV6::new(*v6.ip(), v6.port(), 0, scope).into())
     }
@@ -209,12 +214,13 @@ fn is_on_link(local: &LocalAddress, peer: IpAddr) -> bool {
 
 /// The index of an interface.
 pub(super) fn interface_index(name: &str) -> io::Result<u32> {
+    // The ioctl needs a socket, of any kind.
     let udp = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
     Ok(rustix::net::netdevice::name_to_index(&udp, &primary_name(name))?)
 }
 
-/// How long the kernel waits for an acknowledgement (TCP_USER_TIMEOUT): just short of the hold time, after which the
-/// peer would end the session anyway. `None`: no hold time, or none is negotiated yet.
+/// How long the kernel waits for an acknowledgement (TCP_USER_TIMEOUT): 90% of the hold time, after which the peer
+/// would end the session anyway. `hold_time` is `None` if it is zero or not negotiated yet.
 pub(super) fn user_timeout(hold_time: Option<Duration>) -> Duration {
     hold_time.unwrap_or(SEND_HOLD_WITHOUT_HOLD) * 9 / 10
 }

@@ -192,8 +192,9 @@ impl Speaker {
         addresses: publish::Receiver<HostAddresses>,
     ) -> Result<(), Error> {
         let Self { mut supervisor, mut commands, mut stop } = self;
-        supervisor.begin(routes, addresses)?;
+        supervisor.start_peers(routes, addresses)?;
 
+        // After a stop, the loop continues until every peer has finished its shutdown.
         let mut is_stopping = false;
         while !(is_stopping && supervisor.is_idle()) {
             tokio::select! {

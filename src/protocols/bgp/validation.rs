@@ -15,6 +15,9 @@ pub(super) const TTL_IBGP: u8 = 64;
 /// The multihop TTL, as in kube-vip.
 pub(super) const TTL_MULTIHOP: u8 = 50;
 
+/// An unnumbered peer's address until discovery, with the right family and scope for validation.
+const LINK_LOCAL_PLACEHOLDER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
+
 impl SpeakerConfig {
     /// Fills in derived settings and validates the configuration locally.
     pub(super) fn check(&mut self) -> Result<(), Error> {
@@ -70,8 +73,7 @@ impl PeerSettings {
     pub(super) fn target(&self, config: &SpeakerConfig) -> Target {
         let address = match self.host {
             PeerHost::Address(address) => address,
-            // A placeholder until discovery, with the right family and scope for validation.
-            PeerHost::Interface(_) => IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)),
+            PeerHost::Interface(_) => IpAddr::V6(LINK_LOCAL_PLACEHOLDER),
         };
 
         let ttl = match self.hops {
@@ -89,6 +91,7 @@ impl PeerSettings {
         Target { peer, password: self.password.clone(), ttl, lowest_ttl, source: self.source.clone() }
     }
 
+    /// The state machine's parameters for this peer. `config` must have been checked, so that its hold time fits.
     pub(super) fn fsm_config(&self, config: &SpeakerConfig, seed: u64) -> fsm::Config {
         fsm::Config {
             local_as: config.local_as,

@@ -36,8 +36,8 @@ const REGISTRATION_QUEUE: usize = 1024;
 /// A handle to the watchdog thread, which exits once all handles and guards are dropped.
 #[derive(Clone, Debug)]
 pub struct Watchdog {
-    // Drop order matters: `connections` must be gone when `waker` wakes the thread.
-    connections: SyncSender<Registration>,
+    // Drop order matters: `registrations` must be gone when `waker` wakes the thread.
+    registrations: SyncSender<Registration>,
     waker: WakeOnDrop,
 }
 
@@ -76,11 +76,11 @@ impl Watchdog {
     /// # Errors
     /// Fails if a descriptor or the thread cannot be created.
     pub fn start() -> io::Result<Self> {
-        let (connections, registrations) = sync_channel(REGISTRATION_QUEUE);
+        let (registration_tx, registrations) = sync_channel(REGISTRATION_QUEUE);
         let wakeup = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?);
         let worker = WatchdogThread { registrations, connections: Vec::new(), wakeup: wakeup.clone() };
         thread::Builder::new().name("watchdog".into()).spawn(|| worker.run())?;
-        Ok(Self { connections, waker: WakeOnDrop(wakeup) })
+        Ok(Self { registrations: registration_tx, waker: WakeOnDrop(wakeup) })
     }
 
     /// Registers a connection, initially without a deadline.
@@ -92,7 +92,7 @@ impl Watchdog {
         let guarded = Arc::new(GuardedSocket { socket, fired: AtomicBool::new(false) });
         let timer = Arc::new(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?);
         let registration = Registration { guarded: Arc::downgrade(&guarded), timer: timer.clone() };
-        self.connections.try_send(registration).map_err(|_| io::Error::other("the watchdog has stopped"))?;
+        self.registrations.try_send(registration).map_err(|_| io::Error::other("the watchdog has stopped"))?;
         // The thread must add the timer to those that it waits for.
         self.waker.wake();
         Ok(Guard { guarded, timer, _waker: self.waker.clone() })
@@ -167,14 +167,16 @@ impl WatchdogThread {
 
     /// Adds new connections and removes closed ones. Returns false once no handles or connections remain.
     fn update_connections(&mut self) -> bool {
-        let is_open = loop {
+        let has_handles = loop {
             match self.registrations.try_recv() {
                 Ok(connection) => self.connections.push(connection),
-                Err(error) => break error == TryRecvError::Empty,
+                Err(TryRecvError::Empty) => break true,
+                Err(TryRecvError::Disconnected) => break false,
             }
         };
+        // Only a connection's `Guard` keeps it alive.
         self.connections.retain(|connection| connection.guarded.strong_count() > 0);
-        is_open || !self.connections.is_empty()
+        has_handles || !self.connections.is_empty()
     }
 
     fn reset_overdue(&self) {
@@ -187,6 +189,7 @@ impl WatchdogThread {
         }
     }
 
+    /// Blocks until a timer expires, a connection is registered, or a handle or guard is dropped.
     fn sleep(&self) {
         let timers = self.connections.iter().map(|connection| &connection.timer);
         let mut fds: Vec<PollFd<'_>> = timers.chain([&self.wakeup]).map(|fd| PollFd::new(fd, PollFlags::IN)).collect();

@@ -52,7 +52,7 @@ async fn admin_down_after_up_is_no_failure_for_the_peer() {
     for end in [&mut one, &mut two] {
         let up = |status: &SessionStatus| status.view.state == State::Up && status.view.remote_state == State::Up;
         let status = wait(end, "Up", up).await;
-        assert_eq!((status.ups, status.failures, status.last_cause), (1, 0, Some(Cause::Handshake)));
+        assert_eq!((status.up_count, status.failures, status.last_cause), (1, 0, Some(Cause::Handshake)));
         let slow = |status: &SessionStatus| status.view.detection_time == Some(Duration::from_millis(150));
         let status = wait(end, "fast packets", slow).await;
         assert_eq!(status.view.interval, Some(Duration::from_millis(50)));
@@ -122,9 +122,9 @@ async fn a_timeout_is_a_failure_and_foreign_packets_are_discarded() {
     // A packet from one hop farther away is discarded.
     peer.socket.set_ttl(254).unwrap();
     peer.send(State::Down);
-    let status = wait(&mut handle, "ignored packet", |status| status.ignored.is_some()).await;
-    assert_eq!(status.ignored.as_deref(), Some("TTL 254, expected 255 or more"));
-    assert_eq!((status.view.state, status.ups), (State::Down, 0));
+    let status = wait(&mut handle, "ignored packet", |status| status.discard_reason.is_some()).await;
+    assert_eq!(status.discard_reason.as_deref(), Some("TTL 254, expected 255 or more"));
+    assert_eq!((status.view.state, status.up_count), (State::Down, 0));
     peer.socket.set_ttl(255).unwrap();
 
     // A packet for another session is discarded.
@@ -132,7 +132,7 @@ async fn a_timeout_is_a_failure_and_foreign_packets_are_discarded() {
     peer.socket.send_to(&strange.encode(), peer.to).unwrap();
     peer.send(State::Init);
     let status = wait(&mut handle, "Up", is(State::Up)).await;
-    assert_eq!(status.ignored, None);
+    assert_eq!(status.discard_reason, None);
     assert_eq!(status.view.detection_time, Some(Duration::from_millis(300)));
     let received_at = clock::now();
     let status = wait(&mut handle, "Down", is(State::Down)).await;
@@ -180,12 +180,12 @@ async fn a_session_that_never_started_reports_admin_down() {
         let mut handle = service.session(SETTINGS, clock::now());
         // Change both in one step, so that the thread sees no intermediate state.
         service.0.0.update(|table| {
-            let desired = table.sessions.get_mut(&handle.number).unwrap();
+            let desired = table.sessions.get_mut(&handle.id).unwrap();
             desired.path = path;
             desired.is_stopping = true;
         });
         let status = wait(&mut handle, "AdminDown", is(State::AdminDown)).await;
-        assert_eq!((status.ups, status.failures, handle.is_admin_down()), (0, 0, true));
+        assert_eq!((status.up_count, status.failures, handle.is_admin_down()), (0, 0, true));
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) struct DesiredRoutes {
     /// initial value has no effect.
     applied_at: Instant,
     /// The deadlines of all routes in the set.
-    counts: DeadlineCounts,
+    deadline_counts: DeadlineCounts,
     /// Whether the next update affects every route, whatever it changes.
     is_invalidated: bool,
 }
@@ -51,7 +51,7 @@ impl DesiredRoutes {
             policy,
             set: RouteSet::default(),
             applied_at: Instant::from_boot(Duration::ZERO),
-            counts: DeadlineCounts::default(),
+            deadline_counts: DeadlineCounts::default(),
             is_invalidated: false,
         }
     }
@@ -60,33 +60,37 @@ impl DesiredRoutes {
     pub(super) fn update(&mut self, now: Instant, policy: &Policy, set: &RouteSet) -> BTreeSet<IpNetwork> {
         let changes: Vec<_> = set.routes.changes_since(&self.set.routes).collect();
         for old in changes.iter().filter_map(|change| change.old) {
-            self.counts.remove(&old.deadline);
+            self.deadline_counts.remove(&old.deadline);
         }
-        // Only the unchanged routes are counted at this point, so a grant that comes or goes with its routes is cheap.
+        // Only the unchanged routes are counted at this point. A deadline that appears or disappears together with its
+        // routes therefore does not make every route count as affected.
         let has_expiry_change = self.has_expiry_change(now, &set.deadlines);
         for new in changes.iter().filter_map(|change| change.new) {
-            self.counts.add(&new.deadline);
+            self.deadline_counts.add(&new.deadline);
         }
 
-        let mut affected: BTreeSet<IpNetwork> = changes.iter().map(|change| *change.key).collect();
-        // No route may have a VIP as its next hop.
-        let has_next_hop_change = policy.profile.next_hop_prefixes().any(|prefix| affected.contains(&prefix));
+        let mut affected_prefixes: BTreeSet<IpNetwork> = changes.iter().map(|change| *change.key).collect();
+        // A next hop must not be a VIP, so a route for its address makes all routes with that next hop unsendable.
+        let has_next_hop_change = policy.profile.next_hop_prefixes().any(|prefix| affected_prefixes.contains(&prefix));
         if self.is_invalidated || *policy != self.policy || has_expiry_change || has_next_hop_change {
-            affected.extend(set.routes.keys());
+            affected_prefixes.extend(set.routes.keys());
             self.policy.clone_from(policy);
         }
 
         self.set.clone_from(set);
         self.applied_at = now;
         self.is_invalidated = false;
-        affected
+        affected_prefixes
     }
 
     /// Whether a counted route has expired since the last update, or was renewed after it had expired.
     fn has_expiry_change(&self, now: Instant, deadlines: &Deadlines) -> bool {
-        self.counts.in_use().any(|deadline| self.had_expired(deadline) != deadlines.resolve(deadline).is_over(now))
+        self.deadline_counts
+            .in_use()
+            .any(|deadline| self.had_expired(deadline) != deadlines.resolve(deadline).is_over(now))
     }
 
+    /// Whether the deadline had passed at the last update.
     fn had_expired(&self, deadline: &Deadline) -> bool {
         self.set.deadlines.resolve(deadline).is_over(self.applied_at)
     }

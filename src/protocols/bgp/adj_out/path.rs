@@ -105,6 +105,7 @@ impl Profile {
         }
 
         let next_hop = self.usable_next_hop(family, routes)?;
+        // Routers weight their ECMP paths by the link bandwidth community.
         if let Some(weight) = announcement.weight {
             attributes.communities =
                 attributes.communities.with(Community::link_bandwidth(self.local_as, weight.get()));
@@ -145,13 +146,16 @@ impl Profile {
         Ok(next_hop)
     }
 
-    /// The attributes of the route and of the peer together. `None` if the route is meant for other peers.
+    /// Merges the route's attributes over those of the peer. `None` if the route is meant for other peers.
     fn attributes_of(&self, announcement: &Announcement, names: &BTreeSet<PeerName>) -> Option<Attributes> {
         match &announcement.via {
+            // The VIP follows the flags, which may restrict it to some peers.
             Via::Configured if announcement.attributes.is_for(&self.peer) => {
                 Some(announcement.attributes.over(&self.attributes))
             }
+            // API objects declare the routes, and select their peers by name.
             Via::Routes(routes) => Some(vip::Route::merge(routes, names)?.over(&self.attributes)),
+            // The VIP is restricted to other peers, or is announced by ARP and NDP alone.
             Via::Configured | Via::Lan => None,
         }
     }
@@ -159,8 +163,11 @@ impl Profile {
     /// Builds the AS_PATH (RFC 4271 §5.1.2): empty for iBGP, the local AS for eBGP. The prepend counts of the
     /// configuration and of the route's preference are added together.
     fn as_path(&self, configured_prepend: u8, preference_prepend: u8) -> Vec<u32> {
-        let times = if self.ibgp { 0 } else { 1 + usize::from(configured_prepend) + usize::from(preference_prepend) };
-        vec![self.local_as; times]
+        if self.ibgp {
+            return Vec::new();
+        }
+        let prepend_count = usize::from(configured_prepend) + usize::from(preference_prepend);
+        vec![self.local_as; 1 + prepend_count]
     }
 }
 
@@ -168,7 +175,8 @@ impl Profile {
 /// no policy.
 pub(super) fn with_graceful_shutdown(path: Path) -> Path {
     let communities = path.communities.with(Community::GRACEFUL_SHUTDOWN);
-    Path { local_pref: path.local_pref.map(|_| 0), communities, ..path }
+    let local_pref = if path.local_pref.is_some() { Some(0) } else { None };
+    Path { local_pref, communities, ..path }
 }
 
 /// Whether the address is invalid as a unicast host address (RFC 4271 §6.3, RFC 1812 §5.3.7).

@@ -305,7 +305,7 @@ fn a_route_that_comes_back_before_its_withdrawal_is_delivered_is_announced_again
     adj.set_routes(T0, &routes([(A, announcement(Until::At(at(30)), 5))]));
     assert_eq!(poll_all(&mut adj, T0), [announce(A, "10.0.0.1", 5)]);
     adj.record_offset(200);
-    assert!(adj.delivered(200));
+    assert!(adj.record_acknowledged(200));
     assert_eq!((outstanding(&adj), adj.expiry()), ([net(A)].into(), Some(at(30))));
 }
 
@@ -456,7 +456,7 @@ proptest! {
                 Update::Announce(_) | Update::EndOfRib(_) => None,
             }));
             acknowledged = acknowledged.max(position.saturating_sub(unacknowledged));
-            adj.delivered(acknowledged);
+            adj.record_acknowledged(acknowledged);
             let on_its_way = withdrawn.iter().filter(|(_, position)| **position > acknowledged).map(|(prefix, _)| prefix);
             let held: BTreeSet<_> = rib.keys().chain(on_its_way).copied().collect();
             prop_assert!(outstanding(&adj).is_superset(&held));

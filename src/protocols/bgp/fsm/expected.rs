@@ -9,7 +9,7 @@ impl StateName {
     #[must_use]
     pub fn refusal(self, kind: MessageType) -> Option<Notification> {
         use MessageType::{Keepalive, Open, RouteRefresh, Update};
-        let state = match (self, kind) {
+        let code = match (self, kind) {
             (
                 Self::Idle | Self::Active | Self::Connect,
                 Open | Update | MessageType::Notification | Keepalive | RouteRefresh,
@@ -18,10 +18,10 @@ impl StateName {
             | (Self::OpenConfirm, Keepalive | MessageType::Notification)
             | (Self::Established, Update | MessageType::Notification | Keepalive | RouteRefresh) => return None,
             (Self::OpenSent, Update | Keepalive | RouteRefresh) => error::UNEXPECTED_IN_OPEN_SENT,
-            // A collision (RFC 4271 §6.8) is an OPEN on another connection.
+            // A second OPEN is an error here. Only an OPEN on another connection is a collision (RFC 4271 §6.8).
             (Self::OpenConfirm, Open | Update | RouteRefresh) => error::UNEXPECTED_IN_OPEN_CONFIRM,
             (Self::Established, Open) => error::UNEXPECTED_IN_ESTABLISHED,
         };
-        Some(Notification::unexpected_message(state, kind))
+        Some(Notification::unexpected_message(code, kind))
     }
 }

@@ -9,6 +9,9 @@ use crate::wire::bgp::{Capability, Family, Notification, Open, Session, error};
 /// KEEPALIVEs are never sent more often than this (RFC 4271 §4.4), jitter included.
 pub(super) const MIN_KEEPALIVE: Duration = Duration::from_secs(1);
 
+/// The Multiprotocol capability code, used to recognize the capability for unsupported families.
+const MULTIPROTOCOL: u8 = 1;
+
 /// The session parameters negotiated in the OPEN exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Negotiated {
@@ -51,10 +54,11 @@ impl Config {
         let hold_time = if hold_time == 0 { None } else { Some(Duration::from_secs(hold_time.into())) };
         let families = peer_families(open).intersection(&self.families).copied().collect();
         let four_octet_as = open.capabilities.iter().any(|c| matches!(c, Capability::FourOctetAs(_)));
+        // RFC 4271 §4.4: at most a third of the Hold Time.
+        let keepalive = hold_time.map(|hold| (hold / 3).min(self.keepalive).max(MIN_KEEPALIVE));
         Ok(Negotiated {
             hold_time,
-            // RFC 4271 §4.4: at most a third of the Hold Time.
-            keepalive: hold_time.map(|hold| (hold / 3).min(self.keepalive).max(MIN_KEEPALIVE)),
+            keepalive,
             families,
             extended_next_hop: self.offers_extended_next_hop()
                 && open.capabilities.contains(&Capability::ExtendedNextHop),
@@ -66,6 +70,7 @@ impl Config {
         // RFC 4271 §6.2, RFC 6793: the AS number must be the configured one, AS 0 and a bare AS_TRANS never are.
         let is_expected_as = match self.peer_as {
             Some(asn) => open.asn == asn,
+            // Without a configured AS, any external one is accepted.
             None => open.asn != self.local_as,
         };
         if !is_expected_as {
@@ -122,6 +127,3 @@ fn is_multiprotocol(capability: &Capability) -> bool {
         Capability::RouteRefresh | Capability::FourOctetAs(_) | Capability::ExtendedNextHop => false,
     }
 }
-
-/// The Multiprotocol capability code, used to recognize the capability for unsupported families.
-const MULTIPROTOCOL: u8 = 1;

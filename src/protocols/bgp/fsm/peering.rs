@@ -83,6 +83,7 @@ impl Peering {
             match self.resolve_collision(side, open) {
                 Resolution::Both => {}
                 Resolution::Only(kept) if kept == side => self.yield_side(now, side.other()),
+                // This connection loses, so its OPEN is not processed.
                 Resolution::Only(_) => return self.yield_side(now, side),
             }
         }
@@ -113,8 +114,8 @@ impl Peering {
     /// When [`Self::handle_timeout`] is due next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let running = Side::ALL.into_iter().filter(|side| !self.is_suspended(*side));
-        running.filter_map(|side| self.machines[side].next_deadline()).min()
+        let active_sides = Side::ALL.into_iter().filter(|side| !self.is_suspended(*side));
+        active_sides.filter_map(|side| self.machines[side].next_deadline()).min()
     }
 
     /// Returns the next pending action and the connection it applies to.
@@ -208,6 +209,7 @@ impl Peering {
         if ours > theirs { Side::Outgoing } else { Side::Incoming }
     }
 
+    /// Closes a connection, or abandons its attempt, in favour of the other one.
     fn yield_side(&mut self, now: Instant, side: Side) {
         self.step(now, side, |fsm| fsm.handle(now, Input::Yield));
     }
@@ -228,6 +230,7 @@ impl Peering {
         event(&mut self.machines[side]);
         self.collect_actions(side);
 
+        // A stable session shows that the peer works, whichever side connects next.
         if was_stable && self.side(side).name() != StateName::Established {
             self.machines[side.other()].reset_backoff();
         }

@@ -1,4 +1,6 @@
 //! The transitions: one function per state, every input written out. References are to RFC 4271 §8.2.2.
+//!
+//! Each transition takes the data of the current state by value, queues its actions, and returns the next state.
 
 use std::mem;
 
@@ -42,20 +44,20 @@ impl Fsm {
             SessionState::OpenSent { .. } => {
                 fsm.close_with_error(now, StateName::OpenSent, Notification::hold_timer_expired())
             }
-            SessionState::OpenConfirm { negotiated, timers } => match fsm.tick(now, &negotiated, timers) {
-                Tick::Running(timers) => SessionState::OpenConfirm { negotiated, timers },
-                Tick::HoldExpired => {
+            SessionState::OpenConfirm { negotiated, timers } => match fsm.run_timers(now, &negotiated, timers) {
+                TimerOutcome::Running(timers) => SessionState::OpenConfirm { negotiated, timers },
+                TimerOutcome::HoldExpired => {
                     fsm.close_with_error(now, StateName::OpenConfirm, Notification::hold_timer_expired())
                 }
-                Tick::SendHoldExpired => fsm.on_send_hold_expired(now, StateName::OpenConfirm),
+                TimerOutcome::SendHoldExpired => fsm.on_send_hold_expired(now, StateName::OpenConfirm),
             },
-            SessionState::Established { negotiated, timers, since } => match fsm.tick(now, &negotiated, timers) {
-                Tick::Running(timers) => SessionState::Established { negotiated, timers, since },
-                Tick::HoldExpired => {
+            SessionState::Established { negotiated, timers, since } => match fsm.run_timers(now, &negotiated, timers) {
+                TimerOutcome::Running(timers) => SessionState::Established { negotiated, timers, since },
+                TimerOutcome::HoldExpired => {
                     fsm.reset_backoff_if_stable(now, since);
                     fsm.close_with_error(now, StateName::Established, Notification::hold_timer_expired())
                 }
-                Tick::SendHoldExpired => {
+                TimerOutcome::SendHoldExpired => {
                     fsm.reset_backoff_if_stable(now, since);
                     fsm.on_send_hold_expired(now, StateName::Established)
                 }
@@ -144,7 +146,7 @@ impl Fsm {
             Input::Received(Message::Open(open)) => self.on_open(now, &open),
             Input::Received(Message::Notification(notification)) => self.on_notification(now, FROM, notification),
             Input::Received(message @ (Message::Update(_) | Message::Keepalive | Message::RouteRefresh(_))) => {
-                self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_OPEN_SENT, &message))
+                self.close_with_error(now, FROM, fsm_error(error::UNEXPECTED_IN_OPEN_SENT, &message))
             }
             // The timeout for the peer's OPEN also covers a blocked write of the local OPEN.
             Input::Start | Input::Connected | Input::Blocked | Input::Unblocked => SessionState::OpenSent { hold },
@@ -172,9 +174,9 @@ impl Fsm {
                 self.enter(FROM, up, Reason::KeepaliveReceived)
             }
             Input::Received(Message::Notification(notification)) => self.on_notification(now, FROM, notification),
-            // RFC 6608 §4. A collision (§6.8) is an OPEN on another connection.
+            // RFC 6608 §4. This includes a second OPEN: only one on another connection is a collision (§6.8).
             Input::Received(message @ (Message::Open(_) | Message::Update(_) | Message::RouteRefresh(_))) => {
-                self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_OPEN_CONFIRM, &message))
+                self.close_with_error(now, FROM, fsm_error(error::UNEXPECTED_IN_OPEN_CONFIRM, &message))
             }
             // A timer that already runs keeps its deadline.
             Input::Blocked => {
@@ -221,7 +223,7 @@ impl Fsm {
             }
             Input::Received(message @ Message::Open(_)) => {
                 self.reset_backoff_if_stable(now, session.since);
-                self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_ESTABLISHED, &message))
+                self.close_with_error(now, FROM, fsm_error(error::UNEXPECTED_IN_ESTABLISHED, &message))
             }
             // A timer that already runs keeps its deadline.
             Input::Blocked => {
@@ -262,6 +264,7 @@ impl Fsm {
         };
         self.push_action(Action::Send(Outgoing::Keepalive));
         let timers = Timers {
+            // Even with a zero hold time, the peer's KEEPALIVE must arrive eventually.
             hold: Some(now + negotiated.hold_time.unwrap_or(OPEN_TIMEOUT)),
             keepalive: self.next_keepalive(now, &negotiated),
             send: None,
@@ -270,19 +273,19 @@ impl Fsm {
     }
 
     /// Processes the session timers. The hold timers are checked first, so that a dead peer gets no KEEPALIVE.
-    fn tick(&mut self, now: Instant, negotiated: &Negotiated, mut timers: Timers) -> Tick {
+    fn run_timers(&mut self, now: Instant, negotiated: &Negotiated, mut timers: Timers) -> TimerOutcome {
         let is_expired = |timer: Option<Instant>| timer.is_some_and(|at| at <= now);
         if is_expired(timers.hold) {
-            return Tick::HoldExpired;
+            return TimerOutcome::HoldExpired;
         }
         if is_expired(timers.send) {
-            return Tick::SendHoldExpired;
+            return TimerOutcome::SendHoldExpired;
         }
         if is_expired(timers.keepalive) {
             self.push_action(Action::Send(Outgoing::Keepalive));
             timers.keepalive = self.next_keepalive(now, negotiated);
         }
-        Tick::Running(timers)
+        TimerOutcome::Running(timers)
     }
 
     fn next_keepalive(&mut self, now: Instant, negotiated: &Negotiated) -> Option<Instant> {
@@ -365,7 +368,8 @@ impl Fsm {
         let is_unreachable =
             from != StateName::Established && matches!(reason, Reason::Down(_) | Reason::ConnectTimeout);
 
-        // Flapping sessions and NOTIFICATIONs are never retried at the recovery interval.
+        // The short recovery interval is for a router that is restarting. A session that flaps, or a peer that rejects
+        // it with a NOTIFICATION, gets the backoff.
         let delay = if let Some(pause) = self.connect_retry {
             self.jitter.of(pause)
         } else if is_recovering && is_unreachable {
@@ -423,7 +427,7 @@ impl From<EstablishedState> for SessionState {
 }
 
 /// The result of processing the timers of a negotiated session.
-enum Tick {
+enum TimerOutcome {
     Running(Timers),
     HoldExpired,
     SendHoldExpired,
@@ -431,6 +435,6 @@ enum Tick {
 
 /// Builds an FSM Error with the state and message type (RFC 6608 §4). The driver calls [`StateName::refusal`] before
 /// decoding, so an unexpected message gets the same response if it is also malformed.
-fn unexpected(state: ErrorCode, message: &Message) -> Notification {
-    Notification::unexpected_message(state, message.kind())
+fn fsm_error(code: ErrorCode, message: &Message) -> Notification {
+    Notification::unexpected_message(code, message.kind())
 }

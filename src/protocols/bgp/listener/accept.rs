@@ -47,6 +47,7 @@ impl PeerQueue {
     fn is_for(&self, remote: SocketAddr, local: SocketAddr) -> bool {
         let is_from_peer = match &self.peer.host {
             PeerHost::Address(address) => *address == remote.ip(),
+            // An unnumbered peer has no configured address: any link-local neighbour on its interface matches.
             PeerHost::Interface(name) => is_link_local(remote.ip()) && is_scoped_to(remote, name),
         };
 
@@ -57,6 +58,7 @@ impl PeerQueue {
         match &self.source {
             LocalEnd::Any => true,
             LocalEnd::Address(address) => *address == local.ip(),
+            // Several interfaces can have the same link-local address, so only the scope identifies the link.
             LocalEnd::Interface(name) if is_link_local(remote.ip()) => is_scoped_to(remote, name),
             LocalEnd::Interface(name) => interface_has_address(name, local.ip()),
         }
@@ -76,9 +78,9 @@ fn is_scoped_to(remote: SocketAddr, name: &str) -> bool {
     }
 }
 
-/// Runs until its task is aborted.
+/// Accepts connections until its task is aborted. A run of failures is logged once.
 pub(super) async fn accept_loop(listener: TcpListener, queues: publish::Receiver<PeerQueues>) {
-    let mut rejected = 0_u64;
+    let mut rejected_count = 0_u64;
     let mut is_failing = false;
     loop {
         match listener.accept().await {
@@ -86,16 +88,17 @@ pub(super) async fn accept_loop(listener: TcpListener, queues: publish::Receiver
                 is_failing = false;
                 let result = dispatch(stream, remote, &queues.get());
                 if let Err(reason) = result {
-                    rejected += 1;
+                    rejected_count += 1;
                     tracing::debug!(
                         address = %remote,
                         reason,
-                        total = rejected,
+                        total = rejected_count,
                         event = "bgp_connection_rejected",
                         "rejected an incoming BGP connection"
                     );
                 }
             }
+            // The next connection may succeed at once.
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 // Keep the socket: descriptor or memory exhaustion is transient, but a released port may be lost.
@@ -122,15 +125,18 @@ fn is_connection_error(error: &io::Error) -> bool {
 /// Queues a connection for its peer, or rejects it with a Cease and returns the reason.
 fn dispatch(stream: TcpStream, remote: SocketAddr, queues: &PeerQueues) -> Result<(), &'static str> {
     let local = stream.local_addr().map_err(|_| "the connection is already closed")?;
-    let (stream, reason) = match queues.values().find(|queue| queue.is_for(remote, local)) {
-        None => (stream, "no passive peer is configured for this source and destination address"),
-        Some(queue) => match queue.sender.try_send(stream) {
-            Ok(()) => return Ok(()),
-            Err(error) => (error.into_inner(), "too many pending connections from this peer"),
-        },
+    let rejection = Notification::plain(error::CEASE_CONNECTION_REJECTED);
+    let Some(queue) = queues.values().find(|queue| queue.is_for(remote, local)) else {
+        refuse(&stream, &rejection);
+        return Err("no passive peer is configured for this source and destination address");
     };
-    refuse(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED));
-    Err(reason)
+    match queue.sender.try_send(stream) {
+        Ok(()) => Ok(()),
+        Err(error) => {
+            refuse(&error.into_inner(), &rejection);
+            Err("too many pending connections from this peer")
+        }
+    }
 }
 
 /// Rejects a new connection with a NOTIFICATION, without blocking.

@@ -27,9 +27,9 @@ impl PeerSettings {
 /// Validates the peers that accept incoming connections, and assigns each to all listen addresses of its IP version.
 pub(super) fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
     let peers: Vec<_> = config.peers.iter().filter(|peer| peer.accepts_incoming()).collect();
-    for (number, peer) in peers.iter().enumerate() {
+    for (index, peer) in peers.iter().enumerate() {
         // An incoming connection is matched to its peer by address, because its source port is arbitrary.
-        let duplicate = peers.iter().take(number).find(|other| other.host == peer.host);
+        let duplicate = peers.iter().take(index).find(|other| other.host == peer.host);
         if let Some(duplicate) = duplicate {
             return Err(Error::SameHost(duplicate.key(), peer.key()));
         }
@@ -39,9 +39,9 @@ pub(super) fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
 
     let mut bindings = Bindings::new();
     for version in IpVersion::ALL {
-        let family: Vec<_> = peers.iter().copied().filter(|peer| ip_version(peer) == version).collect();
-        for address in listen_ips(&family, version) {
-            bindings.insert(SocketAddr::new(address, config.listen_port), family.clone());
+        let version_peers: Vec<_> = peers.iter().copied().filter(|peer| ip_version(peer) == version).collect();
+        for address in listen_ips(&version_peers, version) {
+            bindings.insert(SocketAddr::new(address, config.listen_port), version_peers.clone());
         }
     }
     Ok(bindings)
@@ -75,6 +75,7 @@ fn listen_ips(peers: &[&PeerSettings], version: IpVersion) -> BTreeSet<IpAddr> {
 pub(super) fn validated_key(peer: &PeerSettings) -> Result<Option<(IpAddr, &SecretString)>, Error> {
     let Some(password) = &peer.password else { return Ok(None) };
     let key = peer.key();
+    // A key is installed for an address, which is not known in advance for an unnumbered peer.
     let PeerHost::Address(address) = peer.host else { return Err(Error::AwaitedUnnumbered(key)) };
     check_password_length(key, password)?;
     Ok(Some((address, password)))
@@ -82,13 +83,14 @@ pub(super) fn validated_key(peer: &PeerSettings) -> Result<Option<(IpAddr, &Secr
 
 /// The peer addresses that have a TCP-MD5 key on the listener.
 pub(super) fn md5_addresses(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
-    let keyed = config.peers.iter().filter(|peer| peer.accepts_incoming() && peer.password.is_some());
-    keyed
-        .filter_map(|peer| match peer.host {
-            PeerHost::Address(address) => Some(address),
-            PeerHost::Interface(_) => None,
-        })
-        .collect()
+    let mut addresses = BTreeSet::new();
+    for peer in &config.peers {
+        let has_key = peer.accepts_incoming() && peer.password.is_some();
+        if has_key && let PeerHost::Address(address) = peer.host {
+            addresses.insert(address);
+        }
+    }
+    addresses
 }
 
 /// Whether two listen addresses conflict. Port 0 never does, as each bind allocates a new port.

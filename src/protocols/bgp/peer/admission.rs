@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::Peer;
 use super::connection::Connection;
-use super::link::{Link, Live};
+use super::link::{ConnectedLink, Link};
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Admission, Input, Side};
 use crate::protocols::bgp::listener::refuse;
@@ -37,7 +37,8 @@ impl Peer {
 
         match self.fsm.admission() {
             Admission::Take => {
-                let is_free = matches!(self.links.incoming, Link::None) && self.stopping.is_none();
+                // The previous connection may still be closing, and a peer that is shutting down takes no new one.
+                let is_free = matches!(self.links.incoming, Link::None) && self.shutdown.is_none();
                 if !is_free || self.context.incoming.is_none() {
                     return false;
                 }
@@ -47,11 +48,12 @@ impl Peer {
                 if is_unnumbered {
                     return true;
                 }
-                let is_held = self.holds_incoming_for_bfd(now);
-                !is_held
+                let is_blocked_by_bfd = self.holds_incoming_for_bfd(now);
+                !is_blocked_by_bfd
             }
+            // A rejection needs no link, so it is always possible.
             Admission::Refuse(_) => true,
-            Admission::Replace => self.stopping.is_none(),
+            Admission::Replace => self.shutdown.is_none(),
             Admission::Wait => false,
         }
     }
@@ -77,8 +79,10 @@ impl Peer {
         }
     }
 
+    /// Makes `stream` the incoming link, unless another speaker blocks the session or the setup fails.
     fn take_connection(&mut self, now: Instant, stream: TcpStream) {
-        // A router connects only if it has no session with this address, so a search for other speakers is not needed.
+        // A known conflict blocks the connection. A new search for other speakers is not needed, because a router
+        // connects only if it has no session with this address.
         if let Some(reason) = self.conflict.reason() {
             return self.reject(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), reason);
         }
@@ -86,12 +90,12 @@ impl Peer {
         let connection = Connection::new(stream);
         match self.set_up_incoming(&connection) {
             Ok((guard, local)) => {
-                self.links.incoming = Link::Live(Box::new(Live::new(connection, guard, local)));
+                self.links.incoming = Link::Connected(Box::new(ConnectedLink::new(connection, guard, local)));
                 self.fsm.handle(now, Side::Incoming, Input::Connected);
             }
             Err(error) => {
-                let rejected = Notification::plain(error::CEASE_CONNECTION_REJECTED);
-                self.reject(connection.stream(), &rejected, &error.to_string());
+                let cease = Notification::plain(error::CEASE_CONNECTION_REJECTED);
+                self.reject(connection.stream(), &cease, &error.to_string());
             }
         }
     }

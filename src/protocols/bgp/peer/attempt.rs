@@ -31,7 +31,7 @@ impl Peer {
             return;
         }
         match &self.discovery {
-            Some(discovery) => self.links.outgoing = Link::Discovering(discovery.find()),
+            Some(discovery) => self.links.outgoing = Link::Discovering(discovery.start_lookup()),
             None => self.connect(now),
         }
     }
@@ -39,8 +39,8 @@ impl Peer {
     /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
     pub(super) fn connect(&mut self, now: Instant) {
         let obstacle = self.outgoing_conflict(now).or_else(|| self.strict_bfd_obstacle());
-        if let Some(why) = obstacle {
-            return self.fsm.handle(now, Side::Outgoing, Input::Down(why));
+        if let Some(reason) = obstacle {
+            return self.fsm.handle(now, Side::Outgoing, Input::Down(reason));
         }
         self.begin_attempt(now);
         match self.target.connect_in(self.options.vrf.as_deref(), &self.is_vip()) {
@@ -52,6 +52,7 @@ impl Peer {
     /// Selects the password for an outgoing attempt, and prepares the diagnosis of a timeout.
     fn begin_attempt(&mut self, now: Instant) {
         self.target.password = self.keys.in_use().cloned();
+        // A SYN without a signature shows whether the peer is reachable but has no password for this node.
         let unsigned_probe = if self.target.password.is_some() {
             let target = Target { password: None, ..self.target.clone() };
             Some(Probe::start(target, self.options.vrf.clone(), PROBE_DELAY, self.is_vip()))
@@ -60,7 +61,7 @@ impl Peer {
         };
 
         let netstat = read_netstat();
-        self.ttl_drops_before = gtsm::dropped(&netstat);
+        self.ttl_drops_before = gtsm::parse_drop_counter(&netstat);
         let counters_before = Counters::parse(&netstat);
         self.attempt = Some(Attempt { started_at: now, counters_before, unsigned_probe });
     }
@@ -73,7 +74,8 @@ impl Peer {
         let Attempt { started_at, counters_before, unsigned_probe } = self.attempt.as_mut()?;
         let counters = match (*counters_before, Counters::parse(&read_netstat())) {
             (Some(before), Some(after)) => after.since(before),
-            _ => Counters::default(),
+            // Counters that cannot be read are left out of the diagnosis.
+            (None, _) | (_, None) => Counters::default(),
         };
         let has_password = self.target.password.is_some();
         Some(Diagnosis {
@@ -88,14 +90,20 @@ impl Peer {
     /// succeeds and only later segments are dropped.
     pub(super) fn ttl_diagnosis(&self, from: StateName, reason: &Reason) -> Option<gtsm::Diagnosis> {
         let Hops::Security(hops) = self.settings.hops else { return None };
-        let dropped = self.ttl_drops_before.zip(gtsm::dropped(&read_netstat()));
-        let dropped = dropped.map(|(before, after)| after.saturating_sub(before));
+        let dropped = self.ttl_drops_since_attempt();
         let may_be_ttl_mismatch = match from {
             StateName::Connect => *reason == Reason::ConnectTimeout,
+            // After the handshake a failure can have many causes, so only actual drops point to the TTL.
             StateName::OpenSent | StateName::OpenConfirm => dropped.is_some_and(|dropped| dropped > 0),
             StateName::Idle | StateName::Active | StateName::Established => false,
         };
         if may_be_ttl_mismatch { Some(gtsm::Diagnosis { hops, dropped }) } else { None }
+    }
+
+    /// How many segments the kernel has dropped for a low TTL since the last attempt began, if that is known.
+    fn ttl_drops_since_attempt(&self) -> Option<u64> {
+        let after = gtsm::parse_drop_counter(&read_netstat())?;
+        Some(after.saturating_sub(self.ttl_drops_before?))
     }
 }
 

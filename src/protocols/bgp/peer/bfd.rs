@@ -5,26 +5,23 @@
 
 mod hop_mode;
 mod log;
+mod strict;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use self::hop_mode::{hop_mode, is_neighbour};
 use super::Peer;
-use crate::base::clock;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
 use crate::protocols::bfd::{Path, Service, SessionHandle, SessionStatus};
 use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, Side};
-use crate::protocols::bgp::settings::{Connect, LocalEnd, PeerSettings};
+use crate::protocols::bgp::settings::{LocalEnd, PeerSettings};
 use crate::wire::bfd;
 
 /// The timeout for delivering the Cease after a path failure. It arrives within a round trip or not at all, and the
 /// routes stay outstanding until it does or the connection is reset.
 const CEASE_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// How often the BFD path is refreshed while strict mode blocks a passive peer. Active peers do so on each attempt.
-const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay from Established to the first BFD packet. When a neighbor is first established, FRR replaces its BFD
 /// session. It signals Down instead of AdminDown (RFC 5880 §6.8.16), so a session that is already Up resets BGP.
@@ -52,8 +49,8 @@ pub(super) struct Bfd {
     /// Whether the path never failed, or was Up for [`STABLE_AFTER`] before its last failure. A flapping path is
     /// subject to the normal reconnect backoff.
     is_stable: bool,
-    /// The last reported status.
-    reported: SessionStatus,
+    /// The status that was last logged and published.
+    last_status: SessionStatus,
     /// The last logged reason for blocking incoming connections.
     logged_reason: Option<String>,
     /// When to refresh the path while incoming connections are blocked.
@@ -61,17 +58,18 @@ pub(super) struct Bfd {
 }
 
 impl Bfd {
+    /// Creates the session without starting it. Returns `None` if the peer does not use BFD.
     pub(super) fn new(service: Option<&Service>, settings: &PeerSettings, now: Instant) -> Option<Self> {
-        let desired = settings.bfd?;
-        let mut handle = service?.session(desired, now);
-        let reported = handle.status();
+        let bfd_settings = settings.bfd?;
+        let mut handle = service?.session(bfd_settings, now);
+        let last_status = handle.status();
         Some(Self {
             handle,
-            is_strict: desired.strict,
+            is_strict: bfd_settings.strict,
             path: None,
             pending: None,
             is_stable: true,
-            reported,
+            last_status,
             logged_reason: None,
             refresh_at: None,
         })
@@ -144,6 +142,7 @@ impl Peer {
             SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => v6.scope_id(),
             SocketAddr::V4(_) | SocketAddr::V6(_) => 0,
         };
+        // BFD packets must leave through the same interface or VRF as those of BGP.
         let interface = match &self.settings.source {
             LocalEnd::Interface(name) => Some(primary_name(name)),
             LocalEnd::Any | LocalEnd::Address(_) => self.options.vrf.clone(),
@@ -153,64 +152,11 @@ impl Peer {
         bfd.on_connected(now, path);
     }
 
-    /// Returns the reason if strict mode blocks BGP because BFD is not Up. In that case it also refreshes the BFD path,
-    /// because either address or the interface may have changed.
-    pub(super) fn strict_bfd_obstacle(&mut self) -> Option<String> {
-        let bfd = self.bfd.as_ref()?;
-        if !bfd.is_strict || bfd.handle.is_up() {
-            return None;
-        }
-
-        match self.target.ends(&self.is_vip()) {
-            Ok((local, remote)) => self.set_bfd_path(clock::now(), local, remote),
-            Err(error) => return Some(error.to_string()),
-        }
-
-        let reported = &self.bfd.as_ref()?.reported;
-        let obstacle = match (&reported.error, reported.last_cause) {
-            (Some(error), _) => error.clone(),
-            (None, Some(cause)) => cause.to_string(),
-            (None, None) => "no packets received from the peer".to_owned(),
-        };
-        Some(format!("BFD is {} in strict mode: {obstacle}", reported.view.state))
-    }
-
-    /// Whether strict mode blocks incoming connections. A passive peer has no outgoing attempts to log the reason and
-    /// retry the BFD setup, so both are done here.
-    pub(super) fn holds_incoming_for_bfd(&mut self, now: Instant) -> bool {
-        // BFD must not start for a blocked session, whose connections are rejected in any case.
-        if self.conflict.is_blocked() {
-            return false;
-        }
-
-        let obstacle = self.strict_bfd_obstacle();
-        let Some(bfd) = &mut self.bfd else { return false };
-        if self.settings.connect == Connect::Passive {
-            bfd.refresh_at = if obstacle.is_some() { Some(now + PATH_REFRESH_INTERVAL) } else { None };
-            if let Some(reason) = &obstacle
-                && bfd.logged_reason != obstacle
-            {
-                let peer = self.settings.key();
-                let description = self.settings.description();
-                tracing::warn!(
-                    %peer,
-                    description,
-                    reason,
-                    event = "bfd_blocks_session",
-                    "rejecting incoming connections until BFD is up"
-                );
-                self.context.status.update(|status| status.last_error = Some(reason.clone()));
-            }
-            bfd.logged_reason.clone_from(&obstacle);
-        }
-        obstacle.is_some()
-    }
-
     /// Handles a BFD status change.
     pub(super) fn on_bfd_change(&mut self, now: Instant) {
         let Some(bfd) = &mut self.bfd else { return };
         let status = bfd.handle.status();
-        let before = std::mem::replace(&mut bfd.reported, status.clone());
+        let before = std::mem::replace(&mut bfd.last_status, status.clone());
         // Status updates are coalesced, so only the counter reveals a failure from which BFD has already recovered.
         let has_failed = status.failures > before.failures;
         if has_failed {
@@ -220,9 +166,10 @@ impl Peer {
 
         let is_stable = bfd.is_stable;
         self.log_bfd(&before, &status);
-        let has_come_up = status.ups > before.ups && status.view.state == bfd::State::Up;
+        let has_come_up = status.up_count > before.up_count && status.view.state == bfd::State::Up;
         self.context.status.update(|peer_status| peer_status.bfd = Some(status));
 
+        // A path failure ends the BGP session at once.
         if has_failed {
             self.fsm.handle_both(now, &Input::Reset(Reset::BfdDown));
             self.run_actions(now);
@@ -252,127 +199,4 @@ impl Peer {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::net::{IpAddr, Ipv4Addr};
-
-    use super::*;
-    use crate::base::publish;
-    use crate::base::vip::PeerHost;
-    use crate::protocols::bfd::BfdSettings;
-    use crate::protocols::bgp::declared::SessionOptions;
-    use crate::protocols::bgp::peer::status::Statuses;
-    use crate::protocols::bgp::peer::{DesiredPeer, PeerContext, PeerStatus, StatusWriter};
-    use crate::protocols::bgp::settings::Passwords;
-    use crate::protocols::bgp::socket::Target;
-    use crate::protocols::bgp::watchdog::Watchdog;
-    use crate::protocols::bgp::{HostAddresses, RouteSet, fsm};
-
-    /// An unresponsive loopback peer with BFD in strict mode.
-    fn strict(connect: Connect, source: LocalEnd) -> (Peer, Statuses) {
-        let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let interval = Duration::from_millis(300);
-        let bfd = BfdSettings { tx: interval, rx: interval, multiplier: 3, strict: true };
-        let settings =
-            PeerSettings { bfd: Some(bfd), connect, ..PeerSettings::new(PeerHost::Address(host), 179, Some(65000)) };
-        let key = settings.key();
-        let statuses = Statuses::new([(key.clone(), PeerStatus::unknown(clock::now(), false))].into());
-        let context = PeerContext {
-            routes: publish::channel(RouteSet::default()).1,
-            passwords: publish::channel(Passwords::new()).1,
-            addresses: publish::channel(HostAddresses::new()).1,
-            stop: publish::channel(None).1,
-            desired: publish::channel(DesiredPeer {
-                settings: settings.clone(),
-                options: SessionOptions::default(),
-                end: None,
-            })
-            .1,
-            draining: publish::channel(false).1,
-            status: StatusWriter::new(statuses.clone(), key),
-            watchdog: Watchdog::start().unwrap(),
-            bfd: Some(Service::start().unwrap()),
-            incoming: (connect != Connect::Active).then(|| tokio::sync::mpsc::channel(1).1),
-            listener: None,
-            graceful_restart: None,
-        };
-        let machine = fsm::Config {
-            local_as: 65001,
-            router_id: Ipv4Addr::new(10, 0, 0, 1),
-            peer_as: Some(65000),
-            hold_time: 90,
-            keepalive: Duration::from_secs(30),
-            families: settings.families.clone(),
-            require_families: false,
-            extended_next_hop: false,
-            seed: 1,
-        };
-        let target = Target { peer: SocketAddr::new(host, 179), password: None, ttl: 1, lowest_ttl: None, source };
-        (Peer::new(machine, target, settings, context).unwrap(), statuses)
-    }
-
-    fn local(peer: &Peer) -> Option<IpAddr> {
-        peer.bfd.as_ref()?.path.as_ref().map(|path| path.local)
-    }
-
-    #[tokio::test]
-    async fn strict_bfd_follows_the_bgp_source_address() {
-        let [one, two] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
-        let (mut peer, _) = strict(Connect::Active, LocalEnd::Address(one));
-        assert_eq!(local(&peer), None);
-        let waits = Some("BFD is Down in strict mode: no packets received from the peer".to_owned());
-        assert_eq!((peer.strict_bfd_obstacle(), local(&peer)), (waits.clone(), Some(one)));
-        peer.target.source = LocalEnd::Address(two);
-        assert_eq!((peer.strict_bfd_obstacle(), local(&peer)), (waits, Some(two)));
-    }
-
-    #[tokio::test]
-    async fn strict_bfd_of_a_passive_peer_is_retried_and_reported() {
-        let [vip, own] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
-        let (mut peer, statuses) = strict(Connect::Passive, LocalEnd::Address(vip));
-        peer.settings.avoid_source.push(vip);
-        let key = peer.settings.key();
-        peer.fsm.handle_both(clock::now(), &Input::Start);
-        peer.run_ready_work();
-        assert_eq!(peer.next_deadline(), None);
-        let no_end = format!(
-            "source address {vip} for peer {key} is a VIP, which moves on failover; use one of the node's own \
-             addresses"
-        );
-        let no_packets = "BFD is Down in strict mode: no packets received from the peer".to_owned();
-        for (source, path, obstacle) in [(vip, None, no_end), (own, Some(own), no_packets)] {
-            peer.target.source = LocalEnd::Address(source);
-            let now = clock::now();
-            assert!(!peer.can_admit(now));
-            assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
-            assert_eq!((local(&peer), &statuses.get()[&key].last_error), (path, &Some(obstacle)));
-        }
-        // A stop cancels the path refresh.
-        peer.on_stop_request(false);
-        assert!(!peer.can_admit(clock::now()));
-        assert_eq!(peer.bfd.as_ref().unwrap().next_deadline(), None);
-    }
-
-    #[tokio::test]
-    async fn bfd_starts_a_second_after_established_or_three_after_a_stalled_connection() {
-        let local_end = "127.0.0.4:0".parse().unwrap();
-        let remote = "127.0.0.1:179".parse().unwrap();
-        let start = clock::now();
-        let at = |millis| start + Duration::from_millis(millis);
-        for (established, due) in [(Some(at(100)), 1100), (Some(at(2900)), 3900), (None, 3000)] {
-            let (mut peer, _) = strict(Connect::Active, LocalEnd::Any);
-            peer.bfd.as_mut().unwrap().is_strict = false;
-            peer.set_bfd_path(at(0), local_end, remote);
-            peer.set_bfd_path(at(50), local_end, remote);
-            let bfd = peer.bfd.as_mut().unwrap();
-            if let Some(now) = established {
-                bfd.on_established(now);
-            }
-            bfd.start_if_due(at(due - 1));
-            assert_eq!((bfd.path.is_some(), bfd.next_deadline()), (false, Some(at(due))));
-            bfd.start_if_due(at(due));
-            // A reconnect on the same path does not interrupt BFD.
-            peer.set_bfd_path(at(5000), local_end, remote);
-            assert_eq!((local(&peer), peer.bfd.as_ref().unwrap().next_deadline()), (Some(local_end.ip()), None));
-        }
-    }
-}
+mod tests;

@@ -17,16 +17,20 @@ const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Peer {
     /// Executes [`Action::Close`](crate::protocols::bgp::fsm::Action::Close).
-    pub(super) fn close(&mut self, now: Instant, side: Side, how: Close) {
+    pub(super) fn close(&mut self, now: Instant, side: Side, mode: Close) {
         if side == Side::Outgoing && self.dial_pending {
             // Cancel the deferred attempt. The existing connection is already closing.
             self.dial_pending = false;
             return;
         }
-        let deadline =
-            self.stopping.as_ref().map_or(now + NOTIFICATION_TIMEOUT, |stopping| stopping.close_deadline(now));
-        match (how, &mut self.links[side]) {
-            (Close::Deliver, Link::Live(live)) => live.close_deadline = Some(deadline),
+
+        let deadline = match &self.shutdown {
+            Some(shutdown) => shutdown.close_deadline(now),
+            None => now + NOTIFICATION_TIMEOUT,
+        };
+        match (mode, &mut self.links[side]) {
+            // `check_closing` continues from here.
+            (Close::Deliver, Link::Connected(link)) => link.close_deadline = Some(deadline),
             (Close::Deliver | Close::Drop, _) => self.drop_link(side),
         }
     }
@@ -34,11 +38,11 @@ impl Peer {
     /// Advances a graceful close: shuts down the write half once flushed, then waits for EOF or the deadline.
     pub(super) fn check_closing(&mut self, side: Side) {
         let now = clock::now();
-        let Link::Live(live) = &mut self.links[side] else { return };
-        let Some(deadline) = live.close_deadline else { return };
-        if live.connection.is_flushed() && !live.is_write_shut_down {
-            live.is_write_shut_down = true;
-            let result = live.connection.shutdown();
+        let Link::Connected(link) = &mut self.links[side] else { return };
+        let Some(deadline) = link.close_deadline else { return };
+        if link.connection.is_flushed() && !link.is_write_shut_down {
+            link.is_write_shut_down = true;
+            let result = link.connection.shutdown();
             // After an error, no EOF is to be expected.
             if result.is_err() {
                 return self.finish_close(now, side);
@@ -61,15 +65,15 @@ impl Peer {
     /// Closes the connection, with a RST if the kernel would otherwise keep sending unacknowledged data.
     pub(super) fn drop_link(&mut self, side: Side) {
         match &self.links[side] {
-            Link::Live(live) if !live.connection.is_delivered() => self.reset_link(side),
-            Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => self.forget_link(side),
+            Link::Connected(link) if !link.connection.is_delivered() => self.reset_link(side),
+            Link::Connected(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => self.forget_link(side),
         }
     }
 
     /// Aborts the connection with a RST.
     pub(super) fn reset_link(&mut self, side: Side) {
-        if let Link::Live(live) = &self.links[side] {
-            live.connection.reset();
+        if let Link::Connected(link) = &self.links[side] {
+            link.connection.reset();
         }
         self.forget_link(side);
     }
@@ -84,6 +88,7 @@ impl Peer {
     /// Handles the failure of a read or write, which `operation` names.
     pub(super) fn on_socket_error(&mut self, now: Instant, side: Side, operation: &str, error: &io::Error) {
         match error.kind() {
+            // TCP_USER_TIMEOUT has expired, whichever operation reports it.
             io::ErrorKind::TimedOut => {
                 self.on_connection_lost(now, side, "timed out waiting for a TCP acknowledgement")
             }
@@ -91,19 +96,20 @@ impl Peer {
         }
     }
 
-    /// Handles a connection that was lost or must be dropped.
-    pub(super) fn on_connection_lost(&mut self, now: Instant, side: Side, why: &str) {
-        if let Link::Live(live) = &self.links[side]
-            && live.is_closing()
+    /// Handles a connection that was lost or must be dropped. The state machine does not learn of one that was already
+    /// closing, because it has moved on and would apply the event to its next attempt.
+    pub(super) fn on_connection_lost(&mut self, now: Instant, side: Side, reason: &str) {
+        if let Link::Connected(link) = &self.links[side]
+            && link.is_closing()
         {
             tracing::debug!(
                 peer = %self.settings.key(),
-                reason = why,
+                reason,
                 event = "bgp_close_interrupted",
                 "connection lost while closing"
             );
             return self.finish_close(now, side);
         }
-        self.fsm.handle(now, side, Input::Down(why.to_owned()));
+        self.fsm.handle(now, side, Input::Down(reason.to_owned()));
     }
 }

@@ -22,7 +22,7 @@ use crate::base::clock::{self, sleep_until};
 use crate::base::time::Instant;
 use crate::protocols::bgp::BGP_PORT;
 use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, StateName};
-use crate::protocols::bgp::other_speaker::{self, Ends, REMEDY};
+use crate::protocols::bgp::other_speaker::{self, Endpoints, REMEDY};
 use crate::wire::bgp::error;
 
 /// How often a blocked session checks whether the other speaker has gone.
@@ -45,7 +45,7 @@ pub(super) struct Conflict {
     /// How long the router may keep an earlier session of this node.
     stale_session_time: Duration,
     /// Set while the session stays down.
-    blocked: Option<Blocked>,
+    block: Option<Block>,
     /// Watches for another speaker's attempts while the session is new. Holds at most one task.
     watch: JoinSet<io::Result<WatchResult>>,
     /// Whether a failed search was logged, which happens only once.
@@ -54,9 +54,11 @@ pub(super) struct Conflict {
 
 /// Why the session stays down.
 #[derive(Debug)]
-struct Blocked {
-    ends: Ends,
+struct Block {
+    /// The addresses on which the other speaker was found.
+    endpoints: Endpoints,
     reason: String,
+    /// When to search for it again.
     recheck_at: Instant,
 }
 
@@ -64,7 +66,7 @@ struct Blocked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatchResult {
     /// It did, and the router rejected it.
-    Rejected(Ends),
+    Rejected(Endpoints),
     NoAttempt,
 }
 
@@ -73,23 +75,23 @@ impl Conflict {
         Self {
             hold_off: HoldOff::default(),
             stale_session_time: hold_time.max(MIN_STALE_TIME),
-            blocked: None,
+            block: None,
             watch: JoinSet::new(),
             has_logged_failure: false,
         }
     }
 
     pub(super) const fn is_blocked(&self) -> bool {
-        self.blocked.is_some()
+        self.block.is_some()
     }
 
     /// Why the session stays down, if it is blocked.
     pub(super) fn reason(&self) -> Option<&str> {
-        self.blocked.as_ref().map(|blocked| blocked.reason.as_str())
+        self.block.as_ref().map(|block| block.reason.as_str())
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.blocked.as_ref().map(|blocked| blocked.recheck_at)
+        self.block.as_ref().map(|block| block.recheck_at)
     }
 
     /// Aborts the watch and discards its result.
@@ -107,11 +109,13 @@ impl Conflict {
 }
 
 /// Watches for another speaker's rejected connection attempt until [`YIELD_PERIOD`] ends.
-async fn watch_attempts(ends: Ends) -> io::Result<WatchResult> {
+async fn watch_attempts(endpoints: Endpoints) -> io::Result<WatchResult> {
     let start = clock::now();
     sleep_until(start + YIELD_DELAY).await;
     tokio::select! {
-        result = other_speaker::rejected_attempt(ends) => result.map(|()| WatchResult::Rejected(ends)),
+        result = other_speaker::wait_for_rejected_attempt(endpoints) => {
+            result.map(|()| WatchResult::Rejected(endpoints))
+        }
         () = sleep_until(start + YIELD_PERIOD) => Ok(WatchResult::NoAttempt),
     }
 }
@@ -126,15 +130,16 @@ impl Peer {
     pub(super) fn outgoing_conflict(&mut self, now: Instant) -> Option<String> {
         // Without a route or a source address, the attempt itself reports the error.
         let (local, remote) = self.target.ends(&self.is_vip()).ok()?;
-        self.check_conflict(now, Ends { local, remote })
+        self.check_conflict(now, Endpoints { local, remote })
     }
 
-    /// Searches for another speaker between `ends`, and blocks or unblocks the session. Returns why it is blocked.
-    fn check_conflict(&mut self, now: Instant, ends: Ends) -> Option<String> {
-        let result = match other_speaker::find(ends, BGP_PORT) {
+    /// Searches for another speaker between `endpoints`, and blocks or unblocks the session. Returns why it is blocked.
+    fn check_conflict(&mut self, now: Instant, endpoints: Endpoints) -> Option<String> {
+        let result = match other_speaker::find(endpoints, BGP_PORT) {
             Ok(Some(other)) if other.is_routing_daemon => SearchResult::RoutingDaemon,
             Ok(Some(_)) => SearchResult::Speaker,
             Ok(None) => SearchResult::None,
+            // A kernel that cannot list sockets must not keep the session down.
             Err(error) => {
                 self.log_search_failure(&error);
                 SearchResult::None
@@ -142,7 +147,7 @@ impl Peer {
         };
 
         self.conflict.hold_off.observe(now, result);
-        let local = ends.local.ip();
+        let local = endpoints.local.ip();
         let finding = match result {
             SearchResult::Speaker | SearchResult::RoutingDaemon => {
                 format!("another BGP speaker on this node is connected to this router from {local}")
@@ -151,20 +156,20 @@ impl Peer {
                 format!("waiting for another BGP speaker to reconnect to this router from {local}")
             }
             SearchResult::None => {
-                self.conflict.blocked = None;
+                self.conflict.block = None;
                 return None;
             }
         };
 
         let reason = format!("{finding}, and a router accepts one session per address; {REMEDY}");
-        self.block(Blocked { ends, reason: reason.clone(), recheck_at: now + RECHECK_INTERVAL });
+        self.block(Block { endpoints, reason: reason.clone(), recheck_at: now + RECHECK_INTERVAL });
         Some(reason)
     }
 
     /// Keeps the session down. Logs and publishes a new reason, and stops BFD unless a connection still uses it.
-    fn block(&mut self, blocked: Blocked) {
-        let reason = &blocked.reason;
-        if self.conflict.blocked.as_ref().is_none_or(|before| before.reason != *reason) {
+    fn block(&mut self, block: Block) {
+        let reason = &block.reason;
+        if self.conflict.block.as_ref().is_none_or(|before| before.reason != *reason) {
             let peer = self.settings.key();
             let description = self.settings.description();
             tracing::warn!(
@@ -183,18 +188,18 @@ impl Peer {
             self.bfd = Bfd::new(self.context.bfd.as_ref(), &self.settings, clock::now());
             self.context.status.update(|status| status.bfd = None);
         }
-        self.conflict.blocked = Some(blocked);
+        self.conflict.block = Some(block);
     }
 
     /// Connects as soon as the other speaker has gone, without waiting for the backoff.
     pub(super) fn recheck_conflict(&mut self, now: Instant) {
-        let Some(blocked) = &self.conflict.blocked else { return };
-        if now < blocked.recheck_at {
+        let Some(block) = &self.conflict.block else { return };
+        if now < block.recheck_at {
             return;
         }
 
-        let ends = blocked.ends;
-        let is_clear = self.check_conflict(now, ends).is_none();
+        let endpoints = block.endpoints;
+        let is_clear = self.check_conflict(now, endpoints).is_none();
         if is_clear && self.is_backing_off() {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
@@ -202,17 +207,20 @@ impl Peer {
 
     /// Tracks a state transition. Returns a hint if it is a failure that points to another speaker.
     pub(super) fn track_conflict(&mut self, now: Instant, to: StateName, reason: &Reason) -> Option<String> {
-        let state = self.fsm.state().name();
+        // `to` describes one connection, and `peer_state` the one that is closest to Established.
+        let peer_state = self.fsm.state().name();
         if to == StateName::Established {
             self.conflict.hold_off.end_collisions();
-            self.conflict.blocked = None;
+            self.conflict.block = None;
             self.start_watch();
-        } else if state != StateName::Established {
+        } else if peer_state != StateName::Established {
+            // The watch applies only to a running session.
             self.conflict.cancel_watch();
         }
 
-        // A collision with this peer's other connection is normal, and a blocked attempt has not reached the router.
-        if to != StateName::Idle || state.is_connected() || self.conflict.is_blocked() {
+        // Only a failure that leaves no connection counts: a collision with this peer's other connection is normal. A
+        // blocked attempt has not reached the router.
+        if to != StateName::Idle || peer_state.is_connected() || self.conflict.is_blocked() {
             return None;
         }
 
@@ -227,33 +235,36 @@ impl Peer {
         ))
     }
 
+    /// Starts the watch for a session that has just been established.
     fn start_watch(&mut self) {
         self.conflict.cancel_watch();
         if let Some(local) = self.links[self.fsm.furthest()].local() {
-            let ends = self.ends_from(local);
-            self.conflict.watch.spawn(watch_attempts(ends));
+            let endpoints = self.endpoints_from(local);
+            self.conflict.watch.spawn(watch_attempts(endpoints));
         }
     }
 
-    /// The ends of a session with this local address.
-    fn ends_from(&self, local: SocketAddr) -> Ends {
+    /// The endpoints of a session with this local address, whose scope also applies to a link-local peer.
+    fn endpoints_from(&self, local: SocketAddr) -> Endpoints {
         let mut remote = self.target.peer;
         if let (SocketAddr::V6(local), SocketAddr::V6(remote)) = (local, &mut remote) {
             remote.set_scope_id(local.scope_id());
         }
-        Ends { local, remote }
+        Endpoints { local, remote }
     }
 
     /// Handles the result of the watch: closes the session if the router has rejected another speaker because of it.
     pub(super) fn on_watch_result(&mut self, now: Instant, result: io::Result<WatchResult>) {
         match result {
             // The session is ending anyway.
-            Ok(WatchResult::Rejected(_)) if self.stopping.is_some() => {}
-            Ok(WatchResult::Rejected(ends)) => {
+            Ok(WatchResult::Rejected(_)) if self.shutdown.is_some() => {}
+            Ok(WatchResult::Rejected(endpoints)) => {
+                // The reset sends a Cease and reconnects at once, so the hold-off must be in force before it.
                 self.conflict.hold_off.start(now);
                 self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
                 self.run_actions(now);
-                self.check_conflict(now, ends);
+                // A passive peer makes no attempt that would block the session.
+                self.check_conflict(now, endpoints);
             }
             // No other speaker needs these addresses, so earlier sightings no longer lengthen a hold-off.
             Ok(WatchResult::NoAttempt) => self.conflict.hold_off = HoldOff::default(),

@@ -38,6 +38,14 @@ pub(super) enum ReadOutcome {
     Eof,
 }
 
+/// The result of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WriteOutcome {
+    /// The socket has accepted data.
+    Progress,
+    Blocked,
+}
+
 impl Connection {
     pub(super) fn new(stream: TcpStream) -> Self {
         Self { stream, inbox: Inbox::default(), outbox: VecDeque::new(), written: 0 }
@@ -80,16 +88,18 @@ impl Connection {
         self.outbox.is_empty()
     }
 
-    /// Writes without blocking. Returns whether any data was written.
-    pub(super) fn write(&mut self) -> io::Result<bool> {
-        match self.stream.try_write(self.outbox.as_slices().0) {
-            Ok(n) => {
-                self.outbox.drain(..n);
-                self.written += n as u64;
-                Ok(true)
+    /// Writes without blocking.
+    pub(super) fn write(&mut self) -> io::Result<WriteOutcome> {
+        // The ring buffer may wrap around. The next call writes the second part.
+        let (front, _) = self.outbox.as_slices();
+        match self.stream.try_write(front) {
+            Ok(length) => {
+                self.outbox.drain(..length);
+                self.written += length as u64;
+                Ok(WriteOutcome::Progress)
             }
-            Err(e) if is_transient(&e) => Ok(false),
-            Err(e) => Err(e),
+            Err(error) if is_transient(&error) => Ok(WriteOutcome::Blocked),
+            Err(error) => Err(error),
         }
     }
 
@@ -119,18 +129,18 @@ impl Connection {
     pub(super) fn read_now(&mut self) -> io::Result<ReadOutcome> {
         let mut chunk = [0; READ_CHUNK];
         let result = rustix::net::recv(&self.stream, &mut chunk, RecvFlags::DONTWAIT);
-        self.handle_read(result.map(|(n, _)| n).map_err(io::Error::from), &chunk)
+        self.handle_read(result.map(|(length, _)| length).map_err(io::Error::from), &chunk)
     }
 
     fn handle_read(&mut self, result: io::Result<usize>, chunk: &[u8]) -> io::Result<ReadOutcome> {
         match result {
             Ok(0) => Ok(ReadOutcome::Eof),
-            Ok(n) => {
-                self.inbox.push(chunk.get(..n).unwrap_or_default());
+            Ok(length) => {
+                self.inbox.push(chunk.get(..length).unwrap_or_default());
                 Ok(ReadOutcome::Data)
             }
-            Err(e) if is_transient(&e) => Ok(ReadOutcome::NoData),
-            Err(e) => Err(e),
+            Err(error) if is_transient(&error) => Ok(ReadOutcome::NoData),
+            Err(error) => Err(error),
         }
     }
 
@@ -143,17 +153,18 @@ impl Connection {
     /// Error without being decoded.
     pub(super) fn next_input(&mut self, state: StateName, session: &Session) -> Option<Input> {
         let kind = self.inbox.next_type();
-        let message = match self.inbox.next_frame() {
+        let result = match self.inbox.next_frame() {
             Ok(None) => return None,
             Ok(Some(frame)) => match kind.and_then(|kind| state.refusal(kind)) {
-                Some(refusal) => Err(refusal),
+                Some(fsm_error) => Err(fsm_error),
                 None => decode(frame, session),
             },
+            // The header is invalid.
             Err(notification) => Err(notification),
         };
 
         let is_notification = kind == Some(MessageType::Notification);
-        Some(match message {
+        Some(match result {
             Ok(message) => Input::Received(message),
             // RFC 4271 §6.4: an error in a NOTIFICATION is not answered.
             Err(error) if is_notification => Input::Down(format!("received a malformed NOTIFICATION: {error}")),

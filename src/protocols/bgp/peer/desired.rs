@@ -12,10 +12,10 @@ use crate::protocols::bgp::settings::PeerSettings;
 pub(in crate::protocols::bgp) struct DesiredPeer {
     /// The desired settings. Only those that need no session reset are applied.
     pub(in crate::protocols::bgp) settings: PeerSettings,
-    /// What API objects add to the settings. The same rule applies.
+    /// What API objects add to the settings. Here too, only what needs no reset is applied.
     pub(in crate::protocols::bgp) options: SessionOptions,
     /// Set if the task should exit.
-    pub(in crate::protocols::bgp) end: Option<ExitReason>,
+    pub(in crate::protocols::bgp) exit_reason: Option<ExitReason>,
 }
 
 /// Why a single peer task should exit.
@@ -30,17 +30,25 @@ pub(in crate::protocols::bgp) enum ExitReason {
 impl Peer {
     /// Applies new settings to the running session, or starts to close it.
     pub(super) fn on_desired_state(&mut self, now: Instant) {
-        let DesiredPeer { settings, options, end } = DesiredPeer::clone(&self.context.desired.get_and_update());
-        match end {
-            Some(end) => return self.stop_peer(now, end),
-            None => self.cancel_removal(),
+        let DesiredPeer { settings, options, exit_reason } = DesiredPeer::clone(&self.context.desired.get_and_update());
+        match exit_reason {
+            Some(reason) => self.stop_peer(now, reason),
+            None => {
+                // A removed peer may have been configured again before its shutdown got far.
+                self.cancel_removal();
+                self.apply_settings(settings, options);
+                self.reset_if_source_is_vip(now);
+            }
         }
+    }
 
+    /// Applies the settings that a running session can change. The supervisor replaces the task for any other.
+    fn apply_settings(&mut self, settings: PeerSettings, options: SessionOptions) {
         let PeerSettings { description, avoid_source, attributes, shutdown_text, graceful_shutdown, .. } = settings;
         for side in Side::ALL {
-            if let Some(adj) = self.links[side].adj_out_mut() {
-                adj.set_attributes(attributes.clone());
-                adj.set_names(options.names.clone());
+            if let Some(adj_out) = self.links[side].adj_out_mut() {
+                adj_out.set_attributes(attributes.clone());
+                adj_out.set_names(options.names.clone());
             }
         }
 
@@ -52,11 +60,15 @@ impl Peer {
         self.settings.avoid_source = avoid_source;
         self.settings.attributes = attributes;
         self.routes_changed = true;
+        // The next hops depend on `avoid_source`.
         self.update_next_hops();
+    }
 
+    /// Resets the session if its local address has become a VIP, which moves on failover.
+    fn reset_if_source_is_vip(&mut self, now: Instant) {
         let is_vip = self.is_vip();
-        if self.stopping.is_none() && self.links.iter().filter_map(Link::local).any(|local| is_vip(local.ip())) {
-            // The local address has become a VIP, which moves on failover.
+        let mut local_addresses = self.links.iter().filter_map(Link::local);
+        if self.shutdown.is_none() && local_addresses.any(|local| is_vip(local.ip())) {
             self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
         }
     }

@@ -15,19 +15,19 @@ use crate::protocols::bgp::socket::{self, user_timeout};
 impl Peer {
     /// Creates the Adj-RIB-Out of a newly established session from the negotiated parameters.
     pub(super) fn on_established(&mut self, now: Instant, side: Side, negotiated: &Negotiated) {
-        let Some(hops) = self.next_hops(side, negotiated) else { return };
+        let Some(next_hops) = self.next_hops(side, negotiated) else { return };
         let loopback_next_hop = self.allows_loopback_next_hop(side);
-        let Link::Live(live) = &mut self.links[side] else { return };
-        // If this fails, the timeout from the connection's setup stays in force.
-        let _ = socket::set_user_timeout(live.connection.stream(), user_timeout(negotiated.hold_time));
+        let Link::Connected(link) = &mut self.links[side] else { return };
+        // The TCP timeout now follows the hold time. If this fails, the timeout from the setup stays in force.
+        let _ = socket::set_user_timeout(link.connection.stream(), user_timeout(negotiated.hold_time));
 
-        let adj_out = live.adj_out.insert(AdjOut::new(Profile {
+        let adj_out = link.adj_out.insert(AdjOut::new(Profile {
             peer: self.settings.host.clone(),
             local_as: self.local_as,
             ibgp: self.ibgp,
             families: negotiated.families.clone(),
-            next_hop_v4: hops.v4,
-            next_hop_v6: hops.v6,
+            next_hop_v4: next_hops.v4,
+            next_hop_v6: next_hops.v6,
             attributes: self.settings.attributes.clone(),
             loopback_next_hop,
         }));
@@ -61,17 +61,19 @@ impl Peer {
         };
         let local = self.links[side].local()?.ip();
         let peer = self.target.peer.ip();
-        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), is_eligible);
-        Some(NextHops::choose(&own, settings, negotiated))
+        let own_addresses =
+            OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), is_eligible);
+        Some(NextHops::choose(&own_addresses, settings, negotiated))
     }
 
     /// Handles a change of local addresses or VIPs. Routes whose next hop changed are re-advertised without a reset.
     pub(super) fn update_next_hops(&mut self) {
         for side in Side::ALL {
             let SessionState::Established { negotiated, .. } = self.fsm.side(side) else { continue };
-            let Some(hops) = self.next_hops(side, negotiated) else { continue };
-            if let Some(adj) = self.links[side].adj_out_mut() {
-                self.routes_changed |= adj.set_next_hops(hops);
+            let Some(next_hops) = self.next_hops(side, negotiated) else { continue };
+            if let Some(adj_out) = self.links[side].adj_out_mut() {
+                let has_changed = adj_out.set_next_hops(next_hops);
+                self.routes_changed |= has_changed;
             }
         }
     }

@@ -40,13 +40,15 @@ impl HoldOff {
             self.first_seen.get_or_insert(now);
         }
         let has_left = self.is_present && result == SearchResult::None;
+        // Without `first_seen`, the speaker was never seen as a routing daemon, and is not expected to return.
         if has_left && self.first_seen.is_some() {
             self.start(now);
         }
         self.is_present = result != SearchResult::None;
     }
 
-    /// Starts the hold-off for a speaker that has no connection at the moment.
+    /// Starts the hold-off for a speaker that has no connection at the moment. It grows with the time since the speaker
+    /// was first seen, until it covers the interval between that speaker's connection attempts.
     pub(super) fn start(&mut self, now: Instant) {
         let first_seen = *self.first_seen.get_or_insert(now);
         let hold_off = (now - first_seen).clamp(MIN_HOLD_OFF, MAX_HOLD_OFF);
@@ -88,17 +90,20 @@ mod tests {
     #[test]
     fn a_routing_daemon_is_awaited_for_as_long_as_it_was_seen_and_a_predecessor_is_not() {
         use SearchResult::{RoutingDaemon, Speaker};
-        for (result, left, expected) in
-            [(Speaker, 500, 500), (RoutingDaemon, 1, 11), (RoutingDaemon, 40, 80), (RoutingDaemon, 500, 650)]
-        {
+        // The length of the hold-off after a speaker that was connected from second 0 until `left_at`.
+        let length = |result, left_at| {
             let mut hold_off = HoldOff::default();
             hold_off.observe(at(0), result);
             // A daemon that shuts down may close its listener first.
-            hold_off.observe(at(left), Speaker);
-            hold_off.observe(at(left), SearchResult::None);
-            hold_off.observe(at(left + 1), SearchResult::None);
-            assert_eq!(end(&hold_off, left), expected);
-        }
+            hold_off.observe(at(left_at), Speaker);
+            hold_off.observe(at(left_at), SearchResult::None);
+            hold_off.observe(at(left_at + 1), SearchResult::None);
+            end(&hold_off, left_at) - left_at
+        };
+        assert_eq!(length(Speaker, 500), 0);
+        assert_eq!(length(RoutingDaemon, 1), 10, "the minimum");
+        assert_eq!(length(RoutingDaemon, 40), 40);
+        assert_eq!(length(RoutingDaemon, 500), 150, "the maximum");
     }
 
     #[test]

@@ -1,22 +1,14 @@
-//! Handles the events of a link: a discovered router, a completed connection, and received messages.
+//! Dispatches the events of a link, and passes received messages and expired timers to the state machine.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
 
-use super::connection::{Connection, ReadOutcome};
-use super::link::{Event, Link, Live};
+use super::connection::ReadOutcome;
+use super::link::{Event, Link};
 use super::{Direction, Peer, StatusMessage};
 use crate::base::clock;
 use crate::base::time::Instant;
-use crate::protocols::bgp::fsm::{Input, SessionState, Side};
-use crate::protocols::bgp::socket::{self, user_timeout};
-use crate::protocols::bgp::watchdog::Guard;
+use crate::protocols::bgp::fsm::{Input, Side};
 use crate::wire::bgp::{Message, Outcome};
-
-/// How long the OPEN may stay unacknowledged with GTSM. A router whose listener always sends TTL 255 completes the
-/// handshake, so only later segments reveal that it lacks ttl-security for this node.
-const GTSM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Peer {
     pub(super) fn on_event(&mut self, side: Side, event: Event) {
@@ -33,63 +25,14 @@ impl Peer {
         }
     }
 
-    /// Connects to the discovered router of an unnumbered peer, whose address may have changed.
-    fn on_discovered(&mut self, now: Instant, address: Ipv6Addr) {
-        self.links.outgoing = Link::None;
-        self.set_discovered_address(address);
-        self.connect(now);
-    }
-
-    /// Makes an unnumbered peer's router the target of connections, and publishes its address.
-    pub(super) fn set_discovered_address(&mut self, address: Ipv6Addr) {
-        if self.target.peer.ip() != IpAddr::V6(address) {
-            let peer = self.settings.key();
-            let description = self.settings.description();
-            tracing::info!(%peer, description, %address, event = "router_discovered", "router discovered");
-            self.target.peer.set_ip(IpAddr::V6(address));
-        }
-        self.context.status.update(|status| status.found = Some(address));
-    }
-
-    fn on_connected(&mut self, now: Instant) {
-        let Link::Dialing(stream) = std::mem::take(&mut self.links.outgoing) else { return };
-        let connection = Connection::new(stream);
-        match self.register_connection(&connection) {
-            Ok((guard, local)) => {
-                self.links.outgoing = Link::Live(Box::new(Live::new(connection, guard, local)));
-                self.fsm.handle(now, Side::Outgoing, Input::Connected);
-            }
-            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
-        }
-    }
-
-    /// Checks that the local address is not a VIP, registers the connection with the watchdog and sets the BFD path.
-    pub(super) fn register_connection(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
-        let local: SocketAddr = connection.local()?;
-        let is_vip = self.is_vip();
-        if is_vip(local.ip()) {
-            return Err(io::Error::other(format!(
-                "the local address is the VIP {}, which moves on failover",
-                local.ip()
-            )));
-        }
-
-        // A GTSM mismatch drops traffic in one direction, which only this timeout detects promptly.
-        let timeout = if self.target.lowest_ttl.is_some() { GTSM_OPEN_TIMEOUT } else { user_timeout(None) };
-        socket::set_user_timeout(connection.stream(), timeout)?;
-        let guard = self.context.watchdog.guard(connection.stream())?;
-        self.set_bfd_path(clock::now(), local, connection.stream().peer_addr()?);
-        Ok((guard, local))
-    }
-
     /// Reads once and processes the result.
     fn read(&mut self, now: Instant, side: Side) {
         // The process may have been paused, so check for expiry before responding to any message.
         self.check_timers(now);
         self.run_actions(now);
-        let Link::Live(live) = &mut self.links[side] else { return };
-        let read = live.connection.read();
-        self.handle_read(now, side, read);
+        let Link::Connected(link) = &mut self.links[side] else { return };
+        let result = link.connection.read();
+        self.handle_read(now, side, result);
     }
 
     /// Resets connections with expired routes and runs the FSM timers. If a timer is due, pending input is read first:
@@ -100,30 +43,20 @@ impl Peer {
         }
         for side in Side::ALL {
             let is_due = self.fsm.next_deadline().is_some_and(|at| now >= at);
-            if is_due && let Link::Live(live) = &mut self.links[side] {
-                let read = live.connection.read_now();
-                self.handle_read(now, side, read);
+            if is_due && let Link::Connected(link) = &mut self.links[side] {
+                let result = link.connection.read_now();
+                self.handle_read(now, side, result);
             }
         }
         self.keep_completed_connection(now);
         self.fsm.handle_timeout(now);
     }
 
-    /// Keeps a connection that the kernel completed while this task could not run, although its connect timer is due.
-    fn keep_completed_connection(&mut self, now: Instant) {
-        let SessionState::Connect { deadline } = self.fsm.side(Side::Outgoing) else { return };
-        let Link::Dialing(stream) = &self.links.outgoing else { return };
-        // A socket has a peer address only once the handshake is complete.
-        if now >= *deadline && stream.peer_addr().is_ok() {
-            self.on_connected(now);
-        }
-    }
-
-    fn handle_read(&mut self, now: Instant, side: Side, read: io::Result<ReadOutcome>) {
-        let Link::Live(live) = &mut self.links[side] else { return };
-        match read {
+    fn handle_read(&mut self, now: Instant, side: Side, result: io::Result<ReadOutcome>) {
+        let Link::Connected(link) = &mut self.links[side] else { return };
+        match result {
             // A closing connection is read only to see its EOF.
-            Ok(ReadOutcome::Data) if live.is_closing() => live.connection.discard(),
+            Ok(ReadOutcome::Data) if link.is_closing() => link.connection.discard(),
             Ok(ReadOutcome::Data) => self.handle_messages(now, side),
             Ok(ReadOutcome::NoData) => {}
             Ok(ReadOutcome::Eof) => self.on_connection_lost(now, side, "the peer closed the connection"),
@@ -136,17 +69,18 @@ impl Peer {
         loop {
             let state = self.fsm.side(side).name();
             let session = self.fsm.session(side);
-            let Link::Live(live) = &mut self.links[side] else { return };
-            if live.is_closing() {
-                return live.connection.discard();
+            let Link::Connected(link) = &mut self.links[side] else { return };
+            if link.is_closing() {
+                return link.connection.discard();
             }
-            let Some(input) = live.connection.next_input(state, &session) else { return };
+            let Some(input) = link.connection.next_input(state, &session) else { return };
             self.record_received(now, &input);
             self.fsm.handle(now, side, input);
             self.run_actions(now);
         }
     }
 
+    /// Updates the counters, the status and the Graceful Restart state from a received message.
     fn record_received(&mut self, now: Instant, input: &Input) {
         if let Input::Received(message) = input {
             self.traffic.record_received(now, message.kind());
@@ -157,7 +91,7 @@ impl Peer {
             Input::Received(Message::Open(open)) => {
                 self.traffic.record_remote_as(open.asn);
                 if let Some(restart) = &mut self.restart {
-                    restart.receive(open, &self.settings);
+                    restart.record_peer_open(open, &self.settings);
                 }
             }
             Input::Received(Message::Update(update)) => self.log_malformed_update(&update.outcome),
@@ -181,7 +115,7 @@ impl Peer {
         tracing::debug!(
             peer = %self.settings.key(),
             outcome,
-            reason = %reason,
+            %reason,
             event = "bgp_update_malformed",
             "received a malformed UPDATE"
         );

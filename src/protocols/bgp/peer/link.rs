@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use super::connection::Connection;
 use crate::base::time::Instant;
 use crate::protocols::bgp::adj_out::AdjOut;
-use crate::protocols::bgp::discovery::{self, Search};
+use crate::protocols::bgp::discovery::{self, PendingLookup};
 use crate::protocols::bgp::watchdog::Guard;
 
 /// The initial interval for polling TCP acknowledgements. It doubles up to [`MAX_POLL_INTERVAL`].
@@ -23,21 +23,23 @@ pub(super) enum Link {
     #[default]
     None,
     /// Router discovery for an unnumbered peer is in progress.
-    Discovering(Search),
+    Discovering(PendingLookup),
     /// An outgoing connection attempt is in progress.
     Dialing(TcpStream),
-    Live(Box<Live>),
+    /// The TCP connection is open, or is being closed.
+    Connected(Box<ConnectedLink>),
 }
 
 /// An established TCP connection.
 #[derive(Debug)]
-pub(super) struct Live {
+pub(super) struct ConnectedLink {
     pub(super) connection: Connection,
     /// Its registration with the watchdog.
     pub(super) guard: Guard,
     pub(super) local: SocketAddr,
     /// Present from Established until the connection closes, because the peer holds the routes until then.
     pub(super) adj_out: Option<AdjOut>,
+    /// When to check which updates the peer has acknowledged.
     pub(super) delivery: DeliveryPoll,
     /// During a graceful close, the deadline for the peer to close its side.
     pub(super) close_deadline: Option<Instant>,
@@ -72,6 +74,7 @@ pub(super) enum Event {
     Dialed(io::Result<()>),
     Readable,
     Writable,
+    /// The socket could not be polled.
     Failed(io::Error),
 }
 
@@ -80,9 +83,10 @@ impl Link {
     pub(super) async fn event(&mut self) -> Event {
         match self {
             Self::None => std::future::pending().await,
-            Self::Discovering(search) => Event::Discovered(search.outcome().await),
+            Self::Discovering(lookup) => Event::Discovered(lookup.outcome().await),
             Self::Dialing(stream) => Event::Dialed(connect_result(stream).await),
-            Self::Live(live) => match live.connection.ready().await {
+            Self::Connected(link) => match link.connection.ready().await {
+                // A read reports the error of a failed socket.
                 Ok(ready) if ready.is_readable() || ready.is_error() => Event::Readable,
                 Ok(_) => Event::Writable,
                 Err(error) => Event::Failed(error),
@@ -91,62 +95,62 @@ impl Link {
     }
 
     pub(super) fn adj_out_mut(&mut self) -> Option<&mut AdjOut> {
-        let Self::Live(live) = self else { return None };
-        live.adj_out.as_mut()
+        let Self::Connected(link) = self else { return None };
+        link.adj_out.as_mut()
     }
 
     /// The connection, unless it is being closed.
-    pub(super) fn unless_closing(&mut self) -> Option<&mut Live> {
-        let Self::Live(live) = self else { return None };
-        if live.is_closing() {
+    pub(super) fn unless_closing(&mut self) -> Option<&mut ConnectedLink> {
+        let Self::Connected(link) = self else { return None };
+        if link.is_closing() {
             return None;
         }
-        Some(live.as_mut())
+        Some(link.as_mut())
     }
 
     /// The local address of the connection.
     pub(super) fn local(&self) -> Option<SocketAddr> {
-        let Self::Live(live) = self else { return None };
-        Some(live.local)
+        let Self::Connected(link) = self else { return None };
+        Some(link.local)
     }
 
     /// The Adj-RIB-Out of this connection.
     pub(super) fn adj_out(&self) -> Option<&AdjOut> {
-        let Self::Live(live) = self else { return None };
-        live.adj_out.as_ref()
+        let Self::Connected(link) = self else { return None };
+        link.adj_out.as_ref()
     }
 
     /// Whether no routes are outstanding, or the connection is closing.
     pub(super) fn has_no_outstanding_routes(&self) -> bool {
         match self {
-            Self::Live(live) if live.is_closing() => true,
-            Self::Live(live) => live.adj_out.as_ref().is_none_or(|adj| adj.outstanding().is_empty()),
+            Self::Connected(link) if link.is_closing() => true,
+            Self::Connected(link) => link.adj_out.as_ref().is_none_or(|adj_out| adj_out.outstanding().is_empty()),
             Self::None | Self::Discovering(_) | Self::Dialing(_) => true,
         }
     }
 
     /// Whether the peer has acknowledged all updates, or the connection is closing.
     pub(super) fn is_synchronized(&self) -> bool {
-        let Self::Live(live) = self else { return true };
-        let Some(adj) = &live.adj_out else { return true };
-        let is_acknowledged = adj.is_drained() && !adj.awaits_delivery();
-        is_acknowledged || live.is_closing()
+        let Self::Connected(link) = self else { return true };
+        let Some(adj_out) = &link.adj_out else { return true };
+        let is_acknowledged = adj_out.is_drained() && !adj_out.awaits_delivery();
+        is_acknowledged || link.is_closing()
     }
 
     /// Limits a close in progress to `deadline`.
     pub(super) fn close_by(&mut self, deadline: Instant) {
-        if let Self::Live(live) = self {
-            live.close_deadline = live.close_deadline.map(|at| at.min(deadline));
+        if let Self::Connected(link) = self {
+            link.close_deadline = link.close_deadline.map(|at| at.min(deadline));
         }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let Self::Live(live) = self else { return None };
-        [live.expiry(), live.delivery.poll_at, live.close_deadline].into_iter().flatten().min()
+        let Self::Connected(link) = self else { return None };
+        [link.expiry(), link.delivery.poll_at, link.close_deadline].into_iter().flatten().min()
     }
 }
 
-impl Live {
+impl ConnectedLink {
     pub(super) fn new(connection: Connection, guard: Guard, local: SocketAddr) -> Self {
         let delivery = DeliveryPoll::default();
         Self {
@@ -187,8 +191,8 @@ impl Live {
     /// Polls TCP acknowledgements if due, and schedules the next poll. Returns whether any update was newly delivered,
     /// in which case it also rearms the watchdog.
     pub(super) fn check_delivery(&mut self, now: Instant) -> bool {
-        let adj = match &mut self.adj_out {
-            Some(adj) if adj.awaits_delivery() => adj,
+        let adj_out = match &mut self.adj_out {
+            Some(adj_out) if adj_out.awaits_delivery() => adj_out,
             Some(_) | None => {
                 self.delivery.poll_at = None;
                 return false;
@@ -199,17 +203,18 @@ impl Live {
             return false;
         }
 
-        let is_delivered = match self.connection.acknowledged_offset() {
-            Ok(acknowledged) => adj.delivered(acknowledged),
+        let has_progress = match self.connection.acknowledged_offset() {
+            Ok(acknowledged) => adj_out.record_acknowledged(acknowledged),
             // The next poll tries again, and a broken connection shows in the next read or write.
             Err(_) => false,
         };
-        self.delivery.poll_at = if adj.awaits_delivery() { Some(now + self.delivery.interval) } else { None };
+        self.delivery.poll_at = if adj_out.awaits_delivery() { Some(now + self.delivery.interval) } else { None };
         self.delivery.interval = (self.delivery.interval * 2).min(MAX_POLL_INTERVAL);
-        if is_delivered {
+        // A delivered withdrawal no longer counts towards the expiry.
+        if has_progress {
             self.arm_watchdog();
         }
-        is_delivered
+        has_progress
     }
 }
 

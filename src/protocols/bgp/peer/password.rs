@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use secrecy::SecretString;
+
 use super::Peer;
 use super::probe::Probe;
 use crate::base::time::Instant;
@@ -75,11 +77,13 @@ impl Peer {
     /// Updates password rotation after a transition of the incoming connection.
     fn track_incoming(&mut self, from: StateName, to: StateName) {
         if to == StateName::OpenSent {
+            // The listener has only the configured password, so the peer is known to use it.
             self.keys.accepted();
             self.password_probe = None;
         } else if from.is_connected() && !to.is_connected() {
-            // An outgoing attempt or connection keeps its key.
-            if self.attempt.is_none() && !self.fsm.side(Side::Outgoing).name().is_connected() {
+            // The connection has closed. Switch to the configured password, unless the outgoing side is in use.
+            let is_outgoing_in_use = self.attempt.is_some() || self.fsm.side(Side::Outgoing).name().is_connected();
+            if !is_outgoing_in_use {
                 self.keys.use_configured();
                 self.password_probe = None;
             }
@@ -97,26 +101,15 @@ impl Peer {
             return;
         }
 
-        if let (Some(listener), PeerHost::Address(address)) = (&self.context.listener, &self.settings.host) {
-            // This affects only new connections.
-            if let Err(error) = listener.set(*address, password) {
-                tracing::error!(
-                    peer = %self.settings.key(),
-                    reason = %error,
-                    event = "password_install_failed",
-                    "failed to set the new TCP-MD5 key on the BGP listener"
-                );
-            }
-        }
-
+        self.set_listener_key(password);
         self.drop_queued();
         let peer = self.settings.key();
         let description = self.settings.description();
         tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
         self.password_probe = None;
 
-        // In passive mode, the peer reconnects by itself once it has the new password.
-        if self.stopping.is_some() || self.settings.connect == Connect::Passive {
+        // A session that is shutting down needs no new connection. In passive mode, the peer reconnects by itself.
+        if self.shutdown.is_some() || self.settings.connect == Connect::Passive {
             return;
         }
 
@@ -124,6 +117,20 @@ impl Peer {
             self.probe_new_password(ProbeRound::First);
         } else {
             self.reconnect(now);
+        }
+    }
+
+    /// Gives the listener the new password. This affects only new connections.
+    fn set_listener_key(&self, password: &SecretString) {
+        let Some(listener) = &self.context.listener else { return };
+        let PeerHost::Address(address) = self.settings.host else { return };
+        if let Err(error) = listener.set(address, password) {
+            tracing::error!(
+                peer = %self.settings.key(),
+                reason = %error,
+                event = "password_install_failed",
+                "failed to set the new TCP-MD5 key on the BGP listener"
+            );
         }
     }
 
@@ -140,10 +147,11 @@ impl Peer {
         }
     }
 
+    /// Resets the session if the peer accepts the new password, and otherwise probes again.
     pub(super) fn on_probe_result(&mut self, now: Instant, result: ProbeResult) {
         let round = self.password_probe.take().map(|finished| finished.round);
         // The result matters only if the session uses the old password and is not shutting down.
-        if !self.keys.uses_previous() || self.stopping.is_some() {
+        if !self.keys.uses_previous() || self.shutdown.is_some() {
             return;
         }
 

@@ -66,12 +66,12 @@ impl Restart {
     }
 
     /// Adds the capability to the local OPEN.
-    pub(super) fn offer(&self, open: &mut Open) {
+    pub(super) fn add_capability(&self, open: &mut Open) {
         open.offer_graceful_restart(self.settings.time, self.state);
     }
 
     /// Records whether the peer supports Graceful Restart.
-    pub(super) fn receive(&mut self, open: &Open, settings: &PeerSettings) {
+    pub(super) fn record_peer_open(&mut self, open: &Open, settings: &PeerSettings) {
         let was_unsupported = self.is_unsupported;
         self.is_unsupported = !open.supports_graceful_restart();
         if self.is_unsupported && !was_unsupported {
@@ -98,8 +98,8 @@ impl Restart {
 
     /// Removes the routes that have a deadline. The peer would retain them past it, even after a connection reset.
     pub(super) fn without_leased_routes(&mut self, set: &RouteSet, settings: &PeerSettings) -> RouteSet {
-        let before = std::mem::replace(&mut self.last_set, set.clone());
-        for change in set.routes.changes_since(&before.routes) {
+        let previous_set = std::mem::replace(&mut self.last_set, set.clone());
+        for change in set.routes.changes_since(&previous_set.routes) {
             let prefix = *change.key;
             let is_leased = change.new.is_some_and(|route| route.deadline != Deadline::Fixed(Until::Forever));
             if !is_leased {
@@ -124,11 +124,11 @@ impl Restart {
         }
 
         // Validation rejects configurations with such routes, so there are normally none.
-        let mut allowed = set.clone();
+        let mut permanent_routes = set.clone();
         for prefix in &self.leased_prefixes {
-            allowed.put(*prefix, None);
+            permanent_routes.put(*prefix, None);
         }
-        allowed
+        permanent_routes
     }
 
     /// Waits until the route set may have become complete. Cancel-safe.
@@ -152,7 +152,8 @@ impl Peer {
         }
 
         let is_loading = *restart.settings.loading.get() == Loading::Incomplete;
-        if is_loading && !*self.context.draining.get() {
+        let is_drained = *self.context.draining.get();
+        if is_loading && !is_drained {
             return;
         }
 
@@ -160,8 +161,8 @@ impl Peer {
         // The last route set may not have been read yet, and must precede the marker.
         self.routes_changed = true;
         for side in Side::ALL {
-            if let Some(adj) = self.links[side].adj_out_mut() {
-                adj.queue_end_of_rib();
+            if let Some(adj_out) = self.links[side].adj_out_mut() {
+                adj_out.queue_end_of_rib();
             }
         }
     }
@@ -170,7 +171,7 @@ impl Peer {
     /// previous process, which a NOTIFICATION would remove.
     pub(super) fn may_retain_routes(&self) -> bool {
         let Some(restart) = &self.restart else { return false };
-        let is_up = self.fsm.state().name() == StateName::Established;
-        !is_up || !restart.is_unsupported
+        let is_established = self.fsm.state().name() == StateName::Established;
+        !is_established || !restart.is_unsupported
     }
 }

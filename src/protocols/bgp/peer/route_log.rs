@@ -13,14 +13,15 @@ const MAX_LOGGED_ROUTES: usize = 50;
 /// Logs one batch of updates.
 pub(super) struct UpdateLog<'a> {
     settings: &'a PeerSettings,
+    /// The number of updates in the batch so far.
     updates: usize,
     /// The route changes beyond [`MAX_LOGGED_ROUTES`].
-    unlogged: usize,
+    unlogged_changes: usize,
 }
 
 impl<'a> UpdateLog<'a> {
     pub(super) const fn new(settings: &'a PeerSettings) -> Self {
-        Self { settings, updates: 0, unlogged: 0 }
+        Self { settings, updates: 0, unlogged_changes: 0 }
     }
 
     pub(super) fn record(&mut self, update: &PendingUpdate) {
@@ -28,25 +29,25 @@ impl<'a> UpdateLog<'a> {
         if self.updates <= MAX_LOGGED_ROUTES {
             log_update(self.settings, update);
         } else if update.is_change() {
-            self.unlogged += 1;
+            self.unlogged_changes += 1;
         }
     }
 
     /// Logs how many changes were left out. Returns the number of updates in the batch.
     pub(super) fn finish(self) -> usize {
-        if self.unlogged > 0 {
-            log_truncation(self.settings, self.unlogged);
+        if self.unlogged_changes > 0 {
+            log_truncation(self.settings, self.unlogged_changes);
         }
         self.updates
     }
 }
 
 /// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
-fn log_update(settings: &PeerSettings, next: &PendingUpdate) {
+fn log_update(settings: &PeerSettings, pending: &PendingUpdate) {
     let peer = settings.key();
     let description = settings.description();
-    match &next.update {
-        Update::Announce(Route { prefix, .. }) if next.is_repeated => {
+    match &pending.update {
+        Update::Announce(Route { prefix, .. }) if pending.is_repeated => {
             tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route re-advertised");
         }
         Update::Announce(Route { prefix, next_hop, med, communities, .. }) => {
@@ -84,11 +85,11 @@ fn log_truncation(settings: &PeerSettings, count: usize) {
 }
 
 /// Warns about the routes that have become unsendable since `before`.
-pub(super) fn log_newly_unsendable(settings: &PeerSettings, adj: &AdjOut, before: &Map<IpNetwork, Unsendable>) {
-    for change in adj.unsendable().changes_since(before) {
-        let Change { key: prefix, old: None, new: Some(why) } = change else { continue };
+pub(super) fn log_newly_unsendable(settings: &PeerSettings, adj_out: &AdjOut, before: &Map<IpNetwork, Unsendable>) {
+    for change in adj_out.unsendable().changes_since(before) {
+        let Change { key: prefix, old: None, new: Some(reason) } = change else { continue };
         // A restriction to other peers is intended.
-        if *why == Unsendable::OtherPeers {
+        if *reason == Unsendable::OtherPeers {
             continue;
         }
         let peer = settings.key();
@@ -97,7 +98,7 @@ pub(super) fn log_newly_unsendable(settings: &PeerSettings, adj: &AdjOut, before
             %peer,
             description,
             %prefix,
-            reason = %why,
+            %reason,
             event = "route_not_advertised",
             "route not advertised"
         );

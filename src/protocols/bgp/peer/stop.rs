@@ -5,9 +5,11 @@
 //!         (RFC 8326; only if configured)
 //! ```
 //!
+//! The wait is the graceful shutdown period, or *drain*, in which routers move their traffic to other paths.
+//!
 //! A Graceful Restart (RFC 4724) delivers pending UPDATEs and closes, without any of these steps.
 
-mod stopping;
+mod shutdown;
 
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Input, Side, StateName};
 
-pub(super) use self::stopping::Stopping;
+pub(super) use self::shutdown::Shutdown;
 
 /// The shutdown timeout if the handle is dropped without a stop request.
 const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,21 +43,29 @@ pub(in crate::protocols::bgp) enum Routes {
     Retain,
 }
 
+/// Why the whole speaker stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StopCause {
+    /// A [`StopRequest`] was sent.
+    Requested,
+    /// The last handle was dropped without one.
+    HandlesDropped,
+}
+
 impl Peer {
     /// Handles the speaker-wide stop request. Without a session there are no routes to drain, so it stops immediately.
-    /// `is_requested` is false if the last handle was dropped instead.
-    pub(super) fn on_stop_request(&mut self, is_requested: bool) {
+    pub(super) fn on_stop_request(&mut self, cause: StopCause) {
         let now = clock::now();
         self.is_stop_requested = true;
         self.routes_changed = true;
         let request = Option::clone(&self.context.stop.get_and_update());
-        if let Some(stopping) = &mut self.stopping {
+        if let Some(shutdown) = &mut self.shutdown {
             // This peer was already shutting down individually.
-            return stopping.skip_drain(now);
+            return shutdown.skip_drain(now);
         }
 
         let (request, drain_period) = match request {
-            Some(request) if is_requested => (request, self.settings.graceful_shutdown),
+            Some(request) if cause == StopCause::Requested => (request, self.settings.graceful_shutdown),
             // The last handle was dropped, so nothing waits for a graceful shutdown period.
             Some(_) | None => {
                 let deadline = now + DEFAULT_STOP_TIMEOUT;
@@ -68,37 +78,42 @@ impl Peer {
             self.log_graceful_shutdown(drain_period);
         }
 
-        let stopping = Stopping::begin(now, request, self.settings.shutdown_text.as_deref(), drain_period);
-        self.stopping = Some(if is_restart { stopping.for_restart(now) } else { stopping });
+        let mut shutdown = Shutdown::begin(now, request, self.settings.shutdown_text.as_deref(), drain_period);
+        if is_restart {
+            shutdown = shutdown.for_restart(now);
+        }
+        self.shutdown = Some(shutdown);
     }
 
     /// Stops only this peer, for removal or restart.
     pub(super) fn stop_peer(&mut self, now: Instant, reason: ExitReason) {
-        match (reason, &mut self.stopping) {
+        match (reason, &mut self.shutdown) {
             (ExitReason::Removed, None) => {
                 let drain_period = self.settings.graceful_shutdown;
                 self.log_graceful_shutdown(drain_period);
-                self.stopping = Some(Stopping::for_removal(now, drain_period));
+                self.shutdown = Some(Shutdown::for_removal(now, drain_period));
                 self.routes_changed = true;
             }
-            (ExitReason::Changed, None) => self.stopping = Some(Stopping::for_reset(now)),
+            (ExitReason::Changed, None) => self.shutdown = Some(Shutdown::for_reset(now)),
             // A replacement task is waiting, so the graceful shutdown period ends early.
-            (ExitReason::Changed, Some(stopping)) => {
-                stopping.skip_drain(now);
+            (ExitReason::Changed, Some(shutdown)) => {
+                shutdown.skip_drain(now);
                 self.routes_changed = true;
             }
+            // The shutdown in progress also serves the removal.
             (ExitReason::Removed, Some(_)) => {}
         }
     }
 
     /// Cancels the peer's removal, unless withdrawal has already started.
     pub(super) fn cancel_removal(&mut self) {
-        if self.stopping.as_ref().is_some_and(Stopping::is_draining) && !self.is_stop_requested {
-            self.stopping = None;
+        if self.shutdown.as_ref().is_some_and(Shutdown::is_draining) && !self.is_stop_requested {
+            self.shutdown = None;
             self.routes_changed = true;
         }
     }
 
+    /// Logs the start of the graceful shutdown period, if there is one and the peer has routes.
     fn log_graceful_shutdown(&self, drain_period: Option<Duration>) {
         if let Some(time) = drain_period
             && !self.links.iter().all(Link::has_no_outstanding_routes)
@@ -118,8 +133,8 @@ impl Peer {
 
     /// Starts withdrawing routes once the graceful shutdown period has elapsed.
     pub(super) fn end_drain(&mut self, now: Instant) {
-        let Some(stopping) = &mut self.stopping else { return };
-        let has_ended = stopping.end_drain(now);
+        let Some(shutdown) = &mut self.shutdown else { return };
+        let has_ended = shutdown.end_drain(now);
         if has_ended {
             self.routes_changed = true;
         }
@@ -128,12 +143,13 @@ impl Peer {
     /// Sends the Cease once the withdrawals are delivered or time out, or immediately if no session is established.
     /// A Graceful Restart closes the connection instead, because a NOTIFICATION makes the peer remove the routes.
     pub(super) fn finish_shutdown(&mut self, now: Instant) {
-        let Some(stopping) = &mut self.stopping else { return };
-        if !stopping.is_cease_pending() {
+        let Some(shutdown) = &mut self.shutdown else { return };
+        if !shutdown.is_cease_pending() {
             return;
         }
 
-        let is_restart = stopping.is_restarting();
+        let is_restart = shutdown.is_restarting();
+        // A restart leaves the routes with the peer, so it waits for the pending UPDATEs and not for withdrawals.
         let is_acknowledged = if is_restart {
             self.links.iter().all(Link::is_synchronized)
         } else {
@@ -142,13 +158,13 @@ impl Peer {
         // A pending change of the routes has not reached the Adj-RIB-Out yet.
         let is_delivered = is_acknowledged && !self.routes_changed;
         let should_close =
-            is_delivered || stopping.is_delivery_overdue(now) || self.fsm.state().name() != StateName::Established;
+            is_delivered || shutdown.is_delivery_overdue(now) || self.fsm.state().name() != StateName::Established;
         if !should_close {
             return;
         }
 
-        let cease = stopping.cease(now);
-        let deadline = stopping.close_deadline(now);
+        let cease = shutdown.cease(now);
+        let deadline = shutdown.close_deadline(now);
         for side in Side::ALL {
             self.links[side].close_by(deadline);
         }

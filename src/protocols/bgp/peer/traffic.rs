@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::base::time::Instant;
-use crate::wire::bgp::{MessageType, Notification};
+use crate::wire::bgp::{ErrorCode, MessageType, Notification};
 
 /// The direction of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +21,7 @@ pub(crate) struct Counts {
     /// Messages by direction and type.
     pub(crate) messages: BTreeMap<(Direction, MessageType), u64>,
     /// NOTIFICATIONs by code and subcode.
-    pub(crate) notifications: BTreeMap<(Direction, (u8, u8)), u64>,
+    pub(crate) notifications: BTreeMap<(Direction, ErrorCode), u64>,
     /// When the last message was received.
     pub(crate) last_received_at: Option<Instant>,
 }
@@ -71,8 +71,7 @@ impl Traffic {
     }
 
     pub(super) fn record_notification(&self, direction: Direction, notification: &Notification) {
-        let code = (notification.code, notification.subcode);
-        *self.lock().counts.notifications.entry((direction, code)).or_default() += 1;
+        *self.lock().counts.notifications.entry((direction, notification.error())).or_default() += 1;
     }
 
     fn lock(&self) -> MutexGuard<'_, TrafficState> {

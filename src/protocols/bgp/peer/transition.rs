@@ -7,9 +7,9 @@ use crate::protocols::bgp::fsm::{Reason, SessionState, Side, StateName};
 use crate::protocols::bgp::settings::{Connect, Hops};
 
 /// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
-const OUT_OF_REACH: &str = "the peer is not directly connected, and multihop is off";
+const HINT_MULTIHOP_OFF: &str = "the peer is not directly connected, and multihop is off";
 /// The hint for a peer that is farther away than ttl-security allows.
-const NOT_ONE_HOP: &str = "the peer is not directly connected, so it is more than 1 hop away";
+const HINT_TOO_MANY_HOPS: &str = "the peer is not directly connected, so it is more than 1 hop away";
 
 /// A state transition of one connection, as it is logged and published.
 struct Transition {
@@ -44,7 +44,7 @@ impl Peer {
         }
 
         self.track_password(side, from, to, reason);
-        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
+        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.shutdown.is_some();
         // Losing collision resolution is not a failure.
         let has_other_connection = self.fsm.state().name() >= StateName::OpenConfirm;
         let is_failure = to == StateName::Idle && !is_intended && !has_other_connection;
@@ -116,6 +116,7 @@ impl Peer {
         let state = self.fsm.state().name();
         let local = self.links[self.fsm.furthest()].local();
         self.context.status.update(|status| {
+            // A session on the other connection can replace one without a visible change of state.
             if status.state != state || to == StateName::Established {
                 status.since = now;
             }
@@ -151,14 +152,13 @@ impl Peer {
             parts.push(ttl.to_string());
         }
 
+        let is_unreachable = from == StateName::Connect && matches!(reason, Reason::ConnectTimeout | Reason::Down(_));
         // An unnumbered peer is always directly connected.
-        let is_unreachable = self.discovery.is_none()
-            && from == StateName::Connect
-            && matches!(reason, Reason::ConnectTimeout | Reason::Down(_));
-        if is_unreachable && self.target.is_out_of_reach() {
+        let is_unnumbered = self.discovery.is_some();
+        if is_unreachable && !is_unnumbered && self.target.is_out_of_reach() {
             let hint = match self.settings.hops {
-                Hops::Security(_) => NOT_ONE_HOP,
-                Hops::Default | Hops::Multihop => OUT_OF_REACH,
+                Hops::Security(_) => HINT_TOO_MANY_HOPS,
+                Hops::Default | Hops::Multihop => HINT_MULTIHOP_OFF,
             };
             parts.push(hint.to_owned());
         }

@@ -75,7 +75,7 @@ impl Supervisor {
         draining: publish::Receiver<bool>,
     ) -> Result<Self, Error> {
         let watchdog = Watchdog::start().map_err(Error::Watchdog)?;
-        // Placeholders until `begin` supplies the real channels.
+        // Placeholders until `start_peers` supplies the real channels.
         let (_, routes) = publish::channel(RouteSet::default());
         let (_, addresses) = publish::channel(HostAddresses::new());
         let statuses = config.peers.iter().map(|peer| (peer.key(), initial_status(peer))).collect();
@@ -116,7 +116,7 @@ impl Supervisor {
     }
 
     /// Spawns a task for each peer, after all of them have been prepared successfully.
-    pub(super) fn begin(
+    pub(super) fn start_peers(
         &mut self,
         routes: publish::Receiver<RouteSet>,
         addresses: publish::Receiver<HostAddresses>,
@@ -130,7 +130,7 @@ impl Supervisor {
             prepared.push(self.prepare(&self.sessions, &settings, None)?);
         }
 
-        self.listener.accept().map_err(Error::Accept)?;
+        self.listener.start_accepting().map_err(Error::Accept)?;
         for (task, peer) in prepared {
             self.spawn(task, peer);
         }
@@ -152,7 +152,7 @@ impl Supervisor {
         let key = settings.key();
         let options = sessions.options_of(&key);
         let config = options.speaker_config(&sessions.config);
-        let desired = DesiredPeer { settings: settings.clone(), options: options.clone(), end: None };
+        let desired = DesiredPeer { settings: settings.clone(), options: options.clone(), exit_reason: None };
         let (desired, desired_rx) = publish::channel(desired);
 
         // Pick up any password change made after the settings were built.
@@ -175,11 +175,11 @@ impl Supervisor {
             bfd: self.bfd.clone(),
             incoming,
             listener: if settings.accepts_incoming() { Some(self.listener.keys()) } else { None },
-            graceful_restart: self.restart_for(&options),
+            graceful_restart: self.graceful_restart_for(&options),
         };
 
-        let machine = settings.fsm_config(&config, rand::random());
-        let peer = Peer::new(machine, settings.target(&config), settings.clone(), context)
+        let fsm_config = settings.fsm_config(&config, rand::random());
+        let peer = Peer::new(fsm_config, settings.target(&config), settings.clone(), context)
             .map_err(|error| Error::Timer(key, error))?;
         let task = PeerTask {
             desired,
@@ -193,7 +193,7 @@ impl Supervisor {
     }
 
     /// The session's Graceful Restart settings: those of the flags, or those for a declared peer that requests it.
-    fn restart_for(&self, options: &SessionOptions) -> Option<GracefulRestart> {
+    fn graceful_restart_for(&self, options: &SessionOptions) -> Option<GracefulRestart> {
         match options.overrides {
             None => self.graceful_restart.clone(),
             Some(overrides) if overrides.graceful_restart => self.declared_restart.clone(),
@@ -204,21 +204,22 @@ impl Supervisor {
     /// Starts a prepared peer, and resets the parts of its status that belong to the previous task.
     fn spawn(&mut self, mut task: PeerTask, peer: Peer) {
         let settings = task.initial_settings.clone();
-        let denied = if settings.accepts_incoming() { self.listener.denied() } else { None };
-        if let Some(why) = denied {
+        let listen_error = if settings.accepts_incoming() { self.listener.permission_error() } else { None };
+        if let Some(error) = listen_error {
             tracing::error!(
                 peer = %settings.key(),
                 event = "bgp_passive_failed",
-                "incoming connections are unavailable for this peer: {why}"
+                "incoming connections are unavailable for this peer: {error}"
             );
         }
 
         self.statuses.update(|statuses| {
             let status = statuses.entry(settings.key()).or_insert_with(|| initial_status(&settings));
             status.has_password = settings.password.is_some();
+            // The BFD session has ended with the previous task.
             status.bfd = None;
-            if let Some(why) = denied {
-                status.last_error = Some(why.to_owned());
+            if let Some(error) = listen_error {
+                status.last_error = Some(error.to_owned());
             }
         });
 
@@ -249,21 +250,24 @@ impl Supervisor {
         let config = self.config.get();
         match (config.peers.iter().find(|peer| peer.key() == key), exit.result) {
             // The peer was removed.
-            (None, _) => self.forget(&key),
+            (None, _) => self.forget_peer(&key),
+            // The speaker is stopping, so the task is not replaced.
             (Some(_), Ok(())) if is_stopping => {}
             // The task has ended for a change that needs a new session.
             (Some(settings), Ok(())) => {
-                match self.prepare(&self.sessions, &self.current_settings(settings), task.incoming) {
+                let settings = self.current_settings(settings);
+                match self.prepare(&self.sessions, &settings, task.incoming) {
                     Ok((task, peer)) => self.spawn(task, peer),
-                    Err(error) => self.fail(&key, &error.to_string()),
+                    Err(error) => self.mark_failed(&key, &error.to_string()),
                 }
             }
             // A restarted task would most likely fail in the same way.
-            (Some(_), Err(error)) => self.fail(&key, &error.to_string()),
+            (Some(_), Err(error)) => self.mark_failed(&key, &error.to_string()),
         }
     }
 
-    fn forget(&self, key: &PeerKey) {
+    /// Removes the password and the status of a peer that is no longer configured.
+    fn forget_peer(&self, key: &PeerKey) {
         self.passwords.update_if(|passwords| passwords.remove(key).is_some());
         self.statuses.update(|statuses| {
             statuses.remove(key);
@@ -271,7 +275,7 @@ impl Supervisor {
     }
 
     /// Marks a peer as failed. It stays down until the configuration changes.
-    fn fail(&self, key: &PeerKey, error: &str) {
+    fn mark_failed(&self, key: &PeerKey, error: &str) {
         tracing::error!(
             peer = %key,
             reason = error,

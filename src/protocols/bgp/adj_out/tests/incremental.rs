@@ -42,7 +42,7 @@ fn a_renewal_does_not_extend_a_route_that_is_being_withdrawn() {
     adj.set_routes(T0, &renewed(&set, &[13]));
     assert_eq!(adj.expiry(), Some(at(11)));
 
-    assert!(adj.delivered(100));
+    assert!(adj.record_acknowledged(100));
     assert_eq!(adj.expiry(), Some(at(13)));
 }
 
@@ -171,7 +171,7 @@ impl Pair {
             }
             Step::Acknowledge(missing) => {
                 let offset = self.offset.saturating_sub(missing);
-                self.assert_same(|adj| adj.delivered(offset));
+                self.assert_same(|adj| adj.record_acknowledged(offset));
             }
         }
     }

@@ -8,14 +8,21 @@ use crate::protocols::bgp::peer::Peer;
 use crate::wire::bfd;
 
 impl Peer {
+    /// Logs how `status` differs from the previous status, `before`.
     pub(super) fn log_bfd(&self, before: &SessionStatus, status: &SessionStatus) {
+        self.log_bfd_state(before, status);
+        self.log_bfd_timers(&before.view, &status.view);
+        self.log_bfd_errors(before, status);
+    }
+
+    fn log_bfd_state(&self, before: &SessionStatus, status: &SessionStatus) {
         let peer = self.settings.key();
         let description = self.settings.description();
-        let Snapshot { state, interval, detection_time, .. } = status.view;
+        let state = status.view.state;
         let has_failed = status.failures > before.failures;
 
         // During shutdown, a router that removes BFD with the BGP session signals Down. That is not a failure.
-        if has_failed && self.stopping.is_none() {
+        if has_failed && self.shutdown.is_none() {
             let reason = status.last_failure.map(|cause| cause.to_string());
             tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD session down");
         } else if state != before.view.state {
@@ -30,38 +37,53 @@ impl Peer {
                 "BFD state changed"
             );
         }
+    }
 
-        let timers_changed = interval != before.view.interval || detection_time != before.view.detection_time;
-        if state == bfd::State::Up && timers_changed {
-            let milliseconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64() * 1000.0);
-            let interval = milliseconds(interval);
-            let detection = milliseconds(detection_time);
-            tracing::info!(
-                %peer,
-                description,
-                interval,
-                detection,
-                event = "bfd_timers",
-                "BFD timers negotiated (milliseconds)"
-            );
+    /// Logs the timers of a session that is Up. In other states, they are not the negotiated ones.
+    fn log_bfd_timers(&self, before: &Snapshot, current: &Snapshot) {
+        let has_changed = current.interval != before.interval || current.detection_time != before.detection_time;
+        if current.state != bfd::State::Up || !has_changed {
+            return;
         }
 
+        let peer = self.settings.key();
+        let description = self.settings.description();
+        let interval = current.interval.map(milliseconds);
+        let detection = current.detection_time.map(milliseconds);
+        tracing::info!(
+            %peer,
+            description,
+            interval,
+            detection,
+            event = "bfd_timers",
+            "BFD timers negotiated (milliseconds)"
+        );
+    }
+
+    /// Logs a new socket error, and a new reason for discarding packets.
+    fn log_bfd_errors(&self, before: &SessionStatus, status: &SessionStatus) {
+        let peer = self.settings.key();
+        let description = self.settings.description();
         if let Some(error) = &status.error
             && status.error != before.error
         {
             tracing::warn!(%peer, description, reason = error, event = "bfd_socket_failed", "BFD socket error");
         }
 
-        if let Some(why) = &status.ignored
-            && status.ignored != before.ignored
+        if let Some(reason) = &status.discard_reason
+            && status.discard_reason != before.discard_reason
         {
             tracing::warn!(
                 %peer,
                 description,
-                reason = why,
+                reason,
                 event = "bfd_packet_ignored",
                 "discarding invalid BFD packets from the peer's address"
             );
         }
     }
+}
+
+fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1000.0
 }

@@ -28,22 +28,31 @@ pub(super) struct PeerTask {
 }
 
 impl PeerTask {
-    /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
-    pub(super) fn change(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
+    /// Updates the task's desired state. It is asked to exit if the new settings need a new session.
+    pub(super) fn update(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
         let options = sessions.options_of(&settings.key());
         let config = options.speaker_config(&sessions.config);
         let effect = classify_change(&self.initial_config, &self.initial_settings, &config, settings);
         let needs_reset = effect == Effect::Restarted || self.initial_options.needs_reset(&options);
         // A task that was asked to exit has lost its connection queue, so it cannot resume.
-        let must_exit = needs_reset || (self.desired.get().end.is_some() && settings.accepts_incoming());
-        if must_exit && settings.accepts_incoming() {
+        let has_lost_queue = self.desired.get().exit_reason.is_some() && settings.accepts_incoming();
+        let must_exit = needs_reset || has_lost_queue;
+
+        if must_exit {
+            self.redirect_incoming(settings, listener);
+        }
+        let exit_reason = if must_exit { Some(ExitReason::Changed) } else { None };
+        self.desired.send(DesiredPeer { settings: settings.clone(), options, exit_reason });
+    }
+
+    /// Takes incoming connections away from the exiting task: they are queued for its replacement, or else rejected.
+    fn redirect_incoming(&mut self, settings: &PeerSettings, listener: &Listener) {
+        if settings.accepts_incoming() {
             self.incoming = Some(listener.register(settings));
-        } else if must_exit {
+        } else {
             listener.unregister(&settings.key());
             self.incoming = None;
         }
-        let end = if must_exit { Some(ExitReason::Changed) } else { None };
-        self.desired.send(DesiredPeer { settings: settings.clone(), options, end });
     }
 
     /// Asks the task to withdraw its routes and exit, because its peer is no longer configured.
@@ -52,8 +61,8 @@ impl PeerTask {
         listener.unregister(&key);
         self.incoming = None;
         self.desired.update_if(|desired| {
-            let has_changed = desired.end != Some(ExitReason::Removed);
-            desired.end = Some(ExitReason::Removed);
+            let has_changed = desired.exit_reason != Some(ExitReason::Removed);
+            desired.exit_reason = Some(ExitReason::Removed);
             has_changed
         });
     }

@@ -35,8 +35,10 @@ impl Supervisor {
         // A password file may be newer than the flags.
         let flags = with_passwords(self.flags.clone(), &self.passwords.get());
         if let Err(error) = self.apply(flags).await {
+            // Nothing was applied, so the error concerns every declaration.
             let problem = format!("failed to {error}");
-            self.publish_problems(self.declared.iter().map(|peer| (peer.name.clone(), problem.clone())).collect());
+            let problems = self.declared.iter().map(|peer| (peer.name.clone(), problem.clone())).collect();
+            self.publish_problems(problems);
         }
     }
 
@@ -56,7 +58,7 @@ impl Supervisor {
 
         for (key, task) in &mut self.peers {
             match after.peers.iter().find(|peer| peer.key() == *key) {
-                Some(settings) => task.change(&sessions, settings, &self.listener),
+                Some(settings) => task.update(&sessions, settings, &self.listener),
                 None => task.remove(&self.listener),
             }
         }
@@ -96,7 +98,7 @@ impl Supervisor {
             match self.prepare(after, settings, None) {
                 Ok(peer) => prepared.push(peer),
                 // A declared peer affects only itself. The next change tries it again.
-                Err(error) if after.options_of(&settings.key()).overrides.is_some() => {
+                Err(error) if after.options_of(&settings.key()).is_declared() => {
                     after.reject(&settings.key(), &format!("failed to {error}"));
                 }
                 Err(error) => return Err(error),
@@ -119,6 +121,7 @@ impl Supervisor {
         let is_configured = |key: &PeerKey| config.peers.iter().any(|peer| peer.key() == *key);
         statuses.retain(|key, _| self.peers.contains_key(key) || is_configured(key) || rejected.contains_key(key));
 
+        // A rejected declaration has no task, but the operator must still see why its session is down.
         for (key, reason) in rejected.iter().filter(|(key, _)| !self.peers.contains_key(*key)) {
             let has_password = false;
             let status = statuses.entry(key.clone()).or_insert_with(|| PeerStatus::unknown(now(), has_password));
@@ -142,15 +145,15 @@ impl Supervisor {
 
     /// Publishes the new passwords. Each peer handles its own rotation.
     fn publish_passwords(&self, before: &SpeakerConfig, after: &SpeakerConfig) {
-        let mut rotated = Passwords::new();
+        let mut passwords = Passwords::new();
         for peer in &after.peers {
             // A first password resets the session, so only an existing one is rotated.
             let had_password = before.peers.iter().any(|old| old.key() == peer.key() && old.password.is_some());
             if had_password && let Some(password) = &peer.password {
-                rotated.insert(peer.key(), password.clone());
+                passwords.insert(peer.key(), password.clone());
             }
         }
         // Peers without an entry use the password from their settings, if any.
-        self.passwords.send(rotated);
+        self.passwords.send(passwords);
     }
 }

@@ -11,7 +11,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A shutdown in progress.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::protocols::bgp::peer) struct Stopping {
+pub(in crate::protocols::bgp::peer) struct Shutdown {
     /// The NOTIFICATION that ends the session.
     cease: Notification,
     /// How long withdrawals and the Cease may take together.
@@ -32,15 +32,16 @@ enum Stage {
     Ceased { deadline: Instant },
 }
 
-impl Stopping {
+impl Shutdown {
     /// Starts an administrative shutdown, beginning with the graceful shutdown period if configured.
+    /// `peer_text` is the Shutdown Communication configured for the peer, which replaces that of the request.
     pub(super) fn begin(
         now: Instant,
         request: StopRequest,
-        text: Option<&str>,
+        peer_text: Option<&str>,
         drain_period: Option<Duration>,
     ) -> Self {
-        let cease = Notification::administrative_shutdown(text.unwrap_or(&request.text));
+        let cease = Notification::administrative_shutdown(peer_text.unwrap_or(&request.text));
         Self::new(now, cease, request.deadline - now, drain_period)
     }
 
@@ -160,53 +161,54 @@ mod tests {
         T0 + Duration::from_millis(millis)
     }
 
-    fn begin(own_text: Option<&str>, drain_period: Option<u64>) -> Stopping {
+    /// A shutdown with a timeout of one second. `drain_period` is in milliseconds.
+    fn begin(peer_text: Option<&str>, drain_period: Option<u64>) -> Shutdown {
         let request = StopRequest { text: "leaving".to_owned(), deadline: at(1000), routes: Routes::Withdraw };
-        Stopping::begin(T0, request, own_text, drain_period.map(Duration::from_millis))
+        Shutdown::begin(T0, request, peer_text, drain_period.map(Duration::from_millis))
     }
 
     #[test]
     fn without_a_graceful_shutdown_half_of_the_time_is_for_the_withdrawals() {
-        let mut stopping = begin(None, None);
-        assert!(!stopping.is_draining() && !stopping.end_drain(at(1000)));
-        assert_eq!((stopping.next_deadline(), stopping.close_deadline(T0)), (Some(at(500)), at(1000)));
-        assert_eq!([at(499), at(500)].map(|now| stopping.is_delivery_overdue(now)), [false, true]);
-        assert_eq!(stopping.cease(at(500)), Notification::administrative_shutdown("leaving"));
-        assert_eq!((stopping.next_deadline(), stopping.close_deadline(at(500))), (None, at(1000)));
-        assert!(!stopping.is_cease_pending());
+        let mut shutdown = begin(None, None);
+        assert!(!shutdown.is_draining() && !shutdown.end_drain(at(1000)));
+        assert_eq!((shutdown.next_deadline(), shutdown.close_deadline(T0)), (Some(at(500)), at(1000)));
+        assert_eq!([at(499), at(500)].map(|now| shutdown.is_delivery_overdue(now)), [false, true]);
+        assert_eq!(shutdown.cease(at(500)), Notification::administrative_shutdown("leaving"));
+        assert_eq!((shutdown.next_deadline(), shutdown.close_deadline(at(500))), (None, at(1000)));
+        assert!(!shutdown.is_cease_pending());
     }
 
     #[test]
     fn a_graceful_shutdown_period_postpones_the_deadlines() {
-        let mut stopping = begin(None, Some(3000));
-        assert!(stopping.is_draining() && !stopping.is_delivery_overdue(at(2999)) && !stopping.end_drain(at(2999)));
-        assert_eq!(stopping.next_deadline(), Some(at(3000)));
-        assert!(stopping.end_drain(at(3001)) && !stopping.is_draining());
-        assert_eq!((stopping.next_deadline(), stopping.close_deadline(at(3001))), (Some(at(3501)), at(4001)));
-        assert!(!stopping.end_drain(at(3001)));
+        let mut shutdown = begin(None, Some(3000));
+        assert!(shutdown.is_draining() && !shutdown.is_delivery_overdue(at(2999)) && !shutdown.end_drain(at(2999)));
+        assert_eq!(shutdown.next_deadline(), Some(at(3000)));
+        assert!(shutdown.end_drain(at(3001)) && !shutdown.is_draining());
+        assert_eq!((shutdown.next_deadline(), shutdown.close_deadline(at(3001))), (Some(at(3501)), at(4001)));
+        assert!(!shutdown.end_drain(at(3001)));
     }
 
     #[test]
     fn a_reset_waits_for_no_withdrawals() {
-        let mut stopping = Stopping::for_reset(T0);
-        assert!(!stopping.is_draining() && stopping.is_delivery_overdue(T0));
-        assert_eq!(stopping.cease(T0), Notification::plain((6, 6)));
-        assert_eq!(stopping.close_deadline(T0), T0 + CLOSE_TIMEOUT);
+        let mut shutdown = Shutdown::for_reset(T0);
+        assert!(!shutdown.is_draining() && shutdown.is_delivery_overdue(T0));
+        assert_eq!(shutdown.cease(T0), Notification::plain(error::CEASE_CONFIGURATION_CHANGE));
+        assert_eq!(shutdown.close_deadline(T0), T0 + CLOSE_TIMEOUT);
     }
 
     #[test]
     fn the_graceful_shutdown_of_a_removed_peer_can_be_cut_short() {
-        let mut stopping = Stopping::for_removal(T0, Some(Duration::from_secs(60)));
-        assert!(stopping.is_draining());
-        stopping.skip_drain(at(5));
-        assert_eq!((stopping.is_draining(), stopping.close_deadline(at(5))), (false, at(5) + CLOSE_TIMEOUT));
-        assert_eq!(stopping.cease(at(6)), Notification::plain((6, 3)));
+        let mut shutdown = Shutdown::for_removal(T0, Some(Duration::from_secs(60)));
+        assert!(shutdown.is_draining());
+        shutdown.skip_drain(at(5));
+        assert_eq!((shutdown.is_draining(), shutdown.close_deadline(at(5))), (false, at(5) + CLOSE_TIMEOUT));
+        assert_eq!(shutdown.cease(at(6)), Notification::plain(error::CEASE_PEER_DECONFIGURED));
     }
 
     #[test]
     fn an_early_cease_gets_only_the_close_timeout() {
-        let mut stopping = begin(Some("rack 7 is being moved"), Some(3000));
-        assert_eq!(stopping.cease(at(100)), Notification::administrative_shutdown("rack 7 is being moved"));
-        assert_eq!(stopping.close_deadline(at(200)), at(1100));
+        let mut shutdown = begin(Some("rack 7 is being moved"), Some(3000));
+        assert_eq!(shutdown.cease(at(100)), Notification::administrative_shutdown("rack 7 is being moved"));
+        assert_eq!(shutdown.close_deadline(at(200)), at(1100));
     }
 }

@@ -1,0 +1,125 @@
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::strict::PATH_REFRESH_INTERVAL;
+use super::*;
+use crate::base::clock;
+use crate::base::publish;
+use crate::base::vip::PeerHost;
+use crate::protocols::bfd::BfdSettings;
+use crate::protocols::bgp::declared::SessionOptions;
+use crate::protocols::bgp::peer::status::Statuses;
+use crate::protocols::bgp::peer::stop::StopCause;
+use crate::protocols::bgp::peer::{DesiredPeer, PeerContext, PeerStatus, StatusWriter};
+use crate::protocols::bgp::settings::{Connect, Passwords};
+use crate::protocols::bgp::socket::Target;
+use crate::protocols::bgp::watchdog::Watchdog;
+use crate::protocols::bgp::{HostAddresses, RouteSet, fsm};
+
+/// An unresponsive loopback peer with BFD in strict mode.
+fn strict_peer(connect: Connect, source: LocalEnd) -> (Peer, Statuses) {
+    let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    let interval = Duration::from_millis(300);
+    let bfd = BfdSettings { tx: interval, rx: interval, multiplier: 3, strict: true };
+    let settings =
+        PeerSettings { bfd: Some(bfd), connect, ..PeerSettings::new(PeerHost::Address(host), 179, Some(65000)) };
+    let key = settings.key();
+    let statuses = Statuses::new([(key.clone(), PeerStatus::unknown(clock::now(), false))].into());
+    let context = PeerContext {
+        routes: publish::channel(RouteSet::default()).1,
+        passwords: publish::channel(Passwords::new()).1,
+        addresses: publish::channel(HostAddresses::new()).1,
+        stop: publish::channel(None).1,
+        desired: publish::channel(DesiredPeer {
+            settings: settings.clone(),
+            options: SessionOptions::default(),
+            exit_reason: None,
+        })
+        .1,
+        draining: publish::channel(false).1,
+        status: StatusWriter::new(statuses.clone(), key),
+        watchdog: Watchdog::start().unwrap(),
+        bfd: Some(Service::start().unwrap()),
+        incoming: (connect != Connect::Active).then(|| tokio::sync::mpsc::channel(1).1),
+        listener: None,
+        graceful_restart: None,
+    };
+    let fsm_config = fsm::Config {
+        local_as: 65001,
+        router_id: Ipv4Addr::new(10, 0, 0, 1),
+        peer_as: Some(65000),
+        hold_time: 90,
+        keepalive: Duration::from_secs(30),
+        families: settings.families.clone(),
+        require_families: false,
+        extended_next_hop: false,
+        seed: 1,
+    };
+    let target = Target { peer: SocketAddr::new(host, 179), password: None, ttl: 1, lowest_ttl: None, source };
+    (Peer::new(fsm_config, target, settings, context).unwrap(), statuses)
+}
+
+fn bfd_source(peer: &Peer) -> Option<IpAddr> {
+    peer.bfd.as_ref()?.path.as_ref().map(|path| path.local)
+}
+
+#[tokio::test]
+async fn strict_bfd_follows_the_bgp_source_address() {
+    let [first, second] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
+    let (mut peer, _) = strict_peer(Connect::Active, LocalEnd::Address(first));
+    assert_eq!(bfd_source(&peer), None);
+    let obstacle = Some("BFD is Down in strict mode: no packets received from the peer".to_owned());
+    assert_eq!((peer.strict_bfd_obstacle(), bfd_source(&peer)), (obstacle.clone(), Some(first)));
+    peer.target.source = LocalEnd::Address(second);
+    assert_eq!((peer.strict_bfd_obstacle(), bfd_source(&peer)), (obstacle, Some(second)));
+}
+
+#[tokio::test]
+async fn strict_bfd_of_a_passive_peer_is_retried_and_reported() {
+    let [vip, own] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
+    let (mut peer, statuses) = strict_peer(Connect::Passive, LocalEnd::Address(vip));
+    peer.settings.avoid_source.push(vip);
+    let key = peer.settings.key();
+    peer.fsm.handle_both(clock::now(), &Input::Start);
+    peer.run_ready_work();
+    assert_eq!(peer.next_deadline(), None);
+    let source_is_vip = format!(
+        "source address {vip} for peer {key} is a VIP, which moves on failover; use one of the node's own \
+         addresses"
+    );
+    let no_packets = "BFD is Down in strict mode: no packets received from the peer".to_owned();
+    for (source, path, obstacle) in [(vip, None, source_is_vip), (own, Some(own), no_packets)] {
+        peer.target.source = LocalEnd::Address(source);
+        let now = clock::now();
+        assert!(!peer.can_admit(now));
+        assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
+        assert_eq!((bfd_source(&peer), &statuses.get()[&key].last_error), (path, &Some(obstacle)));
+    }
+    // A stop cancels the path refresh.
+    peer.on_stop_request(StopCause::HandlesDropped);
+    assert!(!peer.can_admit(clock::now()));
+    assert_eq!(peer.bfd.as_ref().unwrap().next_deadline(), None);
+}
+
+#[tokio::test]
+async fn bfd_starts_a_second_after_established_or_three_after_a_stalled_connection() {
+    let local_end = "127.0.0.4:0".parse().unwrap();
+    let remote = "127.0.0.1:179".parse().unwrap();
+    let start = clock::now();
+    let at = |millis| start + Duration::from_millis(millis);
+    for (established, due) in [(Some(at(100)), 1100), (Some(at(2900)), 3900), (None, 3000)] {
+        let (mut peer, _) = strict_peer(Connect::Active, LocalEnd::Any);
+        peer.bfd.as_mut().unwrap().is_strict = false;
+        peer.set_bfd_path(at(0), local_end, remote);
+        peer.set_bfd_path(at(50), local_end, remote);
+        let bfd = peer.bfd.as_mut().unwrap();
+        if let Some(now) = established {
+            bfd.on_established(now);
+        }
+        bfd.start_if_due(at(due - 1));
+        assert_eq!((bfd.path.is_some(), bfd.next_deadline()), (false, Some(at(due))));
+        bfd.start_if_due(at(due));
+        // A reconnect on the same path does not interrupt BFD.
+        peer.set_bfd_path(at(5000), local_end, remote);
+        assert_eq!((bfd_source(&peer), peer.bfd.as_ref().unwrap().next_deadline()), (Some(local_end.ip()), None));
+    }
+}
