@@ -23,6 +23,9 @@ use crate::wire::dhcp::message::Reply;
 /// How long the lookup of the VIP's name may delay a lease. It leaves time to try three name servers.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Decides whether the host that uses an offered address is the VIP's owner, or an address conflict.
+type ClassifyOccupied<'a> = dyn Fn(IpAddr) -> Probe + Sync + 'a;
+
 /// Why a lease could not be obtained or renewed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -73,6 +76,7 @@ impl Error {
 pub struct DhcpClient {
     /// `None` selects the interface of the default route.
     interface: Option<String>,
+    /// The identity that all nodes present to the server.
     client: Client,
     is_v6: bool,
     machine: Machine,
@@ -88,6 +92,7 @@ impl DhcpClient {
     #[must_use]
     pub fn new(interface: Option<&str>, name: &str, host: &str, is_v6: bool, known: Option<IpAddr>) -> Self {
         let first_label = host.split('.').next().unwrap_or_default();
+        // A host name may contain only letters, digits and hyphens.
         let label = first_label.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect();
 
         // BGP mode binds VIPs to the loopback interface, which has no DHCP server.
@@ -122,12 +127,13 @@ impl DhcpClient {
     }
 
     /// Like [`Self::ensure_lease`], for a VIP whose address is recorded where all nodes can read it. An address that is
-    /// in use but is not the `recorded` one is a conflict, without consulting the server.
+    /// in use but is not the recorded one is a conflict, without consulting the server.
     pub(crate) async fn ensure_recorded_lease(
         &mut self,
-        recorded: impl Fn() -> Option<IpAddr> + Sync,
+        recorded_address: impl Fn() -> Option<IpAddr> + Sync,
     ) -> Result<IpAddr, Error> {
-        let classify = |address: IpAddr| if recorded() == Some(address) { Probe::Available } else { Probe::Conflict };
+        let classify =
+            |address: IpAddr| if recorded_address() == Some(address) { Probe::Available } else { Probe::Conflict };
         self.attempt(&classify).await
     }
 
@@ -147,7 +153,7 @@ impl DhcpClient {
     }
 
     /// Runs the exchanges that are due, and schedules the next attempt.
-    async fn attempt(&mut self, classify: &Classify<'_>) -> Result<IpAddr, Error> {
+    async fn attempt(&mut self, classify: &ClassifyOccupied<'_>) -> Result<IpAddr, Error> {
         // This value stays if a socket error ends the attempt early.
         self.next_attempt_in = RETRY_INTERVAL;
         let result = match self.machine.idle_address(now()) {
@@ -177,7 +183,7 @@ impl DhcpClient {
     async fn drive(
         &mut self,
         transport: &Transport,
-        classify: &Classify<'_>,
+        classify: &ClassifyOccupied<'_>,
     ) -> Result<Result<IpAddr, Failure>, Error> {
         let Self { machine, client, is_v6, dns_name, .. } = self;
         loop {
@@ -192,10 +198,7 @@ impl DhcpClient {
             }
 
             if let Some(address) = machine.address_to_probe() {
-                // If the VIP's name resolves to the address, the host that uses it is the VIP's owner.
-                let is_in_use = transport.is_in_use(address).await?;
-                let is_suspect = is_in_use && !resolves_to(dns_name.as_deref(), address).await;
-                let probe = if is_suspect { classify(address) } else { Probe::Available };
+                let probe = probe_address(transport, address, dns_name.as_deref(), classify).await?;
                 machine.handle_probe(probe, now());
                 continue;
             }
@@ -227,14 +230,28 @@ fn derive_mac(name: &str) -> Mac {
     Mac(mac)
 }
 
+/// Finds out whether an offered address can be used for the VIP.
+async fn probe_address(
+    transport: &Transport,
+    address: IpAddr,
+    dns_name: Option<&str>,
+    classify: &ClassifyOccupied<'_>,
+) -> Result<Probe, Error> {
+    let is_in_use = transport.is_in_use(address).await?;
+    if !is_in_use {
+        return Ok(Probe::Available);
+    }
+    // If the VIP's name resolves to the address, the host that uses it is the VIP's owner.
+    let is_vip = resolves_to(dns_name, address).await;
+    Ok(if is_vip { Probe::Available } else { classify(address) })
+}
+
+/// Whether `name` resolves to `address`. A lookup that fails or times out counts as no.
 async fn resolves_to(name: Option<&str>, address: IpAddr) -> bool {
     let Some(name) = name else { return false };
     let Ok(Ok(addresses)) = tokio::time::timeout(DNS_TIMEOUT, dns::lookup(name)).await else { return false };
     addresses.contains(&address)
 }
-
-/// Decides what it means that an offered address is in use.
-type Classify<'a> = dyn Fn(IpAddr) -> Probe + Sync + 'a;
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,8 @@
 //! in use while no server responds, so that a DHCP outage does not take the control plane down.
 //!
 //! An *exchange* is one message with its retransmissions. An *attempt* is the sequence of exchanges up to the next
-//! [`Action::Report`].
+//! [`Action::Report`]. The *occupant* of an offered address is a host that already uses it: either the node that owns
+//! this VIP, which is expected, or an unrelated host, which is an address conflict.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -105,8 +106,10 @@ struct Lease {
     expiry: Instant,
 }
 
+/// The states in the diagram above.
 #[derive(Clone, Debug)]
 enum ClientState {
+    /// No lease and no exchange. The next attempt starts at the deadline.
     Init,
     /// Asks whether the known address is still leased to this client (INIT-REBOOT).
     Rebooting(IpAddr),
@@ -114,25 +117,29 @@ enum ClientState {
     Selecting(Option<RankedOffer>),
     /// Waits for the caller's probe. It precedes the request so that Verifying sees the server's earlier state.
     Probing(Offer),
-    /// The offered address is in use. If the server has already leased it to this client, the user is the VIP's owner.
+    /// The offered address is in use. The occupant is the VIP's owner if the server has leased it to this client.
     Verifying(Offer, Query),
     /// A conflicting address is requested too, because servers accept a decline only for a lease.
     Requesting {
         offer: Offer,
         /// Whether to decline the address once it is acknowledged.
-        conflict: bool,
+        is_conflict: bool,
     },
+    /// Tells the server that another host uses the address.
     Declining(Offer),
     /// Nodes that start together can be offered different addresses, and the server keeps the one requested last.
     /// Waits until all of them have sent their request.
     Settling(Lease),
     /// Finds out whether the server kept this node's address.
     Confirming(Lease),
+    /// Holds the lease until the next check or renewal is due.
     Bound(Lease),
     /// Halfway to T1, finds out whether another node has moved the DHCPv4 lease. A renewal cannot: Kea would move the
     /// lease back, and two nodes would keep different addresses indefinitely.
     Checking(Lease),
+    /// From T1 on, asks the lease's server to extend it.
     Renewing(Lease),
+    /// From T2 on, asks any server to extend it.
     Rebinding(Lease),
     Releasing(Lease),
 }
@@ -236,9 +243,10 @@ impl Machine {
     pub(super) fn handle_probe(&mut self, probe: Probe, now: Instant) {
         let ClientState::Probing(offer) = self.state.clone() else { return };
         let next = match probe {
-            Probe::Available => ClientState::Requesting { offer, conflict: false },
-            Probe::InUse => ClientState::Verifying(offer, if self.is_v6 { Query::Discover } else { Query::Reboot }),
-            Probe::Conflict => ClientState::Requesting { offer, conflict: true },
+            Probe::Available => ClientState::Requesting { offer, is_conflict: false },
+            Probe::InUse if self.is_v6 => ClientState::Verifying(offer, Query::Discover),
+            Probe::InUse => ClientState::Verifying(offer, Query::Reboot),
+            Probe::Conflict => ClientState::Requesting { offer, is_conflict: true },
         };
         self.begin_exchange(next, now);
     }
@@ -251,8 +259,8 @@ impl Machine {
         let refusal = self.exchange.refusal.take();
         match self.state.clone() {
             ClientState::Init => {
-                let first = self.last_address.map_or(ClientState::Selecting(None), ClientState::Rebooting);
-                self.begin_exchange(first, now);
+                let first_state = self.last_address.map_or(ClientState::Selecting(None), ClientState::Rebooting);
+                self.begin_exchange(first_state, now);
             }
             ClientState::Selecting(Some(best)) => self.probe_or_request(best.offer, now),
             // The caller's probe has its own timeout.
@@ -274,8 +282,8 @@ impl Machine {
         match state {
             ClientState::Selecting(_) => self.fail(Failure::Refused(text), now),
             ClientState::Verifying(offer, _) => {
-                // Only DHCPv4 asks about this very address, so only its refusal shows that the user is another host.
-                self.begin_exchange(ClientState::Requesting { offer, conflict: !self.is_v6 }, now)
+                // Only DHCPv4 asks about this very address, so only its refusal shows a conflict.
+                self.begin_exchange(ClientState::Requesting { offer, is_conflict: !self.is_v6 }, now)
             }
             // A refused request starts over only if this attempt has not done so yet.
             ClientState::Requesting { .. } if self.restarts > 0 => self.fail(Failure::Refused(text), now),
@@ -295,15 +303,19 @@ impl Machine {
             ClientState::Renewing(lease) if now >= lease.t2 => self.begin_exchange(ClientState::Rebinding(lease), now),
             _ if self.exchange.transmissions < TIMEOUTS.len() => self.transmit(now),
 
-            // No transmission got a reply.
+            // In the remaining arms, all transmissions went unanswered.
+            //
+            // A server may ignore INIT-REBOOT for an address that it has not leased to this client.
             ClientState::Rebooting(_) => self.begin_exchange(ClientState::Selecting(None), now),
             ClientState::Verifying(offer, Query::Reboot) => {
                 self.begin_exchange(ClientState::Verifying(offer, Query::Discover), now)
             }
+            // The server is reachable and has ignored INIT-REBOOT twice, so it has no lease for this client.
             ClientState::Verifying(offer, Query::RebootAgain) => {
-                self.begin_exchange(ClientState::Requesting { offer, conflict: true }, now)
+                self.begin_exchange(ClientState::Requesting { offer, is_conflict: true }, now)
             }
             ClientState::Declining(offer) => self.fail(Failure::Declined(offer.address), now),
+            // The server has acknowledged this lease, and has not contradicted it since.
             ClientState::Confirming(lease) => self.bind(lease, now),
             ClientState::Rebinding(lease) if now >= lease.expiry => {
                 self.begin_exchange(ClientState::Selecting(None), now)
@@ -314,6 +326,7 @@ impl Machine {
             | ClientState::Verifying(_, Query::Discover)
             | ClientState::Requesting { .. }
             | ClientState::Releasing(_) => {
+                // An earlier refusal in this attempt still applies: the caller must stop using that address.
                 let failure = self.revocation.take().map_or(Failure::Timeout, Failure::Refused);
                 self.fail(failure, now);
             }
@@ -364,15 +377,19 @@ impl Machine {
             (ReplyKind::NoBinding(_), Some(address)) if chosen_server.is_some() => {
                 self.restart(Some(Offer { server, address }), now);
             }
-            (ReplyKind::Nak(text) | ReplyKind::NoBinding(text), _) => {
-                let is_first_refusal = self.exchange.refusal.is_none();
-                self.exchange.refusal = Some(text);
-                if is_first_refusal {
-                    self.deadline = self.deadline.min(now + self.collect_time());
-                    self.query_renewal(now);
-                }
-            }
+            (ReplyKind::Nak(text) | ReplyKind::NoBinding(text), _) => self.record_refusal(text, now),
+            // These replies neither grant nor refuse an address that was asked for.
             (ReplyKind::Ack(_), None) | (ReplyKind::Empty(_), _) => {}
+        }
+    }
+
+    /// Records a refusal. It takes effect only after the other servers have had time to respond.
+    fn record_refusal(&mut self, text: String, now: Instant) {
+        let is_first_refusal = self.exchange.refusal.is_none();
+        self.exchange.refusal = Some(text);
+        if is_first_refusal {
+            self.deadline = self.deadline.min(now + self.collect_time());
+            self.query_renewal(now);
         }
     }
 
@@ -389,12 +406,15 @@ impl Machine {
                 self.deadline =
                     if preference == HIGHEST_PREFERENCE { now } else { self.deadline.min(now + self.collect_time()) };
             }
-            ClientState::Verifying(first, Query::Discover) if !self.is_v6 && first == offer => {
-                self.begin_exchange(ClientState::Verifying(first, Query::RebootAgain), now);
+            ClientState::Verifying(first_offer, Query::Discover) if !self.is_v6 && first_offer == offer => {
+                self.begin_exchange(ClientState::Verifying(first_offer, Query::RebootAgain), now);
             }
-            // A different second offer shows that the server has no lease for this client: the user is another host.
-            ClientState::Verifying(first, Query::Discover) => {
-                self.begin_exchange(ClientState::Requesting { conflict: first != offer, offer: first }, now);
+            // A different second offer shows that the server has no lease for this client, so there is a conflict.
+            ClientState::Verifying(first_offer, Query::Discover) => {
+                self.begin_exchange(
+                    ClientState::Requesting { is_conflict: first_offer != offer, offer: first_offer },
+                    now,
+                );
             }
             // No other exchange asks for an offer.
             _ => {}
@@ -404,14 +424,15 @@ impl Machine {
     fn handle_ack(&mut self, server: Server, grant: Grant, now: Instant) {
         let lease = self.lease_from(server, grant, now);
         match self.state.clone() {
-            // The server has already leased the address to this client, so its user is the VIP's owner.
+            // The server has already leased the address to this client, so its occupant is the VIP's owner.
             ClientState::Verifying(offer, _) => {
-                self.begin_exchange(ClientState::Requesting { offer, conflict: false }, now)
+                self.begin_exchange(ClientState::Requesting { offer, is_conflict: false }, now)
             }
-            ClientState::Requesting { offer, conflict: true } => {
+            ClientState::Requesting { offer, is_conflict: true } => {
                 self.begin_exchange(ClientState::Declining(offer), now)
             }
-            ClientState::Requesting { conflict: false, .. } => {
+            // A node that started at the same time needs this long to collect offers, probe and send its request.
+            ClientState::Requesting { is_conflict: false, .. } => {
                 self.state = ClientState::Settling(lease);
                 self.deadline = now + self.collect_time() + PROBE_TIME + SETTLE_MARGIN;
             }
@@ -425,16 +446,22 @@ impl Machine {
     /// Converts the timers of a grant to deadlines, none of which is less than [`MIN_T1`] away.
     fn lease_from(&self, server: Server, grant: Grant, now: Instant) -> Lease {
         // RFC 2131 §4.4.1: the lease counts from the time the request was sent.
-        let at = |timer: Duration| (self.exchange.started + timer).max(now + MIN_T1);
+        let deadline_of = |timer: Duration| (self.exchange.started + timer).max(now + MIN_T1);
         let max_t1 = if self.last_address == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 };
         let t1 = grant.t1.min(max_t1);
-        Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) }
+        Lease {
+            server,
+            address: grant.address,
+            t1: deadline_of(t1),
+            t2: deadline_of(grant.t2),
+            expiry: deadline_of(grant.lifetime),
+        }
     }
 
     /// Probes an offered address first, unless it is the VIP's own, for which its owner would answer.
     fn probe_or_request(&mut self, offer: Offer, now: Instant) {
         if self.last_address == Some(offer.address) {
-            self.begin_exchange(ClientState::Requesting { offer, conflict: false }, now);
+            self.begin_exchange(ClientState::Requesting { offer, is_conflict: false }, now);
         } else {
             self.state = ClientState::Probing(offer);
         }
@@ -494,12 +521,16 @@ impl Machine {
             self.query_renewal(now);
         }
 
-        let timeout = TIMEOUTS.get(self.exchange.transmissions).copied().unwrap_or_default();
-        // The jitter factor is between 0.75 and 1. Half of that range centres it on 1.
-        let centring = timeout / 8;
-        let deadline = now + self.jitter.of(timeout) + centring;
+        let deadline = now + self.retransmission_timeout();
         self.deadline = limit.map_or(deadline, |limit| deadline.min(limit));
         self.exchange.transmissions += 1;
+    }
+
+    /// The timeout of the current transmission, with jitter in both directions.
+    fn retransmission_timeout(&mut self) -> Duration {
+        let timeout = TIMEOUTS.get(self.exchange.transmissions).copied().unwrap_or_default();
+        // The jitter only shortens a duration, by up to a quarter. Adding an eighth centres the result on `timeout`.
+        self.jitter.of(timeout) + timeout / 8
     }
 
     /// A DHCPv4 server unicasts the reply to a renewal to the VIP, which may be on another node. The reply to
@@ -522,6 +553,7 @@ impl Machine {
         }
     }
 
+    /// Ends the attempt with a confirmed lease.
     fn bind(&mut self, lease: Lease, now: Instant) {
         self.last_address = Some(lease.address);
         // DHCPv4 wakes up halfway to T1 for `ClientState::Checking`.
@@ -529,6 +561,7 @@ impl Machine {
         self.report(Ok(lease.address), deadline, ClientState::Bound(lease));
     }
 
+    /// Ends a check, and waits for the renewal at T1.
     fn finish_check(&mut self, lease: Lease) {
         self.report(Ok(lease.address), lease.t1, ClientState::Bound(lease));
     }

@@ -12,7 +12,7 @@ use crate::wire::udp::Datagram;
 
 /// RFC 8415 §7.1.
 const ALL_DHCP_RELAY_AGENTS_AND_SERVERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 1, 2);
-/// RFC 5227 §1.1.
+/// The number of probes for an address (RFC 5227 §1.1).
 const PROBE_NUM: u32 = 3;
 
 /// The socket of one interface. It is opened for each attempt, so that an idle lease needs no socket and a recreated
@@ -20,6 +20,7 @@ const PROBE_NUM: u32 = 3;
 pub(super) struct Transport {
     /// Lists the node's addresses, to find out whether it has bound the VIP.
     host: Addresses,
+    /// The interface index of `link`.
     index: u32,
     link: Link,
     datagrams: Datagrams,
@@ -32,8 +33,8 @@ impl Transport {
     pub(super) async fn open(interface: Option<&str>, is_v6: bool) -> Result<Self, Error> {
         let host = Addresses::open(interface, &[]).await?;
         let name = host.interface().to_owned();
-        let (_, links) = LinkWatch::new().await?;
-        let links = links.get();
+        let (_, link_rx) = LinkWatch::new().await?;
+        let links = link_rx.get();
         let Some((&index, link)) = links.iter().find(|(_, link)| link.name == name) else {
             return Err(Error::Link(name, io::Error::from_raw_os_error(libc::ENODEV)));
         };
@@ -73,8 +74,8 @@ impl Transport {
             && let Ok(server) = <[u8; 4]>::try_from(server.as_slice())
         {
             // If there is no route to the server or the host firewall rejects the packet, a broadcast still reaches it.
-            let unicast = self.datagrams.send_unicast_v4(&datagram_to(server.into()));
-            if unicast.is_ok() {
+            let result = self.datagrams.send_unicast_v4(&datagram_to(server.into()));
+            if result.is_ok() {
                 return Ok(());
             }
         }
@@ -105,7 +106,7 @@ impl Transport {
     }
 
     async fn probe(&self, address: IpAddr) -> io::Result<bool> {
-        // This node does not answer its own probes, so check its addresses directly.
+        // This node does not answer its own probes, so check its addresses directly. `own` excludes the VIPs.
         if self.link.has(address) {
             return Ok(self.link.own().any(|own| own == address));
         }
@@ -116,6 +117,7 @@ impl Transport {
         lan.listen_for(&[address])?;
         for _ in 0..PROBE_NUM {
             lan.probe(address)?;
+            // A claim is a packet in which another host uses the address.
             let claims = lan.collect_claims(PROBE_TIME / PROBE_NUM).await;
             if claims.contains_key(&address) {
                 return Ok(true);
