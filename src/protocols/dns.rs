@@ -28,12 +28,13 @@ use crate::base::files;
 
 const HOSTS_FILE: &str = "/etc/hosts";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-const HOST_NAME: &str = "/proc/sys/kernel/hostname";
+const HOST_NAME_FILE: &str = "/proc/sys/kernel/hostname";
+/// The size limit of `resolv.conf` and the host name file. The hosts file has its own.
 const MAX_FILE_SIZE: u64 = 1 << 20;
 /// How often watched names are checked. A check sends a query only if the cached answer has expired.
 const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 /// The first retry delay for a watched name that does not resolve; it doubles up to [`WATCH_INTERVAL`].
-const FIRST_RETRY: Duration = Duration::from_millis(500);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The cache is shared by the whole process, as `resolv.conf` is. It holds no settings, and only saves queries. A
 /// handle would have to pass through every client that takes a host name, including public constructors that have no
@@ -68,9 +69,11 @@ pub(crate) async fn connect(target: &str) -> io::Result<TcpStream> {
     if let Ok(address) = target.parse::<SocketAddr>() {
         return TcpStream::connect(address).await;
     }
-    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, format!("invalid address {target:?}; use HOST:PORT"));
-    let (host, port) = target.rsplit_once(':').ok_or_else(invalid)?;
-    let addresses = socket_addrs(host, port.parse().map_err(|_| invalid())?).await?;
+    let invalid_target =
+        || io::Error::new(io::ErrorKind::InvalidInput, format!("invalid address {target:?}; use HOST:PORT"));
+    let (host, port) = target.rsplit_once(':').ok_or_else(invalid_target)?;
+    let port = port.parse().map_err(|_| invalid_target())?;
+    let addresses = socket_addrs(host, port).await?;
     TcpStream::connect(addresses.as_slice()).await
 }
 
@@ -94,11 +97,11 @@ struct WatchSchedule {
 
 impl WatchSchedule {
     const fn new() -> Self {
-        Self { retry: FIRST_RETRY }
+        Self { retry: FIRST_RETRY_DELAY }
     }
 
     const fn after_success(&mut self) -> Duration {
-        self.retry = FIRST_RETRY;
+        self.retry = FIRST_RETRY_DELAY;
         WATCH_INTERVAL
     }
 
@@ -109,6 +112,7 @@ impl WatchSchedule {
     }
 }
 
+/// Looks up a name in the order that the module comment gives.
 async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
     let owned_name = name.to_owned();
     let from_hosts_file = read_file(HOSTS_FILE, move |path| hosts::find(File::open(path)?, &owned_name)).await?;
@@ -132,14 +136,16 @@ async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
 
 /// Resolves this host's name after the regular lookup has failed with `error`.
 async fn lookup_own_name(name: &str, error: &io::Error) -> Option<Vec<IpAddr>> {
-    let host_name = read_text(HOST_NAME).await.ok()?;
+    let host_name = read_text(HOST_NAME_FILE).await.ok()?;
     if !host_name.trim().eq_ignore_ascii_case(name.trim_end_matches('.')) {
         return None;
     }
+    // DNS has answered that it does not know the name.
     if error.kind() == io::ErrorKind::NotFound {
         return Some(local::own_addresses());
     }
-    // DNS may know another address. A `Directory` ignores loopback addresses, and so keeps that one during an outage.
+    // DNS has failed, and may have a record that differs from this host's addresses. Loopback addresses work locally,
+    // and a `Directory` ignores them, so it keeps the last record during the outage.
     Some(local::LOOPBACK.into())
 }
 

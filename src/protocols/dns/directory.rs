@@ -45,12 +45,13 @@ impl Directory {
         join_all(lookups).await;
     }
 
-    /// Replaces the addresses of `name`. If the lookup failed or found none that is usable, the previous ones stay.
-    fn store(&self, name: &str, resolved: Vec<IpAddr>) {
+    /// Replaces the addresses of `name`. If the lookup failed or found only loopback addresses, the previous ones stay.
+    fn store(&self, name: &str, addresses: Vec<IpAddr>) {
         // Debian maps a host's own name to 127.0.1.1, which other hosts cannot reach.
-        let usable: Vec<IpAddr> = resolved.iter().map(IpAddr::to_canonical).filter(|ip| !ip.is_loopback()).collect();
-        if !usable.is_empty() {
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), usable);
+        let addresses: Vec<IpAddr> =
+            addresses.iter().map(IpAddr::to_canonical).filter(|ip| !ip.is_loopback()).collect();
+        if !addresses.is_empty() {
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), addresses);
         }
     }
 }

@@ -72,26 +72,27 @@ impl NameServers {
     /// queries may still succeed.
     pub(super) async fn query(&self, name: &str) -> io::Result<Answer> {
         let name = Name::from_ascii(name).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))?;
-        let mut remaining = self.servers.iter();
-        let mut pending = FuturesUnordered::new();
+        let mut unqueried_servers = self.servers.iter();
+        let mut pending_queries = FuturesUnordered::new();
         let mut has_negative_answer = false;
         let mut failures = Vec::new();
 
         loop {
-            if !has_negative_answer && let Some(server) = remaining.next() {
+            if !has_negative_answer && let Some(server) = unqueried_servers.next() {
                 let query = timeout(SERVER_TIMEOUT, self.query_server(server, name.clone()));
-                pending.push(async move { (server.ip, query.await.unwrap_or(Err(NetError::Timeout))) });
+                pending_queries.push(async move { (server.ip, query.await.unwrap_or(Err(NetError::Timeout))) });
             }
 
             // The next server is queried after the delay, or as soon as a query fails.
-            let Ok(finished) = timeout(FAILOVER_DELAY, pending.next()).await else { continue };
-            match finished {
+            let Ok(response) = timeout(FAILOVER_DELAY, pending_queries.next()).await else { continue };
+            match response {
                 Some((_, Ok(answer))) => return Ok(answer),
                 Some((server, Err(error))) if error.is_no_records_found() => {
                     has_negative_answer = true;
                     failures.push(format!("name server {server}: no such host"));
                 }
                 Some((server, Err(error))) => failures.push(format!("name server {server}: {error}")),
+                // No query is pending, and no further server is to be queried.
                 None => break,
             }
         }
@@ -124,9 +125,13 @@ fn parse_name_server(line: &str) -> Option<NameServerConfig> {
         return None;
     }
 
+    // The field is `ADDRESS` or `ADDRESS%ZONE`.
     let mut parts = fields.next()?.split('%');
-    let mut server = NameServerConfig::udp_and_tcp(parts.next()?.parse().ok()?);
-    if let (IpAddr::V6(address), Some(index)) = (server.ip, parts.next().and_then(interface_index)) {
+    let ip: IpAddr = parts.next()?.parse().ok()?;
+    let zone_index = parts.next().and_then(interface_index);
+
+    let mut server = NameServerConfig::udp_and_tcp(ip);
+    if let (IpAddr::V6(address), Some(index)) = (ip, zone_index) {
         let source = source_towards(SocketAddrV6::new(address, PORT, 0, index).into());
         for connection in &mut server.connections {
             connection.bind_addr = source;
@@ -154,6 +159,10 @@ mod tests {
     use self::Mock::{Drops, Fails, Serves, Slow};
     use super::*;
 
+    /// The TTL of the mock servers' records, in seconds.
+    const TTL: u32 = 7;
+
+    /// The behaviour of a mock name server.
     #[derive(Clone, Copy)]
     enum Mock {
         /// Resolves `cp_1.lab.test` to 10.0.0.N.
@@ -180,7 +189,11 @@ mod tests {
                     response.metadata.response_code = ResponseCode::NXDomain;
                 }
                 Serves(host) | Slow(host) if query.query_type() == RecordType::A => {
-                    response.add_answer(Record::from_rdata(query.name().clone(), 7, RData::A(A::new(10, 0, 0, host))));
+                    response.add_answer(Record::from_rdata(
+                        query.name().clone(),
+                        TTL,
+                        RData::A(A::new(10, 0, 0, host)),
+                    ));
                 }
                 Serves(_) | Slow(_) => {}
             }
@@ -202,7 +215,7 @@ mod tests {
     }
 
     fn answer(host: u8) -> Answer {
-        Answer { addresses: vec![[10, 0, 0, host].into()], ttl: Duration::from_secs(7) }
+        Answer { addresses: vec![[10, 0, 0, host].into()], ttl: Duration::from_secs(TTL.into()) }
     }
 
     #[tokio::test]
@@ -215,7 +228,8 @@ mod tests {
 
     #[test]
     fn invalid_lines_are_skipped_and_the_default_server_is_local() {
-        let servers = |text| NameServers::parse(text).unwrap().servers.iter().map(|one| one.ip).collect::<Vec<_>>();
+        let servers =
+            |text| NameServers::parse(text).unwrap().servers.iter().map(|server| server.ip).collect::<Vec<_>>();
         assert_eq!(servers(""), [IpAddr::from(Ipv4Addr::LOCALHOST)]);
         let text =
             "#nameserver 10.0.0.9\nnameserver\nnameserver dns\n nameserver 10.0.0.1;old\nnameserver fe80::1%no-such.7";
