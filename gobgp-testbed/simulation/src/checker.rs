@@ -73,11 +73,18 @@ pub(crate) struct Term {
     pub incarnation: u32,
 }
 
+/// One vipcast process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ProcessId {
+    pub node: usize,
+    pub incarnation: u32,
+}
+
 /// The holder that the stored Lease names.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Holder {
     pub node: usize,
-    /// Zero for kube-vip.
+    /// Zero for kube-vip, which has no terms.
     pub term: u64,
 }
 
@@ -99,8 +106,8 @@ pub(crate) struct Checker {
     pub spec_changed_at: Ms,
     /// `None` if the Lease is vacant or missing.
     pub holder: Option<Holder>,
-    /// The processes (node and incarnation) that have handed the lease over. They may advertise until their deadline.
-    pub former_holders: Vec<(usize, u32)>,
+    /// The processes that have handed the lease over. They may advertise until their deadline.
+    pub former_holders: Vec<ProcessId>,
     /// Whether all routers have forwarded to the VIP at some time.
     pub was_served: bool,
     /// When the leader acknowledged that its routes are advertised.
@@ -159,6 +166,7 @@ impl World {
 
     /// Checks all invariants that apply to the scenario.
     pub(crate) fn check_invariants(&mut self) -> Result<(), Violation> {
+        // In ARP mode, the kernel that has the address answers for it. With BGP, the routes decide.
         if self.scenario.fabric == Fabric::Lan {
             self.check_single_binding();
         } else {
@@ -184,6 +192,7 @@ impl World {
     /// Whether the leader may not know yet that the Lease was deleted or restored, and may still be entitled.
     pub(crate) fn is_after_object_fault(&self) -> bool {
         let scenario = &self.scenario;
+        // It needs the watch event or a renewal to notice, and its last entitlement may run for a renew deadline.
         let bound = scenario.renew_deadline() + scenario.retry_period() * 2 + MAX_WATCH_LAG;
         self.checker.object_fault_at.is_some_and(|fault| self.now <= fault + bound)
     }

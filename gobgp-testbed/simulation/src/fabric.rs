@@ -11,8 +11,8 @@ use crate::scenario::{Fabric, KUBE_VIP, NODES};
 use crate::speaker::MAX_LINK_LATENCY;
 use crate::world::World;
 
-/// The number of KEEPALIVEs per hold time.
-const KEEPALIVES: Ms = 3;
+/// A node sends KEEPALIVEs at a third of the hold time (RFC 4271 §4.4).
+const KEEPALIVES_PER_HOLD_TIME: Ms = 3;
 /// How long a router takes to restart.
 const RESTART_TIME: Ms = 1000;
 /// The range of a node's delay before it connects again.
@@ -38,6 +38,7 @@ impl World {
         }
 
         let peer = &self.routers[router];
+        // The router may not have noticed yet that the node has lost the previous session.
         let is_refused = peer.implementation.refuses_second_session && peer.neighbors[node].session.is_some();
         if self.is_uplink_down(node) || is_refused {
             self.schedule_reconnect(node, router);
@@ -51,6 +52,7 @@ impl World {
         let neighbor = &mut self.routers[router].neighbors[node];
         neighbor.session = Some(number);
         neighbor.is_silent = false;
+        // A new generation cancels the timer of the old session.
         neighbor.generation += 1;
 
         self.trace(|| format!("node-{node} and router {router}: Established"));
@@ -73,8 +75,8 @@ impl World {
 
     /// Closes a session at the node, which reconnects later. The router notices only if the link works.
     pub(crate) fn close_session(&mut self, node: usize, router: usize) {
-        let ended = std::mem::take(&mut self.nodes[node].sessions[router]);
-        if let Some(session) = ended.number {
+        let closed_session = std::mem::take(&mut self.nodes[node].sessions[router]);
+        if let Some(session) = closed_session.number {
             self.handle_session_change(node);
             let delay = 1 + self.nodes[node].random.below(MAX_LINK_LATENCY);
             self.schedule_in(delay, Event::RouterSeesClose { node, router, session });
@@ -128,6 +130,7 @@ impl World {
         }
     }
 
+    /// Starts or cancels the timer after which one router drops its session with the node.
     fn update_router_timer(&mut self, node: usize, router: usize) {
         let Some(session) = self.routers[router].neighbors[node].session else { return };
         let host = &self.nodes[node];
@@ -139,16 +142,19 @@ impl World {
 
         let neighbor = &mut self.routers[router].neighbors[node];
         let is_silent = !sends_keepalives;
+        // A second fault does not restart a timer that is already running.
         if neighbor.is_silent == is_silent {
             return;
         }
         neighbor.is_silent = is_silent;
+        // A new generation cancels the pending timer.
         neighbor.generation += 1;
         if sends_keepalives {
             return;
         }
 
         let generation = neighbor.generation;
+        // BFD detects the failure first, unless it has survived it.
         let delay = match self.scenario.bfd {
             Some(detection_time) if !is_bfd_alive => detection_time,
             Some(_) | None => self.router_hold_time(node),
@@ -159,7 +165,8 @@ impl World {
     /// How long a router waits. The hold time counts from the last KEEPALIVE, and BIRD takes up to twice as long.
     fn router_hold_time(&mut self, node: usize) -> Ms {
         let hold = self.scenario.hold_time;
-        self.nodes[node].random.between(hold - hold / KEEPALIVES, hold * 2)
+        let keepalive_interval = hold / KEEPALIVES_PER_HOLD_TIME;
+        self.nodes[node].random.between(hold - keepalive_interval, hold * 2)
     }
 
     /// Drops the session of a node that has stayed silent since the timer was started.
@@ -212,6 +219,7 @@ impl World {
             }
         }
 
+        // The sessions with kube-vip and between routers are not modelled, so their routes are simply sent again.
         if self.routers[router].route(KUBE_VIP).is_some() {
             self.receive_route(router, KUBE_VIP, None);
             self.schedule_in(RESTART_TIME, Event::KubeVipAdvertisement { router });

@@ -128,11 +128,15 @@ impl FromStr for Defect {
 /// The kinds of faults that this seed injects.
 #[must_use]
 pub const fn fault_profile(seed: u64) -> FaultProfile {
-    // A flapping run simulates ten minutes, so few seeds get one.
-    if seed % 128 == 127 {
+    /// A flapping run simulates ten minutes, so only the last of this many seeds gets one.
+    const FLAPPING_CYCLE: u64 = 128;
+    /// The other profiles take turns in a cycle of this many seeds.
+    const PROFILE_CYCLE: u64 = 16;
+
+    if seed % FLAPPING_CYCLE == FLAPPING_CYCLE - 1 {
         return FaultProfile::Flapping;
     }
-    match seed % 16 {
+    match seed % PROFILE_CYCLE {
         0..10 => FaultProfile::Network,
         10..15 => FaultProfile::Object,
         _ => FaultProfile::Planned,
@@ -166,16 +170,20 @@ pub fn trace(seed: u64) -> String {
 #[must_use]
 pub fn explain(seed: u64, defect: Option<Defect>) -> Option<String> {
     let scenario = Scenario::from_seed(seed, fault_profile(seed));
-    let all = plan::faults(seed, &scenario);
-    let violation = World::new(seed, &scenario, &all, defect, Tracing::Off).run().err()?;
-    let (minimal, violation) = shrink::shrink(seed, &scenario, &all, defect, violation);
+    let full_plan = plan::faults(seed, &scenario);
+    let violation = World::new(seed, &scenario, &full_plan, defect, Tracing::Off).run().err()?;
+    let (minimal_plan, violation) = shrink::shrink(seed, &scenario, &full_plan, defect, violation);
 
-    let mut world = World::new(seed, &scenario, &minimal, defect, Tracing::On);
+    // The last run only records the trace. Its violation is known.
+    let mut world = World::new(seed, &scenario, &minimal_plan, defect, Tracing::On);
     let _ = world.run();
 
-    let mut text =
-        format!("seed {seed}: {violation}\n{scenario:?}\n{} of {} faults reproduce it:\n", minimal.len(), all.len());
-    for fault in &minimal {
+    let mut text = format!(
+        "seed {seed}: {violation}\n{scenario:?}\n{} of {} faults reproduce it:\n",
+        minimal_plan.len(),
+        full_plan.len()
+    );
+    for fault in &minimal_plan {
         let _ = writeln!(text, "  {fault}");
     }
     for line in world.history() {

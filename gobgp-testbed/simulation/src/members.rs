@@ -3,6 +3,11 @@
 //!
 //! A member loses its state when its process exits, and its messages suffer the same network faults as API requests.
 //! The checker counts all acceptances, and treats a value as the Lease once a majority has accepted it.
+//!
+//! A restarted member may have forgotten a vote for a lease that is still in force, so it abstains for a lease
+//! duration. A new cluster need not wait: the members exchange *greetings*, and if all of them are new, they are its
+//! *founders* and vote at once. A member's [`VotingState`] is `New` at first, `Waiting` if it has seen a value
+//! or a leftover VIP, and `Open` once it votes. `Open` lists the founders, if the member is one of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -102,7 +107,7 @@ pub(crate) struct Ballots {
 
 /// A unique ID for one process of a node. The lowest byte is the node, and the rest the incarnation.
 pub(crate) fn process_id(node: usize, incarnation: u32) -> u64 {
-    (u64::from(incarnation) << 8) | u64::try_from(node).unwrap_or(0)
+    (u64::from(incarnation) << u8::BITS) | u64::try_from(node).unwrap_or(0)
 }
 
 /// Whether the members have lost `before`: the Lease was recreated, or a returning member brought back an older one.
@@ -123,10 +128,10 @@ pub(crate) fn to_record(Versioned { number, value }: Versioned<Record>) -> Recor
 impl World {
     /// Starts a process as a member.
     pub(crate) fn start_member(&mut self, node: usize) {
-        // An address that a previous process left suggests that a lease may still be in force.
         let state = if self.defect == Some(Defect::MemberVotesAtOnce) {
             VotingState::Open(Vec::new())
         } else if self.has_address(node) {
+            // An address that a previous process left suggests that a lease may still be in force.
             VotingState::Waiting
         } else {
             VotingState::New
@@ -144,6 +149,7 @@ impl World {
 
     /// Sends an event to another member over the network.
     pub(crate) fn send_member_event(&mut self, from: usize, to: usize, event: MemberEvent) {
+        // A member's messages to itself do not cross the network.
         if from == to {
             self.schedule_member_event(to, 0, event);
             return;
@@ -175,6 +181,7 @@ impl World {
             MemberEvent::LearnTimeout(ballot, value) if self.nodes[node].member.learned < ballot => {
                 self.complete_abandoned_write(node, ballot, value);
             }
+            // It has learned this value or a later one in time.
             MemberEvent::LearnTimeout(..) => {}
             MemberEvent::Attempt { proposal, request_number } => self.attempt(node, proposal, request_number),
             MemberEvent::CheckFounders => self.check_founders(node),
@@ -214,6 +221,7 @@ impl World {
         Some(process_ids)
     }
 
+    /// How a member describes itself to the others. None of them is the preferred first leader (`leads`).
     fn greeting(&self, node: usize) -> Greeting {
         let host = &self.nodes[node];
         Greeting { process: process_id(node, host.incarnation), state: host.member.state.clone(), leads: false }
@@ -229,6 +237,7 @@ impl World {
         if matches!(reply, Reply::Accepted)
             && let PaxosRequest::Accept(ballot, value) = request
         {
+            // If the proposer fails before it announces the result, this member completes the write.
             self.schedule_member_event(node, LEARN_TIMEOUT, MemberEvent::LearnTimeout(ballot, value.clone()));
             self.count_acceptance(ballot, value);
         }
@@ -240,6 +249,7 @@ impl World {
         let host = &mut self.nodes[node];
         host.member.mark_not_new();
         host.member.acceptor.learn(ballot, value.clone());
+        // Messages can overtake each other, but a watch delivers its events in order.
         if host.member.learned < ballot {
             host.member.learned = ballot;
             let incarnation = host.incarnation;
@@ -252,16 +262,17 @@ impl World {
     fn count_acceptance(&mut self, ballot: Ballot, value: Versioned<Record>) {
         let votes = self.ballots.accepted.entry(ballot).or_default();
         *votes += 1;
+        // Only the vote that completes the majority counts, and a late majority does not undo a newer one.
         if *votes != MAJORITY || ballot < self.ballots.highest {
             return;
         }
 
         self.ballots.highest = ballot;
-        let number = value.number;
+        let version = value.number;
         let record = to_record(value);
         // A read can make a majority accept the stored value again, which is no write.
         let is_new = self.api.object.as_ref().is_none_or(|stored| stored.version != record.version);
-        let author = self.ballots.authors.get(&(number, author_instance(&record))).copied();
+        let author = self.ballots.authors.get(&(version, author_instance(&record))).copied();
         if is_new && let Some(author) = author {
             let before = self.api.object.replace(record.clone());
             if before.as_ref().is_some_and(|before| is_record_lost(before, &record)) {

@@ -124,8 +124,10 @@ impl World {
             ElectorEvent::Released { .. } if self.nodes[node].shutdown == ShutdownPhase::Releasing => {
                 self.schedule_shutdown_step(0, node, incarnation, ShutdownStep::Exit);
             }
+            // `Spent` is the released name for an exhausted AS-path margin.
             ElectorEvent::Fence(Notice::Spent { .. }) => self.check_fence_exhausted(node),
-            // A defect that prolongs the leadership ends when the process learns that it has lost the lease.
+            // A defect that prolongs the leadership ends when the process learns that it has lost the lease. It has to
+            // outlast the elector's own deadline, and `EmptyHandover` also the loss, or the checker would see nothing.
             ElectorEvent::Lost(loss) if *loss != Loss::Expired && self.defect != Some(Defect::EmptyHandover) => {
                 self.nodes[node].defective_grant = None;
             }
@@ -134,11 +136,12 @@ impl World {
         }
     }
 
+    /// Schedules an event for the elector's next deadline, if that has changed.
     fn schedule_elector_deadline(&mut self, node: usize, incarnation: u32) {
         let host = &mut self.nodes[node];
         let next = host.elector.as_ref().and_then(Elector::next_deadline);
-        let scheduled = host.elector_deadline.map(|(deadline, _)| deadline);
-        if next == scheduled {
+        let scheduled_deadline = host.elector_deadline.map(|(deadline, _)| deadline);
+        if next == scheduled_deadline {
             return;
         }
         let Some(deadline) = next else {

@@ -2,6 +2,9 @@
 //!
 //! The shipped code decides what is wanted. This module applies that in the daemon's order: bind before advertising,
 //! and withdraw before unbinding.
+//!
+//! In the released API, a grant is a `Mandate`, and `Silent` is the grant to withdraw. `Facts` holds the claims and
+//! grants from which the desired VIPs follow.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -30,6 +33,14 @@ const MAX_WAKEUP_DELAY: Ms = 5;
 /// The longest time that the kernel takes to add an address.
 const MAX_BIND_TIME: Ms = 20;
 
+/// What a process should advertise.
+struct DesiredState {
+    /// `None` if it should withdraw and unbind the VIP.
+    target: Option<TimedAnnouncement>,
+    /// When that next changes without an input.
+    next_change: Option<Instant>,
+}
+
 impl World {
     /// Schedules a reconciliation after a change of the leadership.
     pub(crate) fn reconcile_soon(&mut self, node: usize) {
@@ -48,8 +59,8 @@ impl World {
         }
     }
 
-    /// What this process should advertise now, and when that next changes without an input.
-    fn desired_announcement(&mut self, node: usize) -> (Option<TimedAnnouncement>, Option<Instant>) {
+    /// Derives the desired state from the process's leadership, with the shipped code.
+    fn desired_state(&mut self, node: usize) -> DesiredState {
         let leadership = self.leadership(node);
         let grant = self.grant(node, &leadership);
         let now = self.nodes[node].clock.now(self.now);
@@ -62,7 +73,7 @@ impl World {
         let grants = [(Nodes::Fit, grant)].into();
         let (desired_vips, next_change) = desired(&Facts { claims, mandates: grants, ..Facts::default() }, now);
         let target = desired_vips.get(&VIP).and_then(|desired_vip| self.route_for(desired_vip));
-        (target, if ignores_deadlines { None } else { next_change })
+        DesiredState { target, next_change: if ignores_deadlines { None } else { next_change } }
     }
 
     /// The route for the desired state of the VIP, including the effect of a defect.
@@ -70,6 +81,7 @@ impl World {
         let DesiredVip::Announce(vip::Announcement { until, term, mut preference, .. }) = *desired_vip else {
             return None;
         };
+        // Only a leader has a term.
         let standby = term.is_none();
         let mut deadline = until.end();
 
@@ -110,7 +122,7 @@ impl World {
         }
         self.nodes[node].next_reconcile_at = None;
 
-        let (target, next_change) = self.desired_announcement(node);
+        let DesiredState { target, next_change } = self.desired_state(node);
         let target = self.drop_if_yielded(node, target);
 
         // Bind first. In ARP mode, the kernel may have expired the address since the last reconciliation.
@@ -169,8 +181,7 @@ impl World {
         }
         host.is_binding = false;
 
-        let (target, _) = self.desired_announcement(node);
-        if let Some(target) = target {
+        if let Some(target) = self.desired_state(node).target {
             self.bind_until(node, target.until);
         }
         self.reconcile_soon(node);
@@ -188,14 +199,10 @@ impl World {
         }
     }
 
-    /// Reports to the elector that the VIP is bound and advertised on every session, of which there is at least one.
+    /// Reports to the elector, once per term, that the VIP is bound and announced. That acknowledges a handover.
     fn report_announced(&mut self, node: usize, term: u64) {
         let host = &mut self.nodes[node];
-        let mut established = host.sessions.iter().filter(|session| session.number.is_some()).peekable();
-        let has_session = established.peek().is_some();
-        let is_advertised =
-            has_session && established.all(|session| session.sent.is_some_and(|sent| sent.announcement.term == term));
-        let is_announced = is_advertised || host.arp.is_announcing();
+        let is_announced = is_advertised_everywhere(&host.sessions, term) || host.arp.is_announcing();
         if is_announced && host.is_bound && host.announced_term != Some(term) {
             host.announced_term = Some(term);
             let incarnation = host.incarnation;
@@ -204,12 +211,19 @@ impl World {
     }
 }
 
+/// Whether there is an established session, and every one has the route of this term.
+fn is_advertised_everywhere(sessions: &[Session], term: u64) -> bool {
+    let mut established = sessions.iter().filter(|session| session.number.is_some()).peekable();
+    let has_session = established.peek().is_some();
+    has_session && established.all(|session| session.sent.is_some_and(|sent| sent.announcement.term == term))
+}
+
 /// Whether the router may have a route from this session: one is advertised, or its withdrawal is unacknowledged.
 fn may_have_route(session: &Session) -> bool {
     let is_established = session.number.is_some();
     is_established && (session.sent.is_some() || session.unacknowledged > 0)
 }
 
-fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
-    one.into_iter().chain(other).min()
+fn earliest(first: Option<Instant>, second: Option<Instant>) -> Option<Instant> {
+    first.into_iter().chain(second).min()
 }

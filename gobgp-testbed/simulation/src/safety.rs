@@ -5,7 +5,7 @@
 
 use vipcast::election::record::Record;
 
-use crate::checker::{Invariant, MAX_WATCH_LAG, WITHDRAWAL_TOLERANCE};
+use crate::checker::{Invariant, MAX_WATCH_LAG, ProcessId, WITHDRAWAL_TOLERANCE};
 use crate::clock::{Ms, millis};
 use crate::lan::ArpState;
 use crate::node::Announcement;
@@ -52,14 +52,16 @@ impl World {
             return;
         };
 
+        // Only a renewal changes the spec, so an equal one is the same record again.
         let first_seen = match host.seen_record.take() {
             Some((spec, first_seen)) if spec == record.spec => first_seen,
             Some(_) | None => self.now,
         };
         host.seen_record = Some((record.spec.clone(), first_seen));
 
-        // A repeated record counts only soon after its first arrival, or during a fault: the elector may need a read
-        // to confirm a watch event, and responses may be late or lost.
+        // The same record must not prolong the standby route forever. It counts again only soon after its first
+        // arrival, because the elector may need a read to confirm a watch event. There is no such limit after an object
+        // fault, or while responses may be late or lost.
         let is_undisturbed = self.checker.object_fault_at.is_none() && self.now >= host.api.degraded_until;
         let confirmed_by = first_seen + MAX_WATCH_LAG + millis(lease.retry_period) * 2;
         if is_undisturbed && self.now > confirmed_by {
@@ -78,12 +80,16 @@ impl World {
         for node in 0..NODES {
             let host = &self.nodes[node];
             let now = host.clock.now(self.now);
-            let can_withdraw = self.now >= host.frozen_until + RESUME_TIME;
-            let is_unentitled =
+            // A frozen process cannot withdraw anything. A hung one can, through its watchdog.
+            if self.now < host.frozen_until + RESUME_TIME {
+                continue;
+            }
+
+            let has_entitlement_ended =
                 host.entitlement.is_none_or(|entitlement| now >= entitlement.until + WITHDRAWAL_TOLERANCE);
-            let is_standby_over = host.standby_until.is_none_or(|until| now >= until + WITHDRAWAL_TOLERANCE);
-            let leads_too_long = can_withdraw && host.advertises_as_leader() && is_unentitled;
-            let stands_by_too_long = can_withdraw && host.advertises_standby() && is_standby_over;
+            let has_standby_ended = host.standby_until.is_none_or(|until| now >= until + WITHDRAWAL_TOLERANCE);
+            let leads_too_long = host.advertises_as_leader() && has_entitlement_ended;
+            let stands_by_too_long = host.advertises_standby() && has_standby_ended;
 
             if leads_too_long {
                 self.report_violation(
@@ -112,7 +118,7 @@ impl World {
         // This runs after every event, so the list is allocated only for a violation.
         let vipcast_nodes = (0..NODES).filter(|&node| self.counts_as_advertiser(node));
         let count = vipcast_nodes.clone().count() + usize::from(self.kube_vip.is_advertising);
-        if count < 2 || self.is_after_object_fault() {
+        if count <= 1 || self.is_after_object_fault() {
             return;
         }
 
@@ -123,6 +129,7 @@ impl World {
         self.report_violation(Invariant::SingleAdvertiser, format!("several nodes advertise: {advertisers:?}"));
     }
 
+    /// A handover overlaps by design, and a suspended process cannot withdraw in time, so both are excused.
     fn counts_as_advertiser(&self, node: usize) -> bool {
         self.nodes[node].advertises_as_leader() && !self.cannot_keep_deadline(node) && !self.has_handed_over(node)
     }
@@ -138,13 +145,13 @@ impl World {
     /// A handover overlaps by design, and a stopped clock delays the address's expiry, so both are excused.
     fn counts_as_owner(&self, node: usize) -> bool {
         let ArpState { bound_by, entitled_at, .. } = self.nodes[node].arp;
-        let has_handed_over = self.checker.former_holders.contains(&(node, bound_by));
+        let has_handed_over = self.checker.former_holders.contains(&ProcessId { node, incarnation: bound_by });
         self.has_address(node) && !has_handed_over && self.nodes[node].clock.has_run_since(entitled_at)
     }
 
     /// Whether the record shows that this process has handed the lease over.
     pub(crate) fn has_handed_over(&self, node: usize) -> bool {
-        self.checker.former_holders.contains(&(node, self.nodes[node].incarnation))
+        self.checker.former_holders.contains(&ProcessId { node, incarnation: self.nodes[node].incarnation })
     }
 }
 

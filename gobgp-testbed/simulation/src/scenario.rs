@@ -18,6 +18,37 @@ pub(crate) const NODES_AS: u32 = 65_000;
 /// The first node's AS, if it differs from that of the others.
 const FOREIGN_AS: u32 = 65_001;
 
+// The indices of the routers in [`Fabric::LeafSpine`].
+const FIRST_LEAF: usize = 0;
+const SECOND_LEAF: usize = 1;
+const SPINE: usize = 2;
+
+/// The timers of the election.
+#[derive(Clone, Copy)]
+struct LeaseTimes {
+    duration: Ms,
+    renew_deadline: Ms,
+    retry_period: Ms,
+}
+
+impl LeaseTimes {
+    const SLOW: Self = Self { duration: 15_000, renew_deadline: 10_000, retry_period: 2000 };
+    const FAST: Self = Self { duration: 5000, renew_deadline: 3000, retry_period: 1000 };
+    /// The member election's defaults in ARP mode.
+    const MEMBERS_WITH_ARP: Self = Self { duration: 2000, renew_deadline: 1600, retry_period: 400 };
+
+    /// The control plane's Lease with these timers.
+    fn config(self) -> LeaseConfig {
+        LeaseConfig {
+            name: "plndr-cp-lock".to_owned(),
+            namespace: "kube-system".to_owned(),
+            duration: to_duration(self.duration),
+            renew_deadline: to_duration(self.renew_deadline),
+            retry_period: to_duration(self.retry_period),
+        }
+    }
+}
+
 /// A node's name in the Lease.
 pub(crate) fn node_name(node: usize) -> String {
     if node == KUBE_VIP { client_go::NAME.to_owned() } else { format!("node-{node}") }
@@ -78,15 +109,14 @@ impl Fabric {
     pub(crate) fn has_session(self, node: usize, router: usize) -> bool {
         match self {
             Self::SingleRouter | Self::Ibgp | Self::RouterPair => true,
-            // Router 0 is the first node's leaf, and router 1 that of all others.
-            Self::LeafSpine => router == usize::from(node != 0),
+            Self::LeafSpine if node == 0 => router == FIRST_LEAF,
+            Self::LeafSpine => router == SECOND_LEAF,
             Self::Lan => false,
         }
     }
 
     /// Whether these two routers have a session.
     pub(crate) fn are_peers(self, a: usize, b: usize) -> bool {
-        const SPINE: usize = 2;
         self == Self::LeafSpine && a != b && (a == SPINE || b == SPINE)
     }
 }
@@ -120,16 +150,7 @@ impl Scenario {
     /// feature out, so that the later draws do not depend on that condition.
     pub(crate) fn from_seed(seed: u64, faults: FaultProfile) -> Self {
         let mut random = Random::new(seed, Stream::Topology);
-        // The lease duration, renew deadline and retry period, in seconds.
-        let [duration, renew, retry] = if random.chance(50) { [15, 10, 2] } else { [5, 3, 1] };
-        let lease = LeaseConfig {
-            name: "plndr-cp-lock".to_owned(),
-            namespace: "kube-system".to_owned(),
-            duration: Duration::from_secs(duration),
-            renew_deadline: Duration::from_secs(renew),
-            retry_period: Duration::from_secs(retry),
-        };
-
+        let lease_times = if random.chance(50) { LeaseTimes::SLOW } else { LeaseTimes::FAST };
         let fabric = random.pick([Fabric::SingleRouter, Fabric::Ibgp, Fabric::RouterPair, Fabric::LeafSpine]);
         let hold_time = random.pick([3000, 9000, 15_000]);
         let bfd = if random.chance(30) { Some(random.between(150, 900)) } else { None };
@@ -147,7 +168,7 @@ impl Scenario {
 
         let mut scenario = Self {
             faults,
-            lease,
+            lease: lease_times.config(),
             fabric,
             hold_time,
             bfd,
@@ -170,7 +191,7 @@ impl Scenario {
 
     /// The same scenario with the member election, which kube-vip cannot join.
     fn with_members(self) -> Self {
-        let lease = if self.fabric == Fabric::Lan { member_lease_times(self.lease) } else { self.lease };
+        let lease = if self.fabric == Fabric::Lan { LeaseTimes::MEMBERS_WITH_ARP.config() } else { self.lease };
         Self { uses_members: true, lease, has_kube_vip: false, denies_candidate_leases: false, ..self }
     }
 
@@ -212,10 +233,4 @@ impl Scenario {
     pub(crate) fn retry_period(&self) -> Ms {
         millis(self.lease.retry_period)
     }
-}
-
-/// The lease with the member election's default times in ARP mode.
-fn member_lease_times(lease: LeaseConfig) -> LeaseConfig {
-    let [duration, renew_deadline, retry_period] = [2000, 1600, 400].map(Duration::from_millis);
-    LeaseConfig { duration, renew_deadline, retry_period, ..lease }
 }

@@ -31,6 +31,7 @@ impl World {
         self.schedule_in(delay, Event::Shutdown { node, incarnation, step });
     }
 
+    /// Offers the lease to a successor. The elector's report or the timeout then starts the withdrawal.
     fn hand_over(&mut self, node: usize, incarnation: u32) {
         self.nodes[node].shutdown = ShutdownPhase::HandingOver;
         if self.defect == Some(Defect::EmptyHandover) {
@@ -67,11 +68,13 @@ impl World {
             (ShutdownStep::Begin, ShutdownPhase::Running) => self.hand_over(node, incarnation),
             (ShutdownStep::Withdraw, ShutdownPhase::HandingOver) => {
                 host.shutdown = ShutdownPhase::Withdrawing;
+                // In this phase the reconciler withdraws the routes.
                 self.reconcile_at(node, self.now);
                 self.schedule_shutdown_step(WITHDRAW_TIMEOUT, node, incarnation, ShutdownStep::Release);
             }
             (ShutdownStep::Release, ShutdownPhase::Withdrawing) => {
                 host.shutdown = ShutdownPhase::Releasing;
+                // Another node may take a released lease at once, so the address and the sessions go first.
                 host.is_bound = false;
                 for router in 0..self.routers.len() {
                     self.close_session(node, router);
@@ -85,6 +88,7 @@ impl World {
                 self.trace(|| format!("node-{node} exited"));
                 self.kill(node, restart_after);
             }
+            // The timeout of a step that has finished, or a handover that is not part of a shutdown.
             (ShutdownStep::Begin | ShutdownStep::Withdraw | ShutdownStep::Release, _) => {}
         }
     }

@@ -4,6 +4,9 @@
 //!
 //! Time advances by one second or by a whole lease. The lease lasts 3 s, and renewals are due every second and are
 //! valid for 2 s. At the start, one elector holds the lease and the other has seen it.
+//!
+//! In the released API, an elector receives a read's result as `Input::Got`, a write's as `Wrote`, and a watch event
+//! as `Seen`. A healthy node is `Fit`.
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test may panic, and says where")]
 
@@ -19,18 +22,27 @@ use vipcast::vip::Fitness as NodeHealth;
 use vipcast_simulation::as_if_offered;
 
 const NODES: usize = 2;
-const DURATION: u64 = 3;
+/// The node that acquires the lease in the initial state.
+const FIRST_LEADER: usize = 0;
+const FIRST_FOLLOWER: usize = 1;
+const LEASE_SECONDS: u64 = 3;
+/// The holder identity of the client-go candidate.
 const CLIENT_GO: &str = "go";
+/// What the clocks of all nodes show at the start. The values are arbitrary.
+const INITIAL_UNIX_SECONDS: u64 = 1000;
+const INITIAL_UPTIME_SECONDS: u64 = 100;
+const MICROS_PER_SECOND: u64 = 1_000_000;
 
 const SINGLE_LEADER: &str = "at most one node is entitled, apart from one that has handed over";
 const SUCCESSOR_IS_NAMED: &str = "a node that has handed over names its successor";
-const NOT_STOLEN: &str = "an unexpired lease is taken only by an offer";
+const LEGITIMATE_TAKEOVER: &str = "an unexpired lease is taken only by an offer";
 const HANDED_OVER: &str = "a handover occurs";
 const CLIENT_GO_HOLDS: &str = "client-go holds the lease";
 
-/// The remaining number of steps of each kind.
+/// The remaining number of steps of each kind. It keeps the state space finite.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Budget {
+    /// Ticks of one second.
     seconds: u8,
     /// Jumps of a whole lease duration.
     leaps: u8,
@@ -49,7 +61,9 @@ struct Budget {
 /// A request between a candidate and the API.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum InFlight {
+    /// The API has not executed it yet.
     Request(Attempt, Request),
+    /// The API has executed it, and the elector has not received the result.
     Response(Input),
 }
 
@@ -60,13 +74,16 @@ enum Request {
     Update(Record),
 }
 
+/// A node's vipcast process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Node {
     elector: Elector,
+    /// How often the node's process has been restarted.
     incarnation: u8,
     in_flight: Option<InFlight>,
     /// The version that its watch showed last.
     watched_version: u64,
+    /// The last term in which it has reported its routes as advertised.
     announced_term: Option<u64>,
     is_shutting_down: bool,
     /// The record shows that it has handed the lease over. It advertises until its successor does.
@@ -78,7 +95,9 @@ struct ModelState {
     /// In seconds.
     now: u64,
     nodes: Vec<Node>,
+    /// The Lease in the API.
     object: Option<Record>,
+    /// The number of stored writes, which is the Lease's resourceVersion.
     version: u64,
     /// When the object's spec last changed.
     spec_changed_at: u64,
@@ -86,11 +105,12 @@ struct ModelState {
     late_requests: Vec<Request>,
     budget: Budget,
     /// Whether a process took a lease that was not free, expired, offered to it, or held by its own node.
-    was_stolen: bool,
+    has_illegitimate_takeover: bool,
     /// Whether a handover has occurred.
-    was_handed_over: bool,
+    has_handover: bool,
 }
 
+/// A transition of the model. An index selects the node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Step {
     /// A second passes.
@@ -119,22 +139,27 @@ enum Step {
     Claim,
 }
 
+/// The model, with the budget of its initial state.
 struct Cluster {
     budget: Budget,
 }
 
-fn config() -> LeaseConfig {
+fn lease_config() -> LeaseConfig {
     LeaseConfig {
         name: "lease".to_owned(),
         namespace: "kube-system".to_owned(),
-        duration: Duration::from_secs(DURATION),
+        duration: Duration::from_secs(LEASE_SECONDS),
         renew_deadline: Duration::from_secs(2),
         retry_period: Duration::from_secs(1),
     }
 }
 
-fn name(node: usize) -> String {
+fn node_name(node: usize) -> String {
     format!("n{node}")
+}
+
+fn other_node(node: usize) -> usize {
+    (node + 1) % NODES
 }
 
 /// Whether `record` has an offer for `instance` that belongs to this record. It does not use the elector's parser.
@@ -145,18 +170,35 @@ fn is_offered_to(record: &Record, instance: &str) -> bool {
     record.is_of_vipcast() && *offer == format!("{term} {} {instance}", renewed.0)
 }
 
+/// The result of a write whose outcome the elector does not learn.
+fn failed_write(attempt: Attempt) -> Input {
+    Input::Wrote { attempt, result: Err(WriteError::Failed(String::new())) }
+}
+
 impl ModelState {
     fn moment(&self) -> Moment {
-        let wall = MicroTime(i64::try_from((1_000 + self.now) * 1_000_000).expect("small"));
-        Moment { now: Instant::from_boot(Duration::from_secs(100 + self.now)), wall }
+        let unix_micros = (INITIAL_UNIX_SECONDS + self.now) * MICROS_PER_SECOND;
+        let wall = MicroTime(i64::try_from(unix_micros).expect("a history lasts only seconds"));
+        let uptime = Duration::from_secs(INITIAL_UPTIME_SECONDS + self.now);
+        Moment { now: Instant::from_boot(uptime), wall }
+    }
+
+    fn holder(&self) -> Option<&str> {
+        self.object.as_ref()?.spec.holder()
+    }
+
+    /// Whether the Lease has not been renewed for its duration.
+    fn has_lease_expired(&self) -> bool {
+        self.now >= self.spec_changed_at + LEASE_SECONDS
     }
 
     /// A new process. It knows the other node's first process, and no later one.
     fn start(&self, node: usize, incarnation: u8) -> Node {
-        let mut elector = Elector::new(config(), &name(node), instance(&name(node), &incarnation.to_string()));
-        let other = 1 - node;
-        let known = Candidate { node: name(other), instance: instance(&name(other), "0") };
-        elector.set_others(self.moment(), Others { fit: vec![known], ..Others::default() });
+        let mut elector =
+            Elector::new(lease_config(), &node_name(node), instance(&node_name(node), &incarnation.to_string()));
+        let other = other_node(node);
+        let other_candidate = Candidate { node: node_name(other), instance: instance(&node_name(other), "0") };
+        elector.set_others(self.moment(), Others { fit: vec![other_candidate], ..Others::default() });
         elector.set_fitness(self.moment(), NodeHealth::Fit);
         let mut node = Node {
             elector,
@@ -175,8 +217,8 @@ impl ModelState {
         self.nodes[node].elector.leadership(self.moment().now)
     }
 
-    /// Executes a request in the API.
-    fn perform(&mut self, author: Option<usize>, request: Request) -> Result<Option<Record>, WriteError> {
+    /// Executes a request in the API, and returns the Lease as read or stored. See [`Self::check_write`] for `author`.
+    fn execute(&mut self, author: Option<usize>, request: Request) -> Result<Option<Record>, WriteError> {
         let record = match (request, &self.object) {
             (Request::Get, object) => return Ok(object.clone()),
             (Request::Create(_), Some(_)) => return Err(WriteError::AlreadyExists),
@@ -208,28 +250,29 @@ impl ModelState {
         }
 
         let is_offered = is_offered_to(before, record.instance().unwrap_or_default());
-        let has_expired = self.now >= self.spec_changed_at + DURATION;
+        let has_expired = self.has_lease_expired();
         // A restarted process may resume its node's lease once.
-        let resumes = author.is_some_and(|node| name(node) == previous_holder) && !before.is_resumed();
+        let is_resumption = author.is_some_and(|node| node_name(node) == previous_holder) && !before.is_resumed();
         // Its request may also arrive after it has given up.
-        let resumes_late = author.is_none() && holder != CLIENT_GO && holder == previous_holder;
+        let is_late_resumption = author.is_none() && holder != CLIENT_GO && holder == previous_holder;
 
+        // A node that has handed over may overlap with its successor, until it holds the lease again.
         for (index, node) in self.nodes.iter_mut().enumerate() {
-            if holder == name(index) {
+            if holder == node_name(index) {
                 node.has_handed_over = false;
-            } else if is_offered && previous_holder == name(index) {
+            } else if is_offered && previous_holder == node_name(index) {
                 node.has_handed_over = true;
             }
         }
         if is_offered {
-            self.was_handed_over = true;
-        } else if !has_expired && !resumes && !resumes_late {
-            self.was_stolen = true;
+            self.has_handover = true;
+        } else if !has_expired && !is_resumption && !is_late_resumption {
+            self.has_illegitimate_takeover = true;
         }
     }
 
     /// Whether the node leads, and has not handed the lease over.
-    fn is_sole_leader(&self, node: usize) -> bool {
+    fn leads_without_handover(&self, node: usize) -> bool {
         !self.nodes[node].has_handed_over && matches!(self.leadership(node), Leadership::Held { .. })
     }
 
@@ -243,20 +286,10 @@ impl ModelState {
             }
             Step::Leap => {
                 self.budget.leaps -= 1;
-                self.now += DURATION;
+                self.now += LEASE_SECONDS;
             }
             Step::Wake(node) => self.nodes[node].call_elector(|elector| elector.handle_timeout(at)),
-            Step::Arrive(node) => {
-                let InFlight::Request(attempt, request) = self.nodes[node].in_flight.clone()? else { return None };
-                let is_read = request == Request::Get;
-                let response = self.perform(Some(node), request);
-                let input = if is_read {
-                    Input::Got { attempt, result: Ok(response.ok()?) }
-                } else {
-                    Input::Wrote { attempt, result: response.map(Option::unwrap_or_default) }
-                };
-                self.nodes[node].in_flight = Some(InFlight::Response(input));
-            }
+            Step::Arrive(node) => self.execute_request_of(node)?,
             Step::Respond(node) => {
                 let InFlight::Response(input) = self.nodes[node].in_flight.take()? else { return None };
                 self.nodes[node].call_elector(|elector| elector.handle(at, input));
@@ -264,16 +297,10 @@ impl ModelState {
             Step::Lose(node) => self.lose(node)?,
             Step::ArriveLate => {
                 let request = self.late_requests.pop()?;
-                let _ = self.perform(None, request);
+                // Nobody waits for the result.
+                let _ = self.execute(None, request);
             }
-            Step::Watch(node) => {
-                let version = Version(self.version.to_string());
-                let record = self.object.clone();
-                let version = record.as_ref().map_or(version, |record| record.version.clone());
-                let record = record.map(|record| self.with_offer_defect(record));
-                self.nodes[node].watched_version = self.version;
-                self.nodes[node].call_elector(|elector| elector.handle(at, Input::Seen { version, record }));
-            }
+            Step::Watch(node) => self.deliver_watch_event(node),
             Step::Announced(node) => {
                 let Leadership::Held { term, .. } = self.leadership(node) else { return None };
                 self.nodes[node].announced_term = Some(term);
@@ -293,24 +320,84 @@ impl ModelState {
         Some(())
     }
 
-    fn with_offer_defect(&self, record: Record) -> Record {
-        if self.budget.accepts_stale_offers { as_if_offered(record) } else { record }
+    /// Executes the node's request, and puts the response in flight.
+    fn execute_request_of(&mut self, node: usize) -> Option<()> {
+        let InFlight::Request(attempt, request) = self.nodes[node].in_flight.clone()? else { return None };
+        let is_read = request == Request::Get;
+        let response = self.execute(Some(node), request);
+        let input = if is_read {
+            Input::Got { attempt, result: Ok(response.ok()?) }
+        } else {
+            Input::Wrote { attempt, result: response.map(Option::unwrap_or_default) }
+        };
+        self.nodes[node].in_flight = Some(InFlight::Response(input));
+        Some(())
+    }
+
+    /// Shows the node the current Lease. Its watch skips the versions in between.
+    fn deliver_watch_event(&mut self, node: usize) {
+        let at = self.moment();
+        let version = Version(self.version.to_string());
+        let mut record = self.object.clone();
+        if self.budget.accepts_stale_offers {
+            record = record.map(as_if_offered);
+        }
+        self.nodes[node].watched_version = self.version;
+        self.nodes[node].call_elector(|elector| elector.handle(at, Input::Seen { version, record }));
+    }
+
+    /// Adds the steps that this node, or the network between it and the API, can take.
+    fn add_node_steps(&self, index: usize, steps: &mut Vec<Step>) {
+        let node = &self.nodes[index];
+
+        // A message in flight is either delivered or lost.
+        match &node.in_flight {
+            Some(InFlight::Request(..)) => steps.push(Step::Arrive(index)),
+            Some(InFlight::Response(_)) => steps.push(Step::Respond(index)),
+            None => {}
+        }
+        if node.in_flight.is_some() && self.budget.losses > 0 {
+            steps.push(Step::Lose(index));
+        }
+
+        // Timers and watch events are steps of their own, so that they can be arbitrarily late.
+        let now = self.moment().now;
+        if node.elector.next_deadline().is_some_and(|deadline| deadline <= now) {
+            steps.push(Step::Wake(index));
+        }
+        if node.watched_version < self.version {
+            steps.push(Step::Watch(index));
+        }
+
+        // A leader reports its advertisement once in each term, which acknowledges a handover to it.
+        if let Leadership::Held { term, successor: None, .. } = self.leadership(index)
+            && node.announced_term != Some(term)
+        {
+            steps.push(Step::Announced(index));
+        }
+
+        if self.budget.kills > 0 {
+            steps.push(Step::Kill(index));
+        }
+        if self.budget.shutdowns > 0 && !node.is_shutting_down {
+            steps.push(Step::Shutdown(index));
+        }
     }
 
     /// Fails the node's request. A write that has not arrived yet may still do so later.
     fn lose(&mut self, node: usize) -> Option<()> {
         self.budget.losses -= 1;
         let at = self.moment();
-        let failed = |attempt: Attempt| Input::Wrote { attempt, result: Err(WriteError::Failed(String::new())) };
         let input = match self.nodes[node].in_flight.take()? {
             InFlight::Request(attempt, Request::Get) | InFlight::Response(Input::Got { attempt, .. }) => {
                 Input::Got { attempt, result: Err(String::new()) }
             }
             InFlight::Request(attempt, request) => {
                 self.late_requests.push(request);
-                failed(attempt)
+                failed_write(attempt)
             }
-            InFlight::Response(Input::Wrote { attempt, .. }) => failed(attempt),
+            InFlight::Response(Input::Wrote { attempt, .. }) => failed_write(attempt),
+            // Watch events are never in flight.
             InFlight::Response(Input::Seen { .. }) => return None,
         };
         self.nodes[node].call_elector(|elector| elector.handle(at, input));
@@ -320,16 +407,16 @@ impl ModelState {
     /// Lets client-go take the expired lease.
     fn claim(&mut self) -> Option<()> {
         self.budget.claims -= 1;
-        let known = self.object.clone()?;
+        let stored = self.object.clone()?;
         let wall = Some(self.moment().wall);
         let spec = Spec {
             holder: Some(CLIENT_GO.to_owned()),
-            duration_seconds: i32::try_from(DURATION).ok(),
+            duration_seconds: i32::try_from(LEASE_SECONDS).ok(),
             acquire_time: wall,
             renew_time: wall,
             ..Spec::default()
         };
-        self.perform(None, Request::Update(Record { spec, ..known })).ok()?;
+        self.execute(None, Request::Update(Record { spec, ..stored })).ok()?;
         Some(())
     }
 }
@@ -367,58 +454,41 @@ impl Model for Cluster {
             spec_changed_at: 0,
             late_requests: Vec::new(),
             budget: self.budget.clone(),
-            was_stolen: false,
-            was_handed_over: false,
+            has_illegitimate_takeover: false,
+            has_handover: false,
         };
         state.nodes = (0..NODES).map(|node| state.start(node, 0)).collect();
 
-        // The first node acquires the lease, and both see that.
-        let read_then_create =
-            [Step::Arrive(0), Step::Respond(0), Step::Arrive(0), Step::Respond(0), Step::Announced(0)];
-        let the_other_reads = [Step::Arrive(1), Step::Respond(1), Step::Watch(0), Step::Watch(1)];
-        for step in read_then_create.into_iter().chain(the_other_reads) {
+        let initial_steps = [
+            // The leader reads that there is no Lease, creates it, and advertises.
+            Step::Arrive(FIRST_LEADER),
+            Step::Respond(FIRST_LEADER),
+            Step::Arrive(FIRST_LEADER),
+            Step::Respond(FIRST_LEADER),
+            Step::Announced(FIRST_LEADER),
+            // The follower reads it, and both watches deliver it.
+            Step::Arrive(FIRST_FOLLOWER),
+            Step::Respond(FIRST_FOLLOWER),
+            Step::Watch(FIRST_LEADER),
+            Step::Watch(FIRST_FOLLOWER),
+        ];
+        for step in initial_steps {
             state.apply(&step).expect("the initial steps are possible");
         }
         vec![state]
     }
 
     fn actions(&self, state: &ModelState, steps: &mut Vec<Step>) {
-        let now = state.moment().now;
-        for (index, node) in state.nodes.iter().enumerate() {
-            match &node.in_flight {
-                Some(InFlight::Request(..)) => steps.push(Step::Arrive(index)),
-                Some(InFlight::Response(_)) => steps.push(Step::Respond(index)),
-                None => {}
-            }
-            if node.in_flight.is_some() && state.budget.losses > 0 {
-                steps.push(Step::Lose(index));
-            }
-            if node.elector.next_deadline().is_some_and(|due| due <= now) {
-                steps.push(Step::Wake(index));
-            }
-
-            if node.watched_version < state.version {
-                steps.push(Step::Watch(index));
-            }
-            if let Leadership::Held { term, successor: None, .. } = state.leadership(index)
-                && node.announced_term != Some(term)
-            {
-                steps.push(Step::Announced(index));
-            }
-            if state.budget.kills > 0 {
-                steps.push(Step::Kill(index));
-            }
-            if state.budget.shutdowns > 0 && !node.is_shutting_down {
-                steps.push(Step::Shutdown(index));
-            }
+        for node in 0..NODES {
+            state.add_node_steps(node, steps);
         }
         if !state.late_requests.is_empty() {
             steps.push(Step::ArriveLate);
         }
 
-        let holder = state.object.as_ref().and_then(|object| object.spec.holder());
-        let expired = state.now >= state.spec_changed_at + DURATION && holder.is_some_and(|holder| holder != CLIENT_GO);
-        if expired && state.budget.claims > 0 {
+        // client-go does not read offers, so it takes the lease from vipcast only after expiry.
+        let is_held_by_vipcast = state.holder().is_some_and(|holder| holder != CLIENT_GO);
+        if is_held_by_vipcast && state.has_lease_expired() && state.budget.claims > 0 {
             steps.push(Step::Claim);
         }
         if state.budget.seconds > 0 {
@@ -438,19 +508,18 @@ impl Model for Cluster {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(SINGLE_LEADER, |_, state: &ModelState| {
-                !(state.is_sole_leader(0) && state.is_sole_leader(1))
+                !(state.leads_without_handover(FIRST_LEADER) && state.leads_without_handover(FIRST_FOLLOWER))
             }),
             Property::always(SUCCESSOR_IS_NAMED, |_, state: &ModelState| {
                 (0..NODES).all(|node| match state.leadership(node) {
-                    Leadership::Held { successor: Some(to), .. } => to == name(1 - node),
+                    Leadership::Held { successor: Some(to), .. } => to == node_name(other_node(node)),
                     Leadership::Held { .. } | Leadership::Follower { .. } => true,
                 })
             }),
-            Property::always(NOT_STOLEN, |_, state: &ModelState| !state.was_stolen),
-            Property::sometimes(HANDED_OVER, |_, state: &ModelState| state.was_handed_over),
-            Property::sometimes(CLIENT_GO_HOLDS, |_, state: &ModelState| {
-                state.object.as_ref().and_then(|object| object.spec.holder()) == Some(CLIENT_GO)
-            }),
+            Property::always(LEGITIMATE_TAKEOVER, |_, state: &ModelState| !state.has_illegitimate_takeover),
+            // These show that a budget reaches the situations that it is meant to test.
+            Property::sometimes(HANDED_OVER, |_, state: &ModelState| state.has_handover),
+            Property::sometimes(CLIENT_GO_HOLDS, |_, state: &ModelState| state.holder() == Some(CLIENT_GO)),
         ]
     }
 }
@@ -466,7 +535,7 @@ fn explore(label: &str, budget: Budget) -> impl Checker<Cluster> {
 fn assert_holds(label: &str, budget: Budget) {
     let expected_discoveries = [(HANDED_OVER, budget.shutdowns > 0), (CLIENT_GO_HOLDS, budget.claims > 0)];
     let checker = explore(label, budget);
-    for property in [SINGLE_LEADER, SUCCESSOR_IS_NAMED, NOT_STOLEN] {
+    for property in [SINGLE_LEADER, SUCCESSOR_IS_NAMED, LEGITIMATE_TAKEOVER] {
         checker.assert_no_discovery(property);
     }
     for (property, expected) in expected_discoveries {
@@ -474,31 +543,31 @@ fn assert_holds(label: &str, budget: Budget) {
     }
 }
 
-const NOTHING: Budget =
+const EMPTY_BUDGET: Budget =
     Budget { seconds: 0, leaps: 0, losses: 0, kills: 0, shutdowns: 0, claims: 0, accepts_stale_offers: false };
 
 #[test]
 fn shutdown_with_a_tick() {
-    assert_holds("leave", Budget { seconds: 1, shutdowns: 1, ..NOTHING });
+    assert_holds("shutdown", Budget { seconds: 1, shutdowns: 1, ..EMPTY_BUDGET });
 }
 
 #[test]
 fn shutdown_with_a_crash() {
-    assert_holds("leave, kill", Budget { kills: 1, shutdowns: 1, ..NOTHING });
+    assert_holds("shutdown, kill", Budget { kills: 1, shutdowns: 1, ..EMPTY_BUDGET });
 }
 
 #[test]
 fn crash_with_a_lost_response_and_a_claim_by_client_go() {
-    assert_holds("kill, lose, expire, claim", Budget { leaps: 1, losses: 1, kills: 1, claims: 1, ..NOTHING });
+    assert_holds("kill, lose, expire, claim", Budget { leaps: 1, losses: 1, kills: 1, claims: 1, ..EMPTY_BUDGET });
 }
 
 #[test]
 fn shutdown_with_a_claim_by_client_go() {
-    assert_holds("leave, expire, claim", Budget { leaps: 1, shutdowns: 1, claims: 1, ..NOTHING });
+    assert_holds("shutdown, expire, claim", Budget { leaps: 1, shutdowns: 1, claims: 1, ..EMPTY_BUDGET });
 }
 
 #[test]
 fn a_stale_offer_is_found_to_steal_the_lease() {
-    let budget = Budget { leaps: 1, shutdowns: 1, claims: 1, accepts_stale_offers: true, ..NOTHING };
-    explore("stale offer", budget).assert_any_discovery(NOT_STOLEN);
+    let budget = Budget { leaps: 1, shutdowns: 1, claims: 1, accepts_stale_offers: true, ..EMPTY_BUDGET };
+    explore("stale offer", budget).assert_any_discovery(LEGITIMATE_TAKEOVER);
 }
