@@ -1,4 +1,7 @@
 //! Scenarios 80: Services of type LoadBalancer, announced by BGP or in the LAN.
+//!
+//! This file lists them and has their shared set-up. Nodes are numbered from 1, and node 1 is named `n1`. Scenarios
+//! write a Service's EndpointSlices themselves, so most of them need no pods.
 
 mod bgp;
 mod bgp_edits;
@@ -28,7 +31,7 @@ mod weights;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::expect::{MAIN_SLICE, management_address};
@@ -36,8 +39,9 @@ use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::lab::Net;
 use crate::parts::api::{Api, NODES};
+use crate::parts::kubeproxy;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::service::{ADDRESSES, SERVICES as DEFAULT_SERVICES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 
@@ -248,8 +252,19 @@ const SPARE_IP: &str = "10.90.0.3";
 const CONTROL_PLANE_HOST: u8 = 75;
 const WEB_HOST: u8 = 76;
 
+/// The host number of a second client in the LAN.
+const SECOND_NEIGHBOR: u8 = 71;
+
 /// The API path of the Lease whose holder allocates and places the Services' addresses.
 const SERVICES_LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/plndr-svcs-lock";
+
+/// The API path of the Endpoints in the namespace `default`.
+const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
+/// The API path of the Services in a second namespace.
+const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
+
+/// The name of a dual-stack Service's IPv6 EndpointSlice. [`MAIN_SLICE`] has the IPv4 endpoints.
+const IPV6_SLICE: &str = "six";
 
 /// The annotation that restricts a Service to the nodes with certain labels.
 const SELECTOR: &str = "vipcast.io/node-selector";
@@ -261,7 +276,8 @@ fn lan_address(host: u8) -> IpAddr {
 
 /// The host route for an address of either family.
 fn host_prefix(address: &str) -> String {
-    format!("{address}/{}", if address.contains(':') { 128 } else { 32 })
+    let is_ipv6 = address.contains(':');
+    if is_ipv6 { format!("{address}/128") } else { format!("{address}/32") }
 }
 
 /// Starts a router that uses the routes of all nodes at once (ECMP).
@@ -320,6 +336,23 @@ fn annotate(service: &Service, annotations: &Value) -> Result<()> {
     service.patch(&json!({"metadata": {"annotations": annotations}}))
 }
 
+/// Writes an address into a Service's status, as another load balancer would.
+fn write_foreign_status(api: &Api, service: &Service, ingress: &Value) -> Result<()> {
+    let status = json!({"status": {"loadBalancer": {"ingress": [ingress]}}});
+    api.merge(&format!("{DEFAULT_SERVICES}/{}/status", service.name), &status)
+}
+
+/// Creates a Service of type ClusterIP, which vipcast does not serve.
+fn create_internal_service(api: &Api, name: &str) -> Result<Service> {
+    Service::create(api, name, &[], &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}))
+}
+
+fn cluster_ip(service: &Service) -> Result<IpAddr> {
+    let object = service.object()?;
+    let address = object.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?;
+    Ok(address.parse()?)
+}
+
 /// Creates the Nodes `n1` to `n3`, ready and labelled `rack=rN`.
 fn create_nodes(api: &Api) -> Result<()> {
     for number in 1..=3 {
@@ -329,6 +362,11 @@ fn create_nodes(api: &Api) -> Result<()> {
         api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": meta, "status": status}))?;
     }
     Ok(())
+}
+
+/// Starts kube-proxy on a node whose Node object exists. The scenario must end with [`stop_forwarding`].
+fn start_kube_proxy(cluster: &Cluster, number: u8) -> Result<Process> {
+    kubeproxy::start(cluster.site.node(number)?, management_address(number), &cluster.admin_kubeconfig(number)?)
 }
 
 /// Turns IP forwarding off again, which the nodes need only while kube-proxy runs.

@@ -1,13 +1,16 @@
 //! Scenario 7: address families, AS numbers, iBGP, multihop, ports and source addresses.
+//!
+//! Each scenario runs against every kind of router, and compares the whole path that they receive. A leader's MED and
+//! `LOCAL_PREF` follow from its term, so the expected values are read from the Lease as a [`Fence`].
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::slice;
 
 use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{Fence, NetworkChange, PREFIX6, SessionWatch, external, fence, wait_paths};
+use super::expect::{Fence, LO, NetworkChange, PREFIX6, SessionWatch, external, fence, wait_paths};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
@@ -22,6 +25,14 @@ fn start_routers(cluster: &mut Cluster, conf: impl Fn(RouterKind) -> RouterConfi
 
 fn neighbors(addresses: &[IpAddr]) -> Vec<Neighbor> {
     addresses.iter().copied().map(Neighbor::new).collect()
+}
+
+/// Adds one router of each kind as a peer. All of them are in the AS `asn`.
+fn with_all_peers(mut spec: VipcastSpec, asn: u32) -> VipcastSpec {
+    for kind in RouterKind::ALL {
+        spec = spec.plain_peer(kind.address(), asn);
+    }
+    spec
 }
 
 /// Starts vipcast on a node and waits until it holds the Lease.
@@ -39,6 +50,7 @@ fn wait_everywhere(routers: &[Rc<Router>], path: &BgpPath) -> Result<()> {
 
 /// Both VIPs over sessions of one family, then of the other: each route has a next hop of its own family.
 pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
+    // n1 peers over IPv6 only, and n2 over IPv4 only.
     let n1_address = node_address6(1);
     let n2_address = node_address(2);
     let routers = start_routers(cluster, |kind| RouterConfig {
@@ -57,14 +69,15 @@ pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
         let path6 = BgpPath { prefix: PREFIX6.to_owned(), next_hop: node_address6(number), ..path4.clone() };
         wait_everywhere(&routers, &path4)?;
         wait_everywhere(&routers, &path6)?;
-        cluster.site.node(number)?.expect_bound("lo", IpAddr::V6(VIP6))?;
+        cluster.site.node(number)?.expect_bound(LO, IpAddr::V6(VIP6))?;
 
+        // A shutdown withdraws both families.
         vipcast.terminate(TIMEOUT)?;
         for router in &routers {
             router.wait_gone(PREFIX, None, TIMEOUT)?;
             router.wait_gone(PREFIX6, None, TIMEOUT)?;
         }
-        cluster.site.node(number)?.expect_unbound("lo", IpAddr::V6(VIP6))?;
+        cluster.site.node(number)?.expect_unbound(LO, IpAddr::V6(VIP6))?;
     }
     Ok(())
 }
@@ -82,7 +95,7 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
     })?;
     for (number, asn) in [(1, NODE_AS4), (2, NODE_AS)] {
         let spec = cluster.spec(number, &[])?.flag("localAS", asn);
-        let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), ROUTER_AS4));
+        let spec = with_all_peers(spec, ROUTER_AS4);
         let (vipcast, fence) = start_leader(cluster, number, &spec)?;
         let expected = BgpPath { as_path: vec![asn], ..external(node_address(number), Some(fence.med)) };
         wait_everywhere(&routers, &expected)?;
@@ -94,15 +107,14 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
 /// Over iBGP, the AS path is empty and `LOCAL_PREF` carries the term.
 pub(super) fn ibgp(cluster: &mut Cluster) -> Result<()> {
     let routers = start_routers(cluster, |kind| RouterConfig { asn: NODE_AS, ..RouterConfig::new(kind) })?;
-    let spec = cluster.spec(1, &[])?;
-    let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), NODE_AS));
+    let spec = with_all_peers(cluster.spec(1, &[])?, NODE_AS);
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
-    let internal = BgpPath {
+    let expected = BgpPath {
         as_path: Vec::new(),
         local_pref: Some(fence.local_pref),
         ..external(node_address(1), Some(fence.med))
     };
-    wait_everywhere(&routers, &internal)
+    wait_everywhere(&routers, &expected)
 }
 
 /// Sets a non-default router port through both of kube-vip's flags, `--bgppeers` and `--peerAddress`.
@@ -111,6 +123,7 @@ pub(super) fn port(cluster: &mut Cluster) -> Result<()> {
     let routers = start_routers(cluster, |kind| RouterConfig { port: PORT, ..RouterConfig::new(kind) })?;
     let mut spec = cluster.spec(1, &[])?;
     for kind in [RouterKind::Gobgpd, RouterKind::Frr, RouterKind::Openbgpd] {
+        // The fields are address, AS, password, multihop and port.
         spec = spec.peer_text(format!("{}:{}::false:{PORT}", kind.address(), kind.asn()));
     }
 
@@ -124,14 +137,17 @@ pub(super) fn port(cluster: &mut Cluster) -> Result<()> {
 
 /// A router two hops away is reachable only with `multihop`.
 pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
+    /// The TTL of the router's packets. Any value above one reaches the node.
+    const ROUTER_TTL: u8 = 5;
+
     let (_middle, far_router) = cluster.site.lab.far_host()?;
     let address = IpAddr::V4(Net::Far.v4(1));
     for kind in RouterKind::ALL {
-        let peers = vec![Neighbor { multihop: Some(5), ..Neighbor::new(node_address(1)) }];
+        let peers = vec![Neighbor { multihop: Some(ROUTER_TTL), ..Neighbor::new(node_address(1)) }];
         let router =
             cluster.site.router_on(&far_router, kind, RouterConfig { neighbors: peers, ..RouterConfig::new(kind) })?;
-        let single_hop = cluster.spec(1, &[])?.plain_peer(address, kind.asn());
-        let (vipcast, _) = start_leader(cluster, 1, &single_hop)?;
+        let single_hop_spec = cluster.spec(1, &[])?.plain_peer(address, kind.asn());
+        let (vipcast, _) = start_leader(cluster, 1, &single_hop_spec)?;
 
         // Without the option, the connection fails and the log says why.
         let session = SessionWatch::from_start(&vipcast, address);
@@ -143,8 +159,8 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
         vipcast.terminate(TIMEOUT)?;
 
         // The last field of the peer turns multihop on.
-        let multihop = cluster.spec(1, &[])?.peer_text(format!("{address}:{}::true", kind.asn()));
-        let (vipcast, fence) = start_leader(cluster, 1, &multihop)?;
+        let multihop_spec = cluster.spec(1, &[])?.peer_text(format!("{address}:{}::true", kind.asn()));
+        let (vipcast, fence) = start_leader(cluster, 1, &multihop_spec)?;
         wait_paths(&router, PREFIX, &[external(node_address(1), Some(fence.med))])?;
         vipcast.terminate(TIMEOUT)?;
         router.stop()?;
@@ -154,7 +170,9 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
 
 /// `--sourceIP` makes a secondary address the session's local address and the next hop.
 pub(super) fn source_ip(cluster: &mut Cluster) -> Result<()> {
-    let secondary = Ipv4Addr::new(10, 77, 0, 111);
+    const SECONDARY_HOST: u8 = 111;
+
+    let secondary = Net::Data.v4(SECONDARY_HOST);
     let node = cluster.site.node(1)?.clone();
     let _address = NetworkChange::address(&node, &format!("{secondary}/24"), Net::Data.device())?;
     let routers = start_routers(cluster, |kind| RouterConfig {
@@ -173,12 +191,14 @@ pub(super) fn source_if(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let mut detours = Vec::new();
     for kind in RouterKind::ALL {
-        let detour = format!("{} dev mgmt0", kind.address());
+        let detour = format!("{} dev {}", kind.address(), Net::Management.device());
         detours.push(NetworkChange::ip(&node, &format!("route add {detour}"), &format!("route del {detour}"))?);
     }
 
     let routers = start_routers(cluster, RouterConfig::new)?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
+
+    // Without the flag, no session comes up.
     let (vipcast, _) = start_leader(cluster, 1, &cluster.spec(1, &peers)?)?;
     for kind in RouterKind::ALL {
         let session = SessionWatch::from_start(&vipcast, kind.address());

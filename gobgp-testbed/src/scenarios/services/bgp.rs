@@ -7,17 +7,24 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::{status_document, wait_nodes};
-use super::{OTHER_IP, WEB_IP, host_prefix, start_bgp_nodes, start_multipath_router, stop_forwarding};
+use super::{
+    OTHER_IP, WEB_IP, host_prefix, start_bgp_nodes, start_kube_proxy, start_multipath_router, stop_forwarding,
+};
 use crate::cluster::Cluster;
 use crate::lab::VIP;
 use crate::parts::api::Api;
+use crate::parts::apiserver;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, not_ready_on, ready_on, terminating_on};
-use crate::parts::{apiserver, kubeproxy};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, VIP_ADDRESS, management_address, policy_local, register_node, timed};
 use crate::wait;
+
+/// How long a route must stay to show that it is not being withdrawn.
+const OBSERVATION: Duration = Duration::from_millis(500);
+/// How long all API servers are down.
+const API_OUTAGE: Duration = Duration::from_secs(15);
 
 /// With `externalTrafficPolicy: Local`, the routes follow the endpoints from node to node.
 pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
@@ -39,7 +46,7 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
 
     // A terminating endpoint keeps serving if it is the last one.
     web.set_endpoints(MAIN_SLICE, &[terminating_on("n2")])?;
-    wait::holds("the last endpoint to be reached", Duration::from_millis(500), || {
+    wait::holds("the last endpoint to be reached", OBSERVATION, || {
         ensure!(gobgpd.paths(&host_prefix(WEB_IP))?.len() == 1, "expected exactly one route");
         Ok(())
     })?;
@@ -48,8 +55,8 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
 
     // A node without an endpoint explains why it does not advertise.
     let status = status_document(cluster.site.node(1)?)?;
-    let why = "externalTrafficPolicy is Local and the endpoints are on n3";
-    let expected = json!([{"name": "default/web", "addresses": [WEB_IP], "why_not": why, "refused": []}]);
+    let reason = "externalTrafficPolicy is Local and the endpoints are on n3";
+    let expected = json!([{"name": "default/web", "addresses": [WEB_IP], "why_not": reason, "refused": []}]);
     ensure!(status.get("services") == Some(&expected), "the status is {status:#}");
     web.delete()
 }
@@ -68,7 +75,6 @@ pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
     let proxies = start_proxies(cluster, &api)?;
 
     // Requests that reach n1 must be forwarded, because only n2 and n3 are backends.
-    let backend_address = |index: usize| management_address(if index == 0 { 2 } else { 3 }).to_string();
     web.set_backends(MAIN_SLICE, apiserver::PORT, backend_address, &[ready_on("n2"), ready_on("n3")])?;
     let vipcasts = start_bgp_nodes(cluster, &[1, 2, 3], &[&bird])?;
     wait_nodes(&bird, &address, &[1, 2, 3])?;
@@ -84,8 +90,8 @@ pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
     // A node withdraws before it exits. Open connections may be reset by the next node, but new ones must succeed.
     for (vipcast, number) in vipcasts.iter().zip(1..=2) {
         vipcast.term()?;
-        let remaining: Vec<u8> = (number + 1..=3).collect();
-        wait_nodes(&bird, &address, &remaining)?;
+        let remaining_nodes: Vec<u8> = (number + 1..=3).collect();
+        wait_nodes(&bird, &address, &remaining_nodes)?;
         cluster.https(VIP_ADDRESS).with_context(|| format!("after n{number} withdrew"))?;
         vipcast.wait_exit(TIMEOUT)?;
     }
@@ -96,15 +102,18 @@ pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
     web.delete()
 }
 
+/// The address of the endpoint with this index in [`traffic`]: the API server of n2, or that of n3.
+fn backend_address(index: usize) -> String {
+    let node = if index == 0 { 2 } else { 3 };
+    management_address(node).to_string()
+}
+
 /// Registers each node and starts its kube-proxy.
 fn start_proxies(cluster: &Cluster, api: &Api) -> Result<Vec<Process>> {
     let mut proxies = Vec::new();
     for number in 1..=3 {
-        let kubeconfig = cluster.admin_kubeconfig(number)?;
-        let node = cluster.site.node(number)?;
-        let address = management_address(number);
-        register_node(api, node.name(), address.into())?;
-        proxies.push(kubeproxy::start(node, address, &kubeconfig)?);
+        register_node(api, cluster.site.node(number)?.name(), management_address(number).into())?;
+        proxies.push(start_kube_proxy(cluster, number)?);
     }
     Ok(proxies)
 }
@@ -127,7 +136,7 @@ pub(super) fn api_outage(cluster: &mut Cluster) -> Result<()> {
         server.kill();
     }
 
-    wait::holds("all routes to stay", Duration::from_secs(15), || {
+    wait::holds("all routes to stay", API_OUTAGE, || {
         for address in [WEB_IP, OTHER_IP] {
             let paths = bird.paths(&host_prefix(address))?;
             ensure!(paths.len() == 2, "the router has {paths:?} for {address}");

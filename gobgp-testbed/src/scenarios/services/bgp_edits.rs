@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::wait_nodes;
-use super::{OTHER_IP, SPARE_IP, WEB_IP, annotate, host_prefix, spec, start_multipath_router};
+use super::{IPV6_SLICE, OTHER_IP, SPARE_IP, WEB_IP, annotate, host_prefix, spec, start_multipath_router};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::NODE_AS;
@@ -20,7 +20,9 @@ use crate::scenarios::monitoring::expect_metrics;
 use crate::wait;
 
 const ALL_NODES: &[u8] = &[1, 2, 3];
+/// The annotation that makes vipcast ignore a Service.
 const IGNORE: &str = "kube-vip.io/ignore";
+/// The annotation with the attributes and peers of a Service's route.
 const OPTIONS: &str = "vipcast.io/options";
 
 /// The address of a Service that never has an endpoint.
@@ -39,6 +41,20 @@ const EVENT_METRICS: [&str; 2] = [
     r#"kube_vip_manager_all_services_events{type="DELETED"} 3"#,
 ];
 
+/// The peers of every node.
+#[derive(Clone, Copy)]
+struct Routers<'a> {
+    gobgpd: &'a Router,
+    bird: &'a Router,
+    frr: &'a Router,
+}
+
+impl<'a> Routers<'a> {
+    fn all(self) -> [&'a Router; 3] {
+        [self.gobgpd, self.bird, self.frr]
+    }
+}
+
 /// Edits the Service `web` in every way, and follows its routes.
 ///
 /// The route of the Service `other` and the sessions must be unaffected throughout. `idle` never has an endpoint, and
@@ -47,7 +63,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let bird = start_multipath_router(cluster, RouterKind::Bird)?;
     let frr = start_multipath_router(cluster, RouterKind::Frr)?;
-    let routers = [gobgpd.as_ref(), bird.as_ref(), frr.as_ref()];
+    let routers = Routers { gobgpd: &gobgpd, bird: &bird, frr: &frr };
+    // n1's API server is killed below.
     let api = cluster.api(2)?;
     api.grant_events()?;
     let other = Service::at(&api, "other", OTHER_IP)?;
@@ -55,28 +72,29 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = spec(cluster, number, &routers)?.switch("perServiceElectionOnDemand");
+        // The switch lets `restrict_advertisement` give a Service its own election.
+        let spec = spec(cluster, number, &routers.all())?.switch("perServiceElectionOnDemand");
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    for router in &routers {
+    for router in routers.all() {
         wait_nodes(router, OTHER_IP, ALL_NODES)?;
     }
 
     let n1 = vipcasts.first().context("no vipcast")?;
     let watches: Vec<SessionWatch<'_>> =
-        routers.iter().map(|router| SessionWatch::new(n1, router.kind().address())).collect();
+        routers.all().iter().map(|router| SessionWatch::new(n1, router.kind().address())).collect();
     let idle = Service::at(&api, "idle", IDLE_IP)?;
     let pending = Service::create(&api, "pending", &[], &json!({}))?;
 
     let web = Service::at(&api, "web", WEB_IP)?;
-    expect_route_after_first_endpoint(&web, &routers)?;
+    expect_route_after_first_endpoint(&web, routers)?;
     expect_all_slices_counted(cluster, &web, &gobgpd)?;
     change_address(&web, &gobgpd)?;
     expect_ignored(&web, &gobgpd)?;
     change_type(&web, &gobgpd)?;
     share_address(&api, &web, &gobgpd)?;
     expect_routes_follow_families(&api, &gobgpd)?;
-    restrict_advertisement(&web, &routers)?;
+    restrict_advertisement(&web, routers)?;
     expect_metrics(cluster.site.node(3)?, &WEB_METRICS)?;
 
     // A node whose local API server is down learns of the deletion through another one.
@@ -87,6 +105,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     wait_nodes(&gobgpd, OTHER_IP, ALL_NODES)?;
     watches.iter().try_for_each(SessionWatch::expect_unchanged)?;
     n1.never_logged(&event("route_withdrawn").field("prefix", host_prefix(OTHER_IP)))?;
+
+    // Those that were never served report why.
     idle.wait_event("Warning NotServed: no ready IPv4 endpoints", TIMEOUT)?;
     let remedy = format!("set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)");
     pending.wait_event(&format!("Warning NoAddress: no address assigned; {remedy}"), TIMEOUT)?;
@@ -96,17 +116,16 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The route appears only with the first ready endpoint.
-fn expect_route_after_first_endpoint(web: &Service, routers: &[&Router; 3]) -> Result<()> {
-    let [gobgpd, ..] = routers;
+fn expect_route_after_first_endpoint(web: &Service, routers: Routers<'_>) -> Result<()> {
     wait::holds("a Service without endpoints to have no route", Duration::from_millis(500), || {
-        ensure!(gobgpd.paths(&host_prefix(WEB_IP))?.is_empty(), "the router has a route");
+        ensure!(routers.gobgpd.paths(&host_prefix(WEB_IP))?.is_empty(), "the router has a route");
         Ok(())
     })?;
 
     timed(
         "ready endpoint to route in all routers",
         || web.set_endpoints(MAIN_SLICE, &[ready_on("n1")]),
-        || routers.iter().try_for_each(|router| wait_nodes(router, WEB_IP, ALL_NODES)),
+        || routers.all().iter().try_for_each(|router| wait_nodes(router, WEB_IP, ALL_NODES)),
     )?;
     web.wait_status(&[WEB_IP], TIMEOUT)?;
     web.wait_event(&format!("Normal Served: {WEB_IP} announced by all nodes"), TIMEOUT)
@@ -116,11 +135,13 @@ fn expect_route_after_first_endpoint(web: &Service, routers: &[&Router; 3]) -> R
 fn expect_all_slices_counted(cluster: &Cluster, web: &Service, router: &Router) -> Result<()> {
     const SECOND_SLICE: &str = "b";
 
+    // The endpoint in the second slice keeps the route while the first is empty.
     web.set_endpoints(SECOND_SLICE, &[ready_on("n2")])?;
     web.delete_endpoints(MAIN_SLICE)?;
     web.set_endpoints(MAIN_SLICE, &[])?;
     wait_nodes(router, WEB_IP, ALL_NODES)?;
 
+    // Without it, `web` is down like `idle`.
     web.delete_endpoints(SECOND_SLICE)?;
     wait_nodes(router, WEB_IP, &[])?;
     wait_alert(&cluster.site.lab.nodes, "VipcastVirtualIPDown", "address", &[WEB_IP, IDLE_IP], TIMEOUT)?;
@@ -156,15 +177,15 @@ fn expect_routes_follow_families(api: &Api, router: &Router) -> Result<()> {
     let ipv4 = "10.90.0.5";
     let ipv6 = "fd90::5";
     let dual_stack_service = Service::create(api, "both", &[(ADDRESSES, &format!("{ipv4},{ipv6}"))], &dual_stack())?;
-    dual_stack_service.set_endpoints("four", &[ready_on("n1")])?;
+    dual_stack_service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     wait_nodes(router, ipv4, ALL_NODES)?;
     wait::holds("no IPv6 route without an IPv6 endpoint", Duration::from_millis(300), || {
         ensure!(router.paths(&host_prefix(ipv6))?.is_empty(), "the router has a route");
         Ok(())
     })?;
-    dual_stack_service.set_endpoints6("six", &[ready_on("n2")])?;
+    dual_stack_service.set_endpoints6(IPV6_SLICE, &[ready_on("n2")])?;
     wait_nodes(router, ipv6, ALL_NODES)?;
-    dual_stack_service.delete_endpoints("six")?;
+    dual_stack_service.delete_endpoints(IPV6_SLICE)?;
     wait_nodes(router, ipv6, &[])?;
     wait_nodes(router, ipv4, ALL_NODES)?;
     dual_stack_service.delete()
@@ -200,8 +221,9 @@ fn set_options(service: &Service, options: &str) -> Result<()> {
 }
 
 /// Annotations set the route's attributes, then limit it to two routers, then to one node.
-fn restrict_advertisement(web: &Service, routers: &[&Router; 3]) -> Result<()> {
-    let [gobgpd, bird, frr] = routers;
+fn restrict_advertisement(web: &Service, routers: Routers<'_>) -> Result<()> {
+    let Routers { gobgpd, bird, frr } = routers;
+    // One prepend puts the nodes' AS into the path twice.
     set_options(web, "community=65000:80;med=10;prepend=1")?;
     wait::until("BIRD to have the requested attributes", TIMEOUT, || {
         let path = bird.best(&host_prefix(WEB_IP))?.context("there is no path")?;
@@ -211,6 +233,7 @@ fn restrict_advertisement(web: &Service, routers: &[&Router; 3]) -> Result<()> {
         Ok(())
     })?;
 
+    // gobgpd is not among the listed peers.
     set_options(web, &format!("peers={} {}", RouterKind::Bird.address(), RouterKind::Frr.address()))?;
     wait_nodes(gobgpd, WEB_IP, &[])?;
 
@@ -228,6 +251,5 @@ fn restrict_advertisement(web: &Service, routers: &[&Router; 3]) -> Result<()> {
         let paths = bird.paths(&host_prefix(WEB_IP))?.len();
         ensure!(paths == 1, "{paths} nodes advertise it");
         Ok(())
-    })?;
-    Ok(())
+    })
 }

@@ -7,14 +7,14 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::observe::{expect_bound_on, owners, wait_bound_on, wait_nodes, wait_owner};
-use super::{WEB_HOST, WEB_IP, lan_address, lan_spec, spec, start_lan_node};
+use super::{WEB_HOST, WEB_IP, lan_address, lan_spec, spec, start_lan_node, write_foreign_status};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::Net;
 use crate::parts::api::Api;
 use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::service::{SERVICES, Service, ready_on};
+use crate::parts::service::{Service, ready_on};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::MAIN_SLICE;
 use crate::wait;
@@ -41,6 +41,7 @@ fn expect_arp_leftover_removed(cluster: &Cluster) -> Result<()> {
         add_leftover(cluster, number, address)?;
     }
 
+    // n1 starts alone and becomes the owner, so n2 has to remove its leftover.
     let n1 = lan_spec(cluster, 1)?.start(cluster.site.node(1)?)?;
     n1.wait_log(&event("address_bound").vip(address), TIMEOUT)?;
     let n2 = lan_spec(cluster, 2)?.start(cluster.site.node(2)?)?;
@@ -73,8 +74,7 @@ fn expect_bgp_leftover_removed(cluster: &mut Cluster) -> Result<()> {
 /// Creates a ready Service whose status already has its address, as kube-vip would have left it.
 fn service_with_status(api: &Api, name: &str, address: IpAddr) -> Result<Service> {
     let service = Service::at(api, name, &address.to_string())?;
-    let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}});
-    api.merge(&format!("{SERVICES}/{name}/status"), &ingress)?;
+    write_foreign_status(api, &service, &json!({"ip": address}))?;
     service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     Ok(service)
 }
@@ -91,8 +91,7 @@ pub(super) fn beside_other_controllers(cluster: &mut Cluster) -> Result<()> {
     let metallb_ip = lan_address(WEB_HOST + 1);
     let metallb_service = Service::create(&api, "other", &[], &metallb_class)?;
     metallb_service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
-    let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": metallb_ip, "ipMode": "VIP"}]}}});
-    api.merge(&format!("{SERVICES}/other/status"), &ingress)?;
+    write_foreign_status(&api, &metallb_service, &json!({"ip": metallb_ip, "ipMode": "VIP"}))?;
 
     // client-go's leader election stands in for kube-vip. While it holds the lease, no vipcast serves.
     let node = cluster.site.node(1)?;

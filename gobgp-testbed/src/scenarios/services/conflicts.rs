@@ -15,11 +15,18 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, neighbor_host};
 use crate::wait;
 
+/// The host number of an address that another host in the LAN has.
+const FOREIGN_HOST: u8 = 78;
+/// The start of every MAC address in the lab.
+const LAB_MAC_PREFIX: &str = "02:00:";
+/// The flag that the Event about another host's address suggests.
+const TAKE_ADDRESS_FLAG: &str = "--arpTakeAddress";
+
 /// One Service requests another host's address, and one the control-plane VIP. No leader binds either until it is free.
 pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     let other_host = neighbor_host(&mut cluster.site)?;
     let control_plane_vip = lan_address(CONTROL_PLANE_HOST);
-    let foreign_ip = lan_address(78);
+    let foreign_ip = lan_address(FOREIGN_HOST);
     let conflict = occupy(&other_host, foreign_ip)?;
     let api = cluster.api(1)?;
     api.grant_events()?;
@@ -32,6 +39,7 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
 
     let n1 = lan_spec(cluster, 1)?.start_as("services", cluster.site.node(1)?)?;
 
+    // The Services are created only once n1 is ready to serve them, so that it is the node that probes.
     wait::until("n1 to hold the Services lease with nothing unserved", TIMEOUT, || {
         let lease = api.lease_at(SERVICES_LEASE)?.context("there is no Lease")?;
         ensure!(lease.holder() == "n1" && lease.annotation("vipcast.io/unserved").is_none(), "the Lease is {lease:?}");
@@ -40,24 +48,24 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
 
     let foreign_service = ready_service(&api, "theirs", foreign_ip, &[])?;
     let vip_service = ready_service(&api, "plane", control_plane_vip, &[])?;
-    wait_refused(&foreign_service, "--arpTakeAddress")?;
+    wait_refused(&foreign_service, TAKE_ADDRESS_FLAG)?;
     wait_refused(&vip_service, "in use by another vipcast on this node")?;
 
-    // The next leader, on another node, finds both addresses in use on the LAN, and logs who answers for them. All MAC
-    // addresses in the lab start with 02:00.
+    // The next leader, on another node, finds both addresses in use on the LAN, and logs the MAC addresses that answer.
     let n2 = lan_spec(cluster, 2)?.start_as("services", cluster.site.node(2)?)?;
     n1.kill();
     for address in [control_plane_vip, foreign_ip] {
-        n2.wait_log(&event("address_change_failed").vip(address).field_has("reason", "02:00:"), TIMEOUT)?;
+        n2.wait_log(&event("address_change_failed").vip(address).field_has("reason", LAB_MAC_PREFIX), TIMEOUT)?;
     }
 
+    // Neither leader has bound an address even briefly.
     for vipcast in [&n1, &n2] {
         vipcast.never_logged(&event("address_bound"))?;
     }
 
     ensure!(wait_owner(cluster, control_plane_vip)? == 1, "the control plane lost its virtual IP");
 
-    // Once both are free, it serves them.
+    // Once both are free, n2 serves them.
     drop(conflict);
     control_plane.term()?;
     for (service, address) in [(&foreign_service, foreign_ip), (&vip_service, control_plane_vip)] {
@@ -79,7 +87,7 @@ fn expect_probed_again(cluster: &Cluster, other_host: &Host, foreign_ip: IpAddr)
     wait_bound_on(cluster, foreign_ip, &[])?;
     let _conflict = occupy(other_host, foreign_ip)?;
     let later_service = ready_service(&cluster.api(1)?, "later", foreign_ip, &[])?;
-    wait_refused(&later_service, "--arpTakeAddress")?;
+    wait_refused(&later_service, TAKE_ADDRESS_FLAG)?;
     ensure!(owners(cluster, foreign_ip)?.is_empty(), "a node has bound {foreign_ip}");
     later_service.delete()
 }

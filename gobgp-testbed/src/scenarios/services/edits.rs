@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::observe::wait_owner;
-use super::pool::POOL;
-use super::{SERVICES_LEASE, lan_address, lan_spec};
+use super::pool::{POOL, POOL_NAME};
+use super::{KUBE_SYSTEM_SERVICES, SERVICES_LEASE, lan_address, lan_spec, write_foreign_status};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::Net;
@@ -18,7 +18,6 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, print_timing};
 use crate::{clock, wait};
 
-const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
 /// The pool's only IPv6 address.
 const IPV6_ADDRESS: &str = "fd90::1";
 
@@ -31,6 +30,13 @@ const POOL_LAST: u8 = 139;
 /// The host number of the LAN's broadcast address.
 const BROADCAST: u8 = 255;
 
+/// The port of `web`, which is the default of [`Service::create`].
+const WEB_PORT: u16 = 80;
+/// Services may share an address only on different ports.
+const OTHER_PORT: u16 = 81;
+const HTTPS_PORT: u16 = 443;
+const HTTP_OK: u16 = 200;
+
 /// An address in the nodes' LAN, as it appears in a Service.
 fn lan_ip(host: u8) -> String {
     lan_address(host).to_string()
@@ -40,7 +46,7 @@ fn ports(port: u16) -> Value {
     json!([{"name": "http", "protocol": "TCP", "port": port}])
 }
 
-/// A Service without a selector or a requested address.
+/// The manifest of a Service without a selector.
 fn manifest(metadata: &Value, port: u16) -> Value {
     let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports(port)});
     json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
@@ -50,7 +56,7 @@ fn manifest(metadata: &Value, port: u16) -> Value {
 fn create_pool(api: &Api) -> Result<()> {
     let range = format!("{} - {}", lan_ip(POOL_SECOND), lan_ip(POOL_LAST));
     let pool = json!({"range-global": format!("{}\n{range}\n{IPV6_ADDRESS}\n", lan_ip(POOL_FIRST))});
-    api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"}, "data": pool}))
+    api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POOL_NAME}, "data": pool}))
 }
 
 /// Waits until the annotation and the status both have these addresses.
@@ -77,12 +83,12 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     create_pool(&api)?;
 
     // A waiting Service gets its address as soon as there is a leader.
-    let spec = lan_spec(cluster, 1)?.flag("servicesPool", "kubevip");
-    let older = Service::create(&api, "older", &[], &json!({"ports": ports(81)}))?;
+    let spec = lan_spec(cluster, 1)?.flag("servicesPool", POOL_NAME);
+    let older_service = Service::create(&api, "older", &[], &json!({"ports": ports(OTHER_PORT)}))?;
     let first_process = cluster.site.vipcast(1, &spec)?;
     wait::until("the Services lease", TIMEOUT, || api.lease_at(SERVICES_LEASE)?.context("no Lease"))?;
     let lease_created = clock::now();
-    wait_allocated(&older, &[&lan_ip(POOL_FIRST)])?;
+    wait_allocated(&older_service, &[&lan_ip(POOL_FIRST)])?;
     let elapsed = clock::since(lease_created);
     print_timing("lease creation to first allocation", elapsed);
     timing!(elapsed < Duration::from_secs(1), "the first allocation took {elapsed:?}");
@@ -93,8 +99,8 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     wait_allocated(&web, &[&address])?;
 
     // Sharing web's address frees a lower one, which a new allocation would choose.
-    older.patch(&json!({"spec": {"loadBalancerIP": address}}))?;
-    wait_allocated(&older, &[&address])?;
+    older_service.patch(&json!({"spec": {"loadBalancerIP": address}}))?;
+    wait_allocated(&older_service, &[&address])?;
 
     // The next process has only the Services to learn the assignments from.
     first_process.term()?;
@@ -103,14 +109,14 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     vipcast.wait_log(&event("garp_sent"), TIMEOUT)?;
 
     // Replacing the Service drops its annotation, but it keeps the address.
-    let original = manifest(&json!({"name": "web"}), 80);
-    let (code, response) = api.request("PUT", &format!("{SERVICES}/web"), Some(&original))?;
-    ensure!(code == 200, "PUT web: {code} {response}");
+    let original_manifest = manifest(&json!({"name": "web"}), WEB_PORT);
+    let (code, response) = api.request("PUT", &format!("{SERVICES}/web"), Some(&original_manifest))?;
+    ensure!(code == HTTP_OK, "PUT web: {code} {response}");
     wait_allocated(&web, &[&address])?;
 
     // The Service whose edit causes a port conflict is refused, although it is the older one.
-    older.patch(&json!({"spec": {"ports": ports(80)}}))?;
-    wait_refused(&older, &address, "is already used by default/web on port 80/TCP")?;
+    older_service.patch(&json!({"spec": {"ports": ports(WEB_PORT)}}))?;
+    wait_refused(&older_service, &address, "is already used by default/web on port 80/TCP")?;
 
     // The IPv4 address stays while a second family is added and removed.
     web.patch(&json!({"spec": {"ipFamilyPolicy": "PreferDualStack"}}))?;
@@ -122,16 +128,17 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     expect_strict_mode_enforced(&api)?;
     web.wait_status(&[&address], TIMEOUT)?;
     vipcast.never_logged(&event("address_unbound").vip(&address))?;
-    api.delete(&format!("{POOL}/kubevip"))
+    api.delete(&format!("{POOL}/{POOL_NAME}"))
 }
 
 /// Addresses that another load balancer or host has, and the subnet's broadcast address, are refused or skipped.
 fn expect_unusable_addresses_avoided(cluster: &mut Cluster, api: &Api) -> Result<()> {
-    Service::create(api, "foreign", &[], &json!({"loadBalancerClass": "metallb.io/metallb"}))?;
-    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": lan_ip(POOL_FIRST), "ipMode": "VIP"}]}}});
-    api.merge(&format!("{SERVICES}/foreign/status"), &status)?;
+    // The pool's first address has become free, and MetalLB assigns it.
+    let metallb_service = Service::create(api, "foreign", &[], &json!({"loadBalancerClass": "metallb.io/metallb"}))?;
+    write_foreign_status(api, &metallb_service, &json!({"ip": lan_ip(POOL_FIRST), "ipMode": "VIP"}))?;
     let duplicate = Service::at(api, "taken", &lan_ip(POOL_FIRST))?;
     wait_refused(&duplicate, &lan_ip(POOL_FIRST), "is assigned to default/foreign by another load balancer")?;
+
     let broadcast = Service::at(api, "broadcast", &lan_ip(BROADCAST))?;
     wait_refused(&broadcast, &lan_ip(BROADCAST), "is the broadcast address of a node's subnet")?;
 
@@ -148,23 +155,25 @@ fn expect_unusable_addresses_avoided(cluster: &mut Cluster, api: &Api) -> Result
 fn expect_strict_mode_enforced(api: &Api) -> Result<()> {
     let outside_ip = lan_ip(POOL_LAST + 1);
     let shared_ip = lan_ip(POOL_LAST);
-    let existing = Service::at(api, "existing", &outside_ip)?;
-    existing.wait_status(&[&outside_ip], TIMEOUT)?;
-    api.merge(&format!("{POOL}/kubevip"), &json!({"data": {"strict": "true"}}))?;
+    let existing_service = Service::at(api, "existing", &outside_ip)?;
+    existing_service.wait_status(&[&outside_ip], TIMEOUT)?;
+    api.merge(&format!("{POOL}/{POOL_NAME}"), &json!({"data": {"strict": "true"}}))?;
 
     // An address outside the pool stays with a Service that has it, but no other Service gets one.
     let reason = "is outside pool range-global (strict mode)";
     let remedy = "add it to the pool or choose a different address";
-    existing.wait_event(&format!("Warning Refused: {outside_ip} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
+    existing_service
+        .wait_event(&format!("Warning Refused: {outside_ip} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
     let new_outside_ip = lan_ip(POOL_LAST + 2);
     let newcomer = Service::at(api, "outside", &new_outside_ip)?;
     wait_refused(&newcomer, &new_outside_ip, reason)?;
 
     // Sharing across namespaces needs an annotation on the Service that has the address.
-    let owner = format!("{KUBE_SYSTEM_SERVICES}/owner");
-    api.create(KUBE_SYSTEM_SERVICES, &manifest(&json!({"name": "owner", "annotations": {ADDRESSES: shared_ip}}), 443))?;
+    let owner_path = format!("{KUBE_SYSTEM_SERVICES}/owner");
+    let metadata = json!({"name": "owner", "annotations": {ADDRESSES: shared_ip}});
+    api.create(KUBE_SYSTEM_SERVICES, &manifest(&metadata, HTTPS_PORT))?;
     wait::until("the owner to have its address", TIMEOUT, || {
-        let (_, object) = api.request("GET", &owner, None)?;
+        let (_, object) = api.request("GET", &owner_path, None)?;
         ensure!(object.pointer("/status/loadBalancer/ingress/0").is_some(), "the status is empty");
         Ok(())
     })?;
@@ -172,8 +181,8 @@ fn expect_strict_mode_enforced(api: &Api) -> Result<()> {
     let guest = Service::at(api, "guest", &shared_ip)?;
     let reason = "is used by kube-system/owner, which does not list default in vipcast.io/share-with (strict mode)";
     wait_refused(&guest, &shared_ip, reason)?;
-    api.merge(&owner, &json!({"metadata": {"annotations": {"vipcast.io/share-with": "default"}}}))?;
+    api.merge(&owner_path, &json!({"metadata": {"annotations": {"vipcast.io/share-with": "default"}}}))?;
     guest.wait_status(&[&shared_ip], TIMEOUT)?;
-    existing.wait_status(&[&outside_ip], TIMEOUT)?;
-    api.delete(&owner)
+    existing_service.wait_status(&[&outside_ip], TIMEOUT)?;
+    api.delete(&owner_path)
 }

@@ -1,4 +1,8 @@
 //! Egress from a Service's address, seen by a server behind the router.
+//!
+//! vipcast translates the source address of a Service's pods to the Service's address. That happens on the node that
+//! owns the address, and other nodes can forward their pods' traffic to it through a tunnel (docs/design/egress.md).
+//! Arrays of two addresses hold the IPv4 and then the IPv6 one.
 
 pub(super) mod forwarding;
 pub(super) mod ipvs;
@@ -8,18 +12,26 @@ mod tunnel;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use serde_json::{Value, json};
+use anyhow::{Result, ensure};
 
+use super::{cluster_ip, create_internal_service};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{node_address, node_address6};
 use crate::parts::pods::{Pod, set_ready_endpoints};
-use crate::parts::service::Service;
 use crate::parts::source_server::{self, Flow, PORT, SourceServer};
 use crate::scenarios::TIMEOUT;
 use crate::wait;
 
+/// n2, which owns the Service's addresses unless a step moves them.
+const OWNER: u8 = 2;
+/// n3, which also runs pods. It forwards their traffic to the owner if the Service requests that.
+const REMOTE_NODE: u8 = 3;
+/// n1, which runs no pods.
+const SPARE_NODE: u8 = 1;
+
+/// The port of a Service that [`create_internal_service`] creates.
+const SERVICE_PORT: u16 = 80;
 /// The UDP port on which nodes forward egress traffic to the owner of the address.
 const TUNNEL_PORT: u16 = 7480;
 
@@ -45,6 +57,7 @@ fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until(&format!("{} to have no egress state", node.name()), TIMEOUT, || {
         let tables = node.exec("nft", &["list", "tables"])?;
         let state = [tables, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
+        // vipcast's policy rules have no name, but they are the only ones that match a packet mark.
         let leftovers: Vec<&str> =
             state.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")).collect();
         ensure!(leftovers == expected, "leftover state: {leftovers:?}");
@@ -52,23 +65,17 @@ fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
     })
 }
 
-/// Connections to pods, Services and nodes are not translated.
-fn expect_internal_traffic_untranslated(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAddr; 2]) -> Result<()> {
-    let pod_server = SourceServer::start(&remote.host)?;
-    let node_server = SourceServer::start(cluster.site.node(1)?)?;
-    let inner = Service::create(
-        &cluster.api(1)?,
-        "inner",
-        &[],
-        &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}),
-    )?;
-    set_ready_endpoints(&inner, PORT, &[remote])?;
-    let object = inner.object()?;
-    let cluster_ip = object.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
+/// The connections of `pod` to another pod, to a ClusterIP and to a node do not come from the `vips`.
+fn expect_internal_traffic_untranslated(cluster: &Cluster, pod: &Pod, peer_pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let pod_server = SourceServer::start(&peer_pod.host)?;
+    let node_server = SourceServer::start(cluster.site.node(SPARE_NODE)?)?;
+    let internal_service = create_internal_service(&cluster.api(1)?, "inner")?;
+    set_ready_endpoints(&internal_service, PORT, &[peer_pod])?;
+    let service_target = SocketAddr::new(cluster_ip(&internal_service)?, SERVICE_PORT);
 
-    let direct_addresses = [remote.addresses, node_addresses(1)].concat();
+    let direct_addresses = [peer_pod.addresses, node_addresses(SPARE_NODE)].concat();
     let direct_targets = direct_addresses.into_iter().map(|address| SocketAddr::new(address, PORT));
-    for target in direct_targets.chain([SocketAddr::new(cluster_ip, 80)]) {
+    for target in direct_targets.chain([service_target]) {
         wait::until(&format!("{target} to answer"), TIMEOUT, || {
             source_server::connect(&pod.host, target, Duration::from_secs(1))
         })?;

@@ -8,40 +8,47 @@ use serde_json::json;
 use super::observe::{owners, wait_bound_on, wait_host, wait_nodes};
 use super::{
     CONTROL_PLANE_HOST, OTHER_IP, SELECTOR, WEB_HOST, WEB_IP, create_nodes, host_prefix, lan_address, lan_spec,
-    ready_service, spec, start_multipath_router, stop_forwarding,
+    ready_service, spec, start_kube_proxy, start_multipath_router, stop_forwarding,
 };
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::outcome::timing;
 use crate::parts::api::{Api, NODES};
-use crate::parts::kubeproxy;
 use crate::parts::router::RouterKind;
-use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{management_address, print_timing};
+use crate::scenarios::expect::print_timing;
 use crate::{clock, wait};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// Where kube-proxy reports its health.
+const KUBE_PROXY_HEALTH: &str = "127.0.0.1:10256/healthz";
 
-/// In ARP mode, an unhealthy node yields only while a healthier one can serve. docs/design/services.md ranks the
-/// faults.
+/// Just less than the 30 s for which vipcast tolerates a kube-proxy that does not respond.
+const WITHIN_RESTART_GRACE: Duration = Duration::from_secs(29);
+/// The longest time from kube-proxy's death to the move.
+const DEAD_PROXY_BOUND: Duration = Duration::from_secs(36);
+/// The longest time from its first error to the move. vipcast needs two errors, 2 s apart.
+const FAILING_PROXY_BOUND: Duration = Duration::from_secs(8);
+
+/// In ARP mode, an unhealthy node yields only while a healthier one can serve.
+///
+/// From most to least severe, the faults are a bad or missing Node, a failed kube-proxy, and the exclusion label.
 pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let address = lan_address(WEB_HOST);
     let control_plane_vip = lan_address(CONTROL_PLANE_HOST);
     create_nodes(&api)?;
     let web = ready_service(&api, "web", address, &[])?;
-    let _n1_proxy = start_proxy(cluster, 1)?;
-    let n2_proxy = start_proxy(cluster, 2)?;
+    let _n1_proxy = start_kube_proxy(cluster, 1)?;
+    let n2_proxy = start_kube_proxy(cluster, 2)?;
 
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
         // vipcast starts only after kube-proxy is healthy, and n1 first, so that n1 gets both addresses.
-        wait::until("kube-proxy", TIMEOUT, || {
-            cluster.site.node(number)?.exec("curl", &["-fsS", "127.0.0.1:10256/healthz"])
-        })?;
+        wait::until("kube-proxy", TIMEOUT, || cluster.site.node(number)?.exec("curl", &["-fsS", KUBE_PROXY_HEALTH]))?;
         let spec = lan_spec(cluster, number)?.switch("servicesHonorExcludeLabel");
-        vipcasts.push(cluster.site.vipcast(number, &spec.switch("controlplane").flag("address", control_plane_vip))?);
+        let spec = spec.switch("controlplane").flag("address", control_plane_vip);
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
         wait_bound_on(cluster, control_plane_vip, &[1])?;
         wait_host(&web, 1)?;
     }
@@ -57,20 +64,20 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
     // A kube-proxy that does not respond counts as a fault only after 30 s. That ranks n2 below the excluded n1.
     let from = clock::now();
     n2_proxy.kill();
-    wait::holds("the address to stay while kube-proxy may restart", Duration::from_secs(29), || {
+    wait::holds("the address to stay while kube-proxy may restart", WITHIN_RESTART_GRACE, || {
         ensure!(owners(cluster, address)? == [2], "the address moved after {:?}", clock::since(from));
         Ok(())
     })?;
     wait_bound_on(cluster, address, &[1])?;
     print_timing("move after kube-proxy was killed", clock::since(from));
-    timing!(clock::since(from) < Duration::from_secs(36), "the move took {:?}", clock::since(from));
+    timing!(clock::since(from) < DEAD_PROXY_BOUND, "the move took {:?}", clock::since(from));
 
     // One that reports an error counts within seconds. n1 now has this fault too, and is also excluded.
     let from = clock::now();
     fail_proxy(&api, 1)?;
     vipcasts.first().context("no vipcast")?.wait_log(&event("kube_proxy_unhealthy"), TIMEOUT)?;
     wait_bound_on(cluster, address, &[2])?;
-    timing!(clock::since(from) < Duration::from_secs(8), "the move took {:?}", clock::since(from));
+    timing!(clock::since(from) < FAILING_PROXY_BOUND, "the move took {:?}", clock::since(from));
 
     // A deleted Node is worse than both. None of this has moved the control-plane VIP.
     api.delete(&format!("{NODES}/n2"))?;
@@ -115,10 +122,12 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
     include_node(&api, 2)?;
 
     // Only n2 has a working kube-proxy, so it is the healthier node until that fails too.
-    let _proxy = start_proxy(cluster, 2)?;
+    let _proxy = start_kube_proxy(cluster, 2)?;
     wait_nodes(&bird, WEB_IP, &[2])?;
     fail_proxy(&api, 2)?;
     wait_nodes(&bird, WEB_IP, &[1, 2])?;
+
+    // A Node that is not ready or was deleted is worse than a failed kube-proxy.
     set_condition(&api, 2, "Ready", "False")?;
     wait_nodes(&bird, WEB_IP, &[1])?;
 
@@ -149,10 +158,6 @@ fn exclude_node(api: &Api, number: u8) -> Result<()> {
 /// Undoes [`exclude_node`].
 fn include_node(api: &Api, number: u8) -> Result<()> {
     api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE_LABEL: null}}}))
-}
-
-fn start_proxy(cluster: &Cluster, number: u8) -> Result<Process> {
-    kubeproxy::start(cluster.site.node(number)?, management_address(number), &cluster.admin_kubeconfig(number)?)
 }
 
 /// Makes kube-proxy's health endpoint report an error, as it does before the cluster autoscaler deletes a Node.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::{expect_bound_on, owners, wait_bound_on, wait_host, wait_owner};
-use super::{CONTROL_PLANE_HOST, WEB_HOST, lan_address, lan_spec};
+use super::{CONTROL_PLANE_HOST, IPV6_SLICE, SECOND_NEIGHBOR, WEB_HOST, lan_address, lan_spec};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::Net;
@@ -24,6 +24,18 @@ use crate::{clock, wait};
 
 /// The number of Services that `--servicesElection` spreads over the nodes.
 const SPREAD_COUNT: u8 = 16;
+/// The interval of the pings that must not be lost.
+const PING_INTERVAL: Duration = Duration::from_millis(5);
+
+// The host numbers of further Service addresses.
+/// In the management network.
+const MANAGEMENT_HOST: u8 = 77;
+/// Replaces [`WEB_HOST`].
+const CHANGED_HOST: u8 = 79;
+/// Of a Service with policy Local.
+const LOCAL_POLICY_HOST: u8 = 99;
+/// Of the first of the [`SPREAD_COUNT`] Services.
+const FIRST_SPREAD_HOST: u8 = 100;
 
 /// One node serves both addresses of a dual-stack Service, through the loss of the control-plane lease, a crash and a
 /// change of address.
@@ -37,50 +49,57 @@ pub(super) fn one_owner(cluster: &mut Cluster) -> Result<()> {
     let ipv6 = IpAddr::V6(Net::Data.v6(WEB_HOST));
     let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{address},{ipv6}"))], &dual_stack())?;
     web.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
-    web.set_endpoints6("six", &[ready_on("n3")])?;
+    web.set_endpoints6(IPV6_SLICE, &[ready_on("n3")])?;
 
     // The only endpoint of this Service is on a node without vipcast.
     let unservable_ip = lan_address(WEB_HOST + 1).to_string();
-    let unservable = Service::create(&api, "far", &[(ADDRESSES, &unservable_ip)], &policy_local())?;
-    unservable.set_endpoints(MAIN_SLICE, &[ready_on("n9")])?;
+    let unservable_service = Service::create(&api, "far", &[(ADDRESSES, &unservable_ip)], &policy_local())?;
+    unservable_service.set_endpoints(MAIN_SLICE, &[ready_on("n9")])?;
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         vipcasts.push(start_with_control_plane(cluster, number, control_plane_vip)?);
     }
 
-    let holder = wait_owner(cluster, address)?;
-    ensure!(wait_owner(cluster, ipv6)? == holder, "another node has {ipv6}");
+    // One node has both addresses, and the Service names it.
+    let owner = wait_owner(cluster, address)?;
+    ensure!(wait_owner(cluster, ipv6)? == owner, "another node has {ipv6}");
     web.wait_status(&[&address.to_string(), &ipv6.to_string()], TIMEOUT)?;
-    web.wait_event(&format!("Normal Served: {address}, {ipv6} announced by node n{holder}"), TIMEOUT)?;
-    wait_host(&web, holder)?;
+    web.wait_event(&format!("Normal Served: {address}, {ipv6} announced by node n{owner}"), TIMEOUT)?;
+    wait_host(&web, owner)?;
     wait_owner(cluster, control_plane_vip)?;
 
-    let probe = Probe::start(&neighbor, address, Duration::from_millis(5))?;
-    probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
+    let probe = Probe::start(&neighbor, address, PING_INTERVAL)?;
+    probe.wait_reply(owner, Duration::ZERO, TIMEOUT)?;
 
     expect_control_plane_lease_independent(cluster, &probe)?;
 
     let reason = "externalTrafficPolicy is Local and the endpoints are on n9; run vipcast there, or move the pods";
-    unservable.wait_event(&format!("Warning NotServed: no node can serve {unservable_ip}: {reason}"), TIMEOUT)?;
-    unservable.delete()?;
+    unservable_service
+        .wait_event(&format!("Warning NotServed: no node can serve {unservable_ip}: {reason}"), TIMEOUT)?;
+    unservable_service.delete()?;
 
     // After a crash of the owner, another node takes both addresses over.
     let from = clock::now();
-    vipcasts.get(usize::from(holder) - 1).context("no vipcast")?.kill();
-    let next = wait::until("another node to take over", TIMEOUT, || {
-        let next = wait_owner(cluster, address)?;
-        ensure!(next != holder, "n{holder} still has the address");
-        Ok(next)
-    })?;
-    probe.wait_reply(next, from, TIMEOUT)?;
-    wait_host(&web, next)?;
+    vipcasts.get(usize::from(owner) - 1).context("no vipcast")?.kill();
+    let successor = wait_other_owner(cluster, address, owner)?;
+    probe.wait_reply(successor, from, TIMEOUT)?;
+    wait_host(&web, successor)?;
 
     let probe6 = Probe::start(&neighbor, ipv6, Duration::from_millis(20))?;
     wait_first_reply(&probe6)?;
     print_timing("Service outage after SIGKILL", probe.longest_gap(from, clock::now())?);
 
-    change_ipv4_address(cluster, &web, [address, ipv6], next)
+    change_ipv4_address(cluster, &web, [address, ipv6], successor)
+}
+
+/// Waits until a node other than `previous_owner` is the only one with the address, and returns it.
+fn wait_other_owner(cluster: &Cluster, address: IpAddr, previous_owner: u8) -> Result<u8> {
+    wait::until("another node to take over", TIMEOUT, || {
+        let owner = wait_owner(cluster, address)?;
+        ensure!(owner != previous_owner, "n{previous_owner} still has the address");
+        Ok(owner)
+    })
 }
 
 /// Losing the control-plane lease may interrupt its VIP, but not the Service's address, which `probe` pings.
@@ -95,7 +114,7 @@ fn expect_control_plane_lease_independent(cluster: &Cluster, probe: &Probe) -> R
 
 /// Replaces the Service's IPv4 address, which must go to the node that has its IPv6 address. Then deletes the Service.
 fn change_ipv4_address(cluster: &Cluster, web: &Service, [old_ip, ipv6]: [IpAddr; 2], owner: u8) -> Result<()> {
-    let new_ip = lan_address(79);
+    let new_ip = lan_address(CHANGED_HOST);
     web.set_address(Some(&format!("{new_ip},{ipv6}")))?;
     wait_bound_on(cluster, old_ip, &[])?;
     web.wait_status(&[&new_ip.to_string(), &ipv6.to_string()], TIMEOUT)?;
@@ -110,13 +129,14 @@ fn change_ipv4_address(cluster: &Cluster, web: &Service, [old_ip, ipv6]: [IpAddr
 pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     // Each probe needs its own host, because ping receives the replies to every other ping on that host.
     let ops = cluster.site.lab.ops.clone();
-    let hosts = [neighbor_host(&mut cluster.site)?, cluster.site.host("neighbour2", 71)?, ops];
-    let vips = [lan_address(CONTROL_PLANE_HOST), lan_address(WEB_HOST), Net::Management.v4(77).into()];
-    let [control_plane_vip, address, other_lan_ip] = vips;
+    let hosts = [neighbor_host(&mut cluster.site)?, cluster.site.host("neighbour2", SECOND_NEIGHBOR)?, ops];
+    let vips = [lan_address(CONTROL_PLANE_HOST), lan_address(WEB_HOST), Net::Management.v4(MANAGEMENT_HOST).into()];
+    let [control_plane_vip, address, management_ip] = vips;
     let api = cluster.api(1)?;
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
-    let services = create_services_on_two_lans(&api, address, other_lan_ip)?;
+    let services = create_services_on_two_lans(&api, address, management_ip)?;
 
+    // n1 starts alone, so that it gets both leases and all addresses.
     let n1 = start_with_control_plane(cluster, 1, control_plane_vip)?;
     for address in [control_plane_vip, address] {
         wait_owner(cluster, address)?;
@@ -126,12 +146,13 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
         wait_host(service, 1)?;
     }
 
+    // It can hand them over only to a candidate that it knows.
     let n2 = start_with_control_plane(cluster, 2, control_plane_vip)?;
     wait_candidate(&n1, n1.start_offset(), "n2")?;
 
     let mut probes = Vec::new();
     for (host, address) in hosts.iter().zip(vips) {
-        probes.push(Probe::start(host, address, Duration::from_millis(5))?);
+        probes.push(Probe::start(host, address, PING_INTERVAL)?);
     }
     for probe in &probes {
         probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
@@ -151,13 +172,13 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     let mark = n2.log().mark();
     start_with_control_plane(cluster, 1, control_plane_vip)?;
     wait_candidate(&n2, mark, "n1")?;
-    let killed = clock::now();
+    let killed_at = clock::now();
     n2.kill();
     for (probe, address) in probes.iter().zip(vips) {
-        probe.wait_reply(1, killed, TIMEOUT)?;
-        print_timing(&format!("{address}: outage after killing n2"), probe.longest_gap(killed, clock::now())?);
-        let dual_owned = monitor.dual_owned_for(address, killed)?;
-        ensure!(dual_owned.is_zero(), "two nodes had {address} for {dual_owned:?}");
+        probe.wait_reply(1, killed_at, TIMEOUT)?;
+        print_timing(&format!("{address}: outage after killing n2"), probe.longest_gap(killed_at, clock::now())?);
+        let overlap = monitor.dual_owned_for(address, killed_at)?;
+        ensure!(overlap.is_zero(), "two nodes had {address} for {overlap:?}");
     }
 
     services.iter().try_for_each(Service::delete)
@@ -201,7 +222,7 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
         services.push(service);
     }
 
-    let local_address = lan_address(99);
+    let local_address = lan_address(LOCAL_POLICY_HOST);
     let local_service = Service::create(&api, "local", &[(ADDRESSES, &local_address.to_string())], &policy_local())?;
     local_service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
 
@@ -229,7 +250,7 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
 
 /// The address of one of the [`SPREAD_COUNT`] Services.
 fn spread_address(number: u8) -> IpAddr {
-    lan_address(100 + number)
+    lan_address(FIRST_SPREAD_HOST + number)
 }
 
 /// Checks that every Service has one owner and every node has a Service. Returns the number on each node.

@@ -22,6 +22,14 @@ use crate::scenarios::expect::{MAIN_SLICE, SessionWatch, VIP_ADDRESS, print_timi
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+const PING_INTERVAL: Duration = Duration::from_millis(2);
+/// The longest gap between replies during a rolling restart.
+const OUTAGE_BOUND: Duration = Duration::from_millis(500);
+/// The age up to which a reply shows who answers now.
+const RECENT_REPLY_AGE: Duration = Duration::from_millis(200);
+/// The node that has no local API server in [`hybrid`].
+const WORKER: u8 = 3;
+
 /// Restarts and kills nodes while a client pings a Service whose address all three have bound.
 pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     let bird = start_multipath_router(cluster, RouterKind::Bird)?;
@@ -35,7 +43,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
         vipcasts.push(start_node_with_bound_addresses(cluster, &bird, number)?);
     }
     wait_nodes(&bird, &address.to_string(), &[1, 2, 3])?;
-    let probe = Probe::start(&cluster.site.lab.client, address, Duration::from_millis(2))?;
+    let probe = Probe::start(&cluster.site.lab.client, address, PING_INTERVAL)?;
     wait_first_reply(&probe)?;
 
     // Restart one node after the other.
@@ -49,14 +57,14 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
 
     let outage = probe.longest_gap(from, clock::now())?;
     print_timing("longest outage during a rolling restart", outage);
-    timing!(outage < Duration::from_millis(500), "the outage lasted {outage:?}");
+    timing!(outage < OUTAGE_BOUND, "the outage lasted {outage:?}");
 
     // Kill n1. Its session closes, so the router uses the other nodes.
     let from = clock::now();
     vipcasts.first().context("no vipcast")?.kill();
     wait_nodes(&bird, &address.to_string(), &[2, 3])?;
     wait::until("another node to answer", TIMEOUT, || {
-        let replies = probe.replies_by_node(clock::now().saturating_sub(Duration::from_millis(200)))?;
+        let replies = probe.replies_by_node(clock::now().saturating_sub(RECENT_REPLY_AGE))?;
         ensure!(replies.keys().any(|node| *node != Some(1)), "the recent replies came from {replies:?}");
         Ok(())
     })?;
@@ -80,8 +88,8 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let mut spec = cluster.spec(number, &[&bird])?.switch("services");
-        if number == 3 {
-            // n3 is a worker without a local API server: nothing listens on port 1.
+        if number == WORKER {
+            // Nothing listens on port 1, so the health check is refused.
             spec = spec.flag("controlPlaneHealthCheckAddress", "https://127.0.0.1:1/readyz");
         }
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
@@ -91,8 +99,8 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.wait_leader(TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     wait::until("n3 to serve only Services", TIMEOUT, || {
-        let worker = status_document(cluster.site.node(3)?)?;
-        let state = worker.pointer("/fitness/state");
+        let status = status_document(cluster.site.node(WORKER)?)?;
+        let state = status.pointer("/fitness/state");
         ensure!(state == Some(&json!("services-only")), "the state is {state:?}");
         Ok(())
     })?;
@@ -103,10 +111,12 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
     let rival_lease = json!({"spec": {"holderIdentity": "rival", "leaseDurationSeconds": 600, "leaseTransitions": 99}});
     api.merge(LEASE, &rival_lease)?;
     wait::until("the control plane's route to be withdrawn", TIMEOUT, || {
-        let remaining = bird.paths(PREFIX)?;
-        ensure!(remaining.is_empty(), "the router has {remaining:?}");
+        let paths = bird.paths(PREFIX)?;
+        ensure!(paths.is_empty(), "the router has {paths:?}");
         Ok(())
     })?;
+
+    // The Service's routes and the sessions were not interrupted even briefly.
     wait_nodes(&bird, WEB_IP, &[1, 2, 3])?;
     watches.iter().try_for_each(SessionWatch::expect_unchanged)?;
     for vipcast in &vipcasts {

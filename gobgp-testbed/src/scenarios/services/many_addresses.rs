@@ -15,6 +15,7 @@ use super::{WEB_HOST, lan_spec};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_address6, node_host_number};
+use crate::parts::api::Api;
 use crate::parts::arp::{self, Observer};
 use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
@@ -27,8 +28,14 @@ use crate::{clock, wait};
 const MAX_INTERFACE_ADDRESSES: usize = 64;
 /// The number of IPv4 Services. One more has an IPv6 address.
 const SERVICE_COUNT: u32 = 200;
-/// Low enough for a takeover to last measurably long.
+/// The limit on ARP packets per second. Low enough for a takeover to last measurably long.
 const BURST_RATE: u32 = 1000;
+/// The factor by which a measured rate may exceed [`BURST_RATE`].
+const RATE_TOLERANCE: f64 = 1.1;
+/// The most ARP packets per second that a node may send while nothing changes.
+const MAX_IDLE_RATE: f64 = 10.0;
+/// The protocol number with which vipcast marks its routes.
+const ROUTE_PROTOCOL: u8 = 118;
 
 /// The clients, and the addresses that they use.
 struct Clients {
@@ -60,11 +67,11 @@ impl Bindings {
     }
 
     fn read(node: &Host) -> Result<Self> {
-        // vipcast binds its addresses as deprecated, and marks its routes with protocol 118.
+        // vipcast binds its addresses as deprecated, which the node's own are not.
         let addresses = node.ip(&format!("address show dev {}", Net::Data.device()))?;
         let mut local_routes = 0;
         for family in ["-4", "-6"] {
-            let routes = node.ip(&format!("{family} route show table local proto 118"))?;
+            let routes = node.ip(&format!("{family} route show table local proto {ROUTE_PROTOCOL}"))?;
             local_routes += routes.matches("local ").count();
         }
         Ok(Self { addresses: addresses.matches("deprecated").count(), local_routes })
@@ -76,6 +83,7 @@ impl Bindings {
 pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let host = neighbor_host(&mut cluster.site)?;
+    // The Services' addresses lie outside the LAN's /24, and the client must resolve them by ARP.
     host.ip(&format!("route replace {}/16 dev {}", Net::Data.v4(0), Net::Data.device()))?;
     let observer = Observer::start(&host, NEIGHBOR)?;
     let ipv4_addresses = (0..SERVICE_COUNT).map(arp::address).collect();
@@ -90,10 +98,9 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let ipv6_service =
         Service::create(&api, "six", &[(ADDRESSES, &ipv6.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
     ipv6_service.set_endpoints6(MAIN_SLICE, &[ready_on("n3")])?;
-    let create = |numbers: Range<u32>| numbers.map(|n| arp::service(&api, n)).collect::<Result<Vec<_>>>();
     // The IPv6 Service counts too.
     let initial_ipv4_count = u32::try_from(MAX_INTERFACE_ADDRESSES)? - 1;
-    create(0..initial_ipv4_count)?;
+    create_services(&api, 0..initial_ipv4_count)?;
 
     let n1 = cluster.site.node(1)?.clone();
     let n2 = cluster.site.node(2)?.clone();
@@ -102,7 +109,7 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
 
     // More Services turn all addresses into local routes.
     let extra_services = clients.expect_no_loss_during(|| {
-        let extra_services = create(initial_ipv4_count..SERVICE_COUNT)?;
+        let extra_services = create_services(&api, initial_ipv4_count..SERVICE_COUNT)?;
         wait_bound(&n1, Bindings::local_routes(clients.ipv4_addresses.len() + 1))?;
         Ok(extra_services)
     })?;
@@ -131,6 +138,11 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
+/// Creates the IPv4 Services with these numbers.
+fn create_services(api: &Api, numbers: Range<u32>) -> Result<Vec<Service>> {
+    numbers.map(|number| arp::service(api, number)).collect()
+}
+
 fn start_node(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
     let spec = lan_spec(cluster, number)?.flag("arpBurstRate", BURST_RATE);
     cluster.site.vipcast(number, &spec)
@@ -151,7 +163,7 @@ fn wait_bound(node: &Host, expected: Bindings) -> Result<()> {
 /// Deletes the local route to `address`, and waits for vipcast to add it again.
 fn expect_route_restored(node: &Host, address: IpAddr) -> Result<()> {
     let family = if address.is_ipv4() { "-4" } else { "-6" };
-    node.ip(&format!("route del local {address} table local proto 118"))?;
+    node.ip(&format!("route del local {address} table local proto {ROUTE_PROTOCOL}"))?;
     wait::promptly("the removed route to return", Duration::from_secs(3), || {
         let routes = node.ip(&format!("{family} route show table local to {address}"))?;
         ensure!(!routes.is_empty(), "the route is missing");
@@ -182,8 +194,12 @@ fn wait_replies(probes: &[Probe], from: Duration) -> Result<()> {
 impl Clients {
     /// Pings both families during `change`.
     fn expect_no_loss_during<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
-        let start = |address: &IpAddr| Probe::start(&self.host, *address, Duration::from_millis(5));
-        let probes = self.pinged_addresses.iter().map(start).collect::<Result<Vec<_>>>()?;
+        const PING_INTERVAL: Duration = Duration::from_millis(5);
+
+        let mut probes = Vec::new();
+        for address in self.pinged_addresses {
+            probes.push(Probe::start(&self.host, address, PING_INTERVAL)?);
+        }
         wait_replies(&probes, clock::now())?;
 
         let from = clock::now();
@@ -205,7 +221,7 @@ impl Clients {
                 let url = format!("http://{}/healthz", SocketAddr::new(address, STATUS_PORT));
                 let body = self.host.exec("curl", &["--silent", "--show-error", "--max-time", "2", &url])?;
                 let entry = self.host.ip(&format!("neighbor show to {address}"))?;
-                // The node's MAC address ends with its host number.
+                // The node's MAC address ends with the number of the data network (77) and its host number, in hex.
                 let mac_suffix = format!(":4d:{:02x} ", node_host_number(node));
                 ensure!(body == "OK\n" && entry.contains(&mac_suffix), "{body:?} from {entry}");
                 Ok(())
@@ -214,18 +230,20 @@ impl Clients {
         Ok(())
     }
 
-    /// With kube-proxy's `strictARP`, the kernel does not answer for local routes.
+    /// With kube-proxy's `strictARP`, the kernel does not answer for local routes, but n1 must still be reachable.
     fn expect_served_with_arp_ignore(&self, node: &Host) -> Result<()> {
         node.sysctl(&["net.ipv4.conf.all.arp_ignore=1"])?;
-        let served = self.expect_served(1);
-        node.sysctl(&["net.ipv4.conf.all.arp_ignore=0"]).and(served)
+        let outcome = self.expect_served(1);
+        // Later scenarios use the same node, so the setting is restored even after a failure.
+        node.sysctl(&["net.ipv4.conf.all.arp_ignore=0"])?;
+        outcome
     }
 
-    /// Once the repeats have ended, announcements continue at no more than 10 packets per second.
+    /// Once the repeats have ended, announcements continue at no more than [`MAX_IDLE_RATE`].
     fn expect_idle_rate(&self) -> Result<()> {
-        let rate = wait::until("at most 10 ARP packets per second", TIMEOUT * 2, || {
+        let rate = wait::until(&format!("at most {MAX_IDLE_RATE} ARP packets per second"), TIMEOUT * 2, || {
             let rate = self.measure_arp_rate(Duration::from_secs(2))?;
-            ensure!(rate > 0.0 && rate <= 10.0, "the rate is {rate:.1}");
+            ensure!(rate > 0.0 && rate <= MAX_IDLE_RATE, "the rate is {rate:.1}");
             Ok(rate)
         })?;
         println!("    figure: ARP packets per second at rest: {rate:.1}");
@@ -244,7 +262,7 @@ impl Clients {
     /// Freezes n1. Its kernel has stopped answering when n2 announces the addresses, and n2 keeps to the burst rate.
     fn expect_takeover(&self, owner: &Process) -> Result<()> {
         self.observer.wait_owner(1, &self.ipv4_addresses, TIMEOUT)?;
-        let frozen = clock::now();
+        let frozen_at = clock::now();
         owner.freeze()?;
 
         let (announced_at, _) = self.observer.wait_announced(2, &[arp::address(0)], TIMEOUT)?;
@@ -252,9 +270,9 @@ impl Clients {
         ensure!(!owners.contains_key(&1), "the frozen node still answers: {owners:?}");
 
         let rate = self.measure_arp_rate(Duration::from_secs(1))?;
-        print_timing("takeover after freezing the owner", announced_at.saturating_sub(frozen));
+        print_timing("takeover after freezing the owner", announced_at.saturating_sub(frozen_at));
         println!("    figure: ARP packets per second during the takeover: {rate:.0}");
-        ensure!(rate <= f64::from(BURST_RATE) * 1.1, "{rate:.0} ARP packets per second during the takeover");
+        ensure!(rate <= f64::from(BURST_RATE) * RATE_TOLERANCE, "{rate:.0} ARP packets per second during the takeover");
         Ok(())
     }
 }

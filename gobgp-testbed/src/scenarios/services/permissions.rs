@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::observe::wait_nodes;
-use super::{OTHER_IP, WEB_IP, spec};
+use super::{ENDPOINTS, OTHER_IP, WEB_IP, spec};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::json::Lookup as _;
@@ -18,7 +18,7 @@ use crate::scenarios::expect::{MAIN_SLICE, management_address, policy_local, pri
 use crate::{clock, paths, wait};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
-const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
+/// The account of vipcast, which starts without any permission.
 const USER: &str = "restricted";
 
 const CORE_GROUP: &str = "";
@@ -34,8 +34,8 @@ const SLICE_RULE: &str = "{apiGroups: ['discovery.k8s.io'], resources: [endpoint
 pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let api = cluster.api(1)?;
-    let idle = Service::at(&api, "idle", WEB_IP)?;
-    let local = Service::create(&api, "local", &[(ADDRESSES, OTHER_IP)], &policy_local())?;
+    let idle_service = Service::at(&api, "idle", WEB_IP)?;
+    let local_service = Service::create(&api, "local", &[(ADDRESSES, OTHER_IP)], &policy_local())?;
     let subsets = json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"port": 8080}]}]);
     api.create(ENDPOINTS, &json!({"metadata": {"name": "local"}, "subsets": subsets}))?;
     api.create(NODES, &json!({"metadata": {"name": "n1"}}))?;
@@ -45,14 +45,21 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.client(USER, None)?)?;
     let spec = spec(cluster, 1, &[&bird])?.flag("k8sConfigPath", kubeconfig.display());
 
-    run_with_namespaced_role(cluster, &spec, &bird, &idle)?;
-    run_with_legacy_cluster_role(cluster, &spec, &bird, &idle)?;
+    run_with_namespaced_role(cluster, &spec, &bird, &idle_service)?;
+    run_with_legacy_cluster_role(cluster, &spec, &bird, &idle_service)?;
+
+    // Remove the slices of `fill_first_page_of_slices`.
     api.delete(&format!("{SLICES}?labelSelector=filler"))?;
-    [idle, local].iter().try_for_each(Service::delete)
+    [idle_service, local_service].iter().try_for_each(Service::delete)
 }
 
 /// A Role without endpoints, Nodes, Events or `update` on Services.
-fn run_with_namespaced_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Router, idle: &Service) -> Result<()> {
+fn run_with_namespaced_role(
+    cluster: &mut Cluster,
+    spec: &VipcastSpec,
+    bird: &Router,
+    idle_service: &Service,
+) -> Result<()> {
     let api = cluster.api(1)?;
     grant(&api, Some("default"), CORE_GROUP, &["services"], &["get", "list", "watch"])?;
     grant(&api, Some("default"), CORE_GROUP, &["services/status"], &["update"])?;
@@ -62,6 +69,8 @@ fn run_with_namespaced_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Ro
     let spec = spec.clone().env("svc_namespace", "default").switch("servicesElection");
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
+
+    // Each missing read permission is logged with the rule that grants it.
     vipcast.wait_log(
         &event("list_denied").level("WARN").mentions("{apiGroups: [''], resources: [nodes], verbs: [list, watch]}"),
         TIMEOUT,
@@ -78,11 +87,11 @@ fn run_with_namespaced_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Ro
     // Without endpoints, only policy Cluster is served. Each missing write permission is logged with its rule.
     wait_nodes(bird, WEB_IP, &[1])?;
     wait_nodes(bird, OTHER_IP, &[])?;
-    idle.wait_status(&[WEB_IP], TIMEOUT)?;
+    idle_service.wait_status(&[WEB_IP], TIMEOUT)?;
     vipcast.wait_log(&event("service_status_failed").mentions("resources: [services], verbs: [update]"), TIMEOUT)?;
     vipcast.wait_log(&event("events_denied").mentions("resources: [events], verbs: [create]"), TIMEOUT)?;
 
-    // `vipcast check` suggests the same rule.
+    // `vipcast check` fails, which its JSON calls `wrong`, and suggests the same rule.
     let check = permissions_check(cluster, &spec, &[("svc_namespace", "default")])?;
     ensure!(check.text_at("/verdict") == "wrong" && check.to_string().contains(SLICE_RULE), "the check is {check:#}");
     vipcast.terminate(TIMEOUT)
@@ -93,7 +102,7 @@ fn run_with_legacy_cluster_role(
     cluster: &mut Cluster,
     spec: &VipcastSpec,
     bird: &Router,
-    idle: &Service,
+    idle_service: &Service,
 ) -> Result<()> {
     let api = cluster.api(1)?;
     grant(
@@ -104,8 +113,10 @@ fn run_with_legacy_cluster_role(
         &["get", "list", "watch", "update"],
     )?;
     let spec = spec.clone().switch("drainOnCordon");
-    let other_watches = api.open_watches("nodes")?;
+    let watches_before = api.open_watches("nodes")?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
+
+    // vipcast falls back to Endpoints, both for the Services and to discover the API servers.
     wait_nodes(bird, OTHER_IP, &[1])?;
     wait_nodes(bird, WEB_IP, &[])?;
     vipcast.wait_log(&event("endpoints_fallback").level("INFO").mentions(SLICE_RULE), TIMEOUT)?;
@@ -118,7 +129,7 @@ fn run_with_legacy_cluster_role(
 
     // Once EndpointSlices are readable, the routes follow them instead of the Endpoints.
     fill_first_page_of_slices(&api)?;
-    idle.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    idle_service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     grant(&api, ALL_NAMESPACES, "discovery.k8s.io", &["endpointslices"], &["list", "watch"])?;
     wait_nodes(bird, WEB_IP, &[1])?;
     wait_nodes(bird, OTHER_IP, &[])?;
@@ -126,7 +137,7 @@ fn run_with_legacy_cluster_role(
     // A cordon drains the node, through the Node watch that the Services already use.
     api.merge(&format!("{NODES}/n1"), &json!({"spec": {"unschedulable": true}}))?;
     wait_nodes(bird, WEB_IP, &[])?;
-    let watches = api.open_watches("nodes")?.saturating_sub(other_watches);
+    let watches = api.open_watches("nodes")?.saturating_sub(watches_before);
     ensure!(watches == 1, "Services and --drainOnCordon use {watches} Node watches");
 
     // None of this was logged as a denial.
@@ -141,6 +152,7 @@ fn run_with_legacy_cluster_role(
 
 /// Creates enough EndpointSlices to fill the first page of a list, so that the Service's slice is on the second.
 fn fill_first_page_of_slices(api: &Api) -> Result<()> {
+    /// The number of objects that vipcast requests at a time.
     const PAGE_SIZE: u32 = 500;
 
     for number in 0..PAGE_SIZE {

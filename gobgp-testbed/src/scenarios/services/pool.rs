@@ -20,14 +20,22 @@ use crate::wait;
 
 /// The API path of the collection that holds the pool's ConfigMap.
 pub(in crate::scenarios) const POOL: &str = "/api/v1/namespaces/kube-system/configmaps";
+/// The name of that ConfigMap.
+pub(super) const POOL_NAME: &str = "kubevip";
+/// The number of addresses in the pool of [`make_pool`].
+const POOL_SIZE: u8 = 40;
+/// The scenario fills the pool in four batches: before and after each of two changes of the allocator.
+const BATCH_SIZE: u8 = POOL_SIZE / 4;
+/// A pool address that was assigned before vipcast managed the pool.
+const PREASSIGNED: &str = "10.90.1.7";
 
-/// Creates a pool of forty addresses.
+/// Creates a pool of [`POOL_SIZE`] addresses.
 pub(in crate::scenarios) fn make_pool(api: &Api) -> Result<()> {
-    let map = json!({
-        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"},
-        "data": {"range-global": "10.90.1.1-10.90.1.40"},
+    let config_map = json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POOL_NAME},
+        "data": {"range-global": format!("10.90.1.1-10.90.1.{POOL_SIZE}")},
     });
-    api.create(POOL, &map)
+    api.create(POOL, &config_map)
 }
 
 /// The address in a Service's status.
@@ -46,9 +54,6 @@ fn wait_unique_addresses(services: &[Service]) -> Result<()> {
     })
 }
 
-/// A pool address that was assigned before vipcast managed the pool.
-const PREASSIGNED: &str = "10.90.1.7";
-
 /// Creates a Service as kube-vip-cloud-provider would have left it.
 fn cloud_provider_service(api: &Api) -> Result<Service> {
     let service = Service::create(api, "before", &[(ADDRESSES, PREASSIGNED)], &json!({"loadBalancerIP": PREASSIGNED}))?;
@@ -62,13 +67,14 @@ fn create_services(api: &Api, numbers: Range<u8>) -> Result<Vec<Service>> {
     numbers.map(|number| Service::create(api, &format!("web-{number}"), &[], &json!({}))).collect()
 }
 
-/// Forty Services fill the pool while the allocator changes twice. A further one waits for a free address.
+/// Services fill the pool while the allocator changes twice. A further one waits for a free address.
 pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
     make_pool(&api)?;
 
+    // n1 leads, and must know n2 as a candidate to hand over to it.
     let n1 = start_allocator(cluster, &gobgpd, 1)?;
     wait_services_leader(&api, "n1")?;
     let n2 = start_allocator(cluster, &gobgpd, 2)?;
@@ -76,47 +82,47 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
 
     // Create Services during a handover. The next allocator must not reuse assigned or in-flight addresses.
     let mut services = vec![cloud_provider_service(&api)?];
-    services.extend(create_services(&api, 1..10)?);
+    services.extend(create_services(&api, 1..BATCH_SIZE)?);
     n1.term()?;
-    services.extend(create_services(&api, 10..20)?);
+    services.extend(create_services(&api, BATCH_SIZE..2 * BATCH_SIZE)?);
     n1.wait_exit(TIMEOUT)?;
     wait_services_leader(&api, "n2")?;
     start_allocator(cluster, &gobgpd, 1)?;
     wait_unique_addresses(&services)?;
 
     // The same with a crash.
-    services.extend(create_services(&api, 20..30)?);
+    services.extend(create_services(&api, 2 * BATCH_SIZE..3 * BATCH_SIZE)?);
     n2.kill();
-    services.extend(create_services(&api, 30..40)?);
+    services.extend(create_services(&api, 3 * BATCH_SIZE..POOL_SIZE)?);
     wait_unique_addresses(&services)?;
 
     // The pool is full, so one more Service has to wait.
-    let waiting_service = Service::create(&api, "web-40", &[], &json!({}))?;
+    let waiting_service = Service::create(&api, &format!("web-{POOL_SIZE}"), &[], &json!({}))?;
     waiting_service.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", TIMEOUT)?;
     let running_nodes = [cluster.site.node(1)?.clone()];
     wait_alert(&running_nodes, "VipcastPoolExhausted", "pool", &["range-global"], TIMEOUT)?;
 
     // It gets the address that a deletion frees. The deleted Service is the cloud provider's, which has a finalizer.
-    let deleted = services.swap_remove(0);
-    let freed_address = assigned_address(&deleted)?;
+    let provider_service = services.swap_remove(0);
+    let freed_address = assigned_address(&provider_service)?;
     ensure!(freed_address == PREASSIGNED, "the address changed from {PREASSIGNED} to {freed_address}");
-    deleted.delete()?;
+    provider_service.delete()?;
     wait::until("the deleted Service to be gone", TIMEOUT, || {
-        ensure!(deleted.object().is_err(), "the Service still exists");
+        ensure!(provider_service.object().is_err(), "the Service still exists");
         Ok(())
     })?;
     waiting_service.wait_status(&[&freed_address], TIMEOUT * 6)?;
 
-    // One free address is still too few.
+    // With one free address, the pool is nearly full.
     waiting_service.delete()?;
     wait_alert(&running_nodes, "VipcastPoolNearlyFull", "pool", &["range-global"], TIMEOUT)?;
-    api.delete(&format!("{POOL}/kubevip"))?;
+    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
     services.iter().try_for_each(Service::delete)
 }
 
 /// Starts a node that allocates from the pool while it holds the Services lease.
 fn start_allocator(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Process>> {
-    let spec = spec(cluster, number, &[router])?.flag("servicesPool", "kubevip");
+    let spec = spec(cluster, number, &[router])?.flag("servicesPool", POOL_NAME);
     let spec = spec.flag("leaseDuration", 5).flag("leaseRenewDuration", 3).flag("leaseRetry", 1);
     cluster.site.vipcast(number, &spec)
 }

@@ -18,27 +18,38 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, STATUS_PORT, neighbor_host};
 use crate::wait;
 
+/// The host number of the Service's address.
+const FILTERED_HOST: u8 = 77;
+/// The port that the Service has from the start.
+const WEB_PORT: u16 = 80;
+/// A name other than the default for the Services lease, which the scenario checks in passing.
+const LEASE_NAME: &str = "other-lock";
+const PING_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Tests the port filter against vipcast's own status port, which listens on all addresses.
 pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
     let neighbor = neighbor_host(&mut cluster.site)?;
-    let address = lan_address(77);
+    let address = lan_address(FILTERED_HOST);
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", &address.to_string())?;
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
-    let spec = lan_spec(cluster, 1)?.switch("onlyAllowTrafficServicePorts").env("svc_leasename", "other-lock");
+    let spec = lan_spec(cluster, 1)?.switch("onlyAllowTrafficServicePorts").env("svc_leasename", LEASE_NAME);
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_owner(cluster, address)?;
 
-    let lease = api.lease_at(&format!("{LEASES}/other-lock"))?.context("no Lease has the configured name")?;
+    let lease = api.lease_at(&format!("{LEASES}/{LEASE_NAME}"))?.context("no Lease has the configured name")?;
     ensure!(lease.holder() == "n1", "the holder is {:?}", lease.holder());
-    Probe::start(&neighbor, address, Duration::from_millis(20))?.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+
+    // The filter lets ping through.
+    Probe::start(&neighbor, address, PING_INTERVAL)?.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
     // The port is closed at the Service's address until the Service lists it.
     ensure!(query_health(&neighbor, node_address(1))? == "OK\n", "the node's own address does not answer");
     ensure!(query_health(&neighbor, address).is_err(), "a port outside the Service is reachable");
 
-    let ports = [80, STATUS_PORT].map(|port| json!({"name": format!("p{port}"), "protocol": "TCP", "port": port}));
+    let ports =
+        [WEB_PORT, STATUS_PORT].map(|port| json!({"name": format!("p{port}"), "protocol": "TCP", "port": port}));
     web.patch(&json!({"spec": {"ports": ports}}))?;
     wait::until("the port added to the Service to answer", TIMEOUT, || {
         ensure!(query_health(&neighbor, address)? == "OK\n", "the health page is not OK");

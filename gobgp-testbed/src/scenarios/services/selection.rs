@@ -4,9 +4,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{host_prefix, spec};
+use super::{ENDPOINTS, KUBE_SYSTEM_SERVICES, host_prefix, spec};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::api::Api;
@@ -18,16 +18,12 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{LO, MAIN_SLICE};
 use crate::wait;
 
-/// The API path of the Endpoints in the namespace `default`.
-const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
-/// The API path of the Services in another namespace.
-const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
-
 // The Services, by the last number of their address.
 /// Has no class, and sets `LOCAL_PREF`.
 const PLAIN: u8 = 1;
 /// Has the default class, and names an interface and a lease.
 const DEFAULT_CLASS: u8 = 2;
+/// Has the class [`OTHER_CLASS_NAME`].
 const OTHER_CLASS: u8 = 3;
 /// Is annotated as ignored.
 const IGNORED: u8 = 4;
@@ -36,6 +32,10 @@ const ENDPOINTS_ONLY: u8 = 5;
 /// Is in kube-system, and needs no endpoints.
 const OTHER_NAMESPACE: u8 = 6;
 
+const DEFAULT_CLASS_NAME: &str = "kube-vip.io/kube-vip-class";
+const OTHER_CLASS_NAME: &str = "example.com/other";
+
+/// The Services that vipcast advertises without any of the options.
 const SERVED_BY_DEFAULT: &[u8] = &[PLAIN, DEFAULT_CLASS, OTHER_NAMESPACE];
 /// The `LOCAL_PREF` that [`PLAIN`] requests.
 const LOCAL_PREF: u32 = 150;
@@ -46,25 +46,19 @@ fn service_ip(number: u8) -> String {
 
 /// Creates the six Services, and returns those in the namespace `default`.
 fn create_services(api: &Api) -> Result<Vec<Service>> {
-    let default_class = "kube-vip.io/kube-vip-class";
+    let local_pref = format!("local-pref={LOCAL_PREF}");
     let lan_annotations = [("kube-vip.io/serviceInterface", Net::Data.device()), ("kube-vip.io/leaseName", "shared")];
-    let with_slices = [
-        create_service(
-            api,
-            "plain",
-            PLAIN,
-            &[("vipcast.io/options", &format!("local-pref={LOCAL_PREF}"))],
-            Value::Null,
-        )?,
-        create_service(api, "ours", DEFAULT_CLASS, &lan_annotations, json!(default_class))?,
-        create_service(api, "other", OTHER_CLASS, &[], json!("example.com/other"))?,
-        create_service(api, "ignored", IGNORED, &[("kube-vip.io/ignore", "true")], Value::Null)?,
+    let services_with_slices = [
+        create_service(api, "plain", PLAIN, &[("vipcast.io/options", &local_pref)], None)?,
+        create_service(api, "ours", DEFAULT_CLASS, &lan_annotations, Some(DEFAULT_CLASS_NAME))?,
+        create_service(api, "other", OTHER_CLASS, &[], Some(OTHER_CLASS_NAME))?,
+        create_service(api, "ignored", IGNORED, &[("kube-vip.io/ignore", "true")], None)?,
     ];
-    for service in &with_slices {
+    for service in &services_with_slices {
         service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     }
 
-    let without_slice = create_service(api, "by-endpoints", ENDPOINTS_ONLY, &[], Value::Null)?;
+    let service_without_slice = create_service(api, "by-endpoints", ENDPOINTS_ONLY, &[], None)?;
     let subsets =
         json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"name": "http", "port": 8080}]}]);
     let meta = json!({"name": "by-endpoints"});
@@ -75,10 +69,16 @@ fn create_services(api: &Api) -> Result<Vec<Service>> {
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
     let meta = json!({"name": "elsewhere", "annotations": other_annotations});
     api.create(KUBE_SYSTEM_SERVICES, &json!({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": spec}))?;
-    Ok(with_slices.into_iter().chain([without_slice]).collect())
+    Ok(services_with_slices.into_iter().chain([service_without_slice]).collect())
 }
 
-fn create_service(api: &Api, name: &str, number: u8, annotations: &[(&str, &str)], class: Value) -> Result<Service> {
+fn create_service(
+    api: &Api,
+    name: &str,
+    number: u8,
+    annotations: &[(&str, &str)],
+    class: Option<&str>,
+) -> Result<Service> {
     let ip = service_ip(number);
     let annotations = [&[(ADDRESSES, ip.as_str())], annotations].concat();
     Service::create(api, name, &annotations, &json!({"loadBalancerClass": class}))
@@ -114,6 +114,7 @@ impl Case {
     }
 }
 
+/// The numbers of the Services to which the router has a route.
 fn advertised_services(bird: &Router) -> Result<Vec<u8>> {
     let mut advertised = Vec::new();
     for number in PLAIN..=OTHER_NAMESPACE {
@@ -124,12 +125,6 @@ fn advertised_services(bird: &Router) -> Result<Vec<u8>> {
     Ok(advertised)
 }
 
-fn stop(vipcast: &Process) -> Result<()> {
-    vipcast.term()?;
-    vipcast.wait_exit(TIMEOUT)?;
-    Ok(())
-}
-
 /// Starts vipcast with one option after the other, and compares which Services it advertises.
 pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     // Use iBGP, so that LOCAL_PREF is sent.
@@ -138,42 +133,47 @@ pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let node = cluster.site.node(1)?.clone();
     let services = create_services(&api)?;
-    let plain = services.first().context("no Service")?;
-    let base = spec(cluster, 1, &[])?.plain_peer(RouterKind::Bird.address(), NODE_AS);
+    let plain_service = services.first().context("no Service")?;
+    let base_spec = spec(cluster, 1, &[])?.plain_peer(RouterKind::Bird.address(), NODE_AS);
 
     // This runs first, while no process has written a status.
     let no_updates =
-        Case::new("--disableServiceUpdates", base.clone().switch("disableServiceUpdates"), SERVED_BY_DEFAULT);
+        Case::new("--disableServiceUpdates", base_spec.clone().switch("disableServiceUpdates"), SERVED_BY_DEFAULT);
     let vipcast = no_updates.start(cluster, &bird)?;
     wait::holds("the status to be left alone", Duration::from_secs(1), || {
-        let status = plain.object()?.pointer("/status/loadBalancer/ingress").cloned();
+        let status = plain_service.object()?.pointer("/status/loadBalancer/ingress").cloned();
         ensure!(status.is_none(), "the status is {status:?}");
         Ok(())
     })?;
-    stop(&vipcast)?;
+    vipcast.terminate(TIMEOUT)?;
 
+    // A Service without a class is served unless `--lbClassOnly` is set or the legacy handling is off.
     let cases = [
-        Case::new("--lbClassOnly", base.clone().switch("lbClassOnly"), &[DEFAULT_CLASS]),
+        Case::new("--lbClassOnly", base_spec.clone().switch("lbClassOnly"), &[DEFAULT_CLASS]),
         Case::new(
             "--lbClassName",
-            base.clone().flag("lbClassName", "example.com/other"),
+            base_spec.clone().flag("lbClassName", OTHER_CLASS_NAME),
             &[PLAIN, OTHER_CLASS, OTHER_NAMESPACE],
         ),
-        Case::new("lb_class_legacy_handling", base.clone().env("lb_class_legacy_handling", "false"), &[DEFAULT_CLASS]),
-        Case::new("svc_namespace", base.clone().env("svc_namespace", "kube-system"), &[OTHER_NAMESPACE]),
-        Case::new("--enableEndpoints", base.clone().switch("enableEndpoints"), &[ENDPOINTS_ONLY, OTHER_NAMESPACE]),
+        Case::new(
+            "lb_class_legacy_handling",
+            base_spec.clone().env("lb_class_legacy_handling", "false"),
+            &[DEFAULT_CLASS],
+        ),
+        Case::new("svc_namespace", base_spec.clone().env("svc_namespace", "kube-system"), &[OTHER_NAMESPACE]),
+        Case::new("--enableEndpoints", base_spec.clone().switch("enableEndpoints"), &[ENDPOINTS_ONLY, OTHER_NAMESPACE]),
     ];
     for case in &cases {
         let vipcast = case.start(cluster, &bird)?;
-        stop(&vipcast)?;
+        vipcast.terminate(TIMEOUT)?;
     }
 
     // Each address is bound on the interface that its Service names, or else on the default one.
-    let binding_spec = base.switch("servicesElection").switch("bgpAttachIPToInterface");
+    let binding_spec = base_spec.switch("servicesElection").switch("bgpAttachIPToInterface");
     let vipcast = Case::new("--servicesElection", binding_spec, SERVED_BY_DEFAULT).start(cluster, &bird)?;
     node.expect_bound(Net::Data.device(), service_ip(DEFAULT_CLASS).parse()?)?;
     node.expect_bound(LO, service_ip(PLAIN).parse()?)?;
-    stop(&vipcast)?;
+    vipcast.terminate(TIMEOUT)?;
 
     services.iter().try_for_each(Service::delete)?;
     api.delete(&format!("{ENDPOINTS}/by-endpoints"))?;

@@ -1,4 +1,7 @@
 //! A placement plan that is too large for one Lease: the upgrade from 79f0222, deleted Leases and the rollback.
+//!
+//! The plan says which node serves which address. A large one is *sharded*, which means split over several Leases.
+//! 79f0222 is the commit of a release that reads only a whole plan.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -19,7 +22,7 @@ use crate::{paths, wait};
 
 /// More than the 256 addresses above which the plan is sharded (docs/design/placement.md).
 const SERVICE_COUNT: u32 = 300;
-/// The Lease with the plan, which says which node serves which address.
+/// The Lease with the whole plan, or with the note that it is sharded.
 const PLAN_LEASE: &str = "plndr-svcs-lock-placement.plan";
 /// The first of the Leases that hold the parts of a sharded plan.
 const SHARD_LEASE: &str = "plndr-svcs-lock-placement.shard-0";
@@ -34,16 +37,16 @@ pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
         arp::service(&api, number)?;
     }
     let previous_release = previous_release.as_path();
-    let current = paths::vipcast()?;
+    let current_release = paths::vipcast()?;
 
     let mut n1 = start_node(cluster, 1, previous_release)?;
     let mut n2 = start_node(cluster, 2, previous_release)?;
     wait_single_owners(cluster)?;
 
     // The plan is sharded only once every node can read that form.
-    restart_with(cluster, &mut n1, 1, &current)?;
+    restart_with(cluster, &mut n1, 1, &current_release)?;
     wait_form(&api, PlanForm::Whole)?;
-    restart_with(cluster, &mut n2, 2, &current)?;
+    restart_with(cluster, &mut n2, 2, &current_release)?;
     wait_form(&api, PlanForm::Sharded)?;
 
     // The Services' leader writes deleted Leases again, and a new process reads the plan from them.
@@ -52,7 +55,7 @@ pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
         api.delete(&format!("{LEASES}/{name}"))?;
         wait_lease(&api, name)?;
     }
-    restart_with(cluster, &mut n1, 1, &current)?;
+    restart_with(cluster, &mut n1, 1, &current_release)?;
     wait_form(&api, PlanForm::Sharded)?;
 
     // It is joined again as soon as one node is rolled back.
@@ -88,7 +91,8 @@ fn wait_lease(api: &Api, name: &str) -> Result<()> {
 
 fn wait_form(api: &Api, form: PlanForm) -> Result<()> {
     let is_sharded = form == PlanForm::Sharded;
-    wait::until(if is_sharded { "a sharded plan" } else { "a whole plan" }, TIMEOUT, || {
+    let description = if is_sharded { "a sharded plan" } else { "a whole plan" };
+    wait::until(description, TIMEOUT, || {
         let lease = api.lease_at(&format!("{LEASES}/{PLAN_LEASE}"))?.context("there is no plan")?;
         let annotation = lease.annotation("vipcast.io/plan").context("there is no annotation")?;
         let plan: Value = serde_json::from_str(annotation)?;

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::owners;
-use super::{lan_address, lan_spec};
+use super::{SECOND_NEIGHBOR, WEB_HOST, lan_address, lan_spec};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lan::AddressMonitor;
@@ -25,6 +25,11 @@ use crate::{clock, paths, wait};
 
 /// The longest dual ownership in one step: a handover, or the fallback from placement to leases.
 const MAX_OVERLAP: Duration = Duration::from_millis(2500);
+/// The longest gap between replies in a whole upgrade or rollback.
+const MAX_OUTAGE: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_millis(10);
+/// The node that is restarted last.
+const LAST_NODE: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Release {
@@ -36,7 +41,7 @@ enum Release {
 /// Starts either release with the same flags.
 struct Launcher {
     /// The binary of the previous release.
-    previous: PathBuf,
+    previous_binary: PathBuf,
     /// Adds the flags that both releases get.
     configure: fn(VipcastSpec) -> VipcastSpec,
 }
@@ -45,7 +50,7 @@ impl Launcher {
     fn start(&self, cluster: &mut Cluster, number: u8, release: Release) -> Result<Rc<Process>> {
         let spec = (self.configure)(lan_spec(cluster, number)?);
         match release {
-            Release::Previous => cluster.site.vipcast(number, &spec.program(self.previous.clone())),
+            Release::Previous => cluster.site.vipcast(number, &spec.program(self.previous_binary.clone())),
             Release::Current => cluster.site.vipcast(number, &spec),
         }
     }
@@ -64,29 +69,21 @@ pub(super) fn with_election(cluster: &mut Cluster) -> Result<()> {
 /// Restarts one node after the other with the current release, then with the previous one. `configure` adds flags to
 /// both.
 fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<()> {
-    let Ok(previous) = paths::cached("vipcast-previous") else {
+    let Ok(previous_binary) = paths::cached("vipcast-previous") else {
         return skip("the previous release was not built, because this checkout lacks its commit");
     };
-    let launcher = Launcher { previous, configure };
+    let launcher = Launcher { previous_binary, configure };
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
-    let addresses = [76, 77, 78, 79].map(lan_address);
+    let addresses = [0, 1, 2, 3].map(|index| lan_address(WEB_HOST + index));
     create_services(&cluster.api(1)?, &addresses)?;
 
     let mut vipcasts = Vec::new();
-    for number in 1..=3 {
+    for number in 1..=LAST_NODE {
         vipcasts.push(launcher.start(cluster, number, Release::Previous)?);
     }
     wait_settled(cluster, &addresses, &[1, 2, 3])?;
 
-    // Ping the first two addresses, one of each traffic policy.
-    let hosts = [neighbor_host(&mut cluster.site)?, cluster.site.host("neighbour2", 71)?];
-    let mut probes = Vec::new();
-    for (host, address) in hosts.iter().zip(addresses) {
-        probes.push(Probe::start(host, address, Duration::from_millis(10))?);
-    }
-    for probe in &probes {
-        wait_first_reply(probe)?;
-    }
+    let probes = start_probes(cluster, &addresses)?;
 
     for (phase, release) in [("upgrade", Release::Current), ("rollback", Release::Previous)] {
         let started = clock::now();
@@ -98,12 +95,13 @@ fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> Vi
             *vipcast = launcher.start(cluster, number, release)?;
 
             // Placement starts only after the last node is upgraded.
-            if release == Release::Current && number == 3 {
+            if release == Release::Current && number == LAST_NODE {
                 vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
             }
             wait_settled(cluster, &addresses, &[number])?;
-            let overlap = expect_brief_overlap(&monitor, &addresses, from);
-            longest_overlap = longest_overlap.max(overlap.with_context(|| format!("{phase} of n{number}"))?);
+            let overlap =
+                expect_brief_overlap(&monitor, &addresses, from).with_context(|| format!("{phase} of n{number}"))?;
+            longest_overlap = longest_overlap.max(overlap);
         }
 
         let mut outage = Duration::ZERO;
@@ -112,9 +110,23 @@ fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> Vi
         }
         print_timing(&format!("{phase}: longest outage"), outage);
         print_timing(&format!("{phase}: longest dual ownership in one step"), longest_overlap);
-        timing!(outage < Duration::from_millis(500), "the {phase} caused an outage of {outage:?}");
+        timing!(outage < MAX_OUTAGE, "the {phase} caused an outage of {outage:?}");
     }
     Ok(())
+}
+
+/// Pings the first two addresses, one of each traffic policy, and waits for their first replies.
+fn start_probes(cluster: &mut Cluster, addresses: &[IpAddr]) -> Result<Vec<Probe>> {
+    // Each probe needs its own host, because ping receives the replies to every other ping on that host.
+    let hosts = [neighbor_host(&mut cluster.site)?, cluster.site.host("neighbour2", SECOND_NEIGHBOR)?];
+    let mut probes = Vec::new();
+    for (host, &address) in hosts.iter().zip(addresses) {
+        probes.push(Probe::start(host, address, PING_INTERVAL)?);
+    }
+    for probe in &probes {
+        wait_first_reply(probe)?;
+    }
+    Ok(probes)
 }
 
 /// Checks the dual ownership of each address since `from`, and returns the longest.
@@ -143,6 +155,7 @@ fn create_services(api: &Api, addresses: &[IpAddr]) -> Result<()> {
 fn wait_settled(cluster: &Cluster, addresses: &[IpAddr], nodes: &[u8]) -> Result<()> {
     wait::until("a healthy candidate and one owner per address", TIMEOUT, || {
         for number in nodes {
+            // A node publishes its health in its candidate Lease, where `fit` means healthy.
             let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-svcs-lock.n{number}"))?;
             let is_healthy = lease.is_some_and(|lease| lease.annotation("vipcast.io/fitness") == Some("fit"));
             ensure!(is_healthy, "n{number} is not healthy");

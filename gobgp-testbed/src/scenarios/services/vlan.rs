@@ -1,4 +1,6 @@
-//! The annotation `kube-vip.io/serviceVLAN`.
+//! The annotation `kube-vip.io/serviceVLAN`, which binds a Service's address on a VLAN interface that vipcast creates.
+//!
+//! The scenario runs in a virtual machine, because the host's kernel may lack VLANs.
 
 use std::time::Duration;
 
@@ -12,8 +14,12 @@ use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
 use crate::paths;
 use crate::scenarios::expect::MAIN_SLICE;
 
+/// Long, because the machine's CPU is emulated.
+const MACHINE_TIMEOUT: Duration = Duration::from_secs(180);
+
 /// Builds a link `lan0` with a neighbor in VLAN 100 and an administrator's `lan0.200`. It then runs vipcast and moves
-/// the Service from VLAN to VLAN, once across a crash. `request` sets the Service's annotation.
+/// the Service from VLAN to VLAN, once across a crash. `request` sets the Service's annotation. The upper-case
+/// variables are replaced before the script runs.
 const SCRIPT: &str = r#"
 set -e
 has() { ip link show $1 >/dev/null 2>&1; }
@@ -25,10 +31,12 @@ request() {
     curl -fsS $CURL -X PATCH -H 'Content-Type: application/merge-patch+json' -o /dev/null \
         -d '{"metadata": {"annotations": {"kube-vip.io/serviceVLAN": "'$1'"}}}'
 }
+# QEMU's user network leads to the API server.
 ip link set lo up
 ip link set eth0 up
 ip address add 10.0.2.15/24 dev eth0
 ip route add default via 10.0.2.2
+# The neighbor is in the namespace 'lan'.
 ip netns add lan
 ip link add lan0 up type veth peer name switch netns lan
 ip link add link lan0 name lan0.200 up type vlan id 200
@@ -36,16 +44,19 @@ ip -n lan link set switch up
 ip -n lan link add link switch name vlan up type vlan id 100
 ip -n lan address add 192.168.50.1/24 dev vlan
 export control_socket=/run/vipcast.sock
+# vipcast creates lan0.100, and answers ARP in it.
 start
 until ip netns exec lan arping -qc 1 -w 1 -I vlan 192.168.50.75; do :; done
 echo "seen: $(ip -o -4 address show to 192.168.50.75 | awk '{ print $2, $4 }')"
 echo "seen: $($PROGRAM status | grep -o 'VLANs.*' | tr -s ' ')"
+# The next process must remove the VLAN that the killed one created.
 kill -KILL $vipcast
 request lan0.200
 start
 while has lan0.100; do sleep 0.2; done
 until ip -4 address show dev lan0.200 | grep -q 192.168.50.75; do sleep 0.2; done
 echo 'seen: the unused VLAN is removed after a crash'
+# vipcast must not remove a VLAN that it has only used.
 request lan0.300
 until ip -4 address show dev lan0.300 2>/dev/null | grep -q 192.168.50.75; do sleep 0.2; done
 has lan0.200 && echo "seen: the administrator's VLAN stays"
@@ -64,10 +75,12 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
     let ca = api.ca.display();
     let certificate = api.client.certificate.display();
     let key = api.client.key.display();
-    let curl = format!("--cacert {ca} --cert {certificate} --key {key} {}{SERVICES}/web", api.server);
-    let script = SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
-    let machine = machine::start(cluster.site.node(1)?, &script.replace("$CURL", &curl))?;
-    machine.wait_exit(Duration::from_secs(180))?;
+    let curl_args = format!("--cacert {ca} --cert {certificate} --key {key} {}{SERVICES}/web", api.server);
+    let program = paths::vipcast()?.display().to_string();
+    let script = SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &program).replace("$CURL", &curl_args);
+
+    let machine = machine::start(cluster.site.node(1)?, &script)?;
+    machine.wait_exit(MACHINE_TIMEOUT)?;
 
     let expected = [
         "lan0.100 192.168.50.75/32",

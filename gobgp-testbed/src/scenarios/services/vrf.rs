@@ -8,6 +8,7 @@ use anyhow::Result;
 use serde_json::json;
 
 use crate::cluster::Cluster;
+use crate::parts::api::Api;
 use crate::parts::machine;
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::service::{Service, ready_on};
@@ -15,7 +16,14 @@ use crate::paths;
 use crate::process::Process;
 use crate::scenarios::expect::MAIN_SLICE;
 
+/// Long, because the machine's CPU is emulated.
+const MACHINE_TIMEOUT: Duration = Duration::from_secs(420);
+
 /// BIRD has one link to each of the VRFs `red` and `blue`. The second is created while vipcast runs.
+///
+/// `attach NAME N` creates a VRF with the routing table N, and links it to BIRD's namespace by 192.168.N.0/24. The node
+/// gets two addresses there, so that a peer's `sourceAddress` has an effect. `report NAME ADDRESS` waits until BIRD has
+/// the Service's route and a BFD session from that address, and prints the next hop.
 const SCRIPT: &str = r#"
 set -e
 attach() {
@@ -75,35 +83,18 @@ contexts: [{name: proxy, context: {cluster: proxy}}]
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut installation = Installation::new(cluster, Crds::Vipcast)?;
     let api = installation.api.clone();
-    let slow = json!({"receiveInterval": 1000, "transmitInterval": 1000, "detectMultiplier": 20});
-    let red = json!({
-        "myASN": 65010, "peerASN": 65001, "peerAddress": "192.168.60.1", "vrf": "red", "bfdProfile": "slow",
-        "password": "secret",
-    });
-    let blue = json!({
-        "myASN": 65020, "peerASN": 65001, "peerAddress": "192.168.61.1", "vrf": "blue", "bfdProfile": "slow",
-        "sourceAddress": "192.168.61.12", "connectTime": "1s",
-    });
-    for object in [
-        object("IPAddressPool", "pool", json!({"addresses": ["10.90.0.1/32"]})),
-        object("BGPAdvertisement", "all", json!({})),
-        object("BFDProfile", "slow", slow),
-        object("BGPPeer", "red", red),
-        object("BGPPeer", "blue", blue),
-    ] {
-        api.apply(&object)?;
-    }
+    apply_metallb_objects(&api)?;
     let web = Service::create(&api, "web", &[], &json!({}))?;
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
     let (_proxy, kubeconfig) = start_proxy(cluster)?;
     let spec = installation.spec(cluster, 1)?.flag("k8sConfigPath", kubeconfig.display());
-    // The emulated CPU starves the other processes.
+    // The lease timers are long, because the emulated CPU starves the other processes.
     let spec = spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
     let script = SCRIPT.replace("$ARGS", &spec.args().join(" "));
     let script = script.replace("$PROGRAM", &paths::vipcast()?.display().to_string());
     let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(Duration::from_secs(420))?;
+    machine.wait_exit(MACHINE_TIMEOUT)?;
 
     let expected = [
         "red: next_hop: 192.168.60.11, BFD is up",
@@ -112,6 +103,31 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     ];
     machine::expect_output(&machine, &expected)?;
     web.delete()
+}
+
+/// Creates a pool with one address, and advertises it to a BGP peer with BFD in each VRF.
+fn apply_metallb_objects(api: &Api) -> Result<()> {
+    // The timers allow for the emulated CPU, and match those of BIRD in the script.
+    let slow_bfd = json!({"receiveInterval": 1000, "transmitInterval": 1000, "detectMultiplier": 20});
+    // One peer uses TCP-MD5, and the other a source address that the kernel would not choose.
+    let red_peer = json!({
+        "myASN": 65010, "peerASN": 65001, "peerAddress": "192.168.60.1", "vrf": "red", "bfdProfile": "slow",
+        "password": "secret",
+    });
+    let blue_peer = json!({
+        "myASN": 65020, "peerASN": 65001, "peerAddress": "192.168.61.1", "vrf": "blue", "bfdProfile": "slow",
+        "sourceAddress": "192.168.61.12", "connectTime": "1s",
+    });
+    for object in [
+        object("IPAddressPool", "pool", json!({"addresses": ["10.90.0.1/32"]})),
+        object("BGPAdvertisement", "all", json!({})),
+        object("BFDProfile", "slow", slow_bfd),
+        object("BGPPeer", "red", red_peer),
+        object("BGPPeer", "blue", blue_peer),
+    ] {
+        api.apply(&object)?;
+    }
+    Ok(())
 }
 
 /// Serves the API without TLS, and returns the kubeconfig for that. An emulated CPU does not complete the handshakes of

@@ -9,17 +9,22 @@ use serde_json::{Value, json};
 use super::{annotate, start_multipath_router};
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::NODE_AS;
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::router::{Router, RouterKind};
 use crate::parts::service::{Service, not_ready_on, ready_on};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, policy_local};
+use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, counted_packets, policy_local};
 use crate::wait;
 
+/// The Service's address, which is the only one in the pool.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
 const WEIGHTED_ANNOTATION: &str = "vipcast.io/weighted-ecmp";
+/// The number of UDP flows that the client sends. They differ only in their source ports.
 const FLOWS: u64 = 2000;
+const FIRST_SOURCE_PORT: u16 = 20_000;
+const SERVICE_PORT: u16 = 80;
 /// A quarter of the flows, give or take five standard deviations.
 const QUARTER_OF_FLOWS: RangeInclusive<u64> = 400..=600;
 
@@ -56,9 +61,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     println!("    of {FLOWS} flows, the node with one pod got {n1_flows} and the node with three got {n2_flows}");
     ensure!(QUARTER_OF_FLOWS.contains(&n1_flows), "the node with one of four pods got {n1_flows} of {FLOWS} flows");
 
-    // Four pods against one, and then no weights at all.
+    // Four pods against one.
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n2")])?;
     wait_weights(&frr, &[80, 20])?;
+
+    // Without the annotation, both next hops have the kernel's default weight.
     annotate(&web, &json!({WEIGHTED_ANNOTATION: null}))?;
     wait_weights(&frr, &[1, 1])?;
     web.delete()
@@ -69,9 +76,8 @@ fn wait_weights(router: &Router, expected: &[u64]) -> Result<()> {
     wait::until(&format!("the router's kernel to have the weights {expected:?}"), TIMEOUT, || {
         let routes: Value = serde_json::from_str(&router.host().ip(&format!("-j route show {ADDRESS}"))?)?;
         let next_hops = routes.pointer("/0/nexthops").and_then(Value::as_array);
-        let mut hops: Vec<&Value> =
-            next_hops.with_context(|| format!("no multipath route: {routes}"))?.iter().collect();
-        hops.sort_by_key(|hop| hop.get("gateway").and_then(Value::as_str));
+        let mut hops = next_hops.with_context(|| format!("no multipath route: {routes}"))?.clone();
+        hops.sort_by_key(|hop| hop.text_at("/gateway").to_owned());
         let weights: Vec<u64> = hops.iter().filter_map(|hop| hop.get("weight")?.as_u64()).collect();
         ensure!(weights == expected, "the weights are {weights:?}");
         Ok(())
@@ -80,35 +86,25 @@ fn wait_weights(router: &Router, expected: &[u64]) -> Result<()> {
 
 /// Sends one datagram for each flow, and returns how many have reached each node.
 fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
-    let rule = format!("type filter hook prerouting priority 0; ip daddr {ADDRESS} udp dport 80 counter drop");
-    for node in nodes {
-        node.nft(&format!("table ip flows {{\nchain count {{\n{rule}\n}}\n}}"))?;
-    }
+    // The nodes count the datagrams and drop them, because no pod exists.
+    let rule = format!("ip daddr {ADDRESS} udp dport {SERVICE_PORT} counter name seen drop");
+    let chains = format!("counter seen {{ }}; chain count {{ type filter hook prerouting priority 0; {rule}; }}");
+    let [n1, n2] = nodes;
+    let _counters = [NetworkChange::table(n1, &chains)?, NetworkChange::table(n2, &chains)?];
+
     // The neighbour queue would overflow if the client had yet to resolve its router.
     client.exec("ping", &["-qc", "1", &RouterKind::Frr.address().to_string()])?;
     client.in_namespace(|| {
-        // The flows differ in their source port.
-        for port in (20_000..).take(usize::try_from(FLOWS)?) {
-            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?.send_to(b"flow", (ADDRESS, 80))?;
+        for source_port in (FIRST_SOURCE_PORT..).take(usize::try_from(FLOWS)?) {
+            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, source_port))?;
+            socket.send_to(b"flow", (ADDRESS, SERVICE_PORT))?;
         }
         Ok(())
     })?;
 
-    let [n1, n2] = nodes;
-    let counts = wait::until("every flow to arrive", TIMEOUT, || {
-        let counts = [read_flow_counter(n1)?, read_flow_counter(n2)?];
+    wait::until("every flow to arrive", TIMEOUT, || {
+        let counts = [counted_packets(n1, "scenario", "seen")?, counted_packets(n2, "scenario", "seen")?];
         ensure!(counts.iter().sum::<u64>() == FLOWS, "the nodes have received {counts:?}");
         Ok(counts)
-    });
-    for node in nodes {
-        node.nft("delete table ip flows")?;
-    }
-    counts
-}
-
-/// Reads the counter that [`count_flows`] has installed on the node.
-fn read_flow_counter(node: &Host) -> Result<u64> {
-    let listing = node.exec("nft", &["list", "table", "ip", "flows"])?;
-    let count = listing.split_whitespace().skip_while(|word| *word != "packets").nth(1);
-    Ok(count.with_context(|| format!("no counter in {listing}"))?.parse()?)
+    })
 }

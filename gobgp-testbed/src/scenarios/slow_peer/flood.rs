@@ -24,6 +24,12 @@ const CHURN: u32 = ROUTES / 5;
 const MAX_GROWTH_KIB: u64 = 5 * 1024;
 /// The shortest hold time that BGP allows, so that a delayed KEEPALIVE shows.
 const HOLD_SECONDS: u16 = 3;
+/// A third of the hold time.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval, and a margin for a loaded machine.
+const MAX_KEEPALIVE_GAP: Duration = Duration::from_millis(1800);
+/// How long a peer that has nothing to send waits for a message before it checks whether it is done.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Tracks the longest gap between received KEEPALIVEs.
 #[derive(Default)]
@@ -55,9 +61,9 @@ impl KeepaliveGaps {
     fn expect_timely(&self, peer_name: &str) -> Result<()> {
         println!("    figure: {peer_name}: {} KEEPALIVEs, at most {} ms apart", self.count, self.longest.as_millis());
 
-        // With a hold time of 3 s, one is due every second. The bound adds a margin for a loaded machine.
+        // A gap needs two KEEPALIVEs.
         ensure!(self.count > 1, "only {} KEEPALIVEs were received", self.count);
-        timing!(self.longest < Duration::from_millis(1800), "KEEPALIVEs were {:?} apart", self.longest);
+        timing!(self.longest < MAX_KEEPALIVE_GAP, "KEEPALIVEs were {:?} apart", self.longest);
         Ok(())
     }
 }
@@ -91,18 +97,16 @@ pub(super) fn full_table(site: &mut Site) -> Result<()> {
     let (transfer, bystander_gaps) = send_table_beside(sender, bystander)?;
     let elapsed = clock::since(start);
 
-    // A response proves that vipcast has read the whole table. Only KEEPALIVEs came before it, so nothing was
-    // withdrawn.
+    // `still_up` requests the routes again. A response proves that vipcast has read the whole table. Only
+    // KEEPALIVEs came before it, so nothing was withdrawn.
     still_up(sender, routes)?;
     still_up(bystander, bystander_routes)?;
     let rss_after = vipcast.memory_kib("VmRSS")?;
     let peak_after = vipcast.memory_kib("VmHWM")?;
 
-    println!(
-        "    figure: {ROUTES} routes and the churn of {CHURN}: {:.1} MB in {:.1} s",
-        f64::from(u32::try_from(transfer.bytes)?) / 1e6,
-        elapsed.as_secs_f64()
-    );
+    let megabytes = f64::from(u32::try_from(transfer.bytes)?) / 1e6;
+    let seconds = elapsed.as_secs_f64();
+    println!("    figure: {ROUTES} routes and the churn of {CHURN}: {megabytes:.1} MB in {seconds:.1} s");
     println!(
         "    figure: memory before {rss_before} KiB (peak {peak_before}), after {rss_after} KiB (peak {peak_after})"
     );
@@ -138,25 +142,25 @@ fn send_table(session: &mut Session) -> Result<Transfer> {
     const ROUTES_PER_BATCH: u16 = 20_000;
     let mut table = TableGenerator::new();
     let mut gaps = KeepaliveGaps::default();
-    let mut total = 0;
+    let mut total_bytes = 0;
     for numbers in batches(0..ROUTES, ROUTES_PER_BATCH) {
-        total += send_all(session, &table.announce(numbers), &mut gaps)?;
+        total_bytes += send_all(session, &table.announce(numbers), &mut gaps)?;
     }
 
     for numbers in batches(0..CHURN, ROUTES_PER_BATCH) {
         let readvertisement = table.announce(numbers.clone());
-        total += send_all(session, &[withdraw(numbers), readvertisement].concat(), &mut gaps)?;
+        total_bytes += send_all(session, &[withdraw(numbers), readvertisement].concat(), &mut gaps)?;
     }
 
     // Wait for two more KEEPALIVEs, which any backlog from the table would delay.
     let keepalives_so_far = gaps.count;
     let sent_at = clock::now();
     while gaps.count < keepalives_so_far + 2 {
-        gaps.record_next(session, Duration::from_millis(50))?;
+        gaps.record_next(session, POLL_INTERVAL)?;
         ensure!(clock::since(sent_at) < TIMEOUT, "no KEEPALIVE came after the table");
     }
 
-    Ok(Transfer { bytes: total, gaps })
+    Ok(Transfer { bytes: total_bytes, gaps })
 }
 
 /// Sends `bytes` in chunks and records KEEPALIVEs in between.
@@ -165,8 +169,9 @@ fn send_all(session: &mut Session, bytes: &[u8], gaps: &mut KeepaliveGaps) -> Re
 
     let mut remaining = bytes;
     while !remaining.is_empty() {
-        let sent = session.send_some(remaining.get(..CHUNK_BYTES).unwrap_or(remaining))?;
-        remaining = remaining.get(sent..).unwrap_or_default();
+        let chunk = remaining.get(..CHUNK_BYTES).unwrap_or(remaining);
+        let sent_bytes = session.send_some(chunk)?;
+        remaining = remaining.get(sent_bytes..).unwrap_or_default();
         gaps.record_next(session, Duration::from_millis(1))?;
     }
 
@@ -176,11 +181,11 @@ fn send_all(session: &mut Session, bytes: &[u8], gaps: &mut KeepaliveGaps) -> Re
 /// Keeps a second session alive and records its KEEPALIVEs until the table is sent.
 fn monitor_other_peer(session: &mut Session, table_sent: &AtomicBool) -> Result<KeepaliveGaps> {
     let mut gaps = KeepaliveGaps::default();
-    let mut sent = clock::now();
+    let mut last_sent_at = clock::now();
     while !table_sent.load(Ordering::SeqCst) {
-        gaps.record_next(session, Duration::from_millis(50))?;
-        if clock::since(sent) > Duration::from_secs(1) {
-            sent = clock::now();
+        gaps.record_next(session, POLL_INTERVAL)?;
+        if clock::since(last_sent_at) > KEEPALIVE_INTERVAL {
+            last_sent_at = clock::now();
             session.send(KEEPALIVE)?;
         }
     }

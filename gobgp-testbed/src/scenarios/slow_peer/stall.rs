@@ -24,6 +24,8 @@ use crate::{clock, wait};
 const SLACK: Duration = Duration::from_millis(500);
 /// Long enough that the hold timer cannot be what closes the session.
 const HOLD_SECONDS: u16 = 90;
+/// The sizes for [`SEND_BUFFER`] while the queue is filled. With the default that would take up to a minute.
+const SMALL_BUFFER_SIZES: &str = "4096 16384 16384";
 /// The sysctl with the minimum, default and maximum size of a TCP send buffer.
 const SEND_BUFFER: &str = "net.ipv4.tcp_wmem";
 /// A stable send queue above this size indicates a stalled connection.
@@ -36,27 +38,30 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
     let host = cluster.site.host("scripted", SPEAKER_HOST)?;
     let listener = Listener::with_small_buffer(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), FIRST_PORT)))?;
 
-    // Shrink the send buffer, because the default takes up to a minute to fill.
     let node = cluster.site.node(1)?.clone();
     let original_buffer_sizes = node.exec("sysctl", &["-n", SEND_BUFFER])?;
-    node.sysctl(&[&format!("{SEND_BUFFER}=4096 16384 16384")])?;
+    node.sysctl(&[&format!("{SEND_BUFFER}={SMALL_BUFFER_SIZES}")])?;
 
+    // n1 leads, and advertises to gobgpd and to the scripted peer.
     let spec = cluster.spec(1, &[&gobgpd])?.flag("bgpHoldTimer", HOLD_SECONDS).flag("address", format!("{VIP},{VIP6}"));
     let vipcast = cluster.site.vipcast(1, &spec.peer_text(peer(AS.into(), FIRST_PORT)))?;
     let mut session = listener.accept(TIMEOUT)?;
     session.establish(&open_with(AS, HOLD_SECONDS, &capabilities(AS.into())))?;
     read_routes(&mut session)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let queued = fill_send_queue(&node, &mut session)?;
-    println!("    {queued} bytes wait in vipcast's socket");
+
+    // The scripted peer stops reading.
+    let queued_bytes = fill_send_queue(&node, &mut session)?;
+    println!("    {queued_bytes} bytes wait in vipcast's socket");
     node.sysctl(&[&format!("{SEND_BUFFER}={}", original_buffer_sizes.trim())])?;
 
+    // Without the API, n1 cannot renew its lease, and may advertise only for `ADVERTISE_WINDOW`.
     let capture = Capture::start(&node, Net::Data)?;
-    let cut = clock::now();
+    let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
 
     wait_reset(&mut session)?;
-    let time_to_reset = clock::since(cut);
+    let time_to_reset = clock::since(cut_at);
     print_timing("API partition to reset of a zero-window peer", time_to_reset);
 
     // The healthy peer gets a withdrawal and keeps its session.
@@ -64,11 +69,11 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
         node.expect_unbound(LO, VIP_ADDRESS)?;
         node.expect_unbound(LO, IpAddr::V6(VIP6))
     })?;
-    print_timing("the VIPs are unbound after", clock::since(cut));
+    print_timing("the VIPs are unbound after", clock::since(cut_at));
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
     ensure!(time_to_reset < ADVERTISE_WINDOW + SLACK, "the connection outlived the grant");
-    expect_timely_withdrawal(&capture, cut)?;
+    expect_timely_withdrawal(&capture, cut_at)?;
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
     expect_reset_by_session(&line)?;
     vipcast.alive()
@@ -84,11 +89,12 @@ fn wait_reset(session: &mut Session) -> Result<()> {
 }
 
 /// The stalled peer must not delay the withdrawal to the healthy peer beyond the grant deadline.
-fn expect_timely_withdrawal(capture: &Capture, cut: Duration) -> Result<()> {
-    let healthy = RouterKind::Gobgpd.address();
-    let withdrawal = capture
-        .wait("a withdrawal to gobgpd", cut, TIMEOUT, |seen| seen.to == healthy && seen.kind == EventKind::Withdraw)?;
-    let elapsed = withdrawal.at.saturating_sub(cut);
+fn expect_timely_withdrawal(capture: &Capture, cut_at: Duration) -> Result<()> {
+    let healthy_peer = RouterKind::Gobgpd.address();
+    let withdrawal = capture.wait("a withdrawal to gobgpd", cut_at, TIMEOUT, |message| {
+        message.to == healthy_peer && message.kind == EventKind::Withdraw
+    })?;
+    let elapsed = withdrawal.at.saturating_sub(cut_at);
     print_timing("withdrawal reaches a healthy peer after", elapsed);
     ensure!(elapsed < ADVERTISE_WINDOW + SLACK, "the withdrawal came after the grant deadline");
     Ok(())

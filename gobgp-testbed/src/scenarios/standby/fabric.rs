@@ -17,6 +17,8 @@ use crate::scenarios::bfd::FAST;
 use crate::scenarios::expect::print_timing;
 use crate::{clock, wait};
 
+/// The node that leads at first. It is alone in its rack.
+const LEADER: u8 = 1;
 /// The number of prepends by which each takeover shortens the leader's AS path.
 const FENCE_STEP: u8 = 3;
 /// The length of the first leader's AS path at its leaf, the spine and the other leaf. It has twelve prepends, so even
@@ -29,20 +31,21 @@ pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     let fabric = Fabric::build(&mut cluster.site, kind, HOLD, Some(FAST))?;
     start_nodes(cluster, &fabric)?;
 
-    let path_lengths = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
+    let path_lengths = fabric.wait_all_toward(LEADER, TIMEOUT)?.map(|path| path.as_path.len());
     ensure!(path_lengths == LEADER_PATH_LENGTHS, "the paths at leaf, spine and other leaf have {path_lengths:?} ASes");
 
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
-    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(LEADER, Duration::ZERO, TIMEOUT)?;
 
     // The leader reaches neither its leaf nor the API.
     let from = clock::now();
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(LEADER)?.clone();
     for net in [Net::Data, Net::Management] {
         cluster.site.lab.cut(&node, net, Cut::Both)?;
     }
 
-    let successor = wait_other_holder(cluster, 1, || Ok(()))?;
+    // The standby routes carry the traffic during the election, so the outage is far shorter than the lease.
+    let successor = wait_other_holder(cluster, LEADER, || Ok(()))?;
     probe.wait_reply(successor, clock::now(), TIMEOUT)?;
     sleep(OBSERVATION);
     let outage = probe.longest_gap(from, clock::now())?;
@@ -56,12 +59,13 @@ fn start_nodes(cluster: &mut Cluster, fabric: &Fabric) -> Result<()> {
     for node in 1..=3 {
         let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpHoldTimer", HOLD);
         cluster.site.vipcast(node, &spec.switch("bgpStandby").flag("bgpASPathFence", FENCE_STEP))?;
-        if node == 1 {
+        // The others start only once it holds the lease.
+        if node == LEADER {
             cluster.wait_holder("n1", TIMEOUT)?;
         }
         let leaf = fabric.leaf_of(node);
         leaf.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up())?;
-        let rank = if node == 1 { PathRank::Best } else { PathRank::Backup };
+        let rank = if node == LEADER { PathRank::Best } else { PathRank::Backup };
         wait::until(&format!("n{node}'s path at its leaf"), TIMEOUT, || fabric.expect_leaf_route(node, rank))?;
     }
     Ok(())

@@ -19,22 +19,29 @@ use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// The node that leads at first, shuts down, and returns.
+const FIRST_LEADER: u8 = 1;
+/// A node that keeps running.
+const OBSERVER: u8 = 2;
+/// The detection time of the fixture's BFD sessions.
+const BFD_DETECTION_MS: f64 = 150.0;
+
 /// The leader shuts down and returns as a standby. No ping is lost, and the router always has exactly one next hop.
 pub(super) fn shut_down(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     cluster.reset()?;
     let started = clock::now();
     let mut fixture = Fixture::build(cluster, kind)?;
-    ensure!(fixture.wait_settled()? == 1, "n1 started first but does not hold the lease");
+    ensure!(fixture.wait_settled()? == FIRST_LEADER, "n1 started first but does not hold the lease");
 
     // Candidates are listed by how long they have been healthy.
-    expect_status(&fixture, started, NodeView { node: 1, holder: 1, candidates: &["n2", "n3"] })?;
-    expect_status(&fixture, started, NodeView { node: 2, holder: 1, candidates: &["n3"] })?;
-    expect_status(&fixture, started, NodeView { node: 3, holder: 1, candidates: &["n2"] })?;
+    expect_status(&fixture, started, NodeView { node: FIRST_LEADER, holder: FIRST_LEADER, candidates: &["n2", "n3"] })?;
+    expect_status(&fixture, started, NodeView { node: 2, holder: FIRST_LEADER, candidates: &["n3"] })?;
+    expect_status(&fixture, started, NodeView { node: 3, holder: FIRST_LEADER, candidates: &["n2"] })?;
 
     let route_monitor = monitor_kernel_routes(&fixture)?;
     let probe = Probe::start(&fixture.cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
-    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-    let transitions_before = fixture.transitions(2)?;
+    probe.wait_reply(FIRST_LEADER, Duration::ZERO, TIMEOUT)?;
+    let transitions_before = fixture.transitions(OBSERVER)?;
 
     let from = clock::now();
     let successor = stop_first_leader(&fixture)?;
@@ -43,11 +50,14 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
 
     // n1 restarts as a standby.
     let returned_at = clock::now();
-    fixture.start(1)?;
+    fixture.start(FIRST_LEADER)?;
     ensure!(fixture.wait_settled()? == successor, "the lease moved when n1 came back");
     let other_standby = if successor == 2 { "n3" } else { "n2" };
-    expect_status(&fixture, returned_at, NodeView { node: 1, holder: successor, candidates: &[other_standby] })?;
+    let view = NodeView { node: FIRST_LEADER, holder: successor, candidates: &[other_standby] };
+    expect_status(&fixture, returned_at, view)?;
     sleep(OBSERVATION);
+
+    // Neither the shutdown nor the return has lost traffic, or moved it a second time.
     let lost = probe.lost(from)?;
     let outage = probe.longest_gap(from, clock::now())?;
     println!("    figure: {kind}: n1 restarts: {lost} pings lost at 500 per second, outage {} ms", outage.as_millis());
@@ -55,22 +65,22 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
 
     let responders: Vec<_> = probe.replies_by_node(moved_at)?.into_keys().collect();
     ensure!(responders == [Some(successor)], "after the move, answers came from {responders:?}");
-    let moves = fixture.transitions(2)? - transitions_before;
+    let moves = fixture.transitions(OBSERVER)? - transitions_before;
     ensure!(moves == 1, "the lease moved {moves} times");
     expect_one_route(&route_monitor)
 }
 
 /// Sends SIGTERM to n1, and waits until the router prefers its successor and n1 has exited. Returns the successor.
 fn stop_first_leader(fixture: &Fixture<'_>) -> Result<u8> {
-    fixture.vipcast(1)?.term()?;
-    let successor = wait_other_holder(fixture.cluster, 1, || fixture.expect_single_next_hop())?;
+    fixture.vipcast(FIRST_LEADER)?.term()?;
+    let successor = wait_other_holder(fixture.cluster, FIRST_LEADER, || fixture.expect_single_next_hop())?;
     wait::until("the next holder's path alone to be the best", TIMEOUT, || {
         fixture.expect_single_next_hop()?;
         let best = fixture.router.best(PREFIX)?.context("no path")?;
         ensure!(best.next_hop == node_address(successor), "the best path is {best:?}");
         Ok(())
     })?;
-    let status = fixture.vipcast(1)?.wait_exit(TIMEOUT)?;
+    let status = fixture.vipcast(FIRST_LEADER)?.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast on n1 ended with {status}");
     Ok(successor)
 }
@@ -85,6 +95,8 @@ struct NodeView<'a> {
 }
 
 /// Waits until a node reports this view of the election, then compares its whole status document.
+///
+/// [`MASKED`] stands for a value that differs from run to run.
 fn expect_status(fixture: &Fixture<'_>, started: Duration, view: NodeView<'_>) -> Result<()> {
     let NodeView { node, holder, candidates } = view;
     let control = Control::of(fixture.cluster.site.node(node)?);
@@ -104,11 +116,14 @@ fn expect_status(fixture: &Fixture<'_>, started: Duration, view: NodeView<'_>) -
     let kind = fixture.router.kind();
     control.wait(started, "/vips/0", &vip(&VIP.to_string(), &[kind]))?;
     let mut document = control.wait(started, "/leadership", &leadership)?;
+    // The recent events are not compared.
     take_events(&mut document)?;
 
     let bfd = json!({
-        "state": "Up", "since": MASKED, "detection_ms": 150.0, "failures": 0, "last_failure": null, "trouble": null,
+        "state": "Up", "since": MASKED, "detection_ms": BFD_DETECTION_MS, "failures": 0, "last_failure": null,
+        "trouble": null,
     });
+    // The expected document is that of a node without an election, with these fields replaced.
     let expected = with(
         anycast(&format!("n{node}")),
         json!({
@@ -119,6 +134,7 @@ fn expect_status(fixture: &Fixture<'_>, started: Duration, view: NodeView<'_>) -
             "peers": [with(peer(kind, &[PREFIX]), json!({"hold_time_seconds": HOLD, "bfd": bfd}))],
         }),
     );
+    // Only a follower lists standby routes.
     let expected = if node == holder { expected } else { with(expected, json!({"standby": [VIP]})) };
     ensure!(document == expected, "n{node}: {document:#} instead of {expected:#}");
     Ok(())
@@ -135,11 +151,15 @@ fn monitor_kernel_routes(fixture: &Fixture<'_>) -> Result<Process> {
 fn expect_one_route(route_monitor: &Process) -> Result<()> {
     let output = route_monitor.output();
     let vip_changes: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
-    let is_replacement = |line: &&str| !line.starts_with("Deleted") && line.matches("via ").count() == 1;
-    ensure!(
-        !vip_changes.is_empty() && vip_changes.iter().all(is_replacement),
-        "the kernel's route went through {vip_changes:?}"
-    );
+    let is_only_replaced = !vip_changes.is_empty() && vip_changes.iter().copied().all(is_replacement);
+    ensure!(is_only_replaced, "the kernel's route went through {vip_changes:?}");
+
+    // `ip` prints each hop of a multipath route on a `nexthop` line of its own.
     ensure!(!output.contains("nexthop"), "the kernel's route had several next hops: {output}");
     Ok(())
+}
+
+/// Whether a line of `ip monitor route` sets a route with one next hop.
+fn is_replacement(line: &str) -> bool {
+    !line.starts_with("Deleted") && line.matches("via ").count() == 1
 }

@@ -7,7 +7,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::tunnel::expect_only_nodes_may_forward;
-use super::{FIRST_POD, TUNNEL_PORT, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
+use super::{
+    FIRST_POD, OWNER, REMOTE_NODE, SPARE_NODE, TUNNEL_PORT, expect_internal_traffic_untranslated, node_addresses,
+    wait_clean, wait_flow,
+};
 use crate::cluster::Cluster;
 use crate::heartbeats::{Role, wait_ready};
 use crate::host::Host;
@@ -24,17 +27,25 @@ use crate::scenarios::services::observe::{status_document, wait_host};
 use crate::scenarios::services::{SELECTOR, annotate};
 use crate::{clock, paths, wait};
 
+/// The longest time from the owner's power loss to a new connection.
+const FAILOVER_BOUND: Duration = Duration::from_secs(4);
+/// Short, so that the time of the failover is measured precisely.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
+/// How soon removed state must return. The periodic refresh takes 15 s.
+const RESTORE_BOUND: Duration = Duration::from_secs(2);
+
 /// In BGP mode, other nodes forward their pods' egress traffic to the owner.
 pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     let fixture = EgressFixture::start(cluster, AnnounceMode::Bgp)?;
 
     // The first two pods belong to the Service, on its owner and on another node.
-    let local_pod = fixture.network.pod(cluster, 2, FIRST_POD)?;
-    let remote_pod = fixture.network.pod(cluster, 3, FIRST_POD)?;
-    let bystander = fixture.network.pod(cluster, 3, FIRST_POD + 1)?;
-    let n2 = cluster.site.node(2)?.clone();
-    let n3 = cluster.site.node(3)?.clone();
+    let local_pod = fixture.network.pod(cluster, OWNER, FIRST_POD)?;
+    let remote_pod = fixture.network.pod(cluster, REMOTE_NODE, FIRST_POD)?;
+    let bystander = fixture.network.pod(cluster, REMOTE_NODE, FIRST_POD + 1)?;
+    let n2 = cluster.site.node(OWNER)?.clone();
+    let n3 = cluster.site.node(REMOTE_NODE)?.clone();
 
+    // The addresses return to n2 whenever it can serve them, because the steps below rely on that.
     let annotations = [
         (EGRESS, "true"),
         (ALL_NODES, "true"),
@@ -45,18 +56,19 @@ pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> R
     set_ready_endpoints(&web, PORT, &[&local_pod, &remote_pod])?;
 
     // n2 owns the addresses, n1 can take them over, and n3 forwards.
-    let owner = fixture.vipcast(cluster, 2)?;
-    wait_host(&web, 2)?;
-    let standby = fixture.vipcast(cluster, 1)?;
-    let mut forwarder = fixture.vipcast(cluster, 3)?;
+    let owner = fixture.vipcast(cluster, OWNER)?;
+    wait_host(&web, OWNER)?;
+    let standby = fixture.vipcast(cluster, SPARE_NODE)?;
+    let mut forwarder = fixture.vipcast(cluster, REMOTE_NODE)?;
     wait_sources(&local_pod, fixture.vips)?;
     wait_sources(&remote_pod, fixture.vips)?;
-    wait_sources(&bystander, node_addresses(3))?;
+    wait_sources(&bystander, node_addresses(REMOTE_NODE))?;
+
     expect_internal_traffic_untranslated(cluster, &remote_pod, &local_pod, fixture.vips)?;
     expect_status(&n3, fixture.vips)?;
     expect_large_packets_pass(cluster, &remote_pod, fixture.vips)?;
     expect_only_nodes_may_forward(cluster, &fixture, &remote_pod, &bystander)?;
-    expect_kubespan_marks_avoided([&n2, &n3], &remote_pod, fixture.vips)?;
+    expect_kubespan_marks_avoided(&n2, &n3, &remote_pod, fixture.vips)?;
     expect_removed_state_restored(&n3, &remote_pod, fixture.vips)?;
     expect_blocked_tunnel_reported(cluster, &web, &remote_pod, fixture.vips)?;
 
@@ -64,19 +76,19 @@ pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> R
     annotate(&web, &json!({SELECTOR: "missing"}))?;
     wait_dropped(&remote_pod, "without an owner")?;
     annotate(&web, &json!({SELECTOR: null}))?;
-    wait_host(&web, 2)?;
+    wait_host(&web, OWNER)?;
     wait_sources(&remote_pod, fixture.vips)?;
 
     forwarder.kill();
     wait_dropped(&remote_pod, "while vipcast is down")?;
-    forwarder = fixture.vipcast(cluster, 3)?;
+    forwarder = fixture.vipcast(cluster, REMOTE_NODE)?;
     wait_sources(&remote_pod, fixture.vips)?;
 
     expect_power_loss_survived(cluster, &fixture, &owner, &remote_pod)?;
 
     // A stopped process leaves only the table that drops untranslated packets.
     standby.terminate(TIMEOUT)?;
-    wait_clean(cluster.site.node(1)?, &["table inet vipcast-egress"])?;
+    wait_clean(cluster.site.node(SPARE_NODE)?, &["table inet vipcast-egress"])?;
     wait_sources(&remote_pod, fixture.vips)?;
 
     // The next process removes what a killed one left, if no Service needs it.
@@ -88,24 +100,25 @@ pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> R
         wait_clean(cluster.site.node(number)?, &[])?;
     }
 
-    wait_sources(&remote_pod, node_addresses(3))
+    wait_sources(&remote_pod, node_addresses(REMOTE_NODE))
 }
 
 /// Waits until the pod reaches the server in neither address family.
 fn wait_dropped(pod: &Pod, situation: &str) -> Result<()> {
     wait::until(&format!("connections to be dropped {situation}"), TIMEOUT, || {
-        let dropped = server().iter().all(|server| source_server::source(&pod.host, *server).is_err());
-        ensure!(dropped, "the server answers");
+        let is_dropped = server().iter().all(|server| source_server::source(&pod.host, *server).is_err());
+        ensure!(is_dropped, "the server answers");
         Ok(())
     })
 }
 
 /// Powers off the owner, n2. The pod soon connects again, and has never left with any address but the Service's.
 fn expect_power_loss_survived(cluster: &Cluster, fixture: &EgressFixture, owner: &Process, pod: &Pod) -> Result<()> {
-    let n2 = cluster.site.node(2)?;
+    let n2 = cluster.site.node(OWNER)?;
+    // The owner must have set up fast failover with both other nodes.
     let successor_count = 2;
     wait_ready(owner, Role::ServiceOwner, successor_count, TIMEOUT)?;
-    let from = clock::now();
+    let failed_at = clock::now();
 
     // A running owner would notice that its first link is gone, and give up fast failover over the second.
     owner.freeze()?;
@@ -113,10 +126,10 @@ fn expect_power_loss_survived(cluster: &Cluster, fixture: &EgressFixture, owner:
     owner.kill();
 
     let target = SocketAddr::new(server()[0], PORT);
-    wait::until("a new connection", TIMEOUT, || source_server::connect(&pod.host, target, Duration::from_millis(50)))?;
-    let elapsed = clock::since(from);
+    wait::until("a new connection", TIMEOUT, || source_server::connect(&pod.host, target, CONNECT_TIMEOUT))?;
+    let elapsed = clock::since(failed_at);
     print_timing("new connections after the owner's power loss", elapsed);
-    timing!(elapsed < Duration::from_secs(4), "failover took {elapsed:?}");
+    timing!(elapsed < FAILOVER_BOUND, "failover took {elapsed:?}");
 
     wait_sources(pod, fixture.vips)?;
     let sources = fixture.source_server.take_sources();
@@ -135,12 +148,14 @@ fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
 
 /// Only the owner's firewall drops the tunnel's packets. The forwarding node notices it nevertheless.
 fn expect_blocked_tunnel_reported(cluster: &Cluster, web: &Service, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
-    let forwarder = cluster.site.node(3)?;
+    let forwarder = cluster.site.node(REMOTE_NODE)?;
     wait::until("all VIPs to be up", TIMEOUT, || expect_all_vips_up(forwarder))?;
 
     let chain = format!("chain input {{ type filter hook input priority 100; udp dport {TUNNEL_PORT} drop; }}");
-    let firewall = NetworkChange::table(cluster.site.node(2)?, &chain)?;
+    let firewall = NetworkChange::table(cluster.site.node(OWNER)?, &chain)?;
     wait_dropped(pod, "by the firewall")?;
+
+    // Both ends report the problem, and so do the alert and the readiness of the VIPs.
     for (node, peer) in [("n2", "n3"), ("n3", "n2")] {
         let problem = format!("no egress tunnel packets arrive from node {peer}");
         let remedy =
@@ -164,9 +179,9 @@ fn expect_all_vips_up(node: &Host) -> Result<()> {
 
 /// Egress still works if the nodes drop every packet with one of KubeSpan's marks (0x20 and 0x40). KubeSpan would not
 /// encrypt such a tunnel packet.
-fn expect_kubespan_marks_avoided(nodes: [&Host; 2], pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+fn expect_kubespan_marks_avoided(owner: &Host, forwarder: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let chain = "chain output { type filter hook output priority 0; meta mark & 0x60 != 0 drop; }";
-    let _filters = nodes.map(|node| NetworkChange::table(node, chain)).into_iter().collect::<Result<Vec<_>>>()?;
+    let _filters = [NetworkChange::table(owner, chain)?, NetworkChange::table(forwarder, chain)?];
     wait_sources(pod, vips)
 }
 
@@ -195,7 +210,7 @@ fn expect_removed_state_restored(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> R
         ("nft", "delete table inet vipcast-egress"),
     ] {
         node.exec(program, &arguments.split(' ').collect::<Vec<_>>())?;
-        wait::promptly(&format!("the state to return after {program} {arguments}"), Duration::from_secs(2), || {
+        wait::promptly(&format!("the state to return after {program} {arguments}"), RESTORE_BOUND, || {
             let actual = forwarding_state(node)?;
             ensure!(actual == expected, "expected\n{expected}\nfound\n{actual}");
             Ok(())
@@ -211,6 +226,7 @@ fn expect_large_packets_pass(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) ->
     /// Several times the MTU.
     const DATAGRAM_BYTES: usize = 4000;
 
+    // Without path MTU discovery, only the clamped MSS makes segments fit the tunnel.
     let filter = "chain input { type filter hook input priority 0; icmp type destination-unreachable drop; \
                   icmpv6 type packet-too-big drop; }";
     let filters = [NetworkChange::table(&pod.host, filter)?, NetworkChange::table(&cluster.site.lab.client, filter)?];
@@ -218,6 +234,7 @@ fn expect_large_packets_pass(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) ->
         source_server::transfer(&pod.host, server, TRANSFER_MEBIBYTES)?;
     }
 
+    // UDP relies on path MTU discovery.
     drop(filters);
     for (server, vip) in server().into_iter().zip(vips) {
         let flow = Flow::open(&pod.host, server)?;

@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use serde_json::{Value, json};
+use anyhow::Result;
+use serde_json::json;
 
+use super::{OWNER, SERVICE_PORT};
 use crate::cluster::Cluster;
 use crate::lab::{Net, node_address};
 use crate::parts::api::{Api, NODES};
@@ -17,15 +18,22 @@ use crate::parts::vipcast::VipcastSpec;
 use crate::paths;
 use crate::scenarios::expect::MAIN_SLICE;
 use crate::scenarios::services::observe::wait_host;
-use crate::scenarios::services::{SELECTOR, WEB_HOST, lan_address};
+use crate::scenarios::services::{SELECTOR, WEB_HOST, cluster_ip, create_internal_service, lan_address};
 
+/// The address that [`SCRIPT`] gives the machine in QEMU's user network.
+const MACHINE_IP: &str = "10.0.2.15";
+/// Long, because the machine's CPU is emulated.
+const MACHINE_TIMEOUT: Duration = Duration::from_secs(420);
 /// The address of the egress Service's pod.
 const POD: &str = "10.244.1.5";
 /// The endpoints of two ClusterIP Services: a pod, and a server outside the cluster.
 const ENDPOINTS: [(&str, &str); 2] = [("inner", "10.244.1.6"), ("outer", "192.0.2.6")];
 
-/// Starts kube-proxy and then vipcast in the machine. Each `report` says who answers the pod at the two ClusterIPs and
-/// directly at the outside server.
+/// Starts kube-proxy and then vipcast in the machine.
+///
+/// `attach NAME ADDRESS` creates a network namespace whose server answers with its name. `visit ADDRESS` connects from
+/// the pod, and prints that name or `nobody`. `report` visits the two ClusterIPs and then the outside server directly.
+/// The upper-case variables are replaced before the script runs.
 const SCRIPT: &str = r#"
 set -e
 attach() {
@@ -67,24 +75,26 @@ report 'after a crash'
 /// The pod reaches ClusterIPs before egress is in force, while it is forwarded, and after vipcast has crashed.
 pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    create_node(&api, "vm", "10.0.2.15", "10.244.1.0/24")?;
-    create_node(&api, "n2", &node_address(2).to_string(), "10.244.2.0/24")?;
+    create_node(&api, "vm", MACHINE_IP, "10.244.1.0/24")?;
+    create_node(&api, "n2", &node_address(OWNER).to_string(), "10.244.2.0/24")?;
     let mut script = SCRIPT.to_owned();
     for (name, endpoint) in ENDPOINTS {
-        let cluster_ip = create_cluster_ip(&api, name, endpoint)?;
-        script = script.replace(&format!("${}", name.to_uppercase()), &cluster_ip);
+        let variable = format!("${}", name.to_uppercase());
+        let address = create_cluster_ip(&api, name, endpoint)?;
+        script = script.replace(&variable, &address);
     }
 
     let vip = lan_address(WEB_HOST).to_string();
     let annotations = [(ADDRESSES, vip.as_str()), (EGRESS, "true"), (ALL_NODES, "true"), (SELECTOR, "name=n2")];
     let web = Service::create(&api, "web", &annotations, &json!({}))?;
-    web.set_backends(MAIN_SLICE, 80, |_| POD.to_owned(), &[ready_on("vm")])?;
+    web.set_backends(MAIN_SLICE, SERVICE_PORT, |_| POD.to_owned(), &[ready_on("vm")])?;
 
     // The owner runs outside the machine.
-    let forwarder = slow_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "vm");
-    let owner = slow_spec(cluster, 2)?;
-    cluster.site.vipcast(2, &owner)?;
-    wait_host(&web, 2)?;
+    let forwarder_spec = slow_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "vm");
+    let owner_spec = slow_spec(cluster, OWNER)?;
+    cluster.site.vipcast(OWNER, &owner_spec)?;
+    wait_host(&web, OWNER)?;
+
     for (name, path) in [
         ("$PROGRAM", paths::vipcast()?),
         ("$PROXY", paths::cached("kube-proxy")?),
@@ -92,9 +102,10 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
     ] {
         script = script.replace(name, &path.display().to_string());
     }
+    script = script.replace("$ARGS", &forwarder_spec.args().join(" "));
 
-    let machine = machine::start(cluster.site.node(1)?, &script.replace("$ARGS", &forwarder.args().join(" ")))?;
-    machine.wait_exit(Duration::from_secs(420))?;
+    let machine = machine::start(cluster.site.node(1)?, &script)?;
+    machine.wait_exit(MACHINE_TIMEOUT)?;
 
     // The direct connection to the outside server shows that egress is in force: it enters the tunnel or is dropped.
     let expected = [
@@ -121,6 +132,7 @@ fn slow_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
     Ok(spec)
 }
 
+/// Creates a Node with the label `name`, by which the Service selects its owner.
 fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Result<()> {
     let node = json!({
         "apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"name": name}},
@@ -131,9 +143,7 @@ fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Resul
 
 /// Creates a Service with one endpoint, and returns its ClusterIP.
 fn create_cluster_ip(api: &Api, name: &str, endpoint: &str) -> Result<String> {
-    let service =
-        Service::create(api, name, &[], &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}))?;
-    service.set_backends(MAIN_SLICE, 80, |_| endpoint.to_owned(), &[ready_on("vm")])?;
-    let object = service.object()?;
-    Ok(object.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.to_owned())
+    let service = create_internal_service(api, name)?;
+    service.set_backends(MAIN_SLICE, SERVICE_PORT, |_| endpoint.to_owned(), &[ready_on("vm")])?;
+    Ok(cluster_ip(&service)?.to_string())
 }

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::{FIRST_POD, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
+use super::{
+    FIRST_POD, OWNER, REMOTE_NODE, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow,
+};
 use crate::cluster::Cluster;
 use crate::parts::egress::{AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_not_ready_endpoints, set_ready_endpoints};
@@ -16,6 +18,7 @@ use crate::scenarios::monitoring::expect_metrics;
 use crate::scenarios::services::annotate;
 use crate::wait;
 
+/// The annotation that restricts egress to some destination ports.
 const DESTINATION_PORTS: &str = "kube-vip.io/egress-destination-ports";
 /// The length of the datagrams that show a flow's source address.
 const DATAGRAM_BYTES: usize = 1;
@@ -25,11 +28,11 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
     let fixture = EgressFixture::start(cluster, AnnounceMode::Arp)?;
 
     // The bystander never belongs to the Service.
-    let first_pod = fixture.network.pod(cluster, 2, FIRST_POD)?;
-    let second_pod = fixture.network.pod(cluster, 2, FIRST_POD + 1)?;
-    let bystander = fixture.network.pod(cluster, 2, FIRST_POD + 2)?;
-    let remote_pod = fixture.network.pod(cluster, 3, FIRST_POD)?;
-    let n2 = cluster.site.node(2)?.clone();
+    let first_pod = fixture.network.pod(cluster, OWNER, FIRST_POD)?;
+    let second_pod = fixture.network.pod(cluster, OWNER, FIRST_POD + 1)?;
+    let bystander = fixture.network.pod(cluster, OWNER, FIRST_POD + 2)?;
+    let remote_pod = fixture.network.pod(cluster, REMOTE_NODE, FIRST_POD)?;
+    let n2 = cluster.site.node(OWNER)?.clone();
 
     // A table as kube-vip leaves it, which `egress_clean` must remove.
     n2.nft("table ip kube_vip_v4 { chain kube_vip_snat_uid { type nat hook postrouting priority 100; }; }")?;
@@ -40,14 +43,16 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 
-    // Without the annotation, the pods leave with their node's addresses.
+    // Without the egress annotation, the pods leave with their node's addresses. The Service prefers a node without
+    // pods, so that its addresses have to move in the next step.
     let web = fixture.service(cluster, &[("vipcast.io/preferred-nodes", "n1")])?;
     set_ready_endpoints(&web, PORT, &[&first_pod, &second_pod])?;
     let [vip4, vip6] = fixture.vips;
     web.wait_status(&[&vip4.to_string(), &vip6.to_string()], TIMEOUT)?;
-    wait_sources(&first_pod, node_addresses(2))?;
-    let flows = [Flow::open(&first_pod.host, server()[0])?, Flow::open(&first_pod.host, server()[1])?];
-    wait_flows(&flows, node_addresses(2))?;
+    wait_sources(&first_pod, node_addresses(OWNER))?;
+    let [server4, server6] = server();
+    let flows = [Flow::open(&first_pod.host, server4)?, Flow::open(&first_pod.host, server6)?];
+    wait_flows(&flows, node_addresses(OWNER))?;
 
     // The address moves to the pods although they are not ready, and their open flows change their source.
     set_not_ready_endpoints(&web, PORT, &[&first_pod, &second_pod])?;
@@ -55,7 +60,7 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
     wait_sources(&first_pod, fixture.vips)?;
     wait_sources(&second_pod, fixture.vips)?;
     wait_flows(&flows, fixture.vips)?;
-    wait_sources(&bystander, node_addresses(2))?;
+    wait_sources(&bystander, node_addresses(OWNER))?;
     ensure!(!n2.exec("nft", &["list", "tables"])?.contains("kube_vip"), "kube-vip's table remains");
     expect_metrics(&n2, &[r#"vipcast_egress_pods{address="10.77.0.76",service="default/web",state="translated"} 2"#])?;
 
@@ -67,19 +72,19 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
 
     // A pod that leaves the Service loses its address, and the address follows the remaining pod to n3.
     set_ready_endpoints(&web, PORT, &[&second_pod])?;
-    wait_flows(&flows, node_addresses(2))?;
+    wait_flows(&flows, node_addresses(OWNER))?;
     set_ready_endpoints(&web, PORT, &[&remote_pod])?;
     wait_sources(&remote_pod, fixture.vips)?;
-    wait_sources(&second_pod, node_addresses(2))?;
+    wait_sources(&second_pod, node_addresses(OWNER))?;
 
-    // A crash of the owner leaves no rule behind.
+    // A crash of n3, which is now the owner, leaves no rule behind.
     vipcasts.last().context("no vipcast")?.kill();
-    wait_clean(cluster.site.node(3)?, &[])
+    wait_clean(cluster.site.node(REMOTE_NODE)?, &[])
 }
 
 /// `vipcast check` on the owner confirms that the kernel supports egress.
 fn expect_kernel_support_reported(cluster: &Cluster, fixture: &EgressFixture) -> Result<()> {
-    let check = fixture.spec(cluster, 2)?.check().start_as("check", cluster.site.node(2)?)?;
+    let check = fixture.spec(cluster, OWNER)?.check().start_as("check", cluster.site.node(OWNER)?)?;
     check.wait_exit(TIMEOUT)?;
     ensure!(check.output().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.output());
     Ok(())
@@ -93,25 +98,26 @@ fn wait_flows(flows: &[Flow; 2], sources: [IpAddr; 2]) -> Result<()> {
     Ok(())
 }
 
+/// Sets an annotation until the pod leaves with these sources, and removes it again.
+fn expect_sources_with(web: &Service, pod: &Pod, annotation: &str, value: &str, sources: [IpAddr; 2]) -> Result<()> {
+    annotate(web, &json!({annotation: value}))?;
+    wait_sources(pod, sources)?;
+    annotate(web, &json!({annotation: null}))
+}
+
 /// Tests the annotations that select destinations, including a malformed one.
 fn expect_destinations_selected(web: &Service, pod: &Pod, udp_flow: &Flow, vips: [IpAddr; 2]) -> Result<()> {
     let [vip4, vip6] = vips;
-    let [node4, node6] = node_addresses(2);
+    let [node4, node6] = node_addresses(OWNER);
+
     // Each annotation leaves only one family translated. The server is in 10.79.0.0/25, and not in fd80::/64.
-    let cases = [
-        ("kube-vip.io/egress-denied-networks", "10.79.0.0/25, 10.79.0.10/32", [node4, vip6]),
-        ("kube-vip.io/egress-allowed-networks", "10.79.0.0/24,fd80::/64", [vip4, node6]),
-        ("kube-vip.io/egress-ipv6", "true", [node4, vip6]),
-    ];
-    for (key, value, expected) in cases {
-        annotate(web, &json!({key: value}))?;
-        wait_sources(pod, expected)?;
-        annotate(web, &json!({key: null}))?;
-    }
+    expect_sources_with(web, pod, "kube-vip.io/egress-denied-networks", "10.79.0.0/25, 10.79.0.10/32", [node4, vip6])?;
+    expect_sources_with(web, pod, "kube-vip.io/egress-allowed-networks", "10.79.0.0/24,fd80::/64", [vip4, node6])?;
+    expect_sources_with(web, pod, "kube-vip.io/egress-ipv6", "true", [node4, vip6])?;
 
     // Only the UDP port is selected, so TCP connections leave with the node's addresses.
     annotate(web, &json!({DESTINATION_PORTS: format!("udp:{PORT},tcp:443")}))?;
-    wait_sources(pod, node_addresses(2))?;
+    wait_sources(pod, node_addresses(OWNER))?;
     wait_flow(udp_flow, DATAGRAM_BYTES, vip4)?;
 
     // A port without a protocol is malformed, so the previous selection stays in force.
