@@ -163,10 +163,11 @@ impl LinkAnnouncer {
         let start = now();
         let was_failing = self.announcements.is_failing();
         let Ok(lan) = &mut self.lan else { return false };
-        // Sending may have failed because IPv6 was not available yet.
         if was_failing {
+            // Sending may have failed because IPv6 was not available yet.
             lan.reopen_ndp();
         } else {
+            // An error that returns after a recovery is logged again.
             self.logged_errors.clear();
         }
         let index = lan.index();
@@ -222,14 +223,14 @@ impl LinkAnnouncer {
             let _ = lan.probe(address);
         }
 
-        let sent = self.announcements.sent(now, turn, packets);
-        if sent.is_first {
+        let effects = self.announcements.sent(now, turn, packets);
+        if effects.is_first {
             let burst = self.burst.get_or_insert(Burst { count: 0, reported_at: now });
             burst.count += 1;
         }
         // Services are reported in batches, but a control-plane VIP at once.
-        let is_new_control_plane_vip = sent.is_first && !turn.is_service;
-        sent.ends_problem || is_new_control_plane_vip
+        let is_new_control_plane_vip = effects.is_first && !turn.is_service;
+        effects.ends_problem || is_new_control_plane_vip
     }
 
     /// Logs a burst of first announcements when it ends. Returns whether its progress should be reported now.
@@ -277,6 +278,7 @@ impl LinkAnnouncer {
         let now = now();
         let is_newly_contested = self.announcements.contest(now, Vip::new(address));
         let conflict = self.announcements.record_conflict(now, observed, || describe_host(mac, address));
+        // A conflict with the previous or the next leader is part of a leader change, and needs no warning.
         if let Some(conflict) = conflict
             && !conflict.is_expected
         {
@@ -299,6 +301,7 @@ impl LinkAnnouncer {
         let has_timed_out = self.announcements.handle_timeout(now());
         let is_changed = match self.retry_at {
             Some(retry_at) if retry_at <= now() => self.update_link(),
+            // The sockets are closed until the retry, so nothing can be sent.
             Some(_) => false,
             None => self.send_due(),
         };

@@ -37,11 +37,15 @@ pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> 
     let lan_addresses: Vec<_> = lan_vips.iter().map(|vip| vip.address()).collect();
     let addresses = Addresses::open(config.interface.as_deref(), &lan_addresses).await?;
     let addresses = addresses.in_form(form);
-    Ok(if config.metallb_namespace.is_some() { addresses.following_deadlines() } else { addresses })
+
+    // An L2Advertisement selects ARP for its addresses, so they must expire even if the flags do not enable ARP.
+    let reads_metallb = config.metallb_namespace.is_some();
+    Ok(if reads_metallb { addresses.following_deadlines() } else { addresses })
 }
 
 /// The enabled backends and their outputs.
 pub(crate) struct Backends<M> {
+    /// All enabled backends, combined into one.
     pub(crate) backend: M,
     /// The routes for the BGP speaker.
     pub(crate) routes: publish::Receiver<RouteSet>,
@@ -60,7 +64,9 @@ pub(crate) fn all(
 ) -> Result<Backends<impl Backend>, net::Error> {
     // Clean up after vipcast processes that have died on this host.
     tokio::spawn(net::remove_abandoned());
-    let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
+
+    let elastic_ip = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips));
+    let (elastic_ip, elastic_ip_statuses) = elastic_ip.unzip();
 
     // MetalLB's objects can advertise an address by BGP or ARP even if the flags enable neither.
     let reads_metallb = config.metallb_namespace.is_some();
@@ -85,8 +91,10 @@ pub(crate) fn all(
     let lan = if reads_metallb { Some(LanBackend::new(addresses.interface(), settings, facts.clone())) } else { None };
 
     let table = start_table(tasks, config, addresses, facts)?;
-    let enabled_by_flags = Pair::new(Pair::new(bgp, elastic), Pair::new(arp, table));
-    Ok(Backends { backend: Pair::disjoint(enabled_by_flags, lan), routes, moves })
+
+    // A VIP uses either all backends that the flags enable, or the one for L2Advertisements.
+    let enabled_by_flags = Pair::new(Pair::new(bgp, elastic_ip), Pair::new(arp, table));
+    Ok(Backends { backend: Pair::disjoint(enabled_by_flags, lan), routes, moves: elastic_ip_statuses })
 }
 
 /// How long a previous leader may still answer for an address. Without an election there is none.

@@ -86,6 +86,7 @@ impl Backend for BgpBackend {
     }
 
     fn status(&mut self) -> Option<BackendStatus> {
+        // The backend then counts as disabled, so that the other backends' VIPs do not wait for it.
         if !self.is_enabled_by_flags {
             return None;
         }
@@ -106,6 +107,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::base::peer::BGP_PORT;
     use crate::base::time::{Instant, Until};
     use crate::base::vip::{Announcement, Claim, Nodes, Route, Via};
     use crate::protocols::bgp::adj_out::Unsendable;
@@ -117,58 +119,85 @@ mod tests {
         Vip::new([192, 0, 2, last].into())
     }
 
-    /// A peer that has received these VIPs, each in a term, and cannot receive the others.
-    fn peer(number: u8, announced: &[(u8, u64)], unsendable: &[u8]) -> (PeerKey, PeerStatus) {
-        let at = Instant::from_boot(Duration::ZERO);
-        let mut status = PeerStatus::unknown(at, false);
+    const OLD_TERM: u64 = 7;
+    const NEW_TERM: u64 = 8;
+
+    /// An established peer that has received the `announced` VIPs, each in a term, and cannot receive the `unsendable`.
+    fn peer(announced: &[(Vip, u64)], unsendable: &[Vip]) -> PeerStatus {
+        let since = Instant::from_boot(Duration::ZERO);
+        let mut status = PeerStatus::unknown(since, false);
         status.state = StateName::Established;
-        let advertised = |(last, term): &(u8, u64)| (vip(*last).network(), Advertised { since: at, term: Some(*term) });
-        status.announced = announced.iter().map(advertised).collect();
-        status.outstanding = status.announced.keys().copied().collect();
-        status.unsendable = unsendable.iter().map(|last| (vip(*last).network(), Unsendable::NoNextHop)).collect();
-        (PeerKey { host: PeerHost::Address([10, 0, 0, number].into()), port: 179 }, status)
+        for (vip, term) in announced {
+            status.announced.insert(vip.network(), Advertised { since, term: Some(*term) });
+            status.outstanding.insert(vip.network());
+        }
+        status.unsendable = unsendable.iter().map(|vip| (vip.network(), Unsendable::NoNextHop)).collect();
+        status
     }
 
-    fn routed(last: u8, lengths: &[u8], weight: u32) -> Arc<[Claim]> {
-        let route = |length: &u8| Route {
-            prefix_length: *length,
+    /// Gives each peer an address of its own.
+    fn by_key(peers: &[PeerStatus]) -> BTreeMap<PeerKey, PeerStatus> {
+        let keys = (1..).map(|last| PeerKey { host: PeerHost::Address([10, 0, 0, last].into()), port: BGP_PORT });
+        keys.zip(peers.iter().cloned()).collect()
+    }
+
+    /// A claim with one route for each prefix length. Their LOCAL_PREF is the last byte of the VIP, so that a merged
+    /// route shows where it came from.
+    fn routed_claim(last: u8, prefix_lengths: &[u8], weight: Option<u32>) -> Arc<[Claim]> {
+        let routes = prefix_lengths.iter().map(|&prefix_length| Route {
+            prefix_length,
             peers: None,
             communities: Communities::default(),
             local_pref: Some(last.into()),
             prepend: None,
-        };
-        let via = Via::Routes(lengths.iter().map(route).collect());
-        Arc::new([Claim { via, weight: NonZeroU32::new(weight), ..Claim::new(vip(last), Nodes::All) }])
+        });
+        let via = Via::Routes(routes.collect());
+        Arc::new([Claim { via, weight: weight.and_then(NonZeroU32::new), ..Claim::new(vip(last), Nodes::All) }])
+    }
+
+    fn describe(prefix: &IpNetwork, announcement: &Announcement) -> String {
+        let merged = Route::merge(announcement.via.routes(), &BTreeSet::new()).unwrap();
+        let weight = announcement.weight.map_or(0, NonZeroU32::get);
+        format!("{prefix} pref={} weight={weight}", merged.local_pref.unwrap())
     }
 
     #[test]
     fn an_aggregate_has_the_attributes_of_the_claims_that_currently_yield_it() {
-        let (bgp, routes) = BgpBackend::new(publish::channel(BTreeMap::new()).1);
+        let (bgp, routes) = BgpBackend::new(publish::constant(BTreeMap::new()));
         let mut bgp = bgp.for_routed_claims_only();
         let mut directives = Directives::default();
+        // This VIP follows the flags, so it must get no route.
         directives.put(vip(9), Some(Directive::Announce(Announcement::new(Until::Forever).into())));
-        let mut set = |last, claims| {
+        let mut set_claims = |last, claims| {
             directives.routed.put(vip(last), claims);
             bgp.apply(&directives);
-            let describe = |(prefix, route): (&IpNetwork, &Arc<Announcement>)| {
-                let merged = Route::merge(route.via.routes(), &BTreeSet::new()).unwrap();
-                format!("{prefix} {} {}", merged.local_pref.unwrap(), route.weight.map_or(0, NonZeroU32::get))
-            };
-            routes.get().routes.iter().map(describe).collect::<Vec<_>>()
+            routes.get().routes.iter().map(|(prefix, route)| describe(prefix, route)).collect::<Vec<_>>()
         };
-        assert_eq!(set(1, Some(routed(1, &[24, 24], 1))), ["192.0.2.0/24 1 1"]);
-        assert_eq!(set(2, Some(routed(2, &[24, 32], 3))), ["192.0.2.0/24 2 4", "192.0.2.2/32 2 3"]);
-        assert_eq!(set(2, Some(routed(2, &[32], 0))), ["192.0.2.0/24 1 1", "192.0.2.2/32 2 0"]);
-        assert_eq!(set(1, None), ["192.0.2.2/32 2 0"]);
-        assert_eq!(set(2, None), [""; 0]);
+
+        // A claim's weight counts once per prefix. The weights of several claims add up, and the highest LOCAL_PREF wins.
+        assert_eq!(set_claims(1, Some(routed_claim(1, &[24, 24], Some(1)))), ["192.0.2.0/24 pref=1 weight=1"]);
+        assert_eq!(
+            set_claims(2, Some(routed_claim(2, &[24, 32], Some(3)))),
+            ["192.0.2.0/24 pref=2 weight=4", "192.0.2.2/32 pref=2 weight=3"]
+        );
+
+        // The claims leave the aggregate one after the other.
+        assert_eq!(
+            set_claims(2, Some(routed_claim(2, &[32], None))),
+            ["192.0.2.0/24 pref=1 weight=1", "192.0.2.2/32 pref=2 weight=0"]
+        );
+        assert_eq!(set_claims(1, None), ["192.0.2.2/32 pref=2 weight=0"]);
+        assert_eq!(set_claims(2, None), [""; 0]);
     }
 
     #[test]
     fn routes_that_claims_name_keep_no_address_bound() {
-        let (key, mut status) = peer(1, &[(1, 0)], &[]);
+        let mut status = peer(&[(vip(1), 0)], &[]);
         status.outstanding.insert("192.0.2.0/24".parse().unwrap());
-        let (mut bgp, _routes) = BgpBackend::new(publish::channel([(key, status)].into()).1);
-        bgp.apply(&Directives { routed: [(vip(1), routed(1, &[24, 32], 0))].into(), ..Directives::default() });
+        let (mut bgp, _routes) = BgpBackend::new(publish::constant(by_key(&[status])));
+
+        let routed = [(vip(1), routed_claim(1, &[24, 32], None))].into();
+        bgp.apply(&Directives { routed, ..Directives::default() });
         assert_eq!(bgp.status(), Some(BackendStatus::default()));
     }
 
@@ -176,28 +205,32 @@ mod tests {
     fn a_vip_is_advertised_once_every_possible_recipient_has_it_in_its_term() {
         let (peers, peers_rx) = publish::channel(BTreeMap::new());
         let (mut bgp, routes) = BgpBackend::new(peers_rx);
-        let directive = |term| Directive::Announce(Announcement { term, ..Announcement::new(Until::Forever) }.into());
+        let [first, second, unelected, unbound] = [1, 2, 3, 4].map(vip);
+        let announce = |term| Directive::Announce(Announcement { term, ..Announcement::new(Until::Forever) }.into());
         let vips = [
-            (vip(1), directive(Some(7))),
-            (vip(2), directive(Some(8))),
-            (vip(3), directive(None)),
-            (vip(4), Directive::HandsOff),
+            (first, announce(Some(OLD_TERM))),
+            (second, announce(Some(NEW_TERM))),
+            (unelected, announce(None)),
+            (unbound, Directive::HandsOff),
         ];
         bgp.apply(&Directives { vips: vips.into(), ..Directives::default() });
-        assert_eq!(routes.get().routes.keys().copied().collect::<Vec<_>>(), [1, 2, 3].map(|last| vip(last).network()));
-        let mut out = |all: &[(PeerKey, PeerStatus)]| {
-            peers.send(all.iter().cloned().collect());
-            bgp.status().map(|status| status.advertised.into_iter().collect::<Vec<_>>())
+        let prefixes: Vec<IpNetwork> = routes.get().routes.keys().copied().collect();
+        assert_eq!(prefixes, [first, second, unelected].map(Vip::network));
+
+        let mut advertised = |statuses: &[PeerStatus]| {
+            peers.send(by_key(statuses));
+            bgp.status().unwrap().advertised.into_iter().collect::<Vec<_>>()
         };
-        assert_eq!(out(&[]), Some(vec![]));
-        assert_eq!(out(&[peer(1, &[(1, 7), (2, 7)], &[])]), Some(vec![(vip(1), 7)]));
-        assert_eq!(
-            out(&[peer(1, &[(1, 7), (2, 8)], &[]), peer(2, &[(2, 8)], &[1])]),
-            Some(vec![(vip(1), 7), (vip(2), 8)])
-        );
-        assert_eq!(out(&[peer(1, &[(1, 7), (2, 8)], &[]), peer(2, &[(1, 7)], &[])]), Some(vec![(vip(1), 7)]));
-        assert_eq!(out(&[peer(1, &[], &[1, 2])]), Some(vec![]));
-        // A route that no peer can receive counts as advertised.
-        assert_eq!(out(&[peer(1, &[(2, 7)], &[1])]), Some(vec![(vip(1), 7)]));
+        let first_only = [(first, OLD_TERM)];
+        let both = [(first, OLD_TERM), (second, NEW_TERM)];
+        assert_eq!(advertised(&[]), []);
+        // The peer has the second route from an earlier term.
+        assert_eq!(advertised(&[peer(&[(first, OLD_TERM), (second, OLD_TERM)], &[])]), first_only);
+        // A peer is waited for only if it can receive the route.
+        assert_eq!(advertised(&[peer(&both, &[]), peer(&[(second, NEW_TERM)], &[first])]), both);
+        assert_eq!(advertised(&[peer(&both, &[]), peer(&first_only, &[])]), first_only);
+        // A route that no peer can receive counts as advertised once another route of its term has arrived.
+        assert_eq!(advertised(&[peer(&[], &[first, second])]), []);
+        assert_eq!(advertised(&[peer(&[(second, OLD_TERM)], &[first])]), first_only);
     }
 }

@@ -1,4 +1,7 @@
 //! The announcer's interface to the kernel.
+//!
+//! In ARP mode an address has a *lifetime*, after which the kernel removes it. Many addresses can share the lifetime of
+//! one *anchor* address; see [`super::sharing`]. The names in this file are part of the released Rust API.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -55,6 +58,7 @@ impl Binder for Addresses {
     }
 
     fn is_everywhere(error: &Self::Error) -> bool {
+        // Both are address conflicts: with another host, or with another vipcast on this one.
         matches!(error, net::Error::Taken(..) | net::Error::Anothers(_))
     }
 
@@ -79,8 +83,9 @@ impl Binder for Addresses {
     }
 
     async fn left(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
-        let left = self.leftovers_among(&addresses.iter().copied().collect()).await?;
-        Ok(addresses.iter().map(|address| Ok(left.contains(address))).collect())
+        let candidates = addresses.iter().copied().collect();
+        let leftovers = self.leftovers_among(&candidates).await?;
+        Ok(addresses.iter().map(|address| Ok(leftovers.contains(address))).collect())
     }
 
     async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {

@@ -36,14 +36,18 @@ pub(super) fn log_failures(operation: Operation, before: &Map<Vip, BindFailure>,
 
 /// Logs the addresses that a job has added, removed or found.
 pub(super) fn log_changes(job: &FinishedJob) {
-    let results = job.vips.iter().zip(&job.outcomes);
-    let mut changed = results.filter(|(vip, outcome)| **outcome == Ok(true) && vip.address() != ANCHOR);
-    for (vip, _) in changed.by_ref().take(MAX_LINES) {
+    let mut changed_vips = Vec::new();
+    for (vip, outcome) in job.vips.iter().zip(&job.outcomes) {
+        // The anchor only carries the shared lifetime, and is no VIP of the user's.
+        if *outcome == Ok(true) && vip.address() != ANCHOR {
+            changed_vips.push(*vip);
+        }
+    }
+    for vip in changed_vips.iter().take(MAX_LINES) {
         log_change(job.operation, Some(*vip), None);
     }
-    let count = changed.count();
-    if count > 0 {
-        log_change(job.operation, None, Some(count));
+    if changed_vips.len() > MAX_LINES {
+        log_change(job.operation, None, Some(changed_vips.len() - MAX_LINES));
     }
 }
 

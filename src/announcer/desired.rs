@@ -1,5 +1,7 @@
-//! Keeps the result of [`crate::base::vip::desired_of`] current, and evaluates only the VIPs that a change affects.
-//! Performs no I/O.
+//! Tracks which VIPs this node should serve. Performs no I/O.
+//!
+//! The [`Facts`] hold *claims*, which request addresses, and *grants*, which allow this node to serve them. The result
+//! equals that of [`crate::base::vip::desired_of`], but an update evaluates only the VIPs that a change affects.
 
 mod grants;
 
@@ -12,6 +14,7 @@ use crate::base::vip::{Deadlines, Facts, GrantKey, Vip, VipSet};
 /// The VIPs that the claims and grants allow this node to serve.
 #[derive(Debug, Default)]
 pub(crate) struct DesiredVips {
+    /// The facts as of the last update.
     facts: Facts,
     grants: GrantIndex,
     vips: VipSet,
@@ -32,6 +35,7 @@ impl DesiredVips {
         let mut vips: BTreeSet<Vip> = facts.changed_vips(&self.facts).collect();
         self.grants.follow(&self.facts, facts, &vips);
         let renewed = self.grants.refresh(facts, now, &mut vips);
+        // A shutdown overrides every grant.
         if facts.is_leaving != self.facts.is_leaving {
             vips.extend(facts.claims().map(|claim| claim.vip));
         }

@@ -37,6 +37,7 @@ impl Job {
                 Operation::Share(until) => await_kernel::<B>(binder.bind_shared(&bindings, until)).await,
                 Operation::Renew => await_kernel::<B>(binder.renew(&bindings)).await,
                 Operation::Unbind => await_kernel::<B>(binder.unbind(&addresses)).await,
+                // `left` reports which addresses a previous run left bound.
                 Operation::Check => await_kernel::<B>(binder.left(&addresses)).await,
             }
         });
@@ -48,6 +49,7 @@ impl Job {
         let Some(job) = running else { return std::future::pending().await };
         let result = match (&mut job.task).await {
             Ok(result) => result,
+            // The task has panicked or was cancelled.
             Err(_) => Err(BindFailure::local("update addresses: internal error; please report this bug")),
         };
         let operation = job.operation;

@@ -1,4 +1,4 @@
-//! What the announcer asks of the kernel, and the results.
+//! The requests that the announcer sends to the kernel, and their results. A *job* is one operation on a batch of VIPs.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ pub(crate) struct Request {
 pub(crate) enum Operation {
     /// Bind addresses, or verify that they are bound.
     Bind,
-    /// Bind or verify addresses that share one lifetime, which ends by this deadline.
+    /// Bind or verify addresses that share one lifetime, which ends by this deadline. See [`super::sharing`].
     Share(Until),
     /// Extend their lifetimes.
     Renew,
@@ -31,6 +31,7 @@ pub(crate) enum Operation {
     Check,
 }
 
+/// The verb that follows "failed to " in the log.
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -44,9 +45,9 @@ impl fmt::Display for Operation {
 /// How a job failed for one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JobError {
-    /// The request was rejected.
+    /// The request for this address was rejected.
     Refused(BindFailure),
-    /// The state of the address is unknown.
+    /// The whole job failed or timed out, so the state of the address is unknown.
     Unknown(BindFailure),
 }
 
@@ -55,6 +56,6 @@ pub(crate) enum JobError {
 pub(crate) struct FinishedJob {
     pub(crate) operation: Operation,
     pub(crate) vips: Vec<Vip>,
-    /// One result per VIP; `true` if something changed.
+    /// One result per VIP; `true` if the job added, removed or found the address.
     pub(crate) outcomes: Vec<Result<bool, JobError>>,
 }

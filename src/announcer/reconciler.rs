@@ -6,6 +6,9 @@
 //! This file evaluates the VIPs that [`inputs`] has marked, and queues the step that each needs. [`next_job`] turns the
 //! queues into jobs, and [`outcome`] applies their results.
 //!
+//! In ARP mode the kernel expires each address with its lease. Many VIPs may share the lifetime of one *anchor* address;
+//! [`super::sharing`] explains that, and when a member of it is *overdue*.
+//!
 //! Each input marks the VIPs that it affects, and [`Reconciler::reconcile`] evaluates only those. A renewal marks none.
 
 mod inputs;
@@ -231,9 +234,9 @@ impl Reconciler {
             // Only a Service address that expires may share a lifetime.
             let is_service = !self.facts.control_plane.has(&vip);
             let expires = self.policy.expires || desired.is_some_and(DesiredVip::is_lan_only);
-            let service = if is_service && expires { desired } else { None };
+            let expiring_service = if is_service && expires { desired } else { None };
             let is_claimed = self.is_claimed(vip);
-            self.sharing.set_eligible(vip, service);
+            self.sharing.set_eligible(vip, expiring_service);
             self.sharing.follow(vip, desired, is_claimed, self.desired.deadlines());
         }
     }
@@ -252,12 +255,14 @@ impl Reconciler {
         let should_be_bound = self.to_be_bound(&vip).is_some();
         let is_bound = self.state.bound.contains(&vip);
         let is_shared = self.sharing.contains(&vip);
+        // A member of the shared lifetime is renewed through the anchor.
         if self.expires(&vip) && should_be_bound && is_bound && !is_shared {
             self.expiring.insert(vip);
         } else {
             self.expiring.remove(&vip);
         }
 
+        // No job will follow that could clear the last failure.
         if !should_be_bound && !is_bound && !is_shared {
             self.state.failures.put(vip, None);
         }
@@ -294,10 +299,11 @@ impl Reconciler {
         }
 
         // Withdraw first, unbind last: traffic that still arrives must be served.
-        if address.is_removable(self.directives.vips.get(&vip)) && !self.state.backend.outstanding.contains(&vip) {
+        let may_attract_traffic = self.state.backend.outstanding.contains(&vip);
+        if address.is_removable(self.directives.vips.get(&vip)) && !may_attract_traffic {
             return Some(Step::Unbind);
         }
-        self.is_presence_unknown(vip).then_some(Step::Check)
+        if self.is_presence_unknown(vip) { Some(Step::Check) } else { None }
     }
 
     /// Whether a previous run may have left an unwanted VIP, or it was left in place and may have expired since.
@@ -305,6 +311,7 @@ impl Reconciler {
         if !self.is_claimed(vip) {
             return self.unclaimed_unchecked.contains(&vip) && !self.ever_bound.contains(&vip);
         }
+        // This process does not renew a leftover, or the address of another process on this node.
         let is_foreign = self.facts.claims_of(vip).any(|claim| self.facts.leftovers(claim) == Leftovers::Foreign);
         let may_have_expired = self.missing.contains(&vip) && (self.leftover.contains(&vip) || is_foreign);
         self.is_unchecked(&vip) || may_have_expired
@@ -326,6 +333,7 @@ impl Reconciler {
         timers.into_iter().min()
     }
 
+    /// How long before the end of its grant an address is given up.
     const fn unbind_lead(&self) -> Duration {
         if self.policy.has_lifetimes() { UNBIND_LEAD } else { Duration::ZERO }
     }
@@ -356,10 +364,10 @@ impl Reconciler {
     /// Whether the VIP is bound, and by which run.
     fn address_state(&self, vip: &Vip) -> AddressState {
         // An address that is being removed must not be advertised again, so it counts as unbound.
-        let is_leaving =
+        let is_being_unbound =
             self.job.as_ref().is_some_and(|job| job.operation == Operation::Unbind && job.vips.contains(vip));
         AddressState {
-            is_bound: self.state.bound.contains(vip) && !is_leaving,
+            is_bound: self.state.bound.contains(vip) && !is_being_unbound,
             is_leftover: self.leftover.contains(vip),
         }
     }

@@ -67,6 +67,7 @@ async fn await_routes(
         if is_complete {
             loading.send(Loading::Complete);
             tracing::info!(event = "graceful_restart_complete", "all Services are loaded; sending End-of-RIB");
+            // A supervised task that returns shuts the daemon down.
             return std::future::pending().await;
         }
 
@@ -119,8 +120,8 @@ impl CompletenessCheck {
 
 /// Whether the address depends on a health check that has no result yet.
 fn is_undecided(facts: &Facts, vip: Vip) -> bool {
-    let mut unelected = facts.claims_of(vip).filter(|claim| matches!(claim.nodes, Nodes::Healthy | Nodes::All));
-    unelected.any(|claim| facts.grant(&claim.nodes) == Grant::UNKNOWN)
+    let mut unelected_claims = facts.claims_of(vip).filter(|claim| matches!(claim.nodes, Nodes::Healthy | Nodes::All));
+    unelected_claims.any(|claim| facts.grant(&claim.nodes) == Grant::UNKNOWN)
 }
 
 /// Whether a host route that the flags call for is missing from the route set. A VIP that has failed to bind does not
@@ -146,49 +147,56 @@ fn lacks_prefix(facts: &Facts, vip: Vip, route_set: &RouteSet) -> bool {
 mod tests {
     use std::cell::Cell;
     use std::collections::BTreeSet;
+    use std::net::{IpAddr, Ipv4Addr};
     use std::sync::Arc;
 
     use super::*;
     use crate::base::observed::BindFailure;
     use crate::base::time::Until;
-    use crate::base::vip::Announcement;
-    use crate::base::vip::{Claim, Leftovers, Preference, Tenure};
+    use crate::base::vip::{Announcement, Claim, Leftovers, Preference, Tenure};
+
+    const CONTROL_PLANE: Vip = Vip::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)));
+    const SERVICE: Vip = Vip::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2)));
+
+    /// Both VIPs are claimed under this grant, and all Services are listed.
+    fn facts(grant: Grant) -> Facts {
+        Facts {
+            control_plane: vec![Claim::new(CONTROL_PLANE, Nodes::All)].into(),
+            services: [(SERVICE, [Claim::new(SERVICE, Nodes::All)].into())].into(),
+            grants: [(Nodes::All, grant)].into(),
+            ..Facts::default()
+        }
+    }
+
+    /// Runs the check while the `advertised` VIPs have a route and the `failed` ones could not be bound.
+    fn is_complete(facts: &Facts, advertised: &[Vip], failed: &[Vip]) -> bool {
+        let routes = advertised.iter().map(|vip| (vip.network(), Announcement::new(Until::Forever))).collect();
+        let failures = failed.iter().map(|vip| (*vip, BindFailure::local("bind"))).collect();
+        let announcer = AnnouncerState { failures, ..AnnouncerState::default() };
+        CompletenessCheck::default().is_complete(facts, &announcer, &routes, now())
+    }
 
     #[test]
     fn routes_are_complete_when_every_served_address_is_advertised_or_has_failed() {
-        let [one, two] = [1, 2].map(|last| Vip::new([192, 0, 2, last].into()));
-        let check = |is_incomplete, grant, advertised: &[Vip], failed: &[Vip]| {
-            let control_plane = vec![Claim::new(one, Nodes::All)].into();
-            let services = [(two, [Claim::new(two, Nodes::All)].into())].into();
-            let facts = Facts {
-                control_plane,
-                services,
-                grants: [(Nodes::All, grant)].into(),
-                is_incomplete,
-                ..Facts::default()
-            };
-            let routes = advertised.iter().map(|vip| (vip.network(), Announcement::new(Until::Forever))).collect();
-            let failure = |vip: &Vip| (*vip, BindFailure { text: "bind".to_owned(), is_everywhere: false });
-            let announcer =
-                AnnouncerState { failures: failed.iter().map(failure).collect(), ..AnnouncerState::default() };
-            CompletenessCheck::default().is_complete(&facts, &announcer, &routes, now())
-        };
-        let until = Until::Forever;
         let preference = Preference::default();
-        let advertise = Grant::Advertise { until, term: None, tenure: Tenure::First, preference };
-        assert!(!check(true, advertise, &[one, two], &[]));
-        assert!(!check(false, Grant::UNKNOWN, &[], &[]));
-        assert!(!check(false, advertise, &[one], &[]));
-        assert!(!check(false, advertise, &[two], &[]));
-        assert!(check(false, advertise, &[one], &[two]));
-        assert!(check(false, advertise, &[one, two], &[]));
-        assert!(check(false, Grant::Withdraw(Leftovers::Remove), &[], &[]));
+        let serving = facts(Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference });
+        assert!(!is_complete(&serving, &[CONTROL_PLANE], &[]));
+        assert!(!is_complete(&serving, &[SERVICE], &[]));
+        assert!(is_complete(&serving, &[CONTROL_PLANE], &[SERVICE]));
+        assert!(is_complete(&serving, &[CONTROL_PLANE, SERVICE], &[]));
+
+        let still_listing = Facts { is_incomplete: true, ..serving };
+        assert!(!is_complete(&still_listing, &[CONTROL_PLANE, SERVICE], &[]));
+
+        // A node that serves nothing is complete once its health check has a result.
+        assert!(!is_complete(&facts(Grant::UNKNOWN), &[], &[]));
+        assert!(is_complete(&facts(Grant::Withdraw(Leftovers::Remove)), &[], &[]));
     }
 
     #[test]
     fn the_search_resumes_where_it_stopped_and_misses_no_earlier_address() {
-        let vips: Vec<Vip> =
-            (0..2000_u32).map(|number| Vip::new((0x0a40_0000 + number).to_be_bytes().into())).collect();
+        let first = Ipv4Addr::new(10, 64, 0, 0).to_bits();
+        let vips: Vec<Vip> = (first..first + 2000).map(|bits| Vip::new(Ipv4Addr::from_bits(bits).into())).collect();
         let services: ServiceClaims = vips.iter().map(|vip| (*vip, Arc::from([]))).collect();
         let mut pending: BTreeSet<Vip> = vips.iter().copied().collect();
         let mut check = CompletenessCheck::default();
@@ -199,9 +207,12 @@ mod tests {
                 pending.contains(&vip)
             };
             assert!(check.search_pending(&services, is_pending));
+            // The address at which the last search stopped, and the next one.
             assert!(visits.get() <= 2, "{} addresses were visited", visits.get());
             pending.remove(vip);
         }
+
+        // An address before the resume point is pending again.
         assert!(check.search_pending(&services, |vip| vip == vips[5]));
         assert!(!check.search_pending(&services, |_| false));
     }

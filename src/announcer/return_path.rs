@@ -38,14 +38,16 @@ pub(crate) struct Subscriptions {
 }
 
 /// Removes the kernel state on request.
-pub(crate) struct Handle(publish::Sender<()>);
+pub(crate) struct Handle {
+    stop: publish::Sender<()>,
+}
 
 impl Handle {
     pub(crate) async fn remove(self) {
         // The task drops its receiver when it has removed the state.
-        self.0.send(());
-        let removed = timeout_at(now() + REMOVE_TIMEOUT, self.0.closed()).await;
-        if removed.is_none() {
+        self.stop.send(());
+        let completion = timeout_at(now() + REMOVE_TIMEOUT, self.stop.closed()).await;
+        if completion.is_none() {
             tracing::warn!(event = "shutdown_return_path_timeout", "timed out removing the return path's policy rules");
         }
     }
@@ -53,9 +55,9 @@ impl Handle {
 
 /// Starts the task. `interface` is the default interface of VIPs.
 pub(crate) fn start(tasks: &mut Tasks, inputs: Subscriptions, interface: &str, fwmark_mask: u32) -> Handle {
-    let (stop, stopped) = publish::channel(());
-    tasks.spawn("return path", run(inputs, interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
-    Handle(stop)
+    let (stop, stop_rx) = publish::channel(());
+    tasks.spawn("return path", run(inputs, interface.to_owned(), MarkMask::new(fwmark_mask), stop_rx));
+    Handle { stop }
 }
 
 async fn run(
@@ -68,14 +70,14 @@ async fn run(
         Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
     let mut monitor = Monitor::open(Subject::ReturnPath);
     let mut vips = Vips::new(&interface);
-    let mut applied = None;
+    let mut applied_topology = None;
     let mut resync_at = now();
 
     loop {
         let topology = read_topology(&mut inputs, &mut vips);
-        if applied.as_ref() != Some(&topology) || now() >= resync_at {
+        if applied_topology.as_ref() != Some(&topology) || now() >= resync_at {
             reconciler.reconcile(&topology).await?;
-            applied = Some(topology);
+            applied_topology = Some(topology);
             let pause = if reconciler.problems.is_empty() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
             resync_at = now() + pause;
         }
@@ -84,6 +86,7 @@ async fn run(
             // Applying an empty plan removes the kernel state.
             _ = stop.changed() => return reconciler.apply(Vec::new(), &Topology::default(), BTreeSet::new()).await,
             () = sleep_until(resync_at) => {}
+            // Another program has changed the kernel state.
             () = monitor.changed() => resync_at = now(),
             Ok(()) = inputs.facts.changed() => {}
             Ok(()) = inputs.announcer.changed() => {}
@@ -124,8 +127,9 @@ impl Reconciler {
     async fn reconcile(&mut self, topology: &Topology) -> io::Result<()> {
         match default_routes().await {
             Ok(defaults) => {
-                let (networks, missing) = topology.plan(&defaults);
-                self.apply(networks, topology, missing.into_iter().map(Problem::NoGateway).collect()).await
+                let (networks, missing_gateways) = topology.plan(&defaults);
+                let problems = missing_gateways.into_iter().map(Problem::NoGateway).collect();
+                self.apply(networks, topology, problems).await
             }
             Err(error) => {
                 self.set_problems([Problem::Kernel(error.to_string())].into());
@@ -152,11 +156,12 @@ impl Reconciler {
         let (kernel, errors) = task.await.map_err(io::Error::other)?;
         self.kernel = kernel;
 
-        let active = if errors.is_empty() { networks } else { Vec::new() };
-        for network in active.iter().filter(|network| !self.active.contains(network)) {
+        // After an error no network counts as installed, so each is logged again on recovery.
+        let active_networks = if errors.is_empty() { networks } else { Vec::new() };
+        for network in active_networks.iter().filter(|network| !self.active.contains(network)) {
             log_active(network);
         }
-        self.active = active;
+        self.active = active_networks;
 
         problems.extend(errors.iter().map(|error| Problem::Kernel(error.to_string())));
         self.set_problems(problems);

@@ -71,7 +71,8 @@ pub(super) fn directive(
 
     let has_leftover_policy = |leftovers| facts.claims_of(vip).any(|claim| facts.leftovers(claim) == leftovers);
     match desired {
-        Some(announced @ DesiredVip::Announce(announcement)) if !announced.is_bound() || address.is_ours() => {
+        // A VIP that needs no binding, because kube-proxy handles its traffic, is advertised at once.
+        Some(desired @ DesiredVip::Announce(announcement)) if !desired.is_bound() || address.is_ours() => {
             Some(Directive::Announce(announcement.clone()))
         }
         // The VIP has yet to be bound, or is bound only for bootstrap.
@@ -99,13 +100,16 @@ pub(crate) fn steps(
     addresses: &BoundAddresses,
     outstanding: &Set<Vip>,
 ) -> Steps {
-    let missing = desired.keys().filter(|vip| !addresses.state(vip).is_ours());
-    let bind = missing.copied().collect();
+    let bind = desired.keys().copied().filter(|vip| !addresses.state(vip).is_ours()).collect();
 
     // Withdraw first, unbind last: traffic that still arrives must be served.
-    let undesired = addresses.bound.iter().copied().filter(|vip| !desired.contains_key(vip));
-    let unused = undesired.filter(|vip| !outstanding.contains(vip));
-    let unbind = unused.filter(|vip| addresses.state(vip).is_removable(directives.vips.get(vip))).collect();
+    let mut unbind = Vec::new();
+    for vip in &addresses.bound {
+        let is_in_use = desired.contains_key(vip) || outstanding.contains(vip);
+        if !is_in_use && addresses.state(vip).is_removable(directives.vips.get(vip)) {
+            unbind.push(*vip);
+        }
+    }
     Steps { bind, unbind }
 }
 
@@ -121,6 +125,7 @@ mod tests {
         Vip::new([192, 0, 2, last].into())
     }
 
+    /// VIPs 1 and 2 are claimed under this grant.
     fn facts(grant: Grant) -> Facts {
         let claims = [1, 2].map(|last| Claim::new(vip(last), Nodes::Healthy)).to_vec();
         Facts { control_plane: claims.into(), grants: [(Nodes::Healthy, grant)].into(), ..Facts::default() }
@@ -139,19 +144,31 @@ mod tests {
         Directive::Announce(Announcement::new(Until::Forever).into())
     }
 
-    /// The directives and steps, given the bound, leftover and outstanding VIPs.
-    fn plan(grant: Grant, bound: &[u8], leftover: &[u8], outstanding: &[u8]) -> (Vec<(Vip, Directive)>, Steps) {
-        plan_for(&facts(grant), bound, leftover, outstanding)
+    /// The state of the node. Each VIP is given by its last byte.
+    #[derive(Clone, Copy, Default)]
+    struct Observed {
+        bound: &'static [u8],
+        leftover: &'static [u8],
+        outstanding: &'static [u8],
     }
 
-    fn plan_for(facts: &Facts, bound: &[u8], leftover: &[u8], outstanding: &[u8]) -> (Vec<(Vip, Directive)>, Steps) {
-        let set = |all: &[u8]| all.iter().copied().map(vip).collect::<Set<Vip>>();
-        let addresses = BoundAddresses { bound: set(bound), leftover: set(leftover) };
-        let (mut wanted, _) = crate::base::vip::desired_of(facts, |_| true, NOW);
-        let directives = plan_directives(facts, &wanted, &addresses);
-        wanted.retain(|_, desired| desired.is_bound());
-        let steps = steps(&wanted, &directives, &addresses, &set(outstanding));
+    fn vip_set(last_bytes: &[u8]) -> Set<Vip> {
+        last_bytes.iter().copied().map(vip).collect()
+    }
+
+    /// The directives and the steps.
+    fn plan(facts: &Facts, observed: Observed) -> (Vec<(Vip, Directive)>, Steps) {
+        let addresses = BoundAddresses { bound: vip_set(observed.bound), leftover: vip_set(observed.leftover) };
+        let (mut desired, _) = crate::base::vip::desired_of(facts, |_| true, NOW);
+        let directives = plan_directives(facts, &desired, &addresses);
+        desired.retain(|_, desired| desired.is_bound());
+        let steps = steps(&desired, &directives, &addresses, &vip_set(observed.outstanding));
         (directives.vips.into_iter().collect(), steps)
+    }
+
+    /// The same directive for both claimed VIPs.
+    fn for_both(directive: Directive) -> Vec<(Vip, Directive)> {
+        vec![(vip(1), directive.clone()), (vip(2), directive)]
     }
 
     fn bind(vips: &[u8]) -> Steps {
@@ -164,9 +181,10 @@ mod tests {
 
     #[test]
     fn nothing_is_announced_before_it_is_bound_by_this_process() {
-        let mixed = vec![(vip(1), announce()), (vip(2), Directive::HandsOff)];
-        assert_eq!(plan(advertise(), &[1], &[], &[]), (mixed.clone(), bind(&[2])));
-        assert_eq!(plan(advertise(), &[1, 2], &[2], &[]), (mixed, bind(&[2])));
+        let facts = facts(advertise());
+        let expected = (vec![(vip(1), announce()), (vip(2), Directive::HandsOff)], bind(&[2]));
+        assert_eq!(plan(&facts, Observed { bound: &[1], ..Observed::default() }), expected);
+        assert_eq!(plan(&facts, Observed { bound: &[1, 2], leftover: &[2], outstanding: &[] }), expected);
     }
 
     #[test]
@@ -179,7 +197,7 @@ mod tests {
             Announcement { interface: Interface::None, ..Announcement::new(Until::Forever) }.into(),
         );
         assert_eq!(
-            plan_for(&facts, &[], &[], &[]),
+            plan(&facts, Observed::default()),
             (vec![(vip(1), unbound), (vip(2), Directive::HandsOff)], bind(&[2]))
         );
     }
@@ -188,31 +206,32 @@ mod tests {
     fn a_leftover_stays_until_all_claims_are_known() {
         let mut facts = facts(advertise());
         facts.is_incomplete = true;
-        let all = vec![(vip(1), announce()), (vip(2), announce()), (vip(3), Directive::KeepLeftover)];
-        assert_eq!(plan_for(&facts, &[1, 2, 3], &[3], &[]), (all.clone(), Steps::default()));
+        let observed = Observed { bound: &[1, 2, 3], leftover: &[3], outstanding: &[] };
+        let directives = vec![(vip(1), announce()), (vip(2), announce()), (vip(3), Directive::KeepLeftover)];
+        assert_eq!(plan(&facts, observed), (directives, Steps::default()));
         facts.is_incomplete = false;
-        assert_eq!(plan_for(&facts, &[1, 2, 3], &[3], &[]), (all[..2].to_vec(), unbind(&[3])));
+        assert_eq!(plan(&facts, observed), (for_both(announce()), unbind(&[3])));
     }
 
     #[test]
     fn a_bootstrap_vip_is_not_advertised() {
-        let only = Grant::Bind { until: NOW + std::time::Duration::from_secs(1) };
-        let left = vec![(vip(1), Directive::HandsOff), (vip(2), Directive::HandsOff)];
-        assert_eq!(plan(only, &[1], &[], &[]), (left, bind(&[2])));
+        let facts = facts(Grant::Bind { until: NOW + std::time::Duration::from_secs(1) });
+        let observed = Observed { bound: &[1], ..Observed::default() };
+        assert_eq!(plan(&facts, observed), (for_both(Directive::HandsOff), bind(&[2])));
     }
 
     #[test]
     fn an_outstanding_vip_is_not_unbound() {
-        let withdraw = Grant::Withdraw(Leftovers::Remove);
-        assert_eq!(plan(withdraw, &[1, 2, 3], &[], &[1]), (vec![], unbind(&[2, 3])));
+        let observed = Observed { bound: &[1, 2, 3], leftover: &[], outstanding: &[1] };
+        assert_eq!(plan(&facts(Grant::Withdraw(Leftovers::Remove)), observed), (vec![], unbind(&[2, 3])));
     }
 
     #[test]
     fn a_leftover_stays_until_another_node_serves_it_and_a_foreign_one_always() {
-        let all = |directive: Directive| vec![(vip(1), directive.clone()), (vip(2), directive)];
-        let withdraw = |leftovers| plan(Grant::Withdraw(leftovers), &[1, 2], &[1], &[]);
-        assert_eq!(withdraw(Leftovers::Keep), (all(Directive::KeepLeftover), unbind(&[2])));
-        assert_eq!(withdraw(Leftovers::Foreign), (all(Directive::HandsOff), Steps::default()));
+        let observed = Observed { bound: &[1, 2], leftover: &[1], outstanding: &[] };
+        let withdraw = |leftovers| plan(&facts(Grant::Withdraw(leftovers)), observed);
+        assert_eq!(withdraw(Leftovers::Keep), (for_both(Directive::KeepLeftover), unbind(&[2])));
+        assert_eq!(withdraw(Leftovers::Foreign), (for_both(Directive::HandsOff), Steps::default()));
         assert_eq!(withdraw(Leftovers::Remove), (vec![], unbind(&[1, 2])));
     }
 }

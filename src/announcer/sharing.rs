@@ -103,6 +103,7 @@ impl Sharing {
         let last_deadline = cohort.deadline;
         match desired {
             Some(desired) if desired.until(deadlines) != Until::Forever => self.join(vip, desired, deadlines),
+            // A VIP that no longer expires cannot share a lifetime, so it is treated like an unwanted one.
             Some(_) | None if is_claimed => self.insert(vip, DeadlineSource::Frozen(last_deadline), last_deadline),
             Some(_) | None => self.insert_unclaimed(vip, last_deadline),
         }
@@ -264,35 +265,46 @@ mod tests {
 
     #[test]
     fn only_service_addresses_share_and_only_above_the_threshold() {
+        let [control_plane, refused_service, service] = [0, 1, 2].map(vip);
         let mut sharing = Sharing::default();
         let desired = desired_until(5000);
-        sharing.refuse(vip(1));
-        let mut shares = |services| {
+        sharing.refuse(refused_service);
+        let mut sharing_vips = |service_count: usize| {
             for last in 0..=100 {
-                sharing.set_eligible(vip(last), (1..=services).contains(&last).then_some(&desired));
+                let is_service = (1..=service_count).contains(&usize::from(last));
+                sharing.set_eligible(vip(last), is_service.then_some(&desired));
             }
-            [0, 1, 2].map(|last| sharing.should_share(&vip(last)))
+            let mut vips = vec![control_plane, refused_service, service];
+            vips.retain(|vip| sharing.should_share(vip));
+            vips
         };
-        assert_eq!([64, 65, 64].map(&mut shares), [[false; 3], [false, false, true], [false; 3]]);
+        assert_eq!(sharing_vips(64), []);
+        assert_eq!(sharing_vips(65), [service]);
+        assert_eq!(sharing_vips(64), []);
     }
 
     #[test]
     fn an_unrenewed_member_is_unbound_before_it_expires_the_others() {
         let mut sharing = Sharing::default();
         let deadlines = Deadlines::default();
-        for last in [1, 2, 3, 4] {
-            sharing.join(vip(last), &desired_until(5000), &deadlines);
+        let members @ [unrenewed, given_up, renewed, deleted] = [1, 2, 3, 4].map(vip);
+        for member in members {
+            sharing.join(member, &desired_until(5000), &deadlines);
         }
-        // The first is not renewed, the second is left in place for another process, and the fourth was deleted.
-        sharing.follow(vip(2), None, true, &deadlines);
-        sharing.follow(vip(3), Some(&desired_until(8000)), true, &deadlines);
-        sharing.follow(vip(4), None, false, &deadlines);
+        let is_claimed = |vip| vip != deleted;
+        for (vip, desired) in [(given_up, None), (renewed, Some(desired_until(8000))), (deleted, None)] {
+            sharing.follow(vip, desired.as_ref(), is_claimed(vip), &deadlines);
+        }
         sharing.renew(Vec::new(), &deadlines);
-        assert_eq!((sharing.deadline(), sharing.next_overdue(at(0))), (Some(at(5000)), Some(at(3601))));
-        assert_eq!([3600, 3601].map(|now| sharing.overdue(at(now))), [[].into(), [vip(1), vip(2)].into()]);
-        for last in [1, 2] {
-            sharing.leave(&vip(last));
-        }
+
+        // From 3601 ms, `LAST_SECOND` before their deadline, two members keep the others from being renewed.
+        assert_eq!(sharing.deadline(), Some(at(5000)));
+        assert_eq!(sharing.next_overdue(at(0)), Some(at(3601)));
+        assert_eq!(sharing.overdue(at(3600)), [].into());
+        assert_eq!(sharing.overdue(at(3601)), [unrenewed, given_up].into());
+
+        sharing.leave(&unrenewed);
+        sharing.leave(&given_up);
         assert_eq!(sharing.deadline(), Some(at(8000)));
     }
 
@@ -301,6 +313,7 @@ mod tests {
         let mut sharing = Sharing::default();
         sharing.join(vip(1), &desired_until(5000), &Deadlines::default());
         sharing.join(vip(2), &desired_until(5100), &Deadlines::default());
+        // The lifetime ends `LATE` before the first deadline.
         assert_eq!(sharing.next_overdue(at(4000)), Some(at(4600)));
         assert_eq!([4599, 4600].map(|now| sharing.overdue(at(now))), [[].into(), [vip(1)].into()]);
     }

@@ -74,16 +74,16 @@ impl TableBackend {
     /// Updates the status of one VIP.
     fn update_status(&mut self, vip: Vip) {
         let announcement = self.applied.announcement(&vip);
-        let since = self.observed.installed.get(&vip);
+        let installed_at = self.observed.installed.get(&vip);
         // The task may be adding the route right now.
         let is_in_flight = announcement.is_some() != self.observed.desired.contains(&vip);
-        let is_missing = announcement.is_some() && since.is_none();
+        let is_missing = announcement.is_some() && installed_at.is_none();
         let failure = if is_missing { self.observed.failure.as_ref() } else { None };
 
-        let term = if since.is_some() { announcement.and_then(|announcement| announcement.term) } else { None };
-        let recipients = since.map(|since| vec![Recipient { name: self.name.clone(), since: *since }]);
+        let term = if installed_at.is_some() { announcement.and_then(|announcement| announcement.term) } else { None };
+        let recipients = installed_at.map(|since| vec![Recipient { name: self.name.clone(), since: *since }]);
 
-        self.status.outstanding.put(vip, since.is_some() || is_in_flight);
+        self.status.outstanding.put(vip, installed_at.is_some() || is_in_flight);
         self.status.advertised.put(vip, term);
         self.status.recipients.put(vip, recipients);
         self.status.warnings.put(vip, failure.map(|failure| format!("failed to {failure}")));
@@ -106,6 +106,7 @@ impl Backend for TableBackend {
         let previous = std::mem::replace(&mut self.observed, InstalledRoutes::clone(&routes));
         let mut changed: BTreeSet<Vip> = routes.installed.changed_keys(&previous.installed).copied().collect();
         changed.extend(routes.desired.changed_keys(&previous.desired));
+        // The error is shown for every VIP whose route is missing.
         if routes.failure != previous.failure {
             changed.extend(self.applied.vips.keys());
         }
@@ -131,11 +132,13 @@ mod tests {
     use crate::base::time::Until;
     use crate::base::vip::Announcement;
 
+    const TABLE_ID: u32 = 198;
+
     #[test]
     fn the_status_agrees_with_that_of_a_new_backend() {
         let mut random = rand::rngs::StdRng::seed_from_u64(1);
         let routes = publish::Sender::new(InstalledRoutes::default());
-        let new_backend = || TableBackend::with_channels(198, publish::Sender::default(), routes.subscribe());
+        let new_backend = || TableBackend::with_channels(TABLE_ID, publish::Sender::default(), routes.subscribe());
         let mut backend = new_backend();
         let mut directives = Directives::default();
         for step in 0..1000 {
@@ -144,17 +147,19 @@ mod tests {
                 Announcement { term: Some(random.random_range(1..3)), ..Announcement::new(Until::Forever) };
             let mut observed = InstalledRoutes::clone(&routes.get());
             match random.random_range(0..4) {
+                // The VIP is announced or withdrawn.
                 0 => {
-                    _ = directives
-                        .vips
-                        .put(vip, random.random_bool(0.5).then_some(Directive::Announce(announcement.into())))
+                    let directive = random.random_bool(0.5).then_some(Directive::Announce(announcement.into()));
+                    directives.vips.put(vip, directive);
                 }
+                // Its route appears or disappears.
                 1 => {
-                    _ = observed
-                        .installed
-                        .put(vip, random.random_bool(0.5).then_some(Instant::from_boot(Duration::ZERO)))
+                    let installed_at = random.random_bool(0.5).then_some(Instant::from_boot(Duration::ZERO));
+                    observed.installed.put(vip, installed_at);
                 }
+                // The installer catches up.
                 2 => observed.desired = Set::clone(&backend.desired.get()),
+                // The installer fails or recovers.
                 _ => observed.failure = random.random_bool(0.3).then(|| "add".to_owned()),
             }
             routes.set(observed);

@@ -11,6 +11,9 @@ pub const LONGEST: Duration = Duration::from_secs(10);
 /// The lowest jitter factor, in thousandths.
 const MIN_PER_MILLE: u16 = 750;
 
+/// The factor 1.0, in thousandths.
+const FULL_PER_MILLE: u16 = 1000;
+
 /// A sequence of factors between 0.75 and 1.0 (RFC 4271 §10), the same for the same seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Jitter(u64);
@@ -22,14 +25,15 @@ impl Jitter {
         Self(seed)
     }
 
-    /// `d` times the next factor, to the thousandth.
-    pub fn of(&mut self, d: Duration) -> Duration {
-        part(d, self.per_mille(1000))
+    /// `duration` times the next factor, to the thousandth.
+    pub fn of(&mut self, duration: Duration) -> Duration {
+        part(duration, self.per_mille(FULL_PER_MILLE))
     }
 
     /// The next factor, in thousandths: from 750 to `highest`.
     pub fn per_mille(&mut self, highest: u16) -> u16 {
         let span = u64::from(highest.saturating_sub(MIN_PER_MILLE)) + 1;
+        // The remainder is below `span`, so it always fits.
         MIN_PER_MILLE + u16::try_from(self.next() % span).unwrap_or(0)
     }
 
@@ -42,16 +46,17 @@ impl Jitter {
     }
 }
 
-/// Scales `d` by `per_mille / 1000`.
+/// Scales `duration` by `per_mille / 1000`.
 #[must_use]
-pub fn part(d: Duration, per_mille: u16) -> Duration {
-    let nanos = d.as_nanos() * u128::from(per_mille) / 1000;
+pub fn part(duration: Duration, per_mille: u16) -> Duration {
+    let nanos = duration.as_nanos() * u128::from(per_mille) / u128::from(FULL_PER_MILLE);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
 /// Delays that double from [`FIRST`] to [`LONGEST`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backoff {
+    /// The next delay, before jitter.
     next: Duration,
 }
 
@@ -83,14 +88,14 @@ mod tests {
     fn delays_double_up_to_the_longest() {
         let mut backoff = Backoff::default();
         let mut jitter = Jitter::new(1);
-        let mut plain = Vec::new();
+        let mut base_delays = Vec::new();
         for _ in 0..8 {
-            plain.push(backoff.next.as_millis());
-            let full = backoff.next;
+            base_delays.push(backoff.next.as_millis());
+            let base_delay = backoff.next;
             let delay = backoff.delay(&mut jitter);
-            assert!(delay >= full * 3 / 4 && delay <= full, "{delay:?} of {full:?}");
+            assert!(delay >= base_delay * 3 / 4 && delay <= base_delay, "{delay:?} of {base_delay:?}");
         }
-        assert_eq!(plain, [250, 500, 1000, 2000, 4000, 8000, 10000, 10000]);
+        assert_eq!(base_delays, [250, 500, 1000, 2000, 4000, 8000, 10000, 10000]);
         backoff.reset();
         assert_eq!(backoff, Backoff::default());
     }
@@ -102,7 +107,7 @@ mod tests {
             (0..1000).map(|_| jitter.of(Duration::from_secs(1)).as_millis()).collect::<Vec<_>>()
         };
         assert_eq!(draw(7), draw(7));
-        let drawn = draw(7);
-        assert_eq!((drawn.iter().min(), drawn.iter().max()), (Some(&750), Some(&1000)));
+        let factors = draw(7);
+        assert_eq!((factors.iter().min(), factors.iter().max()), (Some(&750), Some(&1000)));
     }
 }

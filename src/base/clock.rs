@@ -18,6 +18,7 @@ use crate::base::time::Instant;
 #[must_use]
 pub fn now() -> Instant {
     let time = clock_gettime(ClockId::Boottime);
+    // The kernel returns no negative field.
     let secs = u64::try_from(time.tv_sec).unwrap_or(0);
     let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
     Instant::from_boot(Duration::new(secs, nanos))
@@ -102,6 +103,7 @@ impl Timer {
 pub async fn sleep_until(deadline: Instant) {
     match Timer::new() {
         Ok(mut timer) => timer.until(Some(deadline)).await,
+        // Without a file descriptor, a timer that stops during suspend is the best available.
         Err(_) => tokio::time::sleep(deadline.saturating_since(now())).await,
     }
 }

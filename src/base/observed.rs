@@ -27,11 +27,12 @@ pub(crate) struct AnnouncerState {
 pub struct BindFailure {
     /// A fragment that fits after "failed to ".
     pub text: String,
-    /// Whether every node would fail in the same way.
+    /// Whether every node would fail in the same way, as with an address conflict.
     pub is_everywhere: bool,
 }
 
 impl BindFailure {
+    /// A failure of this node alone, which a failover may fix.
     pub(crate) fn local(text: impl Into<String>) -> Self {
         Self { text: text.into(), is_everywhere: false }
     }

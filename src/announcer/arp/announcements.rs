@@ -93,7 +93,7 @@ impl AnnouncedVip {
         self.tenure = announcement.tenure;
     }
 
-    /// Nothing is repeated during a handover.
+    /// Nothing is repeated during a handover or in holdover, because that would take the VIP back from a successor.
     const fn may_announce(&self) -> bool {
         !(self.tenure.yields() && self.cadence.has_begun())
     }
@@ -198,9 +198,9 @@ impl Announcements {
 
     pub(crate) fn set_deadlines(&mut self, deadlines: &Deadlines) {
         self.deadlines = deadlines.clone();
-        // An empty edit queues the VIP again. If it was not renewed, `due` sets it aside once more.
+        // If a VIP was not renewed, `due` sets it aside once more.
         for vip in std::mem::take(&mut self.expired) {
-            self.edit(vip, |_| ());
+            self.refresh(vip);
         }
     }
 
@@ -213,6 +213,7 @@ impl Announcements {
     pub(crate) fn link_down(&mut self, now: Instant, fault: LinkFault) {
         let flap_until = match self.link {
             LinkState::Up => Some(now + MAX_FLAP),
+            // A different fault does not restart the tolerance.
             LinkState::Down { flap_until, .. } => flap_until,
         };
         self.link = LinkState::Down { fault, flap_until };
@@ -288,21 +289,21 @@ impl Announcements {
     }
 
     /// Records an announcement of this many packets. It serves both a defense and a regular turn.
-    pub(crate) fn sent(&mut self, now: Instant, turn: Turn, packets: u32) -> Sent {
+    pub(crate) fn sent(&mut self, now: Instant, turn: Turn, packets: u32) -> SendEffects {
         let interval = self.interval;
-        let mut sent = Sent::default();
+        let mut effects = SendEffects::default();
         self.queue.sent(turn, packets, now);
         self.edit(turn.vip, |announced| {
-            sent.is_first = !announced.cadence.has_begun();
-            sent.ends_problem = announced.is_contested || announced.failure.is_some();
+            effects.is_first = !announced.cadence.has_begun();
+            effects.ends_problem = announced.is_contested || announced.failure.is_some();
             announced.cadence.sent(now, interval);
             announced.is_contested = false;
             announced.failure = None;
         });
-        sent
+        effects
     }
 
-    /// Records a send error. Returns whether the last attempt had succeeded.
+    /// Records a send error. Returns whether the VIP is newly failing.
     pub(super) fn failed(&mut self, now: Instant, turn: Turn, packets: u32, reason: String) -> bool {
         let is_new = !self.failing.contains(&turn.vip);
         self.queue.sent(turn, packets, now);
@@ -384,6 +385,11 @@ impl Announcements {
         self.update_status(vip);
     }
 
+    /// Queues the turns of an unchanged VIP again, and updates its status.
+    fn refresh(&mut self, vip: Vip) {
+        self.edit(vip, |_| ());
+    }
+
     /// Updates the turns and the status of all VIPs, after a change of the link.
     fn refresh_all(&mut self) {
         self.edit_all(|_| ());
@@ -431,14 +437,24 @@ impl Announcements {
         };
 
         let is_contested = announced.is_some_and(|announced| announced.is_contested || self.is_cut_off(announced));
-        let sent_once = announced.filter(|announced| announced.cadence.has_begun());
-        let delivered = if error.is_none() { sent_once } else { None };
-        let recipient = |announced: &AnnouncedVip| Recipient { name: self.recipient.clone(), since: announced.since };
 
+        // Once a VIP has been announced, an error removes its recipient, but not its term.
+        let mut term = None;
+        let mut recipients = None;
+        if let Some(announced) = announced
+            && announced.cadence.has_begun()
+        {
+            term = announced.term;
+            if error.is_none() {
+                recipients = Some(vec![Recipient { name: self.recipient.clone(), since: announced.since }]);
+            }
+        }
+
+        // Being outstanding keeps the address bound during the grace period.
         self.status.outstanding.put(vip, self.taken_over.contains_key(&vip));
-        self.status.advertised.put(vip, sent_once.and_then(|announced| announced.term));
+        self.status.advertised.put(vip, term);
         self.status.contested.put(vip, is_contested);
-        self.status.recipients.put(vip, delivered.map(|announced| vec![recipient(announced)]));
+        self.status.recipients.put(vip, recipients);
         self.status.lan_errors.put(vip, lan_error.cloned());
         self.status.warnings.put(vip, warning);
     }
@@ -452,6 +468,7 @@ impl Announcements {
             // In holdover, a send error does not count: the socket still receives, and the announcement is retried.
             LinkState::Up => announced.failure.is_some() && !is_held_over,
             LinkState::Down { flap_until: Some(_), .. } => !tolerates_flap(announced.tenure),
+            // The loss is too long to be a flap, or the link has never been up.
             LinkState::Down { flap_until: None, .. } => true,
         }
     }
@@ -459,7 +476,7 @@ impl Announcements {
 
 /// What an announcement has changed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sent {
+pub(crate) struct SendEffects {
     /// Whether it was the first announcement of the VIP in this term and on this link.
     pub(super) is_first: bool,
     /// Whether the VIP was contested or could not be announced before.

@@ -41,6 +41,7 @@ pub(crate) enum Reason {
 pub(crate) struct Turn {
     pub(crate) reason: Reason,
     pub(crate) is_service: bool,
+    /// When it is due, unless [`PERIODIC_PAUSE`] delays it.
     at: Instant,
     pub(crate) vip: Vip,
 }
@@ -101,6 +102,7 @@ impl Cadence {
     /// Schedules a defense, because another host claimed the address.
     pub(crate) fn contest(&mut self, now: Instant) {
         let allowed_at = self.defended_at.map_or(now, |last| last + DEFEND_INTERVAL);
+        // Further claims do not postpone a scheduled defense.
         self.defend_at.get_or_insert(allowed_at.max(now + DEFEND_DELAY));
     }
 
@@ -145,6 +147,7 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) const fn new(now: Instant) -> Self {
+        // The control plane gets the first periodic turn.
         Self { lanes: BTreeMap::new(), periodic_at: now, was_last_periodic_for_service: true }
     }
 
@@ -200,6 +203,8 @@ mod tests {
     use super::*;
 
     const INTERVAL: Duration = Duration::from_secs(3);
+    /// Gratuitous ARP is sent as a request and as a reply.
+    const GARP_PACKETS: u32 = 2;
 
     fn at(millis: u64) -> Instant {
         Instant::from_boot(Duration::from_millis(millis))
@@ -209,20 +214,33 @@ mod tests {
         Vip::new(std::net::Ipv4Addr::from_bits(number).into())
     }
 
-    /// Announces VIPs until `end`. The first `control_plane` of them are not Services.
-    fn run(count: u32, control_plane: u32, end: Instant) -> Vec<(Instant, Turn)> {
-        let mut all: BTreeMap<Vip, Cadence> = (0..count).map(|number| (vip(number), Cadence::new(at(0)))).collect();
-        let turns = |one: Vip, cadence: &Cadence| cadence.turns(one, one >= vip(control_plane));
+    /// How many VIPs of each kind are announced. Those of the control plane have the lowest numbers.
+    struct VipCounts {
+        control_plane: u32,
+        services: u32,
+    }
+
+    /// Announces VIPs until `end`, and returns each turn with the time at which it was sent.
+    fn run(counts: VipCounts, end: Instant) -> Vec<(Instant, Turn)> {
+        let first_service = vip(counts.control_plane);
+        let mut cadences = BTreeMap::new();
         let mut queue = Queue::new(at(0));
-        all.iter().flat_map(|(one, cadence)| turns(*one, cadence)).for_each(|turn| queue.insert(turn));
+        for vip in (0..counts.control_plane + counts.services).map(vip) {
+            let cadence = Cadence::new(at(0));
+            cadence.turns(vip, vip >= first_service).for_each(|turn| queue.insert(turn));
+            cadences.insert(vip, cadence);
+        }
+
         let mut sent = Vec::new();
         while let Some(now) = queue.next().filter(|now| *now < end) {
             let turn = queue.due(now).unwrap();
-            let cadence = all.get_mut(&turn.vip).unwrap();
+            let cadence = cadences.get_mut(&turn.vip).unwrap();
             queue.remove(&turn);
             cadence.sent(now, INTERVAL);
-            turns(turn.vip, cadence).for_each(|turn| queue.insert(turn));
-            queue.sent(turn, if turn.reason == Reason::Periodic { 3 } else { 2 }, now);
+            cadence.turns(turn.vip, turn.is_service).for_each(|turn| queue.insert(turn));
+
+            let probe_packets = u32::from(turn.reason == Reason::Periodic);
+            queue.sent(turn, GARP_PACKETS + probe_packets, now);
             sent.push((now, turn));
         }
         sent
@@ -230,43 +248,59 @@ mod tests {
 
     #[test]
     fn a_single_vip_is_repeated_quickly_and_then_at_the_interval() {
-        let times: Vec<Instant> = run(1, 1, at(9000)).into_iter().map(|(now, _)| now).collect();
+        let sent = run(VipCounts { control_plane: 1, services: 0 }, at(9000));
+        let times: Vec<Instant> = sent.into_iter().map(|(now, _)| now).collect();
         assert_eq!(times, [0, 50, 300, 1000, 2000, 5000, 8000].map(at));
     }
 
     #[test]
     fn at_rest_many_vips_take_turns_and_the_control_plane_keeps_its_interval() {
-        let mut sent = run(101, 1, at(70_000));
+        let mut sent = run(VipCounts { control_plane: 1, services: 100 }, at(70_000));
         sent.retain(|(_, turn)| turn.reason == Reason::Periodic);
-        assert!(sent.windows(3).all(|three| three[2].0 - three[0].0 > Duration::from_secs(1)));
+
+        // No second has three periodic turns.
+        let times: Vec<Instant> = sent.iter().map(|(now, _)| *now).collect();
+        assert!(times.windows(3).all(|window| window[2] - window[0] > Duration::from_secs(1)));
+
+        // Each Service has a turn before any has its second.
         let (services, control_plane): (Vec<_>, Vec<_>) = sent.into_iter().partition(|(_, turn)| turn.is_service);
         assert!(services.iter().take(100).map(|(_, turn)| turn.vip).eq((1..=100).map(vip)));
+        // That is one turn every 3 s, from 5 s to 70 s.
         assert_eq!(control_plane.len(), 22);
     }
 
     #[test]
     fn many_control_plane_vips_do_not_starve_a_service() {
-        let is_periodic_service = |(_, turn): &&(_, Turn)| turn.is_service && turn.reason == Reason::Periodic;
-        assert_eq!(run(21, 20, at(15_000)).iter().filter(is_periodic_service).count(), 4);
+        let mut sent = run(VipCounts { control_plane: 20, services: 1 }, at(15_000));
+        sent.retain(|(_, turn)| turn.is_service && turn.reason == Reason::Periodic);
+        // That is one turn about every 3 s, from 5 s to 15 s.
+        assert_eq!(sent.len(), 4);
     }
 
     #[test]
     fn first_announcements_precede_repeats_and_the_control_plane_precedes_services() {
         use Reason::{Defense, First, Periodic, Repeat};
-        let order =
-            [(First, false), (First, true), (Defense, true), (Repeat, false), (Repeat, true), (Periodic, false)];
-        let turns = order.into_iter().rev().zip(0..).map(|((reason, is_service), number)| Turn {
-            reason,
-            is_service,
-            at: at(number.into()),
-            vip: vip(number),
-        });
+        let control_plane = |reason| Lane { reason, is_service: false };
+        let service = |reason| Lane { reason, is_service: true };
+        let order = [
+            control_plane(First),
+            service(First),
+            service(Defense),
+            control_plane(Repeat),
+            service(Repeat),
+            control_plane(Periodic),
+        ];
+
+        // The least urgent turn has waited longest.
         let mut queue = Queue::new(at(0));
-        turns.for_each(|turn| queue.insert(turn));
+        for (Lane { reason, is_service }, number) in order.into_iter().rev().zip(0_u32..) {
+            queue.insert(Turn { reason, is_service, at: at(number.into()), vip: vip(number) });
+        }
+
         let mut due = Vec::new();
         while let Some(turn) = queue.due(at(10)) {
             queue.remove(&turn);
-            due.push((turn.reason, turn.is_service));
+            due.push(turn.lane());
         }
         assert_eq!(due, order);
     }
@@ -274,18 +308,19 @@ mod tests {
     #[test]
     fn defenses_are_spaced_and_a_failed_announcement_is_retried_soon() {
         let mut cadence = Cadence::new(at(0));
-        let first = |cadence: &Cadence| cadence.turns(vip(1), true).map(|turn| (turn.reason, turn.at)).min();
-        for _ in 0..5 {
+        let most_urgent = |cadence: &Cadence| cadence.turns(vip(1), true).map(|turn| (turn.reason, turn.at)).min();
+        // Get past the first announcement and its repeats.
+        for _ in 0..=INITIAL_INTERVALS.len() {
             cadence.sent(at(0), INTERVAL);
         }
         cadence.contest(at(100));
         cadence.contest(at(140));
-        assert_eq!(first(&cadence), Some((Reason::Defense, at(150))));
+        assert_eq!(most_urgent(&cadence), Some((Reason::Defense, at(150))));
         cadence.sent(at(150), INTERVAL);
-        assert_eq!(first(&cadence), Some((Reason::Periodic, at(3150))));
+        assert_eq!(most_urgent(&cadence), Some((Reason::Periodic, at(3150))));
         cadence.contest(at(200));
-        assert_eq!(first(&cadence), Some((Reason::Defense, at(1150))));
+        assert_eq!(most_urgent(&cadence), Some((Reason::Defense, at(1150))));
         cadence.failed(at(1150));
-        assert_eq!(first(&cadence), Some((Reason::Repeat, at(2150))));
+        assert_eq!(most_urgent(&cadence), Some((Reason::Repeat, at(2150))));
     }
 }

@@ -13,6 +13,7 @@ const CONFLICT_TTL: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Conflict {
     mac: Mac,
+    /// The most informative kind of packet that it has sent.
     pub(super) claim: ClaimKind,
     /// Whether the host is probably the previous or next leader.
     pub(super) is_expected: bool,
@@ -37,19 +38,21 @@ impl Conflict {
     /// Extends the report if a claim adds nothing to it: it comes from the same host, and is no more informative.
     /// Returns whether it did. [`ClaimKind`] is ordered from the least to the most informative.
     pub(super) fn absorb(&mut self, observed: &ObservedClaim, is_expected: bool, now: Instant) -> bool {
-        let is_same = self.mac == observed.mac && self.is_expected == is_expected && self.claim >= observed.claim;
-        let is_covered = is_same && now < self.end();
-        if is_covered {
+        let adds_nothing = self.mac == observed.mac && self.is_expected == is_expected && self.claim >= observed.claim;
+        let is_absorbed = adds_nothing && now < self.end();
+        if is_absorbed {
             self.seen_at = now;
         }
-        is_covered
+        is_absorbed
     }
 }
 
 /// What the other host does, and the remedy.
 const fn describe_claim(claim: ClaimKind, is_expected: bool) -> &'static str {
+    if is_expected {
+        return "also has the VIP; this is expected during a leader change";
+    }
     match claim {
-        _ if is_expected => "also has the VIP; this is expected during a leader change",
         ClaimKind::AnnouncedByKubeVip => {
             "announces the VIP and appears to run kube-vip or MetalLB; stop it and remove the address from that host"
         }

@@ -21,7 +21,9 @@ const MAX_LISTED_SENDERS: usize = 128;
 /// The senders whose ARP packets are received.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SenderFilter {
+    /// Exactly these addresses.
     Listed(Vec<IpAddr>),
+    /// All addresses in this inclusive range.
     Between(Ipv4Addr, Ipv4Addr),
 }
 
@@ -80,6 +82,7 @@ impl LinkAnnouncer {
     pub(super) fn update_link(&mut self) -> bool {
         let link = find_link(&self.settings.links.get_and_update(), &self.interface, &mut self.link_name);
         match (link, &self.lan) {
+            // Most notifications concern other links. Reopening for those would announce all VIPs again.
             (Ok((index, mac)), Ok(lan)) if lan.is_on_link(index, mac) => return false,
             (Err(error), Err(current_error)) if error == *current_error => return false,
             (Ok((index, mac)), _) => self.open(index, mac),
@@ -146,7 +149,7 @@ impl LinkAnnouncer {
         self.announcements.link_up(now());
         self.send_due();
 
-        // The responders' sockets belong to the previous link.
+        // The responders' sockets belong to the previous link. Forgetting the relocated VIPs makes all count as changed.
         self.responders = Responders::default();
         self.relocated = Set::new();
         self.update_relocated();

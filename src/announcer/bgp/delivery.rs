@@ -18,7 +18,7 @@ use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus, RouteSet};
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
     /// The inputs of the last update.
-    set: RouteSet,
+    route_set: RouteSet,
     peers: BTreeMap<PeerKey, PeerRoutes>,
     /// The number of delivered advertisements in each term.
     delivered_terms: BTreeMap<u64, usize>,
@@ -74,18 +74,19 @@ impl Delivery {
         }
     }
 
-    pub(super) fn update(&mut self, set: &RouteSet, peers: &BTreeMap<PeerKey, PeerStatus>) {
-        for prefix in self.replace_inputs(set, peers) {
+    pub(super) fn update(&mut self, route_set: &RouteSet, peers: &BTreeMap<PeerKey, PeerStatus>) {
+        for prefix in self.replace_inputs(route_set, peers) {
             self.evaluate(prefix);
         }
     }
 
     /// Stores the inputs, and returns the prefixes that their changes affect.
-    fn replace_inputs(&mut self, set: &RouteSet, peers: &BTreeMap<PeerKey, PeerStatus>) -> BTreeSet<IpNetwork> {
+    fn replace_inputs(&mut self, route_set: &RouteSet, peers: &BTreeMap<PeerKey, PeerStatus>) -> BTreeSet<IpNetwork> {
         let mut affected = BTreeSet::new();
-        let old_set = std::mem::replace(&mut self.set, set.clone());
-        for change in set.routes.changes_since(&old_set.routes) {
+        let old_route_set = std::mem::replace(&mut self.route_set, route_set.clone());
+        for change in route_set.routes.changes_since(&old_route_set.routes) {
             affected.insert(*change.key);
+            // `evaluate` knows only the new term, so the entry of the old one is removed here.
             if let Some(term) = change.old.and_then(|route| route.term) {
                 self.set_undeliverable(term, *change.key, false);
             }
@@ -108,7 +109,7 @@ impl Delivery {
     fn compare_peer(&mut self, old: &PeerRoutes, new: &PeerRoutes, affected: &mut BTreeSet<IpNetwork>) {
         // Every route gains or loses a possible recipient.
         if old.is_established != new.is_established {
-            affected.extend(self.set.routes.keys());
+            affected.extend(self.route_set.routes.keys());
         }
         affected.extend(new.outstanding.changed_keys(&old.outstanding));
         affected.extend(new.unsendable.changed_keys(&old.unsendable));
@@ -150,11 +151,12 @@ impl Delivery {
             return;
         }
         // A claim that yields only routes does not need the address, so its route must not delay unbinding.
-        let is_independent = self.set.routes.get(&prefix).is_some_and(|route| route.via.is_routes());
+        let is_independent = self.route_set.routes.get(&prefix).is_some_and(|route| route.via.is_routes());
         let is_outstanding = self.peers.values().any(|peer| peer.outstanding.contains(&prefix));
         self.outstanding.put(vip, is_outstanding && !is_independent);
 
-        let Some(term) = self.set.routes.get(&prefix).and_then(|route| route.term) else {
+        // Only the route of an elected leader has a term to report.
+        let Some(term) = self.route_set.routes.get(&prefix).and_then(|route| route.term) else {
             self.advertised.put(vip, None);
             return;
         };
@@ -171,17 +173,19 @@ impl Delivery {
 
     /// How far the route of this term has come.
     fn progress(&self, prefix: IpNetwork, term: u64) -> Progress {
-        let Some(route) = self.set.routes.get(&prefix) else { return Progress::Pending };
+        let Some(route) = self.route_set.routes.get(&prefix) else { return Progress::Pending };
         let mut progress = Progress::Pending;
         for (key, peer) in &self.peers {
             if !peer.is_established || !route.attributes.is_for(&key.host) {
                 continue;
             }
-            if peer.announced.get(&prefix).is_some_and(|sent| sent.term == Some(term)) {
+            let has_route = peer.announced.get(&prefix).is_some_and(|sent| sent.term == Some(term));
+            let can_receive = !peer.unsendable.contains_key(&prefix);
+            if has_route {
                 progress = Progress::Delivered;
-            } else if !peer.unsendable.contains_key(&prefix) {
+            } else if can_receive {
                 return Progress::Pending;
-            } else if progress == Progress::Pending {
+            } else if progress != Progress::Delivered {
                 progress = Progress::Undeliverable;
             }
         }

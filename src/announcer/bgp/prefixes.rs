@@ -1,5 +1,7 @@
-//! Derives the prefixes of the claims that yield BGP routes alone. Many addresses may yield one prefix, so each prefix
-//! counts its distinct routes, and a change visits no other address.
+//! Derives the prefixes that BGPAdvertisements call for.
+//!
+//! Their claims name routes, and a route *yields* the prefix to which it masks the claimed address. An aggregate is
+//! yielded by many addresses. Each prefix therefore counts its distinct routes, so that a change visits no other address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -22,10 +24,33 @@ pub(super) struct Prefixes {
 /// What the claims contribute to one prefix.
 #[derive(Debug, Default)]
 struct Contributions {
-    /// Each distinct route, and how often it is yielded. There is at most one per advertisement.
-    routes: Vec<(Route, usize)>,
+    /// The distinct routes. There is at most one per advertisement, so a linear search suffices.
+    routes: Vec<CountedRoute>,
     /// The sum of the claims' weights.
     weight: u64,
+}
+
+#[derive(Debug)]
+struct CountedRoute {
+    route: Route,
+    /// How often the claims name it.
+    count: usize,
+}
+
+impl Contributions {
+    fn add_route(&mut self, route: &Route) {
+        match self.routes.iter_mut().find(|counted| counted.route == *route) {
+            Some(counted) => counted.count += 1,
+            None => self.routes.push(CountedRoute { route: route.clone(), count: 1 }),
+        }
+    }
+
+    fn remove_route(&mut self, route: &Route) {
+        if let Some(counted) = self.routes.iter_mut().find(|counted| counted.route == *route) {
+            counted.count -= 1;
+        }
+        self.routes.retain(|counted| counted.count > 0);
+    }
 }
 
 impl Prefixes {
@@ -47,7 +72,7 @@ impl Prefixes {
     /// The advertisement of a prefix, if any claim yields it.
     pub(super) fn get(&self, prefix: IpNetwork) -> Option<Announcement> {
         let contributions = self.contributions.get(&prefix)?;
-        let via = Via::Routes(contributions.routes.iter().map(|(route, _)| route.clone()).collect());
+        let via = Via::Routes(contributions.routes.iter().map(|counted| counted.route.clone()).collect());
         // A sum of zero means that no claim is weighted.
         let weight = NonZeroU32::new(u32::try_from(contributions.weight).unwrap_or(u32::MAX));
         Some(Announcement { interface: Interface::None, via, weight, ..Announcement::new(Until::Forever) })
@@ -59,10 +84,7 @@ impl Prefixes {
             let contributions = self.contributions.entry(prefix).or_default();
             contributions.weight += weight_of(claim);
             for route in routes {
-                match contributions.routes.iter_mut().find(|(counted, _)| counted == route) {
-                    Some((_, count)) => *count += 1,
-                    None => contributions.routes.push((route.clone(), 1)),
-                }
+                contributions.add_route(route);
             }
             affected.insert(prefix);
         }
@@ -73,10 +95,9 @@ impl Prefixes {
         for (prefix, routes) in routes_by_prefix(claim) {
             let Some(contributions) = self.contributions.get_mut(&prefix) else { continue };
             contributions.weight -= weight_of(claim);
-            for (counted, count) in &mut contributions.routes {
-                *count -= routes.iter().filter(|route| ***route == *counted).count();
+            for route in routes {
+                contributions.remove_route(route);
             }
-            contributions.routes.retain(|(_, count)| *count > 0);
             if contributions.routes.is_empty() {
                 self.contributions.remove(&prefix);
             }
@@ -85,6 +106,7 @@ impl Prefixes {
     }
 }
 
+/// Groups the routes of a claim, so that its weight counts once for each prefix.
 fn routes_by_prefix(claim: &Claim) -> BTreeMap<IpNetwork, Vec<&Route>> {
     let mut routes: BTreeMap<IpNetwork, Vec<&Route>> = BTreeMap::new();
     for route in claim.via.routes() {

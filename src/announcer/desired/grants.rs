@@ -74,6 +74,7 @@ impl GrantIndex {
                 if let Some(group) = self.groups.get_mut(&key) {
                     group.vips.remove(&vip);
                     group.contended.remove(&vip);
+                    // The next refresh removes an empty group.
                     if group.vips.is_empty() {
                         self.stale_grants.insert(key);
                     }
@@ -93,6 +94,7 @@ impl GrantIndex {
             if is_contended {
                 group.contended.insert(vip);
             }
+            // A new group gets its deadline in the next refresh.
             if group.summary.is_none() {
                 self.stale_grants.insert(key);
             }
@@ -136,9 +138,9 @@ impl GrantIndex {
 
         let grant = grant_of(facts, key);
         // A role's grant is resolved for one address. The end is the same for all, so any assignment will do.
-        let resolved = grant.of(&Assignment::passive(Role::Idle));
-        let is_active = resolved.is_active(now);
-        if is_active && let Some(end) = resolved.end() {
+        let address_grant = grant.of(&Assignment::passive(Role::Idle));
+        let is_active = address_grant.is_active(now);
+        if is_active && let Some(end) = address_grant.end() {
             group.end = Some(end);
             self.ends.insert((end, key.clone()));
         }
@@ -148,7 +150,7 @@ impl GrantIndex {
         group.summary = Some(summary);
         affected.extend(if is_renewal { &group.contended } else { &group.vips });
 
-        match resolved {
+        match address_grant {
             Grant::Advertise { until, .. } => Some(until),
             Grant::Bind { .. } | Grant::Withdraw(_) => None,
         }
@@ -169,12 +171,16 @@ fn is_contended(facts: &Facts, vip: Vip) -> bool {
 
 /// The grant, whether or not the process is shutting down.
 fn grant_of(facts: &Facts, key: &GrantKey) -> RoleGrant {
-    let elected = |nodes: Nodes| facts.grants.get(&nodes).copied().map(RoleGrant::Uniform);
     let grant = match key {
-        GrantKey::Lease(lease) => elected(Nodes::Holder(lease.clone())),
-        GrantKey::Healthy => elected(Nodes::Healthy),
-        GrantKey::All => elected(Nodes::All),
+        GrantKey::Lease(lease) => uniform_grant(facts, &Nodes::Holder(lease.clone())),
+        GrantKey::Healthy => uniform_grant(facts, &Nodes::Healthy),
+        GrantKey::All => uniform_grant(facts, &Nodes::All),
         GrantKey::Role(role) => facts.roles.get(role).copied(),
     };
     grant.unwrap_or(RoleGrant::Uniform(Grant::UNKNOWN))
+}
+
+/// The grant from an election or the health check, which is the same for all its addresses.
+fn uniform_grant(facts: &Facts, nodes: &Nodes) -> Option<RoleGrant> {
+    facts.grants.get(nodes).copied().map(RoleGrant::Uniform)
 }

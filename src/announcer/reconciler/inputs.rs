@@ -11,6 +11,7 @@ impl Reconciler {
     pub(crate) fn set_facts(&mut self, facts: &Facts) {
         let changed: BTreeSet<Vip> = facts.changed_vips(&self.facts).collect();
         self.track_added(facts, &changed);
+        // A Service may be deleted before its address was checked for a binding from a previous run.
         for &vip in &changed {
             if facts.claims_of(vip).next().is_some() {
                 self.unclaimed_unchecked.remove(&vip);
@@ -37,7 +38,8 @@ impl Reconciler {
                 self.added_in_term.remove(&vip);
                 continue;
             }
-            if self.facts.control_plane.has(&vip) {
+            let is_added = !self.facts.control_plane.has(&vip);
+            if !is_added {
                 continue;
             }
 
@@ -68,6 +70,7 @@ impl Reconciler {
         };
 
         let should_be_bound = match &self.job {
+            // The kernel's notification can arrive before the result of the job, which `bound` still lacks.
             Some(job) if job.vips.contains(&vip) => job.operation != Operation::Unbind,
             Some(_) | None => self.state.bound.contains(&vip),
         };

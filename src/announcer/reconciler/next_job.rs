@@ -51,6 +51,7 @@ impl Reconciler {
 
         let mut bindings = Vec::new();
         for &vip in &vips {
+            // Any job establishes whether the address is present.
             self.missing.remove(&vip);
             match operation {
                 Operation::Bind | Operation::Renew => bindings.extend(self.start_binding(now, vip)),
@@ -68,6 +69,7 @@ impl Reconciler {
                 }
             }
         }
+        // Such a job sets the anchor's lifetime too.
         if let Operation::Share(until) = operation {
             self.lifetimes.record(ANCHOR, until, now);
         }
@@ -130,15 +132,16 @@ impl Reconciler {
             return Some(job);
         }
 
-        let separate = self.select_bind_batch(now, Step::Bind, max_probes);
-        if let Some(job) = NextJob::new(Operation::Bind, separate) {
+        let separate_vips = self.select_bind_batch(now, Step::Bind, max_probes);
+        if let Some(job) = NextJob::new(Operation::Bind, separate_vips) {
             return Some(job);
         }
-        let shared = self.select_bind_batch(now, Step::Share, max_probes);
-        if let Some(job) = self.share_job(now, shared) {
+        let shared_vips = self.select_bind_batch(now, Step::Share, max_probes);
+        if let Some(job) = self.share_job(now, shared_vips) {
             return Some(job);
         }
 
+        // A failed check does not mark its VIP as failed, so all checks wait for the retry time.
         if !may_retry {
             return None;
         }
@@ -155,20 +158,21 @@ impl Reconciler {
 
     /// A verification takes two jobs: first the VIPs with their own lifetime, then those that share one.
     fn next_verification(&mut self, now: Instant, may_begin: bool) -> Option<NextJob> {
-        let begun = if may_begin { self.verification.begin(now) } else { None };
-        if let Some(scope) = begun {
-            let separate = self.bound_in_scope(scope, |vip| !self.sharing.contains(vip) && self.can_bind(now, vip));
-            if let Some(job) = NextJob::new(Operation::Bind, separate) {
+        let new_scope = if may_begin { self.verification.begin(now) } else { None };
+        if let Some(scope) = new_scope {
+            let separate_vips =
+                self.bound_in_scope(scope, |vip| !self.sharing.contains(vip) && self.can_bind(now, vip));
+            if let Some(job) = NextJob::new(Operation::Bind, separate_vips) {
                 return Some(job);
             }
         }
 
-        let mut shared = match self.verification.take_unfinished()? {
+        let mut shared_vips = match self.verification.take_unfinished()? {
             Scope::Periodic => self.select_periodic_routes(),
             scope @ (Scope::All | Scope::Missing) => self.bound_in_scope(scope, |vip| self.sharing.contains(vip)),
         };
-        shared.retain(|vip| self.can_bind(now, vip));
-        self.share_job(now, shared)
+        shared_vips.retain(|vip| self.can_bind(now, vip));
+        self.share_job(now, shared_vips)
     }
 
     /// The bound VIPs that a verification of this scope covers and `is_selected` accepts, in ascending order.
@@ -201,9 +205,10 @@ impl Reconciler {
 
     /// Gives these VIPs the shared lifetime, unless that is about to end.
     fn share_job(&self, now: Instant, vips: Vec<Vip>) -> Option<NextJob> {
-        let earliest = vips.iter().filter_map(|vip| self.bound_until(vip)).min()?;
+        let earliest_deadline = vips.iter().filter_map(|vip| self.bound_until(vip)).min()?;
         // The shared lifetime must not outlast any member, old or new.
-        let until = self.sharing.deadline().map_or(earliest, |deadline| earliest.min(Until::At(deadline)));
+        let until =
+            self.sharing.deadline().map_or(earliest_deadline, |deadline| earliest_deadline.min(Until::At(deadline)));
         let has_lifetime = lifetime(until, now).is_some();
         if has_lifetime { NextJob::new(Operation::Share(until), vips) } else { None }
     }
@@ -243,13 +248,14 @@ impl Reconciler {
         if now < self.retry_at {
             return None;
         }
-        let conflicting: BTreeSet<Vip> =
+        let conflicting_vips: BTreeSet<Vip> =
             self.pending.failed(step).filter(|vip| self.has_conflict(vip) && self.can_bind(now, vip)).collect();
-        self.conflict_turns.take(1, |range| conflicting.range(range).copied()).pop()
+        self.conflict_turns.take(1, |range| conflicting_vips.range(range).copied()).pop()
     }
 
     /// Whether the last bind found another user of the address.
     fn has_conflict(&self, vip: &Vip) -> bool {
+        // Conflicts are the only failures that every node would have.
         self.state.failures.get(vip).is_some_and(|failure| failure.is_everywhere)
     }
 
@@ -299,6 +305,7 @@ impl Reconciler {
             Some(Interface::Named(name)) => Some(name.clone()),
             Some(Interface::Usual | Interface::None) | None => None,
         };
+        // A binding that gives way fails if another host answers its probe.
         Some(Binding { address: vip.address(), interface, until, gives_way: self.needs_probe(&vip) })
     }
 }

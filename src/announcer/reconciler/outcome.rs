@@ -34,6 +34,7 @@ impl Reconciler {
                 continue;
             }
 
+            // A check changes nothing. After any other job, a VIP is a member only if it has the shared lifetime.
             if operation != Operation::Check && !is_shared {
                 self.sharing.leave(&vip);
                 // The binder falls back to a separate address if the kernel cannot give it the shared lifetime.
@@ -98,10 +99,12 @@ impl Reconciler {
             }
             // The check found the address. Unless that was known, a previous run left it.
             Operation::Check if is_changed => {
-                if self.state.bound.insert(vip) {
+                let was_unknown = self.state.bound.insert(vip);
+                if was_unknown {
                     self.leftover.insert(vip);
                 }
             }
+            // The address was removed, or the check did not find it.
             Operation::Unbind | Operation::Check => {
                 self.leftover.remove(&vip);
                 self.lifetimes.forget(&vip);
@@ -111,6 +114,7 @@ impl Reconciler {
         }
     }
 
+    /// Updates the state of a VIP whose bind or unbind has failed, and returns the failure to report.
     fn record_failure(&mut self, now: Instant, operation: Operation, vip: Vip, error: JobError) -> BindFailure {
         match error {
             JobError::Refused(failure) => {

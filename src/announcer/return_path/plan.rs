@@ -36,7 +36,10 @@ pub(super) fn routers(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Router> {
 fn router_of(key: &PeerKey, status: &PeerStatus) -> Option<Router> {
     match &key.host {
         PeerHost::Address(address) => Some(Router { address: *address, interface: None }),
-        PeerHost::Interface(name) => Some(Router { address: status.found?.into(), interface: Some(name.clone()) }),
+        PeerHost::Interface(name) => {
+            let link_local = status.found?;
+            Some(Router { address: link_local.into(), interface: Some(name.clone()) })
+        }
     }
 }
 
@@ -149,12 +152,13 @@ impl Topology {
         for (&index, uplink) in &self.uplinks {
             let mut gateways = BTreeMap::new();
             for &version in versions.iter().filter(|version| !is_only_uplink(defaults, **version, index)) {
-                let is_expected = uplink.request_versions.contains(&version);
-                if let Some(route) = best_default_route(defaults, version, index, is_expected) {
+                let expects_requests = uplink.request_versions.contains(&version);
+                if let Some(route) = best_default_route(defaults, version, index, expects_requests) {
                     gateways.insert(version, route.gateway);
                 } else if let Some(router) = uplink.routers.get(&version) {
                     gateways.insert(version, Some(*router));
-                } else if is_expected {
+                } else if expects_requests {
+                    // A link on which no request is expected needs no gateway.
                     missing.push(MissingGateway { interface: uplink.name.clone(), version });
                 }
             }
@@ -203,72 +207,94 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn default(index: u32, gateway: &str, is_main: bool, metric: u32) -> DefaultRoute {
-        DefaultRoute { version: IpVersion::of(ip(gateway)), is_main, metric, index, gateway: Some(ip(gateway)) }
+    const ETH0: u32 = 2;
+    const ETH1: u32 = 3;
+    /// The metric of the default routes through eth0.
+    const ETH0_METRIC: u32 = 100;
+
+    /// A default route in the main table.
+    fn main_route(index: u32, gateway: &str, metric: u32) -> DefaultRoute {
+        DefaultRoute { version: IpVersion::of(ip(gateway)), is_main: true, metric, index, gateway: Some(ip(gateway)) }
     }
 
-    /// The plan as text, on a host whose default routes use eth0.
-    fn plan(vips: &[(&str, Option<&str>)], routers: &[(&str, Option<&str>)], more: &[DefaultRoute]) -> Vec<String> {
-        let link = |name, subnets: &[&str]| {
-            Link::new(name, true, &subnets.iter().map(|s| s.parse().unwrap()).collect::<Vec<_>>())
-        };
+    /// A default route with the best metric, in another table.
+    fn other_table_route(index: u32, gateway: &str) -> DefaultRoute {
+        DefaultRoute { is_main: false, ..main_route(index, gateway, 0) }
+    }
+
+    fn router(address: &str) -> Router {
+        Router { address: ip(address), interface: None }
+    }
+
+    fn link(name: &str, subnets: &[&str]) -> Link {
+        let subnets: Vec<IpNetwork> = subnets.iter().map(|subnet| subnet.parse().unwrap()).collect();
+        Link::new(name, true, &subnets)
+    }
+
+    /// The plan as text, on a host that has default routes through eth0 and the `extra_routes`. Each VIP is given with
+    /// the interface on which it is bound.
+    fn plan(addresses: &[(&str, Option<&str>)], routers: &[Router], extra_routes: &[DefaultRoute]) -> Vec<String> {
         let links = [
-            (1, link("lo", &["127.0.0.1/8"])),
-            (2, link("eth0", &["10.0.0.5/24", "fd00::5/64"])),
-            (3, link("eth1", &["10.1.0.5/24", "fd01::5/64"])),
+            (LOOPBACK, link("lo", &["127.0.0.1/8"])),
+            (ETH0, link("eth0", &["10.0.0.5/24", "fd00::5/64"])),
+            (ETH1, link("eth1", &["10.1.0.5/24", "fd01::5/64"])),
             (4, link("eth2", &["fe80::5/64"])),
             (5, link("kube-ipvs0", &["10.1.0.40/32"])),
         ];
-        let mut known = Vips::new("eth0");
-        for (vip, name) in vips {
-            known.insert(ip(vip), name.map(Into::into));
+        let mut vips = Vips::new("eth0");
+        for (address, interface) in addresses {
+            vips.insert(ip(address), interface.map(Into::into));
         }
-        let router = |(address, name): &(&str, Option<&str>)| Router {
-            address: ip(address),
-            interface: name.map(str::to_owned),
-        };
-        let routers: Vec<_> = routers.iter().map(router).collect();
-        let defaults = [&[default(2, "10.0.0.1", true, 100), default(2, "fe80::1", true, 100)], more].concat();
-        let (networks, missing) = Topology::new(&known, &routers, &links.into()).plan(&defaults);
+        let mut defaults = vec![main_route(ETH0, "10.0.0.1", ETH0_METRIC), main_route(ETH0, "fe80::1", ETH0_METRIC)];
+        defaults.extend_from_slice(extra_routes);
+
+        let (networks, missing) = Topology::new(&vips, routers, &links.into()).plan(&defaults);
+
         let mut lines = Vec::new();
         for Network { name, gateways, .. } in networks {
             lines.extend(gateways.iter().map(|(version, gateway)| format!("{name} {version} {}", gateway.unwrap())));
         }
-        lines.extend(
-            missing.iter().map(|MissingGateway { interface, version }| format!("{interface} {version} missing")),
-        );
+        for MissingGateway { interface, version } in missing {
+            lines.push(format!("{interface} {version} missing"));
+        }
         lines
     }
 
     #[test]
     fn a_vip_on_the_only_uplink_needs_nothing() {
-        let vpn = default(3, "10.1.0.1", false, 0);
-        assert_eq!(
-            plan(&[("10.0.0.40", Some("eth0")), ("10.9.0.1", Some("lo"))], &[("10.0.0.1", None)], &[vpn]),
-            [""; 0]
-        );
+        let vips = [("10.0.0.40", Some("eth0")), ("10.9.0.1", Some("lo"))];
+        let vpn = other_table_route(ETH1, "10.1.0.1");
+        assert_eq!(plan(&vips, &[router("10.0.0.1")], &[vpn]), [""; 0]);
     }
 
     #[test]
     fn a_second_network_takes_its_gateway_from_a_default_route_in_any_table() {
         let vips = [("10.1.0.40", None), ("fd99::40", Some("eth1"))];
         assert_eq!(plan(&vips, &[], &[]), ["eth1 IPv4 missing", "eth1 IPv6 missing"]);
-        let routes =
-            [default(3, "10.1.0.2", false, 0), default(3, "10.1.0.1", true, 200), default(3, "fd01::1", false, 0)];
-        assert_eq!(plan(&vips, &[("10.1.0.3", None)], &routes), ["eth1 IPv4 10.1.0.1", "eth1 IPv6 fd01::1"]);
+
+        // The main table takes precedence over a better metric elsewhere, and over a BGP peer.
+        let routes = [
+            other_table_route(ETH1, "10.1.0.2"),
+            main_route(ETH1, "10.1.0.1", 200),
+            other_table_route(ETH1, "fd01::1"),
+        ];
+        assert_eq!(plan(&vips, &[router("10.1.0.3")], &routes), ["eth1 IPv4 10.1.0.1", "eth1 IPv6 fd01::1"]);
     }
 
     #[test]
     fn a_directly_connected_peer_is_a_gateway() {
         let vips = [("10.9.0.1", None), ("fd99::1", None)];
-        let routers = [("10.7.0.1", None), ("10.1.0.3", None), ("10.1.0.2", None), ("fe80::9", Some("eth2"))];
+        let multihop = router("10.7.0.1");
+        let unnumbered = Router { interface: Some("eth2".to_owned()), ..router("fe80::9") };
+        // Of two peers on one link, the first is chosen.
+        let routers = [multihop, router("10.1.0.3"), router("10.1.0.2"), unnumbered];
         let expected = ["eth1 IPv4 10.1.0.3", "eth2 IPv4 fe80::9", "eth2 IPv6 fe80::9", "eth1 IPv6 missing"];
         assert_eq!(plan(&vips, &routers, &[]), expected);
     }
 
     #[test]
     fn equal_default_routes_all_need_a_return_path() {
-        let equal = default(3, "fe80::2", true, 100);
-        assert_eq!(plan(&[("fd99::1", None)], &[], &[equal]), ["eth0 IPv6 fe80::1", "eth1 IPv6 fe80::2"]);
+        let equal_route = main_route(ETH1, "fe80::2", ETH0_METRIC);
+        assert_eq!(plan(&[("fd99::1", None)], &[], &[equal_route]), ["eth0 IPv6 fe80::1", "eth1 IPv6 fe80::2"]);
     }
 }

@@ -24,24 +24,26 @@ pub(crate) fn warn_of_long_holds(
 ) -> impl Future<Output = ()> + Send + use<> {
     let has_path_fence = config.bgp.as_path_fence.is_some();
     async move {
-        let mut warned: BTreeSet<PeerKey> = BTreeSet::new();
+        let mut reported_peers: BTreeSet<PeerKey> = BTreeSet::new();
         loop {
             let hold_times = hold_times(&status.get_and_update());
             // A peer that is removed and added again is reported again.
-            warned.retain(|peer| status.get().contains_key(peer));
+            reported_peers.retain(|peer| status.get().contains_key(peer));
             for (peer, hold_time) in hold_times {
-                // With the AS-path fence, failover does not depend on MED.
-                let is_fenced = has_path_fence && hold_time.is_some();
-                if is_fenced || warned.contains(&peer) {
+                // With the AS-path fence, a new leader's route has a shorter AS path, so failover does not depend on MED.
+                // Routes that never expire are reported regardless.
+                let do_routes_expire = hold_time.is_some();
+                let is_fenced = has_path_fence && do_routes_expire;
+                if is_fenced || reported_peers.contains(&peer) {
                     continue;
                 }
                 let Some(text) = hold_time_warning(hold_time, &lease) else { continue };
-                if hold_time.is_some() {
+                if do_routes_expire {
                     tracing::info!(%peer, event = "hold_time_long", "{text}");
                 } else {
                     tracing::warn!(%peer, event = "hold_time_long", "{text}");
                 }
-                warned.insert(peer);
+                reported_peers.insert(peer);
             }
 
             if status.changed().await.is_err() {
@@ -67,6 +69,7 @@ fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option
                 .to_owned(),
         );
     };
+    // Some routers take a multiple of the hold time to remove the routes.
     let max_route_lifetime = hold * ROUTER_SLACK;
     if max_route_lifetime <= earliest_takeover {
         return None;
@@ -104,18 +107,18 @@ mod tests {
 
     #[test]
     fn a_hold_time_that_outlasts_the_lease_is_reported_with_a_remedy() {
-        let long = LeaseConfig { duration: Duration::from_secs(15), ..lease() };
-        assert_eq!(hold_time_warning(Some(Duration::from_secs(7)), &long), None);
+        let long_lease = LeaseConfig { duration: Duration::from_secs(15), ..lease() };
+        assert_eq!(hold_time_warning(Some(Duration::from_secs(7)), &long_lease), None);
         assert_eq!(
-            hold_time_warning(Some(Duration::from_secs(9)), &long).as_deref(),
+            hold_time_warning(Some(Duration::from_secs(9)), &long_lease).as_deref(),
             Some(
                 "this router keeps the route of an unreachable leader for 9 to 18 s (hold time 9 s), but another node \
              can take the lease after 14 s, so failover depends on MED; set --bgpHoldTimer (bgp_hold_time) to 7 or less \
              if this router does not compare MED"
             )
         );
-        let short = hold_time_warning(Some(Duration::from_secs(3)), &lease());
-        assert!(short.is_some_and(|text| text.contains("increase --leaseDuration (vip_leaseduration)")));
+        let short_lease_warning = hold_time_warning(Some(Duration::from_secs(3)), &lease());
+        assert!(short_lease_warning.is_some_and(|text| text.contains("increase --leaseDuration (vip_leaseduration)")));
         assert!(hold_time_warning(None, &lease()).is_some_and(|text| text.starts_with("hold time 0")));
     }
 }

@@ -97,6 +97,7 @@ impl RouteInstaller {
             // A route counts as managed before it is added, because a request that fails may still take effect.
             self.managed.extend(desired.changed_keys(&self.routes.get().desired));
 
+            // After a failure, the installed routes are not known for certain.
             let is_verified = now() < verify_at && self.routes.get().failure.is_none();
             let mut scope = if is_verified { Scope::Changed } else { Scope::All };
             let mut failure = self.try_reconcile(&desired, scope).await;
@@ -121,6 +122,7 @@ impl RouteInstaller {
 
             tokio::select! {
                 changed = self.desired.changed() => if changed.is_err() { return Ok(()) },
+                // Another program has removed a route.
                 () = monitor.changed() => verify_at = now(),
                 () = timer.until(Some(verify_at)) => {}
             }
@@ -160,16 +162,17 @@ impl RouteInstaller {
 
     /// The VIPs in this scope, and those of them that have a route.
     async fn survey_routes(&self, desired: &Set<Vip>, scope: Scope) -> Result<Survey, net::Error> {
-        let published = self.routes.get();
+        let last_report = self.routes.get();
         if scope == Scope::All {
             let present = self.list_routes().await?;
-            let vips = present.iter().chain(desired).chain(published.installed.keys()).copied().collect();
+            let vips = present.iter().chain(desired).chain(last_report.installed.keys()).copied().collect();
             return Ok(Survey { vips, present });
         }
 
-        let vips: BTreeSet<Vip> = desired.changed_keys(&published.desired).chain(&self.strays).copied().collect();
+        // Strays are always included, because they may have become orphans since.
+        let vips: BTreeSet<Vip> = desired.changed_keys(&last_report.desired).chain(&self.strays).copied().collect();
         let mut present = vips.clone();
-        present.retain(|vip| published.installed.contains_key(vip) || self.strays.contains(vip));
+        present.retain(|vip| last_report.installed.contains_key(vip) || self.strays.contains(vip));
         Ok(Survey { vips, present })
     }
 
@@ -184,10 +187,10 @@ impl RouteInstaller {
         let (mut installed, undesired): (BTreeSet<Vip>, BTreeSet<Vip>) =
             vips.iter().partition(|vip| desired.contains(*vip));
         // Another program may use the same protocol number, so not every unwanted route is removed.
-        let (removed, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
+        let (to_remove, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
             undesired.intersection(&present).partition(|vip| self.managed.contains(vip) || self.is_orphan(**vip));
         self.strays = strays;
-        let removed = addresses(removed.iter());
+        let removed = addresses(to_remove.iter());
         let mut added = addresses(installed.difference(&present));
 
         self.table.remove(&self.host, &removed).await?;

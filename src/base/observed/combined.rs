@@ -123,32 +123,72 @@ mod tests {
         assert_eq!([Agreement::Any, Agreement::All].map(combine), [Some(any), Some(all)]);
     }
 
+    const MAX_BACKENDS: usize = 3;
+
+    /// What a step of the property test changes: a field of one backend, or the number of enabled backends.
+    #[derive(Clone, Copy, Debug)]
+    enum Target {
+        Outstanding,
+        Advertised,
+        Contested,
+        Recipients,
+        LanErrors,
+        Warnings,
+        BackendCount,
+    }
+
+    const TARGETS: &[Target] = &[
+        Target::Outstanding,
+        Target::Advertised,
+        Target::Contested,
+        Target::Recipients,
+        Target::LanErrors,
+        Target::Warnings,
+        Target::BackendCount,
+    ];
+
+    #[derive(Debug)]
+    struct Edit {
+        /// The index of the backend to edit, or of the last one to enable.
+        position: usize,
+        target: Target,
+        vip: Vip,
+        /// `None` removes the VIP from the field.
+        value: Option<u64>,
+    }
+
+    fn edit() -> impl Strategy<Value = Edit> {
+        let fields = (0..MAX_BACKENDS, prop::sample::select(TARGETS), 0..3_u8, prop::option::of(0..2_u64));
+        fields.prop_map(|(position, target, last, value)| Edit { position, target, vip: vip(last), value })
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 32, ..ProptestConfig::default() })]
 
         #[test]
-        fn updates_agree_with_a_fresh_combination(
-            edits in prop::collection::vec((0..3_usize, 0..7, 0..3_u8, prop::option::of(0..2_u64)), 1..100),
-        ) {
-            let mut backends = vec![BackendStatus::default(); 3];
-            let mut count = 2;
+        fn updates_agree_with_a_fresh_combination(edits in prop::collection::vec(edit(), 1..100)) {
+            let mut backends = vec![BackendStatus::default(); MAX_BACKENDS];
+            let mut enabled_count = 2;
             let mut combined = [Agreement::All, Agreement::Any].map(CombinedStatus::new);
-            for (position, field, last, value) in edits {
+            for Edit { position, target, vip, value } in edits {
                 let backend = &mut backends[position];
                 let text = value.map(|value| value.to_string());
                 let since = Instant::from_boot(std::time::Duration::ZERO);
-                match field {
-                    0 => _ = backend.outstanding.put(vip(last), value.is_some()),
-                    1 => _ = backend.advertised.put(vip(last), value),
-                    2 => _ = backend.contested.put(vip(last), value.is_some()),
-                    3 => _ = backend.recipients.put(vip(last), text.map(|name| vec![Recipient { name, since }])),
-                    4 => _ = backend.lan_errors.put(vip(last), text),
-                    5 => _ = backend.warnings.put(vip(last), text),
-                    _ => count = position + 1,
+                let recipients = text.clone().map(|name| vec![Recipient { name, since }]);
+                match target {
+                    Target::Outstanding => _ = backend.outstanding.put(vip, value.is_some()),
+                    Target::Advertised => _ = backend.advertised.put(vip, value),
+                    Target::Contested => _ = backend.contested.put(vip, value.is_some()),
+                    Target::Recipients => _ = backend.recipients.put(vip, recipients),
+                    Target::LanErrors => _ = backend.lan_errors.put(vip, text),
+                    Target::Warnings => _ = backend.warnings.put(vip, text),
+                    Target::BackendCount => enabled_count = position + 1,
                 }
+
+                let enabled_backends = &backends[..enabled_count];
                 for combined in &mut combined {
-                    let fresh = CombinedStatus::new(combined.agreement).update(backends[..count].to_vec());
-                    prop_assert_eq!(combined.update(backends[..count].to_vec()), fresh);
+                    let fresh = CombinedStatus::new(combined.agreement).update(enabled_backends.to_vec());
+                    prop_assert_eq!(combined.update(enabled_backends.to_vec()), fresh);
                 }
             }
         }

@@ -17,7 +17,7 @@ pub fn lifetime(until: Until, now: Instant) -> Option<u32> {
         Until::Forever => Some(FOREVER),
         Until::At(end) => {
             let seconds = end.saturating_since(now + LATE).as_secs();
-            u32::try_from(seconds).ok().filter(|seconds| *seconds > 0)
+            if seconds == 0 { None } else { u32::try_from(seconds).ok() }
         }
     }
 }
@@ -29,8 +29,10 @@ mod tests {
     #[test]
     fn the_address_expires_before_ownership_does() {
         let at = |millis| Instant::from_boot(Duration::from_millis(millis));
-        let left = [4750, 4400, 4399, 1400, 1399, 0].map(|left| lifetime(Until::At(at(10_000 + left)), at(10_000)));
-        assert_eq!(left, [Some(4), Some(4), Some(3), Some(1), None, None]);
+        // Each lifetime is the remaining time minus `LATE`, rounded down.
+        let remaining_millis = [4750, 4400, 4399, 1400, 1399, 0];
+        let lifetimes = remaining_millis.map(|millis| lifetime(Until::At(at(10_000 + millis)), at(10_000)));
+        assert_eq!(lifetimes, [Some(4), Some(4), Some(3), Some(1), None, None]);
         assert_eq!(lifetime(Until::Forever, at(0)), Some(FOREVER));
     }
 }

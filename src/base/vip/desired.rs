@@ -198,6 +198,7 @@ mod tests {
     use super::*;
     use crate::base::vip::{Leftovers, Nodes, ObjectName};
 
+    const TERM: u64 = 7;
     const PREFERENCE: Preference = Preference { med: Some(1), local_pref: Some(2), prepend: 3 };
 
     fn at(millis: u64) -> Instant {
@@ -226,7 +227,7 @@ mod tests {
         )
     }
 
-    /// The desired VIPs with the time of each deadline filled in.
+    /// The desired VIPs with the time of each deadline filled in, and when they next change.
     fn desired(facts: &Facts, now: Instant) -> (VipSet, Option<Instant>) {
         let (vips, next) = desired_of(facts, |_| true, now);
         let deadlines = facts.deadlines();
@@ -234,6 +235,7 @@ mod tests {
         (fixed.collect(), next)
     }
 
+    /// VIP 1 is claimed under the lease "a", which gives this grant.
     fn facts(grant: Grant) -> Facts {
         Facts {
             control_plane: vec![claim(1, lease("a"))].into(),
@@ -245,8 +247,9 @@ mod tests {
     #[test]
     fn the_leader_withdraws_shortly_before_expiry() {
         let until = Until::At(at(10_000));
-        let facts = facts(advertise(Until::At(at(10_000)), 7));
-        let announced = (VipSet::from([(vip(1), announce(until, 7))]), Some(at(9_750)));
+        let facts = facts(advertise(Until::At(at(10_000)), TERM));
+        // The withdrawal starts `WITHDRAW_LEAD` before the expiry.
+        let announced = (VipSet::from([(vip(1), announce(until, TERM))]), Some(at(9_750)));
         assert_eq!(desired(&facts, at(0)), announced);
         assert_eq!(desired(&facts, at(9_749)), announced);
         assert_eq!(desired(&facts, at(9_750)), (VipSet::new(), None));
@@ -255,8 +258,8 @@ mod tests {
 
     #[test]
     fn a_vip_without_expiry_is_advertised_indefinitely() {
-        let facts = facts(advertise(Until::Forever, 7));
-        assert_eq!(desired(&facts, at(0)), (VipSet::from([(vip(1), announce(Until::Forever, 7))]), None));
+        let facts = facts(advertise(Until::Forever, TERM));
+        assert_eq!(desired(&facts, at(0)), (VipSet::from([(vip(1), announce(Until::Forever, TERM))]), None));
     }
 
     #[test]
@@ -264,7 +267,7 @@ mod tests {
         let mut facts = facts(Grant::UNKNOWN);
         facts.control_plane = vec![Claim { is_new: true, ..claim(1, lease("a")) }].into();
         let tenures = [Tenure::First, Tenure::Settled, Tenure::Ending].map(|tenure| {
-            facts.grants.insert(lease("a"), advertise(Until::Forever, 7).at(tenure));
+            facts.grants.insert(lease("a"), advertise(Until::Forever, TERM).at(tenure));
             match desired(&facts, at(0)).0.remove(&vip(1)) {
                 Some(DesiredVip::Announce(announcement)) => announcement.tenure,
                 other => panic!("{other:?}"),
@@ -299,7 +302,7 @@ mod tests {
 
     #[test]
     fn shutdown_withdraws_every_vip() {
-        let facts = Facts { is_leaving: true, ..facts(advertise(Until::Forever, 7)) };
+        let facts = Facts { is_leaving: true, ..facts(advertise(Until::Forever, TERM)) };
         assert_eq!(
             (desired(&facts, at(0)), facts.leftovers(&facts.control_plane[0])),
             ((VipSet::new(), None), Leftovers::Remove)
@@ -308,8 +311,8 @@ mod tests {
 
     #[test]
     fn a_renewal_changes_the_deadline_and_no_vip() {
-        let before = facts(advertise(Until::At(at(5_000)), 7));
-        let after = facts(advertise(Until::At(at(6_000)), 7));
+        let before = facts(advertise(Until::At(at(5_000)), TERM));
+        let after = facts(advertise(Until::At(at(6_000)), TERM));
         let (vips, _) = desired_of(&after, |_| true, at(0));
         assert_eq!(desired_of(&before, |_| true, at(0)).0, vips);
         assert_eq!(vips[&vip(1)].until(&after.deadlines()), Until::At(at(6_000)));
@@ -320,7 +323,7 @@ mod tests {
     #[test]
     fn claims_are_selected_by_owner() {
         let service = Claim { owner: Owner::Service(ObjectName::new("a", "b")), ..claim(2, lease("a")) };
-        let mut facts = facts(advertise(Until::Forever, 7));
+        let mut facts = facts(advertise(Until::Forever, TERM));
         facts.services.insert(vip(2), [service].into());
         let vips = |owners| desired_of(&facts, owners, at(0)).0.keys().copied().collect::<Vec<_>>();
         assert_eq!(vips(Owner::is_service), [vip(2)]);
@@ -340,35 +343,40 @@ mod tests {
             ]
             .into(),
             grants: [
-                (lease("a"), advertise(early, 7)),
-                (lease("b"), advertise(late, 8)),
+                (lease("a"), advertise(early, TERM)),
+                (lease("b"), advertise(late, TERM + 1)),
                 (lease("c"), Grant::Withdraw(Leftovers::Remove)),
-                (Nodes::Healthy, advertise(Until::Forever, 9)),
+                (Nodes::Healthy, advertise(Until::Forever, TERM + 2)),
             ]
             .into(),
             ..Facts::default()
         };
-        let all = [(vip(1), announce(early, 7)), (vip(2), announce(late, 8)), (vip(4), announce(Until::Forever, 9))];
-        assert_eq!(desired(&facts, at(0)), (VipSet::from(all.clone()), Some(at(4_750))));
-        assert_eq!(desired(&facts, at(4_750)), (all[1..].iter().cloned().collect(), Some(at(5_750))));
+        let expected = [
+            (vip(1), announce(early, TERM)),
+            (vip(2), announce(late, TERM + 1)),
+            (vip(4), announce(Until::Forever, TERM + 2)),
+        ];
+        assert_eq!(desired(&facts, at(0)), (VipSet::from(expected.clone()), Some(at(4_750))));
+        assert_eq!(desired(&facts, at(4_750)), (expected[1..].iter().cloned().collect(), Some(at(5_750))));
     }
 
     #[test]
     fn the_claim_that_expires_later_wins() {
         let early = Until::At(at(5_000));
         let late = Until::At(at(6_000));
-        for (one, other) in [("a", "b"), ("b", "a")] {
+        for (first, second) in [("a", "b"), ("b", "a")] {
             let facts = Facts {
-                control_plane: vec![claim(1, lease(one)), claim(1, lease(other)), claim(1, lease("c"))].into(),
+                control_plane: vec![claim(1, lease(first)), claim(1, lease(second)), claim(1, lease("c"))].into(),
                 grants: [
-                    (lease("a"), advertise(early, 7)),
-                    (lease("b"), advertise(late, 8)),
+                    (lease("a"), advertise(early, TERM)),
+                    (lease("b"), advertise(late, TERM + 1)),
                     (lease("c"), Grant::Bind { until: at(9_000) }),
                 ]
                 .into(),
                 ..Facts::default()
             };
-            assert_eq!(desired(&facts, at(0)).0, VipSet::from([(vip(1), announce(late, 8))]));
+            assert_eq!(desired(&facts, at(0)).0, VipSet::from([(vip(1), announce(late, TERM + 1))]));
+            // The binding lasts longest, but applies only when both advertisements have ended.
             assert_eq!(desired(&facts, at(5_750)).0, VipSet::from([(vip(1), DesiredVip::Bind { until: at(9_000) })]));
         }
     }

@@ -45,7 +45,7 @@ impl Lifetimes {
     pub(crate) fn due(&self, deadlines: &BTreeMap<Vip, Until>, now: Instant) -> Vec<Vip> {
         let worth_extending = self.extendable(deadlines, now, MIN_EXTENSION);
         if worth_extending.is_empty() {
-            return worth_extending;
+            return Vec::new();
         }
 
         // Addresses under one lease share a deadline, so the distinct deadlines count the leases.
@@ -92,42 +92,59 @@ impl Lifetimes {
 mod tests {
     use super::*;
 
+    fn at(millis: u64) -> Instant {
+        Instant::from_boot(Duration::from_millis(millis))
+    }
+
+    fn vip(last: u8) -> Vip {
+        Vip::new([192, 0, 2, last].into())
+    }
+
+    /// Gives VIP 1 the first deadline, VIP 2 the second, and so on.
+    fn deadlines(millis: &[u64]) -> BTreeMap<Vip, Until> {
+        (1..).zip(millis).map(|(last, until)| (vip(last), Until::At(at(*until)))).collect()
+    }
+
     #[test]
     fn lifetimes_are_extended_on_renewal_and_once_before_expiry() {
-        let at = |millis| Instant::from_boot(Duration::from_millis(millis));
-        let vip = Vip::new([192, 0, 2, 1].into());
-        let wanted = |until| BTreeMap::from([(vip, Until::At(at(until)))]);
+        let lease = deadlines(&[4750]);
+        let renewed_lease = deadlines(&[5750]);
         let mut lifetimes = Lifetimes::default();
-        let see = |lifetimes: &Lifetimes, until, now| {
-            (lifetimes.due(&wanted(until), at(now)).len(), lifetimes.next(&wanted(until), at(now)))
-        };
-        assert_eq!(see(&lifetimes, 4750, 0), (0, None));
-        // The lifetime ends at 4000, and ownership would allow 4350.
-        lifetimes.record(vip, Until::At(at(4750)), at(0));
-        assert_eq!(see(&lifetimes, 4750, 1000), (0, Some(at(3330))));
-        assert_eq!(see(&lifetimes, 5750, 1010), (1, Some(at(4330))));
-        assert_eq!(see(&lifetimes, 4750, 3330), (1, None));
-        lifetimes.record(vip, Until::At(at(4750)), at(3330));
-        assert_eq!(see(&lifetimes, 4750, 3340), (0, None));
-        lifetimes.forget(&vip);
-        assert_eq!(see(&lifetimes, 5750, 3360), (0, None));
+        assert_eq!(lifetimes.due(&lease, at(0)), []);
+        assert_eq!(lifetimes.next(&lease, at(0)), None);
+
+        // The lifetime ends at 4000, and ownership would allow 4350. The final extension is due 1020 ms before that.
+        lifetimes.record(vip(1), Until::At(at(4750)), at(0));
+        assert_eq!(lifetimes.due(&lease, at(1000)), []);
+        assert_eq!(lifetimes.next(&lease, at(1000)), Some(at(3330)));
+
+        // A renewal allows an extension at once.
+        assert_eq!(lifetimes.due(&renewed_lease, at(1010)), [vip(1)]);
+        assert_eq!(lifetimes.next(&renewed_lease, at(1010)), Some(at(4330)));
+
+        // Without the renewal, the final extension is the last.
+        assert_eq!(lifetimes.due(&lease, at(3330)), [vip(1)]);
+        assert_eq!(lifetimes.next(&lease, at(3330)), None);
+        lifetimes.record(vip(1), Until::At(at(4750)), at(3330));
+        assert_eq!(lifetimes.due(&lease, at(3340)), []);
+        assert_eq!(lifetimes.next(&lease, at(3340)), None);
+
+        lifetimes.forget(&vip(1));
+        assert_eq!(lifetimes.due(&renewed_lease, at(3360)), []);
+        assert_eq!(lifetimes.next(&renewed_lease, at(3360)), None);
     }
 
     #[test]
     fn lifetimes_of_a_few_leases_are_aligned_but_never_shortened() {
-        let at = |millis| Instant::from_boot(Duration::from_millis(millis));
-        let vip = |last| Vip::new([192, 0, 2, last].into());
-        let due = |lifetimes: &Lifetimes, untils: &[u64], now| {
-            let wanted = (1..).zip(untils).map(|(last, until)| (vip(last), Until::At(at(*until)))).collect();
-            lifetimes.due(&wanted, at(now))
-        };
         let mut lifetimes = Lifetimes::default();
         lifetimes.record(vip(1), Until::At(at(4750)), at(0));
         lifetimes.record(vip(2), Until::At(at(4850)), at(100));
         // The second has 3.45 s left, so setting its lifetime now would shorten it.
-        assert_eq!(due(&lifetimes, &[5750, 4850], 1000), [vip(1)]);
+        assert_eq!(lifetimes.due(&deadlines(&[5750, 4850]), at(1000)), [vip(1)]);
+
+        // The first gains only 100 ms, but is renewed with the second, unless there are too many leases.
         lifetimes.record(vip(1), Until::At(at(5750)), at(1000));
-        assert_eq!(due(&lifetimes, &[5750, 5850], 1100), [vip(1), vip(2)]);
-        assert_eq!(due(&lifetimes, &[5750, 5850, 5900, 5910, 5920], 1100), [vip(2)]);
+        assert_eq!(lifetimes.due(&deadlines(&[5750, 5850]), at(1100)), [vip(1), vip(2)]);
+        assert_eq!(lifetimes.due(&deadlines(&[5750, 5850, 5900, 5910, 5920]), at(1100)), [vip(2)]);
     }
 }

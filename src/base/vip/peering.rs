@@ -19,13 +19,20 @@ pub(crate) struct Peering {
 impl Peering {
     /// Whether only the AS path can make routers prefer one of the two nodes' routes.
     ///
-    /// Routers compare MED within one neighboring AS, and do not pass it on to other ASes (RFC 4271 §5.1.4).
+    /// Routers compare MED within one neighboring AS, and do not pass it on to other ASes (RFC 4271 §5.1.4). The *path
+    /// fence* uses AS path prepends instead, so that the newer owner's route is the shorter one.
     pub(crate) fn needs_path_fence(&self, other: &Self) -> bool {
-        if self.local_as != other.local_as || self.has_local_router || other.has_local_router {
+        // The routes come from different neighboring ASes.
+        if self.local_as != other.local_as {
             return true;
         }
-        let are_known = !self.router_as.is_empty() && !other.router_as.is_empty();
-        are_known && self.router_as.is_disjoint(&other.router_as)
+        // A router on the node does not pass the MED on to the routers that choose between the nodes.
+        if self.has_local_router || other.has_local_router {
+            return true;
+        }
+        // No AS receives both routes directly. A node that has had no session yet proves nothing.
+        let are_routers_known = !self.router_as.is_empty() && !other.router_as.is_empty();
+        are_routers_known && self.router_as.is_disjoint(&other.router_as)
     }
 }
 
