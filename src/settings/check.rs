@@ -50,7 +50,7 @@ use std::path::PathBuf;
 
 use super::options::{
     ARP_BURST_RATE, AS_PATH_FENCE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
-    KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SHARE_VIP,
+    KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE_VIP, RETURN_PATH, SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
 };
 use super::{Config, ConfigErrors, Finding, MetalConfig, ProviderConfig, RawConfig};
 use reader::{Reader, Validated};
@@ -168,11 +168,11 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let symmetric_return_path = reader.switch(&RETURN_PATH);
     let honors_exclude_label = metallb::implied_switch(reader, &EXCLUDE_LABEL);
     let metallb_namespace = metallb::parse_namespace(reader, store.as_ref().ok());
-    let shares_control_plane_vip = reader.switch(&SHARE_VIP);
+    let shares_control_plane_vip = reader.switch(&SHARE_CONTROL_PLANE_VIP);
     let valid_services = services.as_ref().ok().and_then(Option::as_ref);
     let heartbeat_interval = failover::parse_heartbeat_interval(reader, valid_election, valid_services);
     let heartbeat_port = reader.number(&HEARTBEAT_PORT);
-    let preserves_vip = reader.switch(&PRESERVE);
+    let preserves_vip = reader.switch(&PRESERVE_VIP);
     let services_holdover = reader.switch(&SERVICES_HOLDOVER);
     let services_lease = valid_services.and_then(|services| services::lease_without_election(reader, services));
     let priority = priority::parse_priority(reader, node_name.as_deref().unwrap_or_default());

@@ -2,7 +2,7 @@
 //! [`Declaration`]). Parsing, both file formats, the JSON schema, help, completions, the reference pages and reloads
 //! are derived from it.
 //!
-//! It lists every current and former kube-vip flag and variable with its support status ([`Class`]).
+//! It lists every current and former kube-vip flag and variable with its [`support`] status.
 
 mod announce;
 mod balancer;
@@ -18,6 +18,7 @@ mod metal;
 mod node;
 mod reload;
 mod services;
+pub(super) mod support;
 
 pub(crate) use announce::*;
 pub(crate) use balancer::*;
@@ -33,6 +34,7 @@ pub(crate) use logging::*;
 pub(crate) use metal::*;
 pub(crate) use node::*;
 pub(crate) use services::*;
+pub use support::{Class, Life, Mode};
 
 /// What a value looks like on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,55 +131,6 @@ impl Group {
     }
 }
 
-/// An unsupported kube-vip mode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    /// WireGuard tunnels.
-    WireGuard,
-    /// Routes handed to FRR's zebra.
-    Zebra,
-}
-
-impl Mode {
-    /// All, in the order of the compatibility page.
-    pub const ALL: [Self; 2] = [Self::WireGuard, Self::Zebra];
-
-    /// The mode's name in messages.
-    #[must_use]
-    pub const fn title(self) -> &'static str {
-        match self {
-            Self::WireGuard => "WireGuard mode",
-            Self::Zebra => "routes to zebra",
-        }
-    }
-}
-
-/// An option's support status. The variants have released names; rows set them with the methods of `Declaration`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
-    /// Supported.
-    Works,
-    /// Enables an unsupported mode, and is rejected if on.
-    Turns(Mode),
-    /// Configures an unsupported mode, and has no effect.
-    Of(Mode),
-    /// The behaviour is built in. The explanation follows a colon in messages.
-    Anyway(&'static str),
-    /// Ignored, with a warning unless it is set to false. The reason follows a colon in messages.
-    Ignored(&'static str),
-}
-
-/// Which versions of kube-vip have an option. The type and its variants have released names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Life {
-    /// A vipcast extension.
-    Ours,
-    /// Present in v1.2.3, and introduced in the given version (empty if unknown).
-    Since(&'static str),
-    /// Removed from kube-vip. Holds the first and last versions that had it.
-    Lived(&'static str, &'static str),
-}
-
 /// One option.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
@@ -218,6 +171,16 @@ impl Spec {
         row.map_or(&Rules::NONE, |row| &row.rules)
     }
 
+    /// Whether vipcast implements the option.
+    pub(super) const fn is_supported(&self) -> bool {
+        matches!(self.class, support::Supported)
+    }
+
+    /// Whether only vipcast has the option.
+    pub(super) const fn is_extension(&self) -> bool {
+        matches!(self.life, support::Extension)
+    }
+
     /// Whether this is one of `specs`.
     pub(crate) fn is_one_of(&self, specs: &[&Self]) -> bool {
         specs.iter().any(|other| other.flag == self.flag)
@@ -232,7 +195,7 @@ impl Spec {
     /// Whether the option appears in `--help` and `docs/configuration.md`. The others are in `docs/compatibility.md`.
     #[must_use]
     pub const fn is_shown(&self) -> bool {
-        matches!(self.class, Class::Works | Class::Turns(_))
+        matches!(self.class, support::Supported | support::EnablesUnsupported(_))
     }
 }
 
@@ -247,6 +210,7 @@ impl Spec {
 /// ```
 ///
 /// The right-hand side is a constructor of [`Declaration`] without its `group` argument, followed by its setters.
+/// It is evaluated twice, because the `Spec` must be a static of its own for the row and the validators to refer to.
 macro_rules! options {
     (
         $table:ident:
@@ -297,6 +261,7 @@ pub fn named(name: &str) -> Option<&'static Spec> {
     specs.find(|spec| spec.flag == name || spec.aliases.contains(&name) || spec.variables.contains(&name))
 }
 
+/// The array behind [`OPTIONS`].
 static ALL: [&Spec; count_rows(&TABLES)] = concatenate(&TABLES);
 
 /// The total number of rows.

@@ -1,10 +1,12 @@
 //! The tables of `docs/configuration.md` and `docs/compatibility.md`, from the table of options.
+//!
+//! Both pages are compiled in. `vipcast reference` prints a page with its tables regenerated and its prose unchanged.
 
 use std::ops::Range;
 
 use super::file;
 use super::option_keys::{KEYS, Key};
-use super::options::{Class, Group, Kind, Life, Mode, OPTIONS, Spec};
+use super::options::{Group, Kind, Mode, OPTIONS, Spec, support};
 
 /// A generated table, and the heading under which it stands.
 struct Section {
@@ -47,20 +49,22 @@ fn group_section(group: Group) -> Section {
 /// The page `docs/compatibility.md`.
 #[must_use]
 pub fn compatibility() -> String {
-    let is_supported = |spec: &Spec| spec.class == Class::Works && spec.life != Life::Ours;
-    let mut sections = vec![compatibility_section("Supported options", is_supported)];
+    let mut sections =
+        vec![compatibility_section("Supported options", |spec| spec.is_supported() && !spec.is_extension())];
     sections.extend(Mode::ALL.map(unsupported_mode_section));
     sections.extend([
-        compatibility_section("Built-in behaviour", |spec| matches!(spec.class, Class::Anyway(_))),
-        compatibility_section("Ignored options", |spec| matches!(spec.class, Class::Ignored(_))),
-        compatibility_section("vipcast extensions", |spec| spec.life == Life::Ours),
+        compatibility_section("Built-in behaviour", |spec| matches!(spec.class, support::BuiltIn(_))),
+        compatibility_section("Ignored options", |spec| matches!(spec.class, support::Ignored(_))),
+        compatibility_section("vipcast extensions", Spec::is_extension),
     ]);
     replace_tables(include_str!("../../docs/compatibility.md"), &sections)
 }
 
 fn unsupported_mode_section(mode: Mode) -> Section {
     let title = format!("Not supported: {}", mode.title());
-    compatibility_section(&title, |spec| spec.class == Class::Turns(mode) || spec.class == Class::Of(mode))
+    compatibility_section(&title, |spec| {
+        spec.class == support::EnablesUnsupported(mode) || spec.class == support::ConfiguresUnsupported(mode)
+    })
 }
 
 fn compatibility_section(title: &str, includes: impl Fn(&Spec) -> bool) -> Section {
@@ -89,7 +93,7 @@ fn replace_tables(page: &str, sections: &[Section]) -> String {
 fn find_table(page: &str, heading: &str) -> Option<Range<usize>> {
     let heading_start = page.find(&format!("\n{heading}\n"))?;
     let line_break = page.get(heading_start..)?.find("\n|")?;
-    let start = heading_start + line_break + 1;
+    let start = heading_start + line_break + "\n".len();
 
     let lines = page.get(start..)?.split_inclusive('\n');
     let length: usize = lines.take_while(|line| line.starts_with('|')).map(str::len).sum();
@@ -150,10 +154,11 @@ fn format_as_code(items: &[impl AsRef<str>]) -> String {
 fn compatibility_row(spec: &Spec) -> String {
     let flags = if spec.is_flag { format_as_code(&all_flags(spec)) } else { String::new() };
     let versions = match spec.life {
-        Life::Ours => "–".to_owned(),
-        Life::Since("") => "in v1.2.3".to_owned(),
-        Life::Since(first) => format!("since {first}"),
-        Life::Lived(first, last) => format!("{first} to {last}"),
+        support::Extension => "–".to_owned(),
+        // The first version is unknown.
+        support::InKubeVipSince("") => "in v1.2.3".to_owned(),
+        support::InKubeVipSince(first) => format!("since {first}"),
+        support::InKubeVipBetween(first, last) => format!("{first} to {last}"),
     };
     format!(
         "| {flags} | {} | {versions} | {} | {} |\n",
@@ -166,9 +171,12 @@ fn compatibility_row(spec: &Spec) -> String {
 /// The option's support status and differences from kube-vip.
 fn support_status(spec: &Spec) -> String {
     let status = match spec.class {
-        Class::Works | Class::Of(_) => "",
-        Class::Turns(_) => "**rejected if enabled**",
-        Class::Anyway(how) | Class::Ignored(how) => how,
+        // The heading of the section already gives the status.
+        support::Supported | support::ConfiguresUnsupported(_) => "",
+        support::EnablesUnsupported(_) => "**rejected if enabled**",
+        support::BuiltIn(explanation) | support::Ignored(explanation) => explanation,
     };
-    [status, spec.differs].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
+    let mut parts = vec![status, spec.differs];
+    parts.retain(|part| !part.is_empty());
+    parts.join("; ")
 }

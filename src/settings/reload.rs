@@ -37,9 +37,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::settings::options::{Class, Kind, OPTIONS, Spec, named};
+    use crate::settings::options::{Kind, OPTIONS, Spec, named};
     use crate::settings::tests::config;
     use crate::settings::{Command, HostFacts, RawConfig, check};
+
+    /// Options that no sample changes are skipped. This bound keeps the test from skipping most of them unnoticed.
+    const MIN_TESTED_OPTIONS: usize = 85;
 
     /// Configurations that together use most options.
     const BASES: [&str; 3] = [
@@ -50,9 +53,10 @@ mod tests {
          leaderElectionType=etcd etcdEndpoints=http://e:2379",
     ];
 
-    fn with_option(base: &str, more: Option<(&'static Spec, &str)>) -> Option<Config> {
+    /// The configuration of `base` and one more option, or `None` if it is invalid.
+    fn with_option(base: &str, option: Option<(&'static Spec, &str)>) -> Option<Config> {
         let flags = base.split_whitespace().filter_map(|flag| flag.split_once('='));
-        let flags = flags.map(|(name, value)| (named(name).unwrap(), value)).chain(more);
+        let flags = flags.map(|(name, value)| (named(name).unwrap(), value)).chain(option);
         let raw = RawConfig::new(flags.map(|(spec, value)| (spec, value.to_owned())), []);
         check(&raw, Command::Manager, &HostFacts::elsewhere(&raw)).ok().map(|checked| checked.config)
     }
@@ -72,8 +76,8 @@ mod tests {
     /// The first configuration pair that differs by a sample value of `spec`.
     fn changed_by<'a>(spec: &'static Spec, running: &'a [Config]) -> Option<(&'a Config, Config)> {
         for (base, old) in BASES.into_iter().zip(running) {
-            let mut valid = samples(spec).iter().filter_map(|value| with_option(base, Some((spec, value))));
-            if let Some(new) = valid.find(|new| format!("{new:?}") != format!("{old:?}")) {
+            let mut candidates = samples(spec).iter().filter_map(|value| with_option(base, Some((spec, value))));
+            if let Some(new) = candidates.find(|new| format!("{new:?}") != format!("{old:?}")) {
                 return Some((old, new));
             }
         }
@@ -84,14 +88,15 @@ mod tests {
     fn a_changed_option_is_applied_or_reported() {
         let running = BASES.map(|base| with_option(base, None).unwrap());
         let mut tested = 0;
-        for &spec in OPTIONS.iter().filter(|spec| spec.class == Class::Works) {
+        for &spec in OPTIONS.iter().filter(|spec| spec.is_supported()) {
             let Some((old, new)) = changed_by(spec, &running) else { continue };
             let (reloaded, pending) = old.apply_reload(new.clone());
+            // `Config` holds secrets, which have no `PartialEq`.
             let is_applied = format!("{reloaded:?}") == format!("{new:?}");
             assert_eq!(is_applied, pending.is_empty(), "{}: {pending:?}", spec.flag);
             tested += 1;
         }
-        assert!(tested >= 85, "the samples change only {tested} options");
+        assert!(tested >= MIN_TESTED_OPTIONS, "the samples change only {tested} options");
     }
 
     #[test]
@@ -117,7 +122,9 @@ mod tests {
         assert_eq!((reloaded.vips[0].to_string(), reloaded.interface), ("10.88.0.41/32".to_owned(), None));
         assert_eq!(reloaded.log.level, crate::settings::LogLevel::Debug);
 
-        let (reloaded, pending) = config(&[], &[]).apply_reload(config(&flags[1..4], &[]));
+        // Without an election there is no fence, so the same BGP changes are applied.
+        let bgp_flags = [("bgppeers", "10.0.0.2:65002"), ("localAS", "65009"), ("bgpHoldTimer", "90")];
+        let (reloaded, pending) = config(&[], &[]).apply_reload(config(&bgp_flags, &[]));
         assert_eq!((pending, reloaded.bgp.local_as), (Vec::<String>::new(), 65009));
         assert_eq!(
             (reloaded.bgp.hold_time, reloaded.bgp.peers[0].name()),

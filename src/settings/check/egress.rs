@@ -5,7 +5,8 @@ use ipnetwork::IpNetwork;
 use super::reader::{Reader, Validated};
 use crate::settings::EgressConfig;
 use crate::settings::options::{
-    EGRESS_CLEAN, EGRESS_PODS, EGRESS_PORT, EGRESS_SERVICES, EGRESS_SNAT, FWMARK_MASK, INSTANCE_NAME, Spec,
+    EGRESS_CLEAN, EGRESS_EXCLUDE_CLUSTER, EGRESS_POD_NETWORKS, EGRESS_SERVICE_NETWORKS, EGRESS_TUNNEL_PORT,
+    FWMARK_MASK, INSTANCE_NAME, Spec,
 };
 use crate::settings::scalar::{go_integer, listed, shortened};
 
@@ -15,11 +16,11 @@ const MIN_MARK_BITS: u32 = 4;
 const KUBERNETES_MARK_BITS: u32 = 0xc000;
 
 pub(super) fn parse_egress(reader: &mut Reader<'_>) -> Validated<EgressConfig> {
-    let pod_networks = parse_networks(reader, &EGRESS_PODS);
-    let service_networks = parse_networks(reader, &EGRESS_SERVICES);
-    let excludes_cluster = reader.switch(&EGRESS_SNAT);
+    let pod_networks = parse_networks(reader, &EGRESS_POD_NETWORKS);
+    let service_networks = parse_networks(reader, &EGRESS_SERVICE_NETWORKS);
+    let excludes_cluster = reader.switch(&EGRESS_EXCLUDE_CLUSTER);
     let removes_tables = reader.switch(&EGRESS_CLEAN);
-    let port = reader.number(&EGRESS_PORT);
+    let port = reader.number(&EGRESS_TUNNEL_PORT);
     let fwmark_mask = parse_fwmark_mask(reader);
 
     Ok(EgressConfig {

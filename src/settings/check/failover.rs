@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::reader::{Reader, Validated};
-use crate::settings::options::{GRACEFUL_RESTART, HEARTBEAT_INTERVAL, MAX_HEARTBEAT_MILLIS, PRESERVE};
+use crate::settings::options::{GRACEFUL_RESTART, HEARTBEAT_INTERVAL, MAX_HEARTBEAT_MILLIS, PRESERVE_VIP};
 use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
 
 /// With a shorter interval, scheduling delays alone would cause failovers.
@@ -48,7 +48,7 @@ fn default_heartbeat_interval(lease: Option<&LeaseConfig>) -> Duration {
 pub(super) fn restrict_holdover(reader: &mut Reader<'_>, config: &mut Config) {
     let is_arp_only = config.arp.is_some() && !config.has_routes();
     if config.preserves_vip && !is_arp_only {
-        reader.warn(&PRESERVE, "applies only to --arp without routes: a route is always withdrawn with its lease");
+        reader.warn(&PRESERVE_VIP, "applies only to --arp without routes: a route is always withdrawn with its lease");
         config.preserves_vip = false;
     }
 }

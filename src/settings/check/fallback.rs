@@ -5,7 +5,7 @@
 
 use super::reader::Reader;
 use super::{balancers, enabled, metal, provided, vips};
-use crate::settings::options::{self, Class, Group, Mode, OPTIONS, Spec};
+use crate::settings::options::{self, Group, Mode, OPTIONS, Spec, support};
 use crate::settings::scalar::split_host_port;
 use crate::settings::{ConfigErrors, Finding, RawConfig};
 
@@ -53,10 +53,11 @@ fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         return false;
     }
     // vipcast reads none of the options that it only accepts for compatibility.
-    if matches!(spec.class, Class::Of(_) | Class::Anyway(_) | Class::Ignored(_)) {
+    if matches!(spec.class, support::ConfiguresUnsupported(_) | support::BuiltIn(_) | support::Ignored(_)) {
         return true;
     }
-    let needs_bgp = spec.group == Group::Bgp || spec.class == Class::Turns(Mode::Zebra);
+    // zebra receives the routes of BGP, so its switch has no effect without it either.
+    let needs_bgp = spec.group == Group::Bgp || spec.class == support::EnablesUnsupported(Mode::Zebra);
     if needs_bgp && enabled::is_bgp_off(reader) {
         return true;
     }
@@ -72,6 +73,7 @@ fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         Group::Balancer => !balancers::are_configured(reader),
         Group::Metal => !metal::is_on(reader),
         Group::Bgp => is_superseded(reader, spec),
+        // No single switch turns these groups off.
         Group::Vip | Group::Election | Group::Health | Group::Node | Group::Log | Group::KubeVip => false,
     }
 }
@@ -84,12 +86,15 @@ fn is_superseded(reader: &Reader<'_>, spec: &'static Spec) -> bool {
     };
 
     let has_provider = provided::provider_option(reader).is_some();
+    // A provider replaces the peers and overrides the local AS.
     if spec.is_one_of(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) {
         return has_provider;
     }
+    // These describe only the peer of `--peerAddress`.
     if spec.is_one_of(&[&PEER_AS, &PEER_PASS, &PEER_PASS_FILE, &MULTIHOP]) {
         return has_provider || reader.text(&PEER_ADDRESS).is_none();
     }
+    // The interface only supplies the default router ID.
     if spec.is_one_of(&[&ROUTER_INTERFACE]) {
         return reader.text(&ROUTER_ID).is_some();
     }
@@ -103,17 +108,22 @@ fn is_superseded(reader: &Reader<'_>, spec: &'static Spec) -> bool {
 /// Whether kube-vip starts with this invalid value, and vipcast can use its default instead.
 fn has_safe_default(reader: &Reader<'_>, spec: &'static Spec) -> bool {
     let text = reader.raw.get(spec).text;
-    if !spec.is_one_of(&[&options::HEALTH_ADDRESS]) {
-        return spec.rules().tolerated.includes(text);
+    if spec.is_one_of(&[&options::HEALTH_ADDRESS]) {
+        return can_default_health_url(reader, text);
     }
+    spec.rules().tolerated.includes(text)
+}
 
+/// Whether the default health check can replace an invalid URL. The option table cannot declare this, because it
+/// depends on the mode and the VIPs.
+fn can_default_health_url(reader: &Reader<'_>, url: &str) -> bool {
     // kube-vip sends no probes in ARP mode.
     if !enabled::has_bgp(reader) && !enabled::has_table(reader) {
         return true;
     }
     // In the other modes it binds the VIP first, so a URL with the VIP probes its own node, as our default does.
-    // The text is `SCHEME://AUTHORITY/PATH`.
-    let authority = text.split('/').nth(2);
+    // The URL is `SCHEME://AUTHORITY/PATH`.
+    let authority = url.split('/').nth(2);
     let Some((host, _port)) = authority.and_then(split_host_port) else { return false };
     host.parse().is_ok_and(|host| vips::is_configured(reader, host))
 }

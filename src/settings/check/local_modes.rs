@@ -1,4 +1,5 @@
-//! Validates the ARP and routing-table settings.
+//! Validates the modes that need no BGP session, ARP and the routing table, and the prefix lengths with which VIPs are
+//! bound.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -6,47 +7,47 @@ use std::time::Duration;
 use super::enabled;
 use super::reader::{Reader, Validated};
 use crate::settings::options::{
-    ARP_RATE, ARP_TAKE, INTERFACE, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL, TABLE_TYPE, VIP_SUBNET,
+    ARP_INTERVAL, ARP_TAKE, INTERFACE, MIN_ARP_INTERVAL_MILLIS, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL, TABLE_TYPE,
+    VIP_SUBNET,
 };
 use crate::settings::scalar::{decimal, listed};
 use crate::settings::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
 
-/// The shortest time between two announcements of an address, in milliseconds.
-const MIN_INTERVAL_MILLIS: u64 = 500;
 /// The interval used if the configured one is too short, as in kube-vip.
-const DEFAULT_INTERVAL_MILLIS: u64 = 3000;
+const DEFAULT_ARP_INTERVAL_MILLIS: u64 = 3000;
+
+// Constants of `linux/rtnetlink.h`.
+const RT_TABLE_UNSPEC: u32 = 0;
+const RT_TABLE_MAIN: u32 = 254;
+const RT_TABLE_LOCAL: u32 = 255;
+const RTPROT_UNSPEC: u8 = 0;
+const RTPROT_REDIRECT: u8 = 1;
+const RTN_LOCAL: u8 = 2;
 
 /// The ARP settings, or `None` if the mode is off.
 pub(super) fn parse_arp(reader: &mut Reader<'_>) -> Validated<Option<ArpConfig>> {
     let take_address = reader.switch(&ARP_TAKE);
-    let interval_millis: Validated<u64> = reader.number(&ARP_RATE);
+    let interval_millis: Validated<u64> = reader.number(&ARP_INTERVAL);
     if !enabled::has_arp(reader) {
         return Ok(None);
     }
+
     if reader.text(&INTERFACE) == Some("lo") {
         reader
             .warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
     }
 
     let mut millis = interval_millis?;
-    if millis < MIN_INTERVAL_MILLIS {
-        let text =
-            format!("{millis} is less than {MIN_INTERVAL_MILLIS}; {DEFAULT_INTERVAL_MILLIS} is used, as in kube-vip");
-        reader.warn(&ARP_RATE, text);
-        millis = DEFAULT_INTERVAL_MILLIS;
+    if millis < MIN_ARP_INTERVAL_MILLIS {
+        let outcome = format!("{DEFAULT_ARP_INTERVAL_MILLIS} is used, as in kube-vip");
+        reader.warn(&ARP_INTERVAL, format!("{millis} is less than {MIN_ARP_INTERVAL_MILLIS}; {outcome}"));
+        millis = DEFAULT_ARP_INTERVAL_MILLIS;
     }
     Ok(Some(ArpConfig { every: Duration::from_millis(millis), take_address: take_address? }))
 }
 
 /// The routing-table settings, or `None` if the mode is off.
 pub(super) fn parse_table(reader: &mut Reader<'_>) -> Validated<Option<TableConfig>> {
-    /// The kernel's table of local addresses.
-    const LOCAL_TABLE: u32 = 255;
-    /// The table that the kernel uses for table 0.
-    const MAIN_TABLE: u32 = 254;
-    /// The kernel's route type for local addresses.
-    const RTN_LOCAL: u8 = 2;
-
     let id: Validated<u32> = reader.number(&TABLE_ID);
     let protocol: Validated<u8> = reader.number(&TABLE_PROTOCOL);
     let route_type: Validated<u8> = reader.number(&TABLE_TYPE);
@@ -55,14 +56,17 @@ pub(super) fn parse_table(reader: &mut Reader<'_>) -> Validated<Option<TableConf
         return Ok(None);
     }
 
+    // The kernel puts a route without a table into the main one.
     let id = match id? {
-        0 => MAIN_TABLE,
+        RT_TABLE_UNSPEC => RT_TABLE_MAIN,
         id => id,
     };
-
-    // kube-vip replaces protocol 0 with 1.
-    let protocol = protocol?.max(1);
-    if id == LOCAL_TABLE {
+    // kube-vip makes the same substitution.
+    let protocol = match protocol? {
+        RTPROT_UNSPEC => RTPROT_REDIRECT,
+        protocol => protocol,
+    };
+    if id == RT_TABLE_LOCAL {
         return reader.reject(&TABLE_ID, "255 is the kernel's local table; use another ID, such as 198");
     }
 
@@ -89,6 +93,7 @@ pub(super) fn parse_prefix_lengths(reader: &mut Reader<'_>) -> Validated<PrefixL
             }
             Some(length @ 1..=V4_HOST) => v4 = v4.or(Some(length)),
             Some(length @ V6_SHORTEST..=V6_HOST) => v6 = v6.or(Some(length)),
+            // kube-vip's keyword, which leaves the defaults in place.
             _ if mask == "auto" => reader.note(&VIP_SUBNET, "\"auto\" is 32 and 128"),
             _ => {
                 // For a netmask such as 255.255.255.0, suggest its length.

@@ -1,8 +1,12 @@
 //! Validates the log level and format.
 
 use super::reader::{Reader, Validated};
-use crate::settings::options::{LOG, LOG_FORMAT};
+use crate::settings::options::{LOG, LOG_FORMAT, SLOG_DEBUG, SLOG_ERROR, SLOG_INFO, SLOG_WARN};
 use crate::settings::{LogConfig, LogFormat, LogLevel};
+
+// Before v0.8.10, kube-vip numbered its levels differently. These two keep their meaning.
+const LEGACY_DEBUG: i32 = 5;
+const LEGACY_TRACE: i32 = 6;
 
 pub(super) fn parse_log_config(reader: &mut Reader<'_>) -> Validated<LogConfig> {
     let level = parse_level(reader);
@@ -22,15 +26,18 @@ fn parse_level(reader: &mut Reader<'_>) -> Validated<LogLevel> {
         return reader.reject(&LOG, format!("{text:?} is not a log level; {expected}"));
     };
 
-    let (level, name) = match number {
-        ..=-4 => (LogLevel::Debug, "-4 (debug)"),
-        -3..=0 => (LogLevel::Info, "0 (info)"),
-        1..=4 => (LogLevel::Warn, "4 (warn)"),
-        // Debug and trace before kube-vip v0.8.10.
-        5 | 6 => (LogLevel::Debug, "-4 (debug), as in kube-vip before v0.8.10"),
-        7.. => (LogLevel::Error, "8 (error)"),
+    let (level, name) = if number <= SLOG_DEBUG {
+        (LogLevel::Debug, "-4 (debug)")
+    } else if number <= SLOG_INFO {
+        (LogLevel::Info, "0 (info)")
+    } else if number <= SLOG_WARN {
+        (LogLevel::Warn, "4 (warn)")
+    } else if matches!(number, LEGACY_DEBUG | LEGACY_TRACE) {
+        (LogLevel::Debug, "-4 (debug), as in kube-vip before v0.8.10")
+    } else {
+        (LogLevel::Error, "8 (error)")
     };
-    if !matches!(number, -4 | 0 | 4 | 8) {
+    if !matches!(number, SLOG_DEBUG | SLOG_INFO | SLOG_WARN | SLOG_ERROR) {
         reader.warn(&LOG, format!("{number} is not a standard level; using {name}"));
     }
     Ok(level)

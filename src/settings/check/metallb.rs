@@ -5,7 +5,7 @@
 use super::enabled;
 use super::reader::{Reader, Validated};
 use crate::settings::options::{
-    ELECTION_TYPE, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, METALLB_NAMESPACE, SERVICE_UPDATES, SERVICES,
+    DISABLE_SERVICE_UPDATES, ELECTION_TYPE, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, METALLB_NAMESPACE, SERVICES,
     SERVICES_POOL, Spec,
 };
 use crate::settings::scalar::is_dns_label;
@@ -25,9 +25,9 @@ pub(super) fn parse_namespace(reader: &mut Reader<'_>, store: Option<&LeaseStore
         );
     }
 
-    if enabled::is_on(reader, &SERVICE_UPDATES) {
+    if enabled::is_on(reader, &DISABLE_SERVICE_UPDATES) {
         let text = format!("true conflicts with {mode}, which records allocations in the Service status; remove it");
-        reader.error(&SERVICE_UPDATES, text);
+        reader.error(&DISABLE_SERVICE_UPDATES, text);
     }
     if store.is_some_and(|store| *store != LeaseStoreKind::Kubernetes) {
         reader.error(&ELECTION_TYPE, format!("{mode} needs Leases in Kubernetes; use the election type kubernetes"));

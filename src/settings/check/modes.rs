@@ -7,17 +7,17 @@ use super::Command;
 use super::reader::{Invalid, Reader, Validated};
 use super::{balancers, enabled, metal};
 use crate::settings::options::{
-    ARP, BGP, CONTROL_PLANE, Class, Group, Kind, LOAD_BALANCER, LOAD_BALANCERS, Mode, OPTIONS, SERVICES, Spec, TABLE,
+    ARP, BGP, CONTROL_PLANE, Group, Kind, LOAD_BALANCER, LOAD_BALANCERS, Mode, OPTIONS, SERVICES, Spec, TABLE, support,
 };
 use crate::settings::scalar::go_bool;
 
 /// Records the errors in the modes. Fails only if the sole enabled mode is unsupported, which makes further validation
 /// pointless.
 pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> Validated<()> {
-    let mut unsupported = Vec::new();
+    let mut unsupported_modes = Vec::new();
     for &spec in OPTIONS {
         if let Some(mode) = reject_unsupported(reader, spec) {
-            unsupported.push(mode);
+            unsupported_modes.push(mode);
         }
     }
 
@@ -25,7 +25,7 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> Validate
     let may_have_bgp = reader.switch(&BGP) != Ok(false);
     let has_eip = metal::is_eip(reader);
     // WireGuard replaces the other modes, whereas zebra is only an addition to BGP.
-    let has_unsupported_mode = unsupported.contains(&Mode::WireGuard);
+    let has_unsupported_mode = unsupported_modes.contains(&Mode::WireGuard);
     // MetalLB's objects choose the mode of Services only.
     let needs_no_mode = enabled::has_metallb(reader) && !enabled::has_control_plane(reader, command);
     let has_mode = needs_no_mode || may_have_bgp || has_eip || enabled::has_arp(reader) || enabled::has_table(reader);
@@ -39,16 +39,17 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> Validate
     }
 
     for &spec in OPTIONS {
-        report_if_unused(reader, spec, &unsupported);
+        report_if_unused(reader, spec, &unsupported_modes);
     }
     if has_unsupported_mode && !has_mode { Err(Invalid) } else { Ok(()) }
 }
 
 /// Rejects and returns the unsupported mode that `spec` enables, if any.
 fn reject_unsupported(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
-    let Class::Turns(mode) = spec.class else { return None };
+    let support::EnablesUnsupported(mode) = spec.class else { return None };
     let is_on = match spec.kind {
         Kind::Switch => reader.switch(spec) == Ok(true),
+        // An option with a value enables its mode by differing from the default.
         Kind::Value | Kind::List | Kind::Secret | Kind::SecretList => {
             reader.text(spec).is_some_and(|text| text != spec.default)
         }
@@ -79,7 +80,7 @@ fn feature_switch(spec: &'static Spec) -> Option<&'static Spec> {
 }
 
 /// Reports an option that is set but has no effect.
-fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &[Mode]) {
+fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported_modes: &[Mode]) {
     if reader.is_default(spec) {
         return;
     }
@@ -87,17 +88,18 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &
     let Some(text) = reader.text(spec) else { return };
     let is_off = spec.kind == Kind::Switch && go_bool(text) == Some(false);
     match spec.class {
-        Class::Works => note_if_feature_is_off(reader, spec),
+        support::Supported => note_if_feature_is_off(reader, spec),
         // `reject_unsupported` reports these.
-        Class::Turns(_) => {}
-        Class::Of(mode) if !unsupported.contains(&mode) => {
+        support::EnablesUnsupported(_) => {}
+        support::ConfiguresUnsupported(mode) if !unsupported_modes.contains(&mode) => {
             reader.note(spec, format!("has no effect without {}", mode.title()))
         }
         // The mode is enabled, and its error covers this option.
-        Class::Of(_) => {}
-        Class::Anyway(how) => reader.note(spec, format!("has no effect: {how}")),
-        Class::Ignored(reason) if is_off => reader.note(spec, format!("has no effect: {reason}")),
-        Class::Ignored(reason) => reader.warn(spec, format!("is ignored: {reason}")),
+        support::ConfiguresUnsupported(_) => {}
+        support::BuiltIn(explanation) => reader.note(spec, format!("has no effect: {explanation}")),
+        // A switch that is off asks for nothing that vipcast lacks, so it needs no warning.
+        support::Ignored(reason) if is_off => reader.note(spec, format!("has no effect: {reason}")),
+        support::Ignored(reason) => reader.warn(spec, format!("is ignored: {reason}")),
     }
 }
 

@@ -7,9 +7,9 @@ use super::reader::{Reader, Validated};
 use super::{Command, enabled, lease, metallb, vips};
 use crate::base::vip::Interface;
 use crate::settings::options::{
-    ATTACH_IP, ENDPOINTS, KUBE_PROXY_HEALTH, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, LEADER_ELECTION,
-    ON_DEMAND_ELECTION, SERVICE_SECURITY, SERVICE_UPDATES, SERVICES_ELECTION, SERVICES_INTERFACE, SERVICES_LEASE,
-    SERVICES_NAMESPACE, SERVICES_POOL,
+    BIND_SERVICE_ADDRESSES, DISABLE_SERVICE_UPDATES, ENDPOINTS, KUBE_PROXY_HEALTH, LB_CLASS_LEGACY, LB_CLASS_NAME,
+    LB_CLASS_ONLY, LEADER_ELECTION, ON_DEMAND_ELECTION, ONLY_SERVICE_PORTS, SERVICES_ELECTION, SERVICES_INTERFACE,
+    SERVICES_LEASE, SERVICES_NAMESPACE, SERVICES_POOL,
 };
 use crate::settings::scalar::{OFF, is_dns_label, is_dns_subdomain};
 use crate::settings::services::{Class, Election, PoolName, ServicesConfig};
@@ -36,11 +36,11 @@ pub(super) fn parse_services(
     let interface = parse_default_interface(reader);
     let pool = parse_pool_config_map(reader);
     let reads_endpoints = reader.switch(&ENDPOINTS);
-    let disables_updates = reader.switch(&SERVICE_UPDATES);
-    let attaches_ip = reader.switch(&ATTACH_IP);
+    let disables_updates = reader.switch(&DISABLE_SERVICE_UPDATES);
+    let attaches_ip = reader.switch(&BIND_SERVICE_ADDRESSES);
     let election = select_election(reader);
     let leases_on_demand = reader.switch(&ON_DEMAND_ELECTION);
-    let closes_ports = metallb::implied_switch(reader, &SERVICE_SECURITY);
+    let closes_ports = metallb::implied_switch(reader, &ONLY_SERVICE_PORTS);
 
     // A pool needs the lease even without an election, because only its holder allocates addresses.
     let has_pool = reader.text(&SERVICES_POOL).is_some();

@@ -15,8 +15,8 @@ use crate::settings::check;
 use crate::settings::mpbgp::MpBgp;
 use crate::settings::option_keys::{BFD, KEYS, Setting};
 use crate::settings::options::{
-    ADDRESS, ARP, BGP, CONTROL_PLANE, HEALTH_ADDRESS, LEADER_ELECTION, LOAD_BALANCERS, LOG, METAL, SERVICES, Spec,
-    TABLE,
+    ADDRESS, ARP, BGP, CONTROL_PLANE, HEALTH_ADDRESS, LEADER_ELECTION, LOAD_BALANCERS, LOG, METAL, SERVICES,
+    SLOG_DEBUG, SLOG_ERROR, SLOG_INFO, SLOG_WARN, Spec, TABLE,
 };
 use crate::settings::peer::{BGP_PORT, asn};
 use crate::settings::scalar::{OFF, decimal, go_bool, is_interface_name};
@@ -43,7 +43,7 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
         options.set(&HEALTH_ADDRESS, OFF, file.place(enabled));
     }
     if let Some(level) = root.get("log").and_then(|log| log.get("level")) {
-        options.set(&LOG, log_level_number(text(level)), file.place(level));
+        options.set(&LOG, log_level_number(text(level)).to_string(), file.place(level));
     }
     if let Some(bgp) = root.get("bgp") {
         convert_peers(bgp, file, &mut options);
@@ -71,13 +71,13 @@ fn enable_sections(root: &Node, file: &Source, options: &mut FileOptions) {
 }
 
 /// The `--log` value for a level name.
-fn log_level_number(name: &str) -> &'static str {
+fn log_level_number(name: &str) -> i32 {
     match name {
-        "debug" => "-4",
-        "warn" => "4",
-        "error" => "8",
+        "debug" => SLOG_DEBUG,
+        "warn" => SLOG_WARN,
+        "error" => SLOG_ERROR,
         // The type check leaves only `info`.
-        _ => "0",
+        _ => SLOG_INFO,
     }
 }
 

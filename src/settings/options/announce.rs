@@ -1,20 +1,28 @@
 //! Options for ARP/NDP mode and routing-table mode.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
+//!
+//! Several file keys have a narrower range than their flags, which must accept the values of kube-vip manifests.
 
 use super::{Tolerated, options, reload};
 use crate::settings::file::ValueType;
 
-const MAX_U32: u64 = u32::MAX as u64;
+/// The shortest interval between two announcements of an address.
+pub(in crate::settings) const MIN_ARP_INTERVAL_MILLIS: u64 = 500;
+const MAX_ARP_INTERVAL_MILLIS: u64 = 60 * 60 * 1000;
+const MAX_TABLE_ID: u64 = u32::MAX as u64;
 
 options! { ANNOUNCE_ROWS:
     Arp {
         ARP = switch("arp", &["vip_arp"], "announce the VIPs from the leader with gratuitous ARP and NDP")
-            .since("v0.1.1")
+            .kube_vip_since("v0.1.1")
             .differs("off unless set; the address expires if vipcast dies or hangs; can be combined with --bgp")
             .file_key("arp.enabled")
             .kube_vip_keys(&["gratuitousARP", "enableARP"])
             .restart_with(reload::MODES);
 
-        ARP_RATE = value(
+        ARP_INTERVAL = value(
             "vip_arpRate",
             &["vip_arpRate"],
             "MILLISECONDS",
@@ -22,9 +30,9 @@ options! { ANNOUNCE_ROWS:
         )
         .no_global_flag()
         .default("3000")
-        .number(0..=3_600_000, "a number of milliseconds")
+        .number(0..=MAX_ARP_INTERVAL_MILLIS, "a number of milliseconds")
         .file_key("arp.everyMilliseconds")
-        .file_type(ValueType::number(500, 3_600_000))
+        .file_type(ValueType::number(MIN_ARP_INTERVAL_MILLIS, MAX_ARP_INTERVAL_MILLIS))
         .kube_vip_keys(&["arpBroadcastRate"])
         .tolerates(Tolerated::AnyInteger)
         .restart_with(reload::MODES);
@@ -77,7 +85,7 @@ options! { ANNOUNCE_ROWS:
             &["vip_routingtable"],
             "install a kernel route for each VIP on every healthy node, for a local BGP daemon to advertise",
         )
-        .since("v0.5.0")
+        .kube_vip_since("v0.5.0")
         .differs("correct routes are not rewritten; can be combined with --bgp or --arp")
         .file_key("table.enabled")
         .kube_vip_keys(&["enableRoutingTable"])
@@ -85,16 +93,16 @@ options! { ANNOUNCE_ROWS:
 
         TABLE_ID = value("tableID", &["vip_routingtableid"], "NUMBER", "routing table ID")
             .default("198")
-            .since("v0.5.0")
-            .number(0..=MAX_U32, "a routing table ID")
+            .kube_vip_since("v0.5.0")
+            .number(0..=MAX_TABLE_ID, "a routing table ID")
             .file_key("table.id")
-            .file_type(ValueType::number(1, MAX_U32))
+            .file_type(ValueType::number(1, MAX_TABLE_ID))
             .kube_vip_keys(&["routingTableID"])
             .restart_with(reload::MODES);
 
         TABLE_TYPE = value("tableType", &["vip_routingtabletype"], "NUMBER", "route type: 1 unicast, 2 local")
             .default("1")
-            .since("v0.6.4")
+            .kube_vip_since("v0.6.4")
             .number(0..=2, "a route type")
             .file_key("table.type")
             .file_type(ValueType::number(1, 2))
@@ -109,7 +117,7 @@ options! { ANNOUNCE_ROWS:
             "route protocol number, which identifies vipcast's routes",
         )
         .default("248")
-        .since("v0.7.1")
+        .kube_vip_since("v0.7.1")
         .number(0..=255, "a routing protocol number")
         .file_key("table.protocol")
         .file_type(ValueType::number(1, 255))
@@ -121,7 +129,7 @@ options! { ANNOUNCE_ROWS:
             &["vip_cleanroutingtable"],
             "remove every other route of this protocol from the table",
         )
-        .since("v0.7.1")
+        .kube_vip_since("v0.7.1")
         .differs("runs continuously, and never removes the route of an active VIP")
         .file_key("table.clean")
         .kube_vip_keys(&["cleanRoutingTable"])

@@ -1,4 +1,7 @@
 //! Load balancer options, including kube-vip's legacy ones.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::{Tolerated, options, reload};
 
@@ -20,7 +23,7 @@ options! { BALANCER_ROWS:
             "balance connections to the VIPs on --lbPort across all API servers",
         )
         .alias(&["lbEnable"])
-        .since("v0.1.7")
+        .kube_vip_since("v0.1.7")
         .differs(
             "a TCP proxy instead of IPVS, which retries a failed connection on another backend; `--lbEnable` until \
              v0.3.9; implied by `--lbType` or `--lbBackends`, as in v0.1.5",
@@ -30,19 +33,19 @@ options! { BALANCER_ROWS:
 
         LB_PORT = value("lbPort", &["lb_port"], "PORT", "load balancer port; may equal the API server port")
             .default("6443")
-            .since("v0.1.5")
+            .kube_vip_since("v0.1.5")
             .number(1..=65535, "a port")
             .kube_vip_keys(&["loadBalancerPort", "lbPort"])
             .tolerates(Tolerated::Values(&["0"]))
             .restart_with(reload::BALANCERS);
 
         LB_BIND = switch("lbBindToVip", &["lb_bindtovip"], "with --lbBackends: listen only on the VIPs")
-            .supported_between("v0.1.5", "v0.3.9")
+            .kube_vip_between("v0.1.5", "v0.3.9")
             .restart_with(reload::BALANCERS);
 
         LB_TYPE = value("lbType", &["lb_type"], "NAME", "type of the backend health check: tcp or http")
             .default("tcp")
-            .supported_between("v0.1.5", "v0.3.9")
+            .kube_vip_between("v0.1.5", "v0.3.9")
             .restart_with(reload::BALANCERS);
 
         LB_BACKENDS = list(
@@ -51,7 +54,7 @@ options! { BALANCER_ROWS:
             "HOST:PORT",
             "load balancer backends, instead of the cluster's API servers",
         )
-        .supported_between("v0.1.5", "v0.3.9")
+        .kube_vip_between("v0.1.5", "v0.3.9")
         .restart_with(reload::BALANCERS);
 
         LB_BACKEND_PORT = value(
@@ -61,7 +64,7 @@ options! { BALANCER_ROWS:
             "with --addPeersToLB: the API servers' port",
         )
         .default("6443")
-        .supported_between("v0.1.5", "v0.3.9")
+        .kube_vip_between("v0.1.5", "v0.3.9")
         .number(1..=65535, "a port")
         .restart_with(reload::BALANCERS);
 
@@ -70,19 +73,19 @@ options! { BALANCER_ROWS:
             &["vip_addpeerstolb"],
             "use the members in --localPeer and --remotePeers as default backends",
         )
-        .supported_between("v0.1.5", "v0.3.9")
+        .kube_vip_between("v0.1.5", "v0.3.9")
         .kube_vip_keys(&["addPeersAsBackends"])
         .restart_with(reload::BALANCERS);
     }
 
     KubeVip {
         LB_NAME = value("lbName", &["lb_name"], "NAME", "name of the load balancer")
-            .supported_between("v0.1.5", "v0.3.9")
-            .no_effect("load balancers are identified by port");
+            .kube_vip_between("v0.1.5", "v0.3.9")
+            .built_in("load balancers are identified by port");
 
         LB_METHOD = value("lbForwardingMethod", &["lb_fwdmethod"], "NAME", "IPVS forwarding method")
-            .no_effect("vipcast proxies each connection, which is equivalent to masquerade")
-            .since("v0.4.0")
+            .built_in("vipcast proxies each connection, which is equivalent to masquerade")
+            .kube_vip_since("v0.4.0")
             .kube_vip_keys(&["loadBalancerForwardingMethod", "lbForwardingMethod"]);
 
         BACKEND_INTERVAL = value(
@@ -92,13 +95,13 @@ options! { BALANCER_ROWS:
             "interval between backend health checks",
         )
         .no_global_flag()
-        .no_effect("each backend is checked every second")
-        .since("v0.9.0")
+        .built_in("each backend is checked every second")
+        .kube_vip_since("v0.9.0")
         .kube_vip_keys(&["backendHealthCheckInterval"]);
 
         NO_VIP = switch("disableVIP", &[], "run the load balancer without a VIP")
-            .local(&[("start", "d")])
+            .subcommand_flags(&[("start", "d")])
             .ignored("a load balancer does not need a VIP, and a configured VIP is always served")
-            .supported_between("v0.1.1", "v0.7.2");
+            .kube_vip_between("v0.1.1", "v0.7.2");
     }
 }

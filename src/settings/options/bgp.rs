@@ -1,4 +1,7 @@
 //! BGP options.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::Mode::Zebra;
 use super::{Tolerated, options, reload};
@@ -6,19 +9,20 @@ use crate::settings::file::ValueType;
 
 /// The restart time has 12 bits (RFC 4724 §3).
 const MAX_RESTART_SECONDS: u64 = 4095;
+/// The most prepends that one takeover removes from the AS path.
 pub(in crate::settings) const MAX_FENCE_STEP: u64 = 10;
 
 options! { BGP_ROWS:
     Bgp {
         BGP = switch("bgp", &["bgp_enable"], "advertise the VIPs over BGP")
-            .since("v0.1.8")
+            .kube_vip_since("v0.1.8")
             .file_key("bgp.enabled")
             .kube_vip_keys(&["enableBGP"])
             .restart_with(reload::MODES);
 
         LOCAL_AS = value("localAS", &["bgp_as"], "AS", "local AS number, 1 to 4294967295")
             .default("65000")
-            .since("v0.1.8")
+            .kube_vip_since("v0.1.8")
             .file_key("bgp.localAS")
             .file_type(ValueType::AS_NUMBER)
             .kube_vip_keys(&["bgpConfig.as"])
@@ -31,7 +35,7 @@ options! { BGP_ROWS:
             "IPV4",
             "BGP router ID; defaults to the node's IPv4 address, or is derived from its IPv6 address",
         )
-        .since("v0.1.8")
+        .kube_vip_since("v0.1.8")
         .differs("optional, even on IPv6-only nodes")
         .file_key("bgp.routerID")
         .kube_vip_keys(&["bgpConfig.routerID"])
@@ -46,14 +50,14 @@ options! { BGP_ROWS:
         .no_global_flag()
         .reloads(reload::bgp);
 
-        BGP_PEERS = secrets(
+        BGP_PEERS = secret_list(
             "bgppeers",
             &["bgp_peers"],
             "PEER",
             "peers as host:AS[:password[:multihop[:port[:mpbgp[:bfd]]]]], IPv6 hosts in brackets, or \
              unnumbered:interface",
         )
-        .since("v0.3.0")
+        .kube_vip_since("v0.3.0")
         .differs(
             "the daemon reads the flag too; the port field is honoured; BFD timers are in milliseconds, as kube-vip \
              documents; the older syntax with a slash is accepted",
@@ -67,14 +71,14 @@ options! { BGP_ROWS:
             "IP",
             "address of an additional peer: IP, IPv4:port or [IPv6]:port",
         )
-        .since("v0.1.8")
+        .kube_vip_since("v0.1.8")
         .differs("the flag adds the peer too")
         .kube_vip_keys(&["bgpPeerConfig.address"])
         .reloads(reload::bgp);
 
         PEER_AS = value("peerAS", &["bgp_peeras"], "AS", "AS number of the --peerAddress peer")
             .default("65000")
-            .since("v0.1.8")
+            .kube_vip_since("v0.1.8")
             .kube_vip_keys(&["bgpPeerConfig.as"])
             .reloads(reload::bgp);
 
@@ -84,7 +88,7 @@ options! { BGP_ROWS:
             "PASSWORD",
             "TCP-MD5 password of the --peerAddress peer only, 1 to 80 bytes",
         )
-        .since("v0.3.0")
+        .kube_vip_since("v0.3.0")
         .kube_vip_keys(&["bgpPeerConfig.password"])
         .reloads(reload::bgp);
 
@@ -99,7 +103,7 @@ options! { BGP_ROWS:
 
         MULTIHOP = switch("multihop", &["bgp_multihop"], "enable eBGP multihop for the --peerAddress peer")
             .alias(&["multiHop"])
-            .since("v0.3.0")
+            .kube_vip_since("v0.3.0")
             .kube_vip_keys(&["bgpPeerConfig.multiHop"])
             .reloads(reload::bgp);
 
@@ -120,19 +124,19 @@ options! { BGP_ROWS:
             "MODE",
             "next hop mode: fixed, auto_sourceip or auto_sourceif; defaults to the node's addresses",
         )
-        .since("v0.8.10")
+        .kube_vip_since("v0.8.10")
         .differs("also available as a flag; both address families are always offered")
         .kube_vip_keys(&["mpbgpNexthop", "bgpConfig.mpbgpNexthop"])
         .reloads(reload::bgp);
 
         MPBGP_IPV4 = value("mpbgpIPv4", &["mpbgp_ipv4"], "IPV4", "next hop for IPv4 routes in fixed mode")
-            .since("v0.8.10")
+            .kube_vip_since("v0.8.10")
             .differs("also available as a flag")
             .kube_vip_keys(&["mpbgpIPv4", "bgpConfig.mpbgpIPv4"])
             .reloads(reload::bgp);
 
         MPBGP_IPV6 = value("mpbgpIPv6", &["mpbgp_ipv6"], "IPV6", "next hop for IPv6 routes in fixed mode")
-            .since("v0.8.10")
+            .kube_vip_since("v0.8.10")
             .differs("also available as a flag")
             .kube_vip_keys(&["mpbgpIPv6", "bgpConfig.mpbgpIPv6"])
             .reloads(reload::bgp);
@@ -144,7 +148,7 @@ options! { BGP_ROWS:
             "read the local AS, source address and peers from Node annotations such as PREFIX/node-asn and \
              PREFIX/peer-ip",
         )
-        .since("v0.3.1")
+        .kube_vip_since("v0.3.1")
         .differs(
             "changes are applied live and reset only the affected sessions; SIGTERM interrupts the wait for \
              annotations",
@@ -160,7 +164,7 @@ options! { BGP_ROWS:
             "source address for sessions with peers of the same address family",
         )
         .alias(&["sourceip"])
-        .since("v0.3.8")
+        .kube_vip_since("v0.3.8")
         .differs("`bgp_source_ip` (v0.3.8 to v0.4.1) still works")
         .file_key("bgp.sourceAddress")
         .kube_vip_keys(&["bgpConfig.sourceIP"])
@@ -174,7 +178,7 @@ options! { BGP_ROWS:
             "source interface for BGP sessions; conflicts with --sourceIP",
         )
         .alias(&["sourceif"])
-        .since("v0.3.8")
+        .kube_vip_since("v0.3.8")
         .differs("`bgp_source_if` (v0.3.8 to v0.4.1) still works")
         .file_key("bgp.sourceInterface")
         .kube_vip_keys(&["bgpConfig.sourceIF"])
@@ -194,7 +198,7 @@ options! { BGP_ROWS:
 
         HOLD_TIME = value("bgpHoldTimer", &["bgp_hold_time"], "SECONDS", "BGP hold time: 0, or 3 to 65535")
             .default("30")
-            .since("v0.7.0")
+            .kube_vip_since("v0.7.0")
             .file_key("bgp.holdTimeSeconds")
             .file_type(ValueType::number(0, 65535))
             .kube_vip_keys(&["bgpConfig.holdTime"])
@@ -207,7 +211,7 @@ options! { BGP_ROWS:
             "BGP keepalive interval; the default is capped at a third of the hold time",
         )
         .default("10")
-        .since("v0.7.0")
+        .kube_vip_since("v0.7.0")
         .differs("0, or a value not below the hold time, is replaced by the default")
         .number(0..=65535, "a number of seconds")
         .file_key("bgp.keepaliveSeconds")
@@ -254,22 +258,22 @@ options! { BGP_ROWS:
     KubeVip {
         ZEBRA = switch("zebra", &["zebra_enable"], "send routes to FRR's zebra")
             .enables_unsupported(Zebra)
-            .since("v1.0.0")
+            .kube_vip_since("v1.0.0")
             .kube_vip_keys(&["zebra.enabled"]);
 
         ZEBRA_URL = value("zebraUrl", &["zebra_url"], "URL", "zebra socket URL")
-            .setting_of(Zebra)
-            .since("v1.0.0")
+            .configures_unsupported(Zebra)
+            .kube_vip_since("v1.0.0")
             .kube_vip_keys(&["zebra.url"]);
 
         ZEBRA_VERSION = value("zebraVersion", &["zebra_version"], "NUMBER", "zebra API version")
-            .setting_of(Zebra)
-            .since("v1.0.0")
+            .configures_unsupported(Zebra)
+            .kube_vip_since("v1.0.0")
             .kube_vip_keys(&["zebra.version"]);
 
         ZEBRA_SOFTWARE = value("zebraSoftwareName", &["zebra_software_name"], "NAME", "name and version of FRR")
-            .setting_of(Zebra)
-            .since("v1.0.0")
+            .configures_unsupported(Zebra)
+            .kube_vip_since("v1.0.0")
             .kube_vip_keys(&["zebra.softwareName"]);
     }
 }

@@ -1,21 +1,25 @@
 //! Options for the control-plane VIP.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::{Tolerated, options, reload};
 
 options! { CONTROL_PLANE_ROWS:
     Vip {
         ADDRESS = list("address", &["address"], "IP", "control-plane VIPs: IPv4 or IPv6 addresses, or DNS names")
-            .since("v0.1.9")
+            .kube_vip_since("v0.1.9")
             .differs(
                 "accepts several IPv4 and IPv6 addresses; when a DNS record changes, the old address is served for \
                  another minute",
             )
             .kube_vip_keys(&["address"])
             .reloads(reload::vips)
+            // Elastic IPs are fixed at startup.
             .restart_if(|old, new| old.eip.is_some() && old.vips != new.vips);
 
         VIP = list("vip", &["vip_address"], "IP", "legacy name of --address, used if that is not set")
-            .since("v0.1.1")
+            .kube_vip_since("v0.1.1")
             .differs("does not require --vipSubnet")
             .kube_vip_keys(&["vip"])
             .reloads(reload::vips);
@@ -27,7 +31,7 @@ options! { CONTROL_PLANE_ROWS:
             "which addresses of a DNS name to use: first, ipv4, ipv6 or dual",
         )
         .default("first")
-        .since("v0.7.0")
+        .kube_vip_since("v0.7.0")
         .differs("first selects the lowest address, IPv4 before IPv6, so that all nodes agree")
         .kube_vip_keys(&["dnsMode", "dnsDualStackMode"])
         .tolerates(Tolerated::AnyValue)
@@ -38,7 +42,7 @@ options! { CONTROL_PLANE_ROWS:
             &["vip_ddns"],
             "obtain the address of a named VIP by DHCP; the server can register the name in DNS",
         )
-        .since("v0.2.2")
+        .kube_vip_since("v0.2.2")
         .differs("all nodes share one DHCP lease, so the address survives failover")
         .kube_vip_keys(&["ddns"])
         .restart_with(reload::PROVIDERS);
@@ -49,14 +53,14 @@ options! { CONTROL_PLANE_ROWS:
             "MODE",
             "address families that --ddns requests: ipv4, ipv6 or dual; defaults to --dnsMode, with first meaning ipv4",
         )
-        .since("v1.0.3")
+        .kube_vip_since("v1.0.3")
         .kube_vip_keys(&["dhcpMode", "dhcpDualStackMode"])
         .tolerates(Tolerated::AnyValue)
         .restart_with(reload::PROVIDERS);
 
         DHCP_ATTEMPTS = value("dhcpBackoffAttempts", &["dhcp_backoff_attempts"], "NUMBER", "number of DHCP attempts")
-            .no_effect("vipcast retries until a DHCP server responds")
-            .since("v1.0.4")
+            .built_in("vipcast retries until a DHCP server responds")
+            .kube_vip_since("v1.0.4")
             .kube_vip_keys(&["dhcpBackoffAttempts"]);
 
         VIP_SUBNET = list(
@@ -92,8 +96,8 @@ options! { CONTROL_PLANE_ROWS:
             "interface to bind the VIPs to; defaults to that of the default route, or with --arp to the one in the \
              VIPs' subnet",
         )
-        .since("v0.1.1")
-        .local(&[("service", "i")])
+        .kube_vip_since("v0.1.1")
+        .subcommand_flags(&[("service", "i")])
         .differs("need not be up; a VIP takes the scope of the node's address and is never a source address")
         .file_key("interface")
         .kube_vip_keys(&["interface"])
@@ -102,7 +106,7 @@ options! { CONTROL_PLANE_ROWS:
 
         PORT = value("port", &["port"], "PORT", "port of the API server")
             .default("6443")
-            .since("v0.1.9")
+            .kube_vip_since("v0.1.9")
             .number(1..=65535, "a port")
             .file_key("apiPort")
             .kube_vip_keys(&["port"])
@@ -115,7 +119,7 @@ options! { CONTROL_PLANE_ROWS:
             "serve the control-plane VIP; implied by `start`, and by --address without --services",
         )
         .alias(&["controlPlane"])
-        .since("v0.3.0")
+        .kube_vip_since("v0.3.0")
         .kube_vip_keys(&["enableControlPlane", "enableControlPane"])
         .reloads(reload::vips)
         .restart_with(reload::ELECTION);

@@ -4,7 +4,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Class, Group, Kind, Life, Mode, Spec};
+use super::{Group, Kind, Mode, Spec, support};
 use crate::settings::Config;
 use crate::settings::file::ValueType;
 
@@ -56,6 +56,7 @@ impl Restart {
 }
 
 impl Rules {
+    /// The rules of a row without setters.
     pub(super) const NONE: Self = Self {
         range: None,
         file_key: None,
@@ -103,27 +104,30 @@ pub(super) struct Declaration {
 }
 
 impl Declaration {
+    // One constructor for each `Kind`. `variables` are the environment variables, and `placeholder` stands for the
+    // value in `--help`.
+
     pub(super) const fn switch(group: Group, flag: Text, variables: Texts, help: Text) -> Self {
         Self::new(group, Kind::Switch, flag, variables, "BOOL", help).default("false")
     }
 
-    pub(super) const fn value(group: Group, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
-        Self::new(group, Kind::Value, flag, variables, value, help)
+    pub(super) const fn value(group: Group, flag: Text, variables: Texts, placeholder: Text, help: Text) -> Self {
+        Self::new(group, Kind::Value, flag, variables, placeholder, help)
     }
 
-    pub(super) const fn list(group: Group, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
-        Self::new(group, Kind::List, flag, variables, value, help)
+    pub(super) const fn list(group: Group, flag: Text, variables: Texts, placeholder: Text, help: Text) -> Self {
+        Self::new(group, Kind::List, flag, variables, placeholder, help)
     }
 
-    pub(super) const fn secret(group: Group, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
-        Self::new(group, Kind::Secret, flag, variables, value, help)
+    pub(super) const fn secret(group: Group, flag: Text, variables: Texts, placeholder: Text, help: Text) -> Self {
+        Self::new(group, Kind::Secret, flag, variables, placeholder, help)
     }
 
-    pub(super) const fn secrets(group: Group, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
-        Self::new(group, Kind::SecretList, flag, variables, value, help)
+    pub(super) const fn secret_list(group: Group, flag: Text, variables: Texts, placeholder: Text, help: Text) -> Self {
+        Self::new(group, Kind::SecretList, flag, variables, placeholder, help)
     }
 
-    const fn new(group: Group, kind: Kind, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
+    const fn new(group: Group, kind: Kind, flag: Text, variables: Texts, placeholder: Text, help: Text) -> Self {
         let spec = Spec {
             flag,
             is_flag: true,
@@ -132,12 +136,13 @@ impl Declaration {
             local: &[],
             variables,
             kind,
-            value,
+            value: placeholder,
             default: "",
             help,
             group,
-            class: Class::Works,
-            life: Life::Since(""),
+            class: support::Supported,
+            // By default kube-vip has the option, since an unknown version.
+            life: support::InKubeVipSince(""),
             differs: "",
         };
         Self { spec, rules: Rules::NONE, is_constant: false }
@@ -154,7 +159,7 @@ impl Declaration {
     }
 
     /// Adds spellings that only one subcommand accepts, as pairs of the subcommand and the name.
-    pub(super) const fn local(mut self, spellings: &'static [(Text, Text)]) -> Self {
+    pub(super) const fn subcommand_flags(mut self, spellings: &'static [(Text, Text)]) -> Self {
         self.spec.local = spellings;
         self
     }
@@ -172,41 +177,43 @@ impl Declaration {
 
     /// Marks a switch that enables an unsupported mode.
     pub(super) const fn enables_unsupported(mut self, mode: Mode) -> Self {
-        self.spec.class = Class::Turns(mode);
+        self.spec.class = support::EnablesUnsupported(mode);
         self
     }
 
     /// Marks a setting of an unsupported mode.
-    pub(super) const fn setting_of(mut self, mode: Mode) -> Self {
-        self.spec.class = Class::Of(mode);
+    pub(super) const fn configures_unsupported(mut self, mode: Mode) -> Self {
+        self.spec.class = support::ConfiguresUnsupported(mode);
         self
     }
 
-    /// Marks an option whose behaviour is built in.
-    pub(super) const fn no_effect(mut self, how: Text) -> Self {
-        self.spec.class = Class::Anyway(how);
+    /// Marks an option that has no effect, because its behaviour is built in.
+    pub(super) const fn built_in(mut self, explanation: Text) -> Self {
+        self.spec.class = support::BuiltIn(explanation);
         self
     }
 
-    pub(super) const fn ignored(mut self, why: Text) -> Self {
-        self.spec.class = Class::Ignored(why);
+    /// Marks an option whose behaviour vipcast lacks, so that setting it causes a warning.
+    pub(super) const fn ignored(mut self, reason: Text) -> Self {
+        self.spec.class = support::Ignored(reason);
         self
     }
 
     /// Marks a vipcast extension.
     pub(super) const fn extension(mut self) -> Self {
-        self.spec.life = Life::Ours;
+        self.spec.life = support::Extension;
         self
     }
 
-    pub(super) const fn since(mut self, version: Text) -> Self {
-        self.spec.life = Life::Since(version);
+    /// Names the version of kube-vip that introduced the option.
+    pub(super) const fn kube_vip_since(mut self, version: Text) -> Self {
+        self.spec.life = support::InKubeVipSince(version);
         self
     }
 
     /// Marks an option that kube-vip had from version `first` to `last`.
-    pub(super) const fn supported_between(mut self, first: Text, last: Text) -> Self {
-        self.spec.life = Life::Lived(first, last);
+    pub(super) const fn kube_vip_between(mut self, first: Text, last: Text) -> Self {
+        self.spec.life = support::InKubeVipBetween(first, last);
         self
     }
 
@@ -222,6 +229,7 @@ impl Declaration {
         self
     }
 
+    /// Declares the key in vipcast's file format.
     pub(super) const fn file_key(mut self, path: Text) -> Self {
         self.rules.file_key = Some(path);
         self
@@ -233,11 +241,13 @@ impl Declaration {
         self
     }
 
+    /// Declares the keys in kube-vip's file formats.
     pub(super) const fn kube_vip_keys(mut self, paths: Texts) -> Self {
         self.rules.kube_vip_keys = paths;
         self
     }
 
+    /// Declares the invalid values that select the default with a warning.
     pub(super) const fn tolerates(mut self, values: Tolerated) -> Self {
         self.rules.tolerated = values;
         self
@@ -269,8 +279,7 @@ impl Declaration {
     /// Completes the row. A supported option without a reload class does not compile, because a reload would ignore it.
     pub(super) const fn into_rules(self) -> Rules {
         let has_reload_class = self.rules.reload.is_some() || self.rules.restart.is_some() || self.is_constant;
-        let is_supported = matches!(self.spec.class, Class::Works);
-        assert!(has_reload_class || !is_supported, "declare reloads, restart_if, restart_with or constant");
+        assert!(has_reload_class || !self.spec.is_supported(), "declare reloads, restart_if, restart_with or constant");
         self.rules
     }
 }

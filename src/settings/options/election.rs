@@ -1,4 +1,7 @@
 //! Options for leader election and its lease stores.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::{options, reload};
 use crate::settings::file::ValueType;
@@ -15,7 +18,7 @@ options! { ELECTION_ROWS:
             &["vip_leaderelection"],
             "announce only from the node that holds the lease; if off, every node announces (anycast)",
         )
-        .since("v0.1.6")
+        .kube_vip_since("v0.1.6")
         .differs(
             "losing the lease withdraws the routes but keeps the process and its sessions; a leader that is unhealthy \
              or has no BGP session hands over",
@@ -26,7 +29,7 @@ options! { ELECTION_ROWS:
 
         LEASE_NAME = value("leaseName", &["vip_leasename"], "[NAMESPACE/]NAME", "name of the Lease object")
             .default("plndr-cp-lock")
-            .since("v0.6.1")
+            .kube_vip_since("v0.6.1")
             .differs("kube-vip's default until v0.2.2 was `plunder-lock`")
             .file_key("election.leaseName")
             .kube_vip_keys(&["leaseName"])
@@ -40,7 +43,7 @@ options! { ELECTION_ROWS:
         )
         .default("kube-system")
         .short('n')
-        .since("v0.3.0")
+        .kube_vip_since("v0.3.0")
         .differs("`kube-system`, as in kube-vip's code; its documentation says `kube-vip`")
         .file_key("election.namespace")
         .kube_vip_keys(&["namespace"])
@@ -53,7 +56,7 @@ options! { ELECTION_ROWS:
             "how long followers wait after the last observed renewal before taking over",
         )
         .default("5")
-        .since("v0.1.8")
+        .kube_vip_since("v0.1.8")
         .differs(
             "the defaults are 5, 3 and 1 s, as documented (2, 1.6 and 0.4 s for the member election without BGP); \
              kube-vip uses 15, 10 and 2 s since v1.1.0. If a configured timer conflicts with 5, 3, 1, the unset ones \
@@ -72,7 +75,7 @@ options! { ELECTION_ROWS:
              lease",
         )
         .default("3")
-        .since("v0.1.8")
+        .kube_vip_since("v0.1.8")
         .differs("inconsistent timers are reported as an error; kube-vip panics")
         .number(1..=MAX_LEASE_SECONDS, "a number of seconds")
         .file_key("election.renewDeadlineSeconds")
@@ -86,7 +89,7 @@ options! { ELECTION_ROWS:
             "interval between attempts to renew or acquire the lease; the renew deadline must exceed 1.2 times this",
         )
         .default("1")
-        .since("v0.1.8")
+        .kube_vip_since("v0.1.8")
         .differs("seconds, as in kube-vip's code")
         .number(1..=MAX_LEASE_SECONDS, "a number of seconds")
         .file_key("election.retryPeriodSeconds")
@@ -143,13 +146,13 @@ options! { ELECTION_ROWS:
         .file_type(ValueType::number_or_off(0, MAX_FAILBACK_SECONDS))
         .restart_if(|old, new| old.priority.failback != new.priority.failback);
 
-        PRESERVE = switch(
+        PRESERVE_VIP = switch(
             "preserveVipOnLeadershipLoss",
             &["vip_preserve_on_leadership_loss"],
             "in ARP mode, keep the control-plane VIP while the lease cannot be renewed, until another node announces \
              it",
         )
-        .since("v1.0.2")
+        .kube_vip_since("v1.0.2")
         .differs("the address still expires if vipcast dies; no effect with --bgp or --table")
         .file_key("election.preserveVIP")
         .kube_vip_keys(&["preserveVipOnLeadershipLoss"])
@@ -163,7 +166,7 @@ options! { ELECTION_ROWS:
              members, the health check is off unless its address is set",
         )
         .default("kubernetes")
-        .since("v0.6.4")
+        .kube_vip_since("v0.6.4")
         .differs("`members` is specific to vipcast")
         .file_key("election.type")
         .file_type(ValueType::Keyword(&["kubernetes", "etcd", "members"]))
@@ -177,24 +180,24 @@ options! { ELECTION_ROWS:
             "etcd endpoints as http://HOST:PORT; every renewal is a write, so run a standalone etcd with \
              --auto-compaction-retention=1h",
         )
-        .since("v0.6.4")
+        .kube_vip_since("v0.6.4")
         .differs("vipcast stores the lease under its own key and also respects kube-vip's election keys")
         .file_key("election.etcdEndpoints")
         .kube_vip_keys(&["etcd.endpoints"])
         .restart_with(reload::ELECTION);
 
         ETCD_CA = value("etcdCACert", &[], "PATH", "CA certificate for etcd")
-            .since("v0.6.4")
+            .kube_vip_since("v0.6.4")
             .kube_vip_keys(&["etcd.caFile"])
             .restart_with(reload::ELECTION);
 
         ETCD_CERT = value("etcdCert", &[], "PATH", "client certificate for etcd")
-            .since("v0.6.4")
+            .kube_vip_since("v0.6.4")
             .kube_vip_keys(&["etcd.clientCertFile"])
             .restart_with(reload::ELECTION);
 
         ETCD_KEY = value("etcdKey", &[], "PATH", "client key for etcd")
-            .since("v0.6.4")
+            .kube_vip_since("v0.6.4")
             .kube_vip_keys(&["etcd.clientKeyFile"])
             .restart_with(reload::ELECTION);
 
@@ -205,7 +208,7 @@ options! { ELECTION_ROWS:
             "this node's entry in the member election, which needs neither Kubernetes nor etcd; with --arp and without \
              --leaderElection, it enables that election",
         )
-        .supported_between("v0.1.1", "v0.3.9")
+        .kube_vip_between("v0.1.1", "v0.3.9")
         .differs("not Raft, so vipcast and kube-vip members cannot be mixed; a minority never owns the VIP")
         .file_key("election.localMember")
         .restart_with(reload::ELECTION);
@@ -216,7 +219,7 @@ options! { ELECTION_ROWS:
             "ID:HOST:PORT",
             "the other election members; each must be able to reach all others",
         )
-        .supported_between("v0.1.1", "v0.3.9")
+        .kube_vip_between("v0.1.1", "v0.3.9")
         .file_key("election.remoteMembers")
         .restart_with(reload::ELECTION);
 
@@ -236,8 +239,8 @@ options! { ELECTION_ROWS:
             &["vip_startleader"],
             "prefer this member as leader when all members start together",
         )
-        .local(&[("start", "l")])
-        .supported_between("v0.1.1", "v0.3.9")
+        .subcommand_flags(&[("start", "l")])
+        .kube_vip_between("v0.1.1", "v0.3.9")
         .differs("a preference only; a leader still needs a quorum")
         .kube_vip_keys(&["startAsLeader"])
         .restart_with(reload::ELECTION);
@@ -247,8 +250,8 @@ options! { ELECTION_ROWS:
             &["vip_singlenode"],
             "single-node mode: skip leader election, even with --arp, unless --leaderElection is set",
         )
-        .local(&[("start", "s")])
-        .supported_between("v0.1.1", "v0.7.2")
+        .subcommand_flags(&[("start", "s")])
+        .kube_vip_between("v0.1.1", "v0.7.2")
         .kube_vip_keys(&["singleNode"])
         .restart_with(reload::ELECTION);
     }

@@ -1,4 +1,7 @@
 //! Options for the health check of the API server.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::{Tolerated, options, reload};
 
@@ -10,7 +13,7 @@ options! { HEALTH_ROWS:
             "URL",
             "health check URL, or off; defaults to /readyz on the local API server",
         )
-        .since("v1.2.0")
+        .kube_vip_since("v1.2.0")
         .differs("on by default, also with leader election: an unhealthy leader hands over")
         .file_key("health.url")
         .kube_vip_keys(&["healthCheck.address"])
@@ -22,7 +25,7 @@ options! { HEALTH_ROWS:
             "SECONDS",
             "interval between health checks; defaults to 1, or to 5 with a custom URL",
         )
-        .since("v1.2.0")
+        .kube_vip_since("v1.2.0")
         .number(1..=3600, "a number of seconds")
         .file_key("health.periodSeconds")
         .kube_vip_keys(&["healthCheck.periodSeconds"])
@@ -35,7 +38,7 @@ options! { HEALTH_ROWS:
             "SECONDS",
             "health check timeout, at most the period; defaults to 1, or to 3 with a custom URL",
         )
-        .since("v1.2.0")
+        .kube_vip_since("v1.2.0")
         .differs("at most the period")
         .number(1..=3600, "a number of seconds")
         .file_key("health.timeoutSeconds")
@@ -49,7 +52,7 @@ options! { HEALTH_ROWS:
             "CHECKS",
             "consecutive failures that mark the node unhealthy (default 3); a refused connection does so immediately",
         )
-        .since("v1.2.0")
+        .kube_vip_since("v1.2.0")
         .differs("a refused connection fails immediately; recovery takes two successful checks")
         .number(1..=1000, "a number of checks")
         .file_key("health.failureThreshold")
@@ -63,7 +66,7 @@ options! { HEALTH_ROWS:
             "PATH",
             "CA certificate for the health check; defaults to the cluster CA, or to the system roots with a custom URL",
         )
-        .since("v1.2.0")
+        .kube_vip_since("v1.2.0")
         .file_key("health.caFile")
         .kube_vip_keys(&["healthCheck.caPath"])
         .restart_with(reload::HEALTH);

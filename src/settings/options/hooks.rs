@@ -1,4 +1,7 @@
 //! Options for the hooks that run when this node gains or loses a VIP.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::declaration::Restart;
 use super::options;
@@ -6,11 +9,12 @@ use crate::settings::Config;
 use crate::settings::file::ValueType;
 use crate::settings::hooks::{Hook, Hooks};
 
+// The URL, method and body make up one HTTP call, so a change of any of them is reported under the URL option.
 const GAIN_CALL: Restart = Restart::named("--gainHookURL (gain_hook_url)", |old, new| {
-    matches!(changed(gain(old), gain(new)), Some(Hook::Http(_)))
+    matches!(changed_hook(gain_hook(old), gain_hook(new)), Some(Hook::Http(_)))
 });
 const LOSS_CALL: Restart = Restart::named("--lossHookURL (loss_hook_url)", |old, new| {
-    matches!(changed(loss(old), loss(new)), Some(Hook::Http(_)))
+    matches!(changed_hook(loss_hook(old), loss_hook(new)), Some(Hook::Http(_)))
 });
 
 options! { HOOK_ROWS:
@@ -25,7 +29,7 @@ options! { HOOK_ROWS:
         .extension()
         .file_key("hooks.gain.command")
         .file_type(ValueType::COMMAND)
-        .restart_if(|old, new| matches!(changed(gain(old), gain(new)), Some(Hook::Command(_))));
+        .restart_if(|old, new| matches!(changed_hook(gain_hook(old), gain_hook(new)), Some(Hook::Command(_))));
 
         GAIN_URL = secret("gainHookURL", &["gain_hook_url"], "URL", "URL to call when this node gains a VIP")
             .extension()
@@ -62,7 +66,7 @@ options! { HOOK_ROWS:
         .extension()
         .file_key("hooks.loss.command")
         .file_type(ValueType::COMMAND)
-        .restart_if(|old, new| matches!(changed(loss(old), loss(new)), Some(Hook::Command(_))));
+        .restart_if(|old, new| matches!(changed_hook(loss_hook(old), loss_hook(new)), Some(Hook::Command(_))));
 
         LOSS_URL = secret("lossHookURL", &["loss_hook_url"], "URL", "URL to call when this node loses a VIP")
             .extension()
@@ -89,14 +93,14 @@ options! { HOOK_ROWS:
         .extension()
         .file_key("hooks.addresses")
         .file_type(ValueType::TEXTS)
-        .restart_if(|old, new| differs(old, new, |hooks| &hooks.addresses));
+        .restart_if(|old, new| has_changed(old, new, |hooks| &hooks.addresses));
 
         HOOK_TIMEOUT = value("hookTimeout", &["hook_timeout"], "SECONDS", "timeout of one attempt to run a hook")
             .default("10")
             .extension()
             .number(1..=600, "a number of seconds")
             .file_key("hooks.timeoutSeconds")
-            .restart_if(|old, new| differs(old, new, |hooks| &hooks.timeout));
+            .restart_if(|old, new| has_changed(old, new, |hooks| &hooks.timeout));
 
         HOOK_RETRIES = value(
             "hookRetries",
@@ -108,7 +112,7 @@ options! { HOOK_ROWS:
         .extension()
         .number(0..=100_000, "a number of retries")
         .file_key("hooks.retries")
-        .restart_if(|old, new| differs(old, new, |hooks| &hooks.retries));
+        .restart_if(|old, new| has_changed(old, new, |hooks| &hooks.retries));
 
         HOOK_HEADERS = value(
             "hookHeadersFile",
@@ -118,7 +122,7 @@ options! { HOOK_ROWS:
         )
         .extension()
         .file_key("hooks.headersFile")
-        .restart_if(|old, new| differs(old, new, |hooks| &hooks.headers_file));
+        .restart_if(|old, new| has_changed(old, new, |hooks| &hooks.headers_file));
 
         HOOK_CA = value(
             "hookCA",
@@ -128,25 +132,25 @@ options! { HOOK_ROWS:
         )
         .extension()
         .file_key("hooks.caFile")
-        .restart_if(|old, new| differs(old, new, |hooks| &hooks.ca));
+        .restart_if(|old, new| has_changed(old, new, |hooks| &hooks.ca));
     }
 }
 
-fn gain(config: &Config) -> Option<&Hook> {
+fn gain_hook(config: &Config) -> Option<&Hook> {
     config.hooks.as_ref()?.gain.as_ref()
 }
 
-fn loss(config: &Config) -> Option<&Hook> {
+fn loss_hook(config: &Config) -> Option<&Hook> {
     config.hooks.as_ref()?.loss.as_ref()
 }
 
 /// The hook that was added, changed or removed. Any change of a hook is reported under its command or URL option.
-fn changed<'a>(old: Option<&'a Hook>, new: Option<&'a Hook>) -> Option<&'a Hook> {
+fn changed_hook<'a>(old: Option<&'a Hook>, new: Option<&'a Hook>) -> Option<&'a Hook> {
     if old == new { None } else { new.or(old) }
 }
 
 /// Whether a setting that all hooks share has changed. It has no value to compare unless both sides have a hook.
-fn differs<T: PartialEq>(old: &Config, new: &Config, setting: fn(&Hooks) -> &T) -> bool {
+fn has_changed<T: PartialEq>(old: &Config, new: &Config, setting: fn(&Hooks) -> &T) -> bool {
     let Some(old) = &old.hooks else { return false };
     let Some(new) = &new.hooks else { return false };
     setting(old) != setting(new)

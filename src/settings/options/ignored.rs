@@ -1,4 +1,7 @@
 //! kube-vip options that have no effect, because the behaviour is either built in or unsupported.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::Mode::WireGuard;
 use super::options;
@@ -7,7 +10,7 @@ options! { IGNORED_ROWS:
     KubeVip {
         WIREGUARD = switch("wireguard", &["vip_wireguard"], "announce through WireGuard")
             .enables_unsupported(WireGuard)
-            .since("v0.5.0")
+            .kube_vip_since("v0.5.0")
             .kube_vip_keys(&["enableWireguard"]);
 
         ALLOW_DOWN = switch(
@@ -15,31 +18,31 @@ options! { IGNORED_ROWS:
             &["vip_allow_interface_not_up"],
             "start even if the interface is down",
         )
-        .no_effect("the interface need not be up")
-        .since("v1.2.2")
+        .built_in("the interface need not be up")
+        .kube_vip_since("v1.2.2")
         .kube_vip_keys(&["allowInterfaceNotUp"]);
 
-        DETECT = switch("autodetectcp", &["cp_detect"], "find the address of the node's own API server")
-            .no_effect("the local API server is always tried first, using the name in its certificate")
-            .since("v0.7.0")
+        DETECT_API = switch("autodetectcp", &["cp_detect"], "find the address of the node's own API server")
+            .built_in("the local API server is always tried first, using the name in its certificate")
+            .kube_vip_since("v0.7.0")
             .kube_vip_keys(&["detectControlPlane"]);
 
         SKIP_DAD = switch("vip_skipdad", &["vip_skipdad"], "skip duplicate address detection")
             .no_global_flag()
-            .no_effect("it is always skipped for VIPs")
-            .since("v1.2.3")
+            .built_in("it is always skipped for VIPs")
+            .kube_vip_since("v1.2.3")
             .kube_vip_keys(&["skipDAD"]);
 
         IN_CLUSTER = switch("inCluster", &[], "use the pod's service account")
             .no_global_flag()
-            .local(&[("start", "inCluster")])
-            .no_effect("the service account is used if there is no kubeconfig")
-            .supported_between("v0.1.6", "v0.7.2")
+            .subcommand_flags(&[("start", "inCluster")])
+            .built_in("the service account is used if there is no kubeconfig")
+            .kube_vip_between("v0.1.6", "v0.7.2")
             .differs("`manifest` has a flag of that name, which works");
 
         LOSE_LEADERSHIP = switch("loseLeadership", &["vip_loseleadership"], "exit when the interface goes down")
             .ignored("a node without connectivity hands over automatically")
-            .since("v1.2.2")
+            .kube_vip_since("v1.2.2")
             .differs("in kube-vip for ARP mode only")
             .kube_vip_keys(&["loseLeadership"]);
 
@@ -51,12 +54,12 @@ options! { IGNORED_ROWS:
         )
         .alias(&["loseLeadershipTimeoutSeconds"])
         .ignored("a node without connectivity hands over automatically")
-        .since("v1.2.2")
+        .kube_vip_since("v1.2.2")
         .kube_vip_keys(&["loseLeadershipTimeoutSeconds"]);
 
         LO_GLOBAL = switch("loInterfaceGlobalScope", &["vip_interfaceloglobal"], "scope global for addresses on lo")
             .ignored("a VIP takes the scope of the node's address and is never a source address")
-            .since("v0.8.4")
+            .kube_vip_since("v0.8.4")
             .kube_vip_keys(&["loInterfaceGlobalScope"]);
 
         LEASE_ANNOTATIONS = value(
@@ -69,8 +72,8 @@ options! { IGNORED_ROWS:
         .ignored("custom Lease annotations are not supported");
 
         CONFIG_MAP = value("configMap", &["vip_configmap"], "NAME", "ConfigMap that lists Services")
-            .local(&[("service", "c")])
+            .subcommand_flags(&[("service", "c")])
             .ignored("kube-vip itself has not read it since v0.3.0")
-            .since("v0.1.1");
+            .kube_vip_since("v0.1.1");
     }
 }

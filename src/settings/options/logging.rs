@@ -1,7 +1,16 @@
 //! Options for logging.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::options;
 use crate::settings::file::ValueType;
+
+// The named levels of Go's `log/slog`, whose numbers kube-vip takes.
+pub(in crate::settings) const SLOG_DEBUG: i32 = -4;
+pub(in crate::settings) const SLOG_INFO: i32 = 0;
+pub(in crate::settings) const SLOG_WARN: i32 = 4;
+pub(in crate::settings) const SLOG_ERROR: i32 = 8;
 
 options! { LOG_ROWS:
     Log {

@@ -1,4 +1,7 @@
 //! Options for the Equinix Metal provider.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::{options, reload};
 
@@ -10,7 +13,7 @@ options! { METAL_ROWS:
             "use the Equinix Metal API: with --bgp to discover peers, otherwise to assign Elastic IPs to the leader",
         )
         .alias(&["packet"])
-        .supported_between("v0.1.7", "v0.8.10")
+        .kube_vip_between("v0.1.7", "v0.8.10")
         .file_key("provider.metal.enabled")
         .kube_vip_keys(&["enablePacket", "enableMetal"])
         .restart_with(reload::PROVIDERS);
@@ -22,7 +25,7 @@ options! { METAL_ROWS:
             "API token; the fallbacks are --metalKeyFile, --provider-config and --metalAuthToken, in that order",
         )
         .alias(&["packetKey"])
-        .supported_between("v0.1.7", "v0.8.10")
+        .kube_vip_between("v0.1.7", "v0.8.10")
         .differs("also available as a variable")
         .file_key("provider.metal.key")
         .kube_vip_keys(&["packetAPIKey", "metalAPIKey"])
@@ -44,7 +47,7 @@ options! { METAL_ROWS:
             "TOKEN",
             "fallback API token, from the variable that Equinix Metal's own tools use",
         )
-        .supported_between("v0.1.7", "v0.8.10")
+        .kube_vip_between("v0.1.7", "v0.8.10")
         .differs("also available as a flag")
         .restart_with(reload::PROVIDERS);
 
@@ -55,7 +58,7 @@ options! { METAL_ROWS:
             "project name, used if no project ID is set",
         )
         .alias(&["packetProject"])
-        .supported_between("v0.1.7", "v0.8.10")
+        .kube_vip_between("v0.1.7", "v0.8.10")
         .file_key("provider.metal.project")
         .kube_vip_keys(&["packetProject", "metalProject"])
         .restart_with(reload::PROVIDERS);
@@ -67,7 +70,7 @@ options! { METAL_ROWS:
             "project ID; defaults to the one in --provider-config",
         )
         .alias(&["metalrojectID", "packetProjectID"])
-        .supported_between("v0.3.0", "v0.8.10")
+        .kube_vip_between("v0.3.0", "v0.8.10")
         .differs("enough for Elastic IPs too")
         .file_key("provider.metal.projectID")
         .kube_vip_keys(&["packetProjectID", "metalProjectID"])
@@ -79,7 +82,7 @@ options! { METAL_ROWS:
             "PATH",
             "JSON file with apiKey and projectId, in the cloud controller manager's format",
         )
-        .supported_between("v0.3.0", "v0.8.10")
+        .kube_vip_between("v0.3.0", "v0.8.10")
         .kube_vip_keys(&["providerConfig"])
         .restart_with(reload::PROVIDERS);
 

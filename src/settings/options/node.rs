@@ -1,4 +1,7 @@
 //! Options for the node's identity, its Kubernetes API access and its local endpoints.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::options;
 
@@ -10,7 +13,7 @@ options! { NODE_ROWS:
             "NAME",
             "this node's identity in the lease; defaults to the lower-case host name",
         )
-        .since("v0.8.0")
+        .kube_vip_since("v0.8.0")
         .file_key("node.name")
         .kube_vip_keys(&["nodeName", "leaseNodeName"])
         .restart_if(|old, new| old.node_name != new.node_name);
@@ -24,7 +27,7 @@ options! { NODE_ROWS:
         )
         .alias(&["kubeConfig"])
         .default("/etc/kubernetes/admin.conf")
-        .since("v0.7.0")
+        .kube_vip_since("v0.7.0")
         .differs("`--kubeConfig` (v0.1.6 to v0.7.2) is the same")
         .file_key("node.kubeconfig")
         .kube_vip_keys(&["k8sConfigFile"])
@@ -47,7 +50,7 @@ options! { NODE_ROWS:
             "PATH",
             "configuration file (YAML or JSON), in vipcast's or kube-vip's format",
         )
-        .local(
+        .subcommand_flags(
             &[
                 ("manager", "c"),
                 ("check", "c"),
@@ -57,7 +60,7 @@ options! { NODE_ROWS:
                 ("start", "config"),
             ],
         )
-        .since("v0.1.1")
+        .kube_vip_since("v0.1.1")
         .differs(
             "all keys of all versions take effect, unlike in kube-vip, and so does the variable; `start` used `-c` and \
              `--config` until v0.7.2",
@@ -82,7 +85,7 @@ options! { NODE_ROWS:
             "port of the /healthz liveness endpoint, 1024 to 65535; 0 disables it",
         )
         .default("0")
-        .since("v0.8.10")
+        .kube_vip_since("v0.8.10")
         .differs("does not prevent shutdown on SIGTERM, as it does in kube-vip")
         .number(1024..=65535, "0 (disabled) or an unprivileged port")
         .kube_vip_keys(&["healthCheckPort"])
@@ -96,7 +99,7 @@ options! { NODE_ROWS:
         )
         .default(":2112")
         .alias(&["promethuesHTTPServer"])
-        .since("v0.3.2")
+        .kube_vip_since("v0.3.2")
         .differs("/ serves the status page; `--promethuesHTTPServer` until v0.4.2")
         .file_key("control.http")
         .kube_vip_keys(&["prometheusHTTPServer"])
@@ -108,7 +111,7 @@ options! { NODE_ROWS:
             "label this Node with its VIPs: kube-vip.io/has-ip=ADDRESS, and \
              service-provided.kube-vip.io/NAME.NAMESPACE for Services",
         )
-        .since("v0.6.3")
+        .kube_vip_since("v0.6.3")
         .differs(
             "several addresses are joined with _, because labels cannot contain commas; a label is removed with its \
              address",

@@ -1,4 +1,7 @@
 //! The reload rules that several rows of the option table share, because their options set the same fields.
+//!
+//! Each constant detects a change that needs a restart, and gives the name under which the status reports it. Each
+//! function copies the settings that a reload can apply from the `new` configuration to the `running` one.
 
 use super::declaration::Restart;
 use crate::settings::{BgpConfig, Config};
@@ -54,6 +57,7 @@ pub(super) fn vips(running: &mut Config, new: &Config) {
 
 /// The peers and the local BGP settings were validated together, so they change together.
 pub(super) fn bgp(running: &mut Config, new: &Config) {
+    // Either change needs a restart (`MODES`, `ELECTED_AS`), so all other BGP settings wait with it.
     if running.bgp.is_on != new.bgp.is_on || changes_elected_as(running, new) {
         return;
     }

@@ -1,4 +1,7 @@
 //! Options for LoadBalancer Services.
+//!
+//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
+//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::{options, reload};
 use crate::settings::file::ValueType;
@@ -6,7 +9,7 @@ use crate::settings::file::ValueType;
 options! { SERVICE_ROWS:
     Services {
         SERVICES = switch("services", &["svc_enable"], "announce the addresses of Services of type LoadBalancer")
-            .since("v0.3.0")
+            .kube_vip_since("v0.3.0")
             .differs("changes to a Service, its endpoints or its class are applied live and affect no other Service")
             .file_key("services.enabled")
             .kube_vip_keys(&["enableServices"])
@@ -19,7 +22,7 @@ options! { SERVICE_ROWS:
             "interface for Service addresses, or auto to choose it by subnet; defaults to --interface",
         )
         .alias(&["servicesInterface"])
-        .since("v0.3.9")
+        .kube_vip_since("v0.3.9")
         .file_key("services.interface")
         .kube_vip_keys(&["servicesInterface"])
         .restart_with(reload::SERVICES);
@@ -30,7 +33,7 @@ options! { SERVICE_ROWS:
             "spread Services evenly over the nodes, with one node per Service; by default --arp uses as few nodes as \
              possible, and --bgp all of them",
         )
-        .since("v0.5.0")
+        .kube_vip_since("v0.5.0")
         .file_key("services.spread")
         .kube_vip_keys(&["enableServicesElection"])
         .restart_with(reload::SERVICES);
@@ -40,7 +43,7 @@ options! { SERVICE_ROWS:
             &["per_service_election_on_demand"],
             "elect a node only for Services with the kube-vip.io/forcePerServiceElection annotation",
         )
-        .since("v1.2.2")
+        .kube_vip_since("v1.2.2")
         .differs("if off, annotated Services are still served")
         .kube_vip_keys(&["perServiceElectionOnDemand"])
         .restart_with(reload::SERVICES);
@@ -52,7 +55,7 @@ options! { SERVICE_ROWS:
             "name of the Lease that elects the node that places Services and allocates addresses",
         )
         .default("plndr-svcs-lock")
-        .since("v0.6.3")
+        .kube_vip_since("v0.6.3")
         .file_key("services.leaseName")
         .kube_vip_keys(&["servicesLeaseName"])
         .restart_with(reload::SERVICES);
@@ -99,7 +102,7 @@ options! { SERVICE_ROWS:
         .file_key("services.honorExcludeLabel")
         .restart_if(|old, new| old.honors_exclude_label != new.honors_exclude_label);
 
-        SHARE_VIP = switch(
+        SHARE_CONTROL_PLANE_VIP = switch(
             "servicesShareControlPlaneVIP",
             &["svc_share_control_plane_vip"],
             "allow a Service to use the control-plane VIP on another port",
@@ -150,26 +153,26 @@ options! { SERVICE_ROWS:
             "also serve Services without a loadBalancerClass",
         )
         .default("true")
-        .since("v0.8.1")
+        .kube_vip_since("v0.8.1")
         .kube_vip_keys(&["loadBalancerClassLegacyHandling", "lbClassNameLegacyHandling"])
         .restart_with(reload::SERVICES);
 
-        SERVICE_UPDATES = switch(
+        DISABLE_SERVICE_UPDATES = switch(
             "disableServiceUpdates",
             &["disable_service_updates"],
             "do not update the status of Services",
         )
-        .since("v0.7.0")
+        .kube_vip_since("v0.7.0")
         .file_key("services.leaveStatus")
         .kube_vip_keys(&["disableServiceUpdates"])
         .restart_with(reload::SERVICES);
 
         ENDPOINTS = switch("enableEndpoints", &["enable_endpoints"], "watch Endpoints instead of EndpointSlices")
-            .since("v1.0.0")
+            .kube_vip_since("v1.0.0")
             .kube_vip_keys(&["enableEndpoints"])
             .restart_with(reload::SERVICES);
 
-        SERVICE_SECURITY = switch(
+        ONLY_SERVICE_PORTS = switch(
             "onlyAllowTrafficServicePorts",
             &["enable_service_security"],
             "drop traffic to Service addresses except on Service ports and ICMP",
@@ -178,12 +181,12 @@ options! { SERVICE_ROWS:
         .kube_vip_keys(&["enableServiceSecurity"])
         .restart_with(reload::SERVICES);
 
-        ATTACH_IP = switch(
+        BIND_SERVICE_ADDRESSES = switch(
             "bgpAttachIPToInterface",
             &["bgp_attach_ip_to_interface"],
             "with --bgp: also bind Service addresses on the node, instead of relying on kube-proxy alone",
         )
-        .since("v1.2.2")
+        .kube_vip_since("v1.2.2")
         .differs("kube-vip until v1.2.1 always did")
         .file_key("services.bindInBGP")
         .kube_vip_keys(&["bgpAttachIPToInterface"])
@@ -194,13 +197,13 @@ options! { SERVICE_ROWS:
             &["enable_endpointslices"],
             "EndpointSlices instead of Endpoints",
         )
-        .no_effect("they are read unless --enableEndpoints is on")
-        .supported_between("v0.7.0", "v0.9.2")
+        .built_in("they are read unless --enableEndpoints is on")
+        .kube_vip_between("v0.7.0", "v0.9.2")
         .kube_vip_keys(&["enableEndpointSlices"]);
 
         SERVICE_DEBOUNCE = value("debounceTime", &["debounce_time"], "DURATION", "debounce Service changes")
-            .no_effect("simultaneous changes are always batched")
-            .since("v1.2.2")
+            .built_in("simultaneous changes are always batched")
+            .kube_vip_since("v1.2.2")
             .kube_vip_keys(&["debounceTime"]);
 
         MIRROR = value(
@@ -210,7 +213,7 @@ options! { SERVICE_ROWS:
             "interface to mirror Service traffic to",
         )
         .ignored("traffic mirroring is not supported")
-        .since("v0.8.0")
+        .kube_vip_since("v0.8.0")
         .kube_vip_keys(&["mirrorDestInterface"]);
 
         UPNP = switch("enable_upnp", &["enable_upnp", "enableUPNP"], "forward ports with UPnP")
@@ -220,11 +223,11 @@ options! { SERVICE_ROWS:
             .kube_vip_keys(&["enableUPNP"]);
 
         EGRESS_NFTABLES = switch("egressWithNftables", &["egress_withnftables"], "use nftables for egress")
-            .no_effect("vipcast always uses nftables")
-            .since("v1.2.2")
+            .built_in("vipcast always uses nftables")
+            .kube_vip_since("v1.2.2")
             .kube_vip_keys(&["egressWithNftables"]);
 
-        EGRESS_PODS = list(
+        EGRESS_POD_NETWORKS = list(
             "egress_podcidr",
             &["egress_podcidr"],
             "CIDR",
@@ -237,7 +240,7 @@ options! { SERVICE_ROWS:
         .kube_vip_keys(&["egressPodCidr"])
         .restart_if(|old, new| old.egress.pod_networks != new.egress.pod_networks);
 
-        EGRESS_SERVICES = list(
+        EGRESS_SERVICE_NETWORKS = list(
             "egress_servicecidr",
             &["egress_servicecidr"],
             "CIDR",
@@ -250,7 +253,7 @@ options! { SERVICE_ROWS:
         .kube_vip_keys(&["egressServiceCidr"])
         .restart_if(|old, new| old.egress.service_networks != new.egress.service_networks);
 
-        EGRESS_SNAT = switch(
+        EGRESS_EXCLUDE_CLUSTER = switch(
             "egress_enableinternalsnat",
             &["egress_enableinternalsnat"],
             "never translate connections to pods and Services, whatever the annotations say",
@@ -271,7 +274,7 @@ options! { SERVICE_ROWS:
         .kube_vip_keys(&["egressClean"])
         .restart_if(|old, new| old.egress.removes_kube_vip_tables != new.egress.removes_kube_vip_tables);
 
-        EGRESS_PORT = value(
+        EGRESS_TUNNEL_PORT = value(
             "egressTunnelPort",
             &["egress_tunnel_port"],
             "PORT",
@@ -289,7 +292,7 @@ options! { SERVICE_ROWS:
             "NAME",
             "instance name in the kube-vip tables that egress_clean removes",
         )
-        .since("v1.2.2")
+        .kube_vip_since("v1.2.2")
         .differs("each vipcast process has tables of its own")
         .file_key("services.egress.kubeVipInstance")
         .kube_vip_keys(&["instanceName"])
@@ -297,11 +300,11 @@ options! { SERVICE_ROWS:
 
         IPTABLES_BACKEND = value("iptables_backend", &["iptables_backend"], "NAME", "nft or legacy")
             .no_global_flag()
-            .no_effect("vipcast always uses nftables")
+            .built_in("vipcast always uses nftables")
             .kube_vip_keys(&["iptablesBackend"]);
 
         OUTSIDE_CLUSTER = switch("OutSideCluster", &[], "watch Services using a kubeconfig")
-            .no_effect("a kubeconfig is always used if present")
-            .supported_between("v0.1.1", "v0.2.2");
+            .built_in("a kubeconfig is always used if present")
+            .kube_vip_between("v0.1.1", "v0.2.2");
     }
 }
