@@ -32,31 +32,43 @@ pub(super) const DECODERS: &[Scenario] = &[
 ];
 
 const PASSWORD: &str = "correct-horse";
+const WRONG_PASSWORD: &str = "battery-staple";
+/// The node whose messages are decoded.
+const SPEAKER: u8 = 1;
+/// The node that has [`WRONG_PASSWORD`].
+const MISCONFIGURED_NODE: u8 = 2;
+
+/// A display filter for the packets that Wireshark considers malformed or erroneous.
+const MALFORMED: &str = "(_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
 /// n1 has the right password on an IPv4 and an IPv6 session, and n2 a wrong one.
 fn exabgp(site: &mut Site) -> Result<()> {
     let kind = RouterKind::Exabgp;
-    let neighbors = [node_address(1), node_address6(1), node_address(2)];
+    let neighbors = [node_address(SPEAKER), node_address6(SPEAKER), node_address(MISCONFIGURED_NODE)];
     let neighbors =
         neighbors.map(|peer| Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(peer) }).to_vec();
     let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
     let peers = [kind.address(), kind.address6()];
-    let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
+    let mut spec = site.spec(SPEAKER, &[]).flag("address", format!("{VIP},{VIP6}"));
     for peer in peers {
         spec = spec.md5_peer(peer, kind.asn(), PASSWORD);
     }
-    let vipcast = site.vipcast(1, &spec)?;
+    let vipcast = site.vipcast(SPEAKER, &spec)?;
 
     // The same route arrives over both sessions.
-    let ipv4_path = external(node_address(1), None);
-    let ipv6_path = BgpPath { prefix: PREFIX6.to_owned(), next_hop: node_address6(1), ..ipv4_path.clone() };
+    let ipv4_path = external(node_address(SPEAKER), None);
+    let ipv6_path = BgpPath { prefix: PREFIX6.to_owned(), next_hop: node_address6(SPEAKER), ..ipv4_path.clone() };
     wait_paths(&router, PREFIX, &[ipv4_path.clone(), ipv4_path])?;
     wait_paths(&router, PREFIX6, &[ipv6_path.clone(), ipv6_path])?;
 
-    let misconfigured = site.vipcast(2, &site.spec(2, &[]).md5_peer(kind.address(), kind.asn(), "battery-staple"))?;
-    SessionWatch::from_start(&misconfigured, kind.address()).wait_failure()?;
-    ensure!(!router.session(node_address(2))?.established, "a session was established with the wrong password");
+    let rejected_spec = site.spec(MISCONFIGURED_NODE, &[]).md5_peer(kind.address(), kind.asn(), WRONG_PASSWORD);
+    let rejected_vipcast = site.vipcast(MISCONFIGURED_NODE, &rejected_spec)?;
+    SessionWatch::from_start(&rejected_vipcast, kind.address()).wait_failure()?;
+    ensure!(
+        !router.session(node_address(MISCONFIGURED_NODE))?.established,
+        "a session was established with the wrong password"
+    );
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
@@ -64,29 +76,27 @@ fn exabgp(site: &mut Site) -> Result<()> {
     wait_paths(&router, PREFIX6, &[])
 }
 
-/// A display filter for the BGP and BFD packets that Wireshark considers malformed or erroneous.
-const MALFORMED: &str =
-    "(bgp || bfd) && (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
-
 /// Captures a session with FRR from OPEN to Cease, including a route refresh, and compares the decoded fields with the
 /// configuration.
 fn wireshark(site: &mut Site) -> Result<()> {
     let kind = RouterKind::Frr;
-    let node = node_address(1);
+    let node = node_address(SPEAKER);
     let peer = kind.address();
     let timers = Bfd { tx: 100, rx: 100, multiplier: 3 };
     let neighbors = vec![Neighbor { bfd: Some(timers), ..Neighbor::new(node) }];
     let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
     let filter = format!("tcp port {BGP_PORT} or udp port {SINGLE_HOP_PORT}");
-    let capture = Capture::with_filter(site.node(1)?, Net::Data, &filter)?;
+    let capture = Capture::with_filter(site.node(SPEAKER)?, Net::Data, &filter)?;
+
+    // Each option shows up in `BGP_FIELDS` or `BFD_FIELDS`.
     let options = format!("{peer};bfd;bfd-tx=100;bfd-rx=100;med=7;prepend=1;shutdown-text=gone fishing");
-    let spec = site.spec(1, &[&router]).flag("address", format!("{VIP},{VIP6}"));
+    let spec = site.spec(SPEAKER, &[&router]).flag("address", format!("{VIP},{VIP6}"));
     let spec = spec.flag("bgpPeerOptions", format!("{options};community=65000:1 rt:65000:2 65000:3:4"));
-    let vipcast = site.vipcast(1, &spec)?;
+    let vipcast = site.vipcast(SPEAKER, &spec)?;
 
     router.wait_best(PREFIX, node, TIMEOUT)?;
-    router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
+    router.wait_best(PREFIX6, node_address6(SPEAKER), TIMEOUT)?;
     router.wait_bfd(node, "up", TIMEOUT, |session| session.is_up())?;
     router.request_refresh(node)?;
 
@@ -101,8 +111,7 @@ fn wireshark(site: &mut Site) -> Result<()> {
     })?;
 
     let file = capture.file();
-    let malformed = decode(file, &format!("{MALFORMED} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
-    ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
+    expect_well_formed(file, &format!("(bgp || bfd) && ip.src == {node}"))?;
     expect_fields(file, &format!("bgp && ip.src == {node}"), BGP_FIELDS)?;
     expect_fields(file, &format!("bfd && ip.src == {node}"), BFD_FIELDS)?;
 
@@ -170,6 +179,13 @@ const BFD_FIELDS: &[Field] = &[
     field("bfd.desired_min_tx_interval", &["1000000", "100000"]),
     field("bfd.required_min_rx_interval", &["100000"]),
 ];
+
+/// Fails if Wireshark considers a packet that matches `filter` malformed or erroneous.
+pub(super) fn expect_well_formed(file: &Path, filter: &str) -> Result<()> {
+    let errors = decode(file, &format!("{filter} && {MALFORMED}"), &["frame.number", "_ws.expert.message"])?;
+    ensure!(errors.is_empty(), "Wireshark reports {errors:?}");
+    Ok(())
+}
 
 /// Checks the fields of the packets that match `filter`.
 fn expect_fields(file: &Path, filter: &str, fields: &[Field]) -> Result<()> {

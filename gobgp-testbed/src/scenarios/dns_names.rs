@@ -29,12 +29,23 @@ const NEW_VIP: &str = "10.88.0.41";
 const NEW_PREFIX: &str = "10.88.0.41/32";
 /// The host number of a second neighbor.
 const PROBER_HOST: u8 = 231;
+/// The host numbers of the addresses before and after the change in ARP mode.
+const OLD_VIP_HOST: u8 = 75;
+const NEW_VIP_HOST: u8 = 76;
+const PING_INTERVAL: Duration = Duration::from_millis(10);
 
-/// With BGP, startup waits for the name, and a changed address is advertised before the old one is withdrawn. The same
-/// follows in ARP mode.
 fn run(site: &mut Site) -> Result<()> {
+    bgp_mode(site)?;
+    site.reset()?;
+    arp_mode(site)
+}
+
+/// With BGP, startup waits for the name, and a changed address is advertised before the old one is withdrawn.
+fn bgp_mode(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
+
+    // Startup waits until the name resolves.
     node.set_hosts_file("")?;
     let spec = site.spec(1, &[&bird]).flag("address", NAME).flag("dnsMode", "dual");
     let vipcast = site.vipcast(1, &spec)?;
@@ -44,11 +55,11 @@ fn run(site: &mut Site) -> Result<()> {
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     bird.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
 
-    // The IPv4 address changes.
-    let moved = clock::now();
+    // The IPv4 address changes. The replaced VIP is still served for 60 s, which outlasts cached DNS answers.
+    let changed_at = clock::now();
     node.set_hosts_file(&format!("{NEW_VIP} {NAME}\n{VIP6} {NAME}\n"))?;
     bird.wait_best(NEW_PREFIX, node_address(1), TIMEOUT)?;
-    print_timing("the new address is announced after", clock::since(moved));
+    print_timing("the new address is announced after", clock::since(changed_at));
     bird.best(PREFIX)?.context("the old address was withdrawn too early")?;
 
     // A failed lookup changes nothing.
@@ -61,10 +72,7 @@ fn run(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
-    vipcast.terminate(TIMEOUT)?;
-    drop(bird);
-    site.reset()?;
-    arp_mode(site)
+    vipcast.terminate(TIMEOUT)
 }
 
 /// Points the name at `vip` on these nodes.
@@ -78,13 +86,12 @@ fn arp_mode(site: &mut Site) -> Result<()> {
     let neighbor = neighbor_host(site)?;
     let prober = site.host("prober", PROBER_HOST)?;
     let nodes = [site.node(1)?.clone(), site.node(2)?.clone()];
-    let old = IpAddr::from(Net::Data.v4(75));
-    let new = IpAddr::from(Net::Data.v4(76));
+    let old_vip = IpAddr::from(Net::Data.v4(OLD_VIP_HOST));
+    let new_vip = IpAddr::from(Net::Data.v4(NEW_VIP_HOST));
 
-    let interval = Duration::from_millis(10);
-    let old_probe = Probe::start(&neighbor, old, interval)?;
-    let new_probe = Probe::start(&prober, new, interval)?;
-    resolve_to(&nodes, old)?;
+    let old_probe = Probe::start(&neighbor, old_vip, PING_INTERVAL)?;
+    let new_probe = Probe::start(&prober, new_vip, PING_INTERVAL)?;
+    resolve_to(&nodes, old_vip)?;
 
     // ARP mode always elects a leader, and two of the three members are a quorum.
     for number in [1, 2] {
@@ -92,14 +99,14 @@ fn arp_mode(site: &mut Site) -> Result<()> {
         site.vipcast(number, &spec.flag("address", NAME))?;
     }
     let leader = wait::until("a node to bind the VIP", TIMEOUT, || {
-        hosts_with(&nodes, old)?.first().copied().with_context(|| format!("no node has {old}"))
+        hosts_with(&nodes, old_vip)?.first().copied().with_context(|| format!("no node has {old_vip}"))
     })?;
 
     // The old address still answers after the new one has begun to.
     let first_reply = old_probe.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
-    resolve_to(&nodes, new)?;
-    let moved = new_probe.wait_reply(leader, first_reply, TIMEOUT)?;
-    old_probe.wait_reply(leader, moved, TIMEOUT)?;
+    resolve_to(&nodes, new_vip)?;
+    let first_new_reply = new_probe.wait_reply(leader, first_reply, TIMEOUT)?;
+    old_probe.wait_reply(leader, first_new_reply, TIMEOUT)?;
     let lost = old_probe.lost(first_reply)?;
     ensure!(lost == 0, "{lost} pings to the old address were lost");
     Ok(())

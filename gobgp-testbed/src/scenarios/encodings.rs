@@ -11,7 +11,7 @@ use super::conformance::codes::{
 };
 use super::conformance::update::AS4_PATH;
 use super::conformance::{AS, SPEAKER_HOST, open_with};
-use super::decoders::decode;
+use super::decoders::{decode, expect_well_formed};
 use super::unnumbered::link_local;
 use super::{BGP_PORT, Run, Scenario, TIMEOUT};
 use crate::host::Host;
@@ -42,21 +42,31 @@ const COMMUNITY_COUNT: u16 = 767;
 const LOCAL_PREF: u32 = 200;
 /// The host number of the unnumbered BIRD on the client network.
 const CABLED_HOST: u8 = 39;
+/// The host number of the multihop BIRD on the far network. See `Lab::far_host`.
+const FAR_HOST: u8 = 1;
+/// The hop limit of the multihop BIRD, which is two hops away.
+const MULTIHOP_TTL: u8 = 3;
+/// The BFD state Up (RFC 5880 §4.1).
+const BFD_UP: u8 = 3;
+
+// The ICMPv6 messages that vipcast sends on an unnumbered link (RFC 4443 §4.1, RFC 4861 §4).
+const ECHO_REQUEST: u8 = 128;
+const ROUTER_SOLICITATION: u8 = 133;
+const ROUTER_ADVERTISEMENT: u8 = 134;
 
 /// Slow timers, so that a busy machine does not look like a path failure.
 const SLOW_BFD: Bfd = Bfd { tx: 300, rx: 300, multiplier: 5 };
 
 /// A display filter for outgoing packets.
 const SENT: &str = "sll.pkttype == 4";
-/// A display filter for the packets that Wireshark considers malformed or erroneous.
-const MALFORMED: &str =
-    "(bgp || bfd || icmpv6) && (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
 /// Gives n1 five peers that each need another encoding, and has Wireshark decode everything that n1 sends to them.
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let filter = format!("tcp port {BGP_PORT} or udp port {SINGLE_HOP_PORT} or udp port {MULTIHOP_PORT} or icmp6");
     let capture = Capture::on_all_devices(&node, &filter)?;
+
+    // Three neighboring routers, one behind another router, and a scripted peer.
     let node_link_local = start_routers(site, &node)?;
     let (_middle, far) = site.lab.far_host()?;
     start_multihop_router(site, &far)?;
@@ -65,7 +75,7 @@ fn run(site: &mut Site) -> Result<()> {
 
     let vipcast = site.vipcast(1, &spec(site))?;
     let mut session = listener.accept(TIMEOUT)?;
-    establish(&mut session)?;
+    establish_without_as4(&mut session)?;
 
     for encoding in expected_encodings(node_link_local) {
         wait_sent(&capture, encoding.name, &encoding.filter)?;
@@ -78,9 +88,7 @@ fn run(site: &mut Site) -> Result<()> {
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    let malformed = decode(capture.file(), &format!("{SENT} && {MALFORMED}"), &["frame.number", "_ws.expert.message"])?;
-    ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
-    Ok(())
+    expect_well_formed(capture.file(), &format!("{SENT} && (bgp || bfd || icmpv6)"))
 }
 
 /// Waits until the node has sent a packet that matches the display filter.
@@ -99,12 +107,12 @@ fn node_as_neighbor(address: IpAddr) -> Neighbor {
 
 /// Starts gobgpd (iBGP), FRR (IPv6 with BFD) and BIRD (unnumbered). Returns the node's address on BIRD's link.
 fn start_routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
-    let ibgp = RouterConfig {
+    let ibgp_config = RouterConfig {
         asn: LOCAL_AS,
         neighbors: vec![node_as_neighbor(node_address(1))],
         ..RouterConfig::new(RouterKind::Gobgpd)
     };
-    site.router(RouterKind::Gobgpd, ibgp)?;
+    site.router(RouterKind::Gobgpd, ibgp_config)?;
 
     let ipv6_peer = Neighbor { bfd: Some(SLOW_BFD), extended_next_hop: true, ..node_as_neighbor(node_address6(1)) };
     site.router(RouterKind::Frr, RouterConfig { neighbors: vec![ipv6_peer], ..RouterConfig::new(RouterKind::Frr) })?;
@@ -123,8 +131,9 @@ fn start_routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
 
 /// Starts BIRD two hops away, with BFD.
 fn start_multihop_router(site: &mut Site, host: &Host) -> Result<()> {
-    let source = Some(IpAddr::V4(Net::Far.v4(1)));
-    let neighbor = Neighbor { bfd: Some(SLOW_BFD), multihop: Some(3), source, ..node_as_neighbor(node_address(1)) };
+    let source = Some(IpAddr::V4(Net::Far.v4(FAR_HOST)));
+    let neighbor =
+        Neighbor { bfd: Some(SLOW_BFD), multihop: Some(MULTIHOP_TTL), source, ..node_as_neighbor(node_address(1)) };
     start_bird(site, host, neighbor)
 }
 
@@ -157,12 +166,12 @@ fn spec(site: &Site) -> VipcastSpec {
         .plain_peer(RouterKind::Gobgpd.address(), LOCAL_AS)
         .plain_peer(IpAddr::V4(Net::Data.v4(SPEAKER_HOST)), AS.into())
         .peer_text(direct_peer(RouterKind::Frr.address6(), RouterKind::Frr.asn(), SLOW_BFD))
-        .peer_text(multihop_peer(IpAddr::V4(Net::Far.v4(1)), RouterKind::Bird.asn(), SLOW_BFD))
+        .peer_text(multihop_peer(IpAddr::V4(Net::Far.v4(FAR_HOST)), RouterKind::Bird.asn(), SLOW_BFD))
         .peer_text(format!("unnumbered:{CABLE}"))
 }
 
 /// Establishes a session without four-octet AS numbers and without keepalives.
-fn establish(session: &mut Session) -> Result<()> {
+fn establish_without_as4(session: &mut Session) -> Result<()> {
     let families =
         [wire::capability(MULTIPROTOCOL, IPV4_UNICAST), wire::capability(MULTIPROTOCOL, IPV6_UNICAST)].concat();
     session.establish(&open_with(AS, NO_HOLD_TIME, &families))
@@ -183,20 +192,24 @@ fn encoding(name: &'static str, filter: String) -> Encoding {
 fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<Encoding> {
     let attribute = "bgp.update.path_attribute";
     let next_hop = format!("{attribute}.mp_reach_nlri.next_hop.ipv6");
-    let bfd_up = "bfd.sta == 3";
-    let ibgp = RouterKind::Gobgpd.address();
-    let scripted = Net::Data.v4(SPEAKER_HOST);
+    let bfd_up = format!("bfd.sta == {BFD_UP}");
+    let ibgp_peer = RouterKind::Gobgpd.address();
+    let scripted_peer = Net::Data.v4(SPEAKER_HOST);
     let ipv6_peer = RouterKind::Frr.address6();
     let as_trans = format!("{attribute}.as_path_segment.as2 == {AS_TRANS}");
     let ipv4_nlri = format!("{attribute}.mp_reach_nlri.afi == {AFI_IPV4}");
     let via_link_local = format!("({next_hop} == {node_link_local} || {next_hop}.link_local == {node_link_local})");
+    let icmpv6_type = format!("ipv6.src == {node_link_local} && icmpv6.type");
 
     vec![
-        encoding("LOCAL_PREF", format!("ip.dst == {ibgp} && {attribute}.local_pref == {LOCAL_PREF}")),
-        encoding("the last community", format!("ip.dst == {ibgp} && {attribute}.community_value == {COMMUNITY_COUNT}")),
+        encoding("LOCAL_PREF", format!("ip.dst == {ibgp_peer} && {attribute}.local_pref == {LOCAL_PREF}")),
+        encoding(
+            "the last community",
+            format!("ip.dst == {ibgp_peer} && {attribute}.community_value == {COMMUNITY_COUNT}"),
+        ),
         encoding(
             "AS_TRANS and AS4_PATH",
-            format!("ip.dst == {scripted} && {as_trans} && {attribute}.type_code == {AS4_PATH}"),
+            format!("ip.dst == {scripted_peer} && {as_trans} && {attribute}.type_code == {AS4_PATH}"),
         ),
         encoding(
             "IPv4 routes over IPv6",
@@ -205,10 +218,9 @@ fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<Encoding> {
         encoding("a link-local next hop", format!("ipv6.src == {node_link_local} && {ipv4_nlri} && {via_link_local}")),
         encoding("BFD over IPv6", format!("ipv6.dst == {ipv6_peer} && udp.dstport == {SINGLE_HOP_PORT} && {bfd_up}")),
         encoding("multihop BFD", format!("udp.dstport == {MULTIHOP_PORT} && {bfd_up}")),
-        // The ICMPv6 messages that vipcast sends on an unnumbered link (RFC 4861 §4, RFC 4443 §4.1).
-        encoding("a router advertisement", format!("ipv6.src == {node_link_local} && icmpv6.type == 134")),
-        encoding("a router solicitation", format!("ipv6.src == {node_link_local} && icmpv6.type == 133")),
-        encoding("an echo request", format!("ipv6.src == {node_link_local} && icmpv6.type == 128")),
+        encoding("a router advertisement", format!("{icmpv6_type} == {ROUTER_ADVERTISEMENT}")),
+        encoding("a router solicitation", format!("{icmpv6_type} == {ROUTER_SOLICITATION}")),
+        encoding("an echo request", format!("{icmpv6_type} == {ECHO_REQUEST}")),
     ]
 }
 

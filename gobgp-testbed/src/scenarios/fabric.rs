@@ -5,6 +5,7 @@
 //! (docs/design/bgp.md).
 
 mod holders;
+mod other_as;
 mod reach;
 
 use std::rc::Rc;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use self::holders::{UNTIL_EXHAUSTED, WITHIN_MARGIN};
+use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::fabric::{Fabric, PathRank};
 use crate::lab::{Cut, Net, node_address};
@@ -58,7 +60,7 @@ pub(super) const FABRIC: &[Scenario] = &[
     Scenario {
         name: "45-other-as",
         description: "with nodes in different ASes, a router leaves the dead node's route only with the AS-path fence",
-        run: Run::Cluster(holders::successor_in_other_as),
+        run: Run::Cluster(other_as::run),
     },
 ];
 
@@ -66,37 +68,40 @@ pub(super) const FABRIC: &[Scenario] = &[
 const LONG_HOLD: u16 = 60;
 /// Long enough for any router to switch its best path, if it is going to.
 const CONVERGENCE: Duration = Duration::from_secs(2);
+/// The node that is cut off, and the one that replaces it. Each is in the rack with its number.
+const DEAD_NODE: u8 = 1;
+const SUCCESSOR: u8 = 2;
 
 /// Shows the effect of the fence on routers without an election. Configured metrics stand in for those of lease terms.
 fn compare_paths(site: &mut Site, kind: RouterKind) -> Result<()> {
     let fabric = Fabric::build(site, kind, LONG_HOLD, None)?;
 
-    start_advertising(site, &fabric, 1, "med=20;prepend=12")?;
-    fabric.wait_all_toward(1, TIMEOUT)?;
-    let node = site.node(1)?.clone();
+    start_advertising(site, &fabric, DEAD_NODE, "med=20;prepend=12")?;
+    fabric.wait_all_toward(DEAD_NODE, TIMEOUT)?;
+    let node = site.node(DEAD_NODE)?.clone();
     site.lab.cut(&node, Net::Data, Cut::Both)?;
 
     // With an AS path of equal length and a lower MED, only the new node's own leaf switches.
-    let second = start_advertising(site, &fabric, 2, "med=10;prepend=12")?;
-    fabric.leaf_of(2).wait_best(PREFIX, node_address(2), TIMEOUT)?;
+    let successor = start_advertising(site, &fabric, SUCCESSOR, "med=10;prepend=12")?;
+    fabric.leaf_of(SUCCESSOR).wait_best(PREFIX, node_address(SUCCESSOR), TIMEOUT)?;
     wait::holds("the spine on the dead path", CONVERGENCE, || {
-        fabric.expect_leaf_route(1, PathRank::Best)?;
+        fabric.expect_leaf_route(DEAD_NODE, PathRank::Best)?;
         let rack = fabric.spine_toward()?;
-        ensure!(rack == 1, "the spine forwards to rack {rack}");
+        ensure!(rack == DEAD_NODE, "the spine forwards to rack {rack}");
         Ok(())
     })?;
-    second.term()?;
-    second.wait_exit(TIMEOUT)?;
-    fabric.leaf_of(2).wait_gone(PREFIX, Some(node_address(2)), TIMEOUT)?;
+    successor.term()?;
+    successor.wait_exit(TIMEOUT)?;
+    fabric.leaf_of(SUCCESSOR).wait_gone(PREFIX, Some(node_address(SUCCESSOR)), TIMEOUT)?;
 
-    // With a shorter AS path, all routers switch.
+    // The new route gains two ASes on its way to the dead node's leaf. With three fewer prepends, all routers switch.
     let started = clock::now();
-    start_advertising(site, &fabric, 2, "med=10;prepend=9")?;
-    let best_paths = fabric.wait_all_toward(2, TIMEOUT)?;
-    println!("    figure: from start to the last router: {} ms", clock::since(started).as_millis());
+    start_advertising(site, &fabric, SUCCESSOR, "med=10;prepend=9")?;
+    let best_paths = fabric.wait_all_toward(SUCCESSOR, TIMEOUT)?;
+    print_timing("from start to the last router", clock::since(started));
 
     // The dead node's route is still present, but no longer the best.
-    fabric.expect_leaf_route(1, PathRank::Backup)?;
+    fabric.expect_leaf_route(DEAD_NODE, PathRank::Backup)?;
     // n2's own AS and nine prepends, and one more AS for each hop.
     let lengths = best_paths.map(|path| path.as_path.len());
     ensure!(lengths == [10, 11, 12], "the paths at leaf, spine and other leaf have {lengths:?} ASes");

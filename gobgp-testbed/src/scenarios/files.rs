@@ -12,12 +12,12 @@ use serde_json::json;
 
 use self::errors::config_errors;
 use self::kube_vip::kube_vip_formats;
-use super::expect::{expect_not_logged, external, wait_equal, wait_paths};
+use super::expect::{expect_not_logged, external, start_md5_router, wait_equal, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{VIP, node_address, node_ipv4};
+use crate::lab::{VIP, node_address, node_ipv4, node_numbers};
 use crate::parts::api::NODES;
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
@@ -57,7 +57,13 @@ const SIMPLE_PASSWORD: &str = "Sesame";
 const RACK_LABEL: &str = "topology.kubernetes.io/rack";
 /// The AS of the nodes in the rack `r2`.
 const SECOND_RACK_AS: u32 = 65100;
-/// The VIP of the third node.
+/// The nodes in the racks `r1` and `r2`.
+const FIRST_RACK_NODE: u8 = 1;
+const SECOND_RACK_NODE: u8 = 2;
+/// The nodes that no override in [`native_config`] names.
+const DEFAULT_NODES: [u8; 2] = [1, 2];
+/// The node that has an override, and its VIP.
+const OVERRIDDEN_NODE: u8 = 3;
 const OTHER_VIP: &str = "10.88.0.41";
 
 /// The well-known community `no-peer` as routers show it.
@@ -65,19 +71,11 @@ const NO_PEER_COMMUNITY: &str = "65535:65284";
 
 /// Starts gobgpd and BIRD, which expect this password from the nodes.
 fn start_routers(site: &mut Site, password: &str) -> Result<Vec<Rc<Router>>> {
-    let mut routers = Vec::new();
-    for kind in [RouterKind::Gobgpd, RouterKind::Bird] {
-        let mut conf = RouterConfig::new(kind);
-        for neighbor in &mut conf.neighbors {
-            neighbor.password = Some(password.to_owned());
-        }
-        routers.push(site.router(kind, conf)?);
-    }
-    Ok(routers)
+    Ok(vec![start_md5_router(site, RouterKind::Gobgpd, password)?, start_md5_router(site, RouterKind::Bird, password)?])
 }
 
 /// Writes a file on a node.
-fn write(node: &Host, name: &str, text: &str) -> Result<PathBuf> {
+fn write_file(node: &Host, name: &str, text: &str) -> Result<PathBuf> {
     let path = node.file(name);
     std::fs::write(&path, text).with_context(|| format!("failed to write {}", path.display()))?;
     Ok(path)
@@ -114,19 +112,21 @@ overrides:
 fn native_format(site: &mut Site) -> Result<()> {
     let routers = start_routers(site, PASSWORD)?;
     let mut vipcasts = Vec::new();
-    for number in 1..=3 {
-        let path = write(site.node(number)?, "vipcast.conf", &native_config())?;
+    for number in node_numbers() {
+        let path = write_file(site.node(number)?, "vipcast.conf", &native_config())?;
         let spec = VipcastSpec::manager().flag("config-file", path.display()).env("vip_nodename", format!("n{number}"));
         vipcasts.push(site.vipcast(number, &spec.env("bgp_routerid", node_ipv4(number)))?);
     }
 
     for router in &routers {
-        wait_equal(router, &[1, 2])?;
+        wait_equal(router, &DEFAULT_NODES)?;
         let communities = ["65000:3", NO_PEER_COMMUNITY].map(str::to_owned).into_iter().collect();
-        let route = BgpPath { prefix: format!("{OTHER_VIP}/32"), communities, ..external(node_address(3), None) };
-        wait_paths(router, &format!("{OTHER_VIP}/32"), &[route])?;
+        let prefix = format!("{OTHER_VIP}/32");
+        let route = BgpPath { prefix: prefix.clone(), communities, ..external(node_address(OVERRIDDEN_NODE), None) };
+        wait_paths(router, &prefix, &[route])?;
     }
 
+    // The description keeps its separators, and the password stays out of the log.
     for vipcast in &vipcasts {
         expect_not_logged(vipcast, &[PASSWORD])?;
         vipcast.wait_log(&event("session_state").field("description", "leaf 1, rack 2; left"), TIMEOUT)?;
@@ -136,7 +136,7 @@ fn native_format(site: &mut Site) -> Result<()> {
     for router in &routers {
         let mut next_hops: Vec<_> = router.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
         next_hops.sort();
-        ensure!(next_hops == [node_address(1), node_address(2)], "{} has {VIP} via {next_hops:?}", router.kind());
+        ensure!(next_hops == DEFAULT_NODES.map(node_address), "{} has {VIP} via {next_hops:?}", router.kind());
     }
     Ok(())
 }
@@ -163,12 +163,12 @@ overrides:
 /// Both nodes wait until their Node has a rack label, and then peer with that rack's router.
 fn by_rack(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let neighbors = vec![Neighbor { asn: SECOND_RACK_AS, ..Neighbor::new(node_address(2)) }];
+    let neighbors = vec![Neighbor { asn: SECOND_RACK_AS, ..Neighbor::new(node_address(SECOND_RACK_NODE)) }];
     let bird =
         cluster.site.router(RouterKind::Bird, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Bird) })?;
     let mut vipcasts = Vec::new();
-    for number in 1..=2 {
-        let path = write(cluster.site.node(number)?, "vipcast.yaml", &rack_config())?;
+    for number in [FIRST_RACK_NODE, SECOND_RACK_NODE] {
+        let path = write_file(cluster.site.node(number)?, "vipcast.yaml", &rack_config())?;
         let spec = VipcastSpec::manager()
             .flag("config-file", path.display())
             .flag("nodeName", format!("n{number}"))
@@ -176,6 +176,7 @@ fn by_rack(cluster: &mut Cluster) -> Result<()> {
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 
+    // Without its Node, a node cannot tell which override applies.
     for vipcast in &vipcasts {
         vipcast.wait_log(&event("startup_waiting"), TIMEOUT)?;
     }
@@ -186,13 +187,18 @@ fn by_rack(cluster: &mut Cluster) -> Result<()> {
         cluster.api(3)?.create(NODES, &node)?;
     }
 
-    let outcome = wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)]).and_then(|()| {
-        wait_paths(&bird, PREFIX, &[BgpPath { as_path: vec![SECOND_RACK_AS], ..external(node_address(2), None) }])
-    });
+    let outcome = wait_rack_routes(&gobgpd, &bird);
 
     // Delete the Nodes even if a route is missing, so that they do not affect later scenarios.
     for name in ["n1", "n2"] {
         cluster.api(3)?.delete(&format!("{NODES}/{name}"))?;
     }
     outcome
+}
+
+/// Waits until each rack's router has only the route of its own node, with that rack's AS.
+fn wait_rack_routes(first_router: &Router, second_router: &Router) -> Result<()> {
+    wait_paths(first_router, PREFIX, &[external(node_address(FIRST_RACK_NODE), None)])?;
+    let path = BgpPath { as_path: vec![SECOND_RACK_AS], ..external(node_address(SECOND_RACK_NODE), None) };
+    wait_paths(second_router, PREFIX, &[path])
 }

@@ -8,11 +8,11 @@ use std::net::TcpStream;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::expect::external;
+use super::expect::{LO, VIP_ADDRESS, external};
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::{VIP, node_address};
+use crate::lab::node_address;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::vipcast::socket;
 use crate::paths;
@@ -71,6 +71,8 @@ const OLD_ENVIRONMENT: &[(&str, &str)] = &[
 fn old_start(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node = site.node(1)?.clone();
+
+    // The manifest runs the binary under kube-vip's name.
     let program = node.file("kube-vip");
     // An earlier attempt may have left the link behind.
     let _ = std::fs::remove_file(&program);
@@ -82,8 +84,9 @@ fn old_start(site: &mut Site) -> Result<()> {
     })?;
 
     let best = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    // Any MED is accepted. The other attributes must be the defaults.
     ensure!(best == external(node_address(1), best.med), "the route is {best:?}");
-    node.expect_bound("lo", VIP.into())?;
+    node.expect_bound(LO, VIP_ADDRESS)?;
     process.terminate(TIMEOUT)?;
 
     let output = process.output();
@@ -142,11 +145,11 @@ fn healthz(site: &mut Site) -> Result<()> {
     vipcast.thaw()?;
 
     // Idle connections block neither the probe nor the shutdown.
-    let idle = node.in_namespace(|| open_idle_connections(IDLE_CONNECTIONS))?;
+    let idle_connections = node.in_namespace(|| open_idle_connections(IDLE_CONNECTIONS))?;
     let output = get_health_page(&node, "127.0.0.1", "/healthz")?;
     ensure!(output == HEALTHY_RESPONSE, "with {IDLE_CONNECTIONS} idle connections: {output:?}");
 
     vipcast.terminate(TIMEOUT)?;
-    drop(idle);
+    drop(idle_connections);
     bird.wait_gone(PREFIX, None, TIMEOUT)
 }

@@ -42,6 +42,8 @@ pub(super) const FROZEN: &[Scenario] = &[
     },
 ];
 
+/// The first leader of a [`Pair`].
+const FROZEN_NODE: u8 = 1;
 const ROUTERS: [RouterKind; 2] = [RouterKind::Gobgpd, RouterKind::Bird];
 
 /// Makes a vipcast that was built with the feature `test-faults` block all of its runtime threads.
@@ -61,8 +63,10 @@ fn within_the_hold_time(cluster: &mut Cluster) -> Result<()> {
     pair.n1.freeze()?;
     let takeover = pair.wait_takeover(cluster)?;
     pair.wait_tables(&[pair.stale_route(), takeover.route()])?;
+
+    // The sessions must still be up, so there is nothing to wait for.
     for router in &pair.routers {
-        router.wait_established(node_address(1), Duration::ZERO)?;
+        router.wait_established(node_address(FROZEN_NODE), Duration::ZERO)?;
     }
     resume_leader(cluster, &pair, &takeover, frozen_at)
 }
@@ -75,7 +79,7 @@ fn beyond_the_hold_time(cluster: &mut Cluster) -> Result<()> {
     let takeover = pair.wait_takeover(cluster)?;
     for router in &pair.routers {
         wait::until(&format!("{} to close its session with n1", router.kind()), TIMEOUT, || {
-            let session = router.session(node_address(1))?;
+            let session = router.session(node_address(FROZEN_NODE))?;
             ensure!(!session.established, "the session is {session:?}");
             Ok(())
         })?;
@@ -87,16 +91,16 @@ fn beyond_the_hold_time(cluster: &mut Cluster) -> Result<()> {
 /// Resumes the frozen n1, checks that it settles as a follower, and prints the outage.
 fn resume_leader(cluster: &Cluster, pair: &Pair, takeover: &Takeover, frozen_at: Duration) -> Result<()> {
     // The frozen node still has the address bound, and would reply to any traffic that reached it.
-    cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
+    cluster.site.node(FROZEN_NODE)?.expect_bound(LO, VIP_ADDRESS)?;
     println!("    figure: frozen for {:.1?}", clock::since(frozen_at));
     pair.n1.thaw()?;
     pair.expect_settled(cluster, takeover)?;
 
     let replies = pair.probe.replies()?;
-    let last = replies.iter().rfind(|reply| reply.node == Some(1)).context("n1 never answered")?;
+    let last_reply = replies.iter().rfind(|reply| reply.node == Some(FROZEN_NODE)).context("n1 never answered")?;
     println!(
         "    figure: freeze to n1's last reply {:.1?}, to n2's first reply {:.1?}; longest outage {:.1?}",
-        last.received.saturating_sub(frozen_at),
+        last_reply.received.saturating_sub(frozen_at),
         takeover.first_reply.saturating_sub(frozen_at),
         pair.probe.longest_gap(frozen_at, clock::now())?
     );
@@ -112,6 +116,7 @@ fn hung(cluster: &mut Cluster) -> Result<()> {
     let line = pair.n1.wait_log_since(mark, &event("fault_hang"), TIMEOUT);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
 
+    // The routes disappear when the grant of the last renewal ends.
     let deadline = Pair::wait_grant_deadline(cluster)?;
     for offset in pair.wait_withdrawn(deadline)? {
         // An earlier withdrawal would not be the watchdog's. The lower bound allows for a renewal in flight.

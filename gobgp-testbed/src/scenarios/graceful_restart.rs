@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::control::Control;
-use super::expect::{LO, MAIN_SLICE, NetworkChange, dual_stack, wait_first_reply};
+use super::expect::{DEBUG_LEVEL, LO, MAIN_SLICE, NetworkChange, dual_stack, peer_name, wait_first_reply};
 use super::{Run, Scenario, TIMEOUT, services};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -16,7 +16,7 @@ use crate::lab::{Lab, Net, VIP, VIP6, node_address};
 use crate::parts::apiserver;
 use crate::parts::probe::Probe;
 use crate::parts::readme::repository_file;
-use crate::parts::router::{BGP_PORT, Router, RouterConfig, RouterKind};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -29,6 +29,8 @@ pub(super) const GRACEFUL_RESTART: Scenario = Scenario {
     run: Run::Cluster(graceful_restart),
 };
 
+/// The only node that runs vipcast.
+const NODE: u8 = 1;
 /// The routers' AS in docs/routers.md.
 const ROUTERS_AS: u32 = 65001;
 /// The address of a Service that is deleted while vipcast is down.
@@ -39,8 +41,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LONG_RESTART_TIME: u16 = 120;
 /// A restart time in seconds that expires while the scenario waits.
 const SHORT_RESTART_TIME: u16 = 1;
-/// The value of `--log` at which vipcast logs End-of-RIB.
-const DEBUG_LEVEL: i8 = -4;
 /// The host number of the second client on the client network.
 const SECOND_CLIENT_HOST: u8 = 11;
 const PING_INTERVAL: Duration = Duration::from_millis(5);
@@ -65,8 +65,8 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{VIP},{VIP6}"))], &dual_stack())?;
     web.set_endpoints("four", &[ready_on("n1")])?;
     web.set_endpoints6("six", &[ready_on("n1")])?;
-    let obsolete = Service::at(&api, "old", DELETED_ADDRESS)?;
-    obsolete.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    let old_service = Service::at(&api, "old", DELETED_ADDRESS)?;
+    old_service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
     let mut fixture = Fixture::new(cluster)?;
     let web_addresses = [IpAddr::V4(VIP), IpAddr::V6(VIP6)];
@@ -77,8 +77,8 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
 
     // One client forwards through each router.
     let lab = &fixture.cluster.site.lab;
-    let behind_frr = client_behind_frr(lab)?;
-    let probes = start_probes([&lab.client, &behind_frr], web_addresses)?;
+    let frr_client = client_behind_frr(lab)?;
+    let probes = start_probes([&lab.client, &frr_client], web_addresses)?;
     let from = clock::now();
 
     // The routers keep the routes after a crash and after a shutdown.
@@ -86,7 +86,7 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     fixture.expect_routes_kept("after SIGKILL", &web_addresses)?;
     vipcast = fixture.start_until_end_of_rib(LONG_RESTART_TIME)?;
     vipcast.terminate(TIMEOUT)?;
-    obsolete.delete()?;
+    old_service.delete()?;
     fixture.expect_routes_kept("after SIGTERM", &all_addresses)?;
 
     // The deleted Service's route stays until End-of-RIB, which has to wait for the API.
@@ -99,11 +99,11 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     drop(probes);
 
     // A drain withdraws the routes despite Graceful Restart.
-    Control::of(fixture.cluster.site.node(1)?).drain()?;
+    Control::of(fixture.cluster.site.node(NODE)?).drain()?;
     fixture.wait_routes(&web_addresses, Routes::Absent)?;
     vipcast.terminate(TIMEOUT)?;
     for vip in &web_addresses {
-        fixture.cluster.site.node(1)?.expect_unbound(LO, *vip)?;
+        fixture.cluster.site.node(NODE)?.expect_unbound(LO, *vip)?;
     }
 
     // A node that does not return loses its routes after the restart time.
@@ -140,7 +140,7 @@ impl<'a> Fixture<'a> {
     /// Starts both routers with their documented configurations, which use dynamic neighbors.
     fn new(cluster: &'a mut Cluster) -> Result<Self> {
         let page = repository_file("docs/routers.md")?;
-        let mut spec = services::spec(cluster, 1, &[])?.switch("bgpAttachIPToInterface");
+        let mut spec = services::spec(cluster, NODE, &[])?.switch("bgpAttachIPToInterface");
         for kind in [RouterKind::Bird, RouterKind::Frr] {
             spec = spec.plain_peer(kind.address(), ROUTERS_AS);
         }
@@ -153,31 +153,33 @@ impl<'a> Fixture<'a> {
     fn start_until_end_of_rib(&mut self, restart_time: u16) -> Result<Rc<Process>> {
         let vipcast = self.start(restart_time)?;
         for router in &self.routers {
-            vipcast.wait_log(&event("end_of_rib").field("peer", peer(router)), TIMEOUT)?;
+            vipcast.wait_log(&event("end_of_rib").field("peer", peer_name(router.kind().address())), TIMEOUT)?;
         }
         Ok(vipcast)
     }
 
     /// Starts vipcast while the API is blocked, and checks that the stale routes outlast the new sessions for as long
     /// as it cannot list the Services. The API is reachable again on return.
-    fn start_without_api(&mut self, stale: &[IpAddr]) -> Result<Rc<Process>> {
+    fn start_without_api(&mut self, stale_addresses: &[IpAddr]) -> Result<Rc<Process>> {
         let reject = format!("tcp dport {} reject with tcp reset", apiserver::PORT);
         let chain = format!("chain output {{ type filter hook output priority 0; {reject}; }}");
-        let _outage = NetworkChange::table(self.cluster.site.node(1)?, &chain)?;
+        let _outage = NetworkChange::table(self.cluster.site.node(NODE)?, &chain)?;
         let vipcast = self.start(LONG_RESTART_TIME)?;
         for router in &self.routers {
-            let established = event("session_state").field("peer", peer(router)).field("to", "Established");
+            let established =
+                event("session_state").field("peer", peer_name(router.kind().address())).field("to", "Established");
             vipcast.wait_log(&established, TIMEOUT)?;
         }
-        self.expect_routes_kept("without the API", stale)?;
+        self.expect_routes_kept("without the API", stale_addresses)?;
         vipcast.never_logged(&event("end_of_rib"))?;
         Ok(vipcast)
     }
 
     /// Starts vipcast with this restart time in seconds, and does not wait for it.
     fn start(&mut self, restart_time: u16) -> Result<Rc<Process>> {
+        // End-of-RIB is logged only at the debug level.
         let spec = self.spec.clone().flag("bgpGracefulRestart", restart_time).flag("log", DEBUG_LEVEL);
-        self.cluster.site.vipcast(1, &spec)
+        self.cluster.site.vipcast(NODE, &spec)
     }
 
     /// Checks both routers' kernel routes.
@@ -198,7 +200,7 @@ impl<'a> Fixture<'a> {
             Routes::Present => "the",
             Routes::Absent => "no",
         };
-        let condition = format!("{article} routes to {vips:?} via {}", node_address(1));
+        let condition = format!("{article} routes to {vips:?} via {}", node_address(NODE));
         wait::until(&condition, TIMEOUT, || self.expect_routes(vips, expected))
     }
 
@@ -211,12 +213,8 @@ impl<'a> Fixture<'a> {
 /// The first code block in the section with this title.
 fn documented_config(page: &str, kind: RouterKind, title: &str) -> Result<RouterConfig> {
     let section = page.split("\n## ").find(|section| section.starts_with(title));
+    // The text between the first two fences.
     let code_block = section.and_then(|section| section.split("```").nth(1));
     let text = code_block.context("no configuration")?;
     Ok(RouterConfig { text: Some(text.to_owned()), ..RouterConfig::new(kind) })
-}
-
-/// The router's name in vipcast's log.
-fn peer(router: &Router) -> String {
-    format!("{}:{BGP_PORT}", router.kind().address())
 }

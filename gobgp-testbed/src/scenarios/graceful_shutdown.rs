@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use anyhow::{Result, ensure};
 
-use super::expect::wait_paths;
+use super::expect::{Peering, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
-use crate::lab::{NODE_AS, node_address};
+use crate::lab::node_address;
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -40,22 +40,6 @@ pub(super) const SHUTDOWN: &[Scenario] = &[
     },
 ];
 
-/// How the routers peer with the nodes.
-#[derive(Debug, Clone, Copy)]
-enum Peering {
-    Ebgp,
-    Ibgp,
-}
-
-impl Peering {
-    fn router_asn(self, kind: RouterKind) -> u32 {
-        match self {
-            Self::Ebgp => kind.asn(),
-            Self::Ibgp => NODE_AS,
-        }
-    }
-}
-
 /// Starts all four routers with `nodes` as their peers.
 fn start_routers(site: &mut Site, peering: Peering, nodes: &[u8]) -> Result<Vec<Rc<Router>>> {
     let mut routers = Vec::new();
@@ -77,6 +61,7 @@ fn spec(site: &Site, number: u8, peering: Peering, options: impl Fn(RouterKind) 
     spec
 }
 
+/// Waits for exit code 0. Unlike [`Process::terminate`], it leaves room for checks between the signal and the exit.
 fn wait_clean_exit(vipcast: &Process) -> Result<()> {
     let status = vipcast.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast exited with {status}");

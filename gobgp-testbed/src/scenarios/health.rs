@@ -2,15 +2,21 @@
 
 mod anycast;
 pub(super) mod candidate_lease;
+mod certificate;
 mod claim;
 mod credentials;
 mod hardened;
+mod local_api;
 mod moves;
 mod proxy;
 mod start;
 
+use anyhow::Result;
+
 use super::{Run, Scenario};
+use crate::cluster::Cluster;
 use crate::parts::healthz::Healthz;
+use crate::parts::router::Router;
 use crate::parts::vipcast::VipcastSpec;
 
 /// The scenarios of this module.
@@ -34,12 +40,12 @@ pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-local-api",
         description: "no election: the local API server is killed, frozen and restored; checks reuse one connection",
-        run: Run::Cluster(anycast::local_api_failure),
+        run: Run::Cluster(local_api::run),
     },
     Scenario {
         name: "40-certificate",
         description: "a wrong CA, a wrong server name or a missing CA is reported, and the VIP is not advertised",
-        run: Run::Cluster(anycast::certificate),
+        run: Run::Cluster(certificate::run),
     },
     Scenario {
         name: "40-credentials",
@@ -103,4 +109,10 @@ const CHECK_ADDRESS: &str = "controlPlaneHealthCheckAddress";
 fn with_mock_check(spec: VipcastSpec) -> VipcastSpec {
     let spec = spec.flag(CHECK_ADDRESS, Healthz::url());
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
+}
+
+/// An anycast node with the default health check, which takes its CA from the kubeconfig.
+fn spec_with_default_check(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
+    let spec = cluster.site.spec(number, routers).without(CHECK_ADDRESS);
+    Ok(spec.flag("k8sConfigPath", cluster.kubeconfig(number)?.display()))
 }

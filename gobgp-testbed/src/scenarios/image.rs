@@ -40,6 +40,7 @@ pub(super) const IMAGE: &[Scenario] = &[
 
 /// A host name that resolves to the VIP.
 const ENDPOINT: &str = "cp.example";
+/// The path of the kubeconfig on the node and in the pod.
 const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 const HEALTH_CHECK_FLAG: &str = "controlPlaneHealthCheckAddress";
 
@@ -72,7 +73,8 @@ fn lifecycle(cluster: &mut Cluster) -> Result<()> {
 
     n1.terminate(TIMEOUT)?;
     n1.wait_log(&event("handover_complete"), TIMEOUT)?;
-    ensure!(event("shutdown_complete").matches(&n1.log().tail(1)), "{}", n1.output());
+    let last_line = n1.log().tail(1);
+    ensure!(event("shutdown_complete").matches(&last_line), "the log does not end with the shutdown: {}", n1.output());
     cluster.wait_holder("n2", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
     n2.alive()

@@ -2,7 +2,7 @@
 
 mod collision;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 use anyhow::{Result, ensure};
@@ -50,16 +50,20 @@ const NO_PASSWORD: &str = "";
 /// The peer options with which vipcast only accepts connections.
 const ALL_PASSIVE: &str = "*;connect=passive";
 
+/// The only node that runs vipcast.
+const NODE: u8 = 1;
 /// The host number of a host that is not a configured peer.
 const UNKNOWN_HOST: u8 = 60;
 
 /// Non-default BGP ports.
 const VIPCAST_PORT: u16 = 1790;
 const ROUTER_PORT: u16 = 1791;
+/// As a source port, it lets the kernel choose one.
+const ANY_PORT: u16 = 0;
 
 /// Configures a router that actively connects to node 1.
 fn active_conf(kind: RouterKind) -> RouterConfig {
-    let neighbors = vec![Neighbor { dial: true, ..Neighbor::new(node_address(1)) }];
+    let neighbors = vec![Neighbor { dial: true, ..Neighbor::new(node_address(NODE)) }];
     RouterConfig { neighbors, ..RouterConfig::new(kind) }
 }
 
@@ -74,7 +78,7 @@ fn with_password(kind: RouterKind, password: Option<&str>) -> RouterConfig {
 
 /// Configures node 1 with the given routers as peers.
 fn spec(site: &Site, kinds: &[RouterKind], password: &str, peer_options: &str) -> VipcastSpec {
-    let mut spec = site.spec(1, &[]).flag("bgpPeerOptions", peer_options);
+    let mut spec = site.spec(NODE, &[]).flag("bgpPeerOptions", peer_options);
     for kind in kinds {
         spec = spec.md5_peer(kind.address(), kind.asn(), password);
     }
@@ -82,12 +86,12 @@ fn spec(site: &Site, kinds: &[RouterKind], password: &str, peer_options: &str) -
 }
 
 fn node_port(port: u16) -> SocketAddr {
-    SocketAddr::new(node_address(1), port)
+    SocketAddr::new(node_address(NODE), port)
 }
 
 /// vipcast accepts connections from four routers, never connects itself, and refuses unknown hosts.
 fn passive(site: &mut Site) -> Result<()> {
-    let vipcast = site.vipcast(1, &spec(site, &RouterKind::ALL, NO_PASSWORD, ALL_PASSIVE))?;
+    let vipcast = site.vipcast(NODE, &spec(site, &RouterKind::ALL, NO_PASSWORD, ALL_PASSIVE))?;
     let sessions: Vec<SessionWatch<'_>> =
         RouterKind::ALL.into_iter().map(|kind| SessionWatch::from_start(&vipcast, kind.address())).collect();
     // In the state Active, a session listens for its peer.
@@ -101,8 +105,8 @@ fn passive(site: &mut Site) -> Result<()> {
     }
 
     for router in &routers {
-        router.wait_established(node_address(1), TIMEOUT)?;
-        wait_equal(router, &[1])?;
+        router.wait_established(node_address(NODE), TIMEOUT)?;
+        wait_equal(router, &[NODE])?;
     }
 
     expect_unknown_peer_refused(site, &vipcast)?;
@@ -121,9 +125,9 @@ fn passive(site: &mut Site) -> Result<()> {
 
 /// An unknown host receives Cease / Connection Rejected.
 fn expect_unknown_peer_refused(site: &mut Site, vipcast: &Process) -> Result<()> {
-    let unknown = site.host("stranger", UNKNOWN_HOST)?;
-    let mut session =
-        Session::dial(&unknown, SocketAddr::new(IpAddr::V4(Net::Data.v4(UNKNOWN_HOST)), 0), node_port(BGP_PORT))?;
+    let unknown_host = site.host("unknown", UNKNOWN_HOST)?;
+    let source = SocketAddr::from((Net::Data.v4(UNKNOWN_HOST), ANY_PORT));
+    let mut session = Session::dial(&unknown_host, source, node_port(BGP_PORT))?;
     session.expect(&REJECTED.notification(&[]))?;
     let end = session.next(TIMEOUT)?;
     ensure!(end == Event::End(End::Closed), "the unknown peer's connection ended with {end:?}");
@@ -134,11 +138,11 @@ fn expect_unknown_peer_refused(site: &mut Site, vipcast: &Process) -> Result<()>
 /// up.
 fn expect_second_connection_refused(routers: &[Rc<Router>], sessions: &[SessionWatch<'_>]) -> Result<()> {
     for (router, session) in routers.iter().zip(sessions) {
-        let from = SocketAddr::new(router.kind().address(), 0);
-        let mut second = Session::dial(router.host(), from, node_port(BGP_PORT))?;
-        second.expect(&COLLISION.notification(&[]))?;
-        let lost = session.changes().into_iter().find(|line| line.contains("from=Established"));
-        ensure!(lost.is_none(), "a second connection reset the session: {lost:?}");
+        let source = SocketAddr::new(router.kind().address(), ANY_PORT);
+        let mut second_session = Session::dial(router.host(), source, node_port(BGP_PORT))?;
+        second_session.expect(&COLLISION.notification(&[]))?;
+        let reset = session.changes().into_iter().find(|line| line.contains("from=Established"));
+        ensure!(reset.is_none(), "a second connection reset the session: {reset:?}");
     }
     Ok(())
 }
@@ -148,17 +152,17 @@ fn restart_router(router: &Router, session: &SessionWatch<'_>) -> Result<()> {
     router.stop()?;
     session.wait_change(&["from=Established"])?;
     router.restart()?;
-    let restarted = clock::now();
-    wait_equal(router, &[1])?;
-    print_timing(&format!("{} restarted and reconnected: route restored", router.kind()), clock::since(restarted));
+    let restarted_at = clock::now();
+    wait_equal(router, &[NODE])?;
+    print_timing(&format!("{} restarted and reconnected: route restored", router.kind()), clock::since(restarted_at));
     Ok(())
 }
 
 /// Only routers with the correct password connect. The others connect once their password is fixed.
 fn passwords(site: &mut Site) -> Result<()> {
     let kinds = [RouterKind::Openbgpd, RouterKind::Frr, RouterKind::Bird, RouterKind::Gobgpd];
-    let vipcast = site.vipcast(1, &spec(site, &kinds, PASSWORD, ALL_PASSIVE))?;
-    let node = site.node(1)?.clone();
+    let vipcast = site.vipcast(NODE, &spec(site, &kinds, PASSWORD, ALL_PASSIVE))?;
+    let node = site.node(NODE)?.clone();
 
     // Two routers have the correct password, FRR has a wrong one, and BIRD has none.
     let openbgpd = site.router(RouterKind::Openbgpd, with_password(RouterKind::Openbgpd, Some(PASSWORD)))?;
@@ -166,7 +170,7 @@ fn passwords(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, with_password(RouterKind::Bird, None))?;
     let gobgpd = site.router(RouterKind::Gobgpd, with_password(RouterKind::Gobgpd, Some(PASSWORD)))?;
     for router in [&openbgpd, &gobgpd] {
-        wait_equal(router, &[1])?;
+        wait_equal(router, &[NODE])?;
     }
 
     wait::until("the kernel to drop SYNs with a wrong or missing signature", TIMEOUT, || {
@@ -179,8 +183,8 @@ fn passwords(site: &mut Site) -> Result<()> {
     }
 
     for router in [&frr, &bird] {
-        router.set_password(node_address(1), PASSWORD)?;
-        wait_equal(router, &[1])?;
+        router.set_password(node_address(NODE), PASSWORD)?;
+        wait_equal(router, &[NODE])?;
     }
 
     expect_not_logged(&vipcast, &[PASSWORD, WRONG_PASSWORD])
@@ -190,8 +194,10 @@ fn passwords(site: &mut Site) -> Result<()> {
 fn other_ports(site: &mut Site) -> Result<()> {
     let active_kinds = [RouterKind::Bird, RouterKind::Frr];
     let passive_kinds = [RouterKind::Gobgpd, RouterKind::Openbgpd];
-    let mut spec =
-        spec(site, &active_kinds, NO_PASSWORD, &passive_options(&active_kinds)).flag("bgpListenPort", VIPCAST_PORT);
+
+    // vipcast is passive towards the routers that connect actively.
+    let peer_options = passive_options(&active_kinds);
+    let mut spec = spec(site, &active_kinds, NO_PASSWORD, &peer_options).flag("bgpListenPort", VIPCAST_PORT);
     let mut routers = Vec::new();
     for kind in active_kinds {
         let mut conf = active_conf(kind);
@@ -202,22 +208,22 @@ fn other_ports(site: &mut Site) -> Result<()> {
     }
 
     for kind in passive_kinds {
-        let neighbors = vec![Neighbor::new(node_address(1))];
+        let neighbors = vec![Neighbor::new(node_address(NODE))];
         routers.push(site.router(kind, RouterConfig { neighbors, port: ROUTER_PORT, ..RouterConfig::new(kind) })?);
         // The port follows the empty password and multihop fields.
         spec = spec.peer_text(format!("{}:{}:::{ROUTER_PORT}", kind.address(), kind.asn()));
     }
 
-    let vipcast = site.vipcast(1, &spec)?;
+    let vipcast = site.vipcast(NODE, &spec)?;
     for router in &routers {
-        wait_equal(router, &[1])?;
+        wait_equal(router, &[NODE])?;
     }
 
     // `--bgpListenPort` replaces the default port.
-    let from = SocketAddr::new(RouterKind::Bird.address(), 0);
+    let source = SocketAddr::new(RouterKind::Bird.address(), ANY_PORT);
     let bird = site.router_host(RouterKind::Bird)?;
-    let closed = Session::dial(&bird, from, node_port(BGP_PORT));
-    ensure!(closed.is_err(), "port {BGP_PORT} has a listener");
+    let attempt = Session::dial(&bird, source, node_port(BGP_PORT));
+    ensure!(attempt.is_err(), "port {BGP_PORT} has a listener");
     vipcast.alive()
 }
 

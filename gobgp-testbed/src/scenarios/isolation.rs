@@ -5,21 +5,20 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{LO, VIP_ADDRESS};
+use super::expect::{LO, VIP_ADDRESS, peer_name};
 use super::offset::{Offset, Tolerance};
 use super::pair::{Pair, Takeover};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field, log_time};
 use crate::lab::{Cut, Net};
 use crate::outcome::timing;
-use crate::parts::router::{BGP_PORT, RouterKind};
+use crate::parts::router::{DEFAULT_HOLD, RouterKind};
 use crate::{clock, wait};
 
+/// The first leader of a [`Pair`], which every scenario partitions.
+const LEADER: u8 = 1;
 /// A hold time long enough for a stale route to outlast any of these scenarios.
 const LONG_HOLD: u16 = 60;
-
-/// The lab's usual hold time, for a scenario in which the sessions stay up.
-const DEFAULT_HOLD: u16 = 9;
 /// The minimum hold time, so that a one-way link closes the sessions soon.
 const SHORT_HOLD: u16 = 3;
 /// Timing tolerance for a loaded machine.
@@ -61,17 +60,17 @@ fn heal_and_expect_follower(cluster: &Cluster, pair: &Pair, takeover: &Takeover)
 /// expires.
 pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start_without_heartbeats(cluster, &RouterKind::ALL, LONG_HOLD)?;
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(LEADER)?.clone();
 
     let mark = pair.n1.log().mark();
-    let cut = clock::now();
+    let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Data, Cut::Both)?;
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let deadline = Pair::wait_grant_deadline(cluster)?;
 
     // At its deadline, n1 resets every session, gives up the lease and unbinds the VIP.
     for kind in RouterKind::ALL {
-        let peer = format!("{}:{BGP_PORT}", kind.address());
+        let peer = peer_name(kind.address());
         let line = pair.n1.wait_log_since(mark, &session_reset().field("peer", peer), TIMEOUT)?;
         Offset::of(log_time(&line)?, deadline).expect_within(LOG_TOLERANCE, "a connection was reset")?;
         expect_reset_by_session(&line)?;
@@ -87,7 +86,7 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     node.expect_unbound(LO, VIP_ADDRESS)?;
 
     let takeover = pair.wait_takeover(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_reply)?);
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut_at, takeover.first_reply)?);
 
     // All four routers still have the former leader's route, but the MED fence makes it lose.
     pair.wait_tables(&[pair.stale_route(), takeover.route()])?;
@@ -98,10 +97,10 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
 /// Partitions the leader from the API only. It withdraws its routes and keeps its sessions.
 pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], DEFAULT_HOLD)?;
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(LEADER)?.clone();
 
     let mark = pair.n1.log().mark();
-    let cut = clock::now();
+    let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let deadline = Pair::wait_grant_deadline(cluster)?;
 
@@ -112,7 +111,7 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
     wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
 
     let takeover = pair.wait_takeover(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_reply)?);
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut_at, takeover.first_reply)?);
 
     heal_and_expect_follower(cluster, &pair, &takeover)?;
     pair.n1.never_logged_since(mark, &event("session_state"))
@@ -122,7 +121,7 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
 /// acknowledge it.
 pub(super) fn inbound_dropped(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start_without_heartbeats(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], LONG_HOLD)?;
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(LEADER)?.clone();
 
     let mark = pair.n1.log().mark();
     cluster.site.lab.cut(&node, Net::Data, Cut::ToHost)?;
@@ -134,10 +133,13 @@ pub(super) fn inbound_dropped(cluster: &mut Cluster) -> Result<()> {
     }
 
     // An unacknowledged withdrawal does not count, so the address stays bound until the connections are reset.
-    let reset = pair.n1.wait_log_since(mark, &session_reset(), TIMEOUT)?;
-    expect_reset_by_session(&reset)?;
-    let unbound = pair.n1.wait_log_since(mark, &event("address_unbound"), TIMEOUT)?;
-    ensure!(log_time(&unbound)? >= log_time(&reset)?, "unbound before the reset: {unbound}\n{reset}");
+    let reset_line = pair.n1.wait_log_since(mark, &session_reset(), TIMEOUT)?;
+    expect_reset_by_session(&reset_line)?;
+    let unbound_line = pair.n1.wait_log_since(mark, &event("address_unbound"), TIMEOUT)?;
+    ensure!(
+        log_time(&unbound_line)? >= log_time(&reset_line)?,
+        "unbound before the reset: {unbound_line}\n{reset_line}"
+    );
 
     let takeover = pair.wait_takeover(cluster)?;
     heal_and_expect_follower(cluster, &pair, &takeover)
@@ -156,7 +158,7 @@ pub(super) fn one_way_in(cluster: &mut Cluster) -> Result<()> {
 /// A hold timer closes the sessions, and the leader then hands over to the node that still has sessions.
 fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
     let pair = Pair::start_without_heartbeats(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], SHORT_HOLD)?;
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(LEADER)?.clone();
 
     let mark = pair.n1.log().mark();
     let start = clock::now();

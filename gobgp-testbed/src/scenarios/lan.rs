@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::expect::print_timing;
+use super::expect::{DEBUG_LEVEL, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lan::{self, Failure, Impact, Lan, Speaker};
@@ -80,10 +80,10 @@ const MAX_GAP: Duration = Duration::from_millis(200);
 
 /// Injects `failure` on the leader and bounds the outage. Dual ownership is tolerated only briefly, during a handover.
 fn run(cluster: &mut Cluster, failure: Failure, max_outage: Duration) -> Result<()> {
-    let debug_logging = vec![("vip_loglevel", "-4".to_owned())];
+    let debug_logging = vec![("vip_loglevel", DEBUG_LEVEL.to_string())];
     let mut lan = Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), debug_logging)?;
-    let times = if failure == Failure::Stopped { SHUTDOWNS } else { 1 };
-    for _ in 0..times {
+    let repetitions = if failure == Failure::Stopped { SHUTDOWNS } else { 1 };
+    for _ in 0..repetitions {
         let impact = lan.fail(failure)?;
         println!("    figure: {failure}: {impact}");
         let Impact { near: lan_outage, far: routed_outage, lost, dual_owned, stale_replies } = impact;
@@ -92,9 +92,11 @@ fn run(cluster: &mut Cluster, failure: Failure, max_outage: Duration) -> Result<
         // A leader that still runs hands over, which overlaps briefly. No ping is lost if it also still has its link.
         let is_lossless = matches!(failure, Failure::Stopped | Failure::ServerDead | Failure::ServerKilled);
         let is_handover = is_lossless || failure == Failure::NoCarrier;
-        let overlap = if is_handover { MAX_HANDOVER_OVERLAP } else { Duration::ZERO };
-        ensure!(!is_lossless || lost == 0, "{lost} pings were lost");
-        ensure!(dual_owned <= overlap, "two owners for {dual_owned:?}");
+        let max_overlap = if is_handover { MAX_HANDOVER_OVERLAP } else { Duration::ZERO };
+        if is_lossless {
+            ensure!(lost == 0, "{lost} pings were lost");
+        }
+        ensure!(dual_owned <= max_overlap, "dual ownership for {dual_owned:?}");
         ensure!(stale_replies == 0, "{stale_replies} pings returned to the former leader");
     }
     Ok(())
@@ -115,10 +117,10 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     expect_serving(&probe, holder, from)?;
 
     // A crash and an immediate restart.
-    let killed = clock::now();
+    let killed_at = clock::now();
     lan.speaker(holder)?.kill();
     lan.start_speaker(holder)?;
-    expect_serving(&probe, holder, killed)?;
+    expect_serving(&probe, holder, killed_at)?;
 
     // The VIP has never left the leader.
     let final_holder = lan.settle(Duration::ZERO)?;

@@ -26,6 +26,13 @@ const CLOSE_BOUND: Duration = Duration::from_secs(2);
 const RESUME_BOUND: Duration = Duration::from_secs(3);
 /// The exit code after a forced shutdown: 128 + SIGTERM.
 const FORCED_EXIT_CODE: i32 = 143;
+/// The node that starts first, and so leads.
+const FIRST_LEADER: u8 = 1;
+/// Its successor in the scenarios with two nodes.
+const SECOND_NODE: u8 = 2;
+/// The nodes of a scenario, in the order in which they start.
+const TWO_NODES: &[u8] = &[FIRST_LEADER, SECOND_NODE];
+const THREE_NODES: &[u8] = &[FIRST_LEADER, SECOND_NODE, 3];
 
 /// gobgpd, BIRD and one vipcast per requested node. The first vipcast is the leader.
 struct Fixture {
@@ -69,30 +76,32 @@ impl Fixture {
 }
 
 /// The route of a later term must beat that of an earlier one.
-fn expect_lower_med(later: u32, earlier: u32) -> Result<()> {
-    ensure!(later < earlier, "the later term's MED {later} is not below {earlier}");
+fn expect_lower_med(later_med: u32, earlier_med: u32) -> Result<()> {
+    ensure!(later_med < earlier_med, "the later term's MED {later_med} is not below {earlier_med}");
     Ok(())
 }
 
 /// Of three nodes, only the leader binds and advertises the VIP, and the client reaches its API server.
 pub(super) fn main_job(cluster: &mut Cluster) -> Result<()> {
-    let fixture = Fixture::start(cluster, &[1, 2, 3])?;
-    let med = wait_only_route(&fixture.gobgpd, 1)?;
-    ensure!(wait_only_route(&fixture.bird, 1)? == med, "BIRD and gobgpd got different MEDs");
+    let fixture = Fixture::start(cluster, THREE_NODES)?;
+    let gobgpd_med = wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
+    let bird_med = wait_only_route(&fixture.bird, FIRST_LEADER)?;
+    ensure!(bird_med == gobgpd_med, "BIRD and gobgpd got different MEDs");
 
-    cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
-    cluster.site.node(2)?.expect_unbound(LO, VIP_ADDRESS)?;
-    cluster.site.node(3)?.expect_unbound(LO, VIP_ADDRESS)?;
+    cluster.site.node(FIRST_LEADER)?.expect_bound(LO, VIP_ADDRESS)?;
+    for &follower in THREE_NODES.iter().skip(1) {
+        cluster.site.node(follower)?.expect_unbound(LO, VIP_ADDRESS)?;
+    }
 
     let responder = wait::until("the client's HTTPS request through the VIP", TIMEOUT, || cluster.https(VIP_ADDRESS))?;
-    ensure!(responder == 1, "the request was answered by n{responder}");
+    ensure!(responder == FIRST_LEADER, "the request was answered by n{responder}");
     fixture.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
 }
 
 /// Sends SIGTERM to the vipcast on `node` and checks the cleanup on the node and on both routers.
 fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) -> Result<()> {
-    let gobgpd = fixture.gobgpd.log()?;
-    let mark = gobgpd.mark();
+    let gobgpd_log = fixture.gobgpd.log()?;
+    let mark = gobgpd_log.mark();
     vipcast.terminate(TIMEOUT)?;
     cluster.site.node(node)?.expect_unbound(LO, VIP_ADDRESS)?;
 
@@ -102,7 +111,7 @@ fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) 
 
     // Both routers received Cease / Administrative Shutdown.
     let address = peer.to_string();
-    gobgpd.wait_line(mark, &[&address, "notification", "\"Code\":6", "\"Subcode\":2"], TIMEOUT)?;
+    gobgpd_log.wait_line(mark, &[&address, "notification", "\"Code\":6", "\"Subcode\":2"], TIMEOUT)?;
     let last_error = fixture.bird.session(peer)?.last_error;
     ensure!(last_error == "Received: Administrative shutdown", "BIRD's last error with n{node} is {last_error:?}");
     Ok(())
@@ -110,22 +119,22 @@ fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) 
 
 /// Both nodes shut down, the leader first.
 pub(super) fn sigterm(cluster: &mut Cluster) -> Result<()> {
-    let fixture = Fixture::start(cluster, &[1, 2])?;
-    let first_med = wait_only_route(&fixture.gobgpd, 1)?;
+    let fixture = Fixture::start(cluster, TWO_NODES)?;
+    let first_med = wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
     shut_down_in_turn(cluster, &fixture, first_med)
 }
 
 /// Shuts down n1, checks that n2's route beats `first_med`, and shuts down n2.
 fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first_med: u32) -> Result<()> {
     let [n1, n2] = fixture.vipcasts.as_slice() else { bail!("two vipcasts are needed") };
-    shut_down(cluster, fixture, n1, 1)?;
-    let second_med = wait_only_route(&fixture.gobgpd, 2)?;
-    wait_only_route(&fixture.bird, 2)?;
+    shut_down(cluster, fixture, n1, FIRST_LEADER)?;
+    let second_med = wait_only_route(&fixture.gobgpd, SECOND_NODE)?;
+    wait_only_route(&fixture.bird, SECOND_NODE)?;
     expect_lower_med(second_med, first_med)?;
-    cluster.site.node(2)?.expect_bound(LO, VIP_ADDRESS)?;
+    cluster.site.node(SECOND_NODE)?.expect_bound(LO, VIP_ADDRESS)?;
 
     // No candidate remains, so the Lease stays released.
-    shut_down(cluster, fixture, n2, 2)?;
+    shut_down(cluster, fixture, n2, SECOND_NODE)?;
     cluster.wait_holder("", Duration::ZERO)?;
     Ok(())
 }
@@ -133,8 +142,8 @@ fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first_med: u32) -> Re
 /// Like [`sigterm`], while BIRD sends the nodes a large table.
 pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
     let conf = RouterConfig { flood: FLOOD_ROUTES, ..RouterConfig::new(RouterKind::Bird) };
-    let fixture = Fixture::start_with(cluster, &[1, 2], conf, |spec| spec)?;
-    let first_med = wait_only_route(&fixture.gobgpd, 1)?;
+    let fixture = Fixture::start_with(cluster, TWO_NODES, conf, |spec| spec)?;
+    let first_med = wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
 
     // Flap the whole table so that the leader's socket has unread input throughout the shutdown.
     for _ in 0..FLOOD_FLAPS {
@@ -148,51 +157,55 @@ pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
 /// Waits for n1's route to disappear with its TCP connection, well before the hold timer expires.
 fn wait_session_closed(router: &Router) -> Result<()> {
     wait::promptly("n1's route to be removed", CLOSE_BOUND, || {
-        router.wait_gone(PREFIX, Some(node_address(1)), Duration::ZERO)
+        router.wait_gone(PREFIX, Some(node_address(FIRST_LEADER)), Duration::ZERO)
     })
 }
 
 /// After SIGKILL the kernel closes the leader's sessions, but its address stays until vipcast runs there again.
 pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
-    let fixture = Fixture::start(cluster, &[1, 2, 3])?;
-    let first_med = wait_only_route(&fixture.gobgpd, 1)?;
+    let fixture = Fixture::start(cluster, THREE_NODES)?;
+    let first_med = wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
 
     fixture.first_leader()?.kill();
     wait_session_closed(&fixture.gobgpd)?;
-    cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
+    cluster.site.node(FIRST_LEADER)?.expect_bound(LO, VIP_ADDRESS)?;
 
-    let next = cluster.wait_holder_other_than(1, TIMEOUT)?;
-    let second_med = wait_only_route(&fixture.gobgpd, next)?;
-    wait_only_route(&fixture.bird, next)?;
+    let successor = cluster.wait_holder_other_than(FIRST_LEADER, TIMEOUT)?;
+    let second_med = wait_only_route(&fixture.gobgpd, successor)?;
+    wait_only_route(&fixture.bird, successor)?;
     expect_lower_med(second_med, first_med)?;
 
     // The killed leader's address stays bound until vipcast restarts there as a follower.
-    cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
-    cluster.site.vipcast(1, &cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?)?;
-    wait::until("the old address to be cleaned", TIMEOUT, || cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS))?;
-    fixture.gobgpd.wait_established(node_address(1), TIMEOUT)?;
-    wait_only_route(&fixture.gobgpd, next)?;
+    cluster.site.node(FIRST_LEADER)?.expect_bound(LO, VIP_ADDRESS)?;
+    cluster.site.vipcast(FIRST_LEADER, &cluster.spec(FIRST_LEADER, &[&fixture.gobgpd, &fixture.bird])?)?;
+    wait::until("the old address to be cleaned", TIMEOUT, || {
+        cluster.site.node(FIRST_LEADER)?.expect_unbound(LO, VIP_ADDRESS)
+    })?;
+    fixture.gobgpd.wait_established(node_address(FIRST_LEADER), TIMEOUT)?;
+    wait_only_route(&fixture.gobgpd, successor)?;
     Ok(())
 }
 
 /// Without heartbeats, a killed leader that is back within its lease resumes at once, in a later term.
 pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
     let fixture =
-        Fixture::start_with(cluster, &[1, 2, 3], RouterConfig::new(RouterKind::Bird), VipcastSpec::lease_timer_only)?;
-    let first_med = wait_only_route(&fixture.gobgpd, 1)?;
+        Fixture::start_with(cluster, THREE_NODES, RouterConfig::new(RouterKind::Bird), VipcastSpec::lease_timer_only)?;
+    let first_med = wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
 
     fixture.first_leader()?.kill();
     wait_session_closed(&fixture.gobgpd)?;
 
     let started = clock::now();
-    cluster.site.vipcast(1, &cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?.lease_timer_only())?;
-    let second_med = wait_only_route(&fixture.bird, 1)?;
+    let spec = cluster.spec(FIRST_LEADER, &[&fixture.gobgpd, &fixture.bird])?.lease_timer_only();
+    cluster.site.vipcast(FIRST_LEADER, &spec)?;
+    let second_med = wait_only_route(&fixture.bird, FIRST_LEADER)?;
     let elapsed = clock::since(started);
     println!("    figure: restart to the route's return in BIRD {} ms", elapsed.as_millis());
 
     // Measure on BIRD, because gobgpd refuses a peer for 5 s after a lost session.
     timing!(elapsed < RESUME_BOUND, "the route took {elapsed:?} to return");
-    ensure!(wait_only_route(&fixture.gobgpd, 1)? == second_med, "BIRD and gobgpd got different MEDs");
+    let gobgpd_med = wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
+    ensure!(gobgpd_med == second_med, "BIRD and gobgpd got different MEDs");
     expect_lower_med(second_med, first_med)?;
     cluster.wait_holder("n1", Duration::ZERO)?;
     Ok(())
@@ -200,7 +213,7 @@ pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
 
 /// A frozen router delays the graceful shutdown. A second SIGTERM exits immediately.
 pub(super) fn second_signal(cluster: &mut Cluster) -> Result<()> {
-    let fixture = Fixture::start(cluster, &[1])?;
+    let fixture = Fixture::start(cluster, &[FIRST_LEADER])?;
     let vipcast = fixture.first_leader()?;
 
     fixture.gobgpd.freeze()?;

@@ -81,9 +81,9 @@ pub(super) fn first_document(text: &str) -> Result<Value> {
 pub(super) fn run(host: &Host, args: &[&str]) -> Result<(String, String)> {
     let mut command = host.command(paths::vipcast()?);
     let output = command.args(args).env_clear().env("PATH", paths::SYSTEM_PATH).output()?;
-    let log_text = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "vipcast {args:?} ended with {}: {log_text}", output.status);
-    Ok((String::from_utf8(output.stdout)?, log_text))
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "vipcast {args:?} ended with {}: {stderr}", output.status);
+    Ok((String::from_utf8(output.stdout)?, stderr))
 }
 
 /// Returns the API path of the collection that `object` belongs to.

@@ -16,6 +16,15 @@ use crate::wait;
 
 const PASSWORD: &str = "correct-horse";
 const WRONG_PASSWORD: &str = "battery-staple";
+/// Turns TCP-MD5 off.
+const NO_PASSWORD: &str = "";
+
+/// The node that has the right password. Over IPv6, the routers have none for it.
+const MATCHING_NODE: u8 = 1;
+/// The node that has a wrong password over IPv4, and the right one over IPv6.
+const MISMATCHED_NODE: u8 = 2;
+/// The node that has no password, and no IPv6 peers.
+const UNSIGNED_NODE: u8 = 3;
 
 /// Diagnosis when the router has a different password.
 const PASSWORD_MISMATCH: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password \
@@ -40,7 +49,6 @@ const UNSIGNED_RESETS: &str = " segments without a signature came from this peer
 /// The passwords with which a node peers with every router.
 #[derive(Clone, Copy)]
 struct NodePasswords {
-    /// An empty password turns TCP-MD5 off.
     ipv4: &'static str,
     /// `None` if the node has no IPv6 peers.
     ipv6: Option<&'static str>,
@@ -54,11 +62,11 @@ fn protected_neighbor(address: IpAddr) -> Neighbor {
 /// Configures a password for nodes 1 to 3 over IPv4 and for node 2 over IPv6. Node 1 has none over IPv6.
 fn router_config(kind: RouterKind) -> RouterConfig {
     let neighbors = vec![
-        protected_neighbor(node_address(1)),
-        protected_neighbor(node_address(2)),
-        protected_neighbor(node_address(3)),
-        Neighbor::new(node_address6(1)),
-        protected_neighbor(node_address6(2)),
+        protected_neighbor(node_address(MATCHING_NODE)),
+        protected_neighbor(node_address(MISMATCHED_NODE)),
+        protected_neighbor(node_address(UNSIGNED_NODE)),
+        Neighbor::new(node_address6(MATCHING_NODE)),
+        protected_neighbor(node_address6(MISMATCHED_NODE)),
     ];
     RouterConfig { neighbors, ..RouterConfig::new(kind) }
 }
@@ -75,24 +83,23 @@ fn start_node(site: &mut Site, number: u8, passwords: NodePasswords) -> Result<R
     site.vipcast(number, &spec)
 }
 
-/// n1 has the right password over IPv4, and one over IPv6 where the routers have none. n2 has a wrong one over IPv4 and
-/// the right one over IPv6. n3 has none.
+/// Only the sessions with matching passwords come up, and the log explains why each of the others does not.
 pub(super) fn passwords(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
         routers.push(site.router(kind, router_config(kind))?);
     }
 
-    let n1 = start_node(site, 1, NodePasswords { ipv4: PASSWORD, ipv6: Some(PASSWORD) })?;
-    let n2 = start_node(site, 2, NodePasswords { ipv4: WRONG_PASSWORD, ipv6: Some(PASSWORD) })?;
-    let n3 = start_node(site, 3, NodePasswords { ipv4: "", ipv6: None })?;
+    let n1 = start_node(site, MATCHING_NODE, NodePasswords { ipv4: PASSWORD, ipv6: Some(PASSWORD) })?;
+    let n2 = start_node(site, MISMATCHED_NODE, NodePasswords { ipv4: WRONG_PASSWORD, ipv6: Some(PASSWORD) })?;
+    let n3 = start_node(site, UNSIGNED_NODE, NodePasswords { ipv4: NO_PASSWORD, ipv6: None })?;
     for router in &routers {
-        router.wait_established(node_address(1), TIMEOUT)?;
-        router.wait_established(node_address6(2), TIMEOUT)?;
+        router.wait_established(node_address(MATCHING_NODE), TIMEOUT)?;
+        router.wait_established(node_address6(MISMATCHED_NODE), TIMEOUT)?;
     }
 
     // Each kind of misconfiguration has its own diagnosis.
-    let mut misconfigured = Vec::new();
+    let mut failing_sessions = Vec::new();
     for kind in RouterKind::ALL {
         let local_only = SessionWatch::from_start(&n1, kind.address6());
         let mismatch = SessionWatch::from_start(&n2, kind.address());
@@ -100,13 +107,13 @@ pub(super) fn passwords(site: &mut Site) -> Result<()> {
         expect_reason("set only in vipcast", kind, &local_only, PEER_HAS_NO_PASSWORD)?;
         expect_reason("mismatch", kind, &mismatch, PASSWORD_MISMATCH)?;
         expect_reason("set only on the router", kind, &router_only, NO_LOCAL_PASSWORD)?;
-        misconfigured.extend([local_only, mismatch, router_only]);
+        failing_sessions.extend([local_only, mismatch, router_only]);
     }
 
     for router in &routers {
         expect_only_matching_sessions(router)?;
     }
-    misconfigured.iter().try_for_each(SessionWatch::never_up)?;
+    failing_sessions.iter().try_for_each(SessionWatch::never_up)?;
     expect_passwords_not_logged(&[&n1, &n2, &n3])
 }
 
@@ -119,11 +126,13 @@ fn expect_reason(case: &str, kind: RouterKind, session: &SessionWatch<'_>, expec
 
 /// Node 1 must be established over IPv4, node 2 over IPv6, and node 3 not at all.
 fn expect_only_matching_sessions(router: &Router) -> Result<()> {
-    wait_equal(router, &[1, 2])?;
-    let established = router.sessions()?.into_iter().filter(|session| session.established);
-    let mut up: Vec<IpAddr> = established.map(|session| session.peer).collect();
-    up.sort();
-    ensure!(up == [node_address(1), node_address6(2)], "{} has sessions with {up:?}", router.kind());
+    wait_equal(router, &[MATCHING_NODE, MISMATCHED_NODE])?;
+    let mut sessions = router.sessions()?;
+    sessions.retain(|session| session.established);
+    let mut peers: Vec<IpAddr> = sessions.iter().map(|session| session.peer).collect();
+    peers.sort();
+    let expected_peers = [node_address(MATCHING_NODE), node_address6(MISMATCHED_NODE)];
+    ensure!(peers == expected_peers, "{} has sessions with {peers:?}", router.kind());
     Ok(())
 }
 
@@ -137,14 +146,14 @@ fn expect_passwords_not_logged(vipcasts: &[&Process]) -> Result<()> {
 /// The log reports a firewall's unsigned resets. Linux does not answer a signed SYN to a closed port.
 pub(super) fn closed_port(site: &mut Site) -> Result<()> {
     let kinds = [RouterKind::Gobgpd, RouterKind::Bird];
-    let mut spec = site.spec(1, &[]);
+    let mut spec = site.spec(MATCHING_NODE, &[]);
     for kind in kinds {
         // The host exists, but its router does not run yet.
         site.router_host(kind)?;
         spec = spec.md5_peer(kind.address(), kind.asn(), PASSWORD);
     }
 
-    let vipcast = site.vipcast(1, &spec)?;
+    let vipcast = site.vipcast(MATCHING_NODE, &spec)?;
     for kind in kinds {
         expect_reason("with a closed port", kind, &SessionWatch::from_start(&vipcast, kind.address()), PORT_CLOSED)?;
     }
@@ -152,10 +161,10 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
     expect_unsigned_resets_reported(site, &vipcast, RouterKind::Gobgpd)?;
 
     // Once the routers start, the sessions come up with the password.
-    let neighbors = vec![protected_neighbor(node_address(1))];
+    let neighbors = vec![protected_neighbor(node_address(MATCHING_NODE))];
     for kind in kinds {
         let router = site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
-        router.wait_established(node_address(1), TIMEOUT)?;
+        router.wait_established(node_address(MATCHING_NODE), TIMEOUT)?;
     }
 
     expect_passwords_not_logged(&[&vipcast])
@@ -164,17 +173,15 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
 /// While a firewall on the router's host resets connections, the log gives the number of unsigned segments.
 fn expect_unsigned_resets_reported(site: &mut Site, vipcast: &Process, kind: RouterKind) -> Result<()> {
     let session = SessionWatch::new(vipcast, kind.address());
-    let reject =
-        format!("chain input {{ type filter hook input priority 0; tcp dport {BGP_PORT} reject with tcp reset; }}");
     let host = site.router_host(kind)?;
-    let _firewall = NetworkChange::table(&host, &reject)?;
+    let _firewall = NetworkChange::input_filter(&host, &format!("tcp dport {BGP_PORT} reject with tcp reset"))?;
 
     wait::until("the log to report unsigned resets", TIMEOUT, || {
-        let logged = session.changes().iter().find_map(|line| diagnosis(line)).context("nothing was logged")?;
+        let message = session.changes().iter().find_map(|line| diagnosis(line)).context("nothing was logged")?;
         // The diagnosis starts with the number of segments.
-        let suffix = logged.trim_start_matches(|c: char| c.is_ascii_digit());
-        let has_count = suffix.len() < logged.len();
-        ensure!(has_count && suffix == UNSIGNED_RESETS, "got {logged:?}");
+        let suffix = message.trim_start_matches(|c: char| c.is_ascii_digit());
+        let has_count = suffix.len() < message.len();
+        ensure!(has_count && suffix == UNSIGNED_RESETS, "got {message:?}");
         Ok(())
     })
 }

@@ -1,4 +1,7 @@
 //! Scenario 33: checks the diagnoses of `bgp::md5` against the kernel's counters, with BIRD and FRR.
+//!
+//! The kernel drops a segment with a wrong or missing signature silently, so every such error looks like a timeout.
+//! vipcast adds a *diagnosis* of the likely cause to the reason in its log.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -155,7 +158,7 @@ struct Trial<'a> {
     case: &'a Case,
     vipcast: Process,
     /// The host's counters before vipcast started.
-    before: Counters<u64>,
+    initial_counters: Counters<u64>,
     host: Host,
 }
 
@@ -168,15 +171,14 @@ pub(super) fn md5(site: &mut Site) -> Result<()> {
         let password = case.router_password.map(str::to_owned);
         neighbors.push(Neighbor { password, ..Neighbor::new(address) });
         if let Some(verdict) = case.firewall {
-            firewall_rules.push(format!("ip saddr {address} tcp dport {BGP_PORT} {verdict};"));
+            firewall_rules.push(format!("ip saddr {address} tcp dport {BGP_PORT} {verdict}"));
         }
     }
 
     let mut firewalls = Vec::new();
     for kind in ROUTERS {
         site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
-        let chain = format!("chain input {{ type filter hook input priority 0; {} }}", firewall_rules.join(" "));
-        firewalls.push(NetworkChange::table(&site.router_host(kind)?, &chain)?);
+        firewalls.push(NetworkChange::input_filter(&site.router_host(kind)?, &firewall_rules.join("; "))?);
     }
 
     let mut trials = Vec::new();
@@ -190,9 +192,9 @@ pub(super) fn md5(site: &mut Site) -> Result<()> {
 fn start_trial<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>> {
     let host = site.lab.host(&format!("m{number}"), &[(Net::Data, number)])?;
     let spec = with_peers(site.spec(number - NODE_HOST_OFFSET, &[]), case);
-    let before = counters(&host)?;
+    let initial_counters = counters(&host)?;
     let vipcast = spec.start(&host)?;
-    Ok(Trial { case, vipcast, before, host })
+    Ok(Trial { case, vipcast, initial_counters, host })
 }
 
 /// Adds the peers of a case: both routers, or only the unused host, which then has the first router's AS.
@@ -209,8 +211,8 @@ fn with_peers(mut spec: VipcastSpec, case: &Case) -> VipcastSpec {
                 spec = spec.peer_text(format!("{}:{}:{password}:false:{port}", kind.address(), kind.asn()));
             }
         }
-        Some(WrongTarget::Host(unused)) => {
-            spec = spec.md5_peer(IpAddr::V4(Net::Data.v4(unused)), ROUTERS[0].asn(), password);
+        Some(WrongTarget::Host(host_number)) => {
+            spec = spec.md5_peer(IpAddr::V4(Net::Data.v4(host_number)), ROUTERS[0].asn(), password);
         }
     }
     spec
@@ -218,17 +220,17 @@ fn with_peers(mut spec: VipcastSpec, case: &Case) -> VipcastSpec {
 
 /// Checks the logged diagnosis, and which counters have increased.
 fn check_trial(trial: &Trial<'_>) -> Result<()> {
-    let Trial { case, vipcast, before, host } = trial;
+    let Trial { case, vipcast, initial_counters, host } = trial;
     match case.wrong_target {
-        Some(WrongTarget::Host(unused)) => {
-            let diagnosis = wait_diagnosis(vipcast, IpAddr::V4(Net::Data.v4(unused)), BGP_PORT)?;
+        Some(WrongTarget::Host(host_number)) => {
+            let diagnosis = wait_diagnosis(vipcast, IpAddr::V4(Net::Data.v4(host_number)), BGP_PORT)?;
             expect_message(case, ROUTERS[0], &diagnosis)?;
         }
         Some(WrongTarget::Port(port)) => check_routers(trial, port)?,
         None => check_routers(trial, BGP_PORT)?,
     }
 
-    let increases = counters(host)?.since(*before);
+    let increases = counters(host)?.since(*initial_counters);
     println!("    {:26} [Failure, NotFound, Unexpected] {increases} {}", case.name, case.message);
     ensure!(increases.nonzero() == case.counters_increase, "{}: the counters increased by {increases}", case.name);
     Ok(())

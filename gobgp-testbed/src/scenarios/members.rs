@@ -4,20 +4,21 @@
 
 mod faults;
 mod generated;
+mod keys;
 mod membership;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::control::Control;
 use super::expect::hosts_with;
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::lan::vip;
 use crate::parts::probe::Probe;
-use crate::parts::vipcast::socket;
-use crate::{paths, wait};
+use crate::wait;
 
 pub(super) const MEMBERS: &[Scenario] = &[
     Scenario {
@@ -60,8 +61,8 @@ const SECRET: &str = "a secret that three nodes know, and nobody else\n";
 
 /// Returns the documented configuration file for member `number`.
 fn config_file(number: u8, members: &[u8], address_of: impl Fn(u8) -> String) -> String {
-    let member = |number: u8| format!("{{id: n{number}, address: \"{}\", port: {MEMBER_PORT}}}", address_of(number));
-    let others: Vec<String> = members.iter().filter(|other| **other != number).map(|other| member(*other)).collect();
+    let other_members = members.iter().filter(|member| **member != number);
+    let remote_peers: Vec<String> = other_members.map(|&member| peer_entry(member, &address_of(member))).collect();
     format!(
         "localPeer: {}\n\
          remotePeers: [{}]\n\
@@ -70,12 +71,17 @@ fn config_file(number: u8, members: &[u8], address_of: impl Fn(u8) -> String) ->
          singleNode: false\n\
          startAsLeader: {}\n\
          interface: {}\n",
-        member(number),
-        others.join(", "),
+        peer_entry(number, &address_of(number)),
+        remote_peers.join(", "),
         vip(),
         number == PREFERRED,
         Net::Data.device(),
     )
+}
+
+/// A member as `localPeer` and `remotePeers` list it.
+fn peer_entry(number: u8, address: &str) -> String {
+    format!("{{id: n{number}, address: \"{address}\", port: {MEMBER_PORT}}}")
 }
 
 fn expect_no_owner(hosts: &[Host]) -> Result<()> {
@@ -90,9 +96,8 @@ fn wait_no_owner(hosts: &[Host]) -> Result<()> {
 
 /// Waits until the member on `host` takes part in votes.
 fn wait_ready(host: &Host) -> Result<()> {
-    let socket = socket("vipcast", host).display().to_string();
-    let args = ["status", "--ready", "--controlSocket", &socket];
-    wait::until(&format!("{} to be ready", host.name()), TIMEOUT, || host.exec(paths::vipcast()?, &args).map(drop))
+    let control = Control::of(host);
+    wait::until(&format!("{} to be ready", host.name()), TIMEOUT, || control.expect_ready())
 }
 
 /// Waits for a node other than `leader` to answer a ping sent after `from`, and returns it.

@@ -1,6 +1,6 @@
 //! A Service whose address comes from DHCP.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 
 use super::{
     FIRST_POOL, KEA4_DECLINED, KEA4_STARTED, OCCUPANT, OCCUPIED_POOL, SERVER_HOST, expect_route, on_data_network,
@@ -8,7 +8,8 @@ use super::{
 };
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{Net, node_numbers};
+use crate::nodes::Nodes;
 use crate::parts::api::Api;
 use crate::parts::dhcp::{Kind as Program, Server};
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -19,6 +20,9 @@ use crate::wait;
 
 /// The address with which a Service asks for a DHCP lease.
 const FROM_DHCP: &str = "0.0.0.0";
+/// Every node advertises the Service. The routes of these two are checked before and after the first one is killed.
+const FAILING_NODE: u8 = 1;
+const SURVIVING_NODE: u8 = 2;
 
 /// A Service that requests 0.0.0.0 leases an address, keeps it when a node dies, and releases it on deletion.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -30,29 +34,29 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let web = Service::at(&api, "web", FROM_DHCP)?;
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
-    let mut vipcasts = Vec::new();
-    for number in 1..=3 {
+    let mut nodes = Nodes::default();
+    for number in node_numbers() {
         let spec = on_data_network(services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
-        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+        nodes.start(&mut cluster.site, number, spec)?;
     }
 
     let address = wait::until("the Service's address to be announced", TIMEOUT, || {
         let leases = server.leases()?;
         let [address] = leases[..] else { bail!("the server's leases: {leases:?}") };
-        expect_route(&bird, address, 1)?;
+        expect_route(&bird, address, FAILING_NODE)?;
         Ok(address)
     })?;
     web.wait_status(&[&address.to_string()], TIMEOUT)?;
     web.wait_event(&format!("Normal AddressAssigned: Assigned {address} from DHCP"), TIMEOUT)?;
 
     // The lease survives the loss of a node.
-    vipcasts.first().context("no vipcast")?.kill();
-    wait::until("the other nodes to advertise the address", TIMEOUT, || expect_route(&bird, address, 2))?;
+    nodes.vipcast(FAILING_NODE)?.kill();
+    wait::until("the other nodes to advertise the address", TIMEOUT, || expect_route(&bird, address, SURVIVING_NODE))?;
 
-    // Wait until the new owner has renewed the lease at least once.
-    let before = server.lease_file_contents()?;
+    // A surviving node runs the DHCP client, and renews the lease.
+    let earlier_contents = server.lease_file_contents()?;
     wait::until("the lease to be renewed", TIMEOUT, || {
-        ensure!(server.lease_file_contents()? != before, "not yet");
+        ensure!(server.lease_file_contents()? != earlier_contents, "not yet");
         Ok(())
     })?;
 
@@ -76,14 +80,14 @@ fn expect_occupied_address_declined(cluster: &mut Cluster, api: &Api, server_hos
     let server = Server::start(Program::Kea, server_host, OCCUPIED_POOL)?;
     wait_logged(&server, &[KEA4_STARTED])?;
 
-    let conflicting = Service::at(api, "conflicting", FROM_DHCP)?;
+    let address = Net::Data.v4(OCCUPANT).to_string();
+    let service = Service::at(api, "conflicting", FROM_DHCP)?;
     wait::until("an Event about the declined address", TIMEOUT, || {
-        let events = conflicting.events()?;
-        let address = Net::Data.v4(OCCUPANT).to_string();
-        let is_decline = |event: &String| event.starts_with("Warning NoAddress") && event.contains(&address);
-        ensure!(events.iter().any(is_decline), "Events: {events:?}");
+        let events = service.events()?;
+        let is_reported = events.iter().any(|event| event.starts_with("Warning NoAddress") && event.contains(&address));
+        ensure!(is_reported, "Events: {events:?}");
         Ok(())
     })?;
-    conflicting.delete()?;
+    service.delete()?;
     wait_logged(&server, &[KEA4_DECLINED])
 }

@@ -11,6 +11,9 @@ use crate::process::Process;
 use crate::scenarios::{BGP_PORT, TIMEOUT};
 use crate::{clock, wait};
 
+/// The value of `--log` for the debug level.
+pub(in crate::scenarios) const DEBUG_LEVEL: i8 = -4;
+
 /// Tracks the state changes of one BGP session in vipcast's log, from a given position on.
 pub(in crate::scenarios) struct SessionWatch<'a> {
     vipcast: &'a Process,
@@ -64,8 +67,9 @@ impl<'a> SessionWatch<'a> {
 
     /// Fails if the session was ever up.
     pub(in crate::scenarios) fn never_up(&self) -> Result<()> {
-        let up: Vec<String> = self.changes().into_iter().filter(|line| line.contains("to=Established")).collect();
-        ensure!(up.is_empty(), "the session with {} was up: {up:#?}", self.peer);
+        let mut lines = self.changes();
+        lines.retain(|line| line.contains("to=Established"));
+        ensure!(lines.is_empty(), "the session with {} was up: {lines:#?}", self.peer);
         Ok(())
     }
 
@@ -81,8 +85,8 @@ impl<'a> SessionWatch<'a> {
     /// Waits for the next failed attempt and returns its reason.
     pub(in crate::scenarios) fn wait_failure(&self) -> Result<String> {
         wait::until(&format!("an attempt to reach {} to fail", self.peer), TIMEOUT, || {
-            let failed = self.changes().into_iter().find(|line| line.contains("to=Idle"));
-            let line = failed.context("no attempt has failed yet")?;
+            let failure = self.changes().into_iter().find(|line| line.contains("to=Idle"));
+            let line = failure.context("no attempt has failed yet")?;
             field(&line, "reason").context(line)
         })
     }

@@ -58,6 +58,7 @@ fn as_displayed(kind: RouterKind, path: &BgpPath) -> BgpPath {
     if kind.shows_local_pref() {
         path.local_pref = path.local_pref.or(Some(DEFAULT_LOCAL_PREF));
     }
+    // OpenBGPD shows a missing MED as 0.
     if kind == RouterKind::Openbgpd {
         path.med = path.med.or(Some(0));
     }
@@ -79,6 +80,8 @@ pub(in crate::scenarios) fn wait_equal(router: &Router, nodes: &[u8]) -> Result<
     wait::until(&format!("{} to have {PREFIX} from {nodes:?}", router.kind()), TIMEOUT, || {
         let mut paths = router.paths(PREFIX)?;
         ensure!(paths.iter().any(|path| path.best), "no best path: {paths:?}");
+
+        // The expected paths are all marked as best, so that the router's tie-break does not matter.
         for path in &mut paths {
             path.best = true;
         }

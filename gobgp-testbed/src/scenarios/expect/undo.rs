@@ -25,6 +25,11 @@ impl NetworkChange {
         Self::ip(host, &format!("address add {cidr} dev {device}"), &format!("address del {cidr} dev {device}"))
     }
 
+    /// Applies these nftables rules to the packets that a host receives. It uses the same table as [`Self::table`].
+    pub(in crate::scenarios) fn input_filter(host: &Host, rules: &str) -> Result<Self> {
+        Self::table(host, &format!("chain input {{ type filter hook input priority 0; {rules}; }}"))
+    }
+
     /// Adds the nftables table `inet scenario` with these chains, and deletes it on drop.
     pub(in crate::scenarios) fn table(host: &Host, chains: &str) -> Result<Self> {
         host.nft(&format!("table inet scenario {{ {chains}; }}"))?;

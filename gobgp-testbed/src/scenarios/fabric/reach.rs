@@ -5,10 +5,11 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{CONVERGENCE, LONG_HOLD};
-use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
+use super::{CONVERGENCE, DEAD_NODE, LONG_HOLD, SUCCESSOR};
+use crate::lab::{Cut, Net, VIP, node_address};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::Peering;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
@@ -18,13 +19,6 @@ const VIPCAST_METRICS: &str = "med=2499687482;local-pref=1795279813";
 const SUCCESSOR_METRICS: &str = "med=2499687476;local-pref=1795279819";
 /// kube-vip sets no metrics.
 const NO_METRICS: &str = "";
-
-/// How the routers peer with the nodes.
-#[derive(Debug, Clone, Copy)]
-enum Peering {
-    Ebgp,
-    Ibgp,
-}
 
 /// A failover between two leaders, and whether the routers follow it.
 struct Case {
@@ -54,14 +48,14 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     for &Case { peering, predecessor, successor, switches } in CASES {
         site.reset()?;
         let routers = start_routers(site, peering)?;
-        start_node(site, 1, &routers, predecessor)?;
+        start_node(site, DEAD_NODE, &routers, predecessor)?;
         for router in &routers {
-            router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+            router.wait_best(PREFIX, node_address(DEAD_NODE), TIMEOUT)?;
         }
 
-        let node = site.node(1)?.clone();
+        let node = site.node(DEAD_NODE)?.clone();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
-        start_node(site, 2, &routers, successor)?;
+        start_node(site, SUCCESSOR, &routers, successor)?;
         for router in &routers {
             wait::until(&format!("both paths in {}", router.kind()), TIMEOUT, || {
                 let paths = router.paths(PREFIX)?;
@@ -70,7 +64,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
             })?;
         }
 
-        let best_node = if switches { 2 } else { 1 };
+        let best_node = if switches { SUCCESSOR } else { DEAD_NODE };
         let condition = format!("{peering:?}, {successor:?} after {predecessor:?}: a single path through n{best_node}");
         wait::until(&condition, TIMEOUT, || expect_single_paths(&routers, best_node))?;
         if !switches {
@@ -85,13 +79,9 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 fn start_routers(site: &mut Site, peering: Peering) -> Result<Vec<Rc<Router>>> {
     let mut routers = Vec::new();
     for kind in [RouterKind::Bird, RouterKind::Frr] {
-        let asn = match peering {
-            Peering::Ebgp => kind.asn(),
-            Peering::Ibgp => NODE_AS,
-        };
-        routers.push(
-            site.router(kind, RouterConfig { asn, hold: LONG_HOLD, multipath: true, ..RouterConfig::new(kind) })?,
-        );
+        let asn = peering.router_asn(kind);
+        let config = RouterConfig { asn, hold: LONG_HOLD, multipath: true, ..RouterConfig::new(kind) };
+        routers.push(site.router(kind, config)?);
     }
     Ok(routers)
 }
@@ -114,11 +104,11 @@ fn expect_single_paths(routers: &[Rc<Router>], node: u8) -> Result<()> {
 /// Fails unless the router's best path and the only next hop in its kernel both lead to `node`.
 fn expect_single_path(router: &Router, node: u8) -> Result<()> {
     let best = router.best(PREFIX)?.context("no best path")?;
-    let installed = router.host().ip(&format!("route show {VIP}"))?;
+    let kernel_route = router.host().ip(&format!("route show {VIP}"))?;
     let next_hop = node_address(node);
     ensure!(best.next_hop == next_hop, "{} has {best:?}", router.kind());
 
-    let is_only_hop = installed.matches("via ").count() == 1 && installed.contains(&format!("via {next_hop} "));
-    ensure!(is_only_hop, "the kernel of {} has {installed:?}", router.kind());
+    let is_only_hop = kernel_route.matches("via ").count() == 1 && kernel_route.contains(&format!("via {next_hop} "));
+    ensure!(is_only_hop, "the kernel of {} has {kernel_route:?}", router.kind());
     Ok(())
 }

@@ -5,7 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::host::Host;
 use crate::lab::{VIP, VIP6};
@@ -15,7 +15,7 @@ use crate::parts::responders::{Responders, longest};
 use crate::parts::router::RouterKind;
 use crate::parts::tcp_traffic::{ConnectionChange, PersistentClient, TrafficPattern};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
+use crate::scenarios::expect::{NEIGHBOR, print_timing};
 use crate::site::Site;
 use crate::{clock, lan, wait};
 
@@ -33,11 +33,11 @@ pub(super) struct LanHost {
 }
 
 impl LanHost {
-    pub(super) const FIRST: Self = Self { name: "neighbour", number: 70 };
-    pub(super) const SECOND: Self = Self { name: "neighbour2", number: 71 };
+    pub(super) const FIRST: Self = Self { name: "neighbour", number: NEIGHBOR };
+    pub(super) const SECOND: Self = Self { name: "neighbour2", number: NEIGHBOR + 1 };
 
     /// Returns the host, which is created on first use.
-    pub(super) fn on(self, site: &mut Site) -> Result<Host> {
+    pub(super) fn host(self, site: &mut Site) -> Result<Host> {
         site.host(self.name, self.number)
     }
 }
@@ -62,11 +62,11 @@ pub(super) struct Client {
 
 impl Client {
     /// A client on the LAN of an address in ARP mode. Each client needs its own host.
-    pub(super) fn on_lan(site: &mut Site, host: LanHost, address: Ipv4Addr) -> Result<Self> {
+    pub(super) fn on_lan(site: &mut Site, lan_host: LanHost, address: Ipv4Addr) -> Result<Self> {
         // The nodes probe their gateway to check their own link, so it must exist.
         site.router_host(RouterKind::Bird)?;
 
-        let host = host.on(site)?;
+        let host = lan_host.host(site)?;
         let responders = Responders::watch(site, vec![address])?;
         let address = IpAddr::V4(address);
         let probe = Probe::start(&host, address, PING_INTERVAL)?;
@@ -97,7 +97,7 @@ impl Client {
     }
 
     /// Waits for a new reply in each family, and returns the node that sent it.
-    pub(super) fn owner(&self) -> Result<u8> {
+    pub(super) fn wait_owner(&self) -> Result<u8> {
         let from = clock::now();
         if let Some(probe6) = &self.probe6 {
             self.wait_reply_since(probe6, from)?;
@@ -107,29 +107,25 @@ impl Client {
 
     fn wait_reply_since(&self, probe: &Probe, from: Duration) -> Result<Reply> {
         wait::until(&format!("a reply to the client of {}", self.address), TIMEOUT, || {
-            let latest = probe.replies()?.pop();
-            latest.filter(|reply| reply.sent >= from).context("none yet")
+            let latest_reply = probe.replies()?.pop().context("none yet")?;
+            ensure!(latest_reply.sent >= from, "none yet");
+            Ok(latest_reply)
         })
     }
 
-    /// Waits for the first reply since `from` from another node than `old`.
-    pub(super) fn wait_takeover(&self, old: u8, from: Duration) -> Result<Takeover> {
-        wait::until(&format!("a reply from another node than n{old}"), TIMEOUT, || {
-            for reply in self.probe.replies()? {
-                if let Some(node) = reply.node
-                    && node != old
-                    && reply.sent >= from
-                {
-                    return Ok(Takeover { node, at: reply.received });
-                }
-            }
-            bail!("none yet")
+    /// Waits for the first reply since `from` from another node than `old_owner`.
+    pub(super) fn wait_takeover(&self, old_owner: u8, from: Duration) -> Result<Takeover> {
+        wait::until(&format!("a reply from another node than n{old_owner}"), TIMEOUT, || {
+            let reply = self.probe.first_takeover_reply(old_owner, from)?.context("none yet")?;
+            let node = reply.node.context("the reply is not from a node")?;
+            Ok(Takeover { node, at: reply.received })
         })
     }
 
     /// Waits for new replies, then prints and returns the longest gap since `from` in either family.
-    pub(super) fn outage(&self, label: &str, from: Duration) -> Result<Duration> {
-        self.owner()?;
+    pub(super) fn measure_outage(&self, label: &str, from: Duration) -> Result<Duration> {
+        // The measurement must include the end of the outage.
+        self.wait_owner()?;
         let outage = self.probe.longest_gap(from, clock::now())?;
         print_timing(&format!("{label}: IPv4 outage"), outage);
 
@@ -141,7 +137,7 @@ impl Client {
 
     /// Measures the outage since `from`, and records a missed timing bound unless it is shorter than `bound`.
     pub(super) fn expect_outage_below(&self, label: &str, from: Duration, bound: Duration) -> Result<()> {
-        let outage = self.outage(label, from)?;
+        let outage = self.measure_outage(label, from)?;
         timing!(outage < bound, "{label}: the outage lasted {outage:?}; the bound is {bound:?}");
         Ok(())
     }
@@ -166,10 +162,10 @@ impl Client {
         Ok(())
     }
 
-    /// Asserts that `old` has not replied since `from`.
-    pub(super) fn expect_none_from(&self, label: &str, old: u8, from: Duration) -> Result<()> {
+    /// Asserts that `old_owner` has not replied since `from`.
+    pub(super) fn expect_none_from(&self, label: &str, old_owner: u8, from: Duration) -> Result<()> {
         let replies = self.probe.replies_by_node(from)?;
-        ensure!(!replies.contains_key(&Some(old)), "{label}: traffic returned to n{old}: {replies:?}");
+        ensure!(!replies.contains_key(&Some(old_owner)), "{label}: traffic returned to n{old_owner}: {replies:?}");
         Ok(())
     }
 
@@ -187,17 +183,17 @@ impl Client {
 
     /// Opens a connection to the current owner, for a period in which nothing may happen to the address.
     pub(super) fn connect(&self) -> Result<Connection<'_>> {
-        let owner = self.owner()?;
-        let persistent = PersistentClient::start(&self.host, self.address, TrafficPattern::Streaming)?;
-        let since = persistent.wait_connected(&format!("n{owner}"), Duration::ZERO, TIMEOUT)?;
-        Ok(Connection { client: self, persistent, owner, since })
+        let owner = self.wait_owner()?;
+        let tcp_client = PersistentClient::start(&self.host, self.address, TrafficPattern::Streaming)?;
+        let since = tcp_client.wait_connected(&format!("n{owner}"), Duration::ZERO, TIMEOUT)?;
+        Ok(Connection { client: self, tcp_client, owner, since })
     }
 }
 
 /// A long-lived connection to the owner of an address.
 pub(super) struct Connection<'a> {
     client: &'a Client,
-    persistent: PersistentClient,
+    tcp_client: PersistentClient,
     /// The node that accepted the connection.
     pub(super) owner: u8,
     /// When the connection was established.
@@ -207,15 +203,19 @@ pub(super) struct Connection<'a> {
 impl Connection<'_> {
     /// Asserts that the address neither moved nor was withdrawn, and that the connection was not reset.
     pub(super) fn expect_undisturbed(self, label: &str, bound: Duration) -> Result<()> {
-        let Self { client, persistent, owner, since } = self;
-        let outage = client.outage(label, since)?;
+        let Self { client, tcp_client, owner, since } = self;
+        let outage = client.measure_outage(label, since)?;
         client.expect_only(label, owner, since)?;
         client.expect_one_responder(label, since, Duration::ZERO)?;
-        let changes = persistent.changes()?;
+
+        // A reset would have added a later change.
+        let changes = tcp_client.changes()?;
         ensure!(
             changes.last() == Some(&ConnectionChange::Connected(since, format!("n{owner}"))),
             "{label}: the connection broke: {changes:?}"
         );
+
+        // A withdrawal is a failure on any machine. A shorter gap only misses a timing bound.
         ensure!(outage < WITHDRAWAL_GAP, "{label}: the address was down for {outage:?}");
         timing!(outage < bound, "{label}: the outage lasted {outage:?}");
         Ok(())

@@ -9,7 +9,7 @@ use super::fixture::FailoverFixture;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::heartbeats::Role;
-use crate::lab::node_address;
+use crate::lab::{node_address, node_numbers};
 use crate::outcome::timing;
 use crate::parts::router::{BGP_PORT, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
@@ -29,7 +29,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster
         .site
         .router(RouterKind::Gobgpd, RouterConfig { hold: SHORT_HOLD, ..RouterConfig::new(RouterKind::Gobgpd) })?;
-    let specs = (1..=3).map(|number| cluster.spec(number, &[&bird, &gobgpd])).collect::<Result<Vec<_>>>()?;
+    let specs = node_numbers().map(|number| cluster.spec(number, &[&bird, &gobgpd])).collect::<Result<Vec<_>>>()?;
     cluster.wait_all_servers_listed()?;
     let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
     let client = Client::routed(&cluster.site)?;
@@ -39,8 +39,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let session = SessionWatch::new(fixture.nodes.vipcast(first_leader)?, RouterKind::Gobgpd.address());
     let from = clock::now();
     let rule = format!("ip saddr {} tcp dport {BGP_PORT} drop", node_address(first_leader));
-    let _filter =
-        NetworkChange::table(gobgpd.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    let _filter = NetworkChange::input_filter(gobgpd.host(), &rule)?;
     session.wait_failure()?;
     let dropped_at = clock::now();
 

@@ -11,6 +11,7 @@ use super::upgrade::wait_candidate;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::Layout;
+use crate::lab::node_numbers;
 use crate::outcome::skip;
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
@@ -50,10 +51,10 @@ impl Fence {
 
 /// Replaces the nodes one at a time, first with the current release and then with 79f0222 again.
 pub(super) fn run(cluster: &mut Cluster, fence: Fence) -> Result<()> {
-    let Ok(released) = paths::cached("vipcast-79f0222") else {
+    let Ok(old_release) = paths::cached("vipcast-79f0222") else {
         return skip("the release 79f0222 was not built, because this checkout lacks its commit");
     };
-    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| fence.configure(spec, &released))?;
+    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| fence.configure(spec, &old_release))?;
     for router in racks.fabric.routers() {
         // On a busy machine, a router that waits for a CPU would lose pings. Real-time scheduling is best effort.
         let _ = router.set_realtime();
@@ -61,8 +62,8 @@ pub(super) fn run(cluster: &mut Cluster, fence: Fence) -> Result<()> {
     racks.wait_ready(cluster)?;
     let service_clients = setups::elected_services(cluster, &racks.fixture)?;
 
-    for (step, program) in [("upgrade", paths::vipcast()?), ("rollback", released)] {
-        for node in 1..=3 {
+    for (step, program) in [("upgrade", paths::vipcast()?), ("rollback", old_release)] {
+        for node in node_numbers() {
             let label = format!("{step} of n{node}");
             let from = clock::now();
             let spec = racks.fabric.peered(cluster.spec(node, &[])?, node);

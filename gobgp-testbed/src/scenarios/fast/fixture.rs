@@ -10,7 +10,7 @@ use super::client::Client;
 use super::status::expect_sessions_established;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::heartbeats::{self, Role};
+use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
 use crate::nodes::{Fault, Nodes};
 use crate::parts::tcp_traffic::serve;
 use crate::parts::vipcast::VipcastSpec;
@@ -29,14 +29,12 @@ const OBSERVATION: Duration = Duration::from_millis(1500);
 /// A handover overlaps by 30 ms. The rest is for a busy machine.
 pub(super) const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(300);
 
-/// How many successors an owner names if it has enough healthy candidates.
-pub(super) const SUCCESSOR_COUNT: usize = 2;
-
 /// vipcast and a TCP server on each node.
 pub(super) struct FailoverFixture {
     pub(super) nodes: Nodes,
     /// The kind of address under test.
     role: Role,
+    /// The TCP servers for [`Client::connect`]. They run until the fixture is dropped.
     _servers: Vec<Process>,
 }
 
@@ -58,8 +56,8 @@ impl FailoverFixture {
                 vipcast.alive()?;
             }
 
-            let owner = client.owner()?;
-            heartbeats::wait_ready(self.nodes.vipcast(owner)?, self.role, SUCCESSOR_COUNT, Duration::ZERO)?;
+            let owner = client.wait_owner()?;
+            heartbeats::wait_ready(self.nodes.vipcast(owner)?, self.role, MAX_SUCCESSORS, Duration::ZERO)?;
             for node in &site.lab.nodes {
                 Control::of(node).expect_ready()?;
                 if client.is_routed() {
@@ -72,41 +70,42 @@ impl FailoverFixture {
 
     /// Injects a fault on the owner, waits for a successor, heals the fault and checks that traffic does not return.
     pub(super) fn fail_over(&mut self, site: &mut Site, client: &Client, fault: Fault) -> Result<()> {
-        let old = self.wait_ready(site, client)?;
+        let old_owner = self.wait_ready(site, client)?;
         let mode = if client.is_routed() { "BGP" } else { "ARP" };
-        let label = format!("{mode}, n{old} {fault}");
+        let label = format!("{mode}, n{old_owner} {fault}");
         let marks = LogMarks::capture(&self.nodes);
 
         // The fault causes an early takeover.
         let from = clock::now();
-        self.nodes.inject(site, old, fault)?;
-        let takeover = client.wait_takeover(old, from)?;
+        self.nodes.inject(site, old_owner, fault)?;
+        let takeover = client.wait_takeover(old_owner, from)?;
         client.expect_outage_below(&label, from, EARLY_TAKEOVER_BOUND)?;
 
         // After the other faults, the owner can still write its lease and may hand over instead.
         if matches!(fault, Fault::Killed | Fault::PowerLoss | Fault::CutOff) {
             match self.role {
                 Role::Leader => self.wait_event(takeover.node, &marks, "early_takeover")?,
-                Role::ServiceOwner => self.wait_early_revocation(old, &marks)?,
+                Role::ServiceOwner => self.wait_early_revocation(old_owner, &marks)?,
             }
         }
 
         // The former owner returns, and must not attract traffic.
         sleep(FAULT_DURATION.saturating_sub(clock::since(from)));
-        self.nodes.heal(site, old, fault)?;
+        self.nodes.heal(site, old_owner, fault)?;
         if fault == Fault::CutOff {
-            self.wait_event(old, &marks, "self_fenced")?;
+            self.wait_event(old_owner, &marks, "self_fenced")?;
         }
         sleep(OBSERVATION);
 
         // Wait for a new reply, so that the checks cover the whole observation.
-        client.owner()?;
-        client.expect_none_from(&label, old, takeover.at)?;
+        client.wait_owner()?;
+        client.expect_none_from(&label, old_owner, takeover.at)?;
 
         // A leader without its own address may hand over, and so may the next owner of a Service.
         let may_hand_over = fault == Fault::AddressLost || self.role == Role::ServiceOwner;
         let max_overlap = if may_hand_over { MAX_HANDOVER_OVERLAP } else { Duration::ZERO };
         client.expect_one_responder(&label, from, max_overlap)?;
+        // The next owner of a Service may already have handed it on, but a new leader must keep the VIP.
         if self.role == Role::Leader {
             client.expect_only(&label, takeover.node, takeover.at)?;
         }
@@ -151,12 +150,12 @@ impl LogMarks {
 }
 
 /// How often the control-plane Lease has changed hands.
-pub(super) fn transitions(cluster: &Cluster) -> Result<u64> {
+pub(super) fn count_transitions(cluster: &Cluster) -> Result<u64> {
     let lease = cluster.lease()?.context("there is no Lease")?;
     Ok(lease.transitions())
 }
 
-/// Asserts that the control-plane Lease has not changed hands since [`transitions`] returned `before`.
+/// Asserts that the control-plane Lease has not changed hands since [`count_transitions`] returned `before`.
 pub(super) fn expect_no_transition(cluster: &Cluster, label: &str, before: u64) -> Result<()> {
     let lease = cluster.lease()?.context("there is no Lease")?;
     ensure!(lease.transitions() == before, "{label}: the Lease changed hands: {:#}", lease.0);

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use super::client::{Client, LanHost, MAX_GAP};
 use super::fixture::{FailoverFixture, MAX_HANDOVER_OVERLAP};
 use super::setups::{self, OTHER_VIP};
-use super::status::wait_failover;
+use super::status::wait_failover_field;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -41,7 +41,7 @@ fn begin_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8) -> Resu
     let from = clock::now();
     cluster.etcd.freeze()?;
     vipcast.wait_log_since(mark, &event("holdover_started"), TIMEOUT)?;
-    wait_failover(cluster.site.node(owner)?, "holdover", true)?;
+    wait_failover_field(cluster.site.node(owner)?, "holdover", true)?;
     Ok(from)
 }
 
@@ -50,11 +50,11 @@ fn end_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8, end: Dura
     sleep(end.saturating_sub(clock::now()));
     let vipcast = fixture.nodes.vipcast(owner)?;
     let mark = vipcast.log().mark();
-    let thawed = clock::now();
+    let thawed_at = clock::now();
     cluster.etcd.thaw()?;
     vipcast.wait_log_since(mark, &event("holdover_ended"), TIMEOUT)?;
-    wait_failover(cluster.site.node(owner)?, "holdover", false)?;
-    sleep(OBSERVATION.saturating_sub(clock::since(thawed)));
+    wait_failover_field(cluster.site.node(owner)?, "holdover", false)?;
+    sleep(OBSERVATION.saturating_sub(clock::since(thawed_at)));
     Ok(())
 }
 
@@ -64,14 +64,14 @@ pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
     let (mut fixture, client) = setups::arp_service(cluster, |spec| spec.env("vip_preserve_on_leadership_loss", true))?;
     let control_plane_client = setups::control_plane_client(&mut cluster.site, LanHost::SECOND)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
-    let service = client.connect()?;
-    let control_plane = control_plane_client.connect()?;
+    let service_connection = client.connect()?;
+    let control_plane_connection = control_plane_client.connect()?;
 
     let from = begin_outage(cluster, &fixture, owner)?;
     end_outage(cluster, &fixture, owner, from + ARP_OUTAGE)?;
-    cluster.wait_holder(&format!("n{}", control_plane.owner), TIMEOUT)?;
-    service.expect_undisturbed(&format!("Service, etcd frozen for {ARP_OUTAGE:?}"), MAX_GAP)?;
-    control_plane.expect_undisturbed(&format!("control plane, etcd frozen for {ARP_OUTAGE:?}"), MAX_GAP)?;
+    cluster.wait_holder(&format!("n{}", control_plane_connection.owner), TIMEOUT)?;
+    service_connection.expect_undisturbed(&format!("Service, etcd frozen for {ARP_OUTAGE:?}"), MAX_GAP)?;
+    control_plane_connection.expect_undisturbed(&format!("control plane, etcd frozen for {ARP_OUTAGE:?}"), MAX_GAP)?;
     expect_takeover_during_outage(cluster, &mut fixture, &client)
 }
 
@@ -93,22 +93,23 @@ fn expect_carrier_flap_survived(cluster: &Cluster, client: &Client, owner: u8) -
 /// An owner in holdover keeps its address through a carrier flap, and is replaced without the API when it loses power.
 fn expect_takeover_during_outage(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Client) -> Result<()> {
     let label = "the owner loses power while etcd is frozen";
-    let old = fixture.wait_ready(&cluster.site, client)?;
-    begin_outage(cluster, fixture, old)?;
-    expect_carrier_flap_survived(cluster, client, old)?;
+    let old_owner = fixture.wait_ready(&cluster.site, client)?;
+    begin_outage(cluster, fixture, old_owner)?;
+    expect_carrier_flap_survived(cluster, client, old_owner)?;
 
     let from = clock::now();
-    fixture.nodes.inject(&cluster.site, old, Fault::PowerLoss)?;
-    let takeover = client.wait_takeover(old, from)?;
+    fixture.nodes.inject(&cluster.site, old_owner, Fault::PowerLoss)?;
+    let takeover = client.wait_takeover(old_owner, from)?;
     client.expect_outage_below(label, from, TAKEOVER_BOUND)?;
     fixture.nodes.vipcast(takeover.node)?.wait_log(&event("outage_takeover"), TIMEOUT)?;
 
+    // The API returns, and the coordinator assigns the address to the successor.
     let connection = client.connect()?;
     cluster.etcd.thaw()?;
 
-    // A former owner that returns before the plan has changed continues its epoch, and gets the address back.
-    wait_failover(cluster.site.node(takeover.node)?, "holdover", false)?;
-    fixture.nodes.heal(&mut cluster.site, old, Fault::PowerLoss)?;
+    // The former owner returns only after that. Before the plan has changed, it would get the address back.
+    wait_failover_field(cluster.site.node(takeover.node)?, "holdover", false)?;
+    fixture.nodes.heal(&mut cluster.site, old_owner, Fault::PowerLoss)?;
     sleep(OBSERVATION);
     connection.expect_undisturbed("the API and the former owner return", MAX_GAP)?;
     client.expect_only(label, takeover.node, takeover.at)?;
@@ -123,19 +124,21 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
-    let control_plane = format!("{OTHER_VIP}/32");
+    let control_plane_prefix = format!("{OTHER_VIP}/32");
     let leader = cluster.wait_leader(TIMEOUT)?;
-    bird.wait_best(&control_plane, node_address(leader), TIMEOUT)?;
-    let service = client.connect()?;
+    bird.wait_best(&control_plane_prefix, node_address(leader), TIMEOUT)?;
+    let service_connection = client.connect()?;
 
     let from = begin_outage(cluster, &fixture, owner)?;
 
     // By BGP, the control-plane VIP has no holdover.
-    bird.wait_gone(&control_plane, None, TIMEOUT)?;
+    bird.wait_gone(&control_plane_prefix, None, TIMEOUT)?;
+
+    // Holdover raises an alert for the owner.
     let scraped_nodes = [cluster.site.node(owner)?.clone()];
     wait_alert(&scraped_nodes, "VipcastHoldover", "instance", &[&format!("n{owner}:{STATUS_PORT}")], TIMEOUT)?;
     end_outage(cluster, &fixture, owner, from + BGP_OUTAGE)?;
-    service.expect_undisturbed(&format!("Service, etcd frozen for {BGP_OUTAGE:?}"), MAX_GAP)
+    service_connection.expect_undisturbed(&format!("Service, etcd frozen for {BGP_OUTAGE:?}"), MAX_GAP)
 }
 
 /// Nothing moves, although every health check fails during the freeze and the leader's may recover last.

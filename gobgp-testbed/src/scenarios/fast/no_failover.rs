@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
-use super::fixture::{FailoverFixture, expect_no_transition, transitions};
+use super::fixture::{FailoverFixture, count_transitions, expect_no_transition};
 use super::racks::Racks;
 use super::setups;
 use crate::clock;
@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::fabric::{Fabric, Layout};
 use crate::heartbeats::Role;
 use crate::host::Host;
-use crate::lab::{Net, VIP};
+use crate::lab::{Net, VIP, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::tcp_traffic;
 use crate::scenarios::TIMEOUT;
@@ -30,6 +30,8 @@ const BLACKOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(800);
 /// TCP backs off for 6.3 s in a [`BLACKOUT`], which together with a keepalive interval exceeds a hold time of 9 s.
 const HOLD_TIME: u16 = 30;
+/// The first byte of a connection that selects the TCP server's echo service.
+const ECHO_SERVICE: &[u8] = b"e";
 
 /// How the router's daemon ends.
 #[derive(Debug, Clone, Copy)]
@@ -58,7 +60,7 @@ const RESTARTS: [Restart; 4] = [
 pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let mut specs = Vec::new();
-    for node in 1..=3 {
+    for node in node_numbers() {
         let spec = cluster.spec(node, &[&bird])?;
         specs.push(setups::with_elected_services(spec));
     }
@@ -68,8 +70,8 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
 
     let services = setups::elected_services(cluster, &fixture)?;
     let clients: Vec<&Client> = std::iter::once(&control_plane).chain(&services).collect();
-    let owners = clients.iter().map(|client| client.owner()).collect::<Result<Vec<u8>>>()?;
-    let transitions = transitions(cluster)?;
+    let owners = clients.iter().map(|client| client.wait_owner()).collect::<Result<Vec<u8>>>()?;
+    let transitions = count_transitions(cluster)?;
 
     for Restart { exit, downtime } in RESTARTS {
         let label = format!("BIRD {exit:?} for {downtime:?}");
@@ -83,11 +85,12 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
 
         fixture.wait_ready(&cluster.site, &control_plane).context(label.clone())?;
         sleep(OBSERVATION);
-        control_plane.outage(&label, from)?;
+        // The outage has no bound, because the only router was down. It is printed for information.
+        control_plane.measure_outage(&label, from)?;
         expect_no_transition(cluster, &label, transitions)?;
         for (client, owner) in clients.iter().zip(&owners) {
             // Wait for a new reply, so that the check covers the whole restart.
-            client.owner()?;
+            client.wait_owner()?;
             client.expect_only(&label, *owner, from)?;
         }
     }
@@ -97,9 +100,13 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
 /// A fault that is shorter than the lease.
 #[derive(Debug, Clone, Copy)]
 enum Disruption {
+    /// No node reaches its leaf, but all reach the API.
     NodeLinks,
+    /// Every node reaches its leaf and the API, but no other rack.
     SpineLinks,
+    /// No node reaches its leaf or the API.
     BothNetworks,
+    /// The leader's processes and its kernel stop responding.
     LeaderPause,
 }
 
@@ -136,11 +143,12 @@ const DISRUPTIONS: [Disruption; 6] = [
 
 /// With a lease of 15 s, the leader keeps the VIP and a connection survives each disruption.
 pub(super) fn short_disruptions(cluster: &mut Cluster) -> Result<()> {
-    let racks = Racks::start(cluster, Layout { hold: HOLD_TIME, ..Layout::THREE_RACKS }, |spec| {
+    let layout = Layout { hold: HOLD_TIME, ..Layout::THREE_RACKS };
+    let racks = Racks::start(cluster, layout, |spec| {
         setups::with_long_lease(spec).flag("bgpHoldTimer", HOLD_TIME).without("bgpKeepAliveInterval")
     })?;
     let leader = racks.wait_ready(cluster)?;
-    let transitions = transitions(cluster)?;
+    let transitions = count_transitions(cluster)?;
 
     for disruption in DISRUPTIONS {
         let label = disruption.description();
@@ -150,7 +158,7 @@ pub(super) fn short_disruptions(cluster: &mut Cluster) -> Result<()> {
         racks.wait_ready(cluster).context(label)?;
         sleep(OBSERVATION);
 
-        racks.client.outage(label, from)?;
+        racks.client.measure_outage(label, from)?;
         racks.client.expect_only(label, leader, from)?;
         expect_no_transition(cluster, label, transitions)?;
         connection.exchange().with_context(|| format!("{label}: the connection broke"))?;
@@ -166,7 +174,7 @@ fn cut_nodes(cluster: &Cluster, nets: &[Net]) -> Result<()> {
     lab.heal_all()
 }
 
-/// Cuts the leaves' uplinks for [`BLACKOUT`]. Every node still reaches its leaf and the API.
+/// Cuts the leaves' uplinks for [`BLACKOUT`].
 fn cut_spine(cluster: &mut Cluster, racks: &Racks) -> Result<()> {
     Fabric::cut_uplinks(&cluster.site.lab, &racks.fabric.layout.leaves())?;
     sleep(BLACKOUT);
@@ -201,9 +209,10 @@ impl EchoConnection {
         let mut stream = client.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
 
-        // Selects the echo service, which first sends the node's name.
-        stream.write_all(b"e")?;
+        stream.write_all(ECHO_SERVICE)?;
         let mut echo = Self { stream: BufReader::new(stream) };
+
+        // The server first sends its node's name, which is not needed here.
         echo.stream.read_line(&mut String::new())?;
         echo.exchange()?;
         Ok(echo)

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
 use super::fixture::FailoverFixture;
-use super::status::{status, wait_failover};
+use super::status::{status_field, wait_failover_field};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::{Attachment, Fabric, HostRouter, Layout, Leaf, Links, NodeAs};
@@ -29,6 +29,13 @@ const OBSERVATION: Duration = Duration::from_secs(1);
 const DEGRADED_PERIOD: Duration = Duration::from_secs(4);
 /// The leader needs a renewal or two to name the nodes that joined last as its successors.
 const SUCCESSOR_UPDATE_TIME: Duration = Duration::from_secs(2);
+/// The node that starts first, and so leads.
+const FIRST_LEADER: u8 = 1;
+
+// The rack of each node, from n1 on.
+const ONE_RACK: &[u8] = &[1, 1, 1];
+const RACK_PER_NODE: &[u8] = &[1, 2, 3];
+const TWO_NODES_IN_FIRST_RACK: &[u8] = &[1, 1, 2, 3];
 
 /// A control-plane VIP on a fabric.
 pub(super) struct Racks {
@@ -47,10 +54,10 @@ impl Racks {
     ) -> Result<Self> {
         cluster.wait_all_servers_listed()?;
         let fabric = Fabric::start(&mut cluster.site, layout)?;
-        let first = configure(fabric.peered(cluster.spec(1, &[])?, 1));
-        let mut fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, [first])?;
+        let leader_spec = configure(fabric.peered(cluster.spec(FIRST_LEADER, &[])?, FIRST_LEADER));
+        let mut fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, [leader_spec])?;
         let client = Client::routed(&cluster.site)?;
-        client.owner().context("the first node's route does not work")?;
+        client.wait_owner().context("the first node's route does not work")?;
 
         // The other nodes join only now, so that none of them can win the first election.
         for node in layout.nodes().skip(1) {
@@ -63,20 +70,26 @@ impl Racks {
     /// Waits until the leader has two successors and knows all other nodes as healthy candidates. Returns the leader.
     pub(super) fn wait_ready(&self, cluster: &Cluster) -> Result<u8> {
         let leader = self.fixture.wait_ready(&cluster.site, &self.client)?;
-        let others = self.fabric.layout.nodes().count() - 1;
+        let follower_count = self.fabric.layout.nodes().count() - 1;
         wait::until("the leader to know all candidates", TIMEOUT, || {
             let candidates = self.fixture.nodes.vipcast(leader)?.candidates();
-            ensure!(candidates.len() >= others, "the leader knows only {candidates:?}");
+            ensure!(candidates.len() >= follower_count, "the leader knows only {candidates:?}");
             Ok(leader)
         })
     }
 
     /// Measures the outage from a fault of the leader until another node alone has answered for a while. Returns that
     /// node.
-    fn fail_over(&self, label: &str, old: u8, bound: Duration, inject: impl FnOnce() -> Result<()>) -> Result<u8> {
+    fn fail_over(
+        &self,
+        label: &str,
+        old_leader: u8,
+        bound: Duration,
+        inject: impl FnOnce() -> Result<()>,
+    ) -> Result<u8> {
         let from = clock::now();
         inject()?;
-        let takeover = self.client.wait_takeover(old, from).with_context(|| label.to_owned())?;
+        let takeover = self.client.wait_takeover(old_leader, from).with_context(|| label.to_owned())?;
         sleep(OBSERVATION);
 
         self.client.expect_outage_below(label, from, bound)?;
@@ -114,21 +127,21 @@ impl Racks {
 /// first failover on.
 pub(super) fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
-    let first = racks.wait_ready(cluster)?;
-    racks.lose_power(cluster, "three racks", first)?;
-    racks.fixture.nodes.heal(&mut cluster.site, first, Fault::PowerLoss)?;
+    let first_leader = racks.wait_ready(cluster)?;
+    racks.lose_power(cluster, "three racks", first_leader)?;
+    racks.fixture.nodes.heal(&mut cluster.site, first_leader, Fault::PowerLoss)?;
 
-    let second = racks.wait_ready(cluster)?;
-    racks.lose_power(cluster, "three racks, second failover", second)?;
+    let second_leader = racks.wait_ready(cluster)?;
+    racks.lose_power(cluster, "three racks, second failover", second_leader)?;
     racks.remove(cluster)?;
 
-    let one_as_per_node = Layout { racks: &[1, 1, 1], node_as: NodeAs::PerNode, ..Layout::THREE_RACKS };
+    let one_as_per_node = Layout { racks: ONE_RACK, node_as: NodeAs::PerNode, ..Layout::THREE_RACKS };
     let racks = Racks::start(cluster, one_as_per_node, |spec| spec)?;
     let leader = racks.wait_ready(cluster)?;
     racks.lose_power(cluster, "one AS per node", leader)
 }
 
-/// Nodes with two leaves and a BIRD of their own. `racks` has the rack of each node.
+/// Nodes with two leaves and a BIRD of their own. `racks` has the rack of each node, from n1 on.
 fn dual_homed(racks: &'static [u8], links: Links) -> Layout {
     let host_router = Some(HostRouter::BesideVipcast);
     Layout { racks, attachment: Attachment::DualHomed(links), host_router, ..Layout::THREE_RACKS }
@@ -136,10 +149,11 @@ fn dual_homed(racks: &'static [u8], links: Links) -> Layout {
 
 /// All nodes are in one rack, so losing a leaf gives no node an advantage.
 pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
-    let racks = Racks::start(cluster, dual_homed(&[1, 1, 1], Links::Routed), |spec| spec)?;
+    let racks = Racks::start(cluster, dual_homed(ONE_RACK, Links::Routed), |spec| spec)?;
     let leader = racks.wait_ready(cluster)?;
     racks.expect_pods(cluster)?;
 
+    // The leaf that carries the leader's heartbeats fails, so they must move to the other link.
     let leaf = heartbeat_leaf(cluster, &racks.fabric.layout, leader)?;
     let label = "one of two leaves loses power";
     let from = clock::now();
@@ -153,10 +167,10 @@ pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
 
 /// The leaf whose link has a node's heartbeat address. If that is on `lo`, the leaf of the first peer.
 fn heartbeat_leaf(cluster: &Cluster, layout: &Layout, node: u8) -> Result<Leaf> {
-    let status_value = status(cluster.site.node(node)?, "/failover/address")?;
+    let status_value = status_field(cluster.site.node(node)?, "/failover/address")?;
     let endpoint = status_value.as_str().context("the status has no heartbeat address")?;
-    let without_port = endpoint.split(':').next().unwrap_or_default();
-    let address: IpAddr = without_port.parse()?;
+    let host = endpoint.split(':').next().unwrap_or_default();
+    let address: IpAddr = host.parse()?;
 
     let rack = layout.rack_of(node);
     let leaf = layout.leaves_in(rack).into_iter().find(|leaf| layout.link(node, *leaf).address == address);
@@ -165,7 +179,7 @@ fn heartbeat_leaf(cluster: &Cluster, layout: &Layout, node: u8) -> Result<Leaf> 
 
 /// Heartbeats must use the nodes' own addresses, because the addresses of their links are unreachable.
 pub(super) fn unrouted_links(cluster: &mut Cluster) -> Result<()> {
-    let racks = Racks::start(cluster, dual_homed(&[1, 2, 3], Links::Unrouted), |spec| spec)?;
+    let racks = Racks::start(cluster, dual_homed(RACK_PER_NODE, Links::Unrouted), |spec| spec)?;
     let leader = racks.wait_ready(cluster)?;
     racks.expect_pods(cluster)?;
     racks.lose_power(cluster, "the /31 links are not routed", leader)
@@ -173,20 +187,21 @@ pub(super) fn unrouted_links(cluster: &mut Cluster) -> Result<()> {
 
 /// n2 shares the leader's rack, and would be its first successor by name. etcd runs outside the racks.
 pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
-    let layout = Layout { racks: &[1, 1, 2, 3], ..Layout::THREE_RACKS };
+    let layout = Layout { racks: TWO_NODES_IN_FIRST_RACK, ..Layout::THREE_RACKS };
     let racks = Racks::start(cluster, layout, |spec| spec)?;
     let leader = racks.wait_ready(cluster)?;
-    ensure!(leader == 1, "the VIP moved to n{leader} while the other nodes joined");
+    ensure!(leader == FIRST_LEADER, "the VIP moved to n{leader} while the other nodes joined");
 
     sleep(SUCCESSOR_UPDATE_TIME);
     racks.wait_ready(cluster)?;
 
+    let rack = layout.rack_of(leader);
     let label = "the rack of n1 and n2 loses power";
     let successor = racks.fail_over(label, leader, MAX_POWER_LOSS_OUTAGE, || {
         // The nodes and their leaf lose power at once.
-        let rack_nodes: Vec<u8> = layout.nodes_in(1).collect();
+        let rack_nodes: Vec<u8> = layout.nodes_in(rack).collect();
         racks.fixture.nodes.power_off_together(&cluster.site, &rack_nodes)?;
-        racks.fabric.power_off(&cluster.site.lab, Leaf::first(1))
+        racks.fabric.power_off(&cluster.site.lab, Leaf::first(rack))
     })?;
     racks.expect_early_takeover(label, successor)
 }
@@ -205,11 +220,11 @@ pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
         racks.fail_over(&label, leader, MAX_UPLINK_LOSS_OUTAGE, || Fabric::drop_uplink_carrier(lab, leaf))?;
 
     // There is no failback when it returns.
-    let healed = clock::now();
+    let healed_at = clock::now();
     Fabric::restore_uplink_carrier(lab, leaf)?;
     racks.fabric.wait_uplinks()?;
     racks.wait_ready(cluster)?;
-    racks.client.expect_only("the uplink returns", successor, healed)?;
+    racks.client.expect_only("the uplink returns", successor, healed_at)?;
 
     // An uplink keeps its carrier, so its leaf does not notice the failure.
     let leaf = Leaf::first(layout.rack_of(successor));
@@ -225,7 +240,7 @@ pub(super) fn host_router(cluster: &mut Cluster) -> Result<()> {
         let layout = Layout { attachment, host_router: Some(HostRouter::OnlyPeer), ..Layout::THREE_RACKS };
         let racks = Racks::start(cluster, layout, |spec| spec).context(name)?;
         let leader = racks.wait_ready(cluster).context(name)?;
-        wait_failover(cluster.site.node(leader)?, "mode", "heartbeat")?;
+        wait_failover_field(cluster.site.node(leader)?, "mode", "heartbeat")?;
 
         racks.expect_pods(cluster)?;
         racks.lose_power(cluster, &format!("a BIRD on the host with {name}"), leader)?;

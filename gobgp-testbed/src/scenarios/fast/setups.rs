@@ -5,12 +5,13 @@ use std::net::{IpAddr, Ipv4Addr};
 use anyhow::Result;
 
 use super::client::{Client, LanHost};
-use super::fixture::{FailoverFixture, SUCCESSOR_COUNT};
+use super::fixture::FailoverFixture;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::heartbeats::{self, Role};
-use crate::lab::{Net, VIP, VIP6};
+use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
+use crate::lab::{Net, VIP, VIP6, node_numbers};
 use crate::lan;
+use crate::parts::client_go::Timing;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
@@ -36,13 +37,14 @@ fn start(
     role: Role,
     spec: impl Fn(&Cluster, u8) -> Result<VipcastSpec>,
 ) -> Result<FailoverFixture> {
-    let specs = (1..=3).map(|number| spec(cluster, number)).collect::<Result<Vec<_>>>()?;
+    let specs = node_numbers().map(|number| spec(cluster, number)).collect::<Result<Vec<_>>>()?;
     FailoverFixture::start(&mut cluster.site, role, specs)
 }
 
-/// Creates a Service at this address, with one endpoint.
+/// Creates a Service at this address, with one endpoint. Its traffic policy is Cluster, so any node may own it.
 fn create_service(cluster: &Cluster, name: &str, address: IpAddr) -> Result<()> {
-    Service::at(&cluster.api(1)?, name, &address.to_string())?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])
+    let service = Service::at(&cluster.api(1)?, name, &address.to_string())?;
+    service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])
 }
 
 /// A client of the control-plane VIP in ARP mode.
@@ -98,7 +100,7 @@ pub(super) fn with_elected_services(spec: VipcastSpec) -> VipcastSpec {
 
 /// Sets the lease timers to 15, 10 and 2 s.
 pub(super) fn with_long_lease(spec: VipcastSpec) -> VipcastSpec {
-    spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2)
+    spec.lease_timing(Timing::SLOW)
 }
 
 /// Creates two Services in BGP mode and waits until their owners have successors. Returns their clients.
@@ -115,8 +117,8 @@ pub(super) fn elected_services(cluster: &Cluster, fixture: &FailoverFixture) -> 
     }
 
     for client in &clients {
-        let owner = client.owner()?;
-        heartbeats::wait_ready(fixture.nodes.vipcast(owner)?, Role::ServiceOwner, SUCCESSOR_COUNT, TIMEOUT)?;
+        let owner = client.wait_owner()?;
+        heartbeats::wait_ready(fixture.nodes.vipcast(owner)?, Role::ServiceOwner, MAX_SUCCESSORS, TIMEOUT)?;
     }
     Ok(clients)
 }

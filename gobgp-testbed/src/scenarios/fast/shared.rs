@@ -42,8 +42,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 fn restart_router(bird: &Router, owner: u8) -> Result<()> {
     bird.kill();
     let rule = format!("ip saddr {} tcp dport {BGP_PORT} reject with tcp reset", node_address(owner));
-    let filter =
-        NetworkChange::table(bird.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    let filter = NetworkChange::input_filter(bird.host(), &rule)?;
     sleep(DETECTION_TIME);
     bird.restart()?;
 

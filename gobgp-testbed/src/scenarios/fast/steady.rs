@@ -13,13 +13,13 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::client::{Client, LanHost, MAX_GAP};
 use super::fixture::{EARLY_TAKEOVER_BOUND, FailoverFixture, expect_no_transition};
 use super::setups;
-use super::status::wait_failover;
+use super::status::wait_failover_field;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::PORT;
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::{Cut, Net, next_node, node_address};
+use crate::lab::{Cut, Net, next_node, node_address, node_numbers};
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
 use crate::parts::prometheus::wait_alert;
@@ -32,10 +32,14 @@ use crate::wait;
 const FAULT_DURATION: Duration = Duration::from_secs(2);
 /// The packet loss in percent, as on a congested link.
 const LOSS_PERCENT: u8 = 5;
+/// More than one, so that vipcast has to wait for a CPU.
+const BUSY_LOOPS_PER_CPU: usize = 2;
 /// A process takes the first free heartbeat port from [`PORT`] to this one.
 const LAST_PORT: u16 = PORT + 7;
 /// The pause between foreign datagrams, so that they arrive one at a time.
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(1);
+/// More than the MTU of the lab's links.
+const MAX_PACKET_LENGTH: usize = 2048;
 /// The length of a UDP header, and the position of its destination port.
 const UDP_HEADER_LENGTH: usize = 8;
 const UDP_DESTINATION_PORT: Range<usize> = 2..4;
@@ -51,6 +55,7 @@ struct Disruption {
 }
 
 /// A leader that loses its successors may fence itself until its next write, so those cases allow a longer outage.
+/// The followers die last, because they are not restarted.
 const DISRUPTIONS: [Disruption; 6] = [
     Disruption { name: "a follower's link is dead", inject: cut_follower_link, max_outage: MAX_GAP },
     Disruption { name: "datagrams from an unknown host", inject: send_foreign_datagrams, max_outage: MAX_GAP },
@@ -62,15 +67,14 @@ const DISRUPTIONS: [Disruption; 6] = [
 
 /// Runs all [`DISRUPTIONS`] in BGP mode and then in ARP mode.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let setup = setups::bgp(cluster, |spec| spec)?;
-    let (fixture, client) = &setup;
-    run_disruptions(cluster, "BGP", fixture, client)?;
-    drop(setup);
+    let (fixture, client) = setups::bgp(cluster, |spec| spec)?;
+    run_disruptions(cluster, "BGP", &fixture, &client)?;
+    drop(fixture);
+    drop(client);
 
     cluster.reset().context(SetupFailed)?;
-    let setup = setups::arp(cluster)?;
-    let (fixture, client) = &setup;
-    run_disruptions(cluster, "ARP", fixture, client)
+    let (fixture, client) = setups::arp(cluster)?;
+    run_disruptions(cluster, "ARP", &fixture, &client)
 }
 
 /// Injects each fault in turn. The leader must keep its lease, and a client its connection.
@@ -97,15 +101,16 @@ fn cut_follower_link(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> 
 /// Sends every node intact and damaged copies of real heartbeats, from a host that is no node.
 fn send_foreign_datagrams(site: &mut Site, _: &FailoverFixture, leader: u8) -> Result<()> {
     let mut datagrams = Vec::new();
+    // A follower receives heartbeats, and the leader their acknowledgements.
     for number in [leader, next_node(leader)] {
         let heartbeat = receive_heartbeat(site.node(number)?)?;
         datagrams.extend(damaged_copies(&heartbeat));
         datagrams.push(heartbeat);
     }
 
-    let socket = LanHost::SECOND.on(site)?.in_namespace(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+    let socket = LanHost::SECOND.host(site)?.in_namespace(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
     for datagram in &datagrams {
-        for number in 1..=3 {
+        for number in node_numbers() {
             socket.send_to(datagram, (node_address(number), PORT))?;
         }
         sleep(DATAGRAM_INTERVAL);
@@ -136,7 +141,7 @@ fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
     let mut socket = node.in_namespace(|| Ok(Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP))?))?;
     socket.set_read_timeout(Some(FAULT_DURATION))?;
     wait::until(&format!("a heartbeat to {}", node.name()), TIMEOUT, || {
-        let mut packet = [0; 2048];
+        let mut packet = [0; MAX_PACKET_LENGTH];
         let length = socket.read(&mut packet)?;
 
         // A raw socket includes the IP header. Its IHL field gives its length in 32-bit words.
@@ -147,10 +152,9 @@ fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
     })
 }
 
-/// Runs two busy loops per CPU.
 fn saturate_cpus(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
     let mut loops = Vec::new();
-    for _ in 0..2 * available_parallelism()?.get() {
+    for _ in 0..BUSY_LOOPS_PER_CPU * available_parallelism()?.get() {
         let process = site.lab.ops.spawn("busy", Path::new("/bin/sh"), |command| {
             command.args(["-c", "while :; do :; done"]);
         })?;
@@ -170,22 +174,21 @@ fn drop_some_packets(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> 
 fn block_heartbeats(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
     let vipcast = fixture.nodes.vipcast(leader)?;
     let mark = vipcast.log().mark();
-    let chain = format!("chain input {{ type filter hook input priority 0; udp dport {PORT}-{LAST_PORT} drop; }}");
-    let _rules = site.lab.nodes.iter().map(|node| NetworkChange::table(node, &chain)).collect::<Result<Vec<_>>>()?;
+    let rule = format!("udp dport {PORT}-{LAST_PORT} drop");
+    let mut filters = Vec::new();
+    for node in &site.lab.nodes {
+        filters.push(NetworkChange::input_filter(node, &rule)?);
+    }
+
     sleep(FAULT_DURATION);
     vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), TIMEOUT)?;
-    wait_alert(
-        &site.lab.nodes,
-        "VipcastFailoverDegraded",
-        "instance",
-        &[&format!("n{leader}:{STATUS_PORT}")],
-        TIMEOUT,
-    )?;
+    let instance = format!("n{leader}:{STATUS_PORT}");
+    wait_alert(&site.lab.nodes, "VipcastFailoverDegraded", "instance", &[&instance], TIMEOUT)?;
     expect_lease_timer(site.node(leader)?)
 }
 
 fn kill_followers(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
-    for follower in (1..=3).filter(|number| *number != leader) {
+    for follower in node_numbers().filter(|number| *number != leader) {
         fixture.nodes.inject(site, follower, Fault::Killed)?;
     }
     sleep(FAULT_DURATION);
@@ -194,7 +197,7 @@ fn kill_followers(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Res
 
 /// Checks that the leader's status reports the fallback to the lease timer, with a reason.
 fn expect_lease_timer(leader: &Host) -> Result<()> {
-    let failover = wait_failover(leader, "mode", "lease_timer")?;
+    let failover = wait_failover_field(leader, "mode", "lease_timer")?;
     let reason = failover.text_at("/reason");
     ensure!(!reason.is_empty(), "the status gives no reason: {failover}");
     println!("    lease timer: {reason}");

@@ -4,13 +4,13 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::client::{Client, LanHost};
-use super::fixture::{FailoverFixture, SUCCESSOR_COUNT};
+use super::fixture::FailoverFixture;
 use super::setups;
-use super::status::wait_failover;
+use super::status::wait_failover_field;
 use crate::cluster::Cluster;
-use crate::heartbeats::Role;
+use crate::heartbeats::{MAX_SUCCESSORS, Role};
 use crate::host::Host;
-use crate::lab::{Cut, Net, node_address6};
+use crate::lab::{Cut, Net, node_address6, node_numbers};
 use crate::lan;
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
@@ -21,6 +21,7 @@ use crate::site::Site;
 
 /// The host number of `ops` on the management network, where etcd runs.
 const OPS_HOST: u8 = 2;
+/// The data link keeps its carrier, and drops all frames in both directions.
 const SILENT_LINK: Fault = Fault::SilentLink(Cut::Both);
 
 /// Runs one failover for each fault, then stops the nodes and the client.
@@ -34,19 +35,15 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     let leader = fixture.wait_ready(&cluster.site, &client)?;
     expect_heartbeat_status(cluster.site.node(leader)?)?;
 
-    run_failovers(
-        &mut cluster.site,
-        fixture,
-        client,
-        &[Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss],
-    )
+    let faults = [Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss];
+    run_failovers(&mut cluster.site, fixture, client, &faults)
 }
 
 /// Checks the status of a leader whose heartbeats work.
 fn expect_heartbeat_status(leader: &Host) -> Result<()> {
-    let failover = wait_failover(leader, "mode", "heartbeat")?;
+    let failover = wait_failover_field(leader, "mode", "heartbeat")?;
     let successors = failover.get("successors").and_then(Value::as_array);
-    ensure!(successors.map(Vec::len) == Some(SUCCESSOR_COUNT), "the leader lacks a successor: {failover}");
+    ensure!(successors.map(Vec::len) == Some(MAX_SUCCESSORS), "the leader lacks a successor: {failover}");
     for key in ["fenced", "holdover"] {
         ensure!(failover.get(key) == Some(&Value::Bool(false)), "{key} is not false: {failover}");
     }
@@ -56,12 +53,8 @@ fn expect_heartbeat_status(leader: &Host) -> Result<()> {
 /// The control-plane VIP in ARP mode.
 pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
     let (fixture, client) = setups::arp(cluster)?;
-    run_failovers(
-        &mut cluster.site,
-        fixture,
-        client,
-        &[Fault::AddressLost, SILENT_LINK, Fault::CutOff, Fault::PowerLoss],
-    )
+    let faults = [Fault::AddressLost, SILENT_LINK, Fault::CutOff, Fault::PowerLoss];
+    run_failovers(&mut cluster.site, fixture, client, &faults)
 }
 
 /// An elected Service, in both modes.
@@ -84,10 +77,11 @@ pub(super) fn stores(site: &mut Site) -> Result<()> {
 
 fn member_election_by_arp(site: &mut Site) -> Result<()> {
     let client = setups::control_plane_client(site, LanHost::FIRST)?;
-    let specs = [1, 2, 3].map(|number| {
+    let mut specs = Vec::new();
+    for number in node_numbers() {
         let spec = site.spec(number, &[]).without("bgp").switch("arp").flag("interface", Net::Data.device());
-        spec.flag("address", lan::vip()).member_election(number)
-    });
+        specs.push(spec.flag("address", lan::vip()).member_election(number));
+    }
     let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
     run_failovers(site, fixture, client, &[Fault::CutOff])
 }
@@ -97,12 +91,13 @@ fn etcd_election_by_bgp(site: &mut Site) -> Result<()> {
     let etcd = Etcd::start(vec![(site.lab.ops.clone(), Net::Management.v4(OPS_HOST))])?;
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
 
-    let neighbors = (1..=3).map(|number| Neighbor::new(node_address6(number))).collect();
+    let neighbors = node_numbers().map(|number| Neighbor::new(node_address6(number))).collect();
     site.router(RouterKind::Bird, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Bird) })?;
-    let specs = [1, 2, 3].map(|number| {
+    let mut specs = Vec::new();
+    for number in node_numbers() {
         let spec = site.spec(number, &[]).etcd_election(&etcd);
-        spec.plain_peer(RouterKind::Bird.address6(), RouterKind::Bird.asn())
-    });
+        specs.push(spec.plain_peer(RouterKind::Bird.address6(), RouterKind::Bird.asn()));
+    }
     let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
     let client = Client::routed(site)?;
     run_failovers(site, fixture, client, &[Fault::CutOff])?;

@@ -11,7 +11,7 @@ use super::client::{Client, MAX_GAP};
 use super::fixture::expect_no_transition;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Cut, VIP, VIP6, next_node, node_address};
+use crate::lab::{Cut, VIP, VIP6, next_node, node_address, node_numbers};
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::skip;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -33,16 +33,16 @@ enum Release {
 
 /// Upgrades the followers and then the leader, and rolls back in the same order. The client must notice no step.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let Ok(previous) = paths::cached("vipcast-previous") else {
+    let Ok(previous_binary) = paths::cached("vipcast-previous") else {
         return skip("the previous release was not built, because this checkout lacks its commit");
     };
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let mut rollout = Rollout { cluster, nodes: Nodes::default(), bird, previous };
-    for node in 1..=3 {
+    let mut rollout = Rollout { cluster, nodes: Nodes::default(), bird, previous_binary };
+    for node in node_numbers() {
         rollout.start(node, Release::Previous)?;
     }
     let client = Client::routed(&rollout.cluster.site)?.dual_stack()?;
-    let leader = client.owner()?;
+    let leader = client.wait_owner()?;
     let first_follower = next_node(leader);
     let second_follower = next_node(first_follower);
 
@@ -52,7 +52,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     client.expect_outage_below("upgrade of the followers", from, MAX_GAP)?;
     rollout.expect_not_preempted(leader)?;
     // Wait for replies to resume, so that the link failure does not count as an outage of the next step.
-    client.owner()?;
+    client.wait_owner()?;
 
     let from = clock::now();
     rollout.replace(leader, Release::Current)?;
@@ -71,8 +71,7 @@ struct Rollout<'a> {
     cluster: &'a mut Cluster,
     nodes: Nodes,
     bird: Rc<Router>,
-    /// The binary of the previous release.
-    previous: PathBuf,
+    previous_binary: PathBuf,
 }
 
 impl Rollout<'_> {
@@ -80,7 +79,7 @@ impl Rollout<'_> {
     fn start(&mut self, node: u8, release: Release) -> Result<()> {
         let mut spec = self.cluster.spec(node, &[&self.bird])?.flag("address", format!("{VIP},{VIP6}"));
         if release == Release::Previous {
-            spec = spec.program(self.previous.clone());
+            spec = spec.program(self.previous_binary.clone());
         }
         self.nodes.start(&mut self.cluster.site, node, spec)?;
         self.bird.wait_established(node_address(node), TIMEOUT)?;
@@ -114,6 +113,7 @@ impl Rollout<'_> {
 /// Waits until a node is a healthy candidate, and the others have had time to notice.
 pub(super) fn wait_candidate(cluster: &Cluster, number: u8) -> Result<()> {
     let condition = format!("n{number} to be a healthy candidate");
+    // If the node turns unhealthy meanwhile, the notice time starts again.
     wait::until(&condition, TIMEOUT, || {
         wait::holds(&condition, NOTICE_TIME, || expect_health(&cluster.api(1)?, number, Health::Healthy).map(drop))
     })

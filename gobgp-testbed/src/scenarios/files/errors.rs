@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::{SIMPLE_PASSWORD, write};
+use super::{SIMPLE_PASSWORD, write_file};
 use crate::host::Host;
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::commandline::{error_report, expect_rejected};
@@ -78,16 +78,16 @@ fn invalid_files() -> Vec<InvalidFile> {
 pub(super) fn config_errors(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     for InvalidFile { name, text, errors } in invalid_files() {
-        let path = write(&node, name, &text)?.display().to_string();
+        let path = write_file(&node, name, &text)?.display().to_string();
         let errors: Vec<String> = errors.iter().map(|line| format!("{path}{}", line.replace("FILE", &path))).collect();
         expect_file_rejected(&node, &path, &errors)?;
     }
 
-    let absent = node.file("absent.yaml").display().to_string();
+    let path = node.file("absent.yaml").display().to_string();
     let error = format!(
-        "--config-file (config_file): {absent:?} cannot be read: file not found; a hostPath must exist and be mounted"
+        "--config-file (config_file): {path:?} cannot be read: file not found; a hostPath must exist and be mounted"
     );
-    expect_file_rejected(&node, &absent, &[error])
+    expect_file_rejected(&node, &path, &[error])
 }
 
 /// Checks that vipcast exits with exactly these errors, and prints no password.

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use super::{SIMPLE_PASSWORD, start_routers, write};
+use super::{SIMPLE_PASSWORD, start_routers, write_file};
 use crate::events::event;
 use crate::lab::VIP;
 use crate::parts::vipcast::VipcastSpec;
@@ -89,6 +89,7 @@ enum Source {
     Variable,
 }
 
+/// A configuration file for one node.
 struct KubeVipFile {
     name: &'static str,
     text: String,
@@ -105,7 +106,7 @@ pub(super) fn kube_vip_formats(site: &mut Site) -> Result<()> {
         KubeVipFile { name: "config.json", text: json_config(), source: Source::Variable },
     ];
     for (number, KubeVipFile { name, text, source }) in (1..).zip(files) {
-        let path = write(site.node(number)?, name, &text)?;
+        let path = write_file(site.node(number)?, name, &text)?;
         let spec = match source {
             Source::Flag => VipcastSpec::start_command().flag("config", path.display()),
             Source::Variable => VipcastSpec::manager().env("config_file", path.display()),
@@ -122,8 +123,9 @@ pub(super) fn kube_vip_formats(site: &mut Site) -> Result<()> {
         expect_not_logged(vipcast, &[SIMPLE_PASSWORD])?;
     }
 
-    let first = vipcasts.first().context("no vipcast")?;
-    first.wait_log(&event("config_warning").field_has("option", "singleNode"), TIMEOUT)?;
-    first.wait_log(&event("balancer_listening"), TIMEOUT)?;
+    // The Raft file sets `singleNode`, which causes a warning, and configures a load balancer.
+    let raft_vipcast = vipcasts.first().context("no vipcast")?;
+    raft_vipcast.wait_log(&event("config_warning").field_has("option", "singleNode"), TIMEOUT)?;
+    raft_vipcast.wait_log(&event("balancer_listening"), TIMEOUT)?;
     Ok(())
 }

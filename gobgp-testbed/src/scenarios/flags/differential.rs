@@ -20,6 +20,9 @@ use crate::{lan, paths, wait};
 /// One altname within the 15-byte limit of primary names, and one beyond it.
 const ALTNAMES: &str = "altname enp0s31f6 altname enx020000004d0b-uplink";
 
+/// How many lines of the log an error includes.
+const LOG_TAIL: usize = 15;
+
 // Each case is a list of variables and arguments that kube-vip accepts. Settings share a case to keep the scenario
 // short.
 
@@ -71,11 +74,14 @@ enum Phase {
     Stopped,
 }
 
-/// Runs both programs with each case in ARP mode, on `lo`, and in BGP mode with a peer of any AS.
+/// Runs both programs with each case in ARP mode, on `lo`, and in BGP mode with a peer of any AS. Two checks of vipcast
+/// alone follow.
 pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = cluster.site.node(1)?.clone();
     let device = Net::Data.device();
+
+    // The cases refer to the interface and the VIP by these names.
     let _altnames = NetworkChange::ip(
         &node,
         &format!("link property add dev {device} {ALTNAMES}"),
@@ -83,16 +89,16 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     )?;
     node.set_hosts_file(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
 
-    let arp = kubevip::arp_environment(cluster, 1)?;
-    let bgp = kubevip::bgp_environment(cluster, 1, &bird)?;
+    let arp_environment = kubevip::arp_environment(cluster, 1)?;
+    let bgp_environment = kubevip::bgp_environment(cluster, 1, &bird)?;
     for case in [UNUSED_BGP_CASE, ODD_VALUES_CASE] {
-        run_both(cluster, &arp, case, |phase| wait_binding(&node, device, lan::vip(), phase))?;
+        run_both(cluster, &arp_environment, case, |phase| wait_binding(&node, device, lan::vip(), phase))?;
     }
-    run_both(cluster, &arp, "vip_interface=lo", |phase| wait_binding(&node, "lo", lan::vip(), phase))?;
+    run_both(cluster, &arp_environment, "vip_interface=lo", |phase| wait_binding(&node, "lo", lan::vip(), phase))?;
 
     // The peer has the AS 0, which accepts any, and the port 0, which selects the default.
     let any_peer_as_case = format!("{BGP_CASE} bgp_peers={}:0::false:0", bird.kind().address());
-    run_both(cluster, &bgp, &any_peer_as_case, |phase| {
+    run_both(cluster, &bgp_environment, &any_peer_as_case, |phase| {
         wait_binding(&node, "lo", VIP.into(), phase)?;
         match phase {
             Phase::Running => bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop),
@@ -101,7 +107,7 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     })?;
 
     node.set_hosts_file("")?;
-    expect_shared_lease_rejected(cluster, &arp)?;
+    expect_shared_lease_rejected(cluster, &arp_environment)?;
     expect_handover_between_underscore_names(cluster)
 }
 
@@ -128,7 +134,7 @@ fn run_both(cluster: &Cluster, base: &Environment, case: &str, expect: impl Fn(P
     for program in [Program::KubeVip, Program::Vipcast] {
         let process = start(cluster, 1, program, base, case)?;
         let outcome = check_and_stop(&process, &expect);
-        outcome.with_context(|| format!("{} with {case}:\n{}", program.name(), process.log().tail(15)))?;
+        outcome.with_context(|| format!("{} with {case}:\n{}", program.name(), process.log().tail(LOG_TAIL)))?;
     }
     Ok(())
 }
@@ -172,6 +178,7 @@ fn expect_handover_between_underscore_names(cluster: &Cluster) -> Result<()> {
     successor.terminate(TIMEOUT)
 }
 
+/// Starts vipcast as the node `cp_<number>`. A Lease's name cannot contain an underscore.
 fn start_with_underscore_name(cluster: &Cluster, number: u8) -> Result<Process> {
     let case = format!("vip_nodename=cp_{number} vip_loglevel=5");
     start(cluster, number, Program::Vipcast, &kubevip::arp_environment(cluster, number)?, &case)

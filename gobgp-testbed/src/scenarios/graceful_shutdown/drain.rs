@@ -20,6 +20,10 @@ use crate::scenarios::expect::{
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
+/// The node that shuts down. Until then, it has the best route.
+const DRAINING_NODE: u8 = 1;
+/// The node to which the traffic moves.
+const OTHER_NODE: u8 = 2;
 /// How long routes stay advertised with the graceful-shutdown community.
 const DRAIN_DELAY: Duration = Duration::from_secs(2);
 /// A delay that does not end by itself during [`with_lease`].
@@ -55,18 +59,19 @@ fn ebgp_options(kind: RouterKind) -> String {
 /// One of two advertising nodes shuts down. Three routers are told to prefer the other node while the first still
 /// serves, so no packet is lost. `OpenBGPD` has no graceful-shutdown option and gets the withdrawal immediately.
 pub(super) fn ebgp(site: &mut Site) -> Result<()> {
-    let routers = start_routers(site, Peering::Ebgp, &[1, 2])?;
-    let n1 = site.vipcast(1, &spec(site, 1, Peering::Ebgp, ebgp_options))?;
-    let n1_path = external(node_address(1), None);
-    let n2_path = external(node_address(2), None);
+    let routers = start_routers(site, Peering::Ebgp, &[DRAINING_NODE, OTHER_NODE])?;
+    let n1 = site.vipcast(DRAINING_NODE, &spec(site, DRAINING_NODE, Peering::Ebgp, ebgp_options))?;
+    let n1_path = external(node_address(DRAINING_NODE), None);
+    let n2_path = external(node_address(OTHER_NODE), None);
     wait_paths_on_all(&routers, slice::from_ref(&n1_path))?;
-    site.vipcast(2, &spec(site, 2, Peering::Ebgp, |_| format!("shutdown-text={SHUTDOWN_TEXT}")))?;
-    let backup = BgpPath { best: false, ..n2_path.clone() };
-    wait_paths_on_all(&routers, &[n1_path.clone(), backup])?;
+    site.vipcast(OTHER_NODE, &spec(site, OTHER_NODE, Peering::Ebgp, |_| format!("shutdown-text={SHUTDOWN_TEXT}")))?;
+    let backup_path = BgpPath { best: false, ..n2_path.clone() };
+    wait_paths_on_all(&routers, &[n1_path.clone(), backup_path])?;
 
+    // The client forwards through FRR, which obeys the community.
     site.lab.client_via(RouterKind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, VIP_ADDRESS, PING_INTERVAL)?;
-    probe.wait_reply(1, clock::now(), TIMEOUT)?;
+    probe.wait_reply(DRAINING_NODE, clock::now(), TIMEOUT)?;
     let marks = log_marks(&routers)?;
 
     // On SIGTERM, the routers demote the route and the traffic moves while n1 still runs.
@@ -79,7 +84,7 @@ pub(super) fn ebgp(site: &mut Site) -> Result<()> {
     timing!(elapsed < DRAIN_DELAY, "the routers were checked only after {elapsed:?}");
     print_timing("SIGTERM to updated attributes on four routers", elapsed);
 
-    let moved_at = probe.wait_reply(2, sigterm_at, TIMEOUT)?;
+    let moved_at = probe.wait_reply(OTHER_NODE, sigterm_at, TIMEOUT)?;
     timing!(moved_at < sigterm_at + DRAIN_DELAY, "the traffic moved only after the withdrawal");
     print_timing("SIGTERM to the first answer of the other node", moved_at.saturating_sub(sigterm_at));
 
@@ -98,54 +103,58 @@ pub(super) fn ebgp(site: &mut Site) -> Result<()> {
     let outage = probe.longest_gap(sigterm_at, clock::now())?;
     print_timing("longest outage", outage);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
-    site.node(1)?.expect_unbound(LO, VIP_ADDRESS)
+    site.node(DRAINING_NODE)?.expect_unbound(LO, VIP_ADDRESS)
 }
 
-/// Waits until a router has reacted to the shutdown of the node that advertises `leaving`.
-fn wait_draining(router: &Router, leaving: &BgpPath, remaining: &BgpPath) -> Result<()> {
+/// Waits until a router has reacted to the shutdown of the node that advertises `draining_path`.
+fn wait_draining(router: &Router, draining_path: &BgpPath, other_path: &BgpPath) -> Result<()> {
     match router.kind() {
-        RouterKind::Openbgpd => wait_paths(router, PREFIX, slice::from_ref(remaining)),
+        // Its session has no drain delay, so the route is withdrawn at once.
+        RouterKind::Openbgpd => wait_paths(router, PREFIX, slice::from_ref(other_path)),
         // gobgpd has no graceful-shutdown policy, so it may prefer either route.
-        RouterKind::Gobgpd => wait_graceful_shutdown_community(router, leaving),
+        RouterKind::Gobgpd => wait_graceful_shutdown_community(router, draining_path),
         RouterKind::Bird | RouterKind::Frr | RouterKind::Exabgp => {
-            let demoted = BgpPath { best: false, ..with_graceful_shutdown(leaving.clone()) };
-            wait_paths(router, PREFIX, &[demoted, remaining.clone()])
+            let demoted_path = BgpPath { best: false, ..with_graceful_shutdown(draining_path.clone()) };
+            wait_paths(router, PREFIX, &[demoted_path, other_path.clone()])
         }
     }
 }
 
 /// Waits until `route` carries the graceful-shutdown community, whether it is the best path or not.
 fn wait_graceful_shutdown_community(router: &Router, route: &BgpPath) -> Result<()> {
+    let marked_path = with_graceful_shutdown(route.clone());
     wait::until("the route to be marked", TIMEOUT, || {
         let paths = router.paths(PREFIX)?;
-        let is_marked = |path: &BgpPath| *path == BgpPath { best: path.best, ..with_graceful_shutdown(route.clone()) };
-        ensure!(paths.iter().any(is_marked), "the router has {paths:?}");
+        let is_marked = paths.iter().any(|path| *path == BgpPath { best: path.best, ..marked_path.clone() });
+        ensure!(is_marked, "the router has {paths:?}");
         Ok(())
     })
 }
 
 /// On iBGP the community comes with `LOCAL_PREF` 0, which moves the traffic on every router without a policy.
 pub(super) fn ibgp(site: &mut Site) -> Result<()> {
-    let routers = start_routers(site, Peering::Ibgp, &[1, 2])?;
-    let n1 = site.vipcast(1, &spec(site, 1, Peering::Ibgp, |_| drain_option(DRAIN_DELAY)))?;
+    let routers = start_routers(site, Peering::Ibgp, &[DRAINING_NODE, OTHER_NODE])?;
+    let n1 = site.vipcast(DRAINING_NODE, &spec(site, DRAINING_NODE, Peering::Ibgp, |_| drain_option(DRAIN_DELAY)))?;
+
+    // Over iBGP the AS path is empty, and the route carries a `LOCAL_PREF`.
     let n1_path = BgpPath {
         as_path: Vec::new(),
         local_pref: Some(DEFAULT_LOCAL_PREF),
         best: true,
-        ..external(node_address(1), None)
+        ..external(node_address(DRAINING_NODE), None)
     };
-    let n2_path = BgpPath { next_hop: node_address(2), ..n1_path.clone() };
+    let n2_path = BgpPath { next_hop: node_address(OTHER_NODE), ..n1_path.clone() };
 
     wait_paths_on_all(&routers, slice::from_ref(&n1_path))?;
-    site.vipcast(2, &spec(site, 2, Peering::Ibgp, |kind| format!("description={kind}")))?;
-    let backup = BgpPath { best: false, ..n2_path.clone() };
-    wait_paths_on_all(&routers, &[n1_path.clone(), backup])?;
+    site.vipcast(OTHER_NODE, &spec(site, OTHER_NODE, Peering::Ibgp, |kind| format!("description={kind}")))?;
+    let backup_path = BgpPath { best: false, ..n2_path.clone() };
+    wait_paths_on_all(&routers, &[n1_path.clone(), backup_path])?;
 
-    let terminated = clock::now();
+    let sigterm_at = clock::now();
     n1.term()?;
-    let demoted = BgpPath { local_pref: Some(0), best: false, ..with_graceful_shutdown(n1_path) };
-    wait_paths_on_all(&routers, &[demoted, n2_path.clone()])?;
-    let elapsed = clock::since(terminated);
+    let demoted_path = BgpPath { local_pref: Some(0), best: false, ..with_graceful_shutdown(n1_path) };
+    wait_paths_on_all(&routers, &[demoted_path, n2_path.clone()])?;
+    let elapsed = clock::since(sigterm_at);
     timing!(elapsed < DRAIN_DELAY, "the routers were checked only after {elapsed:?}");
 
     wait_clean_exit(&n1)?;
@@ -161,17 +170,17 @@ pub(super) fn with_lease(cluster: &mut Cluster) -> Result<()> {
     let options = routers.map(|router| format!("{};{}", router.kind().address(), drain_option(LONG_DRAIN_DELAY)));
 
     let mut nodes = Vec::new();
-    for number in [1, 2] {
+    for number in [DRAINING_NODE, OTHER_NODE] {
         let spec = cluster.spec(number, &routers)?.flag("bgpPeerOptions", options.join(","));
         nodes.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder("n1", TIMEOUT)?;
     }
 
     let [holder, follower] = nodes.as_slice() else { bail!("two nodes are needed") };
-    let route = external(node_address(1), Some(fence(cluster)?.med));
+    let route = external(node_address(DRAINING_NODE), Some(fence(cluster)?.med));
     for router in routers {
         wait_paths(router, PREFIX, slice::from_ref(&route))?;
-        router.wait_established(node_address(2), TIMEOUT)?;
+        router.wait_established(node_address(OTHER_NODE), TIMEOUT)?;
     }
 
     expect_exit_without_drain(follower)?;
@@ -194,16 +203,21 @@ pub(super) fn with_lease(cluster: &mut Cluster) -> Result<()> {
         watch.expect_unchanged()?;
     }
 
-    // Without the API, the renew deadline cuts the drain short.
-    let node = cluster.site.node(1)?.clone();
+    expect_drain_cut_short(cluster, &routers, sigterm_at)?;
+    wait_clean_exit(holder)
+}
+
+/// Partitions the draining leader from the API. The renew deadline must end the drain that began at `sigterm_at`.
+fn expect_drain_cut_short(cluster: &Cluster, routers: &[&Router], sigterm_at: Duration) -> Result<()> {
+    let node = cluster.site.node(DRAINING_NODE)?.clone();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    let cut = clock::now();
+    let cut_at = clock::now();
     for router in routers {
         router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
-    print_timing("API partition to withdrawal by a draining leader", clock::since(cut));
+    print_timing("API partition to withdrawal by a draining leader", clock::since(cut_at));
     ensure!(clock::since(sigterm_at) < LONG_DRAIN_DELAY, "the drain ended by itself");
-    wait_clean_exit(holder)
+    Ok(())
 }
 
 /// A follower advertises nothing, so it has nothing to drain on SIGTERM.

@@ -7,9 +7,9 @@ use anyhow::Result;
 use super::{Peering, cease_log_line, log_marks, spec, start_routers, wait_clean_exit, wait_paths_on_all};
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::router::{BGP_PORT, RouterKind};
+use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::external;
+use crate::scenarios::expect::{external, peer_name};
 use crate::site::Site;
 
 /// The longest shutdown message, in octets.
@@ -29,10 +29,11 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         let kind = router.kind();
         router.log()?.wait_line(mark, &[&cease_log_line(kind, &shutdown_text(kind))], TIMEOUT)?;
 
-        let peer = format!("{}:{BGP_PORT}", kind.address());
-        let up = event("session_state").field("from", "OpenConfirm").field("to", "Established");
-        let down = event("session_state").field("to", "Idle");
-        for pattern in [up, event("route_advertised"), event("route_withdrawn"), down] {
+        // Every line about the session carries the description. The process has exited, so its log is complete.
+        let peer = peer_name(kind.address());
+        let session_up = event("session_state").field("from", "OpenConfirm").field("to", "Established");
+        let session_down = event("session_state").field("to", "Idle");
+        for pattern in [session_up, event("route_advertised"), event("route_withdrawn"), session_down] {
             vipcast.wait_log(&pattern.field("peer", &peer).field("description", description(kind)), Duration::ZERO)?;
         }
     }

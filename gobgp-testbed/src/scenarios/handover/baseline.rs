@@ -10,7 +10,7 @@ use anyhow::Result;
 use super::fixture::wait_best;
 use super::traffic::{Impact, IpFamily, Traffic};
 use crate::clock;
-use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_host_number};
+use crate::lab::{NODE_AS, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::expect::PREFIX6;
@@ -22,6 +22,9 @@ const ROUNDS: u32 = 4;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long both routes are present, as in a handover.
 const OVERLAP: Duration = Duration::from_millis(500);
+/// The two nodes between which the route moves. The first one serves initially.
+const FIRST_NODE: u8 = 1;
+const SECOND_NODE: u8 = 2;
 
 /// The scheduling policy of the routers and the traffic generators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +33,8 @@ pub(super) enum Scheduling {
     Realtime,
 }
 
-/// Each router receives a better route, and the withdrawal of the old one half a second later.
+/// Each router receives a better route, and the withdrawal of the old one half a second later. It only prints what
+/// the clients lose, which is the part of a handover's loss that vipcast cannot avoid.
 pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
     for kind in [RouterKind::Bird, RouterKind::Frr] {
         let impacts = move_routes(site, kind, ROUNDS, Scheduling::Normal)?;
@@ -47,71 +51,78 @@ pub(super) fn move_routes(
     scheduling: Scheduling,
 ) -> Result<Vec<Impact>> {
     let router = site.router(kind, RouterConfig::new(kind))?;
-    let speakers = [start_speaker(site, kind, 1)?, start_speaker(site, kind, 2)?];
+    let speakers = [Speaker::start(site, kind, FIRST_NODE)?, Speaker::start(site, kind, SECOND_NODE)?];
     site.lab.client_via(kind.number())?;
-    for number in [1, 2] {
-        router.wait_established(node_address(number), CONNECT_TIMEOUT)?;
+    for speaker in &speakers {
+        router.wait_established(node_address(speaker.node), CONNECT_TIMEOUT)?;
     }
 
-    // n1 serves first. Its MED leaves room for a lower one in every round.
-    let [first, second] = &speakers;
+    // The first route's MED leaves room for a lower one in every round.
+    let [mut old_speaker, mut new_speaker] = speakers.each_ref();
     let initial_med = rounds + 1;
-    originate_vips(first, 1, initial_med)?;
-    wait_best(&router, 1)?;
-    let traffic = Traffic::start(&site.lab, 1)?;
+    old_speaker.originate_vips(initial_med)?;
+    wait_best(&router, old_speaker.node)?;
+    let traffic = Traffic::start(&site.lab, old_speaker.node)?;
     if scheduling == Scheduling::Realtime {
         traffic.set_realtime()?;
-        for router in speakers.iter().chain([&router]) {
-            router.set_realtime()?;
+        for speaker in &speakers {
+            speaker.gobgpd.set_realtime()?;
         }
+        router.set_realtime()?;
     }
 
     let monitors = [RouteMonitor::start(&router, IpFamily::V4)?, RouteMonitor::start(&router, IpFamily::V6)?];
     let mut impacts = Vec::new();
     for round in 1..=rounds {
-        // The nodes take turns, and each route beats the previous one by a lower MED.
-        let next_node = if round % 2 == 1 { 2 } else { 1 };
-        let med = initial_med - round;
-        let [old_speaker, new_speaker] = if next_node == 2 { [first, second] } else { [second, first] };
-
+        // Each route beats the previous one by a lower MED.
         let from = clock::now();
-        originate_vips(new_speaker, next_node, med)?;
-        wait_best(&router, next_node)?;
+        new_speaker.originate_vips(initial_med - round)?;
+        wait_best(&router, new_speaker.node)?;
         sleep(OVERLAP);
-        old_speaker.delete_all()?;
-        traffic.wait_served(next_node, clock::now())?;
+
+        old_speaker.gobgpd.delete_all()?;
+        traffic.wait_served(new_speaker.node, clock::now())?;
         sleep(OVERLAP);
         impacts.extend(traffic.impact(from, clock::now())?);
+        std::mem::swap(&mut old_speaker, &mut new_speaker);
     }
 
     for monitor in &monitors {
         monitor.print_route_changes(kind, rounds);
     }
     for speaker in &speakers {
-        speaker.stop()?;
+        speaker.gobgpd.stop()?;
     }
     Ok(impacts)
 }
 
-/// Binds the VIPs on a node and starts gobgpd there, as a peer of the router of this kind.
-fn start_speaker(site: &mut Site, kind: RouterKind, number: u8) -> Result<Rc<Router>> {
-    let node = site.node(number)?.clone();
-    node.ip(&format!("address replace {VIP}/32 dev lo"))?;
-    node.ip(&format!("address replace {VIP6}/128 dev lo nodad"))?;
-
-    let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
-    let conf = RouterConfig {
-        asn: NODE_AS,
-        router_id: Net::Data.v4(node_host_number(number)),
-        neighbors,
-        ..RouterConfig::new(RouterKind::Gobgpd)
-    };
-    site.router_on(&node, RouterKind::Gobgpd, conf)
+/// A gobgpd that stands in for vipcast on a node.
+struct Speaker {
+    node: u8,
+    gobgpd: Rc<Router>,
 }
 
-fn originate_vips(speaker: &Router, number: u8, med: u32) -> Result<()> {
-    speaker.originate(PREFIX, node_address(number), med)?;
-    speaker.originate(PREFIX6, node_address6(number), med)
+impl Speaker {
+    /// Binds the VIPs on a node and starts gobgpd there, as a peer of the router of this kind.
+    fn start(site: &mut Site, kind: RouterKind, node: u8) -> Result<Self> {
+        let host = site.node(node)?.clone();
+        host.ip(&format!("address replace {VIP}/32 dev lo"))?;
+        host.ip(&format!("address replace {VIP6}/128 dev lo nodad"))?;
+
+        let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
+        let conf = RouterConfig {
+            asn: NODE_AS,
+            router_id: node_ipv4(node),
+            neighbors,
+            ..RouterConfig::new(RouterKind::Gobgpd)
+        };
+        Ok(Self { node, gobgpd: site.router_on(&host, RouterKind::Gobgpd, conf)? })
+    }
+
+    fn originate_vips(&self, med: u32) -> Result<()> {
+        self.gobgpd.originate(PREFIX, node_address(self.node), med)?;
+        self.gobgpd.originate(PREFIX6, node_address6(self.node), med)
+    }
 }
 
 /// Records the changes to the router's kernel route to one VIP.
@@ -147,10 +158,10 @@ impl RouteMonitor {
 /// Prints what the clients lost in each change.
 fn print_impacts(kind: RouterKind, impacts: &[Impact]) {
     for family in IpFamily::ALL {
-        let of_family: Vec<&Impact> = impacts.iter().filter(|impact| impact.family == family).collect();
-        let lost: Vec<usize> = of_family.iter().map(|impact| impact.lost).collect();
-        let failed: Vec<usize> = of_family.iter().map(|impact| impact.failed.len()).collect();
-        let resets: Vec<usize> = of_family.iter().map(|impact| impact.reset.len()).collect();
+        let family_impacts: Vec<&Impact> = impacts.iter().filter(|impact| impact.family == family).collect();
+        let lost: Vec<usize> = family_impacts.iter().map(|impact| impact.lost_pings).collect();
+        let failed: Vec<usize> = family_impacts.iter().map(|impact| impact.failures.len()).collect();
+        let resets: Vec<usize> = family_impacts.iter().map(|impact| impact.resets.len()).collect();
         println!(
             "    figure: {kind} {family}, per change: lost pings {lost:?}, failed connections {failed:?}, resets \
              {resets:?}"

@@ -10,7 +10,7 @@ use super::traffic::Impact;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::capture;
-use crate::lab::node_address;
+use crate::lab::{next_node, node_address};
 use crate::parts::router::RouterKind;
 use crate::parts::vipcast::socket;
 use crate::scenarios::TIMEOUT;
@@ -26,7 +26,9 @@ const API_START: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Sigterm,
+    /// `vipcast drain`.
     Drain,
+    /// The leader's local API server is killed.
     Unhealthy,
 }
 
@@ -48,6 +50,7 @@ impl Cause {
 
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // These are the headings of the report.
         f.write_str(match self {
             Self::Sigterm => "SIGTERM",
             Self::Drain => "drain",
@@ -93,10 +96,10 @@ fn hand_over_by_api_failure(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Imp
 /// Sends SIGTERM and waits for a successful exit.
 fn terminate_leader(fixture: &HandoverFixture<'_>, leader: u8) -> Result<()> {
     let vipcast = fixture.vipcast(leader)?;
-    let terminated = clock::now();
+    let sigterm_at = clock::now();
     vipcast.term()?;
     let status = vipcast.wait_exit(TIMEOUT)?;
-    print_timing("SIGTERM to exit", clock::since(terminated));
+    print_timing("SIGTERM to exit", clock::since(sigterm_at));
 
     ensure!(status.code() == Some(0), "vipcast on n{leader} exited with {status}");
     for release in [event("lease_released"), event("lease_yielded")] {
@@ -113,17 +116,17 @@ fn undrain(fixture: &HandoverFixture<'_>, number: u8) -> Result<()> {
 }
 
 /// Checks that the old leader is running with its session up, and reports why it is not a candidate.
-fn expect_ineligible_follower(fixture: &HandoverFixture<'_>, old: u8, health: Health) -> Result<()> {
-    wait_reported_health(fixture.cluster, old, health)?;
-    fixture.vipcast(old)?.alive()?;
-    fixture.router.wait_established(node_address(old), TIMEOUT)?;
+fn expect_ineligible_follower(fixture: &HandoverFixture<'_>, old_leader: u8, health: Health) -> Result<()> {
+    wait_reported_health(fixture.cluster, old_leader, health)?;
+    fixture.vipcast(old_leader)?.alive()?;
+    fixture.router.wait_established(node_address(old_leader), TIMEOUT)?;
     wait_candidates(fixture.vipcast(fixture.leader)?, FOLLOWER_COUNT - 1)
 }
 
 /// Waits until a node's candidate Lease reports the `expected` health, with a reason.
 fn wait_reported_health(cluster: &Cluster, number: u8, expected: Health) -> Result<()> {
     // The node's own API server may be the one that was killed.
-    let observer = if number == 2 { 3 } else { 2 };
+    let observer = next_node(number);
     wait::until(&format!("n{number}'s candidate Lease to report {expected:?}"), TIMEOUT, || {
         let lease = expect_health(&cluster.api(observer)?, number, expected)?;
         let reason = lease.annotation("vipcast.io/reason").unwrap_or_default();
@@ -157,7 +160,7 @@ fn expect_unnoticed(cluster: &mut Cluster, kind: RouterKind, causes: &[Cause]) -
     let mut fixture = HandoverFixture::build(cluster, kind)?;
     for cause in causes {
         for impact in cause.run(&mut fixture)? {
-            impact.expect_none(kind)?;
+            impact.expect_lossless(kind)?;
         }
     }
     Ok(())

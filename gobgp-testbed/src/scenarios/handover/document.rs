@@ -26,43 +26,56 @@ pub(super) struct Sample {
     pub(super) family: String,
     /// The number of the repetition, from 1.
     pub(super) run: u32,
-    /// The number of lost pings.
-    pub(super) lost: usize,
+    pub(super) lost_pings: usize,
     /// The longest time without a ping reply.
     pub(super) outage: Duration,
     /// The number of new connections attempted.
-    pub(super) attempted: usize,
+    pub(super) attempts: usize,
     /// The attempts that did not connect.
-    pub(super) failed: usize,
+    pub(super) failures: usize,
     /// Failed connections that the router rejected for lack of a route.
-    pub(super) unreachable: usize,
+    pub(super) no_route_failures: usize,
     /// The attempts that connected before the move and were reset by it.
-    pub(super) reset: usize,
+    pub(super) resets: usize,
     /// How the busy persistent connection recovered.
-    pub(super) busy: Option<Reconnect>,
+    pub(super) busy_reconnect: Option<Reconnect>,
     /// How the idle persistent connection recovered.
-    pub(super) idle: Option<Reconnect>,
+    pub(super) idle_reconnect: Option<Reconnect>,
+}
+
+/// Appends a row for each router and address family that has samples.
+fn write_rows(text: &mut String, samples: &[&Sample]) {
+    for router in distinct(samples.iter().map(|sample| sample.router.as_str())) {
+        for family in distinct(samples.iter().map(|sample| sample.family.as_str())) {
+            let mut row_samples = samples.to_vec();
+            row_samples.retain(|sample| sample.router == router && sample.family == family);
+            if !row_samples.is_empty() {
+                write_row(text, &format!("{router}, {family}"), &row_samples);
+            }
+        }
+    }
 }
 
 /// Appends the table row that summarizes `samples`.
 fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
-    let worst_lost = samples.iter().map(|sample| sample.lost).max().unwrap_or_default();
+    let worst_loss = samples.iter().map(|sample| sample.lost_pings).max().unwrap_or_default();
     let outage = samples.iter().map(|sample| sample.outage).max().unwrap_or_default();
-    let busy: Vec<Reconnect> = samples.iter().filter_map(|sample| sample.busy).collect();
-    let idle: Vec<Reconnect> = samples.iter().filter_map(|sample| sample.idle).collect();
+    let busy_reconnects: Vec<Reconnect> = samples.iter().filter_map(|sample| sample.busy_reconnect).collect();
+    let idle_reconnects: Vec<Reconnect> = samples.iter().filter_map(|sample| sample.idle_reconnect).collect();
 
     let columns = [
         name.to_owned(),
         samples.len().to_string(),
-        format!("{} ({worst_lost})", sum_of(samples, |sample| sample.lost)),
+        format!("{} ({worst_loss})", sum_of(samples, |sample| sample.lost_pings)),
         millis(outage),
-        sum_of(samples, |sample| sample.attempted).to_string(),
-        sum_of(samples, |sample| sample.failed - sample.unreachable).to_string(),
-        sum_of(samples, |sample| sample.unreachable).to_string(),
-        sum_of(samples, |sample| sample.reset).to_string(),
-        median_and_worst(busy.iter().map(|reconnect| reconnect.reset_after).collect()),
-        median_and_worst(busy.iter().map(|reconnect| reconnect.back_after).collect()),
-        median_and_worst(idle.iter().map(|reconnect| reconnect.reset_after).collect()),
+        sum_of(samples, |sample| sample.attempts).to_string(),
+        // Failures for lack of a route have a column of their own.
+        sum_of(samples, |sample| sample.failures - sample.no_route_failures).to_string(),
+        sum_of(samples, |sample| sample.no_route_failures).to_string(),
+        sum_of(samples, |sample| sample.resets).to_string(),
+        median_and_worst(busy_reconnects.iter().map(|reconnect| reconnect.reset_after).collect()),
+        median_and_worst(busy_reconnects.iter().map(|reconnect| reconnect.back_after).collect()),
+        median_and_worst(idle_reconnects.iter().map(|reconnect| reconnect.reset_after).collect()),
     ];
     let _ = writeln!(text, "| {} |", columns.join(" | "));
 }
@@ -107,16 +120,8 @@ pub(super) fn tables(samples: &[Sample]) -> String {
              busy reset after | busy back after | idle reset after |\n|---|---|---|---|---|---|---|---|---|---|---|"
         );
 
-        let of_cause = || samples.iter().filter(|sample| sample.cause == cause);
-        for router in distinct(of_cause().map(|sample| sample.router.as_str())) {
-            for family in distinct(of_cause().map(|sample| sample.family.as_str())) {
-                let row: Vec<&Sample> =
-                    of_cause().filter(|sample| sample.router == router && sample.family == family).collect();
-                if !row.is_empty() {
-                    write_row(&mut text, &format!("{router}, {family}"), &row);
-                }
-            }
-        }
+        let cause_samples: Vec<&Sample> = samples.iter().filter(|sample| sample.cause == cause).collect();
+        write_rows(&mut text, &cause_samples);
         text.push('\n');
     }
     text
@@ -127,13 +132,15 @@ fn csv(samples: &[Sample]) -> String {
                     idle_reset_ms,idle_back_ms\n"
         .to_owned();
     for sample in samples {
-        let Sample { cause, router, family, run, lost, attempted, failed, unreachable, reset, .. } = sample;
+        let Sample { cause, router, family, run, lost_pings, attempts, failures, no_route_failures, resets, .. } =
+            sample;
         let outage = csv_millis(sample.outage);
-        let busy = csv_reconnect(sample.busy);
-        let idle = csv_reconnect(sample.idle);
+        let busy = csv_reconnect(sample.busy_reconnect);
+        let idle = csv_reconnect(sample.idle_reconnect);
         let _ = writeln!(
             text,
-            "{cause},{router},{family},{run},{lost},{outage},{attempted},{failed},{unreachable},{reset},{busy},{idle}"
+            "{cause},{router},{family},{run},{lost_pings},{outage},{attempts},{failures},{no_route_failures},\
+             {resets},{busy},{idle}"
         );
     }
     text
@@ -167,28 +174,28 @@ pub(super) fn write(description: &str, samples: &[Sample]) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn sample(run: u32, lost: usize, busy: Option<u64>) -> Sample {
+    fn sample(run: u32, lost_pings: usize, busy_reset_ms: Option<u64>) -> Sample {
         let ms = Duration::from_millis;
         Sample {
             cause: "drain".to_owned(),
             router: "frr".to_owned(),
             family: "IPv6".to_owned(),
             run,
-            lost,
+            lost_pings,
             outage: ms(4),
-            attempted: 60,
-            failed: 2,
-            unreachable: 1,
-            reset: 1,
-            busy: busy.map(|reset| Reconnect { reset_after: ms(reset), back_after: ms(5) }),
-            idle: None,
+            attempts: 60,
+            failures: 2,
+            no_route_failures: 1,
+            resets: 1,
+            busy_reconnect: busy_reset_ms.map(|reset| Reconnect { reset_after: ms(reset), back_after: ms(5) }),
+            idle_reconnect: None,
         }
     }
 
     #[test]
     fn row_has_sums_medians_and_maxima() {
-        let alone = Sample { cause: "router alone".to_owned(), ..sample(1, 0, None) };
-        let samples = [alone, sample(1, 0, Some(70)), sample(2, 1, Some(90)), sample(3, 0, Some(80))];
+        let baseline = Sample { cause: "router alone".to_owned(), ..sample(1, 0, None) };
+        let samples = [baseline, sample(1, 0, Some(70)), sample(2, 1, Some(90)), sample(3, 0, Some(80))];
         let head = "\
 | router | moves | pings lost | longest gap | new connections | failed | no route | reset | busy reset after | busy back \
                     after | idle reset after |

@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
-use super::fixture::HandoverFixture;
+use super::fixture::{FIRST_LEADER, HandoverFixture};
 use super::traffic::Impact;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::heartbeats::{self, Role};
+use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::api::Lease;
@@ -34,16 +34,17 @@ const OBSERVATION: Duration = Duration::from_secs(3);
 const OFFER: &str = "vipcast.io/offer";
 /// The annotation of a candidate Lease with the number of established BGP sessions.
 const SESSION_COUNT: &str = "vipcast.io/heard-by";
-/// Both followers are the leader's successors.
-const SUCCESSOR_COUNT: usize = 2;
+/// The follower that has been healthy longest, and the other one.
+const FIRST_CANDIDATE: u8 = 2;
+const SECOND_CANDIDATE: u8 = 3;
 /// The identity of the client-go candidate.
 const CLIENT_GO: &str = "go";
 
 /// Sends SIGTERM, waits for a successful exit and prints how long it took.
 fn shut_down(vipcast: &Process) -> Result<()> {
-    let terminated = clock::now();
+    let sigterm_at = clock::now();
     vipcast.terminate(TIMEOUT)?;
-    print_timing("SIGTERM to exit", clock::since(terminated));
+    print_timing("SIGTERM to exit", clock::since(sigterm_at));
     Ok(())
 }
 
@@ -51,7 +52,7 @@ fn shut_down(vipcast: &Process) -> Result<()> {
 /// only successor fails may withdraw briefly.
 fn start_with_two_successors(cluster: &mut Cluster) -> Result<HandoverFixture<'_>> {
     let fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
-    heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, SUCCESSOR_COUNT, TIMEOUT)?;
+    heartbeats::wait_ready(fixture.vipcast(FIRST_LEADER)?, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
     Ok(fixture)
 }
 
@@ -60,22 +61,23 @@ fn start_with_two_successors(cluster: &mut Cluster) -> Result<HandoverFixture<'_
 /// An offer expires after a fixed time, which a busy API server can exceed. The leader then releases the lease, which
 /// leaves a gap, so that case is a missed timing bound.
 fn expect_handover_to_n3(fixture: &HandoverFixture<'_>, impacts: &[Impact]) -> Result<()> {
-    ensure!(fixture.leader == 3, "n{} leads", fixture.leader);
-    let old_leader = fixture.vipcast(1)?;
+    ensure!(fixture.leader == SECOND_CANDIDATE, "n{} leads", fixture.leader);
+    let old_leader = fixture.vipcast(FIRST_LEADER)?;
     let has_expired = !old_leader.logged(&event("handover_no_successor")).is_empty();
     timing!(!has_expired, "n3 did not accept the offer before it expired");
     if has_expired {
         return Ok(());
     }
     old_leader.wait_log(&event("handover_offered").field("to", "n2"), Duration::ZERO)?;
-    impacts.iter().try_for_each(|impact| impact.expect_none(RouterKind::Bird))
+    impacts.iter().try_for_each(|impact| impact.expect_lossless(RouterKind::Bird))
 }
 
 /// The first candidate has just been killed and still counts as healthy. The second candidate takes the lease.
 pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = start_with_two_successors(cluster)?;
-    fixture.vipcast(2)?.kill();
-    let impacts = fixture.hand_over("SIGTERM with a dead candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
+    fixture.vipcast(FIRST_CANDIDATE)?.kill();
+    let impacts =
+        fixture.hand_over("SIGTERM with a dead candidate", |fixture| shut_down(fixture.vipcast(FIRST_LEADER)?))?;
     expect_handover_to_n3(&fixture, &impacts)
 }
 
@@ -83,29 +85,34 @@ pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn partly_connected_candidate(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let frr = cluster.site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?;
-    let drop_bird =
-        format!("chain input {{ type filter hook input priority 0; ip saddr {} drop; }}", RouterKind::Bird.address());
-    let _firewall = NetworkChange::table(cluster.site.node(2)?, &drop_bird)?;
+    let drop_bird = format!("ip saddr {} drop", RouterKind::Bird.address());
+    let _firewall = NetworkChange::input_filter(cluster.site.node(FIRST_CANDIDATE)?, &drop_bird)?;
 
     let routers = [bird.as_ref(), frr.as_ref()];
-    let leader = start_candidate(cluster, 1, &routers, &[&frr, &bird])?;
-    start_candidate(cluster, 2, &routers, &[&frr])?;
-    start_candidate(cluster, 3, &routers, &[&frr, &bird])?;
+    let leader = start_candidate(cluster, FIRST_LEADER, &routers, &[&frr, &bird])?;
+    start_candidate(cluster, FIRST_CANDIDATE, &routers, &[&frr])?;
+    start_candidate(cluster, SECOND_CANDIDATE, &routers, &[&frr, &bird])?;
 
+    // The leader logs its candidates in the order of preference.
     leader.wait_log(&event("candidates_changed").field("nodes", "n3,n2"), TIMEOUT)?;
     leader.terminate(TIMEOUT)?;
     cluster.wait_holder("n3", TIMEOUT).map(drop)
 }
 
 /// Starts a node that peers with `routers`, and waits until it is a healthy candidate with a session to each router in
-/// `reachable`.
-fn start_candidate(cluster: &mut Cluster, node: u8, routers: &[&Router], reachable: &[&Router]) -> Result<Rc<Process>> {
+/// `reachable_routers`.
+fn start_candidate(
+    cluster: &mut Cluster,
+    node: u8,
+    routers: &[&Router],
+    reachable_routers: &[&Router],
+) -> Result<Rc<Process>> {
     let spec = cluster.spec(node, routers)?;
     let vipcast = cluster.site.vipcast(node, &spec)?;
-    for router in reachable {
+    for router in reachable_routers {
         router.wait_established(node_address(node), TIMEOUT)?;
     }
-    wait_healthy(cluster, node, reachable.len())?;
+    wait_healthy(cluster, node, reachable_routers.len())?;
     Ok(vipcast)
 }
 
@@ -113,8 +120,8 @@ fn start_candidate(cluster: &mut Cluster, node: u8, routers: &[&Router], reachab
 fn wait_healthy(cluster: &Cluster, node: u8, session_count: usize) -> Result<()> {
     wait::until("the node to be reported healthy", TIMEOUT, || {
         let lease = expect_health(&cluster.api(1)?, node, Health::Healthy)?;
-        let reported = lease.annotation(SESSION_COUNT);
-        ensure!(reported == Some(&session_count.to_string()), "its session count is {reported:?}");
+        let reported_count = lease.annotation(SESSION_COUNT);
+        ensure!(reported_count == Some(&session_count.to_string()), "its session count is {reported_count:?}");
         Ok(())
     })
 }
@@ -122,29 +129,30 @@ fn wait_healthy(cluster: &Cluster, node: u8, session_count: usize) -> Result<()>
 /// The first candidate is frozen, and resumes after the second has taken the lease. It must not take the lease back.
 pub(super) fn late_candidate(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = start_with_two_successors(cluster)?;
-    fixture.vipcast(2)?.freeze()?;
-    let impacts = fixture.hand_over("SIGTERM with a frozen candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
+    fixture.vipcast(FIRST_CANDIDATE)?.freeze()?;
+    let impacts =
+        fixture.hand_over("SIGTERM with a frozen candidate", |fixture| shut_down(fixture.vipcast(FIRST_LEADER)?))?;
     expect_handover_to_n3(&fixture, &impacts)?;
 
-    let before = read_lease(fixture.cluster)?;
-    fixture.vipcast(2)?.thaw()?;
-    wait::holds("n3's leadership", OBSERVATION, || expect_still_held(fixture.cluster, "n3", &before))
+    let earlier_lease = read_lease(fixture.cluster)?;
+    fixture.vipcast(FIRST_CANDIDATE)?.thaw()?;
+    wait::holds("n3's leadership", OBSERVATION, || expect_still_held(fixture.cluster, "n3", &earlier_lease))
 }
 
 /// The successor dies as soon as it holds the lease. The old leader advertises for as long as it may, then the lease
 /// expires and the third node takes it.
 pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
     let fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
-    let successor = fixture.vipcast(2)?;
+    let successor = fixture.vipcast(FIRST_CANDIDATE)?;
     // With the feature `test-faults`, SIGALRM makes the process exit when it acquires the lease.
     successor.signal(Signal::ALARM)?;
     let line = successor.wait_log(&event("fault_exit"), TIMEOUT);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
 
     let from = clock::now();
-    shut_down(fixture.vipcast(1)?)?;
+    shut_down(fixture.vipcast(FIRST_LEADER)?)?;
     fixture.cluster.wait_holder("n3", LEASE_DURATION + TIMEOUT)?;
-    fixture.traffic.wait_served(3, from)?;
+    fixture.traffic.wait_served(SECOND_CANDIDATE, from)?;
     successor.wait_exit(TIMEOUT)?;
 
     let impacts = fixture.traffic.impact(from, clock::now())?;
@@ -160,21 +168,21 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
     let fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
 
     // Kill n3 and partition n2 from the API, before the leader can notice either.
-    fixture.vipcast(3)?.kill();
-    let node = fixture.cluster.site.node(2)?.clone();
+    fixture.vipcast(SECOND_CANDIDATE)?.kill();
+    let node = fixture.cluster.site.node(FIRST_CANDIDATE)?.clone();
     fixture.cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
 
     let offer = kill_leader_during_offer(&fixture)?;
 
     // client-go takes the expired Lease, and keeps the offer in it.
-    let kubeconfig = fixture.cluster.kubeconfig(3)?;
+    let kubeconfig = fixture.cluster.kubeconfig(SECOND_CANDIDATE)?;
     let config = CandidateConfig {
         lease: "plndr-cp-lock",
         identity: CLIENT_GO,
         version: Version::Current,
         timing: Timing::FAST,
     };
-    let contender = Candidate::start(fixture.cluster.site.node(3)?, &kubeconfig, config)?;
+    let contender = Candidate::start(fixture.cluster.site.node(SECOND_CANDIDATE)?, &kubeconfig, config)?;
     fixture.cluster.wait_holder(CLIENT_GO, LEASE_DURATION + TIMEOUT)?;
     let client_go_lease = read_lease(fixture.cluster)?;
     ensure!(
@@ -185,7 +193,7 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
 
     // n2 now sees the offer, and must wait for client-go's lease to expire.
     fixture.cluster.site.lab.heal(&node, Net::Management, Cut::Both)?;
-    fixture.vipcast(2)?.wait_log(&event("leader_changed").field("holder", CLIENT_GO), TIMEOUT)?;
+    fixture.vipcast(FIRST_CANDIDATE)?.wait_log(&event("leader_changed").field("holder", CLIENT_GO), TIMEOUT)?;
     wait::holds("client-go's leadership", OBSERVATION, || {
         expect_still_held(fixture.cluster, CLIENT_GO, &client_go_lease)?;
         contender.process().alive()
@@ -197,7 +205,7 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
 
 /// Makes n1 offer its Lease to n2, and kills n1 before it can retract the offer. Returns the offer.
 fn kill_leader_during_offer(fixture: &HandoverFixture<'_>) -> Result<String> {
-    let leader = fixture.vipcast(1)?;
+    let leader = fixture.vipcast(FIRST_LEADER)?;
     leader.term()?;
     wait::until("the offer to n2", TIMEOUT, || offer_to_n2(&read_lease(fixture.cluster)?))?;
     leader.kill();
@@ -215,15 +223,15 @@ fn offer_to_n2(lease: &Lease) -> Result<String> {
     Ok(offer.to_owned())
 }
 
-/// Fails unless `holder` has the Lease, and it has not changed hands since it was read as `before`.
-fn expect_still_held(cluster: &Cluster, holder: &str, before: &Lease) -> Result<()> {
-    let current = read_lease(cluster)?;
-    let is_unchanged = current.holder() == holder && current.transitions() == before.transitions();
-    ensure!(is_unchanged, "the Lease changed hands: {:#}", current.0);
+/// Fails unless `holder` has the Lease, and it has not changed hands since it was read as `earlier_lease`.
+fn expect_still_held(cluster: &Cluster, holder: &str, earlier_lease: &Lease) -> Result<()> {
+    let lease = read_lease(cluster)?;
+    let is_unchanged = lease.holder() == holder && lease.transitions() == earlier_lease.transitions();
+    ensure!(is_unchanged, "the Lease changed hands: {:#}", lease.0);
     Ok(())
 }
 
 /// Reads the Lease from n3's API server, because n2's may be unreachable.
 fn read_lease(cluster: &Cluster) -> Result<Lease> {
-    cluster.api(3)?.lease()?.context("there is no Lease")
+    cluster.api(SECOND_CANDIDATE)?.lease()?.context("there is no Lease")
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::traffic::{Impact, Traffic};
 use crate::cluster::Cluster;
-use crate::lab::{VIP, VIP6, node_address, node_address6};
+use crate::lab::{VIP, VIP6, node_address, node_address6, node_numbers};
 use crate::outcome::timing;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
@@ -23,6 +23,8 @@ const RESET_BOUND: Duration = Duration::from_secs(3);
 /// The dwell time plus a margin: after three moves within 45 s, a leader keeps the lease for 10 s, healthy or not.
 const DWELL: Duration = Duration::from_secs(11);
 
+/// The node that starts first, and so leads.
+pub(super) const FIRST_LEADER: u8 = 1;
 /// The number of nodes beside the leader.
 pub(super) const FOLLOWER_COUNT: usize = 2;
 
@@ -36,7 +38,7 @@ pub(super) struct HandoverFixture<'a> {
     /// The node that currently holds the lease.
     pub(super) leader: u8,
     /// Whether the measured processes use real-time scheduling.
-    realtime: bool,
+    is_realtime: bool,
 }
 
 impl<'a> HandoverFixture<'a> {
@@ -48,18 +50,18 @@ impl<'a> HandoverFixture<'a> {
         cluster.site.lab.client_via(kind.number())?;
 
         let mut vipcasts = BTreeMap::new();
-        for number in 1..=3 {
+        for number in node_numbers() {
             vipcasts.insert(number, start_vipcast(cluster, &router, number)?);
             cluster.wait_holder("n1", TIMEOUT)?;
 
             // Start the nodes in turn, because candidates are ordered by how long they have been healthy.
-            let leader = vipcasts.get(&1).context("n1 runs no vipcast")?;
+            let leader = vipcasts.get(&FIRST_LEADER).context("n1 runs no vipcast")?;
             wait_candidates(leader, vipcasts.len() - 1)?;
         }
 
-        wait_best(&router, 1)?;
-        let traffic = Traffic::start(&cluster.site.lab, 1)?;
-        let fixture = Self { cluster, router, vipcasts, traffic, leader: 1, realtime: false };
+        wait_best(&router, FIRST_LEADER)?;
+        let traffic = Traffic::start(&cluster.site.lab, FIRST_LEADER)?;
+        let fixture = Self { cluster, router, vipcasts, traffic, leader: FIRST_LEADER, is_realtime: false };
         fixture.settle()?;
         Ok(fixture)
     }
@@ -70,7 +72,7 @@ impl<'a> HandoverFixture<'a> {
 
     /// Enables real-time scheduling for all measured processes, including later ones. See [`Process::set_realtime`].
     pub(super) fn set_realtime(&mut self) -> Result<()> {
-        self.realtime = true;
+        self.is_realtime = true;
         self.router.set_realtime()?;
         self.traffic.set_realtime()?;
         self.vipcasts.values().try_for_each(|vipcast| vipcast.set_realtime())
@@ -79,7 +81,7 @@ impl<'a> HandoverFixture<'a> {
     /// Restarts vipcast on a node.
     pub(super) fn restart(&mut self, number: u8) -> Result<()> {
         let vipcast = start_vipcast(self.cluster, &self.router, number)?;
-        if self.realtime {
+        if self.is_realtime {
             vipcast.set_realtime()?;
         }
         self.vipcasts.insert(number, vipcast);
@@ -88,7 +90,7 @@ impl<'a> HandoverFixture<'a> {
 
     /// Waits until all sessions are up and the leader sees both other nodes as healthy.
     pub(super) fn settle(&self) -> Result<()> {
-        for number in 1..=3 {
+        for number in node_numbers() {
             self.router.wait_established(node_address(number), TIMEOUT)?;
         }
         wait_candidates(self.vipcast(self.leader)?, FOLLOWER_COUNT)
@@ -98,7 +100,7 @@ impl<'a> HandoverFixture<'a> {
     pub(super) fn wait_dwell_time(&self) -> Result<()> {
         wait::until("the leader's dwell time to be over", 2 * DWELL, || {
             let lease = self.cluster.lease()?.context("no Lease")?;
-            let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
+            let tenure = lease.tenure()?;
             // The first holder of a Lease has no dwell time.
             ensure!(lease.transitions() == 0 || tenure > DWELL, "n{} has led for {tenure:?}", self.leader);
             Ok(())
@@ -130,10 +132,11 @@ impl<'a> HandoverFixture<'a> {
         })?;
 
         let unbound_at = clock::now();
-        self.traffic.wait_persistent(successor, from, TIMEOUT)?;
+        self.traffic.wait_reconnected(successor, from, TIMEOUT)?;
         let took = clock::since(unbound_at);
         timing!(took < RESET_BOUND, "long-lived connections took {took:?} to reconnect");
 
+        // The Lease must have gone straight to the successor.
         self.leader = successor;
         let transitions = self.cluster.lease()?.context("no Lease")?.transitions();
         ensure!(transitions == transitions_before + 1, "the Lease changed hands {transitions_before} -> {transitions}");

@@ -65,14 +65,14 @@ fn to_sample(cause: &str, router: RouterKind, run: u32, impact: &Impact) -> Samp
         router: router.to_string(),
         family: impact.family.to_string(),
         run,
-        lost: impact.lost,
+        lost_pings: impact.lost_pings,
         outage: impact.outage,
-        attempted: impact.attempted,
-        failed: impact.failed.len(),
-        unreachable: impact.failed.iter().filter(|attempt| is_unreachable(attempt)).count(),
-        reset: impact.reset.len(),
-        busy: reconnect_of(impact, TrafficPattern::Streaming),
-        idle: reconnect_of(impact, TrafficPattern::Idle),
+        attempts: impact.attempt_count,
+        failures: impact.failures.len(),
+        no_route_failures: impact.failures.iter().filter(|attempt| is_unreachable(attempt)).count(),
+        resets: impact.resets.len(),
+        busy_reconnect: reconnect_of(impact, TrafficPattern::Streaming),
+        idle_reconnect: reconnect_of(impact, TrafficPattern::Idle),
     }
 }
 

@@ -86,8 +86,8 @@ impl Traffic {
         for family in &self.families {
             family.probe.set_realtime()?;
             family.tcp_probe.set_realtime()?;
-            for (_, persistent) in &family.persistent_clients {
-                persistent.set_realtime()?;
+            for (_, client) in &family.persistent_clients {
+                client.set_realtime()?;
             }
         }
         Ok(())
@@ -105,7 +105,7 @@ impl Traffic {
     }
 
     /// Waits until the persistent connections have also moved to `node`.
-    pub(super) fn wait_persistent(&self, node: u8, from: Duration, within: Duration) -> Result<()> {
+    pub(super) fn wait_reconnected(&self, node: u8, from: Duration, within: Duration) -> Result<()> {
         let name = format!("n{node}");
         for (_, client) in self.families.iter().flat_map(|family| &family.persistent_clients) {
             client.wait_connected(&name, from, within)?;
@@ -123,18 +123,16 @@ impl Traffic {
 #[derive(Debug, Clone)]
 pub(super) struct Impact {
     pub(super) family: IpFamily,
-    /// The number of lost pings.
-    pub(super) lost: usize,
+    pub(super) lost_pings: usize,
     /// The longest time without a reply.
     pub(super) outage: Duration,
     /// The number of new connections attempted.
-    pub(super) attempted: usize,
+    pub(super) attempt_count: usize,
     /// The attempts that did not connect.
-    pub(super) failed: Vec<TcpAttempt>,
+    pub(super) failures: Vec<TcpAttempt>,
     /// The attempts that connected before the move and were reset by it.
-    pub(super) reset: Vec<TcpAttempt>,
-    /// The longest time to connect.
-    pub(super) slowest: Duration,
+    pub(super) resets: Vec<TcpAttempt>,
+    pub(super) longest_connect_time: Duration,
     /// How each persistent connection recovered.
     pub(super) reconnects: Vec<(TrafficPattern, Reconnect)>,
 }
@@ -163,13 +161,13 @@ impl FamilyTraffic {
     fn impact(&self, from: Duration, to: Duration) -> Result<Impact> {
         let attempts = self.tcp_probe.between(from, to)?;
         let connect_times = attempts.iter().filter_map(|attempt| attempt.connected);
-        let lost = self.probe.lost(from)?;
+        let lost_pings = self.probe.lost(from)?;
         let outage = self.probe.longest_gap(from, to)?;
 
         let mut reconnects = Vec::new();
-        for (pattern, persistent) in &self.persistent_clients {
+        for (pattern, client) in &self.persistent_clients {
             // A client that has exited has no recovery to measure.
-            let Ok(changes) = persistent.changes() else { continue };
+            let Ok(changes) = client.changes() else { continue };
             if let Some(reconnect) = measure_reconnect(&changes, from) {
                 reconnects.push((*pattern, reconnect));
             }
@@ -177,12 +175,12 @@ impl FamilyTraffic {
 
         Ok(Impact {
             family: self.family,
-            lost,
+            lost_pings,
             outage,
-            attempted: attempts.len(),
-            failed: attempts.iter().filter(|attempt| !was_connected(attempt)).cloned().collect(),
-            reset: attempts.iter().filter(|attempt| was_reset(attempt)).cloned().collect(),
-            slowest: connect_times.max().unwrap_or_default(),
+            attempt_count: attempts.len(),
+            failures: attempts.iter().filter(|attempt| !was_connected(attempt)).cloned().collect(),
+            resets: attempts.iter().filter(|attempt| was_reset(attempt)).cloned().collect(),
+            longest_connect_time: connect_times.max().unwrap_or_default(),
             reconnects,
         })
     }
@@ -215,12 +213,14 @@ impl Impact {
     ///
     /// FRR deletes an IPv6 kernel route before it adds the replacement (see `42-control`). Connections that find no
     /// route in between are not counted against vipcast.
-    pub(super) fn expect_none(&self, router: RouterKind) -> Result<()> {
+    pub(super) fn expect_lossless(&self, router: RouterKind) -> Result<()> {
         let is_known_gap = router == RouterKind::Frr && self.family == IpFamily::V6;
-        let failed: Vec<&TcpAttempt> =
-            self.failed.iter().filter(|attempt| !(is_known_gap && is_unreachable(attempt))).collect();
-        ensure!(failed.is_empty(), "{}: new connections failed: {failed:?}", self.family);
-        timing!(self.lost <= MAX_LOST_PINGS, "{}: {} pings lost at 500 per second", self.family, self.lost);
+        let mut failures = self.failures.clone();
+        if is_known_gap {
+            failures.retain(|attempt| !is_unreachable(attempt));
+        }
+        ensure!(failures.is_empty(), "{}: new connections failed: {failures:?}", self.family);
+        timing!(self.lost_pings <= MAX_LOST_PINGS, "{}: {} pings lost at 500 per second", self.family, self.lost_pings);
         Ok(())
     }
 }
@@ -237,15 +237,15 @@ pub(super) fn as_millis(time: Duration) -> f64 {
 
 impl fmt::Display for Impact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { family, lost, attempted, .. } = self;
-        write!(f, "{family}: {lost} pings lost at 500/s, longest outage {:.0} ms; ", as_millis(self.outage))?;
+        let Self { family, lost_pings, attempt_count, .. } = self;
+        write!(f, "{family}: {lost_pings} pings lost at 500/s, longest outage {:.0} ms; ", as_millis(self.outage))?;
 
-        let failed = self.failed.len();
-        let reset = self.reset.len();
+        let failed = self.failures.len();
+        let reset = self.resets.len();
         write!(
             f,
-            "{attempted} new connections: {failed} failed, {reset} reset, slowest {:.1} ms",
-            as_millis(self.slowest)
+            "{attempt_count} new connections: {failed} failed, {reset} reset, slowest {:.1} ms",
+            as_millis(self.longest_connect_time)
         )?;
 
         for (pattern, Reconnect { reset_after, back_after }) in &self.reconnects {

@@ -27,11 +27,16 @@ const API_START: Duration = Duration::from_secs(120);
 const OBSERVATION: Duration = Duration::from_secs(2);
 /// A port on which no node listens.
 const UNUSED_PORT: u16 = PORT + 1;
+/// The node whose API server is hardened.
+const HARDENED_NODE: u8 = 1;
+/// The node that plays a worker, and the node whose unchanged API server it uses.
+const WORKER: u8 = 2;
+const WORKER_SERVER_NODE: u8 = 3;
 
 /// The default health check and the documented URL both pass, and neither n1 nor a worker logs a warning.
-pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let dir = cluster.site.node(1)?.file("p521");
+    let dir = cluster.site.node(HARDENED_NODE)?.file("p521");
     create_certificates(&dir, &cluster.pki.ca)?;
     let address = restart_api_server(cluster, &dir)?;
 
@@ -45,7 +50,7 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
 
     // Generous timeouts: a P-521 handshake in a debug build takes seconds on a busy host.
     let spec = cluster
-        .spec(1, &[&bird])?
+        .spec(HARDENED_NODE, &[&bird])?
         .flag("leaseDuration", 40)
         .flag("leaseRenewDuration", 30)
         .flag("controlPlaneHealthCheckPeriodSeconds", 10)
@@ -54,10 +59,11 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
         .flag("controlPlaneHealthCheckFailureThreshold", 1)
         .env("kubernetes_addr", format!("https://{address}"));
 
+    // The documented URL names the loopback address, although this API server does not listen there.
     let with_documented_url = spec.clone().flag(CHECK_ADDRESS, format!("https://127.0.0.1:{PORT}/livez"));
     for spec in [spec, with_documented_url] {
-        let vipcast = cluster.site.vipcast(1, &spec)?;
-        bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+        let vipcast = cluster.site.vipcast(HARDENED_NODE, &spec)?;
+        bird.wait_best(PREFIX, node_address(HARDENED_NODE), TIMEOUT)?;
         expect_no_warning(&vipcast)?;
         vipcast.terminate(TIMEOUT)?;
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -68,14 +74,14 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
 
 /// As on a worker, nothing listens on n2's loopback at the API port. The kubeconfig's server has no scheme.
 fn expect_quiet_worker(cluster: &mut Cluster, bird: &Router, kubeconfig: &Path) -> Result<()> {
-    let spec = services::spec(cluster, 2, &[bird])?.flag("port", UNUSED_PORT);
-    let server = management_address(3);
+    let spec = services::spec(cluster, WORKER, &[bird])?.flag("port", UNUSED_PORT);
+    let server = management_address(WORKER_SERVER_NODE);
     let admin = cluster.pki.client("worker", Some("system:masters"))?;
     cluster.pki.kubeconfig(kubeconfig, &format!("{server}:{PORT}"), &admin)?;
 
-    let worker = cluster.site.vipcast(2, &spec.flag("k8sConfigPath", kubeconfig.display()))?;
+    let worker = cluster.site.vipcast(WORKER, &spec.flag("k8sConfigPath", kubeconfig.display()))?;
     worker.wait_log(&event("api_endpoints").field_has("endpoints", format!("[https://{server}:{PORT}")), TIMEOUT)?;
-    bird.wait_established(node_address(2), TIMEOUT)?;
+    bird.wait_established(node_address(WORKER), TIMEOUT)?;
     wait::holds("the worker to log no warning", OBSERVATION, || expect_no_warning(&worker))
 }
 
@@ -110,9 +116,9 @@ fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
 
 /// Restarts n1's API server with the certificates in `dir`. Returns the only address at which it now listens.
 fn restart_api_server(cluster: &mut Cluster, dir: &Path) -> Result<String> {
-    let ip = management_address(1);
+    let ip = management_address(HARDENED_NODE);
     let dir = dir.display();
-    cluster.server(1)?.run_with(&[
+    cluster.server(HARDENED_NODE)?.run_with(&[
         &format!("--bind-address={ip}"),
         &format!("--tls-cert-file={dir}/server.crt"),
         &format!("--tls-private-key-file={dir}/server.key"),
@@ -122,7 +128,9 @@ fn restart_api_server(cluster: &mut Cluster, dir: &Path) -> Result<String> {
 
     let certificate = format!("{dir}/client.crt");
     let key = format!("{dir}/client.key");
-    let probe = ["-fsSk", "-m", "5", "--cert", &certificate, "--key", &key, &format!("https://{ip}:{PORT}/readyz")];
-    wait::until("n1's API server to be ready", API_START, || cluster.site.node(1)?.exec("curl", &probe))?;
+    let curl_args = ["-fsSk", "-m", "5", "--cert", &certificate, "--key", &key, &format!("https://{ip}:{PORT}/readyz")];
+    wait::until("n1's API server to be ready", API_START, || {
+        cluster.site.node(HARDENED_NODE)?.exec("curl", &curl_args)
+    })?;
     Ok(format!("{ip}:{PORT}"))
 }

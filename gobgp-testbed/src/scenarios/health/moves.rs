@@ -9,7 +9,7 @@ use super::candidate_lease::{Health, expect_health};
 use super::with_mock_check;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_address, node_numbers};
 use crate::outcome::timing;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::probe::Probe;
@@ -32,6 +32,13 @@ const FLAPPING: Duration = Duration::from_secs(25);
 /// After this many moves within 45 s, an unhealthy leader hands over only when it has led for [`DWELL`].
 const UNDAMPED_MOVES: u64 = 3;
 const DWELL: Duration = Duration::from_secs(10);
+/// The node that starts first, and so leads, and the other two.
+const FIRST_LEADER: u8 = 1;
+const FOLLOWERS: [u8; 2] = [2, 3];
+/// The node through whose API server the Leases are read, because the leader's may be down.
+const OBSERVER: u8 = 2;
+/// The first node to become healthy again in [`none_healthy`].
+const RECOVERING_NODE: u8 = 3;
 
 /// gobgpd and BIRD, vipcast on three nodes with n1 as the leader, and a client that pings the VIP.
 struct Fixture {
@@ -47,7 +54,7 @@ impl Fixture {
         let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
         let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
         let mut vipcasts = Vec::new();
-        for number in 1..=3 {
+        for number in node_numbers() {
             let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);
             vipcasts.push(cluster.site.vipcast(number, &spec)?);
             cluster.wait_holder("n1", TIMEOUT)?;
@@ -56,8 +63,8 @@ impl Fixture {
         }
 
         let probe = Probe::start(&cluster.site.lab.client, VIP_ADDRESS, PING_INTERVAL)?;
-        probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-        for number in [2, 3] {
+        probe.wait_reply(FIRST_LEADER, Duration::ZERO, TIMEOUT)?;
+        for number in FOLLOWERS {
             wait_health(cluster, number, Health::Healthy)?;
         }
         Ok(Self { gobgpd, bird, vipcasts, probe })
@@ -69,7 +76,7 @@ impl Fixture {
 
     /// Waits until a node other than n1 leads and both routers have only its route. Returns that node.
     fn wait_moved(&self, cluster: &Cluster) -> Result<u8> {
-        let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
+        let leader = cluster.wait_holder_other_than(FIRST_LEADER, TIMEOUT)?;
         for router in [&self.gobgpd, &self.bird] {
             wait::until(&format!("{} to have n{leader}'s route alone", router.kind()), TIMEOUT, || {
                 let paths = router.paths(PREFIX)?;
@@ -118,44 +125,44 @@ fn of_node<T>(items: &[T], number: u8) -> Result<&T> {
 
 /// How often the lease has changed hands so far.
 fn count_moves(cluster: &Cluster) -> Result<u64> {
-    Ok(cluster.api(2)?.lease()?.context("there is no Lease")?.transitions())
+    Ok(cluster.api(OBSERVER)?.lease()?.context("there is no Lease")?.transitions())
 }
 
 /// Waits until a node reports the `expected` health in its candidate Lease.
 fn wait_health(cluster: &Cluster, number: u8, expected: Health) -> Result<()> {
     wait::until(&format!("n{number} to report {expected:?}"), TIMEOUT, || {
-        expect_health(&cluster.api(2)?, number, expected).map(drop)
+        expect_health(&cluster.api(OBSERVER)?, number, expected).map(drop)
     })
 }
 
 /// The leader loses its local API server, and can still write the lease through the others.
-pub(in crate::scenarios) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, |spec| spec)?;
     let start = clock::now();
-    cluster.server(1)?.kill();
+    cluster.server(FIRST_LEADER)?.kill();
     let leader = fixture.wait_moved(cluster)?;
     println!("    figure: API server killed to the VIP on n{leader} alone: {:.2?}", clock::since(start));
     fixture.expect_leader_stays(cluster, leader)?;
 
     fixture.expect_no_outage(start)?;
-    cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
+    cluster.site.node(FIRST_LEADER)?.expect_unbound(LO, VIP_ADDRESS)?;
 
     // There is no failback when n1 becomes healthy again.
-    cluster.server(1)?.restart()?;
-    cluster.server(1)?.wait_ready(TIMEOUT * 4)?;
+    cluster.server(FIRST_LEADER)?.restart()?;
+    cluster.server(FIRST_LEADER)?.wait_ready(TIMEOUT * 4)?;
     fixture.expect_leader_stays(cluster, leader)
 }
 
 /// The leader's uplink loses carrier, while its link to the API stays up.
-pub(in crate::scenarios) fn carrier_loss(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn carrier_loss(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, |spec| spec)?;
-    let node = cluster.site.node(1)?.clone();
-    let vipcast = fixture.vipcast(1)?;
+    let node = cluster.site.node(FIRST_LEADER)?.clone();
+    let vipcast = fixture.vipcast(FIRST_LEADER)?;
     let mark = vipcast.log().mark();
 
     let start = clock::now();
     cluster.site.lab.drop_carrier(&node, Net::Data)?;
-    let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
+    let leader = cluster.wait_holder_other_than(FIRST_LEADER, TIMEOUT)?;
     let first_reply = fixture.probe.wait_reply(leader, start, TIMEOUT)?;
     println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first_reply.saturating_sub(start));
     vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), TIMEOUT)?;
@@ -172,11 +179,11 @@ pub(in crate::scenarios) fn carrier_loss(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The leader's health check fails at random half of the time. The other nodes stay healthy.
-pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
     let servers = start_health_servers(cluster)?;
     let fixture = Fixture::start(cluster, with_mock_check)?;
     let moves_before = count_moves(cluster)?;
-    of_node(&servers, 1)?.set(Response::Flapping)?;
+    of_node(&servers, FIRST_LEADER)?.set(Response::Flapping)?;
 
     let start = clock::now();
     wait::holds("at most one move", FLAPPING, || {
@@ -188,7 +195,7 @@ pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The health checks of all nodes fail half of the time.
-pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn all_flap(cluster: &mut Cluster) -> Result<()> {
     let servers = start_health_servers(cluster)?;
     let fixture = Fixture::start(cluster, with_mock_check)?;
     let moves_before = count_moves(cluster)?;
@@ -198,35 +205,37 @@ pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
     }
     wait::holds("no more moves than the dwell time allows", FLAPPING, || {
         let moves = count_moves(cluster)?.saturating_sub(moves_before);
-        let allowed = UNDAMPED_MOVES + clock::since(start).as_secs() / DWELL.as_secs();
-        ensure!(moves <= allowed, "{moves} moves after {:?}", clock::since(start));
+        let max_moves = UNDAMPED_MOVES + clock::since(start).as_secs() / DWELL.as_secs();
+        ensure!(moves <= max_moves, "{moves} moves after {:?}", clock::since(start));
         Ok(())
     })?;
     fixture.expect_flapping_survived(cluster, start, moves_before)
 }
 
 /// If no node is healthy, the leader keeps the lease.
-pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
     let servers = start_health_servers(cluster)?;
     let fixture = Fixture::start(cluster, with_mock_check)?;
     let moves_before = count_moves(cluster)?;
 
     // The leader fails last, because it would hand over while another node is healthy.
     let start = clock::now();
-    for number in [2, 3, 1] {
+    for number in FOLLOWERS.into_iter().chain([FIRST_LEADER]) {
         of_node(&servers, number)?.set(Response::Unhealthy)?;
         fixture.vipcast(number)?.wait_log(&event("unhealthy"), TIMEOUT)?;
         // The leader learns of a follower's health only from its candidate Lease.
-        if number != 1 {
+        if number != FIRST_LEADER {
             wait_health(cluster, number, Health::Unhealthy)?;
         }
     }
-    fixture.expect_leader_stays(cluster, 1)?;
+    fixture.expect_leader_stays(cluster, FIRST_LEADER)?;
 
     // The first node to recover takes over.
-    of_node(&servers, 3)?.set(Response::Healthy)?;
+    of_node(&servers, RECOVERING_NODE)?.set(Response::Healthy)?;
     let leader = fixture.wait_moved(cluster)?;
-    ensure!(leader == 3 && count_moves(cluster)? == moves_before + 1, "n{leader} leads");
+    ensure!(leader == RECOVERING_NODE, "n{leader} leads");
+    let moves = count_moves(cluster)?.saturating_sub(moves_before);
+    ensure!(moves == 1, "the lease moved {moves} times");
 
     fixture.expect_no_outage(start)
 }

@@ -19,42 +19,56 @@ use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::PREFIX;
 use crate::{clock, paths, wait};
 
-/// n1 is the worker, and starts first.
-pub(in crate::scenarios) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
+/// The node whose API server is replaced by the proxy, and the node to whose server the proxy forwards.
+const WORKER: u8 = 1;
+const CONTROL_PLANE_NODE: u8 = 2;
+/// How long the worker is watched with a free lease.
+const OBSERVATION: Duration = Duration::from_secs(2);
+
+/// The worker is the only node that runs vipcast. It leads only if it can serve the API at the VIP.
+pub(super) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    cluster.server(1)?.kill();
+    cluster.server(WORKER)?.kill();
     let _proxy = start_proxy(cluster)?;
-    let node = cluster.site.node(1)?.clone();
-    let spec = cluster.spec(1, &[&bird])?.switch("services").flag("k8sConfigPath", cluster.kubeconfig(2)?.display());
+    let node = cluster.site.node(WORKER)?.clone();
+    let spec = cluster
+        .spec(WORKER, &[&bird])?
+        .switch("services")
+        .flag("k8sConfigPath", cluster.kubeconfig(CONTROL_PLANE_NODE)?.display());
 
     // The proxy answers on loopback but would not at the VIP, so the node must not lead.
     let started = clock::now();
-    let worker = cluster.site.vipcast(1, &spec)?;
+    let worker = cluster.site.vipcast(WORKER, &spec)?;
     worker.wait_log(&event("unhealthy").field_has("reason", format!("not at {VIP}:{PORT}")), TIMEOUT)?;
     Control::of(&node).wait(started, "/fitness/state", &json!("services-only"))?;
-    wait::holds("the worker to leave the lease free", Duration::from_secs(2), || {
+    wait::holds("the worker to leave the lease free", OBSERVATION, || {
         let lease = cluster.lease()?;
         ensure!(lease.is_none(), "the Lease is {lease:?}");
         Ok(())
     })?;
     worker.terminate(TIMEOUT)?;
 
-    // `check` warns about the same.
+    // `vipcast check` warns about the proxy too.
     let findings = inspect(&node, &spec)?.checks;
     let finding = findings.get("health check").context("no health check")?;
     ensure!(finding.verdict == Verdict::Warning && finding.text.contains("loopback"), "check reported {finding:?}");
 
     // With vipcast's load balancer, clients reach the API through the same node.
-    cluster.site.vipcast(1, &spec.switch("enableLoadBalancer"))?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    cluster.site.vipcast(WORKER, &spec.switch("enableLoadBalancer"))?;
+    bird.wait_best(PREFIX, node_address(WORKER), TIMEOUT)?;
     wait::until("the API to answer at the VIP", TIMEOUT, || cluster.https(IpAddr::V4(VIP))).map(drop)
 }
 
-/// Starts a TCP proxy on n1's loopback, in front of n2's API server.
+/// Starts a TCP proxy on the worker's loopback, in front of the control-plane node's API server.
 fn start_proxy(cluster: &Cluster) -> Result<Process> {
-    let node = cluster.site.node(1)?;
+    let node = cluster.site.node(WORKER)?;
     let proxy = node.spawn("api-proxy", &paths::debian("/usr/bin/python3", "python3")?, |command| {
-        command.args(["-c", include_str!("proxy.py"), &management_address(2).to_string(), &PORT.to_string()]);
+        command.args([
+            "-c",
+            include_str!("proxy.py"),
+            &management_address(CONTROL_PLANE_NODE).to_string(),
+            &PORT.to_string(),
+        ]);
     })?;
     let url = format!("https://127.0.0.1:{PORT}/readyz");
     wait::until("the proxy to forward", TIMEOUT, || node.exec("curl", &["-fsSk", "-m", "2", &url]))?;

@@ -21,19 +21,19 @@ const RUNS: usize = 3;
 const MAX_DELAY: Duration = Duration::from_millis(300);
 
 /// Compares the time from start to route with and without a health check, when the lease is uncontested.
-pub(in crate::scenarios) fn startup_delay(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn startup_delay(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let checked = cluster.spec(1, &[&bird])?;
-    let unchecked = checked.clone().flag(CHECK_ADDRESS, "off");
-    let mut with_check = Vec::new();
-    let mut without_check = Vec::new();
+    let spec_with_check = cluster.spec(1, &[&bird])?;
+    let spec_without_check = spec_with_check.clone().flag(CHECK_ADDRESS, "off");
+    let mut times_with_check = Vec::new();
+    let mut times_without_check = Vec::new();
     for _ in 0..RUNS {
-        without_check.push(time_to_route(cluster, &bird, &unchecked)?);
-        with_check.push(time_to_route(cluster, &bird, &checked)?);
+        times_without_check.push(time_to_route(cluster, &bird, &spec_without_check)?);
+        times_with_check.push(time_to_route(cluster, &bird, &spec_with_check)?);
     }
 
-    let with_check = median(with_check)?;
-    let without_check = median(without_check)?;
+    let with_check = median(times_with_check)?;
+    let without_check = median(times_without_check)?;
     print_timing(&format!("start to route without a check, median of {RUNS}"), without_check);
     print_timing("start to route with a check", with_check);
     timing!(with_check <= without_check + MAX_DELAY, "the check costs {:?}", with_check.saturating_sub(without_check));

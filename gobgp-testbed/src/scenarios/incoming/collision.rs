@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{BGP_PORT, NO_PASSWORD, active_conf, spec};
+use super::{BGP_PORT, NO_PASSWORD, NODE, active_conf, spec};
 use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::router::{Router, RouterKind};
@@ -17,6 +17,9 @@ use crate::wait;
 const ROUNDS: u32 = 10;
 /// Routers that keep connecting while an incoming connection is in progress.
 const ROUTER_KINDS: [RouterKind; 2] = [RouterKind::Bird, RouterKind::Frr];
+/// BGP Identifiers above and below those of the routers, which are 10.77.0.2 and 10.77.0.3.
+const HIGHER_ID: &str = "10.77.0.11";
+const LOWER_ID: &str = "10.1.0.11";
 
 /// The direction of a connection, as vipcast logs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +58,8 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let mut by_session = 0;
     for round in 0..ROUNDS {
         let preferred = if round % 2 == 0 { Direction::Outgoing } else { Direction::Incoming };
-        for resolution in collide(site, &routers, preferred).with_context(|| format!("in round {round}"))? {
+        let resolutions = collide(site, &routers, preferred).with_context(|| format!("in round {round}"))?;
+        for resolution in resolutions {
             match resolution {
                 Resolution::ByIdentifier => by_identifier += 1,
                 Resolution::ByEstablishedSession => by_session += 1,
@@ -71,9 +75,12 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 
 /// Starts vipcast with a BGP Identifier that favors the `preferred` connection, and makes it collide with each router.
 fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Direction) -> Result<Vec<Resolution>> {
-    // The connection from the higher Identifier wins. The routers have 10.77.0.2 and 10.77.0.3.
-    let id = if preferred == Direction::Outgoing { "10.77.0.11" } else { "10.1.0.11" };
-    let node = site.node(1)?.clone();
+    // The connection from the higher Identifier wins.
+    let id = match preferred {
+        Direction::Outgoing => HIGHER_ID,
+        Direction::Incoming => LOWER_ID,
+    };
+    let node = site.node(NODE)?.clone();
 
     // Let TCP handshakes complete but drop all payload, so that both connections reach OpenSent.
     let chains = ["input", "output"].map(|hook| {
@@ -84,7 +91,8 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Direction) -> Res
     });
     let drop_payload = NetworkChange::table(&node, &chains.join("; "))?;
 
-    let vipcast = site.vipcast(1, &spec(site, &ROUTER_KINDS, NO_PASSWORD, "*;connect=both").flag("bgpRouterID", id))?;
+    let spec = spec(site, &ROUTER_KINDS, NO_PASSWORD, "*;connect=both").flag("bgpRouterID", id);
+    let vipcast = site.vipcast(NODE, &spec)?;
     let sessions: Vec<SessionWatch<'_>> =
         routers.iter().map(|router| SessionWatch::from_start(&vipcast, router.kind().address())).collect();
     for session in &sessions {
@@ -97,8 +105,8 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Direction) -> Res
     drop(drop_payload);
     let mut resolutions = Vec::new();
     for (router, session) in routers.iter().zip(&sessions) {
-        router.wait_established(node_address(1), TIMEOUT)?;
-        wait_equal(router, &[1])?;
+        router.wait_established(node_address(NODE), TIMEOUT)?;
+        wait_equal(router, &[NODE])?;
         wait_single_connection(&node, router.kind())?;
         resolutions.push(check_collision(&session.changes(), preferred)?);
     }
@@ -115,13 +123,13 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Direction) -> Res
 /// Checks the state changes against RFC 4271: the preferred connection survives, unless the other was already
 /// established when the OPEN arrived.
 fn check_collision(changes: &[String], preferred: Direction) -> Result<Resolution> {
-    let mut established = Direction::BOTH.to_vec();
-    established.retain(|direction| {
+    let mut survivors = Direction::BOTH.to_vec();
+    survivors.retain(|direction| {
         let last_change = changes.iter().rfind(|line| line.contains(direction.log_field()));
         last_change.is_some_and(|line| line.contains("to=Established"))
     });
-    let &[survivor] = established.as_slice() else {
-        bail!("expected one established connection, got {established:?}: {changes:#?}")
+    let &[survivor] = survivors.as_slice() else {
+        bail!("expected one established connection, got {survivors:?}: {changes:#?}")
     };
     if survivor == preferred {
         return Ok(Resolution::ByIdentifier);

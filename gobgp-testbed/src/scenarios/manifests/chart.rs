@@ -65,8 +65,8 @@ fn check_defaults(host: &Host, chart: &Path, base: &[Value]) -> Result<()> {
     // The base has no liveness probe, because it cannot tell whether its configuration file will delay start-up.
     let defaults = render(host, chart, "livenessProbe.enabled=false")?;
     for kind in ["DaemonSet", "ServiceAccount", "ClusterRole", "ClusterRoleBinding"] {
-        let rendered = find_kind(&defaults, kind)?;
-        ensure!(rendered == find_kind(base, kind)?, "the chart's {kind} differs from that of kustomize: {rendered:#}");
+        let object = find_kind(&defaults, kind)?;
+        ensure!(object == find_kind(base, kind)?, "the chart's {kind} differs from that of kustomize: {object:#}");
     }
     Ok(())
 }
@@ -161,27 +161,30 @@ fn check_monitoring(host: &Host, chart: &Path) -> Result<()> {
 /// The chart grants what `vipcast manifest rbac` does for MetalLB's objects, and vipcast accepts its configuration.
 fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
     let objects = render(host, chart, "metallb.namespace=metallb-system")?;
-    let (generated, _) = run(host, &["manifest", "rbac", "--metallbNamespace", "metallb-system"])?;
-    let generated = documents(&generated)?;
+    let (generated_yaml, _) = run(host, &["manifest", "rbac", "--metallbNamespace", "metallb-system"])?;
+    let generated_objects = documents(&generated_yaml)?;
     for kind in ["Role", "RoleBinding"] {
         ensure!(
-            find_kind(&objects, kind)? == find_kind(&generated, kind)?,
+            find_kind(&objects, kind)? == find_kind(&generated_objects, kind)?,
             "the chart's {kind} differs from the generated one"
         );
     }
 
     let chart_rules = cluster_rules(&objects)?;
-    let mut missing = cluster_rules(&generated)?;
-    missing.iter_mut().try_for_each(allow_node_labeling)?;
-    missing.retain(|rule| !chart_rules.contains(rule));
-    ensure!(missing.is_empty(), "the chart's ClusterRole lacks {missing:?}");
+    let mut missing_rules = cluster_rules(&generated_objects)?;
+    missing_rules.iter_mut().try_for_each(allow_node_labeling)?;
+    missing_rules.retain(|rule| !chart_rules.contains(rule));
+    ensure!(missing_rules.is_empty(), "the chart's ClusterRole lacks {missing_rules:?}");
 
     // The chart's configuration file must have the same effect as the flag.
     let config = find_kind(&objects, "ConfigMap")?.pointer("/data/config.yaml").and_then(Value::as_str);
     let file = host.file("chart-config.yaml");
     fs::write(&file, config.context("no config.yaml")?)?;
-    let (from_file, _) = run(host, &["manifest", "rbac", "--config-file", &file.display().to_string()])?;
-    ensure!(documents(&from_file)? == generated, "the chart's configuration does not select MetalLB's objects");
+    let (yaml_from_file, _) = run(host, &["manifest", "rbac", "--config-file", &file.display().to_string()])?;
+    ensure!(
+        documents(&yaml_from_file)? == generated_objects,
+        "the chart's configuration does not select MetalLB's objects"
+    );
     Ok(())
 }
 

@@ -1,6 +1,5 @@
 //! Generates a static pod and runs it end to end.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -9,13 +8,13 @@ use serde_json::Value;
 use super::{first_document, kubelet, run};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, VIP, node_address};
+use crate::lab::{Net, node_address, node_numbers};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::neighbor_host;
+use crate::scenarios::expect::{LO, VIP_ADDRESS, neighbor_host, start_md5_router};
 use crate::site::PREFIX;
 use crate::{clock, lan, wait};
 
@@ -31,6 +30,7 @@ const READINESS_PROBE: [&str; 3] = ["/vipcast", "status", "--ready"];
 const LIVENESS_PROBE: [&str; 2] = ["/vipcast", "status"];
 /// How long Kubernetes waits by default for a pod to stop.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running static pod, and the kubelet that started it.
 struct Pod {
@@ -77,15 +77,10 @@ pub(super) fn bgp_mode(cluster: &mut Cluster) -> Result<()> {
     let manifest = generate_pod(cluster)?;
 
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let mut conf = RouterConfig::new(RouterKind::Bird);
-    for neighbor in &mut conf.neighbors {
-        neighbor.password = Some(PASSWORD.to_owned());
-    }
-
-    let bird = cluster.site.router(RouterKind::Bird, conf)?;
+    let bird = start_md5_router(&mut cluster.site, RouterKind::Bird, PASSWORD)?;
 
     let mut pods = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         pods.push(start_with_secret(cluster, number, &manifest)?);
     }
 
@@ -93,9 +88,10 @@ pub(super) fn bgp_mode(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.wait_leader(TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
-    cluster.site.node(leader)?.expect_bound("lo", IpAddr::V4(VIP))?;
+    cluster.site.node(leader)?.expect_bound(LO, VIP_ADDRESS)?;
     for pod in &pods {
         pod.wait_ready()?;
+        // The pod's capabilities must let the BFD thread use real-time scheduling.
         pod.process.wait_log(&event("bfd_realtime"), TIMEOUT).context("SYS_NICE is not enough")?;
         ensure!(!pod.process.output().contains(PASSWORD_FRAGMENT), "a password is in the log");
     }
@@ -110,6 +106,7 @@ pub(super) fn bgp_mode(cluster: &mut Cluster) -> Result<()> {
 fn start_with_secret(cluster: &Cluster, number: u8, manifest: &Value) -> Result<Pod> {
     let kubelet = kubelet(cluster, number)?;
     let error = kubelet.start(manifest).err().context("the pod started without its secrets")?;
+    // The directory that the pod mounts for its secrets does not exist yet.
     ensure!(error.to_string().contains("is not a directory"), "the pod failed for another reason: {error}");
 
     kubelet.write(SECRET_FILE, &format!("{PASSWORD}\n"))?;
@@ -127,9 +124,9 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     let manifest = first_document(&yaml)?;
 
     let neighbor = neighbor_host(&mut cluster.site)?;
-    let probe = Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?;
+    let probe = Probe::start(&neighbor, lan::vip(), PING_INTERVAL)?;
     let mut pods = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         let kubelet = kubelet(cluster, number)?;
         let process = kubelet.start(&manifest)?;
         let pod = Pod { kubelet, process };
@@ -159,9 +156,7 @@ fn check_inside_pod(pod: &Pod) -> Result<()> {
 
 /// Stops the leader within the pod's termination grace period and waits for a successor.
 fn stop_leader(cluster: &Cluster, leader: u8, process: &Process) -> Result<()> {
-    process.term()?;
-    let status = process.wait_exit(GRACE_PERIOD)?;
-    ensure!(status.code() == Some(0), "vipcast ended with {status}");
+    process.terminate(GRACE_PERIOD)?;
     cluster.wait_holder_other_than(leader, TIMEOUT).map(drop)
 }
 
@@ -172,8 +167,8 @@ fn expect_unready_without_api(cluster: &mut Cluster, pods: &[Pod]) -> Result<()>
     }
 
     // The former leader has exited.
-    let running = pods.iter().filter(|pod| pod.process.alive().is_ok());
-    for pod in running {
+    let running_pods = pods.iter().filter(|pod| pod.process.alive().is_ok());
+    for pod in running_pods {
         wait::until("the readiness probe to fail", TIMEOUT, || {
             let output = pod.probe_readiness().err().context("the node is still ready")?;
             ensure!(format!("{output:#}").contains("is not ready (state: unhealthy)"), "the output is {output:#}");

@@ -14,13 +14,13 @@ use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::MAIN_SLICE;
+use crate::scenarios::expect::{MAIN_SLICE, start_md5_router};
 use crate::site::PREFIX;
 
 /// The BGP password of the manifests that also peer with BIRD.
 const PASSWORD: &str = "Sesame";
 
-/// The golden inputs.
+/// The manifests in tests/golden/inputs.
 const PAST_VERSIONS: [&str; 8] = [
     "0.1-start-config",
     "0.3-start",
@@ -35,12 +35,7 @@ const PAST_VERSIONS: [&str; 8] = [
 /// Each manifest starts on a node, announces the VIP and shuts down cleanly.
 pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let mut conf = RouterConfig::new(RouterKind::Bird);
-    for neighbor in &mut conf.neighbors {
-        neighbor.password = Some(PASSWORD.to_owned());
-    }
-
-    let bird = cluster.site.router(RouterKind::Bird, conf)?;
+    let bird = start_md5_router(&mut cluster.site, RouterKind::Bird, PASSWORD)?;
 
     // Only the Services manifest announces this Service.
     let service = Service::at(&cluster.api(1)?, "web", &VIP.to_string())?;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{CONFLICT, CREATED, OK, account, collection, documents, first_document, name, run};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::node_address;
+use crate::lab::{node_address, node_numbers};
 use crate::parts::api::{Api, NODES};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -17,19 +17,20 @@ use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
-const NODE_COUNT: u8 = 3;
 /// Appears in vipcast's log when the API server denies a request.
 const DENIAL_MARKER: &str = "(403 ";
 /// Long enough for every kind of request to be made.
 const ALL_REQUESTS_SENT: Duration = Duration::from_secs(5);
+/// How many lines of the log an error includes.
+const LOG_TAIL: usize = 30;
 
 /// One verb of a rule in the role.
 #[derive(Clone, Debug)]
 struct Permission {
-    /// The index of the rule in the role.
-    rule: usize,
-    /// The index of the verb in that rule.
-    verb: usize,
+    /// The position of the rule in the role.
+    rule_index: usize,
+    /// The position of the verb in that rule.
+    verb_index: usize,
     /// The API server's error message when this permission is missing.
     denial: String,
 }
@@ -37,7 +38,7 @@ struct Permission {
 impl Permission {
     /// The service account that has every permission but this one.
     fn account_without(&self) -> String {
-        format!("minus-{}-{}", self.rule, self.verb)
+        format!("minus-{}-{}", self.rule_index, self.verb_index)
     }
 }
 
@@ -48,11 +49,11 @@ pub(super) fn permissions(cluster: &mut Cluster) -> Result<()> {
     let (yaml, _) = run(&cluster.site.lab.ops, &["manifest", "rbac"])?;
     let objects = documents(&yaml)?;
     for object in &objects {
-        apply(&api, object)?;
+        create_or_replace(&api, object)?;
     }
 
     let role = objects.iter().find(|object| object.get("kind") == Some(&"ClusterRole".into())).context("no role")?;
-    for number in 1..=NODE_COUNT {
+    for number in node_numbers() {
         create_node(&api, number)?;
     }
 
@@ -61,7 +62,7 @@ pub(super) fn permissions(cluster: &mut Cluster) -> Result<()> {
     // Restore the role that the other scenarios use.
     api.delete("/apis/rbac.authorization.k8s.io/v1/clusterroles/system:kube-vip-role")?;
     api.delete("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:kube-vip-binding")?;
-    for number in 1..=NODE_COUNT {
+    for number in node_numbers() {
         api.delete(&format!("{NODES}/n{number}"))?;
     }
 
@@ -70,7 +71,7 @@ pub(super) fn permissions(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Creates or replaces an object. kube-vip's role has the same name and may already exist.
-fn apply(api: &Api, object: &Value) -> Result<()> {
+fn create_or_replace(api: &Api, object: &Value) -> Result<()> {
     let (code, _) = api.request("POST", &collection(object)?, Some(object))?;
     if code == CONFLICT {
         let (code, response) =
@@ -110,7 +111,7 @@ fn start_pod(cluster: &Cluster, number: u8, user: &str, lease: &str) -> Result<P
 /// Elects a leader and hands over on a cordon. No request may be denied.
 fn expect_sufficient(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let pods = (1..=NODE_COUNT)
+    let pods = node_numbers()
         .map(|number| start_pod(cluster, number, "kube-vip", "plndr-cp-lock"))
         .collect::<Result<Vec<_>>>()?;
     let leader = cluster.wait_leader(TIMEOUT)?;
@@ -143,14 +144,14 @@ fn expect_minimal(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> 
     }
 
     // Each node tests one permission at a time.
-    for batch in permissions.chunks(NODE_COUNT.into()) {
-        let mut running = Vec::new();
-        for (permission, number) in batch.iter().zip(1..) {
+    for batch in permissions.chunks(node_numbers().count()) {
+        let mut pods = Vec::new();
+        for (permission, number) in batch.iter().zip(node_numbers()) {
             // With a Lease of its own, each pod has to create and renew it.
             let user = permission.account_without();
-            running.push((permission, start_pod(cluster, number, &user, &user)?));
+            pods.push((permission, start_pod(cluster, number, &user, &user)?));
         }
-        for (permission, process) in &running {
+        for (permission, process) in &pods {
             wait_denial(process, permission)?;
         }
     }
@@ -164,7 +165,7 @@ fn wait_denial(vipcast: &Process, permission: &Permission) -> Result<()> {
     wait::until(&format!("vipcast to log {}", permission.denial), TIMEOUT, || {
         // The log escapes nested quotes.
         let log = vipcast.output().replace('\\', "");
-        ensure!(log.contains(&permission.denial), "no denial was logged:\n{}", vipcast.log().tail(30));
+        ensure!(log.contains(&permission.denial), "no denial was logged:\n{}", vipcast.log().tail(LOG_TAIL));
         Ok(())
     })
 }
@@ -173,13 +174,13 @@ fn wait_denial(vipcast: &Process, permission: &Permission) -> Result<()> {
 fn list_permissions(role: &Value) -> Result<Vec<Permission>> {
     let mut permissions = Vec::new();
     let rules = role.get("rules").and_then(Value::as_array).context("no rules")?;
-    for (rule, value) in rules.iter().enumerate() {
-        let resource = value.pointer("/resources/0").and_then(Value::as_str).context("no resource")?;
-        let verbs = value.get("verbs").and_then(Value::as_array).context("no verbs")?;
-        for (verb, verb_name) in verbs.iter().enumerate() {
-            let verb_name = verb_name.as_str().context("a verb is not a string")?;
-            let denial = format!("cannot {verb_name} resource \"{resource}\"");
-            permissions.push(Permission { rule, verb, denial });
+    for (rule_index, rule) in rules.iter().enumerate() {
+        let resource = rule.pointer("/resources/0").and_then(Value::as_str).context("no resource")?;
+        let verbs = rule.get("verbs").and_then(Value::as_array).context("no verbs")?;
+        for (verb_index, verb) in verbs.iter().enumerate() {
+            let verb = verb.as_str().context("a verb is not a string")?;
+            let denial = format!("cannot {verb} resource \"{resource}\"");
+            permissions.push(Permission { rule_index, verb_index, denial });
         }
     }
 
@@ -192,12 +193,12 @@ fn grant_without(api: &Api, role: &Value, permission: &Permission) -> Result<()>
     let mut role = role.clone();
     *role.pointer_mut("/metadata/name").context("no name")? = json!(user);
     let rules = role.get_mut("rules").and_then(Value::as_array_mut).context("no rules")?;
-    let verbs_field = rules.get_mut(permission.rule).and_then(|rule| rule.get_mut("verbs"));
+    let verbs_field = rules.get_mut(permission.rule_index).and_then(|rule| rule.get_mut("verbs"));
     let verbs = verbs_field.and_then(Value::as_array_mut).context("no verbs")?;
-    verbs.remove(permission.verb);
+    verbs.remove(permission.verb_index);
     // The API server rejects a rule without verbs.
     if verbs.is_empty() {
-        rules.remove(permission.rule);
+        rules.remove(permission.rule_index);
     }
 
     let binding = json!({

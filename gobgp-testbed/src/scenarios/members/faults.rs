@@ -1,18 +1,17 @@
 //! Three members with a load balancer keep serving through stops, crashes, partitions and the loss of their quorum.
 
-use std::path::Path;
 use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::keys::expect_key_mismatch_reported;
 use super::{
-    MAX_HANDOVER_OVERLAP, MEMBER_PORT, PING_INTERVAL, PREFERRED, SECRET, config_file, wait_no_owner,
-    wait_other_responder, wait_ready,
+    MAX_HANDOVER_OVERLAP, PING_INTERVAL, PREFERRED, SECRET, config_file, wait_no_owner, wait_other_responder,
+    wait_ready,
 };
-use crate::host::Host;
-use crate::lab::{Cut, Net, next_node};
+use crate::lab::{Cut, Net, next_node, node_numbers};
 use crate::lan::{AddressMonitor, vip};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
@@ -21,7 +20,6 @@ use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NEIGHBOR, management_address, neighbor_host, print_timing};
-use crate::scenarios::preflight::{Finding, Verdict, inspect};
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -88,7 +86,7 @@ pub(super) fn three_members(site: &mut Site) -> Result<()> {
     // Best effort: without real-time priority the probe is only less punctual.
     let _ = tcp_probe.set_realtime();
     let started = clock::now();
-    let processes = (1..=3).map(|number| start_member(site, number)).collect::<Result<Vec<_>>>()?;
+    let processes = node_numbers().map(|number| start_member(site, number)).collect::<Result<Vec<_>>>()?;
     let mut fixture = Fixture { processes, tcp_probe, _backend: server, probe };
 
     // The preferred member leads regardless of the start order.
@@ -96,7 +94,7 @@ pub(super) fn three_members(site: &mut Site) -> Result<()> {
     print_timing("started and answering after", first_reply.saturating_sub(started));
     fixture.wait_candidates(site, PREFERRED)?;
     fixture.expect_served("started", started, MAX_STARTUP_OUTAGE)?;
-    check_keys(site.node(3)?)?;
+    expect_key_mismatch_reported(site)?;
     fixture.remove_backend_name(site)?;
 
     let leader = fixture.stop_leader(site, PREFERRED)?;
@@ -112,7 +110,7 @@ pub(super) fn three_members(site: &mut Site) -> Result<()> {
     // The handover on SIGTERM causes a brief overlap.
     let dual_owned = monitor.dual_owned(started)?;
     print_timing("dual ownership", dual_owned);
-    ensure!(dual_owned <= MAX_HANDOVER_OVERLAP, "two owners for {dual_owned:?}");
+    ensure!(dual_owned <= MAX_HANDOVER_OVERLAP, "dual ownership for {dual_owned:?}");
     for process in &fixture.processes {
         ensure!(!process.output().contains(SECRET_PREFIX), "the secret is in the log");
     }
@@ -123,55 +121,58 @@ pub(super) fn three_members(site: &mut Site) -> Result<()> {
 fn start_member(site: &mut Site, number: u8) -> Result<Rc<Process>> {
     let node = site.node(number)?.clone();
     let path = node.file("vip.yaml");
-    let secret = node.file("members.key");
-    std::fs::write(&secret, SECRET)?;
+    let key_file = node.file("members.key");
+    std::fs::write(&key_file, SECRET)?;
 
-    let text = config_file(number, &[1, 2, 3], |number| management_address(number).to_string());
+    let members: Vec<u8> = node_numbers().collect();
+    let text = config_file(number, &members, |number| management_address(number).to_string());
+
+    // The load balancer knows its backend by a name, which only the hosts file resolves.
     let backend = format!("{{port: {PORT}, address: servers.example}}");
     let balancer = format!("{{name: Servers, type: tcp, port: {PORT}, bindToVip: no, backends: [{backend}]}}");
     node.set_hosts_file(&format!("{} servers.example\n", Net::Data.v4(NEIGHBOR)))?;
-    std::fs::write(&path, format!("{text}memberKeyFile: {}\nloadBalancers: [{balancer}]\n", secret.display()))?;
+    std::fs::write(&path, format!("{text}memberKeyFile: {}\nloadBalancers: [{balancer}]\n", key_file.display()))?;
     site.vipcast(number, &VipcastSpec::start_command().flag("config", path.display()))
 }
 
 impl Fixture {
     /// The load balancer keeps the last resolved address when the backend's name stops resolving.
     fn remove_backend_name(&self, site: &Site) -> Result<()> {
-        let removed = clock::now();
+        let removed_at = clock::now();
         for node in &site.lab.nodes {
             node.set_hosts_file("")?;
         }
         sleep(UNRESOLVED_OBSERVATION);
-        self.expect_served("without names", removed, MAX_STOP_OUTAGE)
+        self.expect_served("without names", removed_at, MAX_STOP_OUTAGE)
     }
 
     /// On SIGTERM the leader hands over without losing a ping. It then rejoins.
     fn stop_leader(&mut self, site: &mut Site, leader: u8) -> Result<u8> {
-        let stopped = clock::now();
+        let stopped_at = clock::now();
         self.process(leader)?.terminate(TIMEOUT)?;
-        let successor = wait_other_responder(&self.probe, leader, stopped)?;
-        print_timing("outage after SIGTERM", self.probe.longest_gap(stopped, clock::now())?);
-        let lost = self.probe.lost(stopped)?;
+        let successor = wait_other_responder(&self.probe, leader, stopped_at)?;
+        print_timing("outage after SIGTERM", self.probe.longest_gap(stopped_at, clock::now())?);
+        let lost = self.probe.lost(stopped_at)?;
         ensure!(lost == 0, "{lost} pings were lost");
 
         self.respawn(site, leader)?;
         self.wait_candidates(site, successor)?;
-        self.expect_served("stopped", stopped, MAX_STOP_OUTAGE)?;
+        self.expect_served("stopped", stopped_at, MAX_STOP_OUTAGE)?;
         Ok(successor)
     }
 
     /// The leader is killed, and rejoins after another member has taken over.
     fn kill_leader(&mut self, site: &mut Site, leader: u8) -> Result<u8> {
-        let killed = clock::now();
+        let killed_at = clock::now();
         self.process(leader)?.kill();
-        let successor = wait_other_responder(&self.probe, leader, killed)?;
-        let outage = self.probe.longest_gap(killed, clock::now())?;
+        let successor = wait_other_responder(&self.probe, leader, killed_at)?;
+        let outage = self.probe.longest_gap(killed_at, clock::now())?;
         print_timing("outage after SIGKILL", outage);
         timing!(outage < MAX_EXPIRY_OUTAGE, "the outage lasted {outage:?}");
 
         self.respawn(site, leader)?;
         self.wait_candidates(site, successor)?;
-        self.expect_served("killed", killed, MAX_EXPIRY_OUTAGE)?;
+        self.expect_served("killed", killed_at, MAX_EXPIRY_OUTAGE)?;
         Ok(successor)
     }
 
@@ -192,17 +193,17 @@ impl Fixture {
 
     /// The leader loses its quorum but stays reachable on the LAN. The VIP moves once, and stays when it rejoins.
     fn partition_leader(&self, site: &Site, leader: u8) -> Result<()> {
-        let cut = clock::now();
+        let cut_at = clock::now();
         site.lab.cut(site.node(leader)?, Net::Management, Cut::Both)?;
-        let successor = wait_other_responder(&self.probe, leader, cut)?;
-        let outage = self.probe.longest_gap(cut, clock::now())?;
+        let successor = wait_other_responder(&self.probe, leader, cut_at)?;
+        let outage = self.probe.longest_gap(cut_at, clock::now())?;
         print_timing("outage after partition", outage);
         timing!(outage < MAX_FAILOVER_OUTAGE, "the outage after the partition lasted {outage:?}");
 
         wait::holds("the address to stay while a follower is cut off", PARTITION_OBSERVATION, || {
             self.expect_only_responder(successor)
         })?;
-        self.expect_served("cut off", cut, MAX_FAILOVER_OUTAGE)?;
+        self.expect_served("cut off", cut_at, MAX_FAILOVER_OUTAGE)?;
         site.lab.heal_all()?;
         wait::holds("the address to stay when the follower rejoins", REJOIN_OBSERVATION, || {
             self.expect_only_responder(successor)
@@ -222,17 +223,17 @@ impl Fixture {
 
     /// The leader is killed and restarted as systemd would.
     fn restart_leader(&mut self, site: &mut Site, leader: u8) -> Result<()> {
-        let killed = clock::now();
+        let killed_at = clock::now();
         self.process(leader)?.kill();
         sleep(RESTART_DELAY);
         self.respawn(site, leader)?;
         self.wait_candidates(site, leader)?;
-        self.expect_served("killed and started again", killed, MAX_FAILOVER_OUTAGE)
+        self.expect_served("killed and started again", killed_at, MAX_FAILOVER_OUTAGE)
     }
 
     /// A restarted majority has lost its state, so it abstains for one lease duration.
     fn restart_majority(&mut self, site: &mut Site, leader: u8) -> Result<()> {
-        let killed = clock::now();
+        let killed_at = clock::now();
         let follower = next_node(leader);
         self.process(leader)?.kill();
         self.process(follower)?.kill();
@@ -241,30 +242,30 @@ impl Fixture {
         self.respawn(site, follower)?;
 
         sleep(REELECTION_TIME);
-        self.expect_served("two killed and started again", killed, MAX_MAJORITY_RESTART_OUTAGE)
+        self.expect_served("two killed and started again", killed_at, MAX_MAJORITY_RESTART_OUTAGE)
     }
 
     /// The address is still bound, so a lease may be valid and all members abstain for one lease duration.
     fn restart_all(&mut self, site: &mut Site) -> Result<()> {
-        let killed = clock::now();
+        let killed_at = clock::now();
         self.kill_all();
         sleep(RESTART_DELAY);
-        (1..=3).try_for_each(|number| self.respawn(site, number))?;
+        node_numbers().try_for_each(|number| self.respawn(site, number))?;
 
         sleep(REELECTION_TIME);
-        self.expect_served("all killed and started again", killed, MAX_EXPIRY_OUTAGE + RESTART_DELAY)
+        self.expect_served("all killed and started again", killed_at, MAX_EXPIRY_OUTAGE + RESTART_DELAY)
     }
 
     /// Once the kernel has expired the address, no lease can be valid and the members may vote immediately.
     fn restart_all_after_expiry(&mut self, site: &mut Site) -> Result<()> {
         self.kill_all();
         wait_no_owner(&site.lab.nodes)?;
-        let restarted = clock::now();
-        (1..=3).try_for_each(|number| self.respawn(site, number))?;
+        let restarted_at = clock::now();
+        node_numbers().try_for_each(|number| self.respawn(site, number))?;
 
-        let first_reply = self.probe.wait_reply(PREFERRED, restarted, TIMEOUT)?;
-        print_timing("all restarted: answering after", first_reply.saturating_sub(restarted));
-        self.expect_served("all restarted", restarted, MAX_STARTUP_OUTAGE)
+        let first_reply = self.probe.wait_reply(PREFERRED, restarted_at, TIMEOUT)?;
+        print_timing("all restarted: answering after", first_reply.saturating_sub(restarted_at));
+        self.expect_served("all restarted", restarted_at, MAX_STARTUP_OUTAGE)
     }
 
     fn process(&self, number: u8) -> Result<&Rc<Process>> {
@@ -279,8 +280,8 @@ impl Fixture {
 
     /// Starts a new process for a member that has exited.
     fn respawn(&mut self, site: &mut Site, number: u8) -> Result<()> {
-        let restarted = start_member(site, number)?;
-        *self.processes.get_mut(usize::from(number) - 1).context("no such node")? = restarted;
+        let process = start_member(site, number)?;
+        *self.processes.get_mut(usize::from(number) - 1).context("no such node")? = process;
         Ok(())
     }
 
@@ -290,7 +291,7 @@ impl Fixture {
         let process = self.process(leader)?;
         wait::until("the leader to see two healthy candidates", TIMEOUT * 4, || {
             let candidates = process.candidates();
-            let sees_all = (1..=3).all(|number| number == leader || candidates.contains(&format!("n{number}")));
+            let sees_all = node_numbers().all(|number| number == leader || candidates.contains(&format!("n{number}")));
             ensure!(sees_all, "the candidates are {candidates:?}");
             Ok(())
         })
@@ -311,25 +312,4 @@ impl Fixture {
         timing!(outage < limit, "{step}: no client was served for {outage:?}");
         Ok(())
     }
-}
-
-/// `vipcast check` on n3 reports the members whose key differs from the local one.
-fn check_keys(node: &Host) -> Result<()> {
-    let config = node.file("vip.yaml");
-    expect_members_finding(node, &config, &Finding::new(Verdict::Good, "all 3 members are reachable"))?;
-
-    let other_config = node.file("other.yaml");
-    std::fs::write(node.file("other.key"), SECRET.to_uppercase())?;
-    std::fs::write(&other_config, std::fs::read_to_string(&config)?.replace("members.key", "other.key"))?;
-    let problems = [1, 2].map(|number| {
-        format!("n{number} ({}:{MEMBER_PORT}): the member uses a different key or none", management_address(number))
-    });
-    expect_members_finding(node, &other_config, &Finding::new(Verdict::Wrong, problems.join("; ")))
-}
-
-fn expect_members_finding(node: &Host, config: &Path, expected: &Finding) -> Result<()> {
-    let findings = inspect(node, &VipcastSpec::start_command().flag("config", config.display()))?.checks;
-    let finding = findings.get("members").context("the status has no members")?;
-    ensure!(finding == expected, "check reported {finding:?} instead of {expected:?}");
-    Ok(())
 }

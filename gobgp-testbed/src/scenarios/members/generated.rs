@@ -8,18 +8,20 @@ use super::{MEMBER_PORT, PING_INTERVAL, PREFERRED, SECRET, wait_other_responder}
 use crate::clock;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{Net, node_numbers};
 use crate::lan::vip;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NEIGHBOR, management_address, neighbor_host};
-use crate::scenarios::manifests::{documents, run};
+use crate::scenarios::manifests::{first_document, run};
 use crate::site::Site;
 
 /// The path of the key file on each node.
 const KEY_FILE: &str = "/etc/kube-vip/members.key";
+/// The member whose settings are all in its manifest.
+const MANIFEST_NODE: u8 = 1;
 
 /// Runs the members from generated configuration files and manifests only.
 pub(super) fn generated_manifests(site: &mut Site) -> Result<()> {
@@ -27,27 +29,27 @@ pub(super) fn generated_manifests(site: &mut Site) -> Result<()> {
     let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
     let started = clock::now();
     let mut pods = BTreeMap::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         pods.insert(number, start_pod(site.node(number)?, number)?);
     }
 
     // The preferred member leads, and another takes over when it is killed.
     probe.wait_reply(PREFERRED, started, TIMEOUT)?;
-    let preferred = pods.get(&PREFERRED).context("the preferred member has no pod")?;
-    preferred.wait_log(&event("balancer_listening"), TIMEOUT)?;
-    let killed = clock::now();
-    preferred.kill();
-    wait_other_responder(&probe, PREFERRED, killed).map(drop)
+    let preferred_pod = pods.get(&PREFERRED).context("the preferred member has no pod")?;
+    preferred_pod.wait_log(&event("balancer_listening"), TIMEOUT)?;
+    let killed_at = clock::now();
+    preferred_pod.kill();
+    wait_other_responder(&probe, PREFERRED, killed_at).map(drop)
 }
 
-/// Starts a member's pod. n1 gets its settings from the manifest. The others get them from a generated file, which also
-/// configures a load balancer.
+/// Starts a member's pod. Except on [`MANIFEST_NODE`], its settings come from a generated file, which also configures a
+/// load balancer.
 fn start_pod(node: &Host, number: u8) -> Result<Process> {
     let args = member_args(number);
     let kubelet = Kubelet::new(node)?;
     kubelet.write(KEY_FILE, SECRET)?;
 
-    let manifest = if number == 1 {
+    let manifest = if number == MANIFEST_NODE {
         stdout_of(node, &format!("manifest pod {args}"))?
     } else {
         let backend = Net::Data.v4(NEIGHBOR);
@@ -55,18 +57,18 @@ fn start_pod(node: &Host, number: u8) -> Result<Process> {
         kubelet.write("/etc/kube-vip/config.yaml", &file)?;
         stdout_of(node, "sample manifest")?
     };
-    kubelet.start(documents(&manifest)?.first().context("no manifest is printed")?)
+    kubelet.start(&first_document(&manifest)?)
 }
 
 /// The flags that make node `number` a member in ARP mode.
 fn member_args(number: u8) -> String {
-    let others: Vec<String> = (1..=3).filter(|other| *other != number).map(member_peer).collect();
+    let remote_peers: Vec<String> = node_numbers().filter(|other| *other != number).map(member_peer).collect();
     format!(
         "--arp --interface {} --vip {} --localPeer {} --remotePeers {} --startAsLeader={} --memberKeyFile {KEY_FILE}",
         Net::Data.device(),
         vip(),
         member_peer(number),
-        others.join(","),
+        remote_peers.join(","),
         number == PREFERRED,
     )
 }

@@ -34,10 +34,18 @@ const OBSERVATION: Duration = Duration::from_secs(3);
 
 /// The member list of [`five_members`].
 const FIVE_MEMBERS: [u8; 5] = [1, 2, 3, 4, 5];
-/// The member lists before, during and after the replacement of n3 with n4.
-const OLD_MEMBERS: [u8; 3] = [1, 2, 3];
-const JOINT_MEMBERS: [u8; 4] = [1, 2, 3, 4];
-const NEW_MEMBERS: [u8; 3] = [1, 2, 4];
+/// How many of them can fail before the others lose their majority.
+const TOLERATED_FAILURES: usize = 2;
+/// The member to which an unknown host connects.
+const CONTACTED_MEMBER: u8 = 1;
+
+/// The member that is replaced, and its replacement.
+const LEAVING_MEMBER: u8 = 3;
+const JOINING_MEMBER: u8 = 4;
+/// The member lists before, during and after the replacement.
+const OLD_MEMBERS: [u8; 3] = [1, 2, LEAVING_MEMBER];
+const JOINT_MEMBERS: [u8; 4] = [1, 2, LEAVING_MEMBER, JOINING_MEMBER];
+const NEW_MEMBERS: [u8; 3] = [1, 2, JOINING_MEMBER];
 
 /// A set of members on the LAN that can be restarted with a different member list.
 struct Members {
@@ -45,18 +53,19 @@ struct Members {
     /// Maps a member's number to its address or host name.
     address_of: fn(u8) -> String,
     /// The process of each running member, by number.
-    running: BTreeMap<u8, Process>,
+    processes: BTreeMap<u8, Process>,
 }
 
 impl Members {
     /// Prepares a host for each node in `member_list`, without starting any member.
     fn new(site: &mut Site, member_list: &[u8], address_of: fn(u8) -> String) -> Result<Self> {
         let mut hosts = site.lab.nodes.clone();
+        // The lab has the first nodes already.
         let lab_nodes = hosts.len();
         for &number in member_list.iter().skip(lab_nodes) {
             hosts.push(site.host(&format!("n{number}"), node_host_number(number))?);
         }
-        Ok(Self { hosts, address_of, running: BTreeMap::new() })
+        Ok(Self { hosts, address_of, processes: BTreeMap::new() })
     }
 
     fn host(&self, number: u8) -> Result<&Host> {
@@ -64,7 +73,7 @@ impl Members {
     }
 
     fn stop(&mut self, number: u8) -> Result<()> {
-        let Some(process) = self.running.remove(&number) else { return Ok(()) };
+        let Some(process) = self.processes.remove(&number) else { return Ok(()) };
         process.term()?;
         process.wait_exit(TIMEOUT).map(drop)
     }
@@ -76,7 +85,7 @@ impl Members {
         let path = host.file("vip.yaml");
         std::fs::write(&path, config_file(number, member_list, self.address_of))?;
         let process = VipcastSpec::start_command().flag("config", path.display()).start(host)?;
-        self.running.insert(number, process);
+        self.processes.insert(number, process);
         Ok(())
     }
 
@@ -92,7 +101,7 @@ impl Members {
     /// Waits until exactly one host has the VIP and its member is running.
     fn wait_owner(&self) -> Result<u8> {
         wait::until("one member to have the address", TIMEOUT * 2, || match hosts_with(&self.hosts, vip())?[..] {
-            [owner] if self.running.contains_key(&owner) => Ok(owner),
+            [owner] if self.processes.contains_key(&owner) => Ok(owner),
             ref owners => bail!("the VIP is bound on {owners:?}"),
         })
     }
@@ -114,29 +123,32 @@ pub(super) fn five_members(site: &mut Site) -> Result<()> {
         members.start(number, &FIVE_MEMBERS)?;
     }
     members.wait_owner()?;
-
-    // A member closes the connection of a host that is not in its list.
-    let received = neighbor_host(site)?.in_namespace(|| {
-        let mut stream = TcpStream::connect((node_address6(1), MEMBER_PORT))?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        Ok(stream.read(&mut [0])?)
-    })?;
-    ensure!(received == 0, "an unknown host got a response");
-    let first_member = members.running.get(&1).context("n1 is not running")?;
-    first_member.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(NEIGHBOR)), TIMEOUT)?;
+    expect_unknown_host_refused(site, &members)?;
 
     // Three of five members are still a majority. Dropping a process kills it.
-    for _ in 0..2 {
+    for _ in 0..TOLERATED_FAILURES {
         let owner = members.wait_owner()?;
-        members.running.remove(&owner);
+        members.processes.remove(&owner);
     }
-
     members.wait_owner()?;
 
     // Two of five are not a majority.
-    members.running.pop_first();
+    members.processes.pop_first();
     wait_no_owner(&members.hosts)?;
     wait::holds("the VIP to stay unbound", OBSERVATION, || expect_no_owner(&members.hosts))
+}
+
+/// A member closes the connection of a host that is not in its list, and logs its address.
+fn expect_unknown_host_refused(site: &mut Site, members: &Members) -> Result<()> {
+    let response_length = neighbor_host(site)?.in_namespace(|| {
+        let mut stream = TcpStream::connect((node_address6(CONTACTED_MEMBER), MEMBER_PORT))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        Ok(stream.read(&mut [0])?)
+    })?;
+    ensure!(response_length == 0, "an unknown host got a response");
+    let process = members.processes.get(&CONTACTED_MEMBER).context("the member is not running")?;
+    process.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(NEIGHBOR)), TIMEOUT)?;
+    Ok(())
 }
 
 /// Replaces n3 with n4 as documented: a rolling restart adds n4 to the member list, and a second one removes n3.
@@ -152,10 +164,11 @@ pub(super) fn member_replacement(site: &mut Site) -> Result<()> {
     let started = probe.wait_reply(PREFERRED, Duration::ZERO, TIMEOUT)?;
 
     // The new member starts first, and the old one is drained before it leaves the list.
-    members.rolling_restart(&[4, 1, 2, 3], &JOINT_MEMBERS)?;
-    Control::of(members.host(3)?).drain()?;
+    members.rolling_restart(&[JOINING_MEMBER], &JOINT_MEMBERS)?;
+    members.rolling_restart(&OLD_MEMBERS, &JOINT_MEMBERS)?;
+    Control::of(members.host(LEAVING_MEMBER)?).drain()?;
     members.rolling_restart(&NEW_MEMBERS, &NEW_MEMBERS)?;
-    members.stop(3)?;
+    members.stop(LEAVING_MEMBER)?;
     members.wait_owner()?;
 
     let lost = probe.lost(started)?;
@@ -166,5 +179,5 @@ pub(super) fn member_replacement(site: &mut Site) -> Result<()> {
     timing!(lost <= MAX_LOST_PINGS, "{lost} pings were lost");
 
     // Do not leave the address behind for the next scenario.
-    members.stop(4)
+    members.stop(JOINING_MEMBER)
 }
