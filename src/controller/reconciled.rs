@@ -90,15 +90,15 @@ pub(crate) struct ServiceVerdict {
     /// The addresses that this node is eligible to serve, before leader election.
     pub(crate) served: Vec<IpAddr>,
     /// Why some or all addresses are not served.
-    pub(crate) why_not: Option<String>,
-    /// Whether `why_not` applies to all nodes and is not reported elsewhere.
-    pub(crate) is_general: bool,
+    pub(crate) unserved_reason: Option<String>,
+    /// Whether `unserved_reason` applies to all nodes and is not reported elsewhere.
+    pub(crate) is_reason_cluster_wide: bool,
     /// Validation errors.
     pub(crate) refusals: Vec<String>,
     /// Whether the status needs an update.
     pub(crate) is_status_wrong: bool,
     /// Whether all `served` addresses are bound on this node, or need no binding.
-    pub(crate) is_here: bool,
+    pub(crate) is_served_here: bool,
     /// Whether the allocator has to create or update its allocation.
     pub(crate) needs_address: bool,
     /// Whether it is being deleted, and waits for the cloud provider that vipcast replaces.

@@ -35,26 +35,37 @@ pub(in crate::controller) fn notices_of(
             notices.push(Notice::warning(verdict.subject(), REFUSED, text.clone()));
         }
 
-        // If all nodes announce the Service, do not wait for the local binding.
-        let is_announced_here = verdict.is_here || (term.is_none() && !verdict.served.is_empty());
-        // Only placed Services have an entry, and it is empty until they have an owner.
-        match placements.services.get(&verdict.name) {
-            Some(Some((owner, term))) => notices.push(served_notice(verdict, owner, Some(*term))),
-            None if is_announced_here && !placements.is_disconnected => {
-                notices.push(served_notice(verdict, node, term))
-            }
-            Some(None) | None => {}
-        }
+        notices.extend(announcement_notice(verdict, term, node, placements));
     }
 
-    if let Some(text) = unserved_reason(verdict, terms, node, placements) {
+    if let Some(text) = reportable_reason(verdict, terms, node, placements) {
         let reason = if verdict.addresses.is_empty() { NO_ADDRESS } else { NOT_SERVED };
         notices.push(Notice::warning(verdict.subject(), reason, text));
     }
     notices
 }
 
-/// `term` is `None` if there is no election.
+/// The notice that names who announces a Service, once it is announced. `term` is `None` if there is no election.
+fn announcement_notice(
+    verdict: &ServiceVerdict,
+    term: Option<u64>,
+    node: &str,
+    placements: &Placements,
+) -> Option<Notice> {
+    // The plan decides about a placed Service, which may have no owner yet.
+    if let Some(placement) = placements.services.get(&verdict.name) {
+        let (owner, owner_term) = placement.as_ref()?;
+        return Some(served_notice(verdict, owner, Some(*owner_term)));
+    }
+    // Without a BGP session or carrier, this node cannot tell that anything is announced.
+    if placements.is_disconnected {
+        return None;
+    }
+    // If all nodes announce the Service, do not wait for the local binding.
+    let is_announced_by_all = term.is_none() && !verdict.served.is_empty();
+    if verdict.is_served_here || is_announced_by_all { Some(served_notice(verdict, node, term)) } else { None }
+}
+
 fn served_notice(verdict: &ServiceVerdict, node: &str, term: Option<u64>) -> Notice {
     let announcers = match term {
         Some(_) => format!("announced by node {node}"),
@@ -63,18 +74,19 @@ fn served_notice(verdict: &ServiceVerdict, node: &str, term: Option<u64>) -> Not
     };
     let addresses = verdict.served.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let text = format!("{addresses} {announcers}");
+    // With the term as the occasion, each new leader records an Event, even if the text is the same.
     Notice { occasion: term.unwrap_or_default(), ..Notice::normal(verdict.subject(), SERVED, text) }
 }
 
 /// Why a Service is not served, if this node is the one to report it.
-fn unserved_reason(verdict: &ServiceVerdict, terms: &Terms, node: &str, placements: &Placements) -> Option<String> {
-    let reason = verdict.why_not.as_ref()?;
+fn reportable_reason(verdict: &ServiceVerdict, terms: &Terms, node: &str, placements: &Placements) -> Option<String> {
+    let reason = verdict.unserved_reason.as_ref()?;
     let has_grant = terms.contains_key(&verdict.nodes);
     let is_leader = terms.get(&verdict.nodes).is_some_and(Option::is_some);
     let is_placed = placements.services.contains_key(&verdict.name);
 
-    // All nodes know a general reason. If there is a leader, it reports it.
-    if verdict.is_general && has_grant {
+    // All nodes know a cluster-wide reason. If there is a leader, it reports it.
+    if verdict.is_reason_cluster_wide && has_grant {
         return Some(reason.clone());
     }
     // The coordinator alone reports on placed Services.
@@ -82,7 +94,7 @@ fn unserved_reason(verdict: &ServiceVerdict, terms: &Terms, node: &str, placemen
         return None;
     }
     // With policy Local and no endpoint, no election is held, so there may be no leader.
-    if verdict.is_general && verdict.request.is_local {
+    if verdict.is_reason_cluster_wide && verdict.request.is_local {
         return Some(reason.clone());
     }
     if is_leader {

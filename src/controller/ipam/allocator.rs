@@ -1,7 +1,8 @@
 //! Allocates pool addresses to Services. Only the lease holder allocates, so no address is assigned twice.
 //!
-//! The [`Ledger`] decides which Service gets which address, and a [`Recording`] writes that to the Service. The watch
-//! may not show the last writes of the previous holder, so each term begins with a list of all Services from the API.
+//! The [`Ledger`] decides which Service gets which address, and an [`AllocationWrite`] stores that in the Service.
+//! The watch may not show the last writes of the previous holder, so each term begins with a list of all Services from
+//! the API.
 
 mod events;
 
@@ -17,7 +18,7 @@ use super::ledger::{Ledger, Reservation};
 use super::pool::Allocation;
 use super::pools::Pools;
 use super::record::Record;
-use super::recording::Recording;
+use super::recording::{AllocationWrite, WriteOutcome};
 use super::source::PoolSource;
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::keyed::Map;
@@ -125,6 +126,7 @@ impl Allocator {
         state.term = term;
         state.ledger.retry_all();
         state.ready_at = now() + TAKEOVER_DELAY;
+        // A lease that nobody has held has no write to wait for, which speeds up a new cluster's first allocation.
         if !state.has_led {
             let is_first_holder = self.is_first_holder(&mut state.route, nodes).await;
             if is_first_holder {
@@ -147,7 +149,8 @@ impl Allocator {
             listing = self.list_reservations(&mut state.route, &mut state.ledger).await;
             state.ledger.update(now(), desired);
         }
-        // The pools may have changed meanwhile.
+        // The pools may have changed meanwhile. They are read even if the list has failed, so that the ledger is current
+        // for the retry.
         self.update_pools(&mut state.pools, &mut state.ledger);
         listing?;
 
@@ -182,7 +185,7 @@ impl Allocator {
         });
         let Ok(lease) = lease.await else { return false };
         // Resuming a Lease after a crash counts no transition, but the previous process may have been writing.
-        let is_resumed = lease.metadata.annotations.is_some_and(|all| all.contains_key(RESUMED));
+        let is_resumed = lease.metadata.annotations.is_some_and(|annotations| annotations.contains_key(RESUMED));
         let has_no_transitions = lease.spec.is_some_and(|spec| spec.lease_transitions.unwrap_or_default() == 0);
         !is_resumed && has_no_transitions
     }
@@ -197,34 +200,35 @@ impl Allocator {
     ) -> Result<(), CallError> {
         let mut outcome = Ok(());
         for verdict in ledger.due() {
-            let next = match ledger.next_write(pools, &verdict) {
-                Ok(next) => next,
+            let allocation = match ledger.next_write(pools, &verdict) {
+                Ok(allocation) => allocation,
                 Err(error) => {
                     self.report_refusal(&verdict, error.to_string());
                     None
                 }
             };
-            let Some(allocation) = next else {
+            let Some(allocation) = allocation else {
                 ledger.mark_attempted(&verdict);
                 continue;
             };
 
+            // After the term, the remaining Services are left to the next holder.
             let Some(timeout) = self.write_timeout(term) else { break };
-            let recording = Recording {
+            let write = AllocationWrite {
                 config: self.config.clone(),
                 pools: pools.clone(),
                 verdict: verdict.clone(),
                 allocation: allocation.clone(),
             };
-            let result = recording.write(route, timeout).await;
+            let result = write.send(route, timeout).await;
             self.record_write(ledger, &verdict, allocation, &result);
             match result {
-                Ok(true) => {}
-                // The Service has changed since the allocation was made.
-                Ok(false) => outcome = Err(CallError::Answer(Rejection::Conflict)),
+                Ok(WriteOutcome::Written) => {}
+                Ok(WriteOutcome::ServiceChanged) => outcome = Err(CallError::Answer(Rejection::Conflict)),
                 // A webhook that rejects one Service must not block the others.
                 Err(error @ (CallError::Answer(_) | CallError::Denied(_))) => outcome = Err(error),
-                Err(error) => return Err(error),
+                // The API is unreachable, so the remaining writes would fail too.
+                Err(error @ CallError::Failed(_)) => return Err(error),
             }
         }
         outcome
@@ -236,10 +240,10 @@ impl Allocator {
         ledger: &mut Ledger,
         verdict: &Arc<ServiceVerdict>,
         allocation: Allocation,
-        result: &Result<bool, CallError>,
+        result: &Result<WriteOutcome, CallError>,
     ) {
         let uid = &verdict.request.uid;
-        let is_written = matches!(result, Ok(true));
+        let is_written = matches!(result, Ok(WriteOutcome::Written));
         if is_written {
             ledger.record_annotation(uid, allocation.addresses.clone());
             self.report_allocation(verdict, &allocation);

@@ -30,7 +30,7 @@ const IMPLEMENTATION: (&str, &str) = ("implementation", "kube-vip");
 
 /// An allocation that is to be written.
 #[derive(Clone)]
-pub(super) struct Recording {
+pub(super) struct AllocationWrite {
     pub(super) config: ServicesConfig,
     pub(super) pools: Pools,
     /// The Service for which it was made.
@@ -38,9 +38,17 @@ pub(super) struct Recording {
     pub(super) allocation: Allocation,
 }
 
-impl Recording {
-    /// Writes the addresses to the Service. Returns `false` if the Service changed concurrently.
-    pub(super) async fn write(self, route: &mut Route, timeout: Duration) -> Result<bool, CallError> {
+/// How a write ended that did not fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WriteOutcome {
+    Written,
+    /// Nothing was written, because the Service has changed since the allocation was made.
+    ServiceChanged,
+}
+
+impl AllocationWrite {
+    /// Writes the addresses to the Service.
+    pub(super) async fn send(self, route: &mut Route, timeout: Duration) -> Result<WriteOutcome, CallError> {
         let verdict = self.verdict.clone();
         let part = match self.pools {
             Pools::ConfigMap(_) => Part::Object,
@@ -49,8 +57,9 @@ impl Recording {
         let result =
             edit_service(route, timeout, &verdict.name, &verdict.request.uid, part, move |service| self.edit(service));
         match result.await {
-            Err(CallError::Answer(Rejection::Conflict)) => Ok(false),
-            outcome => outcome,
+            Ok(true) => Ok(WriteOutcome::Written),
+            Ok(false) | Err(CallError::Answer(Rejection::Conflict)) => Ok(WriteOutcome::ServiceChanged),
+            Err(error) => Err(error),
         }
     }
 
@@ -93,21 +102,21 @@ impl Recording {
         let addresses = &self.allocation.addresses;
         let annotations = service.metadata.annotations.get_or_insert_default();
         // An allocation is made only from the requested pool, even if another one contains a kept address by now.
-        let requested = self.verdict.pool_request.as_ref().and_then(|request| request.pool.as_ref());
-        let containing = addresses.first().and_then(|address| model.pool_of(*address)).map(|pool| &pool.name);
-        if let Some(pool) = requested.or(containing) {
-            let [current, former] = pooled::allocated_from_keys();
-            annotations.insert(current, pool.to_string());
-            annotations.remove(&former);
+        let requested_pool = self.verdict.pool_request.as_ref().and_then(|request| request.pool.as_ref());
+        let containing_pool = addresses.first().and_then(|address| model.pool_of(*address)).map(|pool| &pool.name);
+        if let Some(pool) = requested_pool.or(containing_pool) {
+            let [key, former_key] = pooled::allocated_from_keys();
+            annotations.insert(key, pool.to_string());
+            annotations.remove(&former_key);
         }
 
         // Entries without an address belong to other programs, and stay as long as the addresses do.
-        let before = &self.verdict.request.ingress;
-        if addresses == before {
+        let status_addresses = &self.verdict.request.ingress;
+        if addresses == status_addresses {
             return;
         }
         // Without this annotation a new address is probed for conflicts.
-        if !addresses.iter().any(|address| before.contains(address)) {
+        if !addresses.iter().any(|address| status_addresses.contains(address)) {
             annotations.remove(VIP_HOST);
         }
         let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address})).collect();

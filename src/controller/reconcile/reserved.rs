@@ -17,13 +17,14 @@ impl ServiceCache {
         if self.api_servers.contains(&address) {
             return Some(ReservedBy::ApiServer);
         }
+        // These come from the node's run-time state, such as its routers.
         if let Some(reserved_by) = self.host.reserved.get(&address) {
             return Some(*reserved_by);
         }
         if self.config.reserved.contains(&address) {
             return Some(ReservedBy::ControlPlane);
         }
-        // Without a pool, only the ClusterIPs that a Service requests matter.
+        // A pool must avoid all ClusterIPs. Without one, only those that a Service requests matter.
         if self.cluster_ips.by_address.contains(&address)
             && (self.has_pools() || self.address_state(address) != AddressState::Unused)
         {
@@ -37,6 +38,8 @@ impl ServiceCache {
 
     /// Like [`Self::reserved_by`], but includes the addresses that only the pool has to avoid.
     pub(super) fn published_reservation(&self, address: IpAddr) -> Option<ReservedBy> {
+        // A Service may still request these: another host answers for them, another controller's Service has them, or
+        // they name a subnet. They are left out until all initial lists have arrived.
         let is_unavailable =
             self.host.answered_elsewhere.contains_key(&address) || self.admission.is_unavailable(address);
         if is_unavailable && !self.results.reconciled.desired.is_incomplete {
@@ -48,15 +51,15 @@ impl ServiceCache {
     /// Every address that may be reserved.
     pub(super) fn reservable_addresses(&self) -> Vec<IpAddr> {
         let host = &self.host;
-        let mut all: Vec<IpAddr> = self.admission.broadcasts().chain(self.admission.unavailable()).collect();
-        all.extend(&self.api_servers);
-        all.extend(&self.config.reserved);
-        all.extend(self.cluster_ips.by_address.keys());
-        all.extend(&host.addresses);
-        all.extend(host.nodes.iter().flatten());
-        all.extend(host.reserved.keys());
-        all.extend(host.answered_elsewhere.keys());
-        all
+        let mut addresses: Vec<IpAddr> = self.admission.broadcasts().chain(self.admission.unavailable()).collect();
+        addresses.extend(&self.api_servers);
+        addresses.extend(&self.config.reserved);
+        addresses.extend(self.cluster_ips.by_address.keys());
+        addresses.extend(&host.addresses);
+        addresses.extend(host.nodes.iter().flatten());
+        addresses.extend(host.reserved.keys());
+        addresses.extend(host.answered_elsewhere.keys());
+        addresses
     }
 
     /// Whether any Service requests an address, and has it in its status.
@@ -71,7 +74,7 @@ impl ServiceCache {
         state
     }
 
-    /// Remembers an address that the host has while it is in no Service's status.
+    /// Remembers an address that the host has while it is in no Service's status, which shows that it is the host's own.
     pub(super) fn note_host_address(&mut self, address: IpAddr) {
         let is_in_status = self.requests_with(address).any(|request| request.ingress.contains(&address));
         if self.has_services && self.host.addresses.contains(&address) && !is_in_status {
@@ -107,11 +110,13 @@ impl ServiceCache {
     /// Whether an address belongs to this host or to a Node, and not to a Service.
     fn is_node_address(&self, address: IpAddr) -> bool {
         let host = &self.host;
+        // vipcast has bound it for a Service, or may have done so since `host` was read.
         if host.bound.contains(&Vip::new(address)) || self.previous_addresses.contains(&address) {
             return false;
         }
 
-        // Addresses left by kube-vip carry no mark. Only a Service's status shows that they are not the host's own.
+        // Addresses left by kube-vip carry no mark. One counts as left over if it looks like a VIP, has been in a
+        // Service's status whenever the host had it, and is reported by no Node. Any other address of the host is its own.
         let is_in_node_status = self.is_in_node_status(address);
         let is_leftover =
             host.floating.contains(&address) && !self.host_addresses.contains(&address) && !is_in_node_status;
@@ -125,8 +130,8 @@ impl ServiceCache {
 
     /// Whether a Service that has been assigned or announced requests an address, and has it in its status.
     fn is_assigned_to_service(&self, address: IpAddr) -> bool {
-        let mut assigned =
+        let mut assigned_requests =
             self.requests_with(address).filter(|request| request.is_status_ours || request.vip_host.is_some());
-        assigned.any(|request| request.addresses.contains(&address) && request.ingress.contains(&address))
+        assigned_requests.any(|request| request.addresses.contains(&address) && request.ingress.contains(&address))
     }
 }

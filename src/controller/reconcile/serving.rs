@@ -32,7 +32,7 @@ pub(super) struct ServiceClaimSet {
     /// The addresses without a conflict that this node is eligible to serve.
     pub(super) served: Vec<IpAddr>,
     /// The reason for the first address without a conflict that this node cannot serve.
-    pub(super) why_not: Option<UnservedReason>,
+    pub(super) unserved_reason: Option<UnservedReason>,
 }
 
 impl ServiceCache {
@@ -44,7 +44,7 @@ impl ServiceCache {
             claims: Vec::with_capacity(count),
             demands: Vec::with_capacity(count),
             served: Vec::with_capacity(count),
-            why_not: None,
+            unserved_reason: None,
         };
         for address in addresses {
             // The control plane's leader announces a VIP that it shares.
@@ -58,7 +58,7 @@ impl ServiceCache {
             }
             match obstacle {
                 None => claim_set.served.push(*address),
-                Some(obstacle) => claim_set.why_not = claim_set.why_not.or(Some(obstacle)),
+                Some(obstacle) => claim_set.unserved_reason = claim_set.unserved_reason.or(Some(obstacle)),
             }
         }
         claim_set

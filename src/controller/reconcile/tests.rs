@@ -144,7 +144,7 @@ pub(in super::super) fn numbered_services(count: u16) -> Reconciled {
 /// The claims of this node, and for each Service the reason why it is not served.
 fn outcome(desired: &Listing) -> (Vec<String>, Vec<Option<&str>>) {
     let served = desired.claims.iter().map(|claim| claim.vip.to_string()).collect();
-    (served, desired.verdicts.iter().map(|verdict| verdict.why_not.as_deref()).collect())
+    (served, desired.verdicts.iter().map(|verdict| verdict.unserved_reason.as_deref()).collect())
 }
 
 #[test]
@@ -211,8 +211,8 @@ fn each_family_depends_on_its_own_endpoints() {
         readiness.add_endpoint(Some("n2"), true, true);
         services.apply_endpoints(name("web"), slice.to_owned(), Some(readiness));
         let desired = services.desired_for(&host());
-        let (served, why_not) = outcome(&desired);
-        (served.join(","), why_not.first().copied().flatten().map(str::to_owned))
+        let (served, unserved_reason) = outcome(&desired);
+        (served.join(","), unserved_reason.first().copied().flatten().map(str::to_owned))
     };
     let no_six = Some("no ready IPv6 endpoints".to_owned());
     assert_eq!(see("four", Some(false)), ("10.0.0.1/32".to_owned(), no_six));
@@ -566,7 +566,7 @@ fn an_invalid_vlan_is_not_replaced_by_the_default_interface() {
         services.apply(&with(&object("web", 1, 1, 80, "Cluster"), "kube-vip.io/serviceVLAN", vlan));
         let desired = services.desired_for(&host);
         let interfaces: Vec<Interface> = desired.claims.into_iter().map(|claim| claim.interface).collect();
-        (interfaces, desired.verdicts[0].why_not.clone())
+        (interfaces, desired.verdicts[0].unserved_reason.clone())
     };
     assert_eq!(interfaces("100"), (vec![], Some("annotation kube-vip.io/serviceVLAN is invalid".to_owned())));
     let tagged = (vec![Interface::Named("eth0.100".into())], None);

@@ -36,12 +36,12 @@ impl ServiceCache {
         }
         let eligible = self.eligible(name, request, &nodes, &admitted);
         let context = ServiceContext { name, request, nodes: &nodes, advertised: advertised.as_ref() };
-        let ServiceClaimSet { claims, demands, served, mut why_not } = self.build_claim_set(context, &admitted);
+        let ServiceClaimSet { claims, demands, served, mut unserved_reason } = self.build_claim_set(context, &admitted);
         refusals.extend(self.pool_warnings(&admitted));
 
         let addresses = self.without_conflicts(&admitted, &mut refusals);
         if addresses.is_empty() {
-            why_not = Some(self.no_address_reason(request, refusals.is_empty()));
+            unserved_reason = Some(self.no_address_reason(request, refusals.is_empty()));
         }
 
         let mut needs = ServiceNeeds::default();
@@ -59,11 +59,11 @@ impl ServiceCache {
             request: request.clone(),
             pool_request: pool_request.cloned(),
             nodes,
-            is_general: why_not.as_ref().is_some_and(UnservedReason::is_cluster_wide),
-            why_not: why_not.map(UnservedReason::into_reason),
+            is_reason_cluster_wide: unserved_reason.as_ref().is_some_and(UnservedReason::is_cluster_wide),
+            unserved_reason: unserved_reason.map(UnservedReason::into_reason),
             refusals,
             is_status_wrong: status == StatusState::Outdated && !awaits_binding,
-            is_here: !served.is_empty() && is_bound,
+            is_served_here: !served.is_empty() && is_bound,
             needs_address: self.needs_address(name, request, applicant, &addresses),
             awaits_cleanup: request.awaits_cleanup && self.config.pool.is_some(),
             addresses,

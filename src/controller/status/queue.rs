@@ -33,7 +33,7 @@ impl ServiceUpdate {
     fn of(view: &View, service: &ObjectName) -> Option<Self> {
         let verdict = view.desired.verdicts.get(service)?;
         let is_leader = view.terms.get(&verdict.nodes).is_some_and(Option::is_some);
-        let is_sole_owner = verdict.is_here && is_leader;
+        let is_sole_owner = verdict.is_served_here && is_leader;
         // The plan names the owner of a placed Service. Under a lease, the leader names itself.
         let host = match view.placements.services.get(service) {
             Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),

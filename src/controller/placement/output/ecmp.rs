@@ -37,9 +37,9 @@ impl RenderPass<'_> {
         served.retain(|address| self.withholding_reason(verdict, *address).is_none());
 
         let verdict = Arc::make_mut(verdict);
-        verdict.why_not = Some(first.reason);
-        verdict.is_general = first.is_cluster_wide;
-        verdict.is_here &= !served.is_empty();
+        verdict.unserved_reason = Some(first.reason);
+        verdict.is_reason_cluster_wide = first.is_cluster_wide;
+        verdict.is_served_here &= !served.is_empty();
         verdict.served = served;
         verdict.is_status_wrong = self.tables.reconciled.outdated.contains(&verdict.name);
     }

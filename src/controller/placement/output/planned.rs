@@ -2,7 +2,7 @@
 //!
 //! Every node keeps a claim for every placed address, with a [`Role`] that says what it may do: the owner serves, and
 //! the others wait, advertise a standby route, or do nothing. A *duty* is an address that the plan tells this node to
-//! serve.
+//! serve. A *demand* is the request of one Service for one address, and the plan has an *entry* for each placed address.
 
 use std::net::IpAddr;
 
@@ -86,66 +86,68 @@ impl RenderPass<'_> {
 
     /// Replaces what this node alone concluded about a Service with what the plan says. Returns its owner.
     pub(super) fn apply_plan(&self, verdict: &mut ServiceVerdict) -> Option<ServiceOwner> {
-        // The steps below need the addresses with a conflict too, so `served` includes them until the end.
-        verdict.served = self.demanded_addresses(verdict);
+        let demanded = self.demanded_addresses(verdict);
         let is_outdated = self.tables.reconciled.outdated.contains(&verdict.name);
-        verdict.is_status_wrong = is_outdated && !self.awaits_probe(verdict);
-        self.apply_reason(verdict);
+        verdict.is_status_wrong = is_outdated && !self.awaits_probe(verdict, &demanded);
+        self.apply_reason(verdict, &demanded);
 
-        let owner = self.service_owner(verdict);
-        verdict.is_here = owner.as_ref().is_some_and(|owner| *owner.node == *self.node());
-        verdict.served.retain(|address| verdict.addresses.contains(address));
+        let owner = self.service_owner(verdict, &demanded);
+        verdict.is_served_here = owner.as_ref().is_some_and(|owner| *owner.node == *self.node());
+        verdict.served = demanded.into_iter().filter(|address| verdict.addresses.contains(address)).collect();
         owner
     }
 
     /// The addresses of a Service that any node can serve, including those with a conflict.
     fn demanded_addresses(&self, verdict: &ServiceVerdict) -> Vec<IpAddr> {
-        let shared = verdict.request.addresses.iter().flat_map(|address| self.demands_at(*address));
-        let own = shared.filter(|demand| demand.service == verdict.name);
-        own.map(|demand| demand.address).collect()
+        // Other Services may share these addresses.
+        let all_demands = verdict.request.addresses.iter().flat_map(|address| self.demands_at(*address));
+        let own_demands = all_demands.filter(|demand| demand.service == verdict.name);
+        own_demands.map(|demand| demand.address).collect()
     }
 
     /// Whether the LAN has yet to be probed for an address of the Service. Until then, the status must not make
     /// kube-proxy capture its traffic.
-    fn awaits_probe(&self, verdict: &ServiceVerdict) -> bool {
+    fn awaits_probe(&self, verdict: &ServiceVerdict, demanded: &[IpAddr]) -> bool {
         // No probe is coming, or it has already found another host.
-        if self.tables.unserved.contains_key(&verdict.name) || has_conflict(verdict) {
+        if self.tables.unserved.contains_key(&verdict.name) || has_conflict(verdict, demanded) {
             return false;
         }
         // An address that is not placed yet may still be probed, but only if it is announced by ARP or NDP.
         let uses_arp = self.agent.settings().announce_mode.uses_arp();
-        verdict.served.iter().any(|address| self.entry(*address).map_or(uses_arp, |entry| entry.needs_probe))
+        demanded.iter().any(|address| self.entry(*address).map_or(uses_arp, |entry| entry.needs_probe))
     }
 
     /// Sets why the Service is not served.
-    fn apply_reason(&self, verdict: &mut ServiceVerdict) {
+    fn apply_reason(&self, verdict: &mut ServiceVerdict, demanded: &[IpAddr]) {
         if let Some(reason) = self.tables.unserved.get(&verdict.name) {
-            verdict.why_not = Some(reason.clone());
-            verdict.is_general = true;
+            verdict.unserved_reason = Some(reason.clone());
+            verdict.is_reason_cluster_wide = true;
             return;
         }
         // In these cases the reason does not depend on the node.
-        if verdict.is_general || verdict.served.is_empty() || has_conflict(verdict) {
+        if verdict.is_reason_cluster_wide || demanded.is_empty() || has_conflict(verdict, demanded) {
             return;
         }
 
+        // Any other reason describes this node only, and another node may serve the Service.
         let has_plan = matches!(self.context.mode, RenderMode::Plan { is_known: true, .. });
-        let lacks_entry = verdict.served.iter().any(|address| self.entry(*address).is_none());
-        verdict.why_not = if has_plan && lacks_entry { Some(UNPLACED.to_owned()) } else { None };
+        let lacks_entry = demanded.iter().any(|address| self.entry(*address).is_none());
+        verdict.unserved_reason = if has_plan && lacks_entry { Some(UNPLACED.to_owned()) } else { None };
     }
 
     /// The owner of a Service, once it announces all addresses that have no conflict.
-    fn service_owner(&self, verdict: &ServiceVerdict) -> Option<ServiceOwner> {
+    fn service_owner(&self, verdict: &ServiceVerdict, demanded: &[IpAddr]) -> Option<ServiceOwner> {
         if self.tables.unserved.contains_key(&verdict.name) {
             return None;
         }
-        let mut usable = verdict.served.iter().filter(|address| verdict.addresses.contains(address));
-        if !usable.all(|address| self.is_announced(*address)) {
+        let mut usable_addresses = demanded.iter().filter(|address| verdict.addresses.contains(address));
+        if !usable_addresses.all(|address| self.is_announced(*address)) {
             return None;
         }
 
-        let lowest = verdict.served.iter().filter(|address| self.is_announced(**address)).min()?;
-        let entry = self.entry(*lowest)?;
+        // The lowest address decides, so that all nodes name the same owner.
+        let lowest_address = demanded.iter().filter(|address| self.is_announced(**address)).min()?;
+        let entry = self.entry(*lowest_address)?;
         Some(ServiceOwner { node: entry.owner.clone(), term: entry.term })
     }
 
@@ -155,6 +157,6 @@ impl RenderPass<'_> {
 }
 
 /// Whether another host answers for an address that the Service still demands.
-fn has_conflict(verdict: &ServiceVerdict) -> bool {
-    verdict.served.iter().any(|address| !verdict.addresses.contains(address))
+fn has_conflict(verdict: &ServiceVerdict, demanded: &[IpAddr]) -> bool {
+    demanded.iter().any(|address| !verdict.addresses.contains(address))
 }

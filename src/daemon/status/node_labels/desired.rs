@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(desired.update(&bound, vips, &verdicts), 1);
     }
 
-    fn service(name: &str, why_not: Option<&str>) -> ServiceVerdict {
+    fn service(name: &str, unserved_reason: Option<&str>) -> ServiceVerdict {
         ServiceVerdict {
             pool_request: None,
             name: ObjectName::new("default", name),
@@ -213,13 +213,13 @@ mod tests {
             addresses: vec![[10, 0, 0, 9].into()],
             interface: Interface::None,
             nodes: Nodes::All,
-            served: if why_not.is_none() { vec![[10, 0, 0, 9].into()] } else { Vec::new() },
-            why_not: why_not.map(str::to_owned),
-            is_general: false,
+            served: if unserved_reason.is_none() { vec![[10, 0, 0, 9].into()] } else { Vec::new() },
+            unserved_reason: unserved_reason.map(str::to_owned),
+            is_reason_cluster_wide: false,
             awaits_cleanup: false,
             refusals: Vec::new(),
             is_status_wrong: false,
-            is_here: true,
+            is_served_here: true,
             needs_address: false,
         }
     }

@@ -9,7 +9,7 @@ impl Report<'_> {
     pub(super) fn services(&self) -> Vec<document::Service> {
         let mut services = Vec::new();
         for verdict in self.snapshot.services.by_age() {
-            if verdict.why_not.is_some() || !verdict.refusals.is_empty() {
+            if verdict.unserved_reason.is_some() || !verdict.refusals.is_empty() {
                 services.push(service(verdict));
             }
         }
@@ -30,7 +30,8 @@ impl Report<'_> {
         let has_invalid_options = verdict.request.attributes.is_none() && !verdict.refusals.is_empty();
         let is_unannounced = self.snapshot.unannounced.contains(&verdict.name);
         // Other nodes may serve what this one does not, so only reasons that apply to all nodes count.
-        let is_unserved = verdict.why_not.is_some() && (verdict.is_general || has_invalid_options || is_unannounced);
+        let is_unserved = verdict.unserved_reason.is_some()
+            && (verdict.is_reason_cluster_wide || has_invalid_options || is_unannounced);
 
         // Placement lists each Service that it handles, with `None` while no owner announces it.
         let is_placed_without_owner = self.snapshot.placements.services.get(&verdict.name) == Some(&None);
@@ -46,7 +47,7 @@ fn service(verdict: &ServiceVerdict) -> document::Service {
     document::Service {
         name: verdict.name.to_string(),
         addresses: verdict.addresses.iter().map(ToString::to_string).collect(),
-        why_not: verdict.why_not.clone(),
+        why_not: verdict.unserved_reason.clone(),
         refused: verdict.refusals.clone(),
     }
 }

@@ -272,12 +272,12 @@ fn verdict(name: &str, created: i64) -> ServiceVerdict {
         interface: Interface::None,
         nodes: Nodes::All,
         served: Vec::new(),
-        why_not: Some("reason".to_owned()),
-        is_general: false,
+        unserved_reason: Some("reason".to_owned()),
+        is_reason_cluster_wide: false,
         awaits_cleanup: false,
         refusals: Vec::new(),
         is_status_wrong: false,
-        is_here: false,
+        is_served_here: false,
         needs_address: false,
     }
 }
@@ -311,11 +311,14 @@ fn vips_and_services_are_listed_oldest_first() {
 
 #[test]
 fn a_service_is_down_only_if_no_other_node_can_be_serving_it() {
-    let placed =
-        |name, created| ServiceVerdict { served: vec![[10, 0, 0, 9].into()], why_not: None, ..verdict(name, created) };
+    let placed = |name, created| ServiceVerdict {
+        served: vec![[10, 0, 0, 9].into()],
+        unserved_reason: None,
+        ..verdict(name, created)
+    };
     let mut node = with_services([
         verdict("endpoints-elsewhere", 1),
-        ServiceVerdict { is_general: true, ..verdict("no-endpoints", 2) },
+        ServiceVerdict { is_reason_cluster_wide: true, ..verdict("no-endpoints", 2) },
         ServiceVerdict { addresses: Vec::new(), ..verdict("pending", 3) },
         ServiceVerdict { addresses: Vec::new(), refusals: vec!["taken".to_owned()], ..verdict("refused", 4) },
         placed("owned", 5),
