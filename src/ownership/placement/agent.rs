@@ -13,6 +13,7 @@ mod failover;
 mod failures;
 mod grants;
 mod legacy;
+mod successors;
 mod types;
 mod watch_check;
 
@@ -29,7 +30,7 @@ use super::recovery::Recoveries;
 use super::report::{Impairment, MemberState, Profile, Progress};
 use super::roster::{Roster, Source};
 use super::storage::{Form, PlanStore};
-use super::succession::Succession;
+use super::succession::{Assigner, FormerPeers, Succession};
 use crate::base::keyed::Map;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::ObjectName;
@@ -78,8 +79,9 @@ pub(crate) struct Agent {
     grace: Grace,
     /// What the last evaluation has decided to store and to revoke.
     decision: Decision,
-    /// Whether the plan in `decision` is to be stored whole or in shards.
-    decision_form: Form,
+    /// Whether the plan in `decision` is to be stored whole or in shards. `None` if nothing was decided, so that there
+    /// is no plan to store.
+    decision_form: Option<Form>,
     /// The last plan write or revocation, which paces the next one.
     last_command: Option<SentCommand>,
     /// Detects a watch that has missed the effect of a revocation.
@@ -101,6 +103,12 @@ pub(crate) struct Agent {
     was_api_failing: bool,
     /// Whether this node names no successors, because its only candidate is the coordinator of a large cluster.
     is_unmonitored: bool,
+
+    // The cells of a large cluster.
+    /// Assigns the members to cells, while this node is the coordinator.
+    cell_assigner: Assigner,
+    /// The processes that have just left this node's cell, and whose heartbeats it still acknowledges.
+    former_peers: FormerPeers,
 }
 
 impl Agent {
@@ -132,7 +140,7 @@ impl Agent {
             is_released: false,
             is_coordinator: false,
             decision: Decision::default(),
-            decision_form: Form::Whole,
+            decision_form: None,
             last_command: None,
             watch_check: WatchCheck::default(),
             upgraded_since: None,
@@ -140,6 +148,8 @@ impl Agent {
             knows_all_members: false,
             was_api_failing: false,
             is_unmonitored: false,
+            cell_assigner: Assigner::default(),
+            former_peers: FormerPeers::default(),
         }
     }
 
@@ -182,15 +192,17 @@ impl Agent {
     /// The records to watch, if any. `is_holder` is whether this node holds the Services lease.
     pub(crate) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<WatchScope> {
         if self.planner.is_some() {
+            // If every node of a large cluster watched all members, the load on the API would be quadratic.
             let is_large = self.plan_store.plan().is_some_and(|plan| plan.is_large);
             return Some(if is_large && !is_holder { self.follower_scope() } else { WatchScope::All });
         }
 
-        // Without an election every node advertises, and an impaired one withdraws its routes only if a healthier one
-        // exists. It therefore watches just those nodes, and a healthy node watches none.
+        // Without an election the member Leases are optional, so a node that is denied access does without them.
         if self.failures.is_denied() {
             return None;
         }
+        // Every node advertises, and an impaired one withdraws its routes only if a healthier one exists. It therefore
+        // watches just those nodes, and a healthy node watches none.
         let impairments = &profile?.impairments;
         if impairments.contains(&Impairment::NotReady) || impairments.contains(&Impairment::Excluded) {
             return Some(WatchScope::Healthy);
@@ -306,11 +318,14 @@ impl Agent {
             self.is_dirty = true;
         }
 
-        let has_epoch_ended = previous_epoch != self.membership.epoch() || was_taken != self.membership.is_taken();
-        if has_epoch_ended {
+        // The duties also end if another process with this node's name has taken the member Lease, or has left it.
+        let has_new_epoch = previous_epoch != self.membership.epoch();
+        let has_writer_changed = was_taken != self.membership.is_taken();
+        if has_new_epoch || has_writer_changed {
             match previous_extension {
                 // An ARP owner in holdover yields each address when it receives the next owner's announcement.
                 Some(extension) if self.settings.announce_mode.uses_arp() => self.duties.hand_over(extension.until),
+                // Any other owner serves no longer than the old epoch entitled it to.
                 Some(_) | None => self.duties.retire(previous_until.unwrap_or(at.now)),
             }
             self.is_dirty = true;
@@ -326,7 +341,8 @@ impl Agent {
             self.evaluate(at, inputs, profile);
         }
 
-        let state = self.member_state(inputs.term.is_some());
+        let is_holder = inputs.term.is_some();
+        let state = self.member_state(is_holder);
         let is_owner = !self.duties().is_empty();
         let content = ReportContent { state, profile: &self.profile, progress: &self.progress, is_owner };
         let request = self.membership.poll(at.now, content);
@@ -408,8 +424,9 @@ impl Agent {
         self.progress.is_absent = self.is_absent();
         self.progress.follows_leases = self.ignored_revision();
 
-        self.decision = self.decide(at, inputs).unwrap_or_default();
-        self.decision_form = self.choose_form(at.now);
+        let decision = self.decide(at, inputs);
+        self.decision_form = decision.as_ref().map(|decision| self.choose_form(at.now, &decision.plan));
+        self.decision = decision.unwrap_or_default();
         if !self.is_coordinator {
             self.clear_coordinator_state(was_coordinator);
         }

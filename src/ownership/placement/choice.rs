@@ -7,25 +7,29 @@
 //! - a healthier node, unless that has just had the same fault;
 //! - a preferred node, if the Service asks to fail back;
 //! - a *newcomer*, a node that has only just joined, if the unit was placed recently.
+//!
+//! [`Chooser::choose`] narrows the nodes down in three steps, each in a module of its own: `eligible` finds those that
+//! can serve the unit, `health` compares their faults, and `moves` decides whether a move is worth its interruption.
 
-use std::cell::OnceCell;
+mod eligible;
+mod health;
+mod moves;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Duration;
 
 use super::demand::Demand;
-use super::eligibility::{Candidate, Obstacle, explain};
+use super::eligibility::{Candidate, Obstacle};
 use super::hints::Hints;
 use super::plan::Node;
 use super::planner::PlannerInputs;
-use super::recovery;
-use super::report::{Impairment, Penalty};
+use super::report::Penalty;
 use super::roster::Member;
 use crate::base::time::Instant;
-
-/// How long a preferred node must have been healthy before an address fails back to it.
-pub(crate) const FAIL_BACK_DELAY: Duration = Duration::from_secs(10);
+use moves::CurrentPlacement;
+#[cfg(test)]
+pub(crate) use moves::FAIL_BACK_DELAY;
 
 /// How addresses without a preference are distributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,7 @@ pub(crate) enum Strategy {
     Spread,
 }
 
+/// Nodes with their member Leases, ordered by name.
 type Members<'a> = Vec<(&'a Node, &'a Member)>;
 
 /// The number of addresses at the start of a round.
@@ -105,70 +110,6 @@ struct Rank {
     is_not_coordinator: bool,
 }
 
-/// An owner that is less healthy than another eligible node, or has lost its carrier.
-struct ImpairedOwner<'a> {
-    member: &'a Member,
-    lacks_carrier: bool,
-}
-
-/// A unit that may stay on its node.
-struct CurrentPlacement<'a> {
-    node: &'a Node,
-    hints: UnitHints<'a>,
-    /// The number of its demands.
-    size: usize,
-    /// The nodes that have just joined. `None` unless the unit was placed recently.
-    newcomers: Option<&'a BTreeSet<Node>>,
-}
-
-/// Whether a node justifies moving a unit away from an equally healthy one.
-enum MoveVerdict {
-    Move,
-    Stay,
-    /// The node is a newcomer, and the load decides.
-    ByLoad {
-        evens_out: bool,
-    },
-    /// The unit fails back to the node once that has been healthy for long enough.
-    FailBackAt(Instant),
-}
-
-/// Tests one demand against many nodes.
-struct DemandCheck<'a> {
-    chooser: &'a Chooser<'a>,
-    demand: &'a Demand,
-    /// Finding this out searches the links of all nodes, so it is done at most once.
-    is_on_a_lan: OnceCell<bool>,
-}
-
-impl DemandCheck<'_> {
-    fn obstacle(&self, node: &Node, member: &Member) -> Option<Obstacle> {
-        self.chooser.candidate(node, member).obstacle(self.demand, || self.is_on_a_lan())
-    }
-
-    fn is_on_a_lan(&self) -> bool {
-        *self.is_on_a_lan.get_or_init(|| self.chooser.is_on_a_lan(self.demand.address))
-    }
-
-    /// Why none of the nodes that the earlier demands of the unit have left can serve this one.
-    fn explain_unserved(&self) -> String {
-        let candidates = &self.chooser.candidates;
-        let mut staying_nodes = candidates.iter().filter(|(_, member)| !member.report.profile.is_leaving());
-        let is_servable_alone = staying_nodes.any(|(node, member)| self.obstacle(node, member).is_none());
-        if is_servable_alone {
-            return format!(
-                "no node can serve {} together with the addresses that it is grouped with; align the endpoints and \
-                 node selectors of their Services",
-                self.demand.address
-            );
-        }
-
-        // Obstacles are ordered as they are checked, so the greatest is that of the node that came closest.
-        let furthest_obstacle = candidates.iter().filter_map(|(node, member)| self.obstacle(node, member)).max();
-        explain(self.demand, furthest_obstacle.as_ref())
-    }
-}
-
 /// Chooses the nodes for the units of one planning round, and updates the load of the nodes after each choice.
 pub(crate) struct Chooser<'a> {
     inputs: PlannerInputs<'a>,
@@ -215,6 +156,7 @@ impl<'a> Chooser<'a> {
         let is_on_ideal_node = current.is_some_and(|node| self.is_ideal(node, unit));
         let depends_on_all_members = hints.fails_back() || !is_on_ideal_node;
         let mut choice = Choice { node: current.cloned(), depends_on_all_members, ..Choice::default() };
+        // No node is healthier, and neither a fail-back nor a newcomer can attract the unit.
         if !depends_on_all_members && newcomers.is_none() {
             return choice;
         }
@@ -226,7 +168,7 @@ impl<'a> Chooser<'a> {
         let impaired_owner =
             current.and_then(|node| self.impaired_owner(node, unit, &eligible_nodes, &choice.unserved));
         if let Some(owner) = impaired_owner {
-            eligible_nodes.retain(|(_, other)| self.is_better(other, &owner, unit));
+            eligible_nodes.retain(|(_, other)| self.is_healthier_than(other, &owner, unit));
             if eligible_nodes.is_empty() {
                 return choice;
             }
@@ -247,65 +189,11 @@ impl<'a> Chooser<'a> {
             }
         }
 
-        let best = eligible_nodes.into_iter().min_by_key(|(node, member)| self.rank(node, member, hints));
-        choice.node = best.map(|(node, _)| node.clone());
-        self.move_load(current, choice.node.as_ref(), unit.len() - choice.unserved.len());
+        let best_node = eligible_nodes.into_iter().min_by_key(|(node, member)| self.rank(node, member, hints));
+        choice.node = best_node.map(|(node, _)| node.clone());
+        let served_count = unit.len() - choice.unserved.len();
+        self.move_load(current, choice.node.as_ref(), served_count);
         choice
-    }
-
-    /// The `nodes` that justify moving a unit whose node is as healthy. Notes in `choice` what could change that.
-    fn filter_improvements(
-        &self,
-        nodes: Members<'a>,
-        placement: &CurrentPlacement<'_>,
-        choice: &mut Choice<'_>,
-    ) -> Members<'a> {
-        let mut improvements = Vec::new();
-        for (node, member) in nodes {
-            let is_improvement = match self.judge_move(node, member, placement) {
-                MoveVerdict::Move => true,
-                MoveVerdict::Stay => false,
-                MoveVerdict::ByLoad { evens_out } => {
-                    choice.depends_on_load = true;
-                    evens_out
-                }
-                MoveVerdict::FailBackAt(fail_back_at) => {
-                    choice.deadline = Some(choice.deadline.map_or(fail_back_at, |deadline| deadline.min(fail_back_at)));
-                    false
-                }
-            };
-            if is_improvement {
-                improvements.push((node, member));
-            }
-        }
-        improvements
-    }
-
-    /// Decides whether `node` justifies a move away from the current node, which is as healthy.
-    fn judge_move(&self, node: &Node, member: &Member, placement: &CurrentPlacement<'_>) -> MoveVerdict {
-        if node == placement.node || !member.report.profile.suspected.is_empty() {
-            return MoveVerdict::Stay;
-        }
-
-        let order = placement.hints.preference(node).cmp(&placement.hints.preference(placement.node));
-        let is_preferred = order.is_lt();
-        let is_newcomer = placement.newcomers.is_some_and(|newcomers| newcomers.contains(node));
-        if is_newcomer {
-            // The load decides only between equally preferred nodes, and only if addresses are spread.
-            if order.is_ne() || self.strategy == Strategy::Pack {
-                return if is_preferred { MoveVerdict::Move } else { MoveVerdict::Stay };
-            }
-            // A move must even out the load, so the owner keeps at least the average.
-            let remaining = self.load(placement.node).saturating_sub(placement.size);
-            return MoveVerdict::ByLoad { evens_out: remaining >= self.average_load && self.load(node) < remaining };
-        }
-        if !is_preferred || !placement.hints.fails_back() {
-            return MoveVerdict::Stay;
-        }
-
-        // The delay keeps a flapping node from attracting the address each time.
-        let fail_back_at = member.steady_since + FAIL_BACK_DELAY;
-        if self.inputs.at.now >= fail_back_at { MoveVerdict::Move } else { MoveVerdict::FailBackAt(fail_back_at) }
     }
 
     fn rank(&self, node: &Node, member: &Member, hints: UnitHints<'_>) -> Rank {
@@ -326,56 +214,6 @@ impl<'a> Chooser<'a> {
         matches!(obstacle, Some(Obstacle::NoCarrier(_)))
     }
 
-    /// The unit's owner, if its health or its carrier is about to cost it the unit.
-    fn impaired_owner(
-        &self,
-        node: &Node,
-        unit: &[&Demand],
-        eligible_nodes: &Members<'a>,
-        unserved: &[(&Demand, String)],
-    ) -> Option<ImpairedOwner<'a>> {
-        if !self.is_candidate(node) {
-            return None;
-        }
-        let member = self.inputs.roster.get(node)?;
-        let lowest_penalty = eligible_nodes.iter().map(|(_, other)| self.penalty(other, unit)).min()?;
-
-        let mut lacks_carrier = false;
-        for demand in unit.iter().filter(|demand| !is_unserved(unserved, demand)) {
-            match self.obstacle(node, member, demand) {
-                None => {}
-                Some(Obstacle::NoCarrier(_)) => lacks_carrier = true,
-                // The owner is no longer eligible, so the unit has to move whatever the other nodes' health.
-                Some(
-                    Obstacle::NoEndpoint
-                    | Obstacle::NotAdvertised
-                    | Obstacle::NotSelected
-                    | Obstacle::NoInterface(_)
-                    | Obstacle::OtherNetwork,
-                ) => {
-                    return None;
-                }
-            }
-        }
-        let is_outranked = lacks_carrier || lowest_penalty < self.penalty(member, unit);
-        is_outranked.then_some(ImpairedOwner { member, lacks_carrier })
-    }
-
-    /// Whether `other` is a better place than `owner`, apart from the faults that they share.
-    fn is_better(&self, other: &Member, owner: &ImpairedOwner<'_>, unit: &[&Demand]) -> bool {
-        // Until the grace period ends, reports may have been delayed by an API outage.
-        let shared = recovery::shared(owner.member, other, self.inputs.grace.until());
-        if owner.lacks_carrier && !shared.contains(&Impairment::Disconnected) {
-            return true;
-        }
-
-        // Doubt favors the owner: the other node's suspicions count as faults, and the owner's shared faults do not.
-        let suspected = other.report.profile.suspected.iter().copied();
-        let other_penalty = suspected.fold(self.penalty(other, unit), Penalty::with);
-        let owner_penalty = shared.into_iter().fold(self.penalty(owner.member, unit), Penalty::without);
-        other_penalty < owner_penalty
-    }
-
     fn obstacle(&self, node: &Node, member: &Member, demand: &Demand) -> Option<Obstacle> {
         self.candidate(node, member).obstacle(demand, || self.is_on_a_lan(demand.address))
     }
@@ -388,36 +226,6 @@ impl<'a> Chooser<'a> {
             && unit.iter().all(|demand| self.obstacle(node, member, demand).is_none())
     }
 
-    /// The nodes that can serve the unit, and the demands that they cannot serve. A demand that would leave no node is
-    /// skipped, so that it cannot take down the older Services that it shares an address with.
-    fn find_eligible<'d>(
-        &self,
-        unit: &[&'d Demand],
-        current: Option<&Node>,
-    ) -> (Members<'a>, Vec<(&'d Demand, String)>) {
-        let mut nodes = self.candidates.clone();
-        // A node that is shutting down gets no new unit, but keeps one that no other node can serve.
-        nodes.retain(|(node, member)| !member.report.profile.is_leaving() || Some(*node) == current);
-
-        let mut unserved = Vec::new();
-        for demand in unit {
-            let check = DemandCheck { chooser: self, demand, is_on_a_lan: OnceCell::new() };
-            let mut remaining = nodes.clone();
-            remaining.retain(|(node, member)| check.obstacle(node, member).is_none());
-            if remaining.is_empty() {
-                unserved.push((*demand, check.explain_unserved()));
-            } else {
-                nodes = remaining;
-            }
-        }
-
-        // No demand has narrowed the list, but there is nothing to place.
-        if unserved.len() == unit.len() {
-            nodes.clear();
-        }
-        (nodes, unserved)
-    }
-
     fn candidate<'n>(&'n self, name: &'n str, member: &'n Member) -> Candidate<'n> {
         let labels = self.inputs.inventory.get(name).map(|node| &node.labels);
         Candidate { name, profile: &member.report.profile, labels }
@@ -426,32 +234,6 @@ impl<'a> Chooser<'a> {
     /// Whether any node is attached to the address's subnet.
     fn is_on_a_lan(&self, address: IpAddr) -> bool {
         self.inputs.links().any(|link| link.contains(address))
-    }
-
-    /// Whether the member has failed to announce the whole unit, or an address of its oldest Service.
-    fn has_failed(&self, member: &Member, unit: &[&Demand]) -> bool {
-        let failed = &member.report.progress.failed;
-        if unit.iter().all(|demand| failed.contains(&demand.address)) {
-            return true;
-        }
-
-        // Otherwise a move also interrupts the working addresses of the unit, so it is tried only once. If a second
-        // node fails too, the fault is probably not the node's.
-        let Some(oldest) = unit.first() else { return false };
-        let mut oldest_service_demands = unit.iter().filter(|demand| demand.service == oldest.service);
-        oldest_service_demands.any(|demand| failed.contains(&demand.address) && !self.fails_on_several_nodes(demand))
-    }
-
-    /// The member's penalty as the owner of `unit`.
-    fn penalty(&self, member: &Member, unit: &[&Demand]) -> Penalty {
-        let penalty = member.report.profile.penalty();
-        if self.has_failed(member, unit) { penalty.with(Impairment::Failed) } else { penalty }
-    }
-
-    fn fails_on_several_nodes(&self, demand: &Demand) -> bool {
-        let failing_nodes =
-            self.candidates.iter().filter(|(_, member)| member.report.progress.failed.contains(&demand.address));
-        failing_nodes.count() > 1
     }
 
     fn load(&self, node: &Node) -> usize {

@@ -48,6 +48,7 @@ impl Duty {
         if *entry.owner == *node {
             return match entry.phase {
                 Phase::Offered { .. } => self.await_successor(now, is_api_down),
+                // No successor follows, so there is nothing to overlap with.
                 Phase::Releasing { .. } => None,
                 // The assignment is to an earlier epoch of this node.
                 Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } => self.keep_if_ending(),
@@ -61,6 +62,7 @@ impl Duty {
             // The successor has confirmed its announcement.
             Some(self.with_limit(overlap_end(now)))
         } else {
+            // The address has another owner, and no handover to it has begun.
             None
         }
     }
@@ -182,12 +184,14 @@ impl Duties {
         let now = inputs.now;
         let previous_duty = self.all.get(&address).copied();
         let entry = self.entries.get(&address);
+        // An address that is offered to another node or released is no regular duty any more.
         if context.is_epoch_current
             && let Some(Entry { owner, term, prepend, needs_probe, phase }) = entry
             && **owner == *inputs.node
             && matches!(phase, Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. })
         {
             let tenure = if *needs_probe { Tenure::First } else { Tenure::Settled };
+            // A new term is a new assignment, even if the node has served the address before.
             let since = match previous_duty {
                 Some(duty) if duty.term == *term => duty.since,
                 Some(_) | None => now,

@@ -1,4 +1,6 @@
 //! The annotations and advertisements that steer a Service to particular nodes.
+//!
+//! An *advertisement* is an L2Advertisement of MetalLB. It limits the nodes that may announce the addresses of a pool.
 
 mod selector;
 
@@ -17,7 +19,12 @@ pub(crate) const INTERFACE: &str = "kube-vip.io/serviceInterface";
 /// The maximum number of preferred nodes, and of requirements in a selector.
 pub(crate) const MAX_ITEMS: usize = 32;
 
-/// The nodes that one advertisement selects, each with its weight.
+/// The position of a node that the Service does not list among its preferred ones.
+const UNLISTED_POSITION: usize = MAX_ITEMS;
+/// Added to the position of a node without an egress pod, so that it ranks behind every node that has one.
+const NO_EGRESS_OFFSET: usize = UNLISTED_POSITION + 1;
+
+/// The nodes that one advertisement selects, each with its weight. A higher weight makes a node more preferred.
 pub(crate) type NodeGroup = BTreeMap<String, u32>;
 
 /// The placement annotations of one Service, and the nodes that its advertisements select.
@@ -39,7 +46,8 @@ pub(crate) struct Hints {
 }
 
 impl Hints {
-    /// Makes the address follow the pods on these nodes.
+    /// The hints for an egress address, which follows the pods on `egress_nodes`. It fails back, because it has to move
+    /// with the pods even if its node stays healthy.
     pub(crate) fn following(&self, egress_nodes: BTreeSet<String>) -> Self {
         Self { fails_back: true, egress_nodes, ..self.clone() }
     }
@@ -69,9 +77,8 @@ impl Hints {
             return usize::MAX - usize::try_from(weight).unwrap_or(usize::MAX);
         }
 
-        let position = self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS);
+        let position = self.preferred.iter().position(|preferred| preferred == node).unwrap_or(UNLISTED_POSITION);
         let suits_egress = self.egress_nodes.is_empty() || self.egress_nodes.contains(node);
-        // A node without an egress pod ranks behind every node that has one.
-        if suits_egress { position } else { MAX_ITEMS + 1 + position }
+        if suits_egress { position } else { NO_EGRESS_OFFSET + position }
     }
 }

@@ -7,19 +7,22 @@
 //!
 //! The session also *fences* the node, which suspends the entitlement, when its successors stop acknowledging
 //! heartbeats. They may then revoke the epoch early.
+//!
+//! `reading` decides what a Lease means that this process finds in the API, such as that of its predecessor.
 
+mod reading;
 mod requests;
 
 use std::time::Duration;
 
-use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report, Stored};
+use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report};
 use super::succession::{Cell, CellReport};
 use crate::base::time::Instant;
-use crate::ownership::election::candidates::{self, GONE_AFTER};
+use crate::ownership::election::candidates;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{AnnounceMode, Extension};
-use crate::ownership::session::{HoldoverPolicy, Session, is_same_host};
+use crate::ownership::session::{HoldoverPolicy, Session};
 use crate::settings::LeaseConfig;
 pub(super) use requests::NextRequest;
 pub(crate) use requests::{Request, RequestFailure, Response};
@@ -32,9 +35,6 @@ const SUSPICION_TIME: Duration = Duration::from_millis(500);
 /// An idle member renews as rarely as a candidate of an election.
 const IDLE_RENEWAL_PERIOD: Duration = candidates::PERIOD;
 const MICROS_PER_MILLI: i64 = 1000;
-
-/// Limits the lease duration that another process's report can make this one wait for.
-const MAX_FOREIGN_DURATION: Duration = Duration::from_secs(3600);
 
 /// What this node wants to publish.
 #[derive(Clone, Copy, Debug)]
@@ -196,7 +196,7 @@ impl Membership {
 
         // A write needs the epoch and the stored version, and only a read supplies them.
         let Some(epoch) = self.epoch else { return NextRequest::Send(self.start_read(now)) };
-        let StoredLease::Writable { version, report: stored } = &self.stored else {
+        let StoredLease::Writable { version, report: stored_report } = &self.stored else {
             return NextRequest::Send(self.start_read(now));
         };
 
@@ -206,14 +206,16 @@ impl Membership {
         let content = ReportContent { state, ..content };
 
         let is_stored_report_current =
-            stored.as_ref().is_some_and(|stored| stored.epoch == epoch && self.is_up_to_date(stored, content));
+            stored_report.as_ref().is_some_and(|stored| stored.epoch == epoch && self.is_up_to_date(stored, content));
         let write_at = self.session.write_at(self.renew_at);
-        // A fenced node whose path is dead stays silent, so that its epoch is revoked and its addresses move at once.
-        if (is_stored_report_current || self.session.is_fenced()) && now < write_at {
+        // A changed report does not wait for the next renewal. A fenced node whose path is dead stays silent though, so
+        // that its epoch is revoked and its addresses move at once.
+        let can_wait = is_stored_report_current || self.session.is_fenced();
+        if can_wait && now < write_at {
             return NextRequest::At(write_at);
         }
 
-        let is_tentative = self.is_disconnection_tentative(stored.as_deref(), content.profile);
+        let is_tentative = self.is_disconnection_tentative(stored_report.as_deref(), content.profile);
         let version = version.clone();
         let report = self.start_write(now, epoch, content, is_tentative);
         NextRequest::Send(Request::Write { version, report })
@@ -330,6 +332,7 @@ impl Membership {
 
     fn handle_failure(&mut self, now: Instant, sent: Instant, failure: &RequestFailure) {
         self.earliest_request_at = match failure {
+            // The API works, and a read shows who has changed the Lease.
             RequestFailure::Conflict => sent + MIN_INTERVAL,
             RequestFailure::Unavailable(_) => self.session.retry_at(sent),
             RequestFailure::Denied(_) if self.is_denied_briefly(now) => self.session.retry_at(sent),
@@ -341,75 +344,5 @@ impl Membership {
         if !self.is_taken() {
             self.stored = StoredLease::Unknown;
         }
-    }
-
-    /// Continues from the last report of the previous process on this node.
-    fn inherit(&mut self, now: Instant, previous: &Report) {
-        if let Some(group) = &previous.group {
-            self.session.inherit_absence(now, group, previous.state == MemberState::Revoked);
-        }
-        // The process stays in its predecessor's cell, because only those members can tell whether they have replaced
-        // it.
-        if let Some(cell) = previous.cell() {
-            self.cell = Some(CellReport { id: Some(cell), ..CellReport::default() });
-        }
-    }
-
-    /// Applies a consistent read, which decides whether the epoch continues. `stored` is `None` if the Lease does not
-    /// exist, and its value is `None` if the report cannot be parsed.
-    fn handle_read(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
-        let version = stored.as_ref().map(|stored| stored.version.clone());
-        let report = stored.and_then(|stored| stored.value);
-        let is_first_read = self.epoch.is_none() && !self.is_taken();
-        if is_first_read && let Some(previous) = &report {
-            self.inherit(at.now, previous);
-        }
-
-        match report.filter(|report| report.state != MemberState::Revoked) {
-            // The epoch continues.
-            Some(report) if report.instance == self.instance => {}
-            // A restarted process continues its predecessor's epoch, whose addresses may still be bound on this host.
-            Some(report) if is_first_read && is_same_host(&report.instance, &self.instance) => {
-                self.epoch = Some(report.epoch);
-                let was_active = report.state == MemberState::Active;
-                self.inherited_until = if was_active { Some(at.now + self.config.duration) } else { None };
-            }
-            // Another process has this node's name.
-            Some(report) if !is_first_read || report.state == MemberState::Active => {
-                if let Some(version) = &version {
-                    let free_at = self.foreign_expiry(at.now, version, &report);
-                    if at.now < free_at {
-                        self.defer_to(at.now, version, &report, free_at);
-                        return;
-                    }
-                }
-                self.renew_epoch(at);
-            }
-            // The Lease is missing, revoked, or left idle by another host.
-            Some(_) | None => self.renew_epoch(at),
-        }
-        self.stored = StoredLease::Writable { version, report: None };
-    }
-
-    /// When the Lease that another process has written expires, counted from when this version was first read.
-    fn foreign_expiry(&self, now: Instant, version: &Version, report: &Report) -> Instant {
-        if let StoredLease::Taken { version: taken_version, free_at, .. } = &self.stored
-            && taken_version == version
-        {
-            return *free_at;
-        }
-        match report.state {
-            MemberState::Active => now + report.duration().min(MAX_FOREIGN_DURATION),
-            MemberState::Idle | MemberState::Revoked => now + GONE_AFTER,
-        }
-    }
-
-    /// Leaves the Lease to the process that wrote `report`, and keeps reading it until `free_at`.
-    fn defer_to(&mut self, now: Instant, version: &Version, report: &Report, free_at: Instant) {
-        let is_same_host = is_same_host(&report.instance, &self.instance);
-        self.stored = StoredLease::Taken { version: version.clone(), free_at, is_same_host };
-        self.session.relinquish();
-        self.session.store_answered(now);
-        self.earliest_request_at = free_at.min(now + self.config.retry_period);
     }
 }

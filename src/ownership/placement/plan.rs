@@ -1,4 +1,4 @@
-//! The plan: the owner of every placed address, and its stored form.
+//! The plan: the owner of every placed address. `document` has its stored form.
 //!
 //! The coordinator writes the plan. It advances an entry to the next [`Phase`] when the owner has acknowledged the
 //! last:
@@ -7,14 +7,15 @@
 //! Starting ─► Settled ─► Offered ─► Moving (new owner) ─► Settled ─► Releasing ─► removed
 //! ```
 
+mod document;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::report::Epoch;
 use crate::base::keyed::Map;
+pub(super) use document::{Document, NodePositions};
 
 /// How many IPv6 addresses fit in the 256 KiB of one Lease's annotations.
 pub(crate) const WHOLE_PLAN_ADDRESSES: usize = 2500;
@@ -113,7 +114,7 @@ impl Phase {
 }
 
 impl Entry {
-    /// The node that owns the address once the current change completes.
+    /// The node that owns the address once the current change completes. `None` if it is being released.
     pub(crate) const fn destination(&self) -> Option<&Node> {
         match &self.phase {
             Phase::Offered { to, .. } => Some(to),
@@ -122,43 +123,9 @@ impl Entry {
         }
     }
 
-    /// The line in the stored form. It refers to a node by its position.
-    pub(super) fn encode(&self, address: IpAddr, positions: &NodePositions<'_>) -> String {
-        let Self { owner, term, prepend, needs_probe, phase } = self;
-        let phase = match phase {
-            Phase::Starting { since } => format!(" starting {since}"),
-            Phase::Settled => String::new(),
-            Phase::Offered { since, to } => format!(" offered {since} {}", positions.of(to)),
-            Phase::Moving { since, from } => format!(" moving {since} {}", positions.of(from)),
-            Phase::Releasing { since } => format!(" releasing {since}"),
-        };
-        let probe = if *needs_probe { " probe" } else { "" };
-        format!("{address} {} {term} {prepend}{probe}{phase}", positions.of(owner))
-    }
-
-    /// Parses a line of the stored form. It refers to a node by its position in `nodes`.
-    pub(super) fn decode(line: &str, nodes: &[Node]) -> Option<(IpAddr, Self)> {
-        let fields: Vec<&str> = line.split(' ').collect();
-        let [address, owner, term, prepend, rest @ ..] = fields.as_slice() else { return None };
-        let after_probe = rest.strip_prefix(&["probe"]);
-        let phase = match after_probe.unwrap_or(rest) {
-            [] => Phase::Settled,
-            ["starting", since] => Phase::Starting { since: since.parse().ok()? },
-            ["offered", since, to] => Phase::Offered { since: since.parse().ok()?, to: node_at(nodes, to)? },
-            ["moving", since, from] => Phase::Moving { since: since.parse().ok()?, from: node_at(nodes, from)? },
-            ["releasing", since] => Phase::Releasing { since: since.parse().ok()? },
-            _ => return None,
-        };
-
-        let entry = Self {
-            owner: node_at(nodes, owner)?,
-            // A term has to fit in the MED.
-            term: term.parse::<u32>().ok()?.into(),
-            prepend: prepend.parse().ok()?,
-            needs_probe: after_probe.is_some(),
-            phase,
-        };
-        Some((address.parse().ok()?, entry))
+    /// Whether the address is being withdrawn, and gets no next owner.
+    pub(crate) const fn is_releasing(&self) -> bool {
+        matches!(self.phase, Phase::Releasing { .. })
     }
 
     /// The owner, and the other node of a handover.
@@ -168,70 +135,5 @@ impl Entry {
             Phase::Starting { .. } | Phase::Settled | Phase::Releasing { .. } => None,
         };
         std::iter::once(&self.owner).chain(other)
-    }
-}
-
-/// The position of each node in a stored list of nodes.
-pub(super) struct NodePositions<'a>(BTreeMap<&'a Node, usize>);
-
-impl<'a> NodePositions<'a> {
-    pub(super) fn new(nodes: impl Iterator<Item = &'a Node>) -> Self {
-        Self(nodes.zip(0..).collect())
-    }
-
-    /// An unlisted node gets a position beyond any list, so that readers reject the line rather than pick another node.
-    fn of(&self, node: &Node) -> usize {
-        self.0.get(node).copied().unwrap_or(usize::MAX)
-    }
-}
-
-/// The node whose position in `nodes` is the decimal number `position`.
-fn node_at(nodes: &[Node], position: &str) -> Option<Node> {
-    let position: usize = position.parse().ok()?;
-    nodes.get(position).cloned()
-}
-
-/// The stored form. Annotations are limited to 256 KiB, so each address is one short line that refers to nodes by their
-/// index: `ADDRESS OWNER TERM PREPEND [probe] [PHASE REVISION [NODE]]`.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Document {
-    revision: u64,
-    barrier: u64,
-    suspended: bool,
-    large: bool,
-    nodes: Vec<(String, Epoch)>,
-    stranded: Vec<String>,
-    addresses: Vec<String>,
-}
-
-impl Document {
-    pub(super) fn of(plan: &Plan) -> Self {
-        let positions = NodePositions::new(plan.epochs.keys());
-        Self {
-            revision: plan.revision,
-            barrier: plan.barrier,
-            suspended: plan.is_suspended,
-            large: plan.is_large,
-            nodes: plan.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
-            stranded: plan.stranded.iter().map(ToString::to_string).collect(),
-            addresses: plan.entries.iter().map(|(address, entry)| entry.encode(*address, &positions)).collect(),
-        }
-    }
-
-    /// `None` if any line is invalid.
-    pub(super) fn into_plan(self) -> Option<Plan> {
-        let nodes: Vec<(Node, Epoch)> = self.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
-        let names: Vec<Node> = nodes.iter().map(|(name, _)| name.clone()).collect();
-        let entries = self.addresses.iter().map(|line| Entry::decode(line, &names)).collect::<Option<_>>()?;
-
-        Some(Plan {
-            revision: self.revision,
-            barrier: self.barrier,
-            is_suspended: self.suspended,
-            is_large: self.large,
-            stranded: self.stranded.into_iter().map(Node::from).collect(),
-            entries,
-            epochs: nodes.into_iter().collect(),
-        })
     }
 }

@@ -101,8 +101,6 @@ impl<'a> PlannerInputs<'a> {
 /// The result of one round.
 #[derive(Debug, Default)]
 pub(crate) struct Decision {
-    /// Whether this node decided anything. If not, the other fields are empty.
-    pub(crate) is_made: bool,
     /// The plan, with an unchanged revision.
     pub(crate) plan: Plan,
     /// The members whose epochs are to be revoked.
@@ -124,8 +122,8 @@ pub(crate) struct Planner {
     configured_fence: Option<u8>,
     /// With ARP, addresses are probed for conflicts before their first use, and successors take them in an outage.
     uses_arp: bool,
-    /// The term of the Services lease in the last round.
-    term: u64,
+    /// The term of the Services lease in the last round. `None` before the first.
+    last_term: Option<u64>,
     /// Since when no node has been eligible for a placed address.
     ineligible_since: BTreeMap<IpAddr, Instant>,
     /// Until when new entries may be served by kube-vip or an older vipcast.
@@ -149,7 +147,7 @@ pub(crate) struct Planner {
 
     // The state of `fence`.
     /// The addresses that this coordinator placed without the fence, and whose owners have not failed since.
-    unfenced: BTreeSet<IpAddr>,
+    unfenced_addresses: BTreeSet<IpAddr>,
     /// Since when each address that is kept only for its prepend count has had no owner.
     vacant_since: BTreeMap<IpAddr, Instant>,
     /// When the routes of all previous owners have expired.
@@ -180,8 +178,8 @@ impl Planner {
             ineligible_since: BTreeMap::new(),
             spread_until: Schedule::default(),
             established_nodes: BTreeSet::new(),
-            unfenced: BTreeSet::new(),
-            term: 0,
+            unfenced_addresses: BTreeSet::new(),
+            last_term: None,
             vacant_since: BTreeMap::new(),
             stale_routes_until: None,
             legacy_owners_until: None,
@@ -216,10 +214,10 @@ impl Planner {
     /// Runs the steps that the module comment lists.
     fn run_round<'a>(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'a>) -> Round<'a> {
         let mut round = Round::new(current, inputs, Fence::new(self.configured_fence, inputs.roster));
-        if self.term != inputs.term {
+        if self.last_term != Some(inputs.term) {
             // Owners may have failed under another coordinator.
-            self.unfenced.clear();
-            self.term = inputs.term;
+            self.unfenced_addresses.clear();
+            self.last_term = Some(inputs.term);
         }
         // A node that was removed from the cluster joins as a new one.
         self.established_nodes.retain(|node| inputs.is_known(node));
@@ -244,7 +242,8 @@ impl Planner {
         round
     }
 
-    /// Adds an address to the round, and applies what its owner has done.
+    /// Adds an address to those that the round evaluates, and applies what its owner has done. The entry of an owner
+    /// that is gone moves from the ledger to the round's orphans, which `steering` gives to another node.
     fn visit(&mut self, round: &mut Round<'_>, address: IpAddr) {
         let is_first_visit = round.visited.insert(address);
         if !is_first_visit {
@@ -255,7 +254,7 @@ impl Planner {
         let entry = match self.cache.ledger.entries().get(&address).cloned() {
             Some(entry) if round.status_of(&entry.owner) == OwnerStatus::Gone => {
                 // Routers may keep the failed owner's route.
-                self.unfenced.remove(&address);
+                self.unfenced_addresses.remove(&address);
                 round.orphans.insert(address, entry);
                 None
             }
@@ -264,7 +263,8 @@ impl Planner {
                 round.advance(address, entry)
             }
             None => {
-                self.unfenced.remove(&address);
+                // The address has left the plan, so nothing is known about its routes any more.
+                self.unfenced_addresses.remove(&address);
                 None
             }
         };
@@ -295,13 +295,8 @@ impl Planner {
         let entries = self.cache.ledger.entries().clone();
         let mut plan = Plan { barrier: round.barrier, entries, ..round.stored };
         self.set_member_fields(&mut plan, round.inputs.roster);
-        Decision {
-            is_made: true,
-            plan,
-            revoke: round.revoke,
-            unserved: self.cache.unserved.clone(),
-            deadline: round.deadline.into_iter().chain(self.cache.wakeups.first()).min(),
-        }
+        let deadline = [round.deadline, self.cache.wakeups.first()].into_iter().flatten().min();
+        Decision { plan, revoke: round.revoke, unserved: self.cache.unserved.clone(), deadline }
     }
 
     /// Sets the parts of the plan that follow from its entries and the members.

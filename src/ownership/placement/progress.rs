@@ -277,40 +277,53 @@ mod tests {
 
     #[test]
     fn addresses_beyond_the_list_count_as_pending() {
-        let tracker = ProgressTracker { pending: (1..5000).map(address).collect(), ..ProgressTracker::default() };
+        const ADDRESSES: usize = MAX_PENDING + 1000;
+        // All addresses but the lowest are pending.
+        let pending = (1..ADDRESSES).map(address).collect();
+        let tracker = ProgressTracker { pending, ..ProgressTracker::default() };
         let mut progress = Progress::default();
         tracker.fill_report(&mut progress);
         assert_eq!(progress.pending.len(), MAX_PENDING);
-        assert!((0..5000).all(|number| progress.is_pending(address(number)) == (number > 0)));
+        assert!(!progress.is_pending(address(0)));
+        assert!((1..ADDRESSES).all(|number| progress.is_pending(address(number))));
+    }
+
+    /// Updates `tracker` for the node `n0`, which has bound nothing, and returns how many addresses it has evaluated.
+    fn count_evaluations(tracker: &mut ProgressTracker, plan: &Plan, progress: &mut Progress) -> usize {
+        let calls = Cell::new(0);
+        let local_state = &|_| {
+            calls.set(calls.get() + 1);
+            LocalState::Absent
+        };
+        let now = Instant::from_boot(Duration::ZERO);
+        let duties = &Map::new();
+        let inputs =
+            ProgressInputs { now, node: "n0", plan: Some(plan), duties, is_renewal_overdue: false, local_state };
+        tracker.update(&inputs, progress);
+        calls.get()
     }
 
     #[test]
     fn only_a_changed_address_is_evaluated() {
+        const ADDRESSES: usize = 2000;
+        const REVISION: u64 = 5;
+        let owned_address = address(7);
+        let new_address = address(ADDRESSES);
         let entry = |phase| Entry { owner: "n0".into(), term: 1, prepend: 0, needs_probe: false, phase };
-        let entries = (0..2000).map(|number| (address(number), entry(Phase::Settled))).collect();
-        let mut plan = Plan { revision: 5, entries, ..Plan::default() };
+        let entries = (0..ADDRESSES).map(|number| (address(number), entry(Phase::Settled))).collect();
+        let mut plan = Plan { revision: REVISION, entries, ..Plan::default() };
         let mut progress = Progress::default();
-        let mut update = |tracker: &mut ProgressTracker, plan: &Plan| {
-            let calls = Cell::new(0);
-            let local_state = &|_| {
-                calls.set(calls.get() + 1);
-                LocalState::Absent
-            };
-            let now = Instant::from_boot(Duration::ZERO);
-            let duties = &Map::new();
-            let inputs =
-                ProgressInputs { now, node: "n0", plan: Some(plan), duties, is_renewal_overdue: false, local_state };
-            tracker.update(&inputs, &mut progress);
-            calls.get()
-        };
-
         let mut tracker = ProgressTracker::default();
-        assert_eq!(update(&mut tracker, &plan), 2000);
-        assert_eq!(update(&mut tracker, &plan), 0);
-        assert!(tracker.invalidate(address(7)) && !tracker.invalidate(address(2000)));
-        assert_eq!(update(&mut tracker, &plan), 1);
-        plan.entries.insert(address(2000), entry(Phase::Starting { since: 5 }));
-        assert_eq!(update(&mut tracker, &plan), 1);
-        assert_eq!(progress, Progress { applied: 5, pending: [address(2000)].into(), ..Progress::default() });
+
+        assert_eq!(count_evaluations(&mut tracker, &plan, &mut progress), ADDRESSES);
+        assert_eq!(count_evaluations(&mut tracker, &plan, &mut progress), 0);
+
+        assert!(tracker.invalidate(owned_address));
+        assert!(!tracker.invalidate(new_address));
+        assert_eq!(count_evaluations(&mut tracker, &plan, &mut progress), 1);
+
+        plan.entries.insert(new_address, entry(Phase::Starting { since: REVISION }));
+        assert_eq!(count_evaluations(&mut tracker, &plan, &mut progress), 1);
+        assert_eq!(progress, Progress { applied: REVISION, pending: [new_address].into(), ..Progress::default() });
     }
 }

@@ -49,15 +49,17 @@ impl WatchScope {
 
     /// Whether a watch with this scope shows the member Lease with `report`.
     fn includes(self, report: &Report, is_coordinator: bool) -> bool {
-        let mut impairments = report.profile.impairments.iter();
+        // The narrower scopes leave out a member whose epoch has ended.
+        if self != Self::All && report.state == MemberState::Revoked {
+            return false;
+        }
+        let impairments = &report.profile.impairments;
         match self {
             Self::All => true,
-            // The narrower scopes leave out a member whose epoch has ended.
-            _ if report.state == MemberState::Revoked => false,
             Self::Broadcast => is_coordinator,
             Self::Cell(cell) => is_coordinator || report.cell() == Some(cell),
-            Self::Healthy => impairments.all(|impairment| *impairment == Impairment::NoProxy),
-            Self::Proxied => impairments.next().is_none(),
+            Self::Healthy => impairments.iter().all(|impairment| *impairment == Impairment::NoProxy),
+            Self::Proxied => impairments.is_empty(),
         }
     }
 }
@@ -160,23 +162,31 @@ mod tests {
     use crate::integrations::kube::WatchUpdate;
     use crate::ownership::placement::agent::WatchEvent;
 
+    fn records() -> Records {
+        Records { namespace: "ns".to_owned(), name_prefix: "lock".to_owned(), timeout: Duration::ZERO }
+    }
+
+    /// The value of the broadcast label on the member Lease with `report`.
+    fn broadcast_label(report: &Report, is_coordinator: bool) -> String {
+        let lease = records().member_lease(Lease::default(), None, report, is_coordinator);
+        lease.metadata.labels.unwrap()["vipcast.io/broadcast"].clone()
+    }
+
     #[test]
     fn the_watch_of_a_cell_selects_its_members_and_the_coordinator() {
-        let records = Records { namespace: "ns".to_owned(), name_prefix: "lock".to_owned(), timeout: Duration::ZERO };
+        let records = records();
         let text = r#"{"node":"n1","instance":"n1/a","epoch":1,"state":"active","durationSeconds":5,"profile":{},"cell":{"id":7}}"#;
         let report: Report = serde_json::from_str(text).unwrap();
-        let values = [false, true].map(|is_coordinator| {
-            let lease = records.member_lease(Lease::default(), None, &report, is_coordinator);
-            lease.metadata.labels.unwrap()["vipcast.io/broadcast"].clone()
-        });
-        assert_eq!(values, ["lock-cell-7", "lock"]);
+        for (is_coordinator, label) in [(false, "lock-cell-7"), (true, "lock")] {
+            assert_eq!(broadcast_label(&report, is_coordinator), label);
+        }
         let selector = records.selector(WatchScope::Cell(report.cell().unwrap()));
         assert_eq!(selector, "vipcast.io/broadcast in (lock,lock-cell-7)");
     }
 
     #[test]
     fn a_shard_is_recognized_by_its_name_even_if_it_is_damaged() {
-        let records = Records { namespace: "ns".to_owned(), name_prefix: "lock".to_owned(), timeout: Duration::ZERO };
+        let records = records();
         let lease = records.plan_lease(&records.shard(7), SHARD, "damaged".to_owned(), None);
         assert_eq!(lease.metadata.name.as_deref(), Some("lock-placement.shard-7"));
         assert_eq!(lease.metadata.labels.as_ref().unwrap()["vipcast.io/broadcast"], "lock");
@@ -189,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_plan_write_requires_the_uid_and_version_that_the_watch_showed() {
-        let records = Records { namespace: "ns".to_owned(), name_prefix: "lock".to_owned(), timeout: Duration::ZERO };
+        let records = records();
         let preconditions = |lease: &Lease| (lease.metadata.uid.clone(), lease.metadata.resource_version.clone());
         let mut lease = records.plan_lease(&records.plan(), PLAN, String::new(), None);
         assert_eq!(preconditions(&lease), (None, None));

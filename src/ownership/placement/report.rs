@@ -1,4 +1,6 @@
 //! The content of a member Lease: a node's liveness, its health and networks, and its progress on the plan.
+//!
+//! The types are stored as JSON that other releases read too, so their fields cannot be renamed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -36,7 +38,7 @@ pub(crate) struct Report {
     /// Where the process receives heartbeats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) contact: Option<Contact>,
-    /// The nodes that may revoke the epoch before it expires.
+    /// The node and its successors, which receive its heartbeats and may revoke the epoch before it expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<Group>,
     /// The group of members that the node watches. It is set only in a large cluster.
@@ -162,11 +164,15 @@ impl Penalty {
     pub(crate) const NONE: Self = Self(0);
 
     pub(crate) const fn with(self, impairment: Impairment) -> Self {
-        Self(self.0 | 1 << impairment as u8)
+        Self(self.0 | Self::bit(impairment))
     }
 
     pub(crate) const fn without(self, impairment: Impairment) -> Self {
-        Self(self.0 & !(1 << impairment as u8))
+        Self(self.0 & !Self::bit(impairment))
+    }
+
+    const fn bit(impairment: Impairment) -> u8 {
+        1 << impairment as u8
     }
 }
 

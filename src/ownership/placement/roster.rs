@@ -72,16 +72,22 @@ impl Member {
 
     /// Whether `next` has a fault that the member did not have.
     fn has_new_fault_in(&self, next: &Profile) -> bool {
-        let profile = &self.report.profile;
-        profile != next && !Fault::of_profile(next).is_subset(&Fault::of_profile(profile))
+        has_additional_fault(next, &self.report.profile)
     }
 
     /// Whether `next` shows the end of a fault, including one that the member could not report in time.
     fn has_recovery_in(&self, next: &Profile) -> bool {
         let profile = &self.report.profile;
-        let has_lost_fault = profile != next && !Fault::of_profile(profile).is_subset(&Fault::of_profile(next));
-        has_lost_fault || !next.recovered.is_subset(&profile.recovered)
+        let has_fault_ended = has_additional_fault(profile, next);
+        let reports_new_recovery = !next.recovered.is_subset(&profile.recovered);
+        has_fault_ended || reports_new_recovery
     }
+}
+
+/// Whether `profile` shows a fault that `other` does not.
+fn has_additional_fault(profile: &Profile, other: &Profile) -> bool {
+    // Most renewals repeat the profile, and need no sets of faults.
+    profile != other && !Fault::of_profile(profile).is_subset(&Fault::of_profile(other))
 }
 
 /// The members that this node's watch shows, by node name.
@@ -111,8 +117,11 @@ impl Roster {
             return false;
         }
 
-        let is_recent = renewed.is_some_and(|time| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs());
+        // An event shows that the process has just written. A Lease in a list needs a recent timestamp for that.
+        let age_seconds = renewed.map(|time| time.seconds().abs_diff(at.wall.seconds()));
+        let is_recent = age_seconds.is_some_and(|age| age <= GONE_AFTER.as_secs());
         let was_running = source == Source::Event || is_recent;
+
         let failed_at = match previous {
             Some(previous) if !previous.has_new_fault_in(&report.profile) => previous.failed_at,
             Some(_) | None => now,

@@ -27,16 +27,16 @@ pub(crate) use {format::SHARDS, writing::ShardWrite};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StorageLimits {
     /// A plan with more entries is sharded, until half as many are left.
-    pub(crate) whole: usize,
+    pub(crate) max_whole_entries: usize,
     /// With more completed changes in the head, they are moved into shards.
-    pub(crate) recent: usize,
+    pub(crate) max_completed_changes: usize,
     /// The room for entries in the head, in bytes.
     pub(crate) budget: usize,
 }
 
 impl StorageLimits {
     /// With these limits, a change of the plan writes a few kilobytes in either form.
-    pub(crate) const DEFAULT: Self = Self { whole: 256, recent: 64, budget: ENTRY_BUDGET };
+    pub(crate) const DEFAULT: Self = Self { max_whole_entries: 256, max_completed_changes: 64, budget: ENTRY_BUDGET };
 
     /// Whether `plan` can be stored whole.
     fn fits_whole(self, plan: &Plan) -> bool {
@@ -79,8 +79,8 @@ struct Layout {
     form: Form,
     /// The shards that are not empty, by their index.
     shards: BTreeMap<usize, Arc<Shard>>,
-    /// The entries in the head, which take precedence. `None` removes an entry.
-    recent: BTreeMap<IpAddr, Option<Entry>>,
+    /// The entries in the head, which take precedence over those in the shards. `None` removes an entry.
+    overrides: BTreeMap<IpAddr, Option<Entry>>,
 }
 
 impl Layout {
@@ -89,8 +89,8 @@ impl Layout {
     }
 
     fn entry(&self, address: IpAddr) -> Option<&Entry> {
-        match self.recent.get(&address) {
-            Some(recent) => recent.as_ref(),
+        match self.overrides.get(&address) {
+            Some(head_entry) => head_entry.as_ref(),
             None => self.in_shard(address),
         }
     }
@@ -101,14 +101,15 @@ impl Layout {
 
     /// The number of removed and settled entries in the head. Any other entry is about to be written again.
     fn completed_changes(&self) -> usize {
-        let in_progress = self.recent.values().flatten().filter(|entry| entry.phase != Phase::Settled);
-        self.recent.len() - in_progress.count()
+        let changing_entries = self.overrides.values().flatten().filter(|entry| entry.phase != Phase::Settled);
+        self.overrides.len() - changing_entries.count()
     }
 
-    /// The addresses whose entries may differ from those in `other`.
-    fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a IpAddr> {
-        let replaced = self.shards.iter().filter(|(index, shard)| other.digest(**index) != Some(shard.digest));
-        replaced.flat_map(|(_, shard)| shard.entries.keys()).chain(self.recent.keys())
+    /// The addresses in the head, and in the shards that `other` does not have. An entry can differ between two layouts
+    /// only if one of them lists its address here.
+    fn unshared_addresses<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a IpAddr> {
+        let unshared_shards = self.shards.iter().filter(|(index, shard)| other.digest(**index) != Some(shard.digest));
+        unshared_shards.flat_map(|(_, shard)| shard.entries.keys()).chain(self.overrides.keys())
     }
 }
 
@@ -201,8 +202,8 @@ impl PlanStore {
     pub(crate) fn observe_shard(&mut self, slot: usize, lease: Option<ShardLease>) -> bool {
         // A head that has not arrived yet may name the shard that this event replaces.
         let revision = self.plan.as_ref().map_or(0, |plan| plan.revision);
-        let replaced = self.slots.remove(&slot);
-        if let Some(Stored { value: Some(shard), .. }) = replaced
+        let replaced_lease = self.slots.remove(&slot);
+        if let Some(Stored { value: Some(shard), .. }) = replaced_lease
             && shard.revision > revision
         {
             self.displaced_shards.insert(slot, shard);
@@ -237,15 +238,16 @@ impl PlanStore {
             self.incomplete_head = Some(IncompleteHead { head, replacement });
             return;
         };
-        let layout = Layout { form: head.form(), shards, recent: head.recent() };
+        let layout = Layout { form: head.form(), shards, overrides: head.overrides() };
 
         // Editing the previous entries keeps their storage shared, so that readers can compare the plans cheaply.
         let mut entries = self.plan.take().map(|plan| plan.entries).unwrap_or_default();
-        for address in layout.differences(&self.layout).chain(self.layout.differences(&layout)) {
+        for address in layout.unshared_addresses(&self.layout).chain(self.layout.unshared_addresses(&layout)) {
             entries.put(*address, layout.entry(*address).cloned());
         }
 
-        self.is_head_full = layout.form == Form::Sharded && layout.completed_changes() > self.limits.recent;
+        self.is_head_full =
+            layout.form == Form::Sharded && layout.completed_changes() > self.limits.max_completed_changes;
         self.displaced_shards.retain(|_, shard| shard.revision > head.plan.revision);
         self.plan = Some(Plan { entries, ..head.plan });
         self.layout = layout;
@@ -273,8 +275,8 @@ impl PlanStore {
     }
 
     fn update_lost_shards(&mut self) {
-        let lost = self.layout.shards.iter().filter(|(_, shard)| !self.is_stored(shard));
-        self.lost_shards = lost.map(|(index, _)| *index).collect();
+        let lost_shards = self.layout.shards.iter().filter(|(_, shard)| !self.is_stored(shard));
+        self.lost_shards = lost_shards.map(|(index, _)| *index).collect();
     }
 
     fn is_stored(&self, shard: &Shard) -> bool {

@@ -11,6 +11,7 @@ mod candidates;
 mod cells;
 mod former_peers;
 mod takeover;
+mod vacancy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,23 +24,13 @@ use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
-use crate::ownership::liveness::{Evidence, Extension, Guard, Holdover, Key, Opinion, Path, StoreHealth};
+use crate::ownership::liveness::{Evidence, Extension, Guard, Holdover, Key, StoreHealth};
 pub(crate) use candidates::rank_candidates;
 pub(crate) use cells::{Assigner, Cell, CellReport, requested_cell};
 pub(crate) use former_peers::FormerPeers;
 pub(crate) use takeover::AddressInputs;
 use takeover::{ClusterView, Successor, Takeover, VacantOwner};
-
-/// An owner whose addresses this node takes while the API is down.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Vacancy {
-    /// The owner's member Lease as last seen.
-    version: Version,
-    /// A live successor that ranks before this node, and takes the addresses that it can serve.
-    preceding_successor: Option<Node>,
-    /// Whether the owner's kernel has stopped answering ARP or NDP.
-    is_host_silent: bool,
-}
+use vacancy::{Vacancy, find_vacancies};
 
 /// An address that this node serves in place of its owner. It keeps the owner's term, so any later one outranks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,10 +107,6 @@ pub(crate) struct Succession {
     takeover: Takeover,
     /// Limits how long the interim addresses are served.
     holdover: Holdover,
-    /// Assigns the members to cells. It is used only on the coordinator of a large cluster.
-    pub(super) assigner: Assigner,
-    /// The processes that have just left this node's cell, and whose heartbeats it still acknowledges.
-    pub(super) former_peers: FormerPeers,
 }
 
 impl Succession {
@@ -154,7 +141,8 @@ impl Succession {
 
         self.holdover.extend(now, store);
         // A node without a path would not notice the owner's return.
-        let must_stop = !self.replaced_owners.is_empty() && (evidence.path.is_down() || self.extension(now).is_none());
+        let may_serve = !evidence.path.is_down() && self.extension(now).is_some();
+        let must_stop = !self.replaced_owners.is_empty() && !may_serve;
         if must_stop {
             self.replaced_owners.clear();
             self.takeover = Takeover::default();
@@ -179,6 +167,7 @@ impl Succession {
     pub(crate) fn update(&mut self, now: Instant, inputs: TakeoverInputs<'_>) {
         let had_no_takeover = self.replaced_owners.is_empty();
         if had_no_takeover && !self.has_vacancy() {
+            // This is the state at rest, in which no address has to be evaluated.
             self.takeover = Takeover::default();
             self.holdover = Holdover::default();
             return;
@@ -199,28 +188,28 @@ impl Succession {
 
     /// Collects what [`Takeover`] needs to know about this node and the failed owners.
     fn cluster_view(&self, inputs: &TakeoverInputs<'_>) -> ClusterView {
-        let mut vacant = BTreeMap::new();
+        let mut vacant_owners = BTreeMap::new();
         for (owner, vacancy) in &self.vacancies {
             let links = inputs.profile_of(owner).map(|profile| profile.links.clone()).unwrap_or_default();
             let preceding_successor = vacancy.preceding_successor.as_ref().and_then(|node| {
                 let profile = inputs.profile_of(node)?;
                 Some(inputs.successor(node, profile))
             });
-            vacant.insert(
+            vacant_owners.insert(
                 owner.clone(),
                 VacantOwner { links, preceding_successor, is_host_silent: vacancy.is_host_silent },
             );
         }
 
-        let mut resumed = BTreeSet::new();
+        let mut resumed_owners = BTreeSet::new();
         for (owner, replaced) in &self.replaced_owners {
             if inputs.roster.get(owner).is_some_and(|member| replaced.has_resumed(member)) {
-                resumed.insert(owner.clone());
+                resumed_owners.insert(owner.clone());
             }
         }
 
-        let own = inputs.successor(inputs.node, inputs.profile);
-        ClusterView { own, is_entitled: inputs.is_entitled, vacant, resumed }
+        let own_node = inputs.successor(inputs.node, inputs.profile);
+        ClusterView { own_node, is_entitled: inputs.is_entitled, vacant_owners, resumed_owners }
     }
 
     /// Updates the replaced owners by the addresses that have changed since `previous_interim`.
@@ -285,46 +274,4 @@ fn members_to_assess<'a>(evidence: &Evidence, roster: &'a Roster) -> Vec<(&'a No
         return Vec::new();
     }
     roster.iter().filter(|(_, member)| member.report.state == MemberState::Active).collect()
-}
-
-fn find_vacancies(now: Instant, evidence: &Evidence, roster: &Roster, lifetime: Duration) -> BTreeMap<Node, Vacancy> {
-    let mut vacancies = BTreeMap::new();
-    for (node, member) in members_to_assess(evidence, roster) {
-        if let Some(vacancy) = vacancy_of(now, evidence, member, lifetime) {
-            vacancies.insert(node.clone(), vacancy);
-        }
-    }
-    vacancies
-}
-
-/// The owner's vacancy, if it has stopped answering and no successor that could revoke its epoch has the API.
-fn vacancy_of(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration) -> Option<Vacancy> {
-    let group = owner.report.group.as_ref()?;
-    let own = evidence.own.as_ref()?;
-    let is_first_successor = group.rank(own.key)? == 0;
-    let silence = evidence.silent.get(&group.leader.key)?;
-
-    let mut preceding_successor = None;
-    if let Some(other) = group.other(own.key) {
-        // Nothing is decided until the other successor has answered or counts as absent.
-        let opinion = silence.opinions.get(&other.key)?;
-        match opinion {
-            // The other successor can revoke the epoch, or still reaches the owner.
-            Opinion::Agrees { is_store_failing: false, .. } | Opinion::Disagrees => return None,
-            // The other successor takes over too, and has the first choice of the addresses.
-            Opinion::Agrees { .. } if !is_first_successor => {
-                preceding_successor = Some(Node::from(other.node.as_str()));
-            }
-            Opinion::Agrees { .. } | Opinion::Absent => {}
-        }
-    }
-
-    // The kernel of a dead process keeps answering until its addresses expire.
-    let is_host_silent = silence.is_host_silent;
-    let is_gone = is_host_silent || now >= silence.since + lifetime;
-    // Silence proves nothing if this node's own path is in doubt.
-    if !is_gone || evidence.path != Path::Works {
-        return None;
-    }
-    Some(Vacancy { version: owner.version.clone(), preceding_successor, is_host_silent })
 }

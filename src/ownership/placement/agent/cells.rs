@@ -19,23 +19,24 @@ impl Agent {
         // Until the plan is known, a restarted process stays in the cell of the previous one.
         let is_large = self.plan().map_or(self.membership.cell().is_some(), |plan| plan.is_large);
         if !is_large {
-            self.succession.assigner = Assigner::default();
+            self.cell_assigner = Assigner::default();
             self.membership.set_cell(None);
             return;
         }
 
-        // After an outage all members look dead until they have renewed.
+        // Only live members get a cell. A narrower watch misses some, and after an API outage all look dead until they
+        // have renewed.
         let is_liveness_known =
             self.listed_scope == Some(WatchScope::All) && !self.was_api_failing && !self.grace.is_active(now);
         if !self.is_coordinator {
-            self.succession.assigner = Assigner::default();
+            self.cell_assigner = Assigner::default();
         } else if is_liveness_known {
-            self.succession.assigner.update(now, self.settings.lease.retry_period, &self.roster);
+            self.cell_assigner.update(now, self.settings.lease.retry_period, &self.roster);
         }
 
         // The coordinator receives every member's renewals, and must not search them all each time.
         let requested_id = if self.is_coordinator {
-            self.succession.assigner.requested_cell_of(&self.settings.node)
+            self.cell_assigner.requested_cell_of(&self.settings.node)
         } else {
             requested_cell(now, &self.settings.node, &self.roster)
         };
@@ -44,7 +45,7 @@ impl Agent {
         if id != self.membership.cell() {
             self.is_dirty = true;
         }
-        self.membership.set_cell(Some(CellReport { id, moves: self.succession.assigner.moves() }));
+        self.membership.set_cell(Some(CellReport { id, moves: self.cell_assigner.moves() }));
     }
 
     /// Notes which processes have left this node's watch, so that their heartbeats are still acknowledged. A node that
@@ -52,10 +53,11 @@ impl Agent {
     pub(super) fn remember_peers(&mut self, now: Instant) {
         let is_large = self.plan().is_some_and(|plan| plan.is_large);
         if !is_large || self.is_coordinator {
-            self.succession.former_peers = FormerPeers::default();
+            self.former_peers = FormerPeers::default();
             return;
         }
         let peers = self.roster.iter().filter_map(|(_, member)| member.report.contact.as_ref());
-        self.succession.former_peers.update(now, now + self.settings.lease.duration, peers);
+        let remember_until = now + self.settings.lease.duration;
+        self.former_peers.update(now, remember_until, peers);
     }
 }

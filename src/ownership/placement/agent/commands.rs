@@ -6,6 +6,7 @@ use super::super::membership::{NextRequest, RequestFailure};
 use super::super::planner::next_revision;
 use super::super::report::{MemberState, Progress, Report};
 use super::super::roster::Member;
+use super::super::storage::Form;
 use super::{Agent, Command};
 use crate::base::time::Instant;
 use crate::ownership::election::record::Version;
@@ -19,15 +20,21 @@ pub(super) struct SentCommand {
     completed_at: Option<Instant>,
 }
 
+/// A write that has to be made. Its [`Command`] is built only once it can be sent.
+#[derive(Clone, Copy)]
+enum NeededWrite<'a> {
+    Revocation(&'a Member),
+    /// The plan that was last decided, in this form.
+    Plan(Form),
+}
+
 impl Agent {
     /// The command to send now, if any, and otherwise when to poll again.
     pub(super) fn next_command(&mut self, now: Instant) -> NextRequest<Command> {
-        // A revocation comes first, because the plan cannot reassign the member's addresses without it.
-        let member_to_revoke = self.member_to_revoke();
-        let version = match member_to_revoke {
-            Some(member) => Some(member.version.clone()),
-            None if self.has_unstored_plan() => self.plan_store.version().cloned(),
-            None => return NextRequest::Idle,
+        let Some(write) = self.needed_write() else { return NextRequest::Idle };
+        let version = match write {
+            NeededWrite::Revocation(member) => Some(member.version.clone()),
+            NeededWrite::Plan(_) => self.plan_store.version().cloned(),
         };
 
         if let Some(sent) = &self.last_command {
@@ -39,9 +46,9 @@ impl Agent {
             }
         }
 
-        let command = match member_to_revoke {
-            Some(member) => revocation(member),
-            None => self.plan_write(),
+        let command = match write {
+            NeededWrite::Revocation(member) => revocation(member),
+            NeededWrite::Plan(form) => self.plan_write(form),
         };
         self.last_command = Some(SentCommand { version, completed_at: None });
         self.watch_check.note_command(&command);
@@ -72,23 +79,31 @@ impl Agent {
         }
     }
 
+    fn needed_write(&self) -> Option<NeededWrite<'_>> {
+        // A revocation comes first, because the plan cannot reassign the member's addresses without it.
+        if let Some(member) = self.member_to_revoke() {
+            return Some(NeededWrite::Revocation(member));
+        }
+        let form = self.decision_form?;
+        if self.plan_store.is_up_to_date(&self.decision.plan, form) {
+            return None;
+        }
+        Some(NeededWrite::Plan(form))
+    }
+
     /// The next member whose epoch this node revokes, as its successor or as the coordinator.
     fn member_to_revoke(&self) -> Option<&Member> {
         let nodes = self.succession.failed().chain(&self.decision.revoke);
         let mut members = nodes.filter_map(|node| self.roster.get(node));
         // This node revokes its own epoch only if the API denies its renewals. If they are merely late, a revocation
         // would only make it announce everything again.
-        let may_revoke_self = self.failures.denials() > 0;
+        let may_revoke_self = self.failures.was_member_denied();
         members.find(|member| member.report.instance != self.settings.instance || may_revoke_self)
     }
 
-    fn has_unstored_plan(&self) -> bool {
-        self.decision.is_made && !self.plan_store.holds(&self.decision.plan, self.decision_form)
-    }
-
-    fn plan_write(&self) -> Command {
+    fn plan_write(&self, form: Form) -> Command {
         let revision = next_revision(self.plan_store.base(), &self.roster);
-        let write = self.plan_store.write(&self.decision.plan, revision, self.decision_form);
+        let write = self.plan_store.write(&self.decision.plan, revision, form);
         Command::Plan(Box::new(write))
     }
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::super::plan::Plan;
 use super::super::planner::{Decision, PlannerInputs};
 use super::super::report::MemberState;
 use super::super::storage::Form;
@@ -39,11 +40,12 @@ impl Agent {
             LeaseStep::RunPlanner => {}
         }
 
-        // An owner whose member Lease is gone cannot acknowledge the replacement plan, and may still serve.
+        // A plan with a missing shard is replaced by an empty one. An owner whose member Lease is gone cannot
+        // acknowledge that, and may still serve.
         if self.plan_store.lost_owners().any(|node| self.roster.get(node).is_none()) {
             self.planner.as_mut()?.await_missing_owner(at.now);
         }
-        let inputs = PlannerInputs {
+        let planner_inputs = PlannerInputs {
             at,
             demands: inputs.demands,
             roster: &self.roster,
@@ -53,7 +55,7 @@ impl Agent {
             form: self.plan_store.form(),
             compatibility: self.plan_store.compatibility(self.has_older_member(at.now)),
         };
-        let mut decision = self.planner.as_mut()?.plan(self.plan_store.base(), inputs);
+        let mut decision = self.planner.as_mut()?.plan(self.plan_store.base(), planner_inputs);
         // The planner copies this flag from the stored plan, but runs only once a suspension is over.
         decision.plan.is_suspended = false;
         Some(decision)
@@ -66,10 +68,11 @@ impl Agent {
             return false;
         }
 
-        // The first plan must not be made before this node is among the members, unless it cannot become one.
+        // The first plan must not be made before this node is among the members, unless it cannot become one: another
+        // process has taken its member Lease, or the API denies it although other nodes follow a plan.
         let own_member = self.roster.get(&self.settings.node);
         let is_member = own_member.is_some_and(|member| member.report.instance == self.settings.instance);
-        let is_denied_under_plan = self.plan_store.base().is_some() && self.failures.denials() > 0;
+        let is_denied_under_plan = self.plan_store.base().is_some() && self.failures.was_member_denied();
         let cannot_join = self.membership.is_taken() || is_denied_under_plan;
         is_member || cannot_join
     }
@@ -81,15 +84,15 @@ impl Agent {
             if member.report.profile.reads_shards {
                 return false;
             }
+            // An owner counts however long it has been silent, and any other member for a limited time.
             let is_in_plan = self.plan_store.base().is_some_and(|plan| plan.epochs.contains_key(node));
             let is_recent = member.was_running && now < member.changed_at + OLDER_MEMBER_MEMORY;
             member.report.state != MemberState::Revoked && (is_in_plan || is_recent)
         })
     }
 
-    /// The form in which to store the decision. Older releases can read only a plan that is not sharded.
-    pub(super) fn choose_form(&self, now: Instant) -> Form {
-        let plan = &self.decision.plan;
+    /// The form in which to store `plan`. Older releases can read only a plan that is not sharded.
+    pub(super) fn choose_form(&self, now: Instant, plan: &Plan) -> Form {
         // An owner whose Lease was deleted may be an older release, and would stop serving.
         let has_unknown_owner =
             self.plan_store.form() == Form::Whole && plan.epochs.keys().any(|node| self.roster.get(node).is_none());

@@ -1,26 +1,21 @@
 //! The agent's side of early takeover and holdover. See docs/design/failover.md.
 //!
-//! As an owner, the node ranks the candidates for its successors and keeps serving through an API outage (holdover). As
-//! a successor, it passes the failure detector's [`Evidence`] to `succession`, which decides when to take over. The
-//! [`Interest`]s tell the detector with which processes to exchange heartbeats.
+//! An owner sends heartbeats to its *successors*, which the module of that name chooses, and keeps serving through an
+//! API outage (holdover). As a successor, the node passes the failure detector's [`Evidence`] to `succession`, which
+//! decides when to take over. The [`Interest`]s tell the detector with which processes to exchange heartbeats.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::super::demand::Demand;
-use super::super::eligibility::Candidate;
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
 use super::super::report::{MemberState, Profile};
 use super::super::roster::Member;
-use super::super::succession::{AddressInputs, Interim, TakeoverInputs, rank_candidates};
+use super::super::succession::{AddressInputs, Interim, TakeoverInputs};
 use super::{Agent, AgentInputs};
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::ownership::liveness::{AnnounceMode, Evidence, Interest, Protection};
-
-/// The number of this node's addresses by which candidates for its successors are ranked.
-const SAMPLE_SIZE: usize = 32;
 
 impl Agent {
     /// Applies the failure detector's evidence, which may end this node's entitlement.
@@ -37,7 +32,9 @@ impl Agent {
     /// that its requests fail, has stopped sending heartbeats, or has been replaced by this node.
     pub(crate) fn is_needed_by_owner(&self) -> bool {
         let evidence = self.membership.session().evidence();
-        evidence.is_store_doubted || !evidence.silent.is_empty() || !self.succession.interim().is_empty()
+        let has_silent_owner = !evidence.silent.is_empty();
+        let is_replacing = !self.succession.interim().is_empty();
+        evidence.is_store_doubted || has_silent_owner || is_replacing
     }
 
     fn is_own_node(&self, node: &str) -> bool {
@@ -116,50 +113,16 @@ impl Agent {
         self.succession.update(now, takeover);
     }
 
-    /// Passes the members that could succeed this node to the session, best first, and sets `is_unmonitored`.
-    fn choose_candidates(&mut self, inputs: &AgentInputs<'_>, profile: &Profile) {
-        let own_demands = self.duties().keys().filter_map(|address| inputs.demands.get(address));
-        let sample: Vec<_> = own_demands.flat_map(|demands| demands.iter()).take(SAMPLE_SIZE).collect();
-        let count_servable = |name: &str, profile: &Profile| count_servable_demands(&sample, name, profile, inputs);
-
-        // A node without addresses needs no successors.
-        let is_owner = !sample.is_empty();
-        let node = &self.settings.node;
-        let mut candidates = Vec::new();
-        // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
-        if is_owner && let Some(cell) = self.membership.cell() {
-            let members = self.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
-            candidates = rank_candidates(node, profile, members, count_servable);
-        }
-
-        // During an API outage, holdover needs successors in a cluster of any size.
-        self.is_unmonitored = candidates.is_empty() && self.would_overload_coordinator() && !self.was_api_failing;
-        // Without a usable cell, any member that the watch shows will do.
-        if is_owner && candidates.is_empty() && !self.is_unmonitored {
-            candidates = rank_candidates(node, profile, self.roster.iter(), count_servable);
-        }
-        self.membership.session_mut().set_candidates(candidates);
-    }
-
-    /// Whether this node must not name the coordinator as its successor.
-    ///
-    /// In a large cluster an owner without a cell knows only the coordinator. That cannot monitor every node all the
-    /// time, and its failure must not fence all routes.
-    fn would_overload_coordinator(&self) -> bool {
-        let Some(plan) = self.plan() else { return false };
-        let has_many_owners = plan.epochs.len() > SMALL_CLUSTER;
-        plan.is_large && !self.is_coordinator && (has_many_owners || self.settings.announce_mode != AnnounceMode::Arp)
-    }
-
     /// The processes whose packets the detector accepts, and the owners that it may have to monitor.
     pub(crate) fn directory(&self) -> Interest {
         let mut interest = Interest { replaced: self.succession.replaced_keys(&self.roster), ..Interest::default() };
-        interest.peers.extend(self.succession.former_peers.contacts().cloned());
+        interest.peers.extend(self.former_peers.contacts().cloned());
         for (node, Member { report, .. }) in self.roster.iter() {
             if self.is_own_node(node) {
                 continue;
             }
             interest.peers.extend(report.contact.clone());
+            // Only an active member serves addresses, so only its list of successors applies.
             if report.state == MemberState::Active {
                 interest.groups.extend(report.group.clone());
             }
@@ -215,13 +178,4 @@ impl Agent {
         let deadlines = [self.membership.session().deadline(now), self.succession.deadline(now)];
         deadlines.into_iter().flatten().min()
     }
-}
-
-/// How many of `demands` the node with this name and profile could serve.
-fn count_servable_demands(demands: &[&Demand], name: &str, profile: &Profile, inputs: &AgentInputs<'_>) -> usize {
-    let labels = inputs.inventory.get(name).map(|node| &node.labels);
-    let candidate = Candidate { name, profile, labels };
-    // This is only a ranking, so it does not search all members for the address's subnet.
-    let is_on_a_lan = || false;
-    demands.iter().filter(|demand| candidate.obstacle(demand, is_on_a_lan).is_none()).count()
 }

@@ -26,8 +26,14 @@ impl RequestFailures {
             || matches!(self.command, Some(RequestFailure::Denied(_)))
     }
 
-    pub(super) const fn denials(&self) -> u32 {
-        self.denials
+    /// Whether the API has denied a request for the member Lease since the last successful write.
+    pub(super) const fn was_member_denied(&self) -> bool {
+        self.denials > 0
+    }
+
+    /// Whether it has done so more than once.
+    pub(super) const fn was_member_denied_repeatedly(&self) -> bool {
+        self.denials > 1
     }
 
     /// Records a response for the member Lease. Returns whether a failure has begun, continues or has ended.

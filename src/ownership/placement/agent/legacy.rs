@@ -86,11 +86,11 @@ impl Agent {
 
         // An API server that has just started also denies requests. One denial is therefore enough only if the watch
         // has shown that no plan exists.
-        let is_repeated = self.failures.denials() > 1;
-        let is_certain = self.listed_scope.is_some() || is_repeated;
+        let is_certain = self.listed_scope.is_some() || self.failures.was_member_denied_repeatedly();
         self.failures.is_denied() && is_certain
     }
 
+    /// Whether the plan or the leases decide from now on.
     fn next_mode(&self, inputs: &AgentInputs<'_>) -> PlacementMode {
         if self.is_placement_forbidden() {
             return PlacementMode::Leases;
@@ -104,8 +104,11 @@ impl Agent {
         }
 
         match (inputs.holder, self.plan_store.plan()) {
+            // kube-vip or an older release holds the Services lease, and writes no plan.
             (Holder::Foreign, _) => PlacementMode::Leases,
+            // Nothing may be served until the holder is known, and has written a plan.
             (Holder::Unknown, _) | (Holder::Placing, None) => PlacementMode::Pending,
+            // The coordinator has found an older release, which elects by the per-Service leases.
             (Holder::Placing, Some(plan)) if plan.is_suspended && self.has_service_leases() => PlacementMode::Leases,
             (Holder::Placing, Some(_)) => PlacementMode::Placed,
         }
@@ -114,6 +117,7 @@ impl Agent {
     /// The coordinator's decision while leases matter: to wait, to suspend the plan, or to adopt their holders.
     pub(super) fn decide_for_leases(&mut self, at: Moment, inputs: &AgentInputs<'_>, term: u64) -> LeaseStep {
         if self.has_service_leases() {
+            // The candidate Leases of the election show which releases take part.
             let has_older_release = match inputs.census {
                 Census::Unknown => return LeaseStep::Wait,
                 Census::Older => true,
@@ -130,10 +134,11 @@ impl Agent {
             return LeaseStep::RunPlanner;
         }
 
+        // The leases have been in force, and no older release is left. Their holders are adopted.
         // Terms are roughly Unix seconds, so the current time is not older than the term of any per-Service lease.
         let term = if self.has_service_leases() { term.max(at.wall.seconds()) } else { term };
         let Some(plan) = self.build_adoption_plan(inputs, term) else { return LeaseStep::Wait };
-        let decision = Decision { is_made: true, plan, ..Decision::default() };
+        let decision = Decision { plan, ..Decision::default() };
         LeaseStep::Store(Box::new(decision))
     }
 
@@ -142,14 +147,15 @@ impl Agent {
     fn decide_suspension(&mut self, now: Instant, has_older_release: bool) -> Option<Decision> {
         let revision = self.plan_revision().unwrap_or_default();
         // A member that has fallen back on its own would serve addresses beside their owners in the plan.
-        let is_split = self.mode != PlacementMode::Leases && self.has_member_fallen_back(now, revision);
-        let deadline = self.update_upgrade_delay(now, has_older_release);
-        if !has_older_release && !is_split && deadline.is_none() {
+        let risks_dual_ownership = self.mode != PlacementMode::Leases && self.has_member_fallen_back(now, revision);
+        let upgrade_delay_end = self.update_upgrade_delay(now, has_older_release);
+        let must_suspend = has_older_release || risks_dual_ownership || upgrade_delay_end.is_some();
+        if !must_suspend {
             return None;
         }
 
         let plan = Plan { revision, is_suspended: true, ..Plan::default() };
-        Some(Decision { is_made: true, plan, deadline, ..Decision::default() })
+        Some(Decision { plan, deadline: upgrade_delay_end, ..Decision::default() })
     }
 
     /// Whether a live member follows the per-Service leases instead of this revision of the plan.
@@ -173,9 +179,9 @@ impl Agent {
     /// A plan that leaves every address with the holder of its lease. `None` while a holder is not yet entitled to
     /// serve under a plan.
     fn build_adoption_plan(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
-        let since = next_revision(self.plan_store.base(), &self.roster);
+        let revision = next_revision(self.plan_store.base(), &self.roster);
         // The new revision makes even an empty plan differ from the stored one.
-        let mut plan = Plan { revision: since, ..Plan::default() };
+        let mut plan = Plan { revision, ..Plan::default() };
         for demand in by_precedence(inputs.demands) {
             // An address whose holder cannot serve it under a plan gets no entry, and the planner places it later.
             let Some(holder) = (inputs.lease_holder)(demand) else { continue };
@@ -194,7 +200,7 @@ impl Agent {
             plan.epochs.insert(owner.clone(), member.report.epoch);
             let needs_probe = self.settings.announce_mode.uses_arp() && demand.history == History::New;
             // Routers may still have a route of kube-vip or an older release, and a longer path would lose to it.
-            let entry = Entry { owner, term, prepend: 0, needs_probe, phase: Phase::Starting { since } };
+            let entry = Entry { owner, term, prepend: 0, needs_probe, phase: Phase::Starting { since: revision } };
             // Of several demands for one address, the first takes precedence.
             plan.entries.entry(demand.address).or_insert(entry);
         }

@@ -133,7 +133,7 @@ impl Planner {
         if context.has_substitutes || cache.context.as_ref() != Some(&context) {
             changes.addresses.extend(cache.ledger.entries().keys().chain(inputs.demands.keys()));
             changes.addresses.extend(self.ineligible_since.keys().chain(self.vacant_since.keys()));
-            changes.addresses.extend(&self.unfenced);
+            changes.addresses.extend(&self.unfenced_addresses);
         }
         cache.context = Some(context);
 

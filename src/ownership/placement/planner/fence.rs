@@ -17,7 +17,7 @@ const MAX_STALE_SECONDS: u32 = u32::MAX;
 
 /// Whether the entry has a route with fewer prepends than `full_prepend`.
 const fn is_shortened(entry: &Entry, full_prepend: u8) -> bool {
-    entry.prepend < full_prepend && entry.destination().is_some()
+    entry.prepend < full_prepend && !entry.is_releasing()
 }
 
 impl Planner {
@@ -29,9 +29,9 @@ impl Planner {
         // An unfenced address has no stale route that a longer path could lose to. It stays in the set until the stored
         // plan has its prepends, because this round's plan may never be stored.
         if entry.prepend > 0 {
-            self.unfenced.remove(&address);
+            self.unfenced_addresses.remove(&address);
         }
-        let is_unfenced = self.unfenced.contains(&address);
+        let is_unfenced = self.unfenced_addresses.contains(&address);
 
         // Only an explicit setting shortens existing routes. They keep their count if the automatic fence turns off.
         let exceeds_configured = self.configured_fence.is_some() && entry.prepend > full_prepend;
@@ -47,6 +47,7 @@ impl Planner {
         for &address in &round.visited {
             // The timer is reset unless the address turns out to be vacant still.
             let vacant_since = self.vacant_since.remove(&address);
+            // Only an entry that has lost its owner can become vacant.
             let Some(mut entry) = round.orphans.remove(&address) else { continue };
             let is_fenced = round.fence.full_prepend > 0 || entry.prepend > 0;
             let has_owner = self.cache.ledger.entries().contains_key(&address);
@@ -60,7 +61,8 @@ impl Planner {
             if has_route_expired {
                 continue;
             }
-            if entry.destination().is_some() {
+            // The entry of a failed owner still assigns the address to it, which a vacant one must not.
+            if !entry.is_releasing() {
                 entry.phase = Phase::Releasing { since: round.revision };
             }
             self.cache.ledger.put_vacant(address, &entry);
@@ -105,7 +107,7 @@ impl Planner {
             if !is_shortened(entry, round.fence.full_prepend) {
                 return false;
             }
-            round.stored.entries.get(address).is_none_or(|before| before.owner != entry.owner)
+            round.stored.entries.get(address).is_none_or(|stored_entry| stored_entry.owner != entry.owner)
         })
     }
 }

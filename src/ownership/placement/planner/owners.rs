@@ -35,16 +35,16 @@ impl Planner {
 
         // A timer continues only if the checks below find its cause again and put it back.
         let now = round.inputs.at.now;
-        let silent_before = std::mem::take(&mut self.silent_since);
-        let uninformed_before = std::mem::take(&mut self.uninformed_since);
+        let previous_silent_since = std::mem::take(&mut self.silent_since);
+        let previous_uninformed_since = std::mem::take(&mut self.uninformed_since);
         for node in owners {
-            let silent_since = silent_before.get(&node).copied().unwrap_or(now);
+            let silent_since = previous_silent_since.get(&node).copied().unwrap_or(now);
             let mut status = self.check_owner(round, &node, silent_since);
 
             if status != OwnerStatus::Gone && cannot_read_plan(round.inputs, &node) {
                 // An older release has replaced the owner's process. It serves nothing under a sharded plan, but the
                 // addresses of its predecessor stay bound for up to a lease duration.
-                let since = uninformed_before.get(&node).copied().unwrap_or(now);
+                let since = previous_uninformed_since.get(&node).copied().unwrap_or(now);
                 self.uninformed_since.insert(node.clone(), since);
                 let have_addresses_expired = round.poll_deadline(since + self.config.duration);
                 if !have_addresses_expired {
@@ -73,7 +73,8 @@ impl Planner {
         let report = &member.report;
 
         if report.state == MemberState::Revoked {
-            let may_be_replaced = self.uses_arp && report.group.is_some();
+            let had_successors = report.group.is_some();
+            let may_be_replaced = self.uses_arp && had_successors;
             if !may_be_replaced {
                 return OwnerStatus::Gone;
             }
@@ -100,6 +101,7 @@ impl Planner {
         if has_failed {
             revoke_after_grace(round, node, member);
         }
+        // A Lease that was listed with an old timestamp has not expired here yet, but its process may be long gone.
         if has_failed || !member.is_alive(now) { OwnerStatus::Suspect } else { OwnerStatus::Alive }
     }
 

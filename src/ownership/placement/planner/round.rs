@@ -1,4 +1,6 @@
 //! One round of planning, and the transitions of an entry that follow from its owner's acknowledgements.
+//!
+//! A *round* starts from the stored plan and computes the next one. `plan` describes the phases of an entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,10 +48,13 @@ pub(super) struct Round<'a> {
 impl<'a> Round<'a> {
     pub(super) fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fence: Fence) -> Self {
         let revision = next_revision(current, inputs.roster);
-        // If the stored plan is missing, nodes may still follow it, so its replacement gets a barrier that they must
-        // acknowledge first.
-        let barrier = if revision > FIRST_REVISION { revision } else { NO_BARRIER };
-        let stored = current.cloned().unwrap_or_else(|| Plan { barrier, ..Plan::default() });
+        let stored = match current {
+            Some(plan) => plan.clone(),
+            // A member has applied a plan that is lost, and may still follow it. Its replacement therefore gets a
+            // barrier that the members must acknowledge first.
+            None if revision > FIRST_REVISION => Plan { barrier: revision, ..Plan::default() },
+            None => Plan { barrier: NO_BARRIER, ..Plan::default() },
+        };
         Self {
             inputs,
             barrier: stored.barrier,
@@ -78,7 +83,7 @@ impl<'a> Round<'a> {
     /// The entry after the change that its owner has acknowledged. `None` once the address is released.
     pub(super) fn advance(&mut self, address: IpAddr, entry: Entry) -> Option<Entry> {
         let inputs = self.inputs;
-        let since = self.revision;
+        // An owner without a member Lease has acknowledged nothing.
         let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else { return Some(entry) };
 
         let can_read_plan = self.status_of(&entry.owner) != OwnerStatus::Uninformed;
@@ -87,7 +92,8 @@ impl<'a> Round<'a> {
         let is_acknowledged =
             can_read_plan && entry.phase.since().is_some_and(|since| report.progress.applied >= since);
         let is_done = is_acknowledged && !report.progress.is_pending(address);
-        Some(match &entry.phase {
+
+        let next_entry = match &entry.phase {
             Phase::Releasing { .. } if is_done => {
                 // If routers may have a stale route, the next owner must know the prepend count.
                 if entry.prepend < self.fence.full_prepend {
@@ -98,7 +104,8 @@ impl<'a> Round<'a> {
             // The owner has agreed to yield. If its successor has failed meanwhile, it keeps the address.
             Phase::Offered { to, .. } if is_acknowledged => match inputs.roster.get(to) {
                 Some(member) if member.is_alive(inputs.at.now) => {
-                    self.reassign(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
+                    let phase = Phase::Moving { since: self.revision, from: entry.owner.clone() };
+                    self.reassign(&entry, to.clone(), phase)
                 }
                 Some(_) | None => self.restart(&entry),
             },
@@ -113,7 +120,8 @@ impl<'a> Round<'a> {
             | Phase::Offered { .. }
             | Phase::Moving { .. }
             | Phase::Releasing { .. } => entry,
-        })
+        };
+        Some(next_entry)
     }
 
     /// The entry that makes the owner announce its address in a new term.
@@ -132,8 +140,10 @@ impl<'a> Round<'a> {
 
     /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
     pub(super) fn next_term(&self, previous: u64) -> u64 {
-        let lowest = self.inputs.term.max(previous + 1);
-        let term = self.inputs.at.wall.seconds().max(lowest);
+        // A clock that is behind must not put the term below the previous one or below that of the Services lease.
+        let lowest_term = self.inputs.term.max(previous + 1);
+        let term = self.inputs.at.wall.seconds().max(lowest_term);
+        // A term has to fit in the MED.
         term.min(LAST_TERM)
     }
 

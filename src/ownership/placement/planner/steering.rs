@@ -40,7 +40,7 @@ impl Planner {
                 // No Service requests it any more.
                 None => true,
             };
-            if should_release && entry.destination().is_some() {
+            if should_release && !entry.is_releasing() {
                 let phase = Phase::Releasing { since: round.revision };
                 self.cache.ledger.put(address, Some(Entry { phase, ..entry }));
             }
@@ -63,6 +63,7 @@ impl Planner {
                 if !sizes.has_room(address, round.inputs.compatibility) {
                     let reason = format!("{address} waits for room in the placement plan; release other addresses");
                     round.unserved.insert(demand.service.clone(), reason);
+                    // Any change of the plan may make room, so every round tries again.
                     self.cache.load_dependent.insert(address);
                     continue;
                 }
@@ -75,19 +76,22 @@ impl Planner {
     /// Starts or redirects the change that gives `address` to `node`.
     fn steer(&mut self, round: &Round<'_>, address: IpAddr, node: Node, demand: &Demand) {
         let since = round.revision;
-        let entry = match (self.cache.ledger.entries().get(&address), round.orphans.get(&address)) {
+        let current_entry = self.cache.ledger.entries().get(&address);
+        let orphaned_entry = round.orphans.get(&address);
+        let entry = match (current_entry, orphaned_entry) {
             // The address is already headed for `node`, or its release has to complete first.
             (Some(entry), _) if entry.destination().is_none_or(|destination| *destination == node) => return,
-            // The offer is withdrawn.
+            // The address was offered to another node. The offer is withdrawn, and the owner starts a new term.
             (Some(entry), _) if entry.owner == node => round.reassign(entry, node, Phase::Starting { since }),
             // The owner has to agree before the address moves.
             (Some(entry), _) => Entry { phase: Phase::Offered { since, to: node }, ..entry.clone() },
             // The previous owner is gone, so the new one starts at once.
             (None, Some(orphan)) => {
+                // Only a first placement is spread to nodes that join later.
                 self.spread_until.put(address, None);
                 let mut entry = round.reassign(orphan, node, Phase::Starting { since });
                 // Another host may have taken a released address.
-                let was_released = orphan.destination().is_none();
+                let was_released = orphan.is_releasing();
                 if self.uses_arp && was_released && demand.history == History::New {
                     entry.needs_probe = true;
                 }
@@ -108,11 +112,16 @@ impl Planner {
         let may_have_legacy_owner = self.legacy_owners_until.is_some_and(|until| now < until);
         let prepend = if may_have_legacy_owner { 0 } else { round.fence.full_prepend };
         if !may_have_legacy_owner && prepend == 0 {
-            self.unfenced.insert(address);
+            // The AS path fence is off. If it turns on, this route can grow at once, because no stale one competes.
+            self.unfenced_addresses.insert(address);
         }
 
         // An address that may be in use by the cluster is not probed, because its previous owner would answer.
-        let is_new = demand.history == History::New || (demand.history == History::Unknown && !may_have_legacy_owner);
+        let is_new = match demand.history {
+            History::New => true,
+            History::Served => false,
+            History::Unknown => !may_have_legacy_owner,
+        };
         let phase = Phase::Starting { since: round.revision };
         Entry {
             owner: node,

@@ -89,7 +89,7 @@ impl Planner {
 
     /// Chooses the node for one unit, and records what has to make a later round choose again.
     fn choose<'a>(&mut self, round: &mut Round<'a>, choices: &mut Choices<'a>, unit: &[&'a Demand]) {
-        // A suspect cannot acknowledge a move, and the unit must stay together.
+        // An owner that may have failed cannot acknowledge a move, and the unit must stay together.
         if self.entries_of(unit).any(|entry| round.is_suspect(&entry.owner)) {
             for address in addresses_of(unit) {
                 choices.targets.set_no_target(address, NoTarget::Pinned);
@@ -100,7 +100,8 @@ impl Planner {
         // If a successor took the unit during an API outage, clients already use that node. Leaving the unit there
         // avoids a second move.
         let substitute = unit.iter().find_map(|demand| self.find_substitute(round, demand));
-        let current = substitute.or_else(|| self.entries_of(unit).find_map(Entry::destination)).cloned();
+        let planned_owner = self.entries_of(unit).find_map(Entry::destination);
+        let current = substitute.or(planned_owner).cloned();
 
         // Only a recently placed unit may move to a node that has just joined.
         let is_recent = addresses_of(unit).all(|address| self.spread_until.get(address).is_some());
@@ -111,22 +112,29 @@ impl Planner {
         // A later round evaluates the unit again only for the causes that are recorded here.
         let is_moving = choice.node.is_some() && choice.node != current;
         let has_lost_node = current.is_some_and(|node| !choices.chooser.is_candidate(&node));
+        // Every round evaluates a unit that has not come to rest on a live node.
         if is_moving || has_lost_node {
             self.cache.load_dependent.extend(addresses_of(unit));
         }
-        if choice.depends_on_all_members {
-            self.cache.member_dependent.extend(addresses_of(unit));
-        }
+        // A recent unit remains a candidate for spreading until newcomers were rejected for more than their load.
         if is_recent && (!considers_newcomers || choice.depends_on_load) {
             self.cache.spread_candidates.extend(addresses_of(unit));
+        }
+        self.record_dependencies(unit, &choice);
+
+        self.set_targets(round, choices, unit, choice);
+    }
+
+    /// Makes later rounds evaluate `unit` when another member changes or a fail-back is due, if its choice says so.
+    fn record_dependencies(&mut self, unit: &[&Demand], choice: &Choice<'_>) {
+        if choice.depends_on_all_members {
+            self.cache.member_dependent.extend(addresses_of(unit));
         }
         if let Some(deadline) = choice.deadline {
             for address in addresses_of(unit) {
                 self.schedule_evaluation(address, deadline);
             }
         }
-
-        self.set_targets(round, choices, unit, choice);
     }
 
     /// The ledger's entries for the addresses of `unit`.
@@ -153,7 +161,8 @@ impl Planner {
         }
 
         for (demand, reason) in choice.unserved {
-            // If no node has carrier, the owner is as likely as any other to get it back.
+            // If no node has carrier, the owner is as likely as any other to get it back. That applies only to an
+            // address that it has announced, which is one that needs no conflict probe any more.
             let announced_entry = self.cache.ledger.entries().get(&demand.address).filter(|entry| !entry.needs_probe);
             let awaits_carrier =
                 announced_entry.is_some_and(|entry| choices.chooser.lacks_carrier(&entry.owner, demand));

@@ -1,4 +1,7 @@
 //! Watches the Leases of the plan, its shards and the members, and decodes their changes for the agent.
+//!
+//! One watch shows all three kinds, which their names tell apart. The plan's own Lease is its *head*. A large plan also
+//! has *shards*, each in one of a fixed set of Leases that are numbered by their *slot*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,27 +48,43 @@ impl Records {
 
     /// Decodes a watch update. Returns `None` for a change of a Lease that is no valid placement record.
     pub(super) fn event(&self, scope: WatchScope, update: WatchUpdate<Lease>) -> Option<WatchEvent> {
+        match update {
+            WatchUpdate::All { items, .. } => Some(self.list_event(scope, &items)),
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => self.write_event(&lease),
+            WatchUpdate::Gone(lease) => self.removal_event(&lease),
+        }
+    }
+
+    fn list_event(&self, scope: WatchScope, leases: &[Lease]) -> WatchEvent {
         let plan_name = self.plan();
-        Some(match update {
-            WatchUpdate::All { items, .. } => {
-                let members = items.iter().filter_map(|lease| self.observed_lease(lease)).collect();
-                let shards = items.iter().filter_map(|lease| self.shard_lease(lease)).collect();
-                let plan = items.iter().find(|lease| is_named(lease, &plan_name)).map(stored_head);
-                WatchEvent::List { scope, plan, shards, members }
-            }
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) if is_named(&lease, &plan_name) => {
-                WatchEvent::Plan(Some(stored_head(&lease)))
-            }
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => match self.shard_lease(&lease) {
-                Some((slot, lease)) => WatchEvent::Shard { slot, lease: Some(lease) },
-                None => WatchEvent::Member(Box::new(self.observed_lease(&lease)?)),
-            },
-            WatchUpdate::Gone(lease) if is_named(&lease, &plan_name) => WatchEvent::Plan(None),
-            WatchUpdate::Gone(lease) => match self.shard_lease(&lease) {
-                Some((slot, _)) => WatchEvent::Shard { slot, lease: None },
-                None => WatchEvent::MemberGone(self.observed_lease(&lease)?.report.value.node),
-            },
-        })
+        let members = leases.iter().filter_map(|lease| self.observed_lease(lease)).collect();
+        let shards = leases.iter().filter_map(|lease| self.shard_lease(lease)).collect();
+        let plan = leases.iter().find(|lease| is_named(lease, &plan_name)).map(stored_head);
+        WatchEvent::List { scope, plan, shards, members }
+    }
+
+    /// The event for a Lease that was created or changed.
+    fn write_event(&self, lease: &Lease) -> Option<WatchEvent> {
+        if is_named(lease, &self.plan()) {
+            return Some(WatchEvent::Plan(Some(stored_head(lease))));
+        }
+        if let Some((slot, shard_lease)) = self.shard_lease(lease) {
+            return Some(WatchEvent::Shard { slot, lease: Some(shard_lease) });
+        }
+        let member_lease = self.observed_lease(lease)?;
+        Some(WatchEvent::Member(Box::new(member_lease)))
+    }
+
+    /// The event for a Lease that was deleted, or no longer matches the watch's selector.
+    fn removal_event(&self, lease: &Lease) -> Option<WatchEvent> {
+        if is_named(lease, &self.plan()) {
+            return Some(WatchEvent::Plan(None));
+        }
+        if let Some((slot, _)) = self.shard_lease(lease) {
+            return Some(WatchEvent::Shard { slot, lease: None });
+        }
+        let member_lease = self.observed_lease(lease)?;
+        Some(WatchEvent::MemberGone(member_lease.report.value.node))
     }
 
     /// The slot and content of a shard's Lease. `None` for any other Lease.

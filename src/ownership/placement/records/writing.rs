@@ -30,29 +30,39 @@ impl Records {
         is_coordinator: bool,
         request: Request,
     ) -> Response {
-        match request {
-            Request::Read => match store.get(self.member(node), self.timeout).await {
-                Ok(lease) => {
-                    *stored_lease = lease;
-                    let member =
-                        stored_lease.as_ref().map(|lease| with_version(lease, decode_report(lease).map(Box::new)));
-                    Response::Read(member)
-                }
-                Err(error) => Response::Failed(classify_error(error)),
-            },
+        let result = match request {
+            Request::Read => self.read_member(store, stored_lease, node).await,
             Request::Write { version, report } => {
-                let previous = stored_lease.clone().unwrap_or_default();
-                let lease = self.member_lease(previous, version, &report, is_coordinator);
-                match self.put(store, lease).await {
-                    Ok(written) => {
-                        let version = resource_version(&written);
-                        *stored_lease = Some(written);
-                        Response::Wrote(version)
-                    }
-                    Err(error) => Response::Failed(classify_error(error)),
-                }
+                let previous_lease = stored_lease.clone().unwrap_or_default();
+                let lease = self.member_lease(previous_lease, version, &report, is_coordinator);
+                self.write_member(store, stored_lease, lease).await
             }
-        }
+        };
+        result.unwrap_or_else(|error| Response::Failed(classify_error(error)))
+    }
+
+    async fn read_member(
+        &self,
+        store: &mut dyn LeaseStore,
+        stored_lease: &mut Option<Lease>,
+        node: &str,
+    ) -> Result<Response, CallError> {
+        *stored_lease = store.get(self.member(node), self.timeout).await?;
+        let Some(lease) = stored_lease else { return Ok(Response::Read(None)) };
+        let report = decode_report(lease).map(Box::new);
+        Ok(Response::Read(Some(with_version(lease, report))))
+    }
+
+    async fn write_member(
+        &self,
+        store: &mut dyn LeaseStore,
+        stored_lease: &mut Option<Lease>,
+        lease: Lease,
+    ) -> Result<Response, CallError> {
+        let written_lease = self.put(store, lease).await?;
+        let version = resource_version(&written_lease);
+        *stored_lease = Some(written_lease);
+        Ok(Response::Wrote(version))
     }
 
     /// Executes a command of the coordinator or a successor.
@@ -188,10 +198,12 @@ impl Records {
 /// A Lease that was created, changed or deleted meanwhile is a conflict. Any other rejection is a denial.
 fn classify_error(error: CallError) -> RequestFailure {
     match error {
+        // `Doubled` is a conflict of a request that was sent twice, possibly with its own copy.
         CallError::Answer(
             Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled | Rejection::NotFound(_),
         ) => RequestFailure::Conflict,
         CallError::Answer(_) | CallError::Denied(_) => RequestFailure::Denied(error.to_string()),
+        // The server has failed or has not responded.
         CallError::Failed(text) => RequestFailure::Unavailable(text),
     }
 }

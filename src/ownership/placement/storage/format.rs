@@ -151,7 +151,7 @@ impl Head {
     }
 
     /// The entries that take precedence over the shards. `None` removes an entry.
-    pub(super) fn recent(&self) -> BTreeMap<IpAddr, Option<Entry>> {
+    pub(super) fn overrides(&self) -> BTreeMap<IpAddr, Option<Entry>> {
         let removed = self.sharding.iter().flat_map(|sharding| &sharding.removed).map(|address| (*address, None));
         let changed = self.plan.entries.iter().map(|(address, entry)| (*address, Some(entry.clone())));
         removed.chain(changed).collect()

@@ -16,7 +16,7 @@ use super::{Form, Head, PlanStore, PlanWrite, SHARDS, Shard, StorageLimits, shar
 use crate::ownership::election::record::Version;
 
 const MAX_ANNOTATION: usize = 255 * 1024;
-const TINY: StorageLimits = StorageLimits { whole: 4, recent: 2, budget: 600 };
+const TINY: StorageLimits = StorageLimits { max_whole_entries: 4, max_completed_changes: 2, budget: 600 };
 
 /// The Leases, and a node that watches them.
 struct Api {
@@ -69,7 +69,7 @@ impl Api {
     }
 
     fn maintain(&mut self) {
-        while self.store.plan().is_some_and(|plan| !self.store.holds(plan, self.store.form_for(plan, false))) {
+        while self.store.plan().is_some_and(|plan| !self.store.is_up_to_date(plan, self.store.form_for(plan, false))) {
             self.change(|_| {});
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A change of a sharded plan normally writes only the head, which lists the entries that differ from the shards.
 //! Shards are rewritten if one is lost, if the head would outgrow its Lease, or to compact the head while nothing else
-//! changes.
+//! changes. A new version of a shard goes into a free *slot*, one of the Leases that the head does not refer to.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,16 +56,16 @@ impl PlanStore {
     /// The form in which to store `plan`. `prefers_whole` is set if an older release may have to read it.
     pub(crate) fn form_for(&self, plan: &Plan, prefers_whole: bool) -> Form {
         let limit = match self.form() {
-            Form::Whole => self.limits.whole,
+            Form::Whole => self.limits.max_whole_entries,
             // The margin keeps one Service that comes and goes from converting the plan each time.
-            Form::Sharded => self.limits.whole / 2,
+            Form::Sharded => self.limits.max_whole_entries / 2,
         };
         let is_small = plan.entries.len() <= limit;
         if is_small || (prefers_whole && self.limits.fits_whole(plan)) { Form::Whole } else { Form::Sharded }
     }
 
     /// Whether the Leases hold `plan` in this form, and need no maintenance.
-    pub(crate) fn holds(&self, plan: &Plan, form: Form) -> bool {
+    pub(crate) fn is_up_to_date(&self, plan: &Plan, form: Form) -> bool {
         let is_intact = self.head.as_ref().is_some_and(|lease| lease.is_valid) && self.lost_shards.is_empty();
         let is_current = self.incomplete_head.is_none() && self.form() == form && self.plan.as_ref() == Some(plan);
         is_intact && is_current && !self.is_head_full
@@ -124,7 +124,7 @@ impl PlanStore {
     fn differences(&self, plan: &Plan) -> Differences {
         let stored = self.plan.as_ref().map(|plan| plan.entries.clone()).unwrap_or_default();
         let mut differences = Differences::new();
-        for &address in plan.entries.changed_keys(&stored).chain(self.layout.recent.keys()) {
+        for &address in plan.entries.changed_keys(&stored).chain(self.layout.overrides.keys()) {
             if plan.entries.get(&address) != self.layout.in_shard(address) {
                 differences.entry(shard_of(address)).or_default().insert(address);
             }
@@ -145,7 +145,7 @@ impl PlanStore {
         let mut head_entries: usize = other_shards.iter().map(|(_, addresses)| addresses.len()).sum();
         let may_compact = is_unchanged && self.is_head_full;
         // Compacting to half the limit leaves room, so that the next change does not fill the head again.
-        let compacted_entries = self.limits.recent / 2;
+        let compacted_entries = self.limits.max_completed_changes / 2;
         for (index, addresses) in other_shards {
             let is_compacting =
                 may_compact && chosen_indexes.len() < COMPACTION_BATCH && head_entries > compacted_entries;
@@ -169,6 +169,7 @@ impl PlanStore {
             self.layout.shards.values().filter_map(|shard| self.first_slot_with(shard.digest)).collect();
 
         let mut free_slots: Vec<usize> = (0..SLOTS).filter(|slot| !used_slots.contains(slot)).collect();
+        // `false` sorts first, so the slots with a shard for a later revision come last.
         free_slots.sort_by_key(|slot| self.shard_in(*slot).is_some_and(|shard| shard.revision > revision));
         free_slots
     }

@@ -95,18 +95,23 @@ impl Assigner {
         separate_subnets(&mut by_subnet);
 
         // A member that returns must not find itself in a new cell with the number of its old one.
-        let reported = roster.iter().filter_map(|(_, member)| member.report.cell());
-        let mut used_numbers: BTreeSet<Cell> = reported.chain(self.pending_moves.values().copied()).collect();
+        let reported_cells = roster.iter().filter_map(|(_, member)| member.report.cell());
+        let mut used_numbers: BTreeSet<Cell> = reported_cells.chain(self.pending_moves.values().copied()).collect();
 
         self.pending_moves.clear();
-        for nodes in by_subnet.values() {
-            for (cell, members) in divide_into_cells(nodes, &mut used_numbers) {
-                for assigned in members {
-                    let current = roster.get(assigned.node).and_then(|member| member.report.cell());
-                    if current != Some(cell) {
-                        self.pending_moves.insert(assigned.node.to_owned(), cell);
-                    }
-                }
+        for subnet_members in by_subnet.values() {
+            for (cell, members) in divide_into_cells(subnet_members, &mut used_numbers) {
+                self.request_moves(cell, &members, roster);
+            }
+        }
+    }
+
+    /// Asks those of `members` to join `cell` that do not report it yet.
+    fn request_moves(&mut self, cell: Cell, members: &[CellMember<'_>], roster: &Roster) {
+        for CellMember { node, .. } in members {
+            let reported_cell = roster.get(node).and_then(|member| member.report.cell());
+            if reported_cell != Some(cell) {
+                self.pending_moves.insert((*node).to_owned(), cell);
             }
         }
     }
@@ -174,22 +179,22 @@ fn divide_into_cells<'a>(
     used_numbers: &mut BTreeSet<Cell>,
 ) -> BTreeMap<Cell, Vec<CellMember<'a>>> {
     let mut cells: BTreeMap<Cell, Vec<CellMember<'a>>> = BTreeMap::new();
-    let mut unassigned = Vec::new();
+    let mut unassigned_members = Vec::new();
     for member in nodes {
         match member.cell {
             Some(cell) => cells.entry(cell).or_default().push(*member),
-            None => unassigned.push(*member),
+            None => unassigned_members.push(*member),
         }
     }
 
     // The largest cell stays however small it is, because its members have nowhere else to go.
-    let largest = cells.iter().max_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
-    let dissolved = cells.extract_if(.., |cell, members| members.len() < MIN_SIZE && Some(*cell) != largest);
-    unassigned.extend(dissolved.flat_map(|(_, members)| members));
+    let largest_cell = cells.iter().max_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
+    let dissolved_cells = cells.extract_if(.., |cell, members| members.len() < MIN_SIZE && Some(*cell) != largest_cell);
+    unassigned_members.extend(dissolved_cells.flat_map(|(_, members)| members));
 
-    for member in unassigned {
-        let smallest = cells.iter().min_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
-        let cell = smallest.unwrap_or_else(|| allocate_cell(used_numbers));
+    for member in unassigned_members {
+        let smallest_cell = cells.iter().min_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
+        let cell = smallest_cell.unwrap_or_else(|| allocate_cell(used_numbers));
         cells.entry(cell).or_default().push(member);
     }
 
@@ -199,8 +204,8 @@ fn divide_into_cells<'a>(
 
 /// Splits the cells with more than [`MAX_SIZE`] members. The first part of each keeps its number.
 fn split_oversized(cells: &mut BTreeMap<Cell, Vec<CellMember<'_>>>, used_numbers: &mut BTreeSet<Cell>) {
-    let oversized: Vec<_> = cells.extract_if(.., |_, members| members.len() > MAX_SIZE).collect();
-    for (cell, mut members) in oversized {
+    let oversized_cells: Vec<_> = cells.extract_if(.., |_, members| members.len() > MAX_SIZE).collect();
+    for (cell, mut members) in oversized_cells {
         let mut parts = vec![cell];
         while parts.len() < members.len().div_ceil(SPLIT_SIZE) {
             parts.push(allocate_cell(used_numbers));

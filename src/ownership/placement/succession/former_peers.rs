@@ -28,9 +28,10 @@ pub(crate) struct FormerPeers {
 impl FormerPeers {
     /// Applies the processes that are watched now. The others are remembered until `until`.
     pub(crate) fn update<'a>(&mut self, now: Instant, until: Instant, peers: impl Iterator<Item = &'a Contact>) {
-        let current = peers.map(|contact| (contact.key, contact.clone())).collect();
-        let previous = std::mem::replace(&mut self.current, current);
-        for (key, contact) in previous {
+        let current_peers = peers.map(|contact| (contact.key, contact.clone())).collect();
+        let previous_peers = std::mem::replace(&mut self.current, current_peers);
+        // Every process of the last update is entered, and those that are still watched are removed again.
+        for (key, contact) in previous_peers {
             self.former.insert(key, FormerPeer { contact, expires_at: until });
         }
         self.former.retain(|key, peer| now < peer.expires_at && !self.current.contains_key(key));

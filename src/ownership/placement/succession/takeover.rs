@@ -55,14 +55,13 @@ pub(super) struct VacantOwner {
 /// The inputs that concern all addresses. Neither a heartbeat nor a renewal on time changes them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClusterView {
-    /// This node.
-    pub(super) own: Successor,
+    pub(super) own_node: Successor,
     /// Whether this node can carry out its duties.
     pub(super) is_entitled: bool,
     /// The owners that have failed while none of their successors reaches the API.
-    pub(super) vacant: BTreeMap<Node, VacantOwner>,
+    pub(super) vacant_owners: BTreeMap<Node, VacantOwner>,
     /// The replaced owners that serve again.
-    pub(super) resumed: BTreeSet<Node>,
+    pub(super) resumed_owners: BTreeSet<Node>,
 }
 
 /// Derives the interim addresses from the plan and the vacant owners.
@@ -111,12 +110,13 @@ impl ClusterView {
     /// Takes the address if its owner is vacant, and this node is the first live successor that can serve it.
     fn take_over(&self, address: IpAddr, addresses: &AddressInputs) -> Option<Interim> {
         let entry = addresses.entries.get(&address)?;
-        let owner = self.vacant.get(&entry.owner)?;
+        let owner = self.vacant_owners.get(&entry.owner)?;
         // An address that no node has served yet may belong to another host.
-        if entry.needs_probe || entry.destination().is_none() {
+        if entry.needs_probe || entry.is_releasing() {
             return None;
         }
-        if !addresses.demands.get(&address)?.iter().any(|demand| self.is_first_eligible(demand, owner)) {
+        let demands = addresses.demands.get(&address)?;
+        if !demands.iter().any(|demand| self.is_first_eligible(demand, owner)) {
             return None;
         }
         Some(Interim { owner: entry.owner.clone(), term: entry.term, is_defended: owner.is_host_silent })
@@ -124,7 +124,7 @@ impl ClusterView {
 
     /// Whether this node can serve `demand`, and the successor that ranks before it cannot.
     fn is_first_eligible(&self, demand: &Demand, owner: &VacantOwner) -> bool {
-        if demand.local_problem.is_some() || !self.own.can_serve(demand, owner) {
+        if demand.local_problem.is_some() || !self.own_node.can_serve(demand, owner) {
             return false;
         }
         owner.preceding_successor.as_ref().is_none_or(|successor| !successor.can_serve(demand, owner))
@@ -133,14 +133,15 @@ impl ClusterView {
     /// Keeps an address whose owner is no longer vacant, until some node serves it under the plan.
     fn keep_until_served(&self, address: IpAddr, interim: &Interim, addresses: &AddressInputs) -> Option<Interim> {
         let entry = addresses.entries.get(&address)?;
-        if self.vacant.contains_key(&interim.owner) || entry.destination().is_none() {
+        // While the owner is vacant, `take_over` alone decides. A released address needs no node at all.
+        if self.vacant_owners.contains_key(&interim.owner) || entry.is_releasing() {
             return None;
         }
 
         let is_served = if entry.owner == interim.owner {
             // The plan has left the address with its old owner.
-            self.resumed.contains(&entry.owner)
-        } else if entry.owner == self.own.name {
+            self.resumed_owners.contains(&entry.owner)
+        } else if entry.owner == self.own_node.name {
             // The plan has given it to this node, whose duty must take over without a gap.
             self.is_entitled && addresses.duties.contains_key(&address)
         } else {

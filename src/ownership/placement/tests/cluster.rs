@@ -206,7 +206,8 @@ impl Cluster {
             network.start(self.now, index);
         }
         node.is_older = node.starts_older;
-        let limits = if node.is_older { StorageLimits { whole: usize::MAX, ..self.limits } } else { self.limits };
+        let limits =
+            if node.is_older { StorageLimits { max_whole_entries: usize::MAX, ..self.limits } } else { self.limits };
         let settings =
             AgentSettings { lease, node: name, instance, strategy, fence, announce_mode, has_holdover, limits };
         node.agent = Some(Agent::new(settings));

@@ -13,7 +13,8 @@ use super::cluster::{Cluster, STEP};
 use super::{FAILOVER, SECOND, SETTLE, Strategy, address, counts, demand, inject_fault, owners};
 
 /// With these limits, the head has room for 15 addresses.
-pub(super) const TINY: StorageLimits = StorageLimits { whole: 4, recent: 2, budget: 15 * 54 };
+pub(super) const TINY: StorageLimits =
+    StorageLimits { max_whole_entries: 4, max_completed_changes: 2, budget: 15 * 54 };
 
 /// The stored form as 79f0222 declares it. It must not follow changes of the current one.
 #[derive(Serialize, Deserialize)]

@@ -9,10 +9,10 @@ use crate::ownership::placement::tests::{address, demand};
 fn view(vacant: &[&str]) -> ClusterView {
     let owner = VacantOwner { links: Vec::new(), preceding_successor: None, is_host_silent: true };
     ClusterView {
-        own: Successor { name: "n0".into(), profile: Profile::default(), labels: None },
+        own_node: Successor { name: "n0".into(), profile: Profile::default(), labels: None },
         is_entitled: true,
-        vacant: vacant.iter().map(|name| ((*name).into(), owner.clone())).collect(),
-        resumed: BTreeSet::new(),
+        vacant_owners: vacant.iter().map(|name| ((*name).into(), owner.clone())).collect(),
+        resumed_owners: BTreeSet::new(),
     }
 }
 
@@ -53,7 +53,7 @@ fn updates_agree_with_an_evaluation_of_all_addresses() {
         let phase = if random.random() { Phase::Settled } else { Phase::Starting { since: 1 } };
         match random.random_range(0..12) {
             0 => current = view(&[node]),
-            1 => current.resumed = [node.into()].into(),
+            1 => current.resumed_owners = [node.into()].into(),
             2..=6 => {
                 addresses.entries.put(address(index), is_present.then(|| entry(node, phase)));
             }
