@@ -46,13 +46,22 @@ impl DrainState {
     /// Applies a change of the requests, and returns whether the state differs. The first request starts a new
     /// graceful shutdown period, and the end of the last one ends the drain.
     fn update(&mut self, at: Instant, change: impl FnOnce(&mut Self)) -> bool {
-        let before = self.clone();
+        let previous = self.clone();
         change(self);
-        if self.is_wanted() != before.is_wanted() {
+        if self.is_wanted() != previous.is_wanted() {
             self.since = if self.is_wanted() { Some(at) } else { None };
             self.is_effective = false;
         }
-        *self != before
+        *self != previous
+    }
+
+    /// Makes the drain that began at `since` effective, unless it was cancelled meanwhile. Returns whether it did.
+    fn take_effect(&mut self, since: Option<Instant>) -> bool {
+        let is_still_pending = self.since == since && !self.is_effective;
+        if is_still_pending {
+            self.is_effective = true;
+        }
+        is_still_pending
     }
 }
 
@@ -60,7 +69,7 @@ impl DrainState {
 #[derive(Debug)]
 pub(crate) struct DrainControl {
     /// The state that [`run`] executes and the status reports.
-    drains: publish::Sender<DrainState>,
+    state: publish::Sender<DrainState>,
     /// The file that records a persistent drain. `None` without a control socket.
     marker: Option<Marker>,
 }
@@ -69,18 +78,18 @@ impl DrainControl {
     /// Restores a persistent drain from the marker beside the control socket.
     pub(crate) fn new(socket: Option<&Path>) -> Self {
         let marker = socket.map(Marker::beside);
-        let mut drains = DrainState::default();
+        let mut state = DrainState::default();
         if marker.as_ref().is_some_and(Marker::is_present_at_startup) {
-            drains.update(now(), |drains| drains.manual = Some(ManualDrain { persistent: true }));
+            state.update(now(), |state| state.manual = Some(ManualDrain { persistent: true }));
             // No routes are advertised yet, so there is no graceful shutdown to wait for.
-            drains.is_effective = true;
+            state.is_effective = true;
         }
-        Self { drains: publish::Sender::new(drains), marker }
+        Self { state: publish::Sender::new(state), marker }
     }
 
-    /// The channel of drain requests.
+    /// The channel on which the [`DrainState`] is published.
     pub(crate) fn drains(&self) -> publish::Sender<DrainState> {
-        self.drains.clone()
+        self.state.clone()
     }
 
     /// Starts a manual drain. A persistent drain stays persistent until it is ended.
@@ -89,9 +98,9 @@ impl DrainControl {
         if persistent && let Some(marker) = &self.marker {
             marker.create()?;
         }
-        self.update_requests(|drains| {
-            let persistent = persistent || drains.manual.is_some_and(|manual| manual.persistent);
-            drains.manual = Some(ManualDrain { persistent });
+        self.update_requests(|state| {
+            let persistent = persistent || state.manual.is_some_and(|manual| manual.persistent);
+            state.manual = Some(ManualDrain { persistent });
         });
         Ok(())
     }
@@ -101,30 +110,30 @@ impl DrainControl {
         if let Some(marker) = &self.marker {
             marker.remove()?;
         }
-        self.update_requests(|drains| drains.manual = None);
+        self.update_requests(|state| state.manual = None);
         Ok(())
     }
 
     fn update_requests(&self, change: impl FnOnce(&mut DrainState)) {
-        self.drains.update_if(|drains| drains.update(now(), change));
+        self.state.update_if(|state| state.update(now(), change));
     }
 }
 
 /// Records whether the Node is cordoned.
-pub(crate) fn set_cordoned(drains: &publish::Sender<DrainState>, cordoned: bool) {
-    drains.update_if(|drains| drains.update(now(), |drains| drains.cordoned = cordoned));
+pub(crate) fn set_cordoned(state: &publish::Sender<DrainState>, cordoned: bool) {
+    state.update_if(|state| state.update(now(), |state| state.cordoned = cordoned));
 }
 
 /// Executes drains: marks routes for graceful shutdown, waits for the configured period, then sets `drained`.
 pub(crate) async fn run(
-    drains: publish::Sender<DrainState>,
+    state: publish::Sender<DrainState>,
     speaker: SpeakerHandle,
     drained: publish::Sender<bool>,
 ) -> Result<(), Error> {
-    let mut requests = drains.subscribe();
+    let mut changes = state.subscribe();
     let mut timer = Timer::new()?;
     loop {
-        let current = requests.get_and_update();
+        let current = changes.get_and_update();
         speaker.set_draining(current.is_wanted());
         drained.set(current.is_effective);
 
@@ -135,16 +144,9 @@ pub(crate) async fn run(
         let effective_at = pending_since.map(|since| since + grace_period);
 
         tokio::select! {
-            changed = requests.changed() => if changed.is_err() { return Ok(()) },
+            changed = changes.changed() => if changed.is_err() { return Ok(()) },
             () = timer.until(effective_at) => {
-                drains.update_if(|drains| {
-                    // The drain may have been cancelled in the meantime.
-                    let is_still_pending = drains.since == pending_since && !drains.is_effective;
-                    if is_still_pending {
-                        drains.is_effective = true;
-                    }
-                    is_still_pending
-                });
+                state.update_if(|state| state.take_effect(pending_since));
             }
         }
     }
@@ -158,73 +160,89 @@ mod tests {
 
     use super::*;
 
-    struct Dir(PathBuf);
+    const PERSISTENT: ManualDrain = ManualDrain { persistent: true };
+    const TEMPORARY: ManualDrain = ManualDrain { persistent: false };
 
-    impl Dir {
+    /// A temporary directory for the control socket and the marker.
+    struct SocketDir(PathBuf);
+
+    impl SocketDir {
         fn new(name: &str) -> Self {
             let path = std::env::temp_dir().join(format!("vipcast-drain-{name}-{}", std::process::id()));
             fs::create_dir(&path).unwrap();
             Self(path)
         }
 
-        fn control(&self) -> DrainControl {
+        /// The control of a process that has just started.
+        fn start(&self) -> DrainControl {
             DrainControl::new(Some(&self.0.join("vipcast.sock")))
         }
     }
 
-    impl Drop for Dir {
+    impl Drop for SocketDir {
         fn drop(&mut self) {
             let _ = fs::remove_dir_all(&self.0);
         }
     }
 
-    fn manual(control: &DrainControl) -> Option<bool> {
-        control.drains.get().manual.map(|manual| manual.persistent)
+    fn manual_drain(control: &DrainControl) -> Option<ManualDrain> {
+        control.state.get().manual
     }
 
     #[test]
     fn only_a_persistent_drain_survives_a_restart() {
-        let dir = Dir::new("restart");
-        let control = dir.control();
-        assert_eq!((manual(&control), control.drains.get().since), (None, None));
-        control.drain(false).unwrap();
-        assert_eq!((manual(&control), manual(&dir.control())), (Some(false), None));
-        control.drain(true).unwrap();
+        let dir = SocketDir::new("restart");
+        let control = dir.start();
+        assert_eq!(manual_drain(&control), None);
+        assert_eq!(control.state.get().since, None);
+
+        control.drain(TEMPORARY.persistent).unwrap();
+        assert_eq!(manual_drain(&control), Some(TEMPORARY));
+        assert_eq!(manual_drain(&dir.start()), None);
+
+        control.drain(PERSISTENT.persistent).unwrap();
         // A later request without `--persistent` leaves the drain persistent.
-        control.drain(false).unwrap();
-        let restarted = dir.control();
-        assert_eq!((manual(&control), manual(&restarted)), (Some(true), Some(true)));
-        assert!(restarted.drains.get().is_effective, "a restored drain must take effect before any advertisement");
+        control.drain(TEMPORARY.persistent).unwrap();
+        let restarted = dir.start();
+        assert_eq!(manual_drain(&control), Some(PERSISTENT));
+        assert_eq!(manual_drain(&restarted), Some(PERSISTENT));
+        assert!(restarted.state.get().is_effective, "a restored drain must take effect before any advertisement");
+
         control.undrain().unwrap();
+        // It is no error that the marker is gone already.
         control.undrain().unwrap();
-        assert_eq!((manual(&control), manual(&dir.control())), (None, None));
+        assert_eq!(manual_drain(&control), None);
+        assert_eq!(manual_drain(&dir.start()), None);
     }
 
     #[test]
     fn a_drain_does_not_start_if_its_marker_cannot_be_written() {
-        let dir = Dir::new("lost");
+        let dir = SocketDir::new("lost");
         let control = DrainControl::new(Some(&dir.0.join("gone").join("vipcast.sock")));
-        let error = format!(
+        let expected_error = format!(
             "create the drain marker {}: No such file or directory (os error 2); nothing was changed",
             dir.0.join("gone/vipcast.drained").display()
         );
-        assert_eq!((control.drain(true).map_err(|error| error.to_string()), manual(&control)), (Err(error), None));
-        control.drain(false).unwrap();
-        assert_eq!(manual(&control), Some(false));
+        assert_eq!(control.drain(PERSISTENT.persistent).unwrap_err().to_string(), expected_error);
+        assert_eq!(manual_drain(&control), None);
+
+        // A temporary drain needs no marker.
+        control.drain(TEMPORARY.persistent).unwrap();
+        assert_eq!(manual_drain(&control), Some(TEMPORARY));
         control.undrain().unwrap();
     }
 
     #[test]
     fn a_drain_lasts_from_the_first_request_until_the_last_one_ends() {
         let at = |secs| Instant::from_boot(Duration::from_secs(secs));
-        let mut drains = DrainState::default();
-        assert!(drains.update(at(1), |drains| drains.cordoned = true));
-        drains.is_effective = true;
-        assert!(drains.update(at(2), |drains| drains.manual = Some(ManualDrain { persistent: false })));
-        assert!(drains.update(at(3), |drains| drains.cordoned = false));
-        assert_eq!((drains.since, drains.is_effective), (Some(at(1)), true));
-        assert!(!drains.update(at(4), |drains| drains.cordoned = false));
-        assert!(drains.update(at(5), |drains| drains.manual = None));
-        assert_eq!(drains, DrainState::default());
+        let mut state = DrainState::default();
+        assert!(state.update(at(1), |state| state.cordoned = true));
+        state.is_effective = true;
+        assert!(state.update(at(2), |state| state.manual = Some(TEMPORARY)));
+        assert!(state.update(at(3), |state| state.cordoned = false));
+        assert_eq!((state.since, state.is_effective), (Some(at(1)), true));
+        assert!(!state.update(at(4), |state| state.cordoned = false));
+        assert!(state.update(at(5), |state| state.manual = None));
+        assert_eq!(state, DrainState::default());
     }
 }

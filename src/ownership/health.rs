@@ -46,32 +46,30 @@ pub(crate) fn condition(
     drained: bool,
 ) -> Condition {
     let error = health.last_error.as_ref().map(|error| error.text.clone());
-    let (state, reason) = match (health.state, serving, connectivity) {
-        (HealthState::Unknown, _, _) => {
+    let (node_health, reason) = match health.state {
+        HealthState::Unknown => {
             (NodeHealth::Unknown, error.unwrap_or_else(|| "waiting for the first health check".to_owned()))
         }
-        (HealthState::Bad, _, _) => (NodeHealth::Unhealthy, error.unwrap_or_default()),
-        (HealthState::Off | HealthState::Good, _, _) if drained => {
-            (NodeHealth::Drained, "drained by the operator".to_owned())
-        }
-        (HealthState::Off | HealthState::Good, ServingStatus::Failed(reason), _) => {
-            (NodeHealth::Unhealthy, format!("failed to {reason}"))
-        }
-        (HealthState::Off | HealthState::Good, _, Connectivity::Disconnected(reason)) => {
-            (NodeHealth::Disconnected, reason)
-        }
+        HealthState::Bad => (NodeHealth::Unhealthy, error.unwrap_or_default()),
+        // Without a configured health check, the other inputs decide as if it had passed.
+        HealthState::Off | HealthState::Good if drained => (NodeHealth::Drained, "drained by the operator".to_owned()),
+        HealthState::Off | HealthState::Good => data_path_health(serving, connectivity),
+    };
+    Condition { health: node_health, reason, ..Condition::default() }
+}
+
+/// The health of a node that passes its health check and is not drained, with the reason.
+fn data_path_health(serving: ServingStatus, connectivity: Connectivity) -> (NodeHealth, String) {
+    match (serving, connectivity) {
+        (ServingStatus::Failed(reason), _) => (NodeHealth::Unhealthy, format!("failed to {reason}")),
+        (_, Connectivity::Disconnected(reason)) => (NodeHealth::Disconnected, reason),
         // A node that serves some VIPs ranks like one without a router: behind healthy nodes, before unhealthy ones.
-        (HealthState::Off | HealthState::Good, ServingStatus::Degraded(reason), _) => {
-            (NodeHealth::Disconnected, format!("failed to {reason}"))
-        }
-        (HealthState::Off | HealthState::Good, ServingStatus::Healthy, Connectivity::Starting) => {
+        (ServingStatus::Degraded(reason), _) => (NodeHealth::Disconnected, format!("failed to {reason}")),
+        (ServingStatus::Healthy, Connectivity::Starting) => {
             (NodeHealth::Starting, "waiting for the first BGP session".to_owned())
         }
-        (HealthState::Off | HealthState::Good, ServingStatus::Healthy, Connectivity::Connected) => {
-            (NodeHealth::Healthy, String::new())
-        }
-    };
-    Condition { health: state, reason, ..Condition::default() }
+        (ServingStatus::Healthy, Connectivity::Connected) => (NodeHealth::Healthy, String::new()),
+    }
 }
 
 #[cfg(test)]
@@ -81,42 +79,71 @@ mod tests {
     use super::*;
     use crate::base::time::Instant;
 
-    #[test]
-    fn precedence_is_health_check_then_drain_then_ability_then_connectivity() {
+    const CHECK_ERROR: &str = "500";
+    const DRAINED: bool = true;
+    const IN_SERVICE: bool = false;
+
+    /// A health check in this state that has once failed with [`CHECK_ERROR`].
+    fn health(state: HealthState) -> Health {
         let at = Instant::from_boot(Duration::from_secs(1));
-        let health = |state| Health {
-            state,
-            was_good: true,
-            last_error: Some(Failure { at, text: "500".to_owned(), is_refused: false }),
-        };
-        let disconnected = || Connectivity::Disconnected("no session".to_owned());
-        let expected = |health, reason: &str| Condition { health, reason: reason.to_owned(), ..Condition::default() };
-        let combine =
-            |state, connectivity, drained| condition(&health(state), ServingStatus::Healthy, connectivity, drained);
-        assert_eq!(combine(HealthState::Bad, disconnected(), true), expected(NodeHealth::Unhealthy, "500"));
-        assert_eq!(combine(HealthState::Unknown, disconnected(), true), expected(NodeHealth::Unknown, "500"));
-        let first = condition(&Health::UNKNOWN, ServingStatus::Healthy, disconnected(), false);
-        assert_eq!(first, expected(NodeHealth::Unknown, "waiting for the first health check"));
-        assert_eq!(
-            combine(HealthState::Good, disconnected(), true),
-            expected(NodeHealth::Drained, "drained by the operator")
-        );
-        assert_eq!(combine(HealthState::Bad, disconnected(), false), expected(NodeHealth::Unhealthy, "500"));
-        assert_eq!(combine(HealthState::Unknown, disconnected(), false), expected(NodeHealth::Unknown, "500"));
-        assert_eq!(combine(HealthState::Good, disconnected(), false), expected(NodeHealth::Disconnected, "no session"));
-        assert_eq!(combine(HealthState::Off, disconnected(), false), expected(NodeHealth::Disconnected, "no session"));
-        assert_eq!(
-            combine(HealthState::Good, Connectivity::Starting, false),
-            expected(NodeHealth::Starting, "waiting for the first BGP session")
-        );
-        assert_eq!(combine(HealthState::Bad, Connectivity::Starting, false), expected(NodeHealth::Unhealthy, "500"));
-        assert_eq!(combine(HealthState::Good, Connectivity::Connected, false), expected(NodeHealth::Healthy, ""));
-        assert_eq!(combine(HealthState::Off, Connectivity::Connected, false), expected(NodeHealth::Healthy, ""));
-        let serves = |serving, connectivity| condition(&health(HealthState::Good), serving, connectivity, false);
+        let last_error = Some(Failure { at, text: CHECK_ERROR.to_owned(), is_refused: false });
+        Health { state, was_good: true, last_error }
+    }
+
+    fn disconnected() -> Connectivity {
+        Connectivity::Disconnected("no session".to_owned())
+    }
+
+    fn expected(health: NodeHealth, reason: &str) -> Condition {
+        Condition { health, reason: reason.to_owned(), ..Condition::default() }
+    }
+
+    #[test]
+    fn the_health_check_takes_precedence() {
+        for (state, connectivity, drained, node_health) in [
+            (HealthState::Bad, disconnected(), DRAINED, NodeHealth::Unhealthy),
+            (HealthState::Bad, disconnected(), IN_SERVICE, NodeHealth::Unhealthy),
+            (HealthState::Bad, Connectivity::Starting, IN_SERVICE, NodeHealth::Unhealthy),
+            (HealthState::Unknown, disconnected(), DRAINED, NodeHealth::Unknown),
+            (HealthState::Unknown, disconnected(), IN_SERVICE, NodeHealth::Unknown),
+        ] {
+            let actual = condition(&health(state), ServingStatus::Healthy, connectivity, drained);
+            assert_eq!(actual, expected(node_health, CHECK_ERROR));
+        }
+        let at_startup = condition(&Health::UNKNOWN, ServingStatus::Healthy, disconnected(), IN_SERVICE);
+        assert_eq!(at_startup, expected(NodeHealth::Unknown, "waiting for the first health check"));
+    }
+
+    #[test]
+    fn a_drain_takes_precedence_over_connectivity() {
+        let actual = condition(&health(HealthState::Good), ServingStatus::Healthy, disconnected(), DRAINED);
+        assert_eq!(actual, expected(NodeHealth::Drained, "drained by the operator"));
+    }
+
+    #[test]
+    fn connectivity_decides_if_the_check_passes_or_is_off() {
+        for state in [HealthState::Good, HealthState::Off] {
+            for (connectivity, expected_condition) in [
+                (disconnected(), expected(NodeHealth::Disconnected, "no session")),
+                (Connectivity::Starting, expected(NodeHealth::Starting, "waiting for the first BGP session")),
+                (Connectivity::Connected, expected(NodeHealth::Healthy, "")),
+            ] {
+                let actual = condition(&health(state), ServingStatus::Healthy, connectivity, IN_SERVICE);
+                assert_eq!(actual, expected_condition);
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_failure_of_all_vips_takes_precedence_over_a_lost_connection() {
         let serves_none = ServingStatus::Failed("all".to_owned());
-        let degraded = ServingStatus::Degraded("some".to_owned());
-        assert_eq!(serves(serves_none, disconnected()), expected(NodeHealth::Unhealthy, "failed to all"));
-        assert_eq!(serves(degraded.clone(), disconnected()), expected(NodeHealth::Disconnected, "no session"));
-        assert_eq!(serves(degraded, Connectivity::Starting), expected(NodeHealth::Disconnected, "failed to some"));
+        let serves_some = ServingStatus::Degraded("some".to_owned());
+        for (serving, connectivity, expected_condition) in [
+            (serves_none, disconnected(), expected(NodeHealth::Unhealthy, "failed to all")),
+            (serves_some.clone(), disconnected(), expected(NodeHealth::Disconnected, "no session")),
+            (serves_some, Connectivity::Starting, expected(NodeHealth::Disconnected, "failed to some")),
+        ] {
+            assert_eq!(condition(&health(HealthState::Good), serving, connectivity, IN_SERVICE), expected_condition);
+        }
     }
 }
