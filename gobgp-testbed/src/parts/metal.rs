@@ -6,6 +6,7 @@
 mod fault;
 mod handlers;
 mod server;
+mod state;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,12 +20,14 @@ use super::pki::Pki;
 use super::vipcast::PeerDistance;
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::{Net, node_numbers};
+use crate::lab::Net;
 use crate::process::Process;
 use crate::site::Site;
 
 pub use fault::{Effect, Fault};
 pub use server::helper;
+use state::State;
+pub use state::state;
 
 /// The only valid token.
 pub const TOKEN: &str = "correct-horse-token";
@@ -37,7 +40,7 @@ const HOST_NUMBER: u8 = 6;
 const PORT: u16 = 8443;
 /// The prefix of all API paths.
 const BASE_PATH: &str = "/metal/v1";
-/// The highest node number that is looked for in an assignment.
+/// The highest node number that [`Metal::assignment`] recognizes in a device ID.
 const MAX_NODE: u8 = 9;
 /// The files through which the testbed controls the helper.
 const STATE_FILE: &str = "state.json";
@@ -63,7 +66,7 @@ pub struct Metal {
 }
 
 impl Metal {
-    /// Starts the API with this initial state; see [`state`].
+    /// Starts the API with this initial state; see [`state()`].
     ///
     /// # Errors
     /// If it cannot be started.
@@ -71,6 +74,7 @@ impl Metal {
         let host = site.host("metal", HOST_NUMBER)?;
         let address = Net::Data.v4(HOST_NUMBER);
         let dir = host.file("api");
+        // An earlier scenario may have left its state here.
         let _ = fs::remove_dir_all(&dir);
         let pki = Pki::create(&dir)?;
         let key_pair = pki.web_server("api", address.into())?;
@@ -104,11 +108,10 @@ impl Metal {
     /// # Errors
     /// If the state cannot be read or written.
     pub fn set_neighbors(&self, node: u8, neighbors: &[Value]) -> Result<()> {
-        let mut state: Value = serde_json::from_slice(&fs::read(self.dir.join(STATE_FILE))?)?;
-        let by_device =
-            state.get_mut("neighbors").and_then(Value::as_object_mut).context("the state has no neighbors")?;
-        by_device.insert(device(node), Value::from(neighbors));
-        self.write(STATE_FILE, &state)
+        let content = fs::read(self.dir.join(STATE_FILE))?;
+        let mut state = State::from_json(&serde_json::from_slice(&content)?)?;
+        state.neighbors.insert(device(node), Value::from(neighbors));
+        self.write(STATE_FILE, &state.to_json())
     }
 
     fn write(&self, name: &str, value: &Value) -> Result<()> {
@@ -174,36 +177,7 @@ impl Metal {
     }
 }
 
-/// The initial state of the API: a project with three nodes, this many other devices, and these reserved blocks, each
-/// a network with its prefix length.
-#[must_use]
-pub fn state(others: usize, blocks: &[(&str, u8)]) -> Value {
-    let mut devices = Vec::new();
-    for number in 0..others {
-        let id = format!("ffffffff-0000-4000-8000-{number:012}");
-        devices.push(json!({"id": id, "hostname": format!("other-{number}")}));
-    }
-    for node in node_numbers() {
-        devices.push(json!({"id": device(node), "hostname": format!("N{node}.example.com")}));
-    }
-
-    let mut reservations = Vec::new();
-    for (index, (network, cidr)) in blocks.iter().enumerate() {
-        let id = format!("b10c0000-0000-4000-8000-{index:012}");
-        reservations.push(json!({"id": id, "network": network, "cidr": cidr}));
-    }
-    json!({
-        "token": TOKEN,
-        "project": {"id": PROJECT, "name": PROJECT_NAME},
-        "devices": devices,
-        "blocks": reservations,
-        "assignments": [],
-        "neighbors": {},
-        "next": 1,
-    })
-}
-
-/// A device's BGP neighbor entry for one address family.
+/// A device's BGP neighbor entry for one address family. The API calls the device's side the customer.
 #[must_use]
 pub fn neighbor(
     local: IpAddr,

@@ -8,16 +8,18 @@ use serde_json::{Value, json};
 
 use crate::json::Lookup as _;
 
+const TOO_MANY_REQUESTS: u16 = 429;
+
 /// A fault to inject into matching requests.
 #[derive(Debug, Clone)]
 pub struct Fault {
-    /// A prefix of the method and path.
+    /// The start of the request line that it affects, such as `DELETE` or `GET /metal/v1/projects`.
     pub request: &'static str,
-    /// Only from this address.
+    /// The only client that it affects, or `None` for all.
     pub from: Option<IpAddr>,
     /// How many requests to affect, or `None` for all.
     pub times: Option<u32>,
-    /// The effect.
+    /// What happens to an affected request.
     pub effect: Effect,
 }
 
@@ -48,7 +50,9 @@ impl Fault {
     pub(super) fn to_json(&self) -> Value {
         let effect = match self.effect {
             Effect::Status(status, text) => json!({"status": status, "text": text}),
-            Effect::RateLimit(seconds) => json!({"status": 429, "text": "Too many requests", "retry_after": seconds}),
+            Effect::RateLimit(seconds) => {
+                json!({"status": TOO_MANY_REQUESTS, "text": "Too many requests", "retry_after": seconds})
+            }
             Effect::Delay(delay) => json!({"delay_ms": u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)}),
             Effect::Disconnect => json!({"disconnect": true}),
             Effect::Truncate => json!({"truncate": true}),
@@ -59,7 +63,7 @@ impl Fault {
     }
 }
 
-/// An [`Effect`] as the server reads it from the file.
+/// An [`Effect`] as the server reads it from the file. Unlike that type, it owns its text.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Injection {
     /// [`Effect::Status`] or, with `retry_after` in seconds, [`Effect::RateLimit`].

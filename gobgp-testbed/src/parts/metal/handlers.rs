@@ -1,28 +1,24 @@
-//! The mock API's state and request handlers.
-//!
-//! The state is the JSON document that [`super::state`] creates. Its objects have the format of the real API:
-//!
-//! | Key | Content |
-//! |---|---|
-//! | `token`, `project` | The only valid token, and the only project |
-//! | `devices` | The project's servers |
-//! | `neighbors` | The BGP neighbors, by device ID |
-//! | `blocks` | The reserved address blocks |
-//! | `assignments` | The addresses from these blocks that are routed to a device |
-//! | `next` | The number from which the next assignment's ID is made |
+//! The mock API's request handlers, which read and change its [`State`].
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::BASE_PATH;
+use super::state::State;
+use super::{BASE_PATH, TOKEN};
 use crate::json::Lookup as _;
 
 /// The page size limit. It is smaller than a test project, so that clients must paginate.
 const MAX_PAGE_SIZE: usize = 25;
 /// The page size if the request names none.
 const DEFAULT_PAGE_SIZE: usize = 10;
+
+const OK: u16 = 200;
+const CREATED: u16 = 201;
+const NO_CONTENT: u16 = 204;
+const UNAUTHORIZED: u16 = 401;
+const NOT_FOUND: u16 = 404;
+const UNPROCESSABLE_CONTENT: u16 = 422;
 
 /// An HTTP request to the API.
 pub(super) struct Request {
@@ -45,7 +41,7 @@ pub(super) struct Response {
 
 impl Response {
     fn ok(body: Value) -> Self {
-        Self { status: 200, body }
+        Self { status: OK, body }
     }
 
     pub(super) fn error(status: u16, text: &str) -> Self {
@@ -54,55 +50,50 @@ impl Response {
 }
 
 /// Applies a request to the state.
-pub(super) fn handle(state: &mut Value, request: &Request) -> Result<Response> {
-    if state.get("token").and_then(Value::as_str) != Some(&request.token) {
-        return Ok(Response::error(401, "Invalid authentication token"));
+pub(super) fn handle(state: &mut State, request: &Request) -> Response {
+    if request.token != TOKEN {
+        return Response::error(UNAUTHORIZED, "Invalid authentication token");
     }
 
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-    let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
-    let project = state.pointer("/project/id").and_then(Value::as_str).context("the state has no project")?.to_owned();
-    Ok(match (request.method.as_str(), parts.as_slice()) {
-        ("GET", ["projects"]) => {
-            Response::ok(paginate("projects", vec![state.get("project").cloned().unwrap_or_default()], query))
+    let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
+    match (request.method.as_str(), segments.as_slice()) {
+        ("GET", ["projects"]) => Response::ok(paginate("projects", vec![state.project.clone()], query)),
+        ("GET", ["projects", id, "devices"]) if has_id(&state.project, id) => {
+            Response::ok(paginate("devices", state.devices.clone(), query))
         }
-        ("GET", ["projects", id, "devices"]) if *id == project => {
-            Response::ok(paginate("devices", copy_list(state, "devices"), query))
-        }
-        ("GET", ["projects", id, "ips"]) if *id == project => {
+        ("GET", ["projects", id, "ips"]) if has_id(&state.project, id) => {
             Response::ok(paginate("ip_addresses", list_blocks(state, query), query))
         }
-        ("GET", ["devices", id]) => find_by_id(copy_list(state, "devices"), id),
+        ("GET", ["devices", id]) => find_by_id(&state.devices, id),
         ("GET", ["devices", id, "bgp", "neighbors"]) => {
-            let neighbors = state.get("neighbors").and_then(|by_device| by_device.get(id)).cloned();
-            Response::ok(json!({"bgp_neighbors": neighbors.unwrap_or_else(|| json!([]))}))
+            let neighbors = state.neighbors.get(*id).cloned().unwrap_or_else(|| json!([]));
+            Response::ok(json!({"bgp_neighbors": neighbors}))
         }
-        ("GET", ["ips", id]) => find_by_id(copy_list(state, "assignments"), id),
-        ("POST", ["devices", id, "ips"]) => assign(state, id, &request.body)?,
+        ("GET", ["ips", id]) => find_by_id(&state.assignments, id),
+        ("POST", ["devices", id, "ips"]) => assign(state, id, &request.body),
         ("DELETE", ["ips", id]) => unassign(state, id),
         _ => not_found(),
-    })
+    }
 }
 
 fn unprocessable(text: &str) -> Response {
-    Response::error(422, text)
+    Response::error(UNPROCESSABLE_CONTENT, text)
 }
 
 fn not_found() -> Response {
-    Response::error(404, "Not found")
+    Response::error(NOT_FOUND, "Not found")
 }
 
-/// A copy of one of the state's lists.
-fn copy_list(state: &Value, key: &str) -> Vec<Value> {
-    state.get(key).and_then(Value::as_array).cloned().unwrap_or_default()
+fn has_id(object: &Value, id: &str) -> bool {
+    object.text_at("/id") == id
 }
 
-fn field_is(value: &Value, key: &str, text: &str) -> bool {
-    value.get(key).and_then(Value::as_str) == Some(text)
-}
-
-fn find_by_id(items: Vec<Value>, id: &str) -> Response {
-    items.into_iter().find(|item| field_is(item, "id", id)).map_or_else(not_found, Response::ok)
+fn find_by_id(objects: &[Value], id: &str) -> Response {
+    match objects.iter().find(|object| has_id(object, id)) {
+        Some(object) => Response::ok(object.clone()),
+        None => not_found(),
+    }
 }
 
 /// One page of a list, with its pagination metadata.
@@ -126,73 +117,68 @@ fn query_number(query: &str, name: &str) -> Option<usize> {
     })
 }
 
-/// The reserved blocks. Their assignments are only references unless the query includes them.
-fn list_blocks(state: &Value, query: &str) -> Vec<Value> {
-    let is_expanded = query.contains("include=assignments");
-    let assignments = copy_list(state, "assignments");
-    let mut blocks = copy_list(state, "blocks");
-    for block in &mut blocks {
-        let id = block.get("id").cloned().unwrap_or_default();
-        let in_block = assignments.iter().filter(|assignment| assignment.get("block") == Some(&id));
-        let entries: Vec<Value> = if is_expanded {
-            in_block.cloned().collect()
+/// The reserved blocks with their assignments, which are only references unless the query includes them.
+fn list_blocks(state: &State, query: &str) -> Vec<Value> {
+    let includes_assignments = query.contains("include=assignments");
+    let mut blocks = Vec::new();
+    for block in &state.blocks {
+        let block_assignments =
+            state.assignments.iter().filter(|assignment| assignment.get("block") == block.get("id"));
+        let assignments: Vec<Value> = if includes_assignments {
+            block_assignments.cloned().collect()
         } else {
-            in_block.map(|assignment| json!({"href": assignment.get("href")})).collect()
+            block_assignments.map(|assignment| json!({"href": assignment.get("href")})).collect()
         };
-        let address = block.get("network").cloned();
-        if let Some(object) = block.as_object_mut() {
-            object.insert("assignments".to_owned(), entries.into());
-            object.insert("address".to_owned(), address.unwrap_or_default());
-            object.insert("type".to_owned(), "public_ipv4".into());
-        }
+        blocks.push(json!({
+            "id": block.get("id"),
+            "type": "public_ipv4",
+            "network": block.get("network"),
+            "address": block.get("network"),
+            "cidr": block.get("cidr"),
+            "assignments": assignments,
+        }));
     }
     blocks
 }
 
 /// Assigns an address to a device, unless it is already assigned.
-fn assign(state: &mut Value, device: &str, body: &Value) -> Result<Response> {
-    if !copy_list(state, "devices").iter().any(|item| field_is(item, "id", device)) {
-        return Ok(not_found());
+fn assign(state: &mut State, device_id: &str, body: &Value) -> Response {
+    if !state.devices.iter().any(|device| has_id(device, device_id)) {
+        return not_found();
     }
-    let Some(address) = body.get("address").and_then(Value::as_str).map(str::to_owned) else {
-        return Ok(unprocessable("address is missing"));
+    let Some(address) = body.get("address").and_then(Value::as_str) else {
+        return unprocessable("address is missing");
     };
-    let Some(block) = copy_list(state, "blocks").into_iter().find(|block| block_contains(block, &address)) else {
-        return Ok(unprocessable("address is not in a reserved block of this project"));
+    let Some(block) = state.blocks.iter().find(|block| block_contains(block, address)) else {
+        return unprocessable("address is not in a reserved block of this project");
     };
-    if copy_list(state, "assignments").iter().any(|item| field_is(item, "address", &address)) {
-        return Ok(unprocessable("address is already assigned"));
+    if state.assignments.iter().any(|assignment| assignment.text_at("/address") == address) {
+        return unprocessable("address is already assigned");
     }
 
-    let assignment = add_assignment(state, device, &address, &block)?;
-    Ok(Response { status: 201, body: assignment })
-}
-
-/// Stores a new assignment under the next ID, and returns it.
-fn add_assignment(state: &mut Value, device: &str, address: &str, block: &Value) -> Result<Value> {
-    let number = state.get("next").and_then(Value::as_u64).context("the state has no ID counter")?;
-    let id = format!("a5510000-0000-4000-8000-{number:012}");
+    let id = format!("a5510000-0000-4000-8000-{:012}", state.next_assignment_number);
     let assignment = json!({
         "id": id,
         "href": format!("{BASE_PATH}/ips/{id}"),
         "address": address,
         "cidr": host_prefix_len(address),
-        "assigned_to": {"href": format!("{BASE_PATH}/devices/{device}")},
-        "block": block.get("id").cloned(),
+        "assigned_to": {"href": format!("{BASE_PATH}/devices/{device_id}")},
+        "block": block.get("id"),
     });
-    let items = state.get_mut("assignments").and_then(Value::as_array_mut).context("no assignments")?;
-    items.push(assignment.clone());
-    if let Some(next) = state.get_mut("next") {
-        *next = (number + 1).into();
-    }
-    Ok(assignment)
+    state.assignments.push(assignment.clone());
+    state.next_assignment_number += 1;
+    Response { status: CREATED, body: assignment }
 }
 
 /// Whether a block contains an address. A test block is either a single address or a network that ends with `.0`.
 fn block_contains(block: &Value, address: &str) -> bool {
     let network = block.text_at("/network");
     let is_single_address = block.u32_at("/cidr").is_none_or(|cidr| cidr == host_prefix_len(network));
-    if is_single_address { network == address } else { address.starts_with(network.trim_end_matches('0')) }
+    if is_single_address {
+        return network == address;
+    }
+    let first_three_octets = network.trim_end_matches('0');
+    address.starts_with(first_three_octets)
 }
 
 /// The prefix length of a single address. Only an IPv6 address has a colon.
@@ -201,11 +187,12 @@ fn host_prefix_len(address: &str) -> u32 {
 }
 
 /// Deletes an assignment. The real API also releases reservations at this path, which vipcast must never do.
-fn unassign(state: &mut Value, id: &str) -> Response {
-    let Some(items) = state.get_mut("assignments").and_then(Value::as_array_mut) else { return not_found() };
-    let count_before = items.len();
-    items.retain(|item| !field_is(item, "id", id));
-    if items.len() < count_before { Response { status: 204, body: Value::Null } } else { not_found() }
+fn unassign(state: &mut State, id: &str) -> Response {
+    let Some(index) = state.assignments.iter().position(|assignment| has_id(assignment, id)) else {
+        return not_found();
+    };
+    state.assignments.remove(index);
+    Response { status: NO_CONTENT, body: Value::Null }
 }
 
 #[cfg(test)]
@@ -213,32 +200,33 @@ mod tests {
     use super::*;
     use crate::parts::metal;
 
-    fn request(state: &mut Value, method: &str, path: &str, body: Value) -> Response {
-        let token = metal::TOKEN.to_owned();
-        handle(state, &Request { method: method.to_owned(), path: path.to_owned(), token, body }).unwrap()
+    fn request(state: &mut State, method: &str, path: &str, body: Value) -> Response {
+        let token = TOKEN.to_owned();
+        handle(state, &Request { method: method.to_owned(), path: path.to_owned(), token, body })
     }
 
     #[test]
     fn an_address_is_assigned_once_and_each_assignment_has_its_own_id() {
-        let mut state = metal::state(0, &[("147.75.1.1", 32)]);
+        let mut state = State::from_json(&metal::state(0, &[("147.75.1.1", 32)])).unwrap();
         let path = |node| format!("/devices/{}/ips", metal::device(node));
         let body = json!({"address": "147.75.1.1"});
         let Response { status, body: first } = request(&mut state, "POST", &path(1), body.clone());
-        assert_eq!(status, 201);
-        assert_eq!(request(&mut state, "POST", &path(2), body.clone()).status, 422);
+        assert_eq!(status, CREATED);
+        assert_eq!(request(&mut state, "POST", &path(2), body.clone()).status, UNPROCESSABLE_CONTENT);
         let id = first.get("id").and_then(Value::as_str).unwrap().to_owned();
         assert_eq!(
             request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null),
-            Response { status: 204, body: Value::Null }
+            Response { status: NO_CONTENT, body: Value::Null }
         );
-        assert_eq!(request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null).status, 404);
+        assert_eq!(request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null).status, NOT_FOUND);
         let second = request(&mut state, "POST", &path(2), body).body;
         assert_ne!(second.get("id").and_then(Value::as_str), Some(id.as_str()));
     }
 
     #[test]
     fn lists_are_paginated() {
-        let mut state = metal::state(60, &[]);
+        // With the three nodes, there are 63 devices, which fill two pages of 25 and part of a third.
+        let mut state = State::from_json(&metal::state(60, &[])).unwrap();
         let path = format!("/projects/{}/devices?per_page=250&page=3", metal::PROJECT);
         let third = request(&mut state, "GET", &path, Value::Null).body;
         assert_eq!(third.get("devices").and_then(Value::as_array).unwrap().len(), 13);

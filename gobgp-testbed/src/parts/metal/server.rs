@@ -16,11 +16,12 @@ use serde_json::Value;
 
 use super::fault::{Injection, applies_to, is_used_up};
 use super::handlers::{Request, Response, handle};
+use super::state::State;
 use super::{BASE_PATH, FAULTS_FILE, STATE_FILE};
 use crate::parts::helper::LISTENING;
 
-/// The state that all connections share.
-struct Shared {
+/// The state and fault files, which all connections share.
+struct ServerFiles {
     /// The directory of the state and fault files.
     dir: PathBuf,
     /// How often each fault was injected, by its JSON text. This lock also guards the state file.
@@ -40,15 +41,15 @@ pub fn helper(dir: &str, certificate: &str, key: &str, port: &str) -> Result<()>
         .with_single_cert(certificates, PrivateKeyDer::from_pem_file(key)?)?;
     let config = Arc::new(config);
 
-    let shared = Arc::new(Shared { dir: PathBuf::from(dir), fault_counts: Mutex::default() });
+    let files = Arc::new(ServerFiles { dir: PathBuf::from(dir), fault_counts: Mutex::default() });
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port.parse()?))?;
     println!("{LISTENING}");
     for stream in listener.incoming() {
         let stream = stream?;
         let config = Arc::clone(&config);
-        let shared = Arc::clone(&shared);
+        let files = Arc::clone(&files);
         thread::spawn(move || {
-            if let Err(error) = serve(stream, config, &shared) {
+            if let Err(error) = serve(stream, config, &files) {
                 println!("connection ended: {error:#}");
             }
         });
@@ -57,13 +58,13 @@ pub fn helper(dir: &str, certificate: &str, key: &str, port: &str) -> Result<()>
 }
 
 /// Answers the requests on one connection, and prints a line for each.
-fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Result<()> {
+fn serve(stream: TcpStream, config: Arc<ServerConfig>, files: &ServerFiles) -> Result<()> {
     stream.set_nodelay(true)?;
     let client_address = stream.peer_addr()?.ip().to_string();
     let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(config)?, stream));
     while let Some(request) = read_request(&mut stream)? {
         let request_line = format!("{} {BASE_PATH}{}", request.method, request.path);
-        let fault = shared.take_injection(&client_address, &request_line)?;
+        let fault = files.take_injection(&client_address, &request_line)?;
         // The line for the request follows only after the delay, so this one shows that it has arrived.
         if let Some(Injection::Delay(delay)) = fault {
             println!("late {client_address} {request_line}");
@@ -77,12 +78,13 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Resul
         let response = if let Some(Injection::Error { status, text, .. }) = &fault {
             Response::error(*status, text)
         } else {
-            shared.handle(&request)?
+            files.handle(&request)?
         };
         println!("{client_address} {request_line} {}", response.status);
 
         stream.get_mut().write_all(encode_response(&response, fault.as_ref()).as_bytes())?;
         stream.get_mut().flush()?;
+        // Close the connection, or the client would wait for the rest of the body.
         if fault == Some(Injection::Truncate) {
             return Ok(());
         }
@@ -95,6 +97,7 @@ fn encode_response(response: &Response, fault: Option<&Injection>) -> String {
     let Response { status, body } = response;
     let mut body = if body.is_null() { String::new() } else { body.to_string() };
     if fault == Some(&Injection::InvalidJson) {
+        // The first half of a JSON object is never valid.
         body.truncate(body.len() / 2);
     }
 
@@ -115,7 +118,9 @@ fn encode_response(response: &Response, fault: Option<&Injection>) -> String {
 /// Reads the next request. Returns `None` when the connection closes.
 fn read_request(stream: &mut impl BufRead) -> Result<Option<Request>> {
     let mut line = String::new();
-    if stream.read_line(&mut line).unwrap_or(0) == 0 {
+    // A client that closes without a TLS `close_notify` causes an error, which is also just the end of the connection.
+    let line_len = stream.read_line(&mut line).unwrap_or(0);
+    if line_len == 0 {
         return Ok(None);
     }
     let mut parts = line.split_whitespace();
@@ -127,6 +132,7 @@ fn read_request(stream: &mut impl BufRead) -> Result<Option<Request>> {
     loop {
         let mut line = String::new();
         stream.read_line(&mut line)?;
+        // The empty line after the headers has no colon.
         let Some((name, value)) = line.trim_end().split_once(':') else { break };
         match name.to_ascii_lowercase().as_str() {
             "x-auth-token" => value.trim().clone_into(&mut token),
@@ -139,21 +145,22 @@ fn read_request(stream: &mut impl BufRead) -> Result<Option<Request>> {
     stream.read_exact(&mut body)?;
     // A path outside the API matches no handler, and gets a 404.
     let path = path.strip_prefix(BASE_PATH).unwrap_or("/nowhere").to_owned();
-    Ok(Some(Request { method, path, token, body: serde_json::from_slice(&body).unwrap_or(Value::Null) }))
+    let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
+    Ok(Some(Request { method, path, token, body }))
 }
 
-impl Shared {
+impl ServerFiles {
     /// Handles a request against the state file, and saves any change.
     fn handle(&self, request: &Request) -> Result<Response> {
         let _guard = self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner);
         let file = self.dir.join(STATE_FILE);
-        let mut state = read_json(&file)?;
+        let mut state = State::from_json(&read_json(&file)?)?;
         let state_before = state.clone();
-        let response = handle(&mut state, request)?;
+        let response = handle(&mut state, request);
         if state != state_before {
             // The testbed reads the file too, and must not see a partly written one.
             let temporary_file = self.dir.join("new-state");
-            fs::write(&temporary_file, state.to_string())?;
+            fs::write(&temporary_file, state.to_json().to_string())?;
             fs::rename(temporary_file, file)?;
         }
         Ok(response)
