@@ -15,6 +15,13 @@ use crate::host::{Host, capture};
 use crate::paths::debian;
 use crate::process::Process;
 
+/// The static protocol with the routes of [`RouterConfig::flood`].
+pub(super) const FLOOD_PROTOCOL: &str = "flood";
+/// The static protocol with [`super::router_commands::PREFIX4`], a prefix reserved for documentation.
+pub(super) const PREFIX4_PROTOCOL: &str = "documentation4";
+/// The static protocol with [`super::router_commands::PREFIX6`].
+pub(super) const PREFIX6_PROTOCOL: &str = "documentation6";
+
 fn control_socket(host: &Host) -> PathBuf {
     host.file("bird.ctl")
 }
@@ -44,16 +51,27 @@ pub(super) fn reload(host: &Host, conf: &RouterConfig) -> Result<()> {
     Ok(())
 }
 
-/// Applies `enable` or `disable` to the static protocol with the routes of [`RouterConfig::flood`].
-pub(super) fn switch_flood(host: &Host, command: &str) -> Result<()> {
-    let output = query(host, &[command, "flood"])?;
-    ensure!(output.contains("flood: "), "unexpected birdc output: {output:?}");
+/// Enables a protocol. A static one then originates its routes.
+pub(super) fn enable_protocol(host: &Host, protocol: &str) -> Result<()> {
+    run_protocol_command(host, "enable", protocol)
+}
+
+/// Disables a protocol. A static one then withdraws its routes.
+pub(super) fn disable_protocol(host: &Host, protocol: &str) -> Result<()> {
+    run_protocol_command(host, "disable", protocol)
+}
+
+fn run_protocol_command(host: &Host, command: &str, protocol: &str) -> Result<()> {
+    let output = query(host, &[command, protocol])?;
+    // BIRD confirms the command with a line such as `flood: enabled`.
+    ensure!(output.contains(&format!("{protocol}: ")), "unexpected birdc output: {output:?}");
     Ok(())
 }
 
 /// The number of IPv4 routes learned through BGP.
 pub(super) fn count(host: &Host) -> Result<usize> {
-    output::parse_count(&query(host, &["show", "route", "count", "table", "master4", "where", "source = RTS_BGP"])?)
+    let text = query(host, &["show", "route", "count", "table", "master4", "where", "source = RTS_BGP"])?;
+    output::parse_count(&text)
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {

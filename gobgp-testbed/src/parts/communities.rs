@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::gobgpd::attribute;
 use crate::json::Lookup as _;
 
 // The type codes of the path attributes (RFC 1997, RFC 4360, RFC 8092).
@@ -40,32 +41,24 @@ fn normalize_standard(community: &str) -> String {
     }
 }
 
-/// Parses the communities of a GoBGP path. `attribute(code, field)` returns a field of the attribute with that code.
-pub(super) fn from_gobgp(attribute: impl Fn(u64, &str) -> Option<Value>) -> Result<BTreeSet<String>> {
+/// Parses the communities of a GoBGP path.
+pub(super) fn from_gobgp(path: &Value) -> Result<BTreeSet<String>> {
     let mut communities = BTreeSet::new();
-    for value in into_list(attribute(COMMUNITIES, "communities")) {
+    for value in attribute(path, COMMUNITIES).items_at("/communities") {
         let value = value.as_u64().with_context(|| format!("the community {value} is not a number"))?;
         // GoBGP prints a standard community as one 32-bit number, with the AS in its upper half.
         communities.insert(format!("{}:{}", value >> 16, value & 0xffff));
     }
-    for entry in into_list(attribute(EXTENDED_COMMUNITIES, "value")) {
-        communities.insert(normalize_gobgp_extended(&entry)?);
+    for entry in attribute(path, EXTENDED_COMMUNITIES).items_at("/value") {
+        communities.insert(normalize_gobgp_extended(entry)?);
     }
-    for entry in into_list(attribute(LARGE_COMMUNITIES, "value")) {
-        let global = gobgp_number(&entry, "ASN")?;
-        let local1 = gobgp_number(&entry, "LocalData1")?;
-        let local2 = gobgp_number(&entry, "LocalData2")?;
+    for entry in attribute(path, LARGE_COMMUNITIES).items_at("/value") {
+        let global = gobgp_number(entry, "ASN")?;
+        let local1 = gobgp_number(entry, "LocalData1")?;
+        let local2 = gobgp_number(entry, "LocalData2")?;
         communities.insert(format!("{global}:{local1}:{local2}"));
     }
     Ok(communities)
-}
-
-/// The elements of an array. A missing attribute has none.
-fn into_list(value: Option<Value>) -> Vec<Value> {
-    match value {
-        Some(Value::Array(items)) => items,
-        _ => Vec::new(),
-    }
 }
 
 fn gobgp_number(entry: &Value, field: &str) -> Result<u64> {
@@ -91,8 +84,9 @@ fn normalize_gobgp_extended(entry: &Value) -> Result<String> {
 /// Converts an AS number in asdot notation (RFC 5396) to decimal. Other text, such as an IPv4 address, is unchanged.
 fn asdot_to_decimal(administrator: &str) -> Result<String> {
     match administrator.split_once('.') {
+        // The two parts are the upper and lower 16 bits. An IPv4 address has further dots.
         Some((high, low)) if !low.contains('.') => {
-            let asn = high.parse::<u32>()? * 65536 + low.parse::<u32>()?;
+            let asn = (high.parse::<u32>()? << 16) + low.parse::<u32>()?;
             Ok(asn.to_string())
         }
         _ => Ok(administrator.to_owned()),
@@ -209,21 +203,15 @@ mod tests {
 
     #[test]
     fn parses_gobgp_4_8_output() {
-        let attribute = |code: u64, _: &str| match code {
-            8 => Some(json!([
-                4_259_840_001_u32,
-                4_294_901_760_u32,
-                4_294_902_426_u32,
-                4_294_967_041_u32,
-                4_294_967_043_u32
-            ])),
-            16 => Some(json!([{"type":0,"subtype":2,"value":"65000:1"},{"type":0,"subtype":3,"value":"65000:7"},
-                {"type":1,"subtype":2,"value":"10.0.0.1:5"},{"type":2,"subtype":2,"value":"64086.59905:9"}])),
-            32 => Some(json!([{"ASN":65000,"LocalData1":1,"LocalData2":2},
-                {"ASN":4_200_000_001_u32,"LocalData1":4,"LocalData2":5}])),
-            _ => None,
-        };
-        assert_eq!(from_gobgp(attribute).unwrap(), expected());
+        let path = json!({"attrs": [
+            {"type":8,"communities":[4_259_840_001_u32, 4_294_901_760_u32, 4_294_902_426_u32, 4_294_967_041_u32,
+                4_294_967_043_u32]},
+            {"type":16,"value":[{"type":0,"subtype":2,"value":"65000:1"},{"type":0,"subtype":3,"value":"65000:7"},
+                {"type":1,"subtype":2,"value":"10.0.0.1:5"},{"type":2,"subtype":2,"value":"64086.59905:9"}]},
+            {"type":32,"value":[{"ASN":65000,"LocalData1":1,"LocalData2":2},
+                {"ASN":4_200_000_001_u32,"LocalData1":4,"LocalData2":5}]},
+        ]});
+        assert_eq!(from_gobgp(&path).unwrap(), expected());
     }
 
     #[test]

@@ -44,9 +44,18 @@ fn render_config(conf: &RouterConfig) -> String {
     }
 
     let mut text = format!(
-        "[global.config]\nas = {}\nrouter-id = \"{}\"\nport = {}\nlocal-address-list = [\"0.0.0.0\", \"::\"]\n\
-         [global.use-multiple-paths.config]\nenabled = {}\n",
-        conf.asn, conf.router_id, conf.port, conf.multipath
+        r#"[global.config]
+as = {asn}
+router-id = "{router_id}"
+port = {port}
+local-address-list = ["0.0.0.0", "::"]
+[global.use-multiple-paths.config]
+enabled = {multipath}
+"#,
+        asn = conf.asn,
+        router_id = conf.router_id,
+        port = conf.port,
+        multipath = conf.multipath,
     );
     for neighbor in &conf.neighbors {
         text += &render_neighbor(conf, neighbor);
@@ -57,11 +66,20 @@ fn render_config(conf: &RouterConfig) -> String {
 /// The `[[neighbors]]` entry of one neighbor.
 fn render_neighbor(conf: &RouterConfig, neighbor: &Neighbor) -> String {
     let mut text = format!(
-        "[[neighbors]]\n[neighbors.config]\nneighbor-address = \"{address}\"\npeer-as = {asn}\n\
-         auth-password = \"{password}\"\n\
-         [neighbors.transport.config]\npassive-mode = {is_passive}\nremote-port = {port}\n\
-         [neighbors.timers.config]\nhold-time = {hold}\nkeepalive-interval = {keepalive}\nconnect-retry = 1\n\
-         idle-hold-time-after-reset = 1\n",
+        r#"[[neighbors]]
+[neighbors.config]
+neighbor-address = "{address}"
+peer-as = {asn}
+auth-password = "{password}"
+[neighbors.transport.config]
+passive-mode = {is_passive}
+remote-port = {port}
+[neighbors.timers.config]
+hold-time = {hold}
+keepalive-interval = {keepalive}
+connect-retry = 1
+idle-hold-time-after-reset = 1
+"#,
         address = neighbor.address,
         asn = neighbor.asn,
         password = neighbor.password.as_deref().unwrap_or(""),
@@ -87,30 +105,37 @@ fn render_neighbor(conf: &RouterConfig, neighbor: &Neighbor) -> String {
     text
 }
 
+/// Runs `gobgp` against the gobgpd on this host, and returns its output.
+pub(super) fn run_cli(host: &Host, args: &[&str]) -> Result<String> {
+    host.exec(cached("gobgp")?, args)
+}
+
 /// Runs `gobgp` and parses its JSON output.
 fn query(host: &Host, args: &[&str]) -> Result<Value> {
-    let text = host.exec(cached("gobgp")?, &[&["-j"], args].concat())?;
+    let text = run_cli(host, &[&["-j"], args].concat())?;
     serde_json::from_str(&text).with_context(|| format!("gobgp printed {text:?}"))
 }
 
+/// Adds a route to the global RIB, from which gobgpd advertises it.
 pub(super) fn originate(host: &Host, prefix: &str, next_hop: IpAddr, med: u32) -> Result<()> {
     let family = Family::of_prefix(prefix).keyword();
     let next_hop = next_hop.to_string();
     let med = med.to_string();
     let args = ["global", "rib", "add", "-a", family, prefix, "origin", "igp", "nexthop", &next_hop, "med", &med];
-    host.exec(cached("gobgp")?, &args).map(drop)
+    run_cli(host, &args).map(drop)
 }
 
 /// Originates all routes of an MRT file.
 pub(super) fn originate_all(host: &Host, table: &[u8]) -> Result<()> {
     let file = host.file("table.mrt");
     std::fs::write(&file, table)?;
-    host.exec(cached("gobgp")?, &["mrt", "inject", "global", &file.display().to_string()]).map(drop)
+    run_cli(host, &["mrt", "inject", "global", &file.display().to_string()]).map(drop)
 }
 
+/// Deletes all routes that gobgpd originates.
 pub(super) fn delete_all(host: &Host) -> Result<()> {
     for family in Family::BOTH.map(Family::keyword) {
-        host.exec(cached("gobgp")?, &["global", "rib", "del", "all", "-a", family])?;
+        run_cli(host, &["global", "rib", "del", "all", "-a", family])?;
     }
     Ok(())
 }
@@ -145,7 +170,7 @@ fn parse_path(prefix: &str, entry: &Value) -> Result<BgpPath> {
         origin,
         med: attribute(entry, MULTI_EXIT_DISC).u32_at("/metric"),
         local_pref: attribute(entry, LOCAL_PREF).u32_at("/value"),
-        communities: communities::from_gobgp(|code, field| attribute(entry, code).get(field).cloned())?,
+        communities: communities::from_gobgp(entry)?,
         best: entry.is_true_at("/best"),
     })
 }

@@ -1,7 +1,12 @@
 //! A minimal kubelet that runs unmodified manifests with their mounts, environment and capabilities. The root file
 //! system contains only the binary under test, as `/vipcast` and `/kube-vip`: no CA certificates or libc configuration.
+//!
+//! This module resolves a pod's volumes and environment. [`container`] renders the shell commands that replace a
+//! container runtime.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod container;
+
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -16,12 +21,11 @@ use crate::json::Lookup as _;
 use crate::paths;
 use crate::process::Process;
 
+pub(super) use container::libraries;
+use container::{Mount, bind_mount_commands, command_line, image_commands, setpriv_command, shell_quote};
+
 /// The mount point of the service account's credentials.
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// The host paths that a container sees in addition to its volumes.
-const SYSTEM_DIRS: [&str; 3] = ["proc", "sys", "dev"];
-/// The program that drops capabilities inside the container.
-const SETPRIV: &str = "/usr/bin/setpriv";
 
 /// A node's files, and the cluster resources available to its pods.
 #[derive(Debug)]
@@ -33,15 +37,6 @@ pub struct Kubelet {
     account: Option<Account>,
     /// Environment variables in addition to those in the manifest.
     environment: BTreeMap<String, String>,
-}
-
-/// A bind mount into the container.
-struct Mount {
-    /// The path on the host.
-    source: PathBuf,
-    /// The absolute path in the container.
-    target: String,
-    read_only: bool,
 }
 
 /// A service account's credentials.
@@ -116,7 +111,9 @@ impl Kubelet {
     /// # Errors
     /// If a volume does not have its declared type, which also stops a real kubelet.
     pub fn start(&self, object: &Value) -> Result<Process> {
-        let spec = object.pointer("/spec/template/spec").or_else(|| object.get("spec")).context("no spec")?;
+        // A workload such as a DaemonSet has the pod's spec in its template.
+        let template_spec = object.pointer("/spec/template/spec");
+        let spec = template_spec.or(object.get("spec")).context("no spec")?;
         ensure!(spec.is_true_at("/hostNetwork"), "the pod does not use the host network");
         let container = spec.pointer("/containers/0").context("no container")?;
 
@@ -150,11 +147,9 @@ impl Kubelet {
         }
 
         let args = command_line(container)?;
-        lines.push(format!(
-            "exec env -i {} /usr/sbin/chroot {root:?} {} {args}",
-            self.env_arguments(container)?,
-            setpriv_command(container)
-        ));
+        let environment = self.env_arguments(container)?;
+        let drop_capabilities = setpriv_command(container);
+        lines.push(format!("exec env -i {environment} /usr/sbin/chroot {root:?} {drop_capabilities} {args}"));
         Ok(lines.join("\n"))
     }
 
@@ -231,96 +226,11 @@ impl Kubelet {
         match volume.text_at("/hostPath/type") {
             "File" => ensure!(file.is_file(), "hostPath {path} is not a file"),
             "Directory" => ensure!(file.is_dir(), "hostPath {path} is not a directory"),
+            // A volume without a type may be a file or a directory.
             "" | "DirectoryOrCreate" if file.exists() => {}
             "" | "DirectoryOrCreate" => fs::create_dir_all(&file)?,
             other => bail!("hostPath {path} has the unsupported type {other}"),
         }
         Ok(file)
     }
-}
-
-/// The shell commands that stand in for the image: they fill a tmpfs at `root`, and make it the working directory.
-fn image_commands(spec: &Value, root: &Path) -> Result<Vec<String>> {
-    let mut lines = vec![format!("mount -t tmpfs none {root:?}"), format!("cd {root:?}")];
-    for dir in SYSTEM_DIRS {
-        lines.push(format!("mkdir {dir}; mount --rbind /{dir} {dir}"));
-    }
-
-    let binary = paths::vipcast()?;
-    // The test build is dynamically linked, and `setpriv` runs inside the container, so both need their libraries.
-    let files = [libraries(&binary), libraries(Path::new(SETPRIV)), vec![SETPRIV.to_owned()]].concat();
-    for file in BTreeSet::from_iter(files) {
-        lines.push(bind_mount_commands(&Mount { source: PathBuf::from(&file), target: file, read_only: true }));
-    }
-    lines.push("mkdir -p etc; touch vipcast kube-vip".to_owned());
-    lines.push(format!("printf %s {} > etc/hosts", shell_quote(&hosts_file(spec))));
-    lines.extend(["vipcast", "kube-vip"].map(|name| format!("mount --bind {binary:?} {name}")));
-
-    // The testbed's kubeconfigs refer to the certificates in the run directory by path.
-    let run_dir = root.parent().context("the container's root has no parent directory")?;
-    lines.push(format!("mkdir -p .{run_dir:?}; mount --bind {run_dir:?} .{run_dir:?}"));
-    Ok(lines)
-}
-
-/// The container's quoted command and arguments. Without a command, the image's entry point runs.
-fn command_line(container: &Value) -> Result<String> {
-    let mut args = match container.get("command") {
-        Some(Value::Array(command)) => command.clone(),
-        _ => vec![Value::from("/kube-vip")],
-    };
-    args.extend_from_slice(container.items_at("/args"));
-
-    let mut quoted_args = Vec::new();
-    for arg in &args {
-        let text = arg.as_str().context("an argument is not a string")?;
-        quoted_args.push(shell_quote(text));
-    }
-    Ok(quoted_args.join(" "))
-}
-
-/// The pod's `/etc/hosts`, with its host aliases.
-fn hosts_file(spec: &Value) -> String {
-    let mut text = "127.0.0.1 localhost\n::1 localhost\n".to_owned();
-    for alias in spec.items_at("/hostAliases") {
-        text += &format!("{} {}\n", alias.text_at("/ip"), alias.text_at("/hostnames/0"));
-    }
-    text
-}
-
-/// The shared libraries of a dynamically linked program, such as the test build.
-pub(super) fn libraries(program: &Path) -> Vec<String> {
-    // `ldd` fails for a static program.
-    let output = capture(Command::new("ldd").arg(program)).unwrap_or_default();
-    output.split_whitespace().filter(|token| token.starts_with('/')).map(str::to_owned).collect()
-}
-
-fn shell_quote(arg: &str) -> String {
-    format!("'{}'", arg.replace('\'', r"'\''"))
-}
-
-/// The shell commands for one mount in the container.
-fn bind_mount_commands(mount: &Mount) -> String {
-    let Mount { source, target, read_only } = mount;
-    let target = shell_quote(&format!(".{target}"));
-    let create = if source.is_dir() {
-        format!("mkdir -p {target}")
-    } else {
-        format!("mkdir -p \"$(dirname {target})\"; touch {target}")
-    };
-    let remount = if *read_only { format!("; mount -o remount,bind,ro {target}") } else { String::new() };
-    format!("{create}; mount --bind {source:?} {target}{remount}")
-}
-
-/// The command prefix that drops all capabilities except those in the manifest. It is empty for a privileged container.
-fn setpriv_command(container: &Value) -> String {
-    if container.is_true_at("/securityContext/privileged") {
-        return String::new();
-    }
-
-    let added_capabilities = container.items_at("/securityContext/capabilities/add");
-    let mut capability_set = "-all".to_owned();
-    for name in added_capabilities.iter().filter_map(Value::as_str) {
-        capability_set += &format!(",+{}", name.to_lowercase());
-    }
-    format!("{SETPRIV} --bounding-set={capability_set} --inh-caps={capability_set} --no-new-privs")
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::records::Records;
+use super::records::{Records, complete_lines};
 use crate::host::Host;
 use crate::lab::node_by_ttl;
 use crate::process::Process;
@@ -21,7 +21,7 @@ pub use icmp::{helper, internet_checksum};
 
 /// How late a reply may be on a busy machine without counting as lost.
 const MAX_LATENCY: Duration = Duration::from_millis(200);
-/// How soon [`Probe::lost`] expects the reply to a ping that is sent after that latency.
+/// How long [`Probe::lost`] waits for a reply to a later ping, which shows that no earlier reply is still on its way.
 const LATER_REPLY_BOUND: Duration = Duration::from_secs(2);
 
 /// An echo reply. Times are on the clock of [`clock::now`].
@@ -97,9 +97,9 @@ impl Probe {
         })?;
 
         let output = self.process.output();
-        let mut sequence_numbers: Vec<(Duration, u16)> = complete_lines(&output).filter_map(parse_sequence).collect();
-        sequence_numbers.retain(|(sent, _)| (from..=to).contains(sent));
-        Ok(count_missing(sequence_numbers))
+        let mut requests: Vec<AnsweredRequest> = complete_lines(&output).filter_map(parse_answered_request).collect();
+        requests.retain(|request| (from..=to).contains(&request.sent));
+        Ok(count_missing(requests))
     }
 
     /// The number of replies from each node to requests sent after `from`.
@@ -136,11 +136,6 @@ impl Probe {
     }
 }
 
-/// The complete lines. A partly written line would parse as a wrong number.
-fn complete_lines(output: &str) -> std::str::Lines<'_> {
-    output.rsplit_once('\n').map_or("", |(complete, _)| complete).lines()
-}
-
 /// Parses a line of the helper's output.
 fn parse_reply(line: &str) -> Option<Reply> {
     let mut fields = line.split(' ');
@@ -150,10 +145,19 @@ fn parse_reply(line: &str) -> Option<Reply> {
     Some(Reply { sent, received, node: node_by_ttl(ttl) })
 }
 
-/// The send time and the sequence number of a reply.
-fn parse_sequence(line: &str) -> Option<(Duration, u16)> {
-    let sequence = line.rsplit(' ').next()?.parse().ok()?;
-    Some((parse_reply(line)?.sent, sequence))
+/// A request that got a reply. These sort by their send time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct AnsweredRequest {
+    sent: Duration,
+    /// The ICMP sequence number, which wraps.
+    sequence: u16,
+}
+
+/// Parses a line of the helper's output, whose last field is the sequence number.
+fn parse_answered_request(line: &str) -> Option<AnsweredRequest> {
+    let sent = parse_reply(line)?.sent;
+    let (_, sequence) = line.rsplit_once(' ')?;
+    Some(AnsweredRequest { sent, sequence: sequence.parse().ok()? })
 }
 
 /// The number of stale replies: those from `old_owner` that arrived after `takeover`, its successor's first reply.
@@ -173,13 +177,13 @@ pub(super) fn longest_gap(times: impl Iterator<Item = Duration>, from: Duration,
     longest
 }
 
-/// Counts missing sequence numbers, given the send time and wrapping sequence number of each reply in any order.
-fn count_missing(mut sequence_numbers: Vec<(Duration, u16)>) -> usize {
-    sequence_numbers.sort();
+/// Counts the sequence numbers that are missing between these requests, which may be in any order.
+fn count_missing(mut requests: Vec<AnsweredRequest>) -> usize {
+    requests.sort();
     let mut missing = 0;
-    for pair in sequence_numbers.windows(2) {
-        let [(_, previous), (_, next)] = pair else { continue };
-        let distance = next.wrapping_sub(*previous);
+    for pair in requests.windows(2) {
+        let [previous, next] = pair else { continue };
+        let distance = next.sequence.wrapping_sub(previous.sequence);
         missing += usize::from(distance.saturating_sub(1));
     }
     missing
@@ -189,14 +193,14 @@ fn count_missing(mut sequence_numbers: Vec<(Duration, u16)>) -> usize {
 mod tests {
     use super::*;
 
-    fn at(millis: u64, node: u8) -> Reply {
+    fn reply_at(millis: u64, node: u8) -> Reply {
         let time = Duration::from_millis(millis);
         Reply { sent: time, received: time, node: Some(node) }
     }
 
     #[test]
     fn outage_includes_interval_bounds() {
-        let replies = [at(100, 1), at(110, 1), at(400, 2), at(410, 2)];
+        let replies = [reply_at(100, 1), reply_at(110, 1), reply_at(400, 2), reply_at(410, 2)];
         let received = || replies.iter().map(|reply| reply.received);
         let outage = |from, to| longest_gap(received(), Duration::from_millis(from), Duration::from_millis(to));
         let millis = Duration::from_millis;
@@ -208,7 +212,7 @@ mod tests {
 
     #[test]
     fn stale_replies_count_from_first_reply_of_successor() {
-        let replies = [at(100, 1), at(110, 2), at(400, 1), at(410, 2)];
+        let replies = [reply_at(100, 1), reply_at(110, 2), reply_at(400, 1), reply_at(410, 2)];
         let stale = |node, takeover| count_stale(&replies, node, Duration::from_millis(takeover));
         assert_eq!([stale(1, 50), stale(1, 110), stale(1, 400), stale(3, 0)], [2, 1, 0, 0]);
     }
@@ -216,10 +220,13 @@ mod tests {
     #[test]
     fn unanswered_requests_leave_gaps() {
         let missing_among = |numbers: &[u16]| {
-            let sent = (1..).map(Duration::from_millis);
-            let mut all: Vec<_> = sent.zip(numbers.iter().copied()).collect();
-            all.reverse();
-            count_missing(all)
+            let mut requests = Vec::new();
+            for (millis, &sequence) in (1..).zip(numbers) {
+                requests.push(AnsweredRequest { sent: Duration::from_millis(millis), sequence });
+            }
+            // Replies may arrive out of order.
+            requests.reverse();
+            count_missing(requests)
         };
         assert_eq!([missing_among(&[]), missing_among(&[7]), missing_among(&[65_534, 65_535, 0, 1])], [0; 3]);
         assert_eq!([missing_among(&[1, 3]), missing_among(&[65_535, 2, 3, 6])], [1, 4]);

@@ -3,6 +3,7 @@
 //! Scenarios poll a probe up to 100 times per second, and its log grows to tens of thousands of lines. Parsing each
 //! line once keeps the polling from taking the CPU from the programs under test.
 
+use std::str::Lines;
 use std::sync::{Mutex, PoisonError};
 
 use crate::process::{Log, Process};
@@ -39,12 +40,18 @@ impl<T: Clone> Records<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let text = self.log.since(state.offset);
         // A partly written line would parse as a wrong number, so it waits for the next call.
-        if let Some((complete_lines, _)) = text.rsplit_once('\n') {
-            state.records.extend(complete_lines.lines().filter_map(self.parse));
-            state.offset += complete_lines.len() as u64 + 1;
+        if let Some((complete_text, _)) = text.rsplit_once('\n') {
+            state.records.extend(complete_text.lines().filter_map(self.parse));
+            state.offset += (complete_text.len() + "\n".len()) as u64;
         }
         state.records.clone()
     }
+}
+
+/// The lines of a growing file, without a last one that is still being written.
+pub(super) fn complete_lines(text: &str) -> Lines<'_> {
+    let (complete_text, _) = text.rsplit_once('\n').unwrap_or_default();
+    complete_text.lines()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::gobgpd::{NEXT_HOP, attribute};
+use super::gobgpd::{NEXT_HOP, attribute, run_cli};
 use super::router::{Router, RouterKind};
 use crate::host::Host;
 use crate::json::Lookup as _;
@@ -18,6 +18,8 @@ use crate::{clock, paths, wait};
 
 /// A prefix that is added and deleted until the monitor reports it, which proves that the monitor is ready.
 const MARKER: &str = "192.0.2.1/32";
+/// How long the monitor may take to subscribe to gobgpd.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One change of the best path to a prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,10 +64,9 @@ impl Rib {
 
     /// Adds and deletes [`MARKER`] until the monitor reports it, because changes before its subscription are lost.
     fn wait_ready(&self, host: &Host) -> Result<()> {
-        let gobgp = paths::cached("gobgp")?;
-        wait::until("gobgp monitor to report changes", Duration::from_secs(10), || {
-            host.exec(&gobgp, &["global", "rib", "add", MARKER])?;
-            host.exec(&gobgp, &["global", "rib", "del", MARKER])?;
+        wait::until("gobgp monitor to report changes", START_TIMEOUT, || {
+            run_cli(host, &["global", "rib", "add", MARKER])?;
+            run_cli(host, &["global", "rib", "del", MARKER])?;
             let has_marker = self.changes().iter().any(|change| change.prefix == MARKER && change.is_withdrawal);
             ensure!(has_marker, "no update yet");
             Ok(())

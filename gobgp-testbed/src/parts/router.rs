@@ -1,19 +1,19 @@
 //! A common interface to all router implementations.
 //!
 //! A [`Router`] passes each call to the driver for its [`RouterKind`], which renders the [`RouterConfig`] in that
-//! program's syntax and parses the output of its CLI. [`super::bfd`] and [`super::router_commands`] add further
-//! methods.
+//! program's syntax and parses the output of its CLI. [`bulk`], [`super::bfd`] and [`super::router_commands`] add
+//! further methods.
 
+mod bulk;
 mod conf;
 mod kind;
 
 use std::cell::{Ref, RefCell};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::mrt;
 pub use super::neighbor::Neighbor;
 pub use super::path::{BgpPath, Origin, Session};
 use super::{bird, exabgp, frr, gobgpd, openbgpd};
@@ -270,61 +270,6 @@ impl Router {
             RouterKind::Openbgpd => openbgpd::reload(&self.host, &conf),
             RouterKind::Gobgpd | RouterKind::Exabgp => bail!("{} cannot change a password at runtime", self.kind),
         }
-    }
-
-    /// Advertises all prefixes of [`RouterConfig::flood`] at once. BIRD only.
-    ///
-    /// # Errors
-    /// If the router is not BIRD or rejects the command.
-    pub fn advertise_flood(&self) -> Result<()> {
-        ensure!(self.kind == RouterKind::Bird, "only BIRD can flood routes");
-        bird::switch_flood(&self.host, "enable")
-    }
-
-    /// Reverses [`Router::advertise_flood`].
-    ///
-    /// # Errors
-    /// If the router is not BIRD or rejects the command.
-    pub fn withdraw_flood(&self) -> Result<()> {
-        ensure!(self.kind == RouterKind::Bird, "only BIRD can flood routes");
-        bird::switch_flood(&self.host, "disable")
-    }
-
-    /// Originates a route with this next hop and MED, when gobgpd stands in for vipcast.
-    ///
-    /// # Errors
-    /// If the router is not gobgpd or rejects the command.
-    pub fn originate(&self, prefix: &str, next_hop: IpAddr, med: u32) -> Result<()> {
-        ensure!(self.kind == RouterKind::Gobgpd, "only gobgpd can originate routes");
-        gobgpd::originate(&self.host, prefix, next_hop, med)
-    }
-
-    /// Originates host routes to these addresses with this next hop, when gobgpd stands in for vipcast.
-    ///
-    /// # Errors
-    /// If the router is not gobgpd or rejects the command.
-    pub fn originate_all(&self, next_hop: Ipv4Addr, prefixes: &[Ipv4Addr]) -> Result<()> {
-        ensure!(self.kind == RouterKind::Gobgpd, "only gobgpd can originate routes");
-        let conf = self.conf.borrow();
-        gobgpd::originate_all(&self.host, &mrt::table(conf.asn, conf.router_id, next_hop, prefixes))
-    }
-
-    /// Withdraws all originated routes, when gobgpd stands in for vipcast.
-    ///
-    /// # Errors
-    /// If the router is not gobgpd or rejects the command.
-    pub fn delete_all(&self) -> Result<()> {
-        ensure!(self.kind == RouterKind::Gobgpd, "only gobgpd can originate routes");
-        gobgpd::delete_all(&self.host)
-    }
-
-    /// The number of IPv4 routes learned through BGP. BIRD only.
-    ///
-    /// # Errors
-    /// If the router is not BIRD or its CLI fails.
-    pub fn count(&self) -> Result<usize> {
-        ensure!(self.kind == RouterKind::Bird, "only BIRD can count routes");
-        bird::count(&self.host)
     }
 
     /// The router's AS number.

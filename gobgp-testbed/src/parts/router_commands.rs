@@ -5,8 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Result, bail, ensure};
 
 use super::router::{Router, RouterKind};
-use super::{bird, exabgp, openbgpd, vty};
-use crate::paths::cached;
+use super::{bird, exabgp, gobgpd, openbgpd, vty};
 
 /// The prefix that a router advertises on request, with [`MED`] and the communities `<AS>:1` and `<AS>:1:2`.
 pub const PREFIX4: &str = "192.0.2.0/24";
@@ -106,21 +105,18 @@ impl Router {
             if action == RouteAction::Advertise {
                 args.extend(["origin", "igp", "med", &med, "community", &standard, "large-community", &large]);
             }
-            self.host().exec(cached("gobgp")?, &args)?;
+            gobgpd::run_cli(self.host(), &args)?;
         }
         Ok(())
     }
 
     fn apply_to_bird(&self, action: RouteAction) -> Result<()> {
-        let verb = match action {
-            RouteAction::Advertise => "enable",
-            RouteAction::Withdraw => "disable",
-        };
-
         // BIRD's configuration has each prefix in a static protocol, which starts disabled.
-        for protocol in ["documentation4", "documentation6"] {
-            let output = bird::query(self.host(), &[verb, protocol])?;
-            ensure!(output.contains(&format!("{protocol}: ")), "unexpected birdc output: {output:?}");
+        for protocol in [bird::PREFIX4_PROTOCOL, bird::PREFIX6_PROTOCOL] {
+            match action {
+                RouteAction::Advertise => bird::enable_protocol(self.host(), protocol)?,
+                RouteAction::Withdraw => bird::disable_protocol(self.host(), protocol)?,
+            }
         }
         Ok(())
     }
@@ -193,15 +189,14 @@ impl Router {
         let name = peer.to_string();
         match self.kind() {
             RouterKind::Gobgpd => bail!("gobgpd cannot send a ROUTE-REFRESH"),
-            RouterKind::Bird => bird::query(self.host(), &["reload", "in", BIRD_FIRST_SESSION])?,
-            RouterKind::Frr => vty::execute(self.host(), "bgpd", &[&format!("clear bgp ipv4 unicast {name} soft in")])?,
-            RouterKind::Openbgpd => openbgpd::bgpctl(self.host(), &["neighbor", &name, "refresh"])?,
-            RouterKind::Exabgp => {
-                self.send_command(&format!("neighbor {name} announce route-refresh ipv4 unicast"))?;
-                String::new()
+            RouterKind::Bird => bird::query(self.host(), &["reload", "in", BIRD_FIRST_SESSION]).map(drop),
+            RouterKind::Frr => {
+                let command = format!("clear bgp ipv4 unicast {name} soft in");
+                vty::execute(self.host(), "bgpd", &[&command]).map(drop)
             }
-        };
-        Ok(())
+            RouterKind::Openbgpd => openbgpd::bgpctl(self.host(), &["neighbor", &name, "refresh"]).map(drop),
+            RouterKind::Exabgp => self.send_command(&format!("neighbor {name} announce route-refresh ipv4 unicast")),
+        }
     }
 
     /// Shuts down a session with a shutdown message (RFC 9003). `ExaBGP` sends only the subcode, Administrative
@@ -213,7 +208,7 @@ impl Router {
         let name = peer.to_string();
         match self.kind() {
             RouterKind::Gobgpd => {
-                self.host().exec(cached("gobgp")?, &["neighbor", &name, "shutdown", "--reason", reason])?;
+                gobgpd::run_cli(self.host(), &["neighbor", &name, "shutdown", "--reason", reason])?;
             }
             RouterKind::Bird => {
                 bird::query(self.host(), &["disable", BIRD_FIRST_SESSION, &format!("\"{reason}\"")])?;

@@ -8,11 +8,15 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::gobgpd::{API_PORT, MULTI_EXIT_DISC, attribute};
+use super::records::complete_lines;
 use super::router::{Router, RouterKind};
 use crate::json::Lookup as _;
 use crate::paths::cached;
 use crate::process::Process;
 use crate::wait;
+
+/// How long the monitor may take to report the router's current routes.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An advertisement or a withdrawal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +47,7 @@ impl UpdateMonitor {
         })?;
 
         let monitor = Self { process, prefix: prefix.to_owned() };
-        wait::until("the initial table dump", Duration::from_secs(10), || {
+        wait::until("the initial table dump", START_TIMEOUT, || {
             let updates = monitor.updates()?;
             ensure!(updates.len() >= initial_path_count, "{updates:?}");
             Ok(())
@@ -58,11 +62,9 @@ impl UpdateMonitor {
     pub fn updates(&self) -> Result<Vec<Update>> {
         self.process.alive()?;
         let text = self.process.log().since_last_start();
-        // The last line may be incomplete.
-        let complete_lines = text.rsplit_once('\n').map_or("", |(complete_lines, _)| complete_lines);
 
         let mut updates = Vec::new();
-        for line in complete_lines.lines() {
+        for line in complete_lines(&text) {
             updates.extend(parse_line(line, &self.prefix)?);
         }
         Ok(updates)
@@ -89,14 +91,16 @@ fn check_exclusive(updates: &[Update]) -> Result<()> {
         med_by_peer.insert(update.peer, med);
 
         // A new owner must win against the previous owner's route, which a router may still have.
-        let wins = match last_advertisement {
+        let is_preferred = match last_advertisement {
             Some(Update { peer, med: Some(previous_med) }) => {
+                // The same owner may repeat its route unchanged.
                 let is_repetition = peer == update.peer && med == previous_med;
                 med < previous_med || is_repetition
             }
+            // The first advertisement has no route to compete with.
             Some(Update { med: None, .. }) | None => true,
         };
-        ensure!(wins, "{update:?} does not win against {last_advertisement:?}, in {updates:?}");
+        ensure!(is_preferred, "{update:?} does not win against {last_advertisement:?}, in {updates:?}");
         ensure!(med_by_peer.len() <= 1, "two peers advertised at the same time: {med_by_peer:?}, in {updates:?}");
         last_advertisement = Some(*update);
     }
@@ -105,8 +109,8 @@ fn check_exclusive(updates: &[Update]) -> Result<()> {
 
 fn parse_line(line: &str, prefix: &str) -> Result<Vec<Update>> {
     let paths: Vec<Value> = serde_json::from_str(line).with_context(|| format!("gobgp printed {line:?}"))?;
-    let matching = paths.iter().filter(|path| path.pointer("/nlri/prefix").and_then(Value::as_str) == Some(prefix));
-    matching.map(parse_update).collect()
+    let prefix_paths = paths.iter().filter(|path| path.text_at("/nlri/prefix") == prefix);
+    prefix_paths.map(parse_update).collect()
 }
 
 fn parse_update(path: &Value) -> Result<Update> {
@@ -142,10 +146,14 @@ mod tests {
 
     #[test]
     fn detects_overlap_and_losing_med() {
-        let moved = [update(1, Some(5)), update(1, Some(5)), update(1, None), update(2, Some(4)), update(2, None)];
-        assert!(check_exclusive(&moved).is_ok());
-        assert!(check_exclusive(&[update(1, Some(5)), update(2, Some(4)), update(1, None)]).is_err());
-        assert!(check_exclusive(&[update(1, Some(5)), update(1, None), update(2, Some(5))]).is_err());
-        assert!(check_exclusive(&[update(1, Some(5)), update(1, None), update(1, Some(6))]).is_err());
+        let handover = [update(1, Some(5)), update(1, Some(5)), update(1, None), update(2, Some(4)), update(2, None)];
+        assert!(check_exclusive(&handover).is_ok());
+
+        let overlap = [update(1, Some(5)), update(2, Some(4)), update(1, None)];
+        assert!(check_exclusive(&overlap).is_err());
+        let successor_with_same_med = [update(1, Some(5)), update(1, None), update(2, Some(5))];
+        assert!(check_exclusive(&successor_with_same_med).is_err());
+        let same_owner_with_higher_med = [update(1, Some(5)), update(1, None), update(1, Some(6))];
+        assert!(check_exclusive(&same_owner_with_higher_med).is_err());
     }
 }

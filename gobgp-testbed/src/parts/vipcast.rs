@@ -1,4 +1,4 @@
-//! The program under test on a node.
+//! Builds the command line and environment of vipcast, the program under test, and starts it on a host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use super::client_go::Timing;
-use super::etcd::Etcd;
+use super::etcd::{ClientCredentials, Etcd};
 use crate::host::Host;
 use crate::lab::{Net, node_host_number, node_numbers};
 use crate::process::Process;
@@ -17,6 +17,9 @@ use crate::{heartbeats, paths};
 pub(crate) const METRICS_PORT: u16 = 2112;
 /// The port on which the nodes of a member election listen.
 const MEMBER_PORT: u16 = 10000;
+/// The switch that [`crate::site::Site::spec`] sets. Its value is part of its name, so `leaderElection` does not replace
+/// it.
+const NO_ELECTION_SWITCH: &str = "leaderElection=false";
 
 /// The `multihop` setting of a BGP peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,22 +128,22 @@ impl VipcastSpec {
     #[must_use]
     pub fn etcd_election(self, etcd: &Etcd) -> Self {
         let spec = self
-            .without("leaderElection=false")
+            .without(NO_ELECTION_SWITCH)
             .switch("leaderElection")
             .flag("leaderElectionType", "etcd")
             .lease_timing(Timing::FAST)
             .flag("etcdEndpoints", etcd.endpoints());
-        let Some((ca, client)) = &etcd.client else { return spec };
+        let Some(ClientCredentials { ca, key_pair }) = &etcd.credentials else { return spec };
         spec.flag("etcdCACert", ca.display())
-            .flag("etcdCert", client.certificate.display())
-            .flag("etcdKey", client.key.display())
+            .flag("etcdCert", key_pair.certificate.display())
+            .flag("etcdKey", key_pair.key.display())
     }
 
-    /// Uses the member election with the other two nodes.
+    /// Makes node `number` hold an election directly with the other two nodes, without Kubernetes or etcd.
     #[must_use]
     pub fn member_election(self, number: u8) -> Self {
         let remote_peers: Vec<String> = node_numbers().filter(|node| *node != number).map(member_peer).collect();
-        let spec = self.without("leaderElection=false").flag("leaderElectionType", "members");
+        let spec = self.without(NO_ELECTION_SWITCH).flag("leaderElectionType", "members");
         spec.flag("localPeer", member_peer(number)).flag("remotePeers", remote_peers.join(","))
     }
 

@@ -1,14 +1,22 @@
 //! Renders `bird.conf`.
 
 use std::fmt::Write;
+use std::net::Ipv4Addr;
 
+use super::{FLOOD_PROTOCOL, PREFIX4_PROTOCOL, PREFIX6_PROTOCOL};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::{Family, Neighbor, RouterConfig};
 use crate::parts::router_commands::{MED, PREFIX4, PREFIX6};
 
-/// The RFC 8326 filter from BIRD's manual, which gives routes with GRACEFUL_SHUTDOWN the lowest preference.
+/// The import filter `last_choice` for RFC 8326 from BIRD's manual. It gives routes with the community
+/// GRACEFUL_SHUTDOWN, (65535, 0), the lowest preference.
 const GRACEFUL_SHUTDOWN_FILTER: &str =
     "filter last_choice { if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; }";
+/// Shortens the delay after a session error from minutes to between 1 and 2 s.
+const SHORT_ERROR_WAIT: &str = "error wait time 1, 2; error forget time 1;";
+const FIRST_FLOOD_NETWORK: Ipv4Addr = Ipv4Addr::new(100, 0, 0, 0);
+/// The number of addresses in a /24.
+const FLOOD_NETWORK_SIZE: u32 = 256;
 
 /// Renders the whole file, unless the configuration has a literal text.
 pub(super) fn render(conf: &RouterConfig) -> String {
@@ -18,14 +26,20 @@ pub(super) fn render(conf: &RouterConfig) -> String {
     let merge_paths = if conf.multipath { "merge paths on;" } else { "" };
     let kernel_export = if conf.no_kernel_routes { "none" } else { "where source = RTS_BGP" };
     let mut text = format!(
-        "log stderr all;\nrouter id {};\nprotocol device {{ scan time 1; }}\nprotocol direct {{ ipv4; ipv6; }}\n\
-         protocol kernel {{ {merge_paths} ipv4 {{ import none; export {kernel_export}; }}; }}\n\
-         protocol kernel {{ {merge_paths} ipv6 {{ import none; export {kernel_export}; }}; }}\n\
-         {GRACEFUL_SHUTDOWN_FILTER}\n",
-        conf.router_id
+        "\
+log stderr all;
+router id {router_id};
+protocol device {{ scan time 1; }}
+protocol direct {{ ipv4; ipv6; }}
+protocol kernel {{ {merge_paths} ipv4 {{ import none; export {kernel_export}; }}; }}
+protocol kernel {{ {merge_paths} ipv6 {{ import none; export {kernel_export}; }}; }}
+{GRACEFUL_SHUTDOWN_FILTER}
+",
+        router_id = conf.router_id
     );
     text += &render_flood_routes(conf.flood);
-    text += &render_documentation_routes(conf);
+    text += &render_on_demand_route(conf, PREFIX4_PROTOCOL, PREFIX4);
+    text += &render_on_demand_route(conf, PREFIX6_PROTOCOL, PREFIX6);
     if conf.uses_bfd() {
         text += "protocol bfd bfd1 { }\n";
     }
@@ -36,44 +50,64 @@ pub(super) fn render(conf: &RouterConfig) -> String {
     text
 }
 
-/// The static protocol `flood`, with this many consecutive /24 routes from 100.0.0.0; see [`RouterConfig::flood`].
+/// A static protocol with this many consecutive /24 routes; see [`RouterConfig::flood`].
 fn render_flood_routes(count: u32) -> String {
-    let mut text = "protocol static flood { ipv4;\n".to_owned();
+    let mut text = format!("protocol static {FLOOD_PROTOCOL} {{ ipv4;\n");
     for number in 0..count {
-        let [_, high, middle, low] = number.to_be_bytes();
-        let _ = writeln!(text, "route {}.{middle}.{low}.0/24 blackhole;", 100 + high);
+        let network = Ipv4Addr::from_bits(FIRST_FLOOD_NETWORK.to_bits() + number * FLOOD_NETWORK_SIZE);
+        let _ = writeln!(text, "route {network}/24 blackhole;");
     }
     text + "}\n"
 }
 
 /// The `protocol bgp` block of one neighbor.
 fn render_bgp_protocol(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> String {
-    let error_wait = if conf.default_error_wait { "" } else { "error wait time 1, 2; error forget time 1;" };
-    let password = neighbor.password.as_ref().map(|password| format!("password \"{password}\";")).unwrap_or_default();
+    // A link-local address needs its interface.
+    let zone = match &neighbor.interface {
+        Some(name) => format!("%{name}"),
+        None => String::new(),
+    };
+    let password = match &neighbor.password {
+        Some(password) => format!("password \"{password}\";"),
+        None => String::new(),
+    };
+    format!(
+        "\
+protocol bgp peer{index} {{
+local port {local_port} as {local_as};
+neighbor {address}{zone} port {peer_port} as {peer_as};
+{connect_mode} {ttl_options}
+hold time {hold}; keepalive time {keepalive}; connect delay time 1; {error_wait}
+{password} {bfd}
+{channels}}}
+",
+        local_port = conf.port,
+        local_as = conf.asn,
+        address = neighbor.address,
+        peer_port = neighbor.port,
+        peer_as = neighbor.asn,
+        connect_mode = if neighbor.dial { "connect retry time 1;" } else { "passive yes;" },
+        ttl_options = render_ttl_options(neighbor),
+        hold = conf.hold,
+        keepalive = conf.keepalive(),
+        error_wait = if conf.default_error_wait { "" } else { SHORT_ERROR_WAIT },
+        bfd = render_bfd_options(neighbor),
+        channels = render_channels(neighbor),
+    )
+}
+
+/// A neighbor's distance, and whether TTL security enforces it.
+fn render_ttl_options(neighbor: &Neighbor) -> String {
     // TTL security for more than one hop makes the session multihop.
     let ttl_security_hops = neighbor.ttl_security.filter(|hops| *hops > 1);
-    let hops = match neighbor.multihop.or(ttl_security_hops) {
+    let mut options = match neighbor.multihop.or(ttl_security_hops) {
         Some(hops) => format!("multihop {hops};"),
         None => "direct;".to_owned(),
     };
-    let ttl_security = if neighbor.ttl_security.is_some() { "ttl security on;" } else { "" };
-    let zone = neighbor.interface.as_ref().map(|name| format!("%{name}")).unwrap_or_default();
-    format!(
-        "protocol bgp peer{index} {{ local port {port} as {asn}; neighbor {address}{zone} port {remote} as {peer}; \
-         {dial} {hops} {ttl_security}\n\
-         hold time {hold}; keepalive time {keepalive}; connect delay time 1; {error_wait} {password} {bfd}\n\
-         {channels}}}\n",
-        bfd = render_bfd_options(neighbor),
-        port = conf.port,
-        asn = conf.asn,
-        address = neighbor.address,
-        peer = neighbor.asn,
-        remote = neighbor.port,
-        dial = if neighbor.dial { "connect retry time 1;" } else { "passive yes;" },
-        hold = conf.hold,
-        keepalive = conf.keepalive(),
-        channels = render_channels(neighbor),
-    )
+    if neighbor.ttl_security.is_some() {
+        options += " ttl security on;";
+    }
+    options
 }
 
 /// A neighbor's BFD settings, and the source address that multihop BFD needs.
@@ -88,16 +122,13 @@ fn render_bfd_options(neighbor: &Neighbor) -> String {
     options
 }
 
-/// The routes of [`crate::parts::router_commands`], which are disabled until a command enables them.
-fn render_documentation_routes(conf: &RouterConfig) -> String {
-    [render_documentation_route(conf, 4, PREFIX4), render_documentation_route(conf, 6, PREFIX6)].concat()
-}
-
-fn render_documentation_route(conf: &RouterConfig, version: u8, prefix: &str) -> String {
+/// A static protocol with a prefix of [`crate::parts::router_commands`]. It is disabled until a command enables it.
+fn render_on_demand_route(conf: &RouterConfig, protocol: &str, prefix: &str) -> String {
+    let family = Family::of_prefix(prefix).keyword();
     // A standard community has room for 16 bits.
     let asn = conf.asn & 0xffff;
     format!(
-        "protocol static documentation{version} {{ disabled; ipv{version}; route {prefix} blackhole {{ \
+        "protocol static {protocol} {{ disabled; {family}; route {prefix} blackhole {{ \
          bgp_med = {MED}; bgp_community.add(({asn}, 1)); bgp_large_community.add(({asn}, 1, 2)); }}; }}\n"
     )
 }
@@ -106,15 +137,16 @@ fn render_channels(neighbor: &Neighbor) -> String {
     neighbor.families.iter().map(|family| render_channel(neighbor, *family)).collect()
 }
 
-/// The import and export policy for one address family.
+/// The import and export policy for one address family. The router exports its static routes, and learned IPv4 routes
+/// only to a [`Neighbor::transit`] peer.
 fn render_channel(neighbor: &Neighbor, family: Family) -> String {
     match family {
         Family::V4 => {
             let extended_next_hop = if neighbor.extended_next_hop { "extended next hop on;" } else { "" };
             let learned_routes = if neighbor.transit { "source = RTS_BGP || " } else { "" };
-            let exported = format!("{learned_routes}proto = \"flood\" || proto = \"documentation4\"");
+            let exported = format!("{learned_routes}proto = \"{FLOOD_PROTOCOL}\" || proto = \"{PREFIX4_PROTOCOL}\"");
             format!("ipv4 {{ import filter last_choice; export where {exported}; {extended_next_hop} }};\n")
         }
-        Family::V6 => "ipv6 { import filter last_choice; export where proto = \"documentation6\"; };\n".to_owned(),
+        Family::V6 => format!("ipv6 {{ import filter last_choice; export where proto = \"{PREFIX6_PROTOCOL}\"; }};\n"),
     }
 }

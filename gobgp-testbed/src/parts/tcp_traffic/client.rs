@@ -31,7 +31,12 @@ fn probe_once(target: IpAddr) {
     let started = clock::now();
     print_line(&format!("started {}", started.as_nanos()));
     let attempt = connect(target, &[CLOSE]);
-    let connected = attempt.connected.map_or_else(|| "-".to_owned(), |at| at.as_nanos().to_string());
+
+    // The line has the form `finished <start> <connect time or -> <server name or !error>`.
+    let connected = match attempt.connected_at {
+        Some(at) => at.as_nanos().to_string(),
+        None => "-".to_owned(),
+    };
     let server = match attempt.result {
         Ok((_, name)) => name,
         Err(error) => format!("!{error}"),
@@ -39,7 +44,7 @@ fn probe_once(target: IpAddr) {
     print_line(&format!("finished {} {connected} {server}", started.as_nanos()));
 }
 
-/// The main function of the long-lived client process.
+/// The main function of the long-lived client process. `selector` is the byte that selects the traffic pattern.
 ///
 /// # Errors
 /// Never; it runs until the process is killed.
@@ -74,7 +79,7 @@ fn read_until_closed(stream: &mut TcpStream) -> String {
 /// The result of [`connect`].
 struct ConnectAttempt {
     /// When the TCP handshake completed, or `None` if it failed.
-    connected: Option<Duration>,
+    connected_at: Option<Duration>,
     /// The stream and the server's name.
     result: Result<(TcpStream, String)>,
 }
@@ -83,11 +88,13 @@ struct ConnectAttempt {
 fn connect(target: IpAddr, selector: &[u8]) -> ConnectAttempt {
     match TcpStream::connect_timeout(&SocketAddr::new(target, PORT), TIMEOUT) {
         Ok(stream) => {
-            let connected = Some(clock::now());
+            let connected_at = Some(clock::now());
             let result = request_name(stream, selector).map_err(|error| anyhow!(describe_error(&error)));
-            ConnectAttempt { connected, result }
+            ConnectAttempt { connected_at, result }
         }
-        Err(error) => ConnectAttempt { connected: None, result: Err(anyhow!("connect: {}", describe_error(&error))) },
+        Err(error) => {
+            ConnectAttempt { connected_at: None, result: Err(anyhow!("connect: {}", describe_error(&error))) }
+        }
     }
 }
 
