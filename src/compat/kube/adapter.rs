@@ -79,7 +79,10 @@ impl Store for Adapter {
     }
 
     async fn list(&self, prefix: String) -> Result<(String, Vec<Value>), BoxError> {
-        match tokio::time::timeout(self.timeout, self.list_and_watch(&prefix).next()).await? {
+        // The daemon's store has no list of its own, but each watch starts with one.
+        let mut updates = self.list_and_watch(&prefix);
+        let first_update = tokio::time::timeout(self.timeout, updates.next()).await?;
+        match first_update {
             Some(WatchUpdate::All { version, items }) => {
                 Ok((version, items.iter().map(|lease| json!(lease)).collect()))
             }
@@ -90,8 +93,11 @@ impl Store for Adapter {
     }
 
     async fn write(&self, key: String, mut lease: Value) -> Result<Option<Value>, BoxError> {
-        leases::set(&mut lease, "namespace", key.split('/').next().unwrap_or_default());
-        match self.store.session("lease").put(serde_json::from_value(lease)?, self.timeout).await {
+        // The daemon's store takes the namespace from the Lease, where a client may have omitted it.
+        let namespace = key.split('/').next().unwrap_or_default();
+        leases::set(&mut lease, "namespace", namespace);
+        let lease = serde_json::from_value(lease)?;
+        match self.store.session("lease").put(lease, self.timeout).await {
             Err(CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists)) => Ok(None),
             result => Ok(Some(json!(result?))),
         }
@@ -121,17 +127,18 @@ mod tests {
     async fn the_exported_client_still_reaches_the_member_store() {
         let own = MemberConfig { id: "n1".to_owned(), host: "127.0.0.1".to_owned(), port: 0 };
         let config = MembersConfig { own, others: Vec::new(), leads: true, key_file: None };
-        let (member, run) = Member::create(config, None, WATCH_IDLE_TIMEOUT, true).unwrap();
+        let is_clean = true;
+        let (member, run) = Member::create(config, None, WATCH_IDLE_TIMEOUT, is_clean).unwrap();
         tokio::spawn(run);
         let endpoint = endpoint("members", MemberStore::new(member), WATCH_IDLE_TIMEOUT);
         assert!(endpoint.is_ready(WATCH_IDLE_TIMEOUT).await);
         let api = Api::<Lease>::namespaced(endpoint.client, "ns");
         let params = PostParams::default();
         let new = serde_json::from_value(json!({"metadata": {"name": "vip"}})).unwrap();
-        let first = api.create(&params, &new).await.unwrap();
-        let second = api.replace("vip", &params, &first).await.unwrap();
-        let stale = api.replace("vip", &params, &first).await.map_err(CallError::from);
-        assert_eq!(stale, Err(CallError::Answer(Rejection::Conflict)));
-        assert_eq!(api.list(&ListParams::default()).await.unwrap().items, [second]);
+        let created = api.create(&params, &new).await.unwrap();
+        let replaced = api.replace("vip", &params, &created).await.unwrap();
+        let stale_write = api.replace("vip", &params, &created).await.map_err(CallError::from);
+        assert_eq!(stale_write, Err(CallError::Answer(Rejection::Conflict)));
+        assert_eq!(api.list(&ListParams::default()).await.unwrap().items, [replaced]);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Preserves the released `vipcast::kube::leases`. The daemon does not use it, because elections call their store
 //! directly. [`endpoint`] returns a [`Client`], which can only speak HTTP, so this module converts each request for a
-//! Lease to a call of the store.
+//! Lease to a call of the store. Its public names are those of the release, and cannot change.
 
 #![doc(hidden)]
 #![deprecated(note = "set `Config::register` instead; elections use the lease store directly")]
@@ -63,7 +63,7 @@ pub enum Change {
 
 /// Presents the store as a named API server for Leases. It does not count as another node's API server.
 pub fn endpoint(name: String, store: impl Store) -> Endpoint {
-    Endpoint { name, client: Client::new(LeaseApi(store), "default"), another: false }
+    Endpoint { name, client: Client::new(LeaseApi { store }, "default"), another: false }
 }
 
 /// Sets a metadata field.
@@ -73,7 +73,7 @@ pub fn set(lease: &mut Value, name: &str, value: &str) {
     }
 }
 
-/// The string at this location, if any.
+/// The string at this JSON pointer, or an empty one if there is none.
 pub fn text(value: &Value, pointer: &str) -> String {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
@@ -82,7 +82,9 @@ type HttpResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
 /// The in-process API server behind the client. It serves `/readyz` and Leases.
 #[derive(Clone)]
-struct LeaseApi<S>(S);
+struct LeaseApi<S> {
+    store: S,
+}
 
 impl<S: Store> Service<Request<Body>> for LeaseApi<S> {
     type Response = HttpResponse;
@@ -94,22 +96,18 @@ impl<S: Store> Service<Request<Body>> for LeaseApi<S> {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let leases = self.clone();
-        Box::pin(async move { leases.respond(request).await })
+        let api = self.clone();
+        Box::pin(async move { api.respond(request).await })
     }
 }
 
 impl<S: Store> LeaseApi<S> {
+    /// Routes a request for `/readyz` or `NAMESPACE/leases[/NAME]` to the store.
     async fn respond(&self, request: Request<Body>) -> Result<HttpResponse, BoxError> {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path();
         if path == "/readyz" {
-            return match self.0.ready().await {
-                Ok(()) => Ok(Response::new(Full::from("ok").map_err(BoxError::from).boxed_unsync())),
-                Err(reason) => {
-                    error_response(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", &reason.to_string())
-                }
-            };
+            return self.readyz().await;
         }
 
         let target = path.strip_prefix(LEASES_PATH).and_then(|rest| rest.split_once("/leases"));
@@ -120,10 +118,11 @@ impl<S: Store> LeaseApi<S> {
         let name = name.trim_start_matches('/');
         let query = Query::parse(parts.uri.query().unwrap_or_default());
 
+        // A path without a name addresses the collection.
         match (&parts.method, name) {
             (&Method::GET, "") if query.is_watch => self.watch(prefix, query).await,
             (&Method::GET, "") => self.list(prefix, &query).await,
-            (&Method::GET, name) => match self.0.get(prefix + name).await? {
+            (&Method::GET, name) => match self.store.get(prefix + name).await? {
                 Some(lease) => json_response(StatusCode::OK, &lease),
                 None => error_response(StatusCode::NOT_FOUND, "NotFound", name),
             },
@@ -135,8 +134,15 @@ impl<S: Store> LeaseApi<S> {
         }
     }
 
+    async fn readyz(&self) -> Result<HttpResponse, BoxError> {
+        match self.store.ready().await {
+            Ok(()) => Ok(Response::new(Full::from("ok").map_err(BoxError::from).boxed_unsync())),
+            Err(reason) => error_response(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", &reason.to_string()),
+        }
+    }
+
     async fn list(&self, prefix: String, query: &Query) -> Result<HttpResponse, BoxError> {
-        let (version, mut items) = self.0.list(prefix).await?;
+        let (version, mut items) = self.store.list(prefix).await?;
         items.retain(|lease| query.selects(lease));
         let list = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "LeaseList", "metadata": {"resourceVersion": version},
@@ -145,10 +151,11 @@ impl<S: Store> LeaseApi<S> {
         json_response(StatusCode::OK, &list)
     }
 
+    /// Creates or replaces a Lease, and responds as an API server would. A Lease without a version is a creation.
     async fn write(&self, prefix: &str, lease: Value) -> Result<HttpResponse, BoxError> {
         let name = text(&lease, "/metadata/name");
         let is_new = text(&lease, "/metadata/resourceVersion").is_empty();
-        let stored = self.0.write(format!("{prefix}{name}"), lease).await?;
+        let stored = self.store.write(format!("{prefix}{name}"), lease).await?;
         match (stored, is_new) {
             (Some(lease), true) => json_response(StatusCode::CREATED, &lease),
             (Some(lease), false) => json_response(StatusCode::OK, &lease),
@@ -157,8 +164,9 @@ impl<S: Store> LeaseApi<S> {
         }
     }
 
+    /// Streams one JSON line for each change that the query selects.
     async fn watch(&self, prefix: String, query: Query) -> Result<HttpResponse, BoxError> {
-        let changes = self.0.watch(prefix, query.from).await?;
+        let changes = self.store.watch(prefix, query.start_version).await?;
         let lines = changes.filter_map(move |change| {
             let line = change.map(|change| query.watch_event(change));
             std::future::ready(line.transpose())
@@ -172,7 +180,7 @@ impl<S: Store> LeaseApi<S> {
 struct Query {
     is_watch: bool,
     /// The version after which a watch starts.
-    from: u64,
+    start_version: u64,
     /// The name selector.
     name: Option<String>,
     /// The label selector, as a key and a value.
@@ -181,11 +189,11 @@ struct Query {
 
 impl Query {
     fn parse(query: &str) -> Self {
-        let mut parsed = Self { is_watch: false, from: 0, name: None, label: None };
+        let mut parsed = Self { is_watch: false, start_version: 0, name: None, label: None };
         for (key, value) in form_urlencoded::parse(query.as_bytes()) {
             match &*key {
                 "watch" => parsed.is_watch = value == "true",
-                "resourceVersion" => parsed.from = value.parse().unwrap_or_default(),
+                "resourceVersion" => parsed.start_version = value.parse().unwrap_or_default(),
                 "fieldSelector" => parsed.name = value.strip_prefix("metadata.name=").map(str::to_owned),
                 "labelSelector" => {
                     parsed.label = value.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
