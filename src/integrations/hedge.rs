@@ -13,14 +13,18 @@ use futures::stream::FuturesUnordered;
 
 use super::kube::{CallError, Rejection};
 
+/// The fractions of a call's timeout after which the second copy, and each further one, is sent.
+const FIRST_DELAY_DIVISOR: u32 = 9;
+const LATER_DELAY_DIVISOR: u32 = 3;
+
 /// How long a call with this timeout waits for the first server alone: about half a second for a timeout of 5 s.
 pub(crate) fn first_delay(timeout: Duration) -> Duration {
-    timeout / 9
+    timeout / FIRST_DELAY_DIVISOR
 }
 
 /// The interval between further copies. They are needed because etcd silently drops proposals while its leader changes.
 pub(crate) fn later_delay(timeout: Duration) -> Duration {
-    timeout / 3
+    timeout / LATER_DELAY_DIVISOR
 }
 
 /// Chooses the servers `S` for one call.
@@ -92,6 +96,7 @@ where
             copies_sent += 1;
         }
 
+        // A response that has arrived takes precedence over the deadline, and both over another copy.
         let (server, result) = tokio::select! {
             biased;
             Some(attempt) = in_flight.next() => attempt,

@@ -4,6 +4,7 @@ use super::object::GROUP;
 
 /// Verbs on resources of one API group.
 pub(crate) struct Access {
+    /// Empty for the core group.
     pub(crate) group: &'static str,
     pub(crate) resources: &'static [&'static str],
     pub(crate) verbs: &'static [&'static str],

@@ -27,9 +27,11 @@ pub(super) struct Candidates<'a> {
     pub(super) nodes: Vec<(&'a String, Labels)>,
 }
 
-/// The fields that both kinds of advertisement have.
+/// The pools, nodes and Services that an advertisement of either kind applies to, before its selectors are resolved.
 struct Selection {
+    /// The pools that are listed by name.
     pools: BTreeSet<PoolId>,
+    /// Selects further pools by their labels.
     pool_selectors: AnyOf,
     nodes: AnyOf,
     services: AnyOf,
@@ -50,19 +52,19 @@ impl Selection {
         })
     }
 
-    /// The pools that are named or selected. `None` if that is every pool.
-    fn pools(&self, all: &BTreeMap<PoolId, Labels>) -> Option<BTreeSet<PoolId>> {
+    /// The pools that are named or selected. Without names or selectors that is every pool, for which `None` stands.
+    fn selected_pools(&self, pool_labels: &BTreeMap<PoolId, Labels>) -> Option<BTreeSet<PoolId>> {
         if self.pool_selectors.0.is_empty() {
             return if self.pools.is_empty() { None } else { Some(self.pools.clone()) };
         }
-        let selected = all.iter().filter(|(_, labels)| self.pool_selectors.matches(labels));
+        let selected = pool_labels.iter().filter(|(_, labels)| self.pool_selectors.matches(labels));
         Some(selected.map(|(name, _)| name).chain(&self.pools).cloned().collect())
     }
 
     fn resolve(&self, candidates: &Candidates<'_>) -> Coverage {
         let selected = candidates.nodes.iter().filter(|(_, labels)| self.nodes.matches(labels));
         Coverage {
-            pools: self.pools(candidates.pools),
+            pools: self.selected_pools(candidates.pools),
             services: self.services.clone(),
             nodes: selected.map(|(name, _)| (*name).clone()).collect(),
         }
@@ -73,8 +75,13 @@ impl Selection {
 pub(super) struct ParsedL2 {
     selection: Selection,
     interfaces: BTreeSet<String>,
-    /// Each selector with its weight.
-    preferences: Vec<(Selector, u32)>,
+    preferences: Vec<NodePreference>,
+}
+
+/// An entry of `preferredNodeSelectors`. A node's weight is the sum over all entries that select it.
+struct NodePreference {
+    selector: Selector,
+    weight: u32,
 }
 
 impl ParsedL2 {
@@ -83,7 +90,8 @@ impl ParsedL2 {
         let selection = Selection::new(spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
         let mut preferences = Vec::new();
         for preference in spec.preferences {
-            preferences.push((preference.selector.convert("preferredNodeSelectors")?, preference.weight));
+            let selector = preference.selector.convert("preferredNodeSelectors")?;
+            preferences.push(NodePreference { selector, weight: preference.weight });
         }
         Ok(Self { selection, interfaces: spec.interfaces.into_iter().collect(), preferences })
     }
@@ -91,7 +99,7 @@ impl ParsedL2 {
     pub(super) fn resolve(&self, candidates: &Candidates<'_>) -> L2Advertisement {
         let coverage = self.selection.resolve(candidates);
         let mut weights = BTreeMap::new();
-        for (selector, weight) in &self.preferences {
+        for NodePreference { selector, weight } in &self.preferences {
             for (name, labels) in &candidates.nodes {
                 if coverage.nodes.contains(*name) && selector.matches(Some(labels)) {
                     *weights.entry((*name).clone()).or_default() += weight;
@@ -151,12 +159,12 @@ impl ParsedBgp {
         pool_labels: &BTreeMap<PoolId, Labels>,
         warnings: &mut Vec<String>,
     ) -> Result<(), Invalid> {
-        let covered = self.selection.pools(pool_labels);
+        let selected_pools = self.selection.selected_pools(pool_labels);
         let mut covers_any = false;
-        let mut exceeded = Vec::new();
-        for pool in pools.iter().filter(|pool| covered.as_ref().is_none_or(|names| names.contains(&pool.name))) {
-            match self.exceeded_range(pool) {
-                Some((first, last)) => exceeded.push(format!(
+        let mut size_warnings = Vec::new();
+        for pool in pools.iter().filter(|pool| selected_pools.as_ref().is_none_or(|names| names.contains(&pool.name))) {
+            match self.undersized_range(pool) {
+                Some((first, last)) => size_warnings.push(format!(
                     "the aggregate is larger than {first}-{last}, so it cannot cover IPAddressPool {}; raise the \
                      aggregation length",
                     pool.name
@@ -165,15 +173,15 @@ impl ParsedBgp {
             }
         }
         // One small pool must not withdraw the routes of the others.
-        if !covers_any && let Some(text) = exceeded.last() {
+        if !covers_any && let Some(text) = size_warnings.last() {
             return Err(Invalid(text.clone()));
         }
-        warnings.extend(exceeded);
+        warnings.extend(size_warnings);
         Ok(())
     }
 
     /// A range of the pool that is too small for an aggregate.
-    fn exceeded_range<'a>(&self, pool: &'a AddressPool) -> Option<&'a Range> {
+    fn undersized_range<'a>(&self, pool: &'a AddressPool) -> Option<&'a Range> {
         let BgpAdvertisement { length_v4, length_v6, .. } = self.advertisement;
         pool.ranges.iter().find(|range| {
             let (first, _) = range;
@@ -185,7 +193,7 @@ impl ParsedBgp {
     /// Resolves the selectors, and leaves out the pools that are too small for an aggregate.
     pub(super) fn resolve(&self, candidates: &Candidates<'_>, pools: &[AddressPool]) -> BgpAdvertisement {
         let mut coverage = self.selection.resolve(candidates);
-        for pool in pools.iter().filter(|pool| self.exceeded_range(pool).is_some()) {
+        for pool in pools.iter().filter(|pool| self.undersized_range(pool).is_some()) {
             // `None` covers every pool, so it has to become a list before one can be left out.
             let covered = coverage.pools.get_or_insert_with(|| candidates.pools.keys().cloned().collect());
             covered.remove(&pool.name);
@@ -209,18 +217,18 @@ fn aggregation_length(field: &str, requested: Option<i64>, host_length: u8) -> R
     length.ok_or_else(|| invalid!("{field} {requested} is out of range; expected 0 to {host_length}"))
 }
 
-/// The advertisements that give a route another LOCAL_PREF or AS path than an earlier one does, with a description.
-/// `names` has the name of each of `all`.
-pub(super) fn conflicts<'a>(names: &[&'a String], all: &[BgpAdvertisement]) -> Vec<(&'a String, String)> {
-    let mut conflicts = Vec::new();
-    for (position, (name, advertisement)) in names.iter().zip(all).enumerate() {
-        let mut earlier = names.iter().zip(all).take(position);
-        if let Some((other, _)) = earlier.find(|(_, other)| are_conflicting(advertisement, other)) {
+/// A warning for each advertisement that gives a route another LOCAL_PREF or AS path than an earlier one does. Both
+/// maps are keyed by the name of the object.
+pub(super) fn conflicts(advertisements: &BTreeMap<String, BgpAdvertisement>) -> BTreeMap<String, String> {
+    let mut conflicts = BTreeMap::new();
+    for (position, (name, advertisement)) in advertisements.iter().enumerate() {
+        let mut earlier_entries = advertisements.iter().take(position);
+        if let Some((other, _)) = earlier_entries.find(|(_, other)| are_conflicting(advertisement, other)) {
             let text = format!(
                 "localPref or asPathPrepend differs from BGPAdvertisement {other} for the same routes; the highest \
                  localPref and the fewest prepends apply"
             );
-            conflicts.push((*name, text));
+            conflicts.insert(name.clone(), text);
         }
     }
     conflicts
@@ -231,7 +239,8 @@ fn are_conflicting(first: &BgpAdvertisement, other: &BgpAdvertisement) -> bool {
     attributes_differ && share_routes(first, other)
 }
 
-/// Whether both certainly yield some route. With Service selectors, that depends on the Services.
+/// Whether both send the same prefixes from some node to some peer. Different Service selectors count as disjoint,
+/// because their overlap depends on the Services.
 fn share_routes(first: &BgpAdvertisement, other: &BgpAdvertisement) -> bool {
     first.length_v4 == other.length_v4
         && first.length_v6 == other.length_v6

@@ -30,12 +30,15 @@ pub(super) fn resolve(texts: &[String], aliases: &Aliases) -> Result<Communities
 
 /// Parses `a:b` or `large:a:b:c`.
 fn parse_community(text: &str) -> Option<Community> {
-    let large = text.strip_prefix("large:");
+    let (value, is_large) = match text.strip_prefix("large:") {
+        Some(value) => (value, true),
+        None => (text, false),
+    };
     // `Community` also parses well-known names such as `no-export`. Here only a Community object defines a name.
     let is_numeric = text.contains(':');
-    match large.unwrap_or(text).parse().ok()? {
-        community @ Community::Large { .. } if large.is_some() => Some(community),
-        community @ Community::Standard(_) if large.is_none() && is_numeric => Some(community),
+    match value.parse().ok()? {
+        community @ Community::Large { .. } if is_large => Some(community),
+        community @ Community::Standard(_) if !is_large && is_numeric => Some(community),
         Community::Standard(_) | Community::Extended(_) | Community::Large { .. } => None,
     }
 }
@@ -57,7 +60,7 @@ pub(super) fn parse_aliases(object: &Object, warnings: &mut Vec<String>) -> Resu
 }
 
 /// Describes a name that one of the `others` defines as well.
-pub(super) fn repeated_alias(aliases: &Aliases, others: &BTreeMap<String, Aliases>) -> Option<Invalid> {
+pub(super) fn duplicate_alias_error(aliases: &Aliases, others: &BTreeMap<String, Aliases>) -> Option<Invalid> {
     others.iter().find_map(|(object, other)| {
         let name = aliases.keys().find(|name| other.contains_key(*name))?;
         Some(invalid!("the name {} is already defined by Community {object}", shortened(name)))

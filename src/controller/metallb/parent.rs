@@ -27,10 +27,12 @@ impl Parent {
         loop {
             let read = route.call(REQUEST_TIMEOUT, |client| {
                 let name = name.clone();
+                // Both kinds are cluster-scoped.
                 async move { kind.api(client, "").get(&name).await }
             });
             match read.await {
                 Ok(object) if object.metadata.deletion_timestamp.is_none() => return Self::Present(object.into()),
+                // A terminating parent is deleting its objects already.
                 Ok(_) | Err(CallError::Answer(Rejection::NotFound(_))) => return Self::Gone,
                 // The route logs the missing permission.
                 Err(CallError::Denied(_) | CallError::Answer(_)) => return Self::Unknown,
@@ -45,6 +47,7 @@ impl Parent {
             // A parent that is younger than the object has been deleted and recreated since.
             Self::Present(parent) => parent.metadata.creation_timestamp > object.metadata.creation_timestamp,
             Self::Gone => true,
+            // Without evidence the deletion counts as deliberate, or no object could ever be removed.
             Self::Unknown => false,
         }
     }

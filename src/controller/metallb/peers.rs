@@ -60,6 +60,7 @@ impl ParsedPeer {
             warnings.push("passwordSecret.namespace has no effect; the Secret is read from this namespace".to_owned());
         }
 
+        // `localASN` overrides `myASN` for this session.
         let local_as = spec.local_asn.unwrap_or(spec.my_asn);
         let mut settings = session_settings(&spec, local_as, profiles)?;
         settings.description = Some(object.name().to_owned());
@@ -69,7 +70,7 @@ impl ParsedPeer {
         if router_id.is_some_and(|id| id.is_unspecified()) {
             return Err(invalid!("routerID 0.0.0.0 is invalid; expected another IPv4 address"));
         }
-        let (hold_time, keepalive) = parse_timers(&spec, warnings)?;
+        let Timers { hold_time, keepalive } = parse_timers(&spec, warnings)?;
         let connect_seconds = parse_seconds("connectTime", &spec.connect_time)?;
 
         let peer = DeclaredPeer {
@@ -129,18 +130,20 @@ fn session_settings(
         settings.bfd = Some(*profile);
     }
 
-    // MetalLB's native backend reaches a distant peer without ebgpMultiHop. It has neither BFD nor unnumbered peers.
-    let may_be_distant = !is_internal && settings.bfd.is_none() && peer_address.is_some();
-    settings.hops = Hops::multihop(spec.is_multihop || may_be_distant);
+    // MetalLB's native backend reaches an eBGP peer over several hops even without ebgpMultiHop, and configurations
+    // rely on that. It has neither BFD nor unnumbered peers, so a peer with either needs the field.
+    let is_implicitly_multihop = !is_internal && settings.bfd.is_none() && peer_address.is_some();
+    settings.hops = Hops::multihop(spec.is_multihop || is_implicitly_multihop);
     Ok(settings)
 }
 
 /// The peer's AS number. `None` accepts any other than `local_as`.
 fn peer_asn(spec: &PeerSpec, local_as: u32) -> Result<Option<u32>, Invalid> {
-    match (spec.peer_asn, spec.dynamic_asn.as_str()) {
-        (1.., "") => Ok(Some(spec.peer_asn)),
-        (0, "internal") => Ok(Some(local_as)),
-        (0, "external") => Ok(None),
+    let has_peer_asn = spec.peer_asn != 0;
+    match spec.dynamic_asn.as_str() {
+        "" if has_peer_asn => Ok(Some(spec.peer_asn)),
+        "internal" if !has_peer_asn => Ok(Some(local_as)),
+        "external" if !has_peer_asn => Ok(None),
         _ => Err(invalid!("set either peerASN, or dynamicASN to internal or external")),
     }
 }
@@ -168,8 +171,14 @@ fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
     password.ok_or_else(|| error("has a password that is not UTF-8"))
 }
 
-/// The hold time and the keepalive interval. Either implies the other.
-fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration, Duration), Invalid> {
+/// The timers of a session. A hold time of zero disables both.
+struct Timers {
+    hold_time: Duration,
+    keepalive: Duration,
+}
+
+/// Parses `holdTime` and `keepaliveTime`. If only one is set, the other is derived from it.
+fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<Timers, Invalid> {
     let configured_keepalive = parse_seconds("keepaliveTime", &spec.keepalive)?;
     let implied_hold = configured_keepalive.map(|keepalive| (keepalive * KEEPALIVES_PER_HOLD_TIME).min(MAX_TIMER));
     let configured_hold = parse_seconds("holdTime", &spec.hold_time)?;
@@ -190,7 +199,7 @@ fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration
         }
         Some(keepalive) => return Err(invalid!("keepaliveTime {keepalive}s exceeds holdTime {hold}s; lower it")),
     };
-    Ok((Duration::from_secs(hold), Duration::from_secs(keepalive)))
+    Ok(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive) })
 }
 
 /// Parses a Go duration into whole seconds. The empty text is no value.

@@ -16,6 +16,7 @@ use crate::settings::shortened;
 pub(super) struct ParsedPool {
     /// Its scope has only the namespaces that are listed by name.
     pool: AddressPool,
+    /// Selects further namespaces, which [`Self::resolve`] adds to the scope.
     namespace_selectors: AnyOf,
 }
 
@@ -45,6 +46,7 @@ impl ParsedPool {
             is_descending: false,
             scope: None,
         };
+        // Without `serviceAllocation` the pool admits every Service.
         let Some(allocation) = spec.allocation else {
             return Ok(Self { pool, namespace_selectors: AnyOf::default() });
         };
@@ -54,7 +56,7 @@ impl ParsedPool {
     }
 
     /// Describes an overlap with one of the `others`.
-    pub(super) fn overlap(&self, others: &BTreeMap<String, Self>) -> Option<Invalid> {
+    pub(super) fn overlap_error(&self, others: &BTreeMap<String, Self>) -> Option<Invalid> {
         for (name, other) in others {
             for range @ (first, last) in &self.pool.ranges {
                 if other.pool.ranges.iter().any(|other_range| overlaps(range, other_range)) {
@@ -126,6 +128,9 @@ pub(super) fn has_block_of((first, last): &Range, length: u8) -> bool {
     // The shift overflows for a host route, which has no host bits.
     let host_mask = u128::MAX.checked_shr(u128::BITS - host_bits).unwrap_or(0);
     // The first network that starts inside the range.
-    let start = if first & host_mask == 0 { Some(first) } else { (first | host_mask).checked_add(1) };
-    start.is_some_and(|start| start | host_mask <= last)
+    let is_aligned = first & host_mask == 0;
+    let network_start = if is_aligned { Some(first) } else { (first | host_mask).checked_add(1) };
+    let Some(network_start) = network_start else { return false };
+    let network_end = network_start | host_mask;
+    network_end <= last
 }

@@ -26,6 +26,7 @@ pub(super) trait Schema {
     fn schema() -> Value;
 }
 
+/// Implements [`Schema`] for Rust types that map to one OpenAPI type.
 macro_rules! scalars {
     ($($type:ty: $name:literal),*) => {
         $(impl Schema for $type {
@@ -69,7 +70,10 @@ pub(super) struct Field {
 pub(super) fn object(fields: Vec<Field>) -> Value {
     let mut properties = Map::new();
     for Field { name, mut schema, keywords } in fields {
-        if let (Value::Object(schema), Ok(Value::Object(keywords))) = (&mut schema, serde_json::from_str(keywords)) {
+        // The empty string of a field without keywords is not JSON, so it adds nothing.
+        if let Ok(Value::Object(keywords)) = serde_json::from_str(keywords)
+            && let Value::Object(schema) = &mut schema
+        {
             schema.extend(keywords);
         }
         properties.insert(name.to_owned(), schema);
@@ -115,10 +119,12 @@ pub(super) fn read<T: Schema + DeserializeOwned + Default>(
     spec: &Value,
     warnings: &mut Vec<String>,
 ) -> Result<T, Invalid> {
+    // An object may omit its spec, because every field is optional.
     if spec.is_null() {
         return Ok(T::default());
     }
     validate(spec, &T::schema(), "spec", warnings)?;
+    // serde's message may quote a value, so it is dropped.
     T::deserialize(spec).map_err(|_| invalid!("spec does not match the schema"))
 }
 
@@ -142,8 +148,9 @@ fn validate(value: &Value, schema: &Value, path: &str, warnings: &mut Vec<String
         }
         ("object", Value::Object(fields)) => {
             for (name, field) in fields {
-                let declared = schema.get("properties").and_then(|properties| properties.get(name));
-                match declared.or_else(|| schema.get("additionalProperties")) {
+                // A struct declares each field, and a map has one schema for all of its values.
+                let field_schema = schema.get("properties").and_then(|properties| properties.get(name));
+                match field_schema.or_else(|| schema.get("additionalProperties")) {
                     Some(schema) => validate(field, schema, &format!("{path}.{name}"), warnings)?,
                     None => {
                         warnings.push(format!("{path} has the unknown field {}, which has no effect", shortened(name)))

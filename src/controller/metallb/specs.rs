@@ -1,5 +1,7 @@
 //! The specs and statuses of MetalLB's objects. A schema is never stricter than MetalLB's, so some ranges are checked
 //! only in translation.
+//!
+//! In `specs!`, each field has its JSON name, its Rust name and type, and optionally further schema keywords.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +19,7 @@ specs! {
         "serviceAllocation" allocation: Option<AllocationSpec>,
     }
 
+    /// Which Services may use a pool, and in which order pools are tried.
     struct AllocationSpec {
         "priority" priority: i64,
         "namespaces" namespaces: Vec<String>,
@@ -34,6 +37,7 @@ specs! {
         "preferredNodeSelectors" preferences: Vec<PreferenceSpec>,
     }
 
+    /// Makes the selected nodes more likely to announce an address.
     struct PreferenceSpec {
         "weight" weight: u32 = {"minimum": 1, "maximum": 100},
         "preference" selector: LabelSelector,
@@ -78,6 +82,7 @@ specs! {
         "disableMP" disables_multiprotocol: bool,
     }
 
+    /// The Secret that holds the password of a peer.
     struct SecretReference {
         "name" name: String,
         "namespace" namespace: String,
@@ -99,6 +104,7 @@ specs! {
         "communities" aliases: Vec<AliasSpec>,
     }
 
+    /// A name for one community.
     struct AliasSpec {
         "name" name: String,
         "value" value: String,
@@ -142,6 +148,7 @@ specs! {
         "matchExpressions" expressions: Vec<Expression>,
     }
 
+    /// Kubernetes' `LabelSelectorRequirement`.
     struct Expression {
         "key" key: String,
         "operator" operator: String,
@@ -151,7 +158,8 @@ specs! {
 
 /// Converts the selectors of `field`.
 pub(super) fn any_of(field: &str, selectors: Vec<LabelSelector>) -> Result<AnyOf, Invalid> {
-    selectors.into_iter().map(|selector| selector.convert(field)).collect::<Result<_, _>>().map(AnyOf)
+    let converted: Result<_, Invalid> = selectors.into_iter().map(|selector| selector.convert(field)).collect();
+    converted.map(AnyOf)
 }
 
 impl LabelSelector {
@@ -162,9 +170,12 @@ impl LabelSelector {
             requirements.push(Requirement { key, values: Some([value].into()), is_negated: false });
         }
         for Expression { key, operator, values } in self.expressions {
-            let is_negated = match (operator.as_str(), values.is_empty()) {
-                ("In", false) | ("Exists", true) => false,
-                ("NotIn", false) | ("DoesNotExist", true) => true,
+            let has_values = !values.is_empty();
+            let is_negated = match operator.as_str() {
+                "In" if has_values => false,
+                "NotIn" if has_values => true,
+                "Exists" if !has_values => false,
+                "DoesNotExist" if !has_values => true,
                 _ => {
                     return Err(invalid!(
                         "{field} has an invalid expression with the operator {}; expected In or NotIn with values, or \
@@ -173,7 +184,7 @@ impl LabelSelector {
                     ));
                 }
             };
-            let values = if values.is_empty() { None } else { Some(values.into_iter().collect()) };
+            let values = if has_values { Some(values.into_iter().collect()) } else { None };
             requirements.push(Requirement { key, values, is_negated });
         }
         Ok(Selector(requirements))

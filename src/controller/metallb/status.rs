@@ -22,6 +22,7 @@ use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::ipam::usage::PoolUsage;
 use crate::controller::model::PoolId;
 use crate::controller::writer::ServiceWriter;
+use crate::controller::writer::terms::Terms;
 use crate::integrations::kube::CallError;
 use crate::integrations::kube::inventory::Inventory;
 
@@ -40,9 +41,13 @@ pub(crate) struct StatusWriter {
     pub(crate) namespace: String,
     /// The Services lease, whose holder writes the status of pools.
     pub(crate) lease: ObjectName,
+    /// Supplies the API, this node's name, and the claims of the Services.
     pub(crate) writer: ServiceWriter,
+    /// Supplies the addresses that this node has bound.
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    /// The BGPPeers that select this node.
     pub(crate) peers: publish::Receiver<Vec<DeclaredPeer>>,
+    /// The numbers of assigned and available addresses in each pool.
     pub(crate) usage: publish::Receiver<BTreeMap<PoolId, PoolUsage>>,
     /// Supplies the UID of this node's Node, which owns the objects.
     pub(crate) inventory: publish::Receiver<Option<Arc<Inventory>>>,
@@ -53,30 +58,12 @@ impl StatusWriter {
     pub(crate) async fn run(mut self) {
         let _ = self.writer.desired.wait_for(|desired| !desired.is_incomplete).await;
         let mut terms = self.writer.watch_terms();
-        let holder = Nodes::Holder(self.lease.clone());
-        let mut client = StatusClient {
-            route: self.writer.api.route("MetalLB status"),
-            namespace: self.namespace.clone(),
-            writer_id: format!("{:x}", ObjectName::new("", "").hash_with(&self.writer.node)),
-        };
+        let mut client = StatusClient::new(&self.writer.api, self.namespace.clone(), &self.writer.node);
         let mut reconciler = StatusReconciler::new(self.writer.node.clone());
-        let no_pools = BTreeMap::new();
         let mut list_at = now();
         loop {
             // A read marks the terms as seen. A second one could hide a change from `terms.changed()` below.
-            let current_terms = terms.current();
-            let is_drained = !current_terms.contains_key(&Nodes::All);
-            let is_holder = current_terms.contains_key(&holder);
-
-            let mut peers: BTreeSet<_> = self.peers.get_and_update().iter().map(|peer| peer.name.clone()).collect();
-            // A drained node keeps its claims and sessions, but advertises nothing.
-            if is_drained {
-                peers.clear();
-            }
-            let desired = self.writer.desired.get_and_update();
-            reconciler.set_services(&desired.claims, &self.announcer.get_and_update().bound, peers);
-            let usage = self.usage.get_and_update();
-            reconciler.set_pools(if is_holder { &usage } else { &no_pools });
+            self.update_desired(&mut reconciler, terms.current());
 
             // One step per iteration, so that each write is based on the latest inputs.
             let result = if list_at <= now() {
@@ -109,6 +96,28 @@ impl StatusWriter {
         }
     }
 
+    /// Passes the latest inputs to `reconciler`. `terms` has an entry for each grant under which this node serves.
+    fn update_desired(&mut self, reconciler: &mut StatusReconciler, terms: &Terms) {
+        let mut peers: BTreeSet<_> = self.peers.get_and_update().iter().map(|peer| peer.name.clone()).collect();
+        // A drained node loses even the grant that all nodes have. It keeps its claims and sessions, but advertises
+        // nothing.
+        let is_drained = !terms.contains_key(&Nodes::All);
+        if is_drained {
+            peers.clear();
+        }
+        let desired = self.writer.desired.get_and_update();
+        let announcer = self.announcer.get_and_update();
+        reconciler.set_services(&desired.claims, &announcer.bound, peers);
+
+        let usage = self.usage.get_and_update();
+        let holds_lease = terms.contains_key(&Nodes::Holder(self.lease.clone()));
+        if holds_lease {
+            reconciler.set_pools(&usage);
+        } else {
+            reconciler.set_pools(&BTreeMap::new());
+        }
+    }
+
     /// Creates, replaces or deletes one object, and records the result in `reconciler`.
     async fn apply_update(
         &self,
@@ -126,8 +135,10 @@ impl StatusWriter {
                 reconciler.record_observed(key.clone(), None);
             }
             let Some(status) = &desired else { return Ok(()) };
-            client.create(&key, self.new_object(&key, status, &client.writer_id)).await?;
+            let object = self.new_object(&key, status, &client.writer_id);
+            client.create(&key, object).await?;
         }
+        // The status is a subresource, so a creation cannot set it.
         let patched = client.set_status(&key, desired.unwrap_or_default()).await?;
         reconciler.record_observed(key, Some(patched));
         Ok(())
@@ -137,8 +148,10 @@ impl StatusWriter {
     fn new_object(&self, StatusKey { kind, name }: &StatusKey, status: &Value, writer_id: &str) -> Value {
         let node = &self.writer.node;
         let inventory = self.inventory.get();
-        let uid = Option::as_ref(&inventory).and_then(|inventory| inventory.get(node)).map(|info| &info.uid);
-        let owner = uid.map(|uid| json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}));
+        let node_info = Option::as_ref(&inventory).and_then(|inventory| inventory.get(node));
+        let owner = node_info.map(|info| json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": info.uid}));
+        // The API server would reject the object if the label were too long.
+        let node_label = if node.len() <= MAX_LABEL_LENGTH { node.as_str() } else { "" };
         json!({
             "apiVersion": kind.api_version(),
             "kind": kind.name(),
@@ -147,7 +160,7 @@ impl StatusWriter {
                 "labels": {
                     "app.kubernetes.io/managed-by": "vipcast",
                     WRITER_LABEL: writer_id,
-                    "metallb.io/node": if node.len() <= MAX_LABEL_LENGTH { node.as_str() } else { "" },
+                    "metallb.io/node": node_label,
                     "metallb.io/service-name": status.get("serviceName"),
                     "metallb.io/service-namespace": status.get("serviceNamespace"),
                 },

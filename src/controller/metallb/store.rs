@@ -47,8 +47,9 @@ impl Store {
     pub(crate) fn apply(&mut self, kind: Kind, update: WatchUpdate<Object>) -> UpdateEffect {
         let collection = self.kinds.entry(kind).or_default();
         let mut effect = UpdateEffect::default();
-        let objects = match update {
+        let current_objects = match update {
             WatchUpdate::All { items, .. } => {
+                // A list is complete, so whatever it lacks was deleted while no watch was open.
                 let names: BTreeSet<&str> = items.iter().map(Object::name).collect();
                 let missing = collection.live.extract_if(.., |name, _| !names.contains(name.as_str()));
                 effect.deleted.extend(missing.map(|(_, object)| object));
@@ -56,19 +57,22 @@ impl Store {
             }
             WatchUpdate::New(object) | WatchUpdate::Changed(object) => vec![object],
             WatchUpdate::Gone(object) => {
-                effect.deleted.extend(collection.live.remove(object.name()));
+                let removed_object = collection.live.remove(object.name());
+                effect.deleted.extend(removed_object);
                 Vec::new()
             }
         };
 
         effect.is_changed = !effect.deleted.is_empty();
-        for mut object in objects {
+        for mut object in current_objects {
             // Translation reads none of these, so they must not count as a change.
             object.status = Value::Null;
             object.metadata.resource_version = None;
             object.metadata.annotations = None;
             collection.orphans.remove(object.name());
-            effect.is_changed |= collection.live.get(object.name()) != Some(&object);
+            if collection.live.get(object.name()) != Some(&object) {
+                effect.is_changed = true;
+            }
             collection.live.insert(object.name().to_owned(), object);
         }
         effect

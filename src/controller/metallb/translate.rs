@@ -18,7 +18,7 @@ use super::pools::ParsedPool;
 use super::schema::Invalid;
 use super::store::Store;
 use crate::base::peer::{BfdSettings, DeclaredPeer};
-use crate::controller::model::{AddressPool, Model, PoolId};
+use crate::controller::model::{AddressPool, BgpAdvertisement, Model, PoolId};
 use crate::controller::placement::profile::EXCLUDE_LABEL;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::hints::Labels;
@@ -42,7 +42,7 @@ pub(crate) struct Translation {
     pub(crate) problems: BTreeSet<Problem>,
 }
 
-/// Something that an object asks for and does not get.
+/// An error in an object, or a field of it that has no effect. It is logged, and recorded as an Event on the object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Problem {
     pub(crate) kind: Kind,
@@ -122,29 +122,26 @@ pub(crate) struct Translator {
     peers: ParsedObjects<ParsedPeer>,
     /// Includes deleted pools, whose addresses Services keep.
     pool_labels: BTreeMap<PoolId, Labels>,
+    /// Tells an edited object from an unchanged one; see [`Precedence`].
     specs: Specs,
 }
 
 impl Translator {
+    /// Translates all objects anew. A cluster has few, so nothing is updated incrementally.
     pub(crate) fn translate(&mut self, store: &Store, nodes: &NodeView<'_>) -> Translation {
         let mut pass = Pass { store, specs: std::mem::take(&mut self.specs), problems: BTreeSet::new() };
         let pools = self.translate_pools(&mut pass);
         let aliases = self.translate_aliases(&mut pass);
-        pass.update(Kind::L2Advertisement, &mut self.l2, ParsedL2::parse, no_conflict);
+
+        pass.parse_kind(Kind::L2Advertisement, &mut self.l2, ParsedL2::parse, no_conflict);
         let parse = |object: &Object, warnings: &mut Vec<String>| {
             ParsedBgp::parse(object, &aliases, &pools, &self.pool_labels, warnings)
         };
-        pass.update(Kind::BgpAdvertisement, &mut self.bgp, parse, no_conflict);
+        pass.parse_kind(Kind::BgpAdvertisement, &mut self.bgp, parse, no_conflict);
 
         let candidates = Candidates { pools: &self.pool_labels, nodes: eligible_nodes(nodes) };
         let l2 = self.l2.values().map(|parsed| parsed.resolve(&candidates)).collect();
-        let bgp: Vec<_> = self.bgp.values().map(|parsed| parsed.resolve(&candidates, &pools)).collect();
-        let names: Vec<&String> = self.bgp.keys().collect();
-        for (name, text) in advertisements::conflicts(&names, &bgp) {
-            if let Some(object) = store.get(Kind::BgpAdvertisement, name) {
-                pass.problems.insert(Problem::new(Kind::BgpAdvertisement, object, Effect::Partial, text));
-            }
-        }
+        let bgp = self.resolve_bgp(&mut pass, &candidates, &pools);
 
         let peers = self.translate_peers(&mut pass, &with_speaker_label(nodes.local));
         self.specs = pass.specs;
@@ -152,7 +149,7 @@ impl Translator {
     }
 
     fn translate_pools(&mut self, pass: &mut Pass<'_>) -> Vec<AddressPool> {
-        pass.update(Kind::Pool, &mut self.pools, ParsedPool::parse, ParsedPool::overlap);
+        pass.parse_kind(Kind::Pool, &mut self.pools, ParsedPool::parse, ParsedPool::overlap_error);
         for object in pass.store.objects(Kind::Pool) {
             self.pool_labels.insert(object.name().into(), object.labels().clone());
         }
@@ -161,20 +158,44 @@ impl Translator {
     }
 
     fn translate_aliases(&mut self, pass: &mut Pass<'_>) -> Aliases {
-        pass.update(Kind::Community, &mut self.aliases, communities::parse_aliases, communities::repeated_alias);
+        pass.parse_kind(
+            Kind::Community,
+            &mut self.aliases,
+            communities::parse_aliases,
+            communities::duplicate_alias_error,
+        );
         self.aliases.values().flat_map(Clone::clone).collect()
+    }
+
+    /// Resolves the selectors of the BGPAdvertisements, and reports those that disagree about a route.
+    fn resolve_bgp(
+        &self,
+        pass: &mut Pass<'_>,
+        candidates: &Candidates<'_>,
+        pools: &[AddressPool],
+    ) -> Vec<BgpAdvertisement> {
+        let mut by_name = BTreeMap::new();
+        for (name, parsed) in &self.bgp {
+            by_name.insert(name.clone(), parsed.resolve(candidates, pools));
+        }
+        for (name, text) in advertisements::conflicts(&by_name) {
+            if let Some(object) = pass.store.get(Kind::BgpAdvertisement, &name) {
+                pass.problems.insert(Problem::new(Kind::BgpAdvertisement, object, Effect::Partial, text));
+            }
+        }
+        by_name.into_values().collect()
     }
 
     /// The peers that select the node with these labels, the oldest first.
     fn translate_peers(&mut self, pass: &mut Pass<'_>, labels: &Labels) -> Vec<DeclaredPeer> {
         let store = pass.store;
-        pass.update(Kind::BfdProfile, &mut self.profiles, bfd::parse_profile, no_conflict);
+        pass.parse_kind(Kind::BfdProfile, &mut self.profiles, bfd::parse_profile, no_conflict);
         let parse =
             |object: &Object, warnings: &mut Vec<String>| ParsedPeer::parse(object, store, &self.profiles, warnings);
-        pass.update(Kind::Peer, &mut self.peers, parse, no_conflict);
+        pass.parse_kind(Kind::Peer, &mut self.peers, parse, no_conflict);
 
-        let accepted = store.objects(Kind::Peer).into_iter().filter_map(|object| self.peers.get(object.name()));
-        accepted.filter(|parsed| parsed.nodes.matches(labels)).map(|parsed| parsed.peer.clone()).collect()
+        let valid_peers = store.objects(Kind::Peer).into_iter().filter_map(|object| self.peers.get(object.name()));
+        valid_peers.filter(|parsed| parsed.nodes.matches(labels)).map(|parsed| parsed.peer.clone()).collect()
     }
 }
 
@@ -186,23 +207,24 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Parses the current objects into `accepted`. An object that `parse` rejects, or that has a `conflict`
-    /// with one of higher precedence, keeps its last valid version unless that conflicts too.
-    fn update<T>(
+    /// Replaces `valid_versions` with the result of parsing the current objects of `kind`. An object that `parse`
+    /// rejects, or that has a `conflict` with one of higher precedence, keeps its last valid version unless that
+    /// conflicts too.
+    fn parse_kind<T>(
         &mut self,
         kind: Kind,
-        accepted: &mut ParsedObjects<T>,
+        valid_versions: &mut ParsedObjects<T>,
         parse: impl Fn(&Object, &mut Vec<String>) -> Result<T, Invalid>,
         conflict: fn(&T, &ParsedObjects<T>) -> Option<Invalid>,
     ) {
-        let mut previous_versions = std::mem::take(accepted);
+        let mut previous_versions = std::mem::take(valid_versions);
         let specs = self.specs.entry(kind).or_default();
         let mut objects = self.store.objects(kind);
         objects.sort_by_key(|object| Precedence::of(kind, object, self.store, specs));
 
         for object in objects {
             let mut warnings = Vec::new();
-            let result = parse(object, &mut warnings).and_then(|parsed| match conflict(&parsed, accepted) {
+            let result = parse(object, &mut warnings).and_then(|parsed| match conflict(&parsed, valid_versions) {
                 Some(error) => Err(error),
                 None => Ok(parsed),
             });
@@ -214,21 +236,22 @@ impl Pass<'_> {
                 Err(Invalid(text)) => {
                     let last_valid = previous_versions
                         .remove(object.name())
-                        .filter(|last_valid| conflict(last_valid, accepted).is_none());
+                        .filter(|last_valid| conflict(last_valid, valid_versions).is_none());
                     let effect = if last_valid.is_some() { Effect::Outdated } else { Effect::Rejected };
                     self.problems.insert(Problem::new(kind, object, effect, text));
                     last_valid
                 }
             };
             if let Some(parsed) = parsed {
-                accepted.insert(object.name().to_owned(), parsed);
+                valid_versions.insert(object.name().to_owned(), parsed);
             }
             self.problems.extend(warnings.into_iter().map(|text| Problem::new(kind, object, Effect::Partial, text)));
         }
-        specs.retain(|name, _| accepted.contains_key(name));
+        specs.retain(|name, _| valid_versions.contains_key(name));
     }
 }
 
+/// The conflict check for kinds whose objects cannot invalidate each other.
 const fn no_conflict<T>(_: &T, _: &ParsedObjects<T>) -> Option<Invalid> {
     None
 }

@@ -1,4 +1,8 @@
-//! Watches the objects, and publishes their translation.
+//! Watches MetalLB's objects, and publishes their translation: the model of pools and advertisements, and this node's
+//! peers.
+//!
+//! Secrets, Namespaces and Nodes are watched too, because the objects refer to them. Nothing is published until every
+//! kind has been listed once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,10 +41,13 @@ type Update = (Kind, Result<WatchUpdate<Object>, ListError>);
 
 /// What the watch needs.
 pub(crate) struct Inputs {
+    /// The namespace of MetalLB's objects and their Secrets.
     pub(crate) namespace: String,
+    /// Whether nodes that are labelled as excluded from load balancers announce nothing.
     pub(crate) honors_exclude_label: bool,
     pub(crate) api: Endpoints,
     pub(crate) nodes: NodeWatch,
+    /// The queue of Events about invalid objects.
     pub(crate) notices: mpsc::Sender<Notice>,
     /// Receives this node's peers.
     pub(crate) peers: publish::Sender<Vec<DeclaredPeer>>,
@@ -86,30 +93,29 @@ impl ObjectWatch {
         let mut local_node = self.inputs.nodes.local(&self.inputs.api);
         let mut peer_problems = self.inputs.peer_problems.clone();
         // This node's labels, once its Node has been looked up.
-        let mut labels = None;
+        let mut labels: Option<Labels> = None;
         loop {
             let expiry = self.store.next_expiry();
-            let mut is_changed = true;
-            tokio::select! {
-                Some(batch) = updates.next() => is_changed = self.apply(batch).await,
-                Ok(()) = inventory.changed() => {}
-                Ok(()) = local_node.changed() => {}
+            let has_new_input = tokio::select! {
+                Some(batch) = updates.next() => self.apply(batch).await,
+                Ok(()) = inventory.changed() => true,
+                Ok(()) = local_node.changed() => true,
                 Ok(()) = peer_problems.changed() => {
                     self.report_peer_problems(&peer_problems.get());
                     continue;
                 }
-                () = sleep_until(expiry.unwrap_or_else(now)), if expiry.is_some() => {}
-            }
-            is_changed |= self.store.expire(now());
+                () = sleep_until(expiry.unwrap_or_else(now)), if expiry.is_some() => true,
+            };
+            let has_dropped_orphans = self.store.expire(now());
 
             match &*local_node.get() {
                 Lookup::Found(node) => labels = Some(node.labels.clone()),
-                // Sessions outlive the Node object.
-                Lookup::Failed(_) => labels = labels.or_else(|| Some(Labels::new())),
+                // A deleted Node must not end BGP sessions, so its last labels apply. One that never existed has none.
+                Lookup::Failed(_) => labels = Some(labels.unwrap_or_default()),
                 Lookup::Pending(_) => {}
             }
             // A partial translation would withdraw the addresses whose objects are not listed yet.
-            if is_changed
+            if (has_new_input || has_dropped_orphans)
                 && self.unlisted_kinds.is_empty()
                 && let (Some(inventory), Some(local)) = (&*inventory.get(), &labels)
             {
@@ -118,6 +124,7 @@ impl ObjectWatch {
         }
     }
 
+    /// Starts the watch of one kind. `impact` is what the log adds if its list is denied.
     fn watch_kind(&self, kind: Kind) -> BoxStream<'static, Update> {
         let (select, impact) = match kind {
             Kind::Secret => (Selector::Labels(NOT_HELM.to_owned()), NO_SECRETS),
@@ -135,26 +142,28 @@ impl ObjectWatch {
     /// translation may have changed.
     async fn apply(&mut self, batch: Vec<Update>) -> bool {
         let mut is_changed = false;
-        let mut deleted: BTreeMap<Kind, Vec<Object>> = BTreeMap::new();
+        let mut deleted_objects: BTreeMap<Kind, Vec<Object>> = BTreeMap::new();
         for (kind, update) in batch {
             let is_configuration = Kind::CONFIGURATION.contains(&kind);
             match update {
                 Ok(update) => {
-                    let applied = self.store.apply(kind, update);
-                    is_changed |= applied.is_changed;
-                    if is_configuration && !applied.deleted.is_empty() {
-                        deleted.entry(kind).or_default().extend(applied.deleted);
+                    let effect = self.store.apply(kind, update);
+                    is_changed |= effect.is_changed;
+                    // Only MetalLB's own kinds can become orphans.
+                    if is_configuration && !effect.deleted.is_empty() {
+                        deleted_objects.entry(kind).or_default().extend(effect.deleted);
                     }
                 }
-                // A forbidden kind may have objects, without which addresses would be withdrawn.
+                // A 403. The kind may have objects, without which addresses would be withdrawn, so it stays unlisted.
                 Err(ListError::Denied(CallError::Denied(_))) if is_configuration => continue,
                 // A missing CRD has no objects, and Secrets and Namespaces are optional. The kind counts as listed.
                 Err(ListError::Denied(_)) => {}
                 Err(ListError::Transient(_)) => continue,
             }
-            is_changed |= self.unlisted_kinds.remove(&kind);
+            let is_first_list = self.unlisted_kinds.remove(&kind);
+            is_changed |= is_first_list;
         }
-        for (kind, objects) in deleted {
+        for (kind, objects) in deleted_objects {
             self.keep_orphans(kind, objects).await;
         }
         is_changed
@@ -203,7 +212,7 @@ impl ObjectWatch {
     /// Queues the Event about a problem, and returns it.
     fn record_event(&self, problem: &Problem) -> Notice {
         let Problem { kind, name, uid, effect, .. } = problem;
-        let subject = Subject::custom(kind.api_version(), kind.name(), &self.inputs.namespace, name, uid);
+        let subject = Subject::namespaced(kind.api_version(), kind.name(), &self.inputs.namespace, name, uid);
         let reason = match effect {
             Effect::Partial => "UnsupportedField",
             Effect::Rejected | Effect::Outdated => "InvalidConfiguration",
@@ -215,7 +224,8 @@ impl ObjectWatch {
     }
 }
 
-/// [`Kind::api`] as a plain function, which is what a [`Watcher`] stores.
+/// [`Kind::api`] as a function pointer, which is what a [`Watcher`] stores. A pointer cannot capture `kind`, so the
+/// macro writes one closure for each.
 fn api_of(kind: Kind) -> fn(Client, &str) -> Api<Object> {
     macro_rules! functions {
         ($($kind:ident)*) => {

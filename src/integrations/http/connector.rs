@@ -20,7 +20,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tower::{BoxError, Service, ServiceExt as _};
 
 use super::tls::{self, TlsError};
-use super::url::BaseUrl;
+use super::url::{BaseUrl, Login};
 use super::{ClientOptions, auth, keepalive};
 use crate::base::publish;
 use crate::protocols::dns;
@@ -98,19 +98,18 @@ impl Service<Uri> for Connector {
         let Some(Proxy { url: proxy, tls }) = &self.proxy else {
             return tcp.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
         };
-        let login = proxy.login.as_ref().map(|(name, password)| (name, password.expose_secret()));
         if proxy.scheme() == "socks5" {
             let mut socks = SocksV5::new(proxy.uri(), tcp);
-            if let Some((name, password)) = login {
-                socks = socks.with_auth(name.clone(), password.to_owned());
+            if let Some(Login { user, password }) = &proxy.login {
+                socks = socks.with_auth(user.clone(), password.expose_secret().to_owned());
             }
             return socks.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
         }
 
         // An HTTP or HTTPS proxy opens a tunnel by CONNECT.
         let mut tunnel = Tunnel::new(proxy.uri(), HttpsConnector::from((tcp, tls.clone())));
-        if let Some((name, password)) = login
-            && let Ok(header) = auth::basic(name, password)
+        if let Some(Login { user, password }) = &proxy.login
+            && let Ok(header) = auth::basic(user, password.expose_secret())
         {
             tunnel = tunnel.with_auth(header);
         }
@@ -126,13 +125,14 @@ async fn resolve(name: Name, vips: Vips) -> io::Result<std::vec::IntoIter<Socket
 
 /// Removes the VIPs from the addresses of `name`. Fails if that leaves none.
 fn without_vips(vips: &[IpAddr], name: &str, addresses: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
-    let (excluded, usable): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| vips.contains(&address.ip()));
-    if usable.is_empty()
-        && let Some(vip) = excluded.first()
+    let (vip_addresses, other_addresses): (Vec<_>, Vec<_>) =
+        addresses.into_iter().partition(|address| vips.contains(&address.ip()));
+    if other_addresses.is_empty()
+        && let Some(vip) = vip_addresses.first()
     {
         return Err(io::Error::other(ResolvesToVip { name: name.to_owned(), vip: vip.ip() }));
     }
-    Ok(usable)
+    Ok(other_addresses)
 }
 
 #[cfg(test)]
@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn vips_are_removed_from_resolved_addresses() {
         let vips: Vec<IpAddr> = ["10.88.0.40", "fd88::40"].map(|text| text.parse().unwrap()).into();
-        let resolve = |found: &[&str]| without_vips(&vips, "cp", addresses(found)).map_err(|error| error.to_string());
+        let resolve =
+            |records: &[&str]| without_vips(&vips, "cp", addresses(records)).map_err(|error| error.to_string());
         assert_eq!(resolve(&["10.0.0.1", "10.88.0.40", "fd00::1"]), Ok(addresses(&["10.0.0.1", "fd00::1"])));
         assert_eq!(resolve(&[]), Ok(Vec::new()));
         let expected = "cp resolves to the virtual IP fd88::40, which is reachable only while a leader serves it; use \

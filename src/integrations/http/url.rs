@@ -27,8 +27,26 @@ pub(crate) enum UrlError {
 #[derive(Clone, Debug)]
 pub(crate) struct BaseUrl {
     uri: Uri,
-    /// The user name and password that the URL contained.
-    pub(crate) login: Option<(String, SecretString)>,
+    /// The credentials that the URL contained.
+    pub(crate) login: Option<Login>,
+}
+
+/// The user name and password of a URL, percent-decoded.
+#[derive(Clone, Debug)]
+pub(crate) struct Login {
+    pub(crate) user: String,
+    pub(crate) password: SecretString,
+}
+
+impl Login {
+    /// Parses `USER[:PASSWORD]`. The empty text is no login.
+    fn parse(userinfo: &str) -> Option<Self> {
+        if userinfo.is_empty() {
+            return None;
+        }
+        let (user, password) = userinfo.split_once(':').unwrap_or((userinfo, ""));
+        Some(Self { user: percent_decode(user), password: percent_decode(password).into() })
+    }
 }
 
 impl BaseUrl {
@@ -53,23 +71,21 @@ impl BaseUrl {
         let uri: Uri = format!("{scheme}://{rest}").parse().ok()?;
         let authority = uri.authority()?.as_str();
         let host = uri.host().filter(|host| !host.is_empty())?;
-        let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (userinfo, host_and_port) = authority.rsplit_once('@').unwrap_or(("", authority));
 
         // `Uri` accepts any text in brackets, and ignores a port that is not a number.
         if host.strip_prefix('[').is_some_and(|literal| !starts_with_ipv6(literal)) {
             return None;
         }
-        let port = match address.strip_prefix(host)? {
+        let port = match host_and_port.strip_prefix(host)? {
             "" | ":" if scheme == "socks5" => DEFAULT_SOCKS_PORT,
             "" | ":" => "",
             port if uri.port_u16().is_some_and(|number| number != 0) => port,
             _invalid_port => return None,
         };
 
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        let login = if login.is_empty() { None } else { Some((percent_decode(user), percent_decode(password).into())) };
         let uri = format!("{scheme}://{host}{port}{}", uri.path()).parse().ok()?;
-        Some(Self { uri, login })
+        Some(Self { uri, login: Login::parse(userinfo) })
     }
 
     pub(crate) fn uri(&self) -> Uri {

@@ -50,7 +50,8 @@ pub(super) enum AuthError {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// Reads the secrets and their lifetime, from a plugin if necessary. Blocks.
+/// Reads the secrets, from a plugin if necessary, and returns them with the time after which to read them again. `None`
+/// keeps them until a server rejects them. Blocks.
 pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration>), AuthError> {
     let mut secrets = from_files(context)?;
     let Some(plugin_credentials) = run_plugin(context, &secrets)? else { return Ok((secrets, Some(RELOAD_INTERVAL))) };
@@ -70,6 +71,7 @@ fn run_plugin(context: &CurrentContext, static_secrets: &Secrets) -> Result<Opti
     if let Some(provider) = &context.user.auth_provider {
         return plugin::auth_provider(provider).map(Some);
     }
+    // A client certificate is a static credential too, but it does not replace the token of an `auth-provider`.
     if let Some(exec) = &context.user.exec
         && static_secrets.identity.is_none()
     {
@@ -87,8 +89,8 @@ pub(super) fn from_files(context: &CurrentContext) -> Result<Secrets, AuthError>
         headers.insert(AUTHORIZATION, bearer(&token)?);
     } else if let Some(name) = user.username.get() {
         headers.insert(AUTHORIZATION, basic(name, &user.password.0)?);
-    } else if let Some((name, password)) = login_in_url {
-        headers.insert(AUTHORIZATION, basic(&name, password.expose_secret())?);
+    } else if let Some(login) = login_in_url {
+        headers.insert(AUTHORIZATION, basic(&login.user, login.password.expose_secret())?);
     }
 
     let Some(certificate) = pem("client-certificate", &user.client_certificate_data, &user.client_certificate)? else {
@@ -101,11 +103,11 @@ pub(super) fn from_files(context: &CurrentContext) -> Result<Secrets, AuthError>
 
 /// As in client-go, a readable `tokenFile` takes precedence over `token`.
 fn read_token(user: &User) -> Result<Option<String>, AuthError> {
-    let inline = user.token.get().map(str::to_owned);
-    let Some(path) = user.token_file.get() else { return Ok(inline) };
+    let inline_token = user.token.get().map(str::to_owned);
+    let Some(path) = user.token_file.get() else { return Ok(inline_token) };
     match files::read_to_string(Path::new(path), MAX_TOKEN_BYTES) {
         Ok(token) if !token.trim().is_empty() => Ok(Some(token)),
-        _ if inline.is_some() => Ok(inline),
+        Ok(_) | Err(_) if inline_token.is_some() => Ok(inline_token),
         Ok(_) => Err(AuthError::EmptyTokenFile(path.to_owned())),
         Err(error) => Err(AuthError::TokenFile(path.to_owned(), error)),
     }

@@ -61,9 +61,12 @@ impl ApiTransport {
 
         // A server that is starting rejects valid requests, so `/readyz` decides whether a rejection is real.
         let prober = match status {
+            // The caller is probing the server itself.
             _ if request.uri().path() == READYZ => return Ok(response),
+            // Credentials that the server does not accept would fail the probe too.
             StatusCode::UNAUTHORIZED => &self.anonymous,
             StatusCode::FORBIDDEN => &self.authenticated,
+            // Any other status means the same during startup.
             _ => return Ok(response),
         };
         // Dropping an unread body would close the connection.

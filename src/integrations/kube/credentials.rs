@@ -18,6 +18,7 @@ use crate::integrations::http::url::{self, BaseUrl};
 pub(super) use search::{KUBEADM_KUBECONFIG, find};
 
 /// Why no credentials could be loaded. Callers retry, because kubeadm or kubelet may not have written the file yet.
+/// Each message completes "failed to ".
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     /// The file cannot be read.
@@ -83,6 +84,7 @@ pub(super) fn load(path: &Path) -> Result<Credentials, CredentialsError> {
     let source = find(path)?;
     let credentials = source.credentials().map_err(|error| CredentialsError::invalid(&source.path, error))?;
     let secrets = auth::from_files(&source.context).map_err(|error| CredentialsError::invalid(&source.path, error))?;
+    // The certificate may be in a file of its own, whose renewal leaves the kubeconfig unchanged.
     let fingerprint = hash((credentials.fingerprint, secrets.identity.as_ref().map(Identity::chain)));
     Ok(Credentials { fingerprint, ..credentials })
 }

@@ -97,6 +97,11 @@ impl RefreshTrigger {
 }
 
 impl Endpoint {
+    /// Whether it is known to be the API server of another node. The field has its released name.
+    pub(crate) const fn is_on_other_node(&self) -> bool {
+        self.another
+    }
+
     /// Whether this server's `/readyz` succeeds within `limit`.
     pub async fn is_ready(&self, limit: Duration) -> bool {
         let Ok(request) = http::Request::get(READYZ).body(Vec::new()) else { return false };
@@ -115,6 +120,7 @@ impl Endpoints {
     /// A fixed list that is never refreshed.
     #[must_use]
     pub fn fixed(list: Vec<Endpoint>) -> Self {
+        // The sender is dropped, so that `changed` fails instead of waiting forever.
         let (_, list) = publish::channel(list);
         Self {
             list,
@@ -135,19 +141,21 @@ impl Endpoints {
     #[must_use]
     pub fn servers(&self) -> Vec<String> {
         let list = self.list.get();
-        let on_this_node = list.iter().filter(|endpoint| !endpoint.another && self.is_local(endpoint));
-        let on_other_nodes = list.iter().filter(|endpoint| endpoint.another);
+        let on_this_node = list.iter().filter(|endpoint| !endpoint.is_on_other_node() && self.is_local(endpoint));
+        let on_other_nodes = list.iter().filter(|endpoint| endpoint.is_on_other_node());
         let urls = on_this_node.chain(on_other_nodes).map(|endpoint| &endpoint.name);
         urls.filter_map(|url| url.strip_prefix("https://")).map(str::to_owned).collect()
     }
 
     /// Whether `endpoint` is this node's API server.
     fn is_local(&self, endpoint: &Endpoint) -> bool {
+        // A server with a host name or behind a proxy is not known to be local.
         let Ok(address) = endpoint.name.trim_start_matches("https://").parse::<SocketAddr>() else { return false };
         if *self.local.get() == Some(address) {
             return true;
         }
-        // A `kubernetes_addr` on loopback at another port is a local proxy for all servers.
+        // Any other server on loopback is this node's too. The exception is `kubernetes_addr`, which at another port
+        // is a local proxy for all servers.
         address.ip() == Ipv4Addr::LOCALHOST && !self.is_kubernetes_addr(address)
     }
 
@@ -159,7 +167,7 @@ impl Endpoints {
     /// Whether another node's API server is known.
     #[must_use]
     pub fn has_others(&self) -> bool {
-        self.list.get().iter().any(|endpoint| endpoint.another)
+        self.list.get().iter().any(Endpoint::is_on_other_node)
     }
 
     /// Requests a refresh.

@@ -32,34 +32,33 @@ impl Subject {
     /// A Service.
     #[must_use]
     pub fn service(namespace: &str, name: &str, uid: &str) -> Self {
-        let namespace = Some(namespace.to_owned());
-        Self { kind: "Service", api_version: "v1", namespace, name: name.to_owned(), uid: uid.to_owned() }
+        Self::namespaced("v1", "Service", namespace, name, uid)
     }
 
     /// A Lease.
     #[must_use]
     pub fn lease(namespace: &str, name: &str, uid: &str) -> Self {
-        Self { kind: "Lease", api_version: "coordination.k8s.io/v1", ..Self::service(namespace, name, uid) }
+        Self::namespaced("coordination.k8s.io/v1", "Lease", namespace, name, uid)
     }
 
-    /// An object of a custom resource.
-    pub(crate) fn custom(
+    /// A namespaced object of any kind.
+    pub(crate) fn namespaced(
         api_version: &'static str,
         kind: &'static str,
         namespace: &str,
         name: &str,
         uid: &str,
     ) -> Self {
-        Self { kind, api_version, ..Self::service(namespace, name, uid) }
+        Self { kind, api_version, namespace: Some(namespace.to_owned()), name: name.to_owned(), uid: uid.to_owned() }
     }
 
     /// A Node. Its name serves as the UID, as in the Events of the kubelet, so that `kubectl describe node` shows them.
     #[must_use]
     pub fn node(name: &str) -> Self {
-        Self { kind: "Node", namespace: None, ..Self::service("", name, name) }
+        Self { kind: "Node", api_version: "v1", namespace: None, name: name.to_owned(), uid: name.to_owned() }
     }
 
-    /// The namespace of Events about it.
+    /// The namespace of Events about it. Those about a cluster-scoped object belong in `default`.
     fn event_namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or("default")
     }
@@ -76,7 +75,8 @@ pub struct Notice {
     pub reason: &'static str,
     /// The message.
     pub text: String,
-    /// Distinguishes recurrences of an otherwise identical Event.
+    /// Distinguishes recurrences of an otherwise identical Event, which would be rejected as duplicates. It is only
+    /// hashed into the name.
     pub occasion: u64,
 }
 
@@ -104,7 +104,7 @@ impl Notice {
     /// The API object, reported by `node` at the current time.
     fn event(&self, node: &str) -> Event {
         let Subject { kind, api_version, namespace, name, uid } = &self.about;
-        let at = Some(Time(Timestamp::now()));
+        let timestamp = Some(Time(Timestamp::now()));
         Event {
             metadata: ObjectMeta {
                 name: Some(format!("{name}.{:016x}", self.id())),
@@ -123,8 +123,8 @@ impl Notice {
             reason: Some(self.reason.to_owned()),
             message: Some(self.text.clone()),
             source: Some(EventSource { component: Some(COMPONENT.to_owned()), host: Some(node.to_owned()) }),
-            first_timestamp: at.clone(),
-            last_timestamp: at,
+            first_timestamp: timestamp.clone(),
+            last_timestamp: timestamp,
             count: Some(1),
             ..Event::default()
         }

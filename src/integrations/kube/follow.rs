@@ -123,6 +123,7 @@ where
     /// Watches a namespaced resource. `limit` is the timeout of each request.
     #[must_use]
     pub fn new(route: Route, scope: WatchScope, limit: Duration) -> Self {
+        // The empty namespace stands for all of them.
         let api = if scope.namespace.is_empty() { |client, _: &str| Api::all(client) } else { Api::namespaced };
         Self::with_api(route, scope, limit, plural::<K>(), api)
     }
@@ -150,6 +151,7 @@ where
     /// replaced by a list from another server. Cancelling the wait loses no change, but the next call may relist.
     pub async fn next(&mut self, idle_timeout: Duration) -> WatchUpdate<K> {
         loop {
+            // A failed list has been logged, and the next one waits for the backoff.
             if let Ok(update) = self.try_next(idle_timeout, identity).await {
                 return update;
             }

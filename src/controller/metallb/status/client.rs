@@ -3,24 +3,32 @@
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Value, json};
 
+use crate::base::vip::ObjectName;
 use crate::controller::metallb::object::{Kind, Object};
 use crate::controller::metallb::report::{ObservedStatus, StatusKey, StatusReconciler};
 use crate::controller::metallb::watch::REQUEST_TIMEOUT;
-use crate::integrations::kube::{CallError, Rejection, Route};
+use crate::integrations::kube::{CallError, Endpoints, Rejection, Route};
 
 /// Marks the objects of one node with a hash of its name, which itself may be too long for a label.
 pub(super) const WRITER_LABEL: &str = "vipcast.io/writer";
 
 /// Reads and writes the status objects of one node.
 pub(super) struct StatusClient {
-    pub(super) route: Route,
-    pub(super) namespace: String,
+    route: Route,
+    namespace: String,
     /// The value of [`WRITER_LABEL`].
     pub(super) writer_id: String,
 }
 
 impl StatusClient {
-    /// Sends one request. An unknown kind counts as a missing object, and not as a failure of the server.
+    pub(super) fn new(api: &Endpoints, namespace: String, node: &str) -> Self {
+        // `hash_with` is the same in every process. With an empty object name it depends on the node alone.
+        let node_hash = ObjectName::new("", "").hash_with(node);
+        Self { route: api.route("MetalLB status"), namespace, writer_id: format!("{node_hash:x}") }
+    }
+
+    /// Sends one request, and returns `None` for any 404. A route would take the 404 for a missing CRD as a failure of
+    /// the server, and fail over.
     async fn call<T, F>(&mut self, kind: Kind, request: impl Fn(kube::Api<Object>) -> F) -> Result<Option<T>, CallError>
     where
         T: Send + 'static,
@@ -53,6 +61,7 @@ impl StatusClient {
                 let params = params.clone().match_any();
                 async move { api.list(&params).await }
             });
+            // The CRD of this kind is not installed.
             let Some(list) = list.await? else { continue };
             let objects = list.items.into_iter().map(|object| (object.name().to_owned(), observed_status(object)));
             reconciler.replace_observed(kind, objects);
@@ -74,6 +83,7 @@ impl StatusClient {
             async move { api.delete(&name, &params).await.map(drop) }
         });
         match deletion.await {
+            // A 409 means that the UID differs, so the object is gone already. It is `Doubled` for a hedged request.
             Ok(_) | Err(CallError::Answer(Rejection::Conflict | Rejection::Doubled)) => Ok(()),
             Err(error) => Err(error),
         }
@@ -81,20 +91,30 @@ impl StatusClient {
 
     /// Creates an object. If an earlier owner has left one of the same name, that is deleted first.
     pub(super) async fn create(&mut self, key: &StatusKey, object: Value) -> Result<(), CallError> {
-        let request = |api: kube::Api<Object>| {
-            let request = kube::core::Request::new(api.resource_url());
-            let request = request.create(&PostParams::default(), object.to_string().into_bytes());
-            async move { api.into_client().request::<Object>(request.map_err(kube::Error::BuildRequest)?).await }
-        };
-        match self.call(key.kind, request).await {
+        match self.post(key.kind, &object).await {
+            // `Doubled` is the same 409 for a hedged request.
             Err(CallError::Answer(Rejection::AlreadyExists | Rejection::Doubled)) => {
                 self.delete(key, None).await?;
-                self.call(key.kind, request).await.map(drop)
+                self.post(key.kind, &object).await
             }
-            result => result.map(drop),
+            result => result,
         }
     }
 
+    /// Sends one creation. `Api::create` would need an [`Object`] that can be serialized.
+    async fn post(&mut self, kind: Kind, object: &Value) -> Result<(), CallError> {
+        let creation = self.call(kind, |api| {
+            let body = object.to_string().into_bytes();
+            let request = kube::core::Request::new(api.resource_url()).create(&PostParams::default(), body);
+            async move {
+                let request = request.map_err(kube::Error::BuildRequest)?;
+                api.into_client().request::<Object>(request).await
+            }
+        });
+        creation.await.map(drop)
+    }
+
+    /// Patches the status subresource, and returns the object as it is afterwards.
     pub(super) async fn set_status(
         &mut self,
         StatusKey { kind, name }: &StatusKey,

@@ -19,7 +19,7 @@ use crate::integrations::kube::kubeconfig::{AuthProvider, Cluster, Console, Exec
 use process::run;
 
 /// The cluster extension that is passed to an exec plugin.
-const EXTENSION: &str = "client.authentication.k8s.io/exec";
+const EXEC_EXTENSION: &str = "client.authentication.k8s.io/exec";
 
 /// Why a plugin supplied no credentials.
 #[derive(Debug, thiserror::Error)]
@@ -94,6 +94,7 @@ pub(super) fn exec(exec: &Exec, cluster: &Cluster, console: Console) -> Result<P
 
 /// Parses the ExecCredential that `program` has printed.
 fn parse_credential(program: &str, output: &str) -> Result<PluginCredentials, PluginError> {
+    // A plugin may print JSON or YAML. The parser's error could quote a secret, so invalid output counts as empty.
     let credential: Value = serde_saphyr::from_str(output).unwrap_or_default();
     let chain = status_field(&credential, "clientCertificateData");
     let key = status_field(&credential, "clientKeyData");
@@ -118,7 +119,7 @@ fn status_field<'a>(credential: &'a Value, name: &str) -> Option<&'a str> {
 /// The `spec.cluster` of an ExecCredential, for a plugin that sets `provideClusterInfo`.
 fn cluster_info(cluster: &Cluster) -> Result<Value, PluginError> {
     let mut extensions = cluster.extensions.iter().flatten();
-    let config = extensions.find(|entry| entry.get("name").is_some_and(|name| name == EXTENSION));
+    let config = extensions.find(|entry| entry.get("name").is_some_and(|name| name == EXEC_EXTENSION));
     Ok(json!({
         "server": cluster.server.0,
         "tls-server-name": cluster.tls_server_name.get(),
@@ -167,6 +168,7 @@ fn run_token_command(provider: &AuthProvider, program: &str) -> Result<Option<St
 /// The string at a path such as `{.credential.access_token}`.
 fn json_field(json: &str, path: &str) -> Option<String> {
     let document: Value = serde_json::from_str(json).ok()?;
+    // Only the simplest JSONPath is supported: keys separated by dots, within optional quotes and braces.
     let mut keys = path.trim_matches(['"', '{', '}', '$', '.']).split('.');
     let field = keys.try_fold(&document, |value, key| value.get(key))?;
     field.as_str().map(str::to_owned)
@@ -187,8 +189,8 @@ mod tests {
         let script = r#"case $KUBERNETES_EXEC_INFO in *'"interactive":true'*) t=prompted;; *) t=unattended;; esac
                         echo "status: {token: $t}""#;
         let plugin = json!({"command": "sh", "args": ["-c", script], "interactiveMode": interactive_mode});
-        let issued = exec(&serde_json::from_value(plugin).unwrap(), &Cluster::default(), console)?;
-        Ok(issued.token.unwrap())
+        let credentials = exec(&serde_json::from_value(plugin).unwrap(), &Cluster::default(), console)?;
+        Ok(credentials.token.unwrap())
     }
 
     #[test]

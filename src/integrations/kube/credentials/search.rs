@@ -1,6 +1,7 @@
 //! Finds the credentials: in the configured kubeconfig, in another well-known one, or in the pod's service account.
 
 use std::io;
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use kube::config::InClusterError;
@@ -17,6 +18,7 @@ const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/ranch
 const HOME_KUBECONFIG: &str = ".kube/config";
 /// Where the kubelet mounts a pod's service account.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const HTTPS_PORT: &str = "443";
 
 /// Reads the kubeconfig. Like client-go, falls back to the service account if the file selects no cluster. Blocks.
 pub(in crate::integrations::kube) fn find(path: &Path) -> Result<Source, CredentialsError> {
@@ -40,6 +42,7 @@ fn fall_back(path: &Path, error: io::Error) -> Result<Source, CredentialsError> 
             Some(other) => find(&other),
             None => service_account(path),
         },
+        // kubelet creates a directory in place of a missing hostPath file.
         io::ErrorKind::IsADirectory => service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned())),
         io::ErrorKind::FileTooLarge => Err(CredentialsError::invalid(path, error)),
         _ => Err(CredentialsError::Read(path.to_owned(), error)),
@@ -70,15 +73,19 @@ fn service_account(path: &Path) -> Result<Source, CredentialsError> {
     // kubelet also sets the variables in static pods, which have no service account.
     std::fs::metadata(SERVICE_ACCOUNT).map_err(|error| not_in_pod(InClusterError::ReadCertificateBundle(error)))?;
 
-    let host = if host.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
-    let port = if port == "443" { String::new() } else { format!(":{port}") };
-
     let mut context = CurrentContext::default();
-    context.cluster.server = Text(format!("https://{host}{port}"));
+    context.cluster.server = Text(server_url(&host, &port));
     let ca = format!("{SERVICE_ACCOUNT}/ca.crt");
+    // Without this file, the system's CAs apply.
     if Path::new(&ca).exists() {
         context.cluster.certificate_authority = Text(ca);
     }
     context.user.token_file = Text(format!("{SERVICE_ACCOUNT}/token"));
     Ok(Source { path: SERVICE_ACCOUNT.into(), context, content: Vec::new() })
+}
+
+/// The URL of the `kubernetes` Service, without the port if that is the default.
+fn server_url(host: &str, port: &str) -> String {
+    let host = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host.to_owned() };
+    if port == HTTPS_PORT { format!("https://{host}") } else { format!("https://{host}:{port}") }
 }

@@ -22,7 +22,7 @@ impl KnownServers {
             return false;
         }
 
-        let before = self.addresses();
+        let previous_addresses = self.addresses();
         for address in listed {
             self.0.insert(*address, None);
         }
@@ -33,7 +33,7 @@ impl KnownServers {
             let missing_since = *missing_since.get_or_insert(now);
             now < missing_since + RETENTION
         });
-        self.addresses() != before
+        self.addresses() != previous_addresses
     }
 
     /// The known servers, sorted.
@@ -54,19 +54,21 @@ mod tests {
     #[test]
     fn a_server_is_forgotten_only_after_it_has_been_missing_for_a_while() {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
-        let both = ["10.0.0.1:6443", "10.0.0.2:6443"].map(|address| address.parse().unwrap());
+        let servers = ["10.0.0.1:6443", "10.0.0.2:6443"].map(|address| address.parse().unwrap());
         let mut known = KnownServers::default();
-        assert!(known.update(at(0), &both));
+        assert!(known.update(at(0), &servers));
 
-        assert!(!known.update(at(10), &both[..1]));
-        assert!(!known.update(at(20), &both));
+        // The second server returns in time, which ends its retention period.
+        assert!(!known.update(at(10), &servers[..1]));
+        assert!(!known.update(at(20), &servers));
         assert!(!known.has_missing());
 
-        assert!(!known.update(at(30), &both[..1]));
-        assert!(!known.update(at(59), &both[..1]));
+        // It goes missing again at 30 s, and is forgotten 30 s later, but not on the evidence of an empty list.
+        assert!(!known.update(at(30), &servers[..1]));
+        assert!(!known.update(at(59), &servers[..1]));
         assert!(known.has_missing());
         assert!(!known.update(at(60), &[]));
-        assert!(known.update(at(60), &both[..1]));
-        assert_eq!(known.addresses(), both[..1]);
+        assert!(known.update(at(60), &servers[..1]));
+        assert_eq!(known.addresses(), servers[..1]);
     }
 }

@@ -62,13 +62,13 @@ impl Candidates {
         });
 
         // Then the configured servers, directly and through the proxy.
-        let configured = self.kubernetes_addr.iter().chain([&self.kubeconfig]);
-        for server in configured.filter(|server| self.is_usable(server)) {
+        for server in self.configured_servers() {
             let port = server.url.port();
             let is_local_server = server.addresses.iter().all(|&ip| self.is_local(SocketAddr::new(ip, port), &is_own));
             let list = if is_local_server && self.has_local { &mut last_resort } else { &mut preferred };
             list.push(Target { url: server.url.to_string(), origin: Origin::Configured, is_other_node: false });
         }
+        // The proxy resolves the name, so it need not resolve on this node.
         if self.has_proxy && !self.is_vip(&self.kubeconfig) {
             preferred.push(Target {
                 url: self.kubeconfig.url.to_string(),
@@ -95,9 +95,11 @@ impl Candidates {
         server.addresses.iter().any(|address| self.vips.contains(address))
     }
 
-    /// A name that does not resolve yet may be the VIP's, so it is left out until it does.
-    fn is_usable(&self, server: &Resolved) -> bool {
-        !server.addresses.is_empty() && !self.is_vip(server)
+    /// The servers of `kubernetes_addr` and the kubeconfig, unless they are a VIP. A name that does not resolve yet may
+    /// be the VIP's, so it is left out until it does.
+    fn configured_servers(&self) -> impl Iterator<Item = &Resolved> {
+        let servers = self.kubernetes_addr.iter().chain([&self.kubeconfig]);
+        servers.filter(|server| !server.addresses.is_empty() && !self.is_vip(server))
     }
 
     /// A warning if no server is reachable and the kubeconfig suggests that `--port` is wrong.
@@ -105,8 +107,8 @@ impl Candidates {
         let url = &self.kubeconfig.url;
         let port = url.port();
         let local = self.local;
-        let has_other = self.kubernetes_addr.iter().chain([&self.kubeconfig]).any(|server| self.is_usable(server));
-        if port == local.port() || self.has_local || self.has_proxy || has_other {
+        let has_reachable_server = self.has_local || self.has_proxy || self.configured_servers().next().is_some();
+        if port == local.port() || has_reachable_server {
             return None;
         }
         Some(format!(

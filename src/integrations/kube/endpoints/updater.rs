@@ -49,6 +49,7 @@ pub struct EndpointUpdater {
     list: publish::Sender<Vec<Endpoint>>,
     /// Fired by routes after a failed call.
     trigger: RefreshTrigger,
+    /// Shared by all routes, including the one for discovery.
     staleness: Staleness,
     /// The address of this node's API server, once it is known.
     local: publish::Sender<Option<SocketAddr>>,
@@ -124,7 +125,7 @@ impl EndpointUpdater {
         }
 
         // Failed calls request a refresh, so a long wait is safe.
-        let has_no_other_node = !self.list.get().iter().any(|endpoint| endpoint.another);
+        let has_no_other_node = !self.list.get().iter().any(Endpoint::is_on_other_node);
         let interval =
             if has_no_other_node || self.discovered.has_missing() { UNSETTLED_INTERVAL } else { REFRESH_INTERVAL };
         tokio::select! {
@@ -169,8 +170,8 @@ impl EndpointUpdater {
     /// Resolves the configured servers, and probes the local one.
     async fn find_candidates(&self, credentials: &Credentials) -> Candidates {
         let options = &credentials.options;
-        let configured = local::resolve(self.settings.kubernetes_addr.as_ref());
-        let (kubeconfig, kubernetes_addr) = tokio::join!(Resolved::lookup(&options.url), configured);
+        let addr_lookup = local::resolve(self.settings.kubernetes_addr.as_ref());
+        let (kubeconfig, kubernetes_addr) = tokio::join!(Resolved::lookup(&options.url), addr_lookup);
         let local = local::address(self.settings.api_port, kubernetes_addr.as_ref(), &self.settings.vips);
         let has_local = self.has_local || local::is_listening(local).await;
         Candidates {
@@ -224,11 +225,13 @@ fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Res
         options.proxy = None;
     }
 
-    // A certificate need not name the address at which its server was discovered.
+    // A certificate need not name the address at which its server was discovered. The kubeconfig's name is accepted
+    // too, and so is the name that every API server's certificate has.
     let standard_name = server_name(SERVER_NAME)?;
     let accepted_names = [cluster.verified_name(), options.verified_name(), Some(standard_name.clone())];
     options.aliases = accepted_names.into_iter().flatten().collect();
-    // Such a server is asked for the standard name, because the kubeconfig's name belongs to the kubeconfig's server.
+    // SNI selects the certificate. The kubeconfig's name applies only to its own server, so the others get the
+    // standard one.
     if target.origin == Origin::Discovered && options.url.uri() != cluster.url.uri() {
         options.server_name = Some(standard_name);
     }

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use http::StatusCode;
 use kube::Client;
 use kube::api::{Api, ListParams};
 use serde::de::DeserializeOwned;
@@ -77,5 +78,6 @@ impl RequestPolicy {
 
 /// Whether a request for a collection was forbidden, or its API is not served.
 pub(in crate::integrations::kube) fn is_denial(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if matches!(status.code, 403 | 404))
+    let kube::Error::Api(status) = error else { return false };
+    status.code == StatusCode::FORBIDDEN || status.code == StatusCode::NOT_FOUND
 }

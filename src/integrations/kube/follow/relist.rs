@@ -32,8 +32,11 @@ where
 
         let result = self.list_once(convert).await;
         if let Err(error) = &result {
-            // A caller that reports denials itself has set no impact, which suppresses the log line.
-            let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some(RETRYING) };
+            let impact = match error {
+                // A caller that reports denials itself has set no impact, which suppresses the log line.
+                ListError::Denied(_) => self.impact,
+                ListError::Transient(_) => Some(RETRYING),
+            };
             let should_log = self.retries.record_failure(error);
             if should_log && let Some(impact) = impact {
                 let kind = &self.plural;
@@ -61,7 +64,7 @@ where
         let params = ListParams { field_selector, label_selector, ..ListParams::default() };
         let api = self.api;
         let namespace = &self.scope.namespace;
-        let started = now();
+        let started_at = now();
         let (version, items) =
             self.policy.list(&mut self.route, params, |client| api(client, namespace), convert).await?;
 
@@ -74,7 +77,7 @@ where
 
         // A watch from a cache that is ahead of etcd would miss changes; see `restore`.
         if went_back(cache_revision, list_revision) {
-            self.schedule_poll(now() - started);
+            self.schedule_poll(now() - started_at);
         } else {
             self.cache = Cache::Trusted;
             self.stage = Stage::Open { from: version.clone() };
@@ -89,6 +92,7 @@ where
             Selector::Named(name) => name.as_str(),
             Selector::Labels(_) | Selector::All => NO_OBJECT,
         };
+        // `match_any` lets the server answer from its cache, without reading etcd.
         let params = ListParams::default().fields(&format!("metadata.name={name}")).match_any();
         let api = self.api;
         let namespace = &self.scope.namespace;

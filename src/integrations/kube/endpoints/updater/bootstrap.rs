@@ -10,6 +10,14 @@ use crate::integrations::kube::credentials::{self, Credentials};
 use crate::integrations::kube::local::is_own;
 use crate::integrations::kube::rbac;
 
+/// Whether an account may write Leases.
+enum LeaseAccess {
+    Allowed,
+    Denied,
+    /// No API server has responded to the access review.
+    Unknown,
+}
+
 impl EndpointUpdater {
     /// Loads the credentials to use: those of the kubeconfig, or `super-admin.conf` while they are not sufficient.
     pub(super) async fn credentials(&mut self) -> Result<Credentials, UpdateError> {
@@ -20,30 +28,31 @@ impl EndpointUpdater {
             let super_admin = if allows_super_admin { credentials::load_super_admin(&path) } else { None };
             (credentials::load(&path), super_admin)
         });
-        let (regular, super_admin) = task.await?;
+        let (kubeconfig_credentials, super_admin) = task.await?;
         // Without the fallback, or without a usable super-admin.conf, there is nothing to choose.
-        let Some(namespace) = namespace else { return Ok(regular?) };
+        let Some(namespace) = namespace else { return Ok(kubeconfig_credentials?) };
         let Some(Ok(super_admin)) = super_admin else {
             // The operator may have deleted the file while it was in use.
             self.uses_super_admin = false;
-            return Ok(regular?);
+            return Ok(kubeconfig_credentials?);
         };
 
-        let can_write = match &regular {
-            Ok(regular) => self.can_write_leases(regular, &namespace).await,
-            Err(_) => Some(false),
+        let access = match &kubeconfig_credentials {
+            Ok(credentials) => self.review_lease_access(credentials, &namespace).await,
+            // A kubeconfig that cannot be loaded permits nothing.
+            Err(_) => LeaseAccess::Denied,
         };
-        match can_write {
-            Some(true) => {
+        match access {
+            LeaseAccess::Allowed => {
                 // Bootstrap is over: never fall back to super-admin.conf again.
                 self.settings.leases_in = None;
                 self.set_super_admin(false);
             }
-            Some(false) => self.set_super_admin(true),
+            LeaseAccess::Denied => self.set_super_admin(true),
             // An outage shows nothing about the permissions.
-            None => {}
+            LeaseAccess::Unknown => {}
         }
-        if self.uses_super_admin { Ok(super_admin) } else { Ok(regular?) }
+        if self.uses_super_admin { Ok(super_admin) } else { Ok(kubeconfig_credentials?) }
     }
 
     /// Switches to or from `super-admin.conf`, and logs the change.
@@ -65,15 +74,19 @@ impl EndpointUpdater {
         }
     }
 
-    /// Whether this account may write Leases in `namespace`; `None` if the API server does not respond.
-    async fn can_write_leases(&self, credentials: &Credentials, namespace: &str) -> Option<bool> {
+    /// Asks the preferred API server whether this account may write Leases in `namespace`.
+    async fn review_lease_access(&self, credentials: &Credentials, namespace: &str) -> LeaseAccess {
         let candidates = self.find_candidates(credentials).await;
-        let preferred_server = candidates.ordered(is_own).into_iter().next()?;
+        let Some(preferred_server) = candidates.ordered(is_own).into_iter().next() else { return LeaseAccess::Unknown };
         let credentials = credentials.clone();
         let vips = self.settings.vips.clone();
         let task = spawn_blocking(move || build_endpoint(&credentials, &preferred_server, vips));
-        let Ok(Ok(endpoint)) = task.await else { return None };
-        rbac::is_allowed(endpoint.client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
+        let Ok(Ok(endpoint)) = task.await else { return LeaseAccess::Unknown };
+        match rbac::is_allowed(endpoint.client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await {
+            Ok(true) => LeaseAccess::Allowed,
+            Ok(false) => LeaseAccess::Denied,
+            Err(_) => LeaseAccess::Unknown,
+        }
     }
 }
 
