@@ -1,10 +1,12 @@
 //! A child process on a host, with its log, signals and exit status.
 
+mod log;
+
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::fs::OpenOptions;
+use std::io::Write;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,9 +16,14 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::host::capture;
 use crate::wait::{self, Fatal};
+use log::HEADER_PREFIX;
+
+pub use log::Log;
 
 /// The real-time priority, from 1 to 99.
 const REALTIME_PRIORITY: &str = "10";
+/// How many lines of its log the error about an unexpected exit includes.
+const EXIT_LOG_LINES: usize = 15;
 
 /// A running program in its own process group, killed when dropped.
 #[derive(Debug)]
@@ -24,6 +31,7 @@ pub struct Process {
     /// The program and its host, for error messages.
     name: String,
     pid: Pid,
+    /// Waiting needs mutable access, and scenarios hold only shared references to a process.
     child: Mutex<Child>,
     log: Log,
     /// The log offset at which this process started. An earlier process may have used the same log.
@@ -37,7 +45,7 @@ impl Process {
     /// If the log cannot be opened or the program not started.
     pub fn spawn(name: &str, mut command: Command, log: PathBuf) -> Result<Self> {
         let mut log_file = OpenOptions::new().create(true).append(true).open(&log)?;
-        writeln!(log_file, "# {name}: {command:?}")?;
+        writeln!(log_file, "{HEADER_PREFIX}{name}: {command:?}")?;
         let start_offset = log_file.metadata()?.len();
 
         let child = command
@@ -48,7 +56,7 @@ impl Process {
             .spawn()
             .with_context(|| format!("failed to start {name}"))?;
         let pid = Pid::from_child(&child);
-        Ok(Self { name: name.to_owned(), pid, child: Mutex::new(child), log: Log { path: log }, start_offset })
+        Ok(Self { name: name.to_owned(), pid, child: Mutex::new(child), log: Log::at(log), start_offset })
     }
 
     fn child(&self) -> MutexGuard<'_, Child> {
@@ -169,7 +177,7 @@ impl Process {
         match self.exited()? {
             None => Ok(()),
             Some(status) => {
-                let tail = self.log.tail(15);
+                let tail = self.log.tail(EXIT_LOG_LINES);
                 Err(Fatal(format!("{} exited ({status}); end of its log:\n{tail}", self.name)).into())
             }
         }
@@ -189,6 +197,7 @@ impl Process {
     /// If the process has exited or the field does not exist.
     pub fn memory_kib(&self, name: &str) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
+        // A line looks like "VmRSS:    1234 kB".
         let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         let value = line.with_context(|| format!("no {name}"))?;
         Ok(value.trim().trim_end_matches(" kB").parse()?)
@@ -204,6 +213,7 @@ impl Process {
             let task = task?;
             // A thread may exit between the listing and the read.
             let Ok(line) = std::fs::read_to_string(task.path().join("schedstat")) else { continue };
+            // The first field is the time on a CPU, in nanoseconds.
             let nanos = line.split_whitespace().next().context("schedstat is empty")?.parse()?;
             threads.insert(task.file_name().to_string_lossy().into_owned(), Duration::from_nanos(nanos));
         }
@@ -214,86 +224,5 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
-    }
-}
-
-/// A log file that is still being written.
-#[derive(Debug, Clone)]
-pub struct Log {
-    path: PathBuf,
-}
-
-impl Log {
-    /// The log in this file.
-    #[must_use]
-    pub fn at(path: PathBuf) -> Self {
-        Self { path }
-    }
-
-    /// The path of the file.
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// The current end offset, for [`Log::since`].
-    #[must_use]
-    pub fn mark(&self) -> u64 {
-        File::open(&self.path).and_then(|file| file.metadata()).map_or(0, |meta| meta.len())
-    }
-
-    /// Everything written so far.
-    #[must_use]
-    pub fn text(&self) -> String {
-        self.since(0)
-    }
-
-    /// The text written after `mark`. It is empty if the file cannot be read.
-    #[must_use]
-    pub fn since(&self, mark: u64) -> String {
-        let bytes = self.read_from(mark).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
-    }
-
-    fn read_from(&self, offset: u64) -> std::io::Result<Vec<u8>> {
-        let mut file = File::open(&self.path)?;
-        file.seek(SeekFrom::Start(offset))?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        Ok(bytes)
-    }
-
-    /// The text written since the program was last started under this name.
-    #[must_use]
-    pub fn since_last_start(&self) -> String {
-        let text = self.text();
-        // `Process::spawn` writes a header line that starts with "# ".
-        let header = text.rfind("\n# ").map(|newline| newline + 1);
-        let from_header = text.get(header.unwrap_or(0)..).unwrap_or_default();
-        match from_header.split_once('\n') {
-            Some((first_line, output)) if first_line.starts_with("# ") => output.to_owned(),
-            _ => String::new(),
-        }
-    }
-
-    /// The last `count` lines.
-    #[must_use]
-    pub fn tail(&self, count: usize) -> String {
-        let text = self.text();
-        let lines: Vec<&str> = text.lines().collect();
-        lines.get(lines.len().saturating_sub(count)..).unwrap_or_default().join("\n")
-    }
-
-    /// Waits for a line after `mark` that contains all of `fragments`, and returns it.
-    ///
-    /// # Errors
-    /// If the wait times out.
-    pub fn wait_line(&self, mark: u64, fragments: &[&str], within: Duration) -> Result<String> {
-        wait::until(&format!("a line with {fragments:?} in {}", self.path.display()), within, || {
-            let text = self.since(mark);
-            let line = text.lines().find(|line| fragments.iter().all(|fragment| line.contains(fragment)));
-            let last = text.lines().last().unwrap_or_default();
-            line.map(str::to_owned).with_context(|| format!("the last line is {last:?}"))
-        })
     }
 }

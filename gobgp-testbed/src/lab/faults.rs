@@ -69,11 +69,11 @@ impl Lab {
                 first_wiring.addresses().chain(second_wiring.addresses()).map(|ip| ip.to_string()).collect();
             let address_set = format!("{{ {} }}", addresses.join(", "));
             let rule = format!("add rule bridge lab rules ip saddr {address_set} ip daddr {address_set} drop");
-            return self.fabric.nft(&rule);
+            return self.switch.nft(&rule);
         }
 
         let ports = nft_set(&[net.port(one), net.port(other)]);
-        self.fabric.nft(&format!("add rule bridge lab rules iifname {ports} oifname {ports} drop"))
+        self.switch.nft(&format!("add rule bridge lab rules iifname {ports} oifname {ports} drop"))
     }
 
     /// Drops this share of the frames from and to the nodes at random, until [`Lab::heal_all`].
@@ -85,7 +85,7 @@ impl Lab {
         let ports = nft_set(&ports);
         let random_drop = format!("numgen random mod 100 < {percent} drop");
         // A frame between two nodes must match only one of the rules.
-        self.fabric.nft(&format!(
+        self.switch.nft(&format!(
             "add rule bridge lab rules iifname {ports} {random_drop}; \
              add rule bridge lab rules iifname != {ports} oifname {ports} {random_drop}"
         ))
@@ -101,7 +101,7 @@ impl Lab {
             ports.extend(nets.iter().flat_map(|net| self.ports(host, *net)));
         }
         let ports = nft_set(&ports);
-        self.fabric.nft(&format!("add element bridge lab {FROM_SET} {ports}; add element bridge lab {TO_SET} {ports}"))
+        self.switch.nft(&format!("add element bridge lab {FROM_SET} {ports}; add element bridge lab {TO_SET} {ports}"))
     }
 
     /// Undoes all cuts, partitions and packet loss.
@@ -109,7 +109,7 @@ impl Lab {
     /// # Errors
     /// If `nft` fails.
     pub fn heal_all(&self) -> Result<()> {
-        self.fabric.nft("flush set bridge lab from; flush set bridge lab to; flush chain bridge lab rules")
+        self.switch.nft("flush set bridge lab from; flush set bridge lab to; flush chain bridge lab rules")
     }
 
     fn edit_cut(&self, edit: Edit, host: &Host, net: Net, cut: Cut) -> Result<()> {
@@ -128,7 +128,7 @@ impl Lab {
             Edit::Add => "add",
             Edit::Delete => "delete",
         };
-        self.fabric.nft(&format!("{verb} element bridge lab {set} {}", nft_set(ports)))
+        self.switch.nft(&format!("{verb} element bridge lab {set} {}", nft_set(ports)))
     }
 
     /// Removes the carrier of a host's link, like unplugging a cable.
@@ -153,7 +153,7 @@ impl Lab {
             PortState::Down => "down",
         };
         for port in ports {
-            self.fabric.ip(&format!("link set {port} {state}"))?;
+            self.switch.ip(&format!("link set {port} {state}"))?;
         }
         Ok(())
     }

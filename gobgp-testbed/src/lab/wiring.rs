@@ -86,14 +86,14 @@ impl Lab {
     pub fn connect(&self, host: &Host, device: &str, segment: &str) -> Result<()> {
         let is_new_segment = self.changes.borrow_mut().segments.insert(segment.to_owned());
         if is_new_segment {
-            self.fabric.ip(&format!("link add {segment} up type bridge"))?;
+            self.switch.ip(&format!("link add {segment} up type bridge"))?;
         }
 
         let port = port(host, device);
         // A busy kernel can be slow to delete the namespace and links of an earlier host with this name.
-        let _ = self.fabric.ip(&format!("link del {port}"));
-        host.ip(&format!("link add {device} type veth peer name {port} netns {}", self.fabric.namespace()))?;
-        self.fabric.ip(&format!("link set {port} master {segment} up"))?;
+        let _ = self.switch.ip(&format!("link del {port}"));
+        host.ip(&format!("link add {device} type veth peer name {port} netns {}", self.switch.namespace()))?;
+        self.switch.ip(&format!("link set {port} master {segment} up"))?;
         // Otherwise a route would still use a next hop on a link without carrier.
         host.sysctl(&[&format!("net.ipv4.conf.{device}.ignore_routes_with_linkdown=1")])?;
         host.ip(&format!("link set {device} up")).map(drop)
@@ -138,7 +138,7 @@ impl Lab {
     }
 
     fn segment_ports(&self, segment: &str) -> Result<Vec<String>> {
-        let output = self.fabric.ip(&format!("-j link show master {segment}"))?;
+        let output = self.switch.ip(&format!("-j link show master {segment}"))?;
         let links: Vec<Value> = serde_json::from_str(&output)?;
 
         let mut ports = Vec::new();
@@ -183,7 +183,7 @@ impl Lab {
 
         let changes = self.changes.get_mut();
         for segment in &changes.segments {
-            delete_link_if_present(&self.fabric, segment)?;
+            delete_link_if_present(&self.switch, segment)?;
         }
         *changes = Changes::default();
         Ok(())
