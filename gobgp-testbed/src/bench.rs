@@ -11,11 +11,13 @@ mod egress;
 pub mod failover;
 mod idle;
 pub mod lan;
+mod measurements;
 mod metrics;
 pub(crate) mod report;
 pub mod scale;
 mod services;
 mod start;
+mod statistics;
 mod table;
 mod usage;
 
@@ -29,12 +31,14 @@ use crate::cluster::Cluster;
 use crate::host::capture;
 use crate::paths;
 use crate::site::{Site, check_tools};
-use metrics::{BINARY_SIZE, Measurements, Program};
+use measurements::{Measurements, Program};
+use metrics::BINARY_SIZE;
 
 /// Default number of runs.
 const RUNS: u32 = 5;
 /// Timeout for every wait; gobgpd takes 5-14 s to connect.
 const TIMEOUT: Duration = Duration::from_secs(60);
+const BYTES_PER_KILOBYTE: f64 = 1000.0;
 
 /// One part of `testbed bench`.
 struct Part {
@@ -153,16 +157,16 @@ pub(crate) fn description() -> Result<String> {
     let output = capture(Command::new(&program).arg("version"))?;
     let version = output.lines().find_map(|line| line.strip_prefix("Version:")).unwrap_or(&output);
     let kernel = capture(Command::new("uname").arg("-srm"))?;
-    let load = std::fs::read_to_string("/proc/loadavg")?;
+    let load_averages = std::fs::read_to_string("/proc/loadavg")?;
+    let one_minute_load = load_averages.split_whitespace().next().unwrap_or_default();
     let cores = std::thread::available_parallelism()?;
-    // The profile directory in target/<build>/vipcast.
-    let build = program.parent().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
+    // Cargo puts the binary in target/<profile>/.
+    let profile = program.parent().and_then(Path::file_name).unwrap_or_default();
     Ok(format!(
-        "vipcast {} ({} build), {}, {cores} cores, load {}",
+        "vipcast {} ({} build), {}, {cores} cores, load {one_minute_load}",
         version.trim(),
-        build.unwrap_or_default(),
+        profile.display(),
         kernel.trim(),
-        load.split_whitespace().next().unwrap_or_default()
     ))
 }
 
@@ -171,24 +175,14 @@ fn measure_sizes(results: &mut Measurements) -> Result<()> {
     let binaries = [(Program::Vipcast, paths::vipcast()?), (Program::Gobgpd, paths::cached("gobgpd")?)];
     for (program, path) in binaries {
         let bytes = u32::try_from(std::fs::metadata(path)?.len())?;
-        results.add(&BINARY_SIZE, program, f64::from(bytes) / 1000.0);
+        results.add(&BINARY_SIZE, program, f64::from(bytes) / BYTES_PER_KILOBYTE);
     }
     Ok(())
 }
 
 /// The address of Service `number`, in 10.90.0.0/16.
 fn service_address(number: usize) -> String {
+    /// The addresses that are used in each /24, from .1 on.
     const PER_SUBNET: usize = 250;
     format!("10.90.{}.{}", number / PER_SUBNET, number % PER_SUBNET + 1)
-}
-
-/// The upper median and the maximum; `None` without samples.
-fn median_and_worst(mut times: Vec<Duration>) -> Option<(Duration, Duration)> {
-    times.sort_unstable();
-    Some((*times.get(times.len() / 2)?, *times.last()?))
-}
-
-/// Elapsed milliseconds, saturating at zero.
-fn millis(from: Duration, to: Duration) -> f64 {
-    to.saturating_sub(from).as_secs_f64() * 1000.0
 }

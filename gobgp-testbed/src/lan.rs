@@ -31,6 +31,8 @@ pub use failover::Impact;
 pub use failure::Failure;
 pub use speaker::Speaker;
 
+/// The node whose program starts first.
+const FIRST_NODE: u8 = 1;
 /// The host number of the VIP on the nodes' network.
 const VIP_HOST: u8 = 75;
 /// The host number of the neighbor that pings the VIP.
@@ -78,6 +80,7 @@ impl<'a> Lan<'a> {
         // The gateway for the routed client. It only forwards, so BIRD itself does not run.
         cluster.site.router_host(RouterKind::Bird)?;
         let neighbor = cluster.site.host("neighbour", NEIGHBOR_HOST)?;
+        // MetalLB is the only speaker that does not bind the address.
         let _arp_flusher = if speaker.binds() {
             None
         } else {
@@ -129,7 +132,9 @@ impl<'a> Lan<'a> {
         let environment = self.environment(number)?;
         let node = self.cluster.site.node(number)?;
         let process = match &self.speaker {
-            Speaker::Vipcast(program) | Speaker::Other(program) => kubevip::start(node, program, environment)?,
+            Speaker::Vipcast(program) | Speaker::KubeVipCompatible(program) => {
+                kubevip::start(node, program, environment)?
+            }
             Speaker::Keepalived { interval_secs } => keepalived::start(node, number, vip(), interval_secs)?,
             Speaker::Metallb => metallb::start(self.cluster, number, vip())?,
         };
@@ -168,13 +173,13 @@ impl<'a> Lan<'a> {
         self.processes.clear();
 
         let from = clock::now();
-        self.start_speaker(1)?;
+        self.start_speaker(FIRST_NODE)?;
         let reply = wait::until("the first reply", TIMEOUT, || {
             let replies = probe.replies()?;
             replies.iter().find(|reply| reply.sent >= from).copied().context("no reply")
         })?;
 
-        for number in 2..=3 {
+        for number in node_numbers().filter(|number| *number != FIRST_NODE) {
             self.start_speaker(number)?;
         }
         self.settle(Duration::ZERO)?;
@@ -226,17 +231,19 @@ impl<'a> Lan<'a> {
         wait::until("replies from exactly one node", TIMEOUT, || {
             let window_start = clock::now().saturating_sub(STABLE_FOR);
             let first_sent_at = probe.replies()?.first().context("no reply")?.sent;
-            let nodes = probe.replies_by_node(window_start)?;
-            let responders: Vec<Option<u8>> = nodes.keys().copied().collect();
+            let reply_counts = probe.replies_by_node(window_start)?;
+            // `None` counts the replies whose TTL identifies no node.
+            let responders: Vec<Option<u8>> = reply_counts.keys().copied().collect();
             let covers_window = first_sent_at < window_start;
             match responders[..] {
                 [Some(node)] if covers_window => Ok(node),
-                _ => bail!("replies by node: {nodes:?}"),
+                _ => bail!("replies by node: {reply_counts:?}"),
             }
         })
     }
 
-    /// With vipcast, waits until both other nodes are the leader's successors and healthy candidates.
+    /// With vipcast, waits until the leader can fail over at once: both other nodes are its successors, which take
+    /// over after a crash, and healthy candidates, to which it can hand over.
     ///
     /// # Errors
     /// If the wait times out.

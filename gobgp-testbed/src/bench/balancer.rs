@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::statistics::Summary;
 use super::usage::resident_megabytes;
 use crate::host::Host;
 use crate::parts::load::{ALL_OPEN, Workload};
@@ -13,16 +14,29 @@ use crate::process::Process;
 use crate::site::{Site, check_tools};
 use crate::{paths, wait};
 
-/// Number of rounds per workload.
+/// The node that runs the clients, the load balancers and the backend.
+const NODE: u8 = 1;
+/// The number of rounds per workload. Each round measures every subject once.
 const ROUNDS: usize = 5;
 /// The duration of one measurement.
 const MEASUREMENT_SECONDS: f64 = 3.0;
+/// The number of concurrent clients that open connections or send small requests.
+const REQUEST_CLIENTS: u32 = 16;
+/// The number of concurrent clients of a bulk transfer.
+const BULK_CLIENTS: u32 = 4;
+const BYTES_PER_GIGABYTE: f64 = 1e9;
+
+// The backend and all load balancers listen on the same node.
 const SERVER_PORT: u16 = 9000;
 const VIPCAST_PORT: u16 = 8443;
 const HAPROXY_PORT: u16 = 8444;
 const SPLICE_PORT: u16 = 8445;
-/// Number of concurrent idle connections.
-const IDLE_CONNECTIONS: &str = "5000";
+
+/// The number of idle connections with which memory is measured.
+const IDLE_CONNECTIONS: u32 = 5000;
+/// HAProxy's `maxconn`, which must leave room for [`IDLE_CONNECTIONS`].
+const HAPROXY_MAX_CONNECTIONS: u32 = 7000;
+/// Timeout for a listener to start.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for opening all idle connections.
 const IDLE_CLIENTS_TIMEOUT: Duration = Duration::from_secs(120);
@@ -53,16 +67,16 @@ impl<'a> Subject<'a> {
 
     /// Measures one round of a workload.
     fn measure(&mut self, node: &Host, workload: Workload) -> Result<()> {
-        // The number of concurrent clients.
         let clients = match workload {
-            Workload::Connections | Workload::Requests => 16,
-            Workload::Bytes => 4,
+            Workload::Connections | Workload::Requests => REQUEST_CLIENTS,
+            Workload::Bytes => BULK_CLIENTS,
         };
         let cpu_before = cpu_time(self.process)?;
         let rate = Load { workload, clients, seconds: MEASUREMENT_SECONDS }.generate(node, self.port)?;
+        // The CPU cost is reported per gigabyte, so only the bulk transfer yields one.
         if workload == Workload::Bytes {
             let cpu_seconds = cpu_time(self.process)?.saturating_sub(cpu_before).as_secs_f64();
-            let gigabytes = rate * MEASUREMENT_SECONDS / 1e9;
+            let gigabytes = rate * MEASUREMENT_SECONDS / BYTES_PER_GIGABYTE;
             self.cpu_costs.push(cpu_seconds / gigabytes);
         }
         self.rates.entry(workload).or_default().push(rate);
@@ -76,7 +90,7 @@ impl<'a> Subject<'a> {
     fn table_row(&self) -> String {
         let connections = self.median_rate(Workload::Connections);
         let requests = self.median_rate(Workload::Requests);
-        let gigabytes = self.median_rate(Workload::Bytes) / 1e9;
+        let gigabytes = self.median_rate(Workload::Bytes) / BYTES_PER_GIGABYTE;
         let costs = match self.memory {
             Some(Memory { without_connections, with_idle_connections }) => {
                 format!("{:.2} | {with_idle_connections:.0} ({without_connections:.0})", median(&self.cpu_costs))
@@ -122,16 +136,18 @@ pub fn run() -> Result<()> {
     check_tools()?;
     let description = super::description()?;
     let mut site = Site::build()?;
+    // The site's flags are those of a BGP node, so vipcast gets a peer. The measured traffic stays on the node.
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let node = site.node(1)?.clone();
+    let node = site.node(NODE)?.clone();
 
     let server = node.spawn("server", &paths::current_exe()?, |command| {
         command.args(["load-server", &SERVER_PORT.to_string()]);
     })?;
-    let spec = site.spec(1, &[&bird]).flag("loadBalancers", format!("{VIPCAST_PORT};backends=127.0.0.1:{SERVER_PORT}"));
-    let vipcast = site.vipcast(1, &spec)?;
-    let haproxy = start_haproxy(&node, HAPROXY_PORT, "")?;
-    let splicing_haproxy = start_haproxy(&node, SPLICE_PORT, "option splice-auto")?;
+    let spec =
+        site.spec(NODE, &[&bird]).flag("loadBalancers", format!("{VIPCAST_PORT};backends=127.0.0.1:{SERVER_PORT}"));
+    let vipcast = site.vipcast(NODE, &spec)?;
+    let haproxy = start_haproxy(&node, HAPROXY_PORT, Forwarding::Copy)?;
+    let splicing_haproxy = start_haproxy(&node, SPLICE_PORT, Forwarding::Splice)?;
 
     let mut subjects = [
         Subject::new("direct", SERVER_PORT, &server),
@@ -172,7 +188,7 @@ fn measure_all(node: &Host, subjects: &mut [Subject<'_>]) -> Result<()> {
 fn measure_memory(node: &Host, port: u16, balancer: &Process) -> Result<Memory> {
     let without_connections = resident_megabytes(balancer)?;
     let idle_clients = node.spawn("idle-clients", &paths::current_exe()?, |command| {
-        command.args(["load-idle", &port.to_string(), IDLE_CONNECTIONS]);
+        command.args(["load-idle", &port.to_string(), &IDLE_CONNECTIONS.to_string()]);
     })?;
     wait::until("idle connections", IDLE_CLIENTS_TIMEOUT, || {
         ensure!(idle_clients.output().contains(ALL_OPEN), "{}", idle_clients.output());
@@ -184,11 +200,24 @@ fn measure_memory(node: &Host, port: u16, balancer: &Process) -> Result<Memory> 
     Ok(Memory { without_connections, with_idle_connections })
 }
 
-/// Starts HAProxy in TCP mode, with this additional line in its `defaults` section.
-fn start_haproxy(node: &Host, port: u16, option: &str) -> Result<Process> {
+/// How HAProxy moves data between two sockets.
+#[derive(Clone, Copy)]
+enum Forwarding {
+    /// Through its own buffers, which is its default.
+    Copy,
+    /// Inside the kernel, with splice(2).
+    Splice,
+}
+
+/// Starts HAProxy in TCP mode, in the foreground.
+fn start_haproxy(node: &Host, port: u16, forwarding: Forwarding) -> Result<Process> {
+    let option = match forwarding {
+        Forwarding::Copy => "",
+        Forwarding::Splice => "option splice-auto",
+    };
     let conf = node.file(&format!("haproxy-{port}.cfg"));
     let text = format!(
-        "global\n  maxconn 7000\n\
+        "global\n  maxconn {HAPROXY_MAX_CONNECTIONS}\n\
          defaults\n  mode tcp\n  {option}\n  timeout connect 1s\n  timeout client 1h\n  timeout server 1h\n\
          listen all\n  bind *:{port}\n  server one 127.0.0.1:{SERVER_PORT} check\n"
     );
@@ -202,10 +231,9 @@ fn cpu_time(process: &Process) -> Result<Duration> {
     Ok(process.cpu_by_thread()?.into_values().sum())
 }
 
+/// The median, or 0 if there are no values.
 fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    Summary::of(values.to_vec()).map_or(0.0, |summary| summary.median)
 }
 
 fn write_report(description: &str, table: &str) -> Result<()> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::median_and_worst;
+use super::statistics::{as_millis, median_and_worst};
 use crate::clock;
 use crate::events::{event, log_time};
 use crate::lab::{Cut, Net};
@@ -19,6 +19,7 @@ use crate::site::Site;
 
 pub use false_positives::soak;
 
+/// The routers, each of which has one BFD session with vipcast.
 const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
 /// The number of injected link failures.
 const FAILURE_COUNT: u32 = 20;
@@ -70,6 +71,7 @@ fn measure_detection(site: &mut Site) -> Result<()> {
         }
     }
 
+    // RFC 5880 §6.8.4: the slower of the two intervals, times the multiplier. Both ends have the same timers.
     let detection_ms = u32::from(FAST.rx.max(FAST.tx)) * u32::from(FAST.multiplier);
     println!(
         "time to detect a link failure without carrier loss, {FAILURE_COUNT} runs, \
@@ -84,8 +86,8 @@ fn measure_detection(site: &mut Site) -> Result<()> {
 /// Prints the detection times for one router, and checks their median against the configured time in milliseconds.
 fn report_detection(router: RouterKind, times: Vec<Duration>, detection_ms: u32) -> Result<()> {
     let (median, worst) = median_and_worst(times).unwrap_or_default();
-    let median_ms = median.as_secs_f64() * 1000.0;
-    let worst_ms = worst.as_secs_f64() * 1000.0;
+    let median_ms = as_millis(median);
+    let worst_ms = as_millis(worst);
     println!(
         "  {:5} median {median_ms:.1} ms, worst {worst_ms:.1} ms: {:+.1} ms against the detection time",
         router.to_string(),
@@ -106,7 +108,9 @@ fn measure_cpu(site: &mut Site, interval_ms: u16) -> Result<()> {
     sleep(CPU_WINDOW);
     let cpu_time = bfd_cpu_time(vipcast)?.saturating_sub(before);
     let cpu_percent = cpu_time.as_secs_f64() / CPU_WINDOW.as_secs_f64() * 100.0;
-    println!("  {interval_ms:3} ms: {cpu_percent:.2} % of a core for both, {:.2} % per session", cpu_percent / 2.0);
+    let session_count = u32::try_from(peerings.len())?;
+    let percent_per_session = cpu_percent / f64::from(session_count);
+    println!("  {interval_ms:3} ms: {cpu_percent:.2} % of a core for both, {percent_per_session:.2} % per session");
     Ok(())
 }
 

@@ -1,4 +1,8 @@
 //! Measures egress: throughput against plain masquerading, the delay of a new pod's rule, and failover.
+//!
+//! With egress, the connections of a Service's pods leave the cluster with the Service's address as their source. The
+//! node that owns the address translates them, and other nodes forward their pods' traffic to it. A server outside the
+//! cluster reports the source address that it sees.
 
 use std::net::{IpAddr, SocketAddr};
 use std::thread::sleep;
@@ -7,11 +11,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
+use super::measurements::{Measurements, Program};
 use super::metrics::{
     EGRESS_FAILOVER_ARP, EGRESS_FAILOVER_BGP, EGRESS_FORWARDED, EGRESS_MASQUERADED, EGRESS_NEW_ENDPOINT, EGRESS_OWNER,
-    EGRESS_RATIO, Measurements, Program,
+    EGRESS_RATIO,
 };
-use super::{RUNS, TIMEOUT, millis};
+use super::statistics::millis_between;
+use super::{RUNS, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::heartbeats::{MAX_SUCCESSORS, Role, wait_ready};
 use crate::lab::{node_address, node_address6};
@@ -29,6 +35,8 @@ const MEGABITS_PER_MEBIBYTE: f64 = 8.388_608;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(10);
 /// The last part of each pod's addresses.
 const POD_HOST: u8 = 5;
+/// The suffix of the IPv4 EndpointSlice that [`set_ready_endpoints`] writes.
+const IPV4_SLICE: &str = "v4";
 /// The node that owns the address, except after its power loss.
 const OWNER_NODE: u8 = 2;
 /// The node that takes the address over.
@@ -61,6 +69,7 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
         let remote_pod = fixture.network.pod(cluster, REMOTE_NODE, POD_HOST)?;
         let service = fixture.service(cluster, &ANNOTATIONS)?;
         set_ready_endpoints(&service, PORT, &[&local_pod, &remote_pod])?;
+        // The owner's vipcast is killed in every run, so each run starts its own.
         fixture.vipcast(cluster, SUCCESSOR_NODE)?;
         fixture.vipcast(cluster, REMOTE_NODE)?;
 
@@ -103,6 +112,7 @@ impl Workload<'_> {
         let failover_ms = self.measure_failover(cluster, &owner)?;
         results.add(metric, Program::Vipcast, failover_ms);
 
+        // The power loss has deleted the node's links, and with them its routes.
         cluster.site.lab.power_on_all()?;
         self.fixture.network.add_routes()
     }
@@ -115,7 +125,7 @@ impl Workload<'_> {
         cluster.site.lab.power_off(cluster.site.node(OWNER_NODE)?)?;
         owner.kill();
         let recovered_at = self.wait_remote_translated()?;
-        Ok(millis(from, recovered_at))
+        Ok(millis_between(from, recovered_at))
     }
 
     /// Compares the same pod with egress and without any of its rules.
@@ -124,20 +134,24 @@ impl Workload<'_> {
         let forwarded_rate = measure_megabits_per_second(self.remote_pod)?;
         results.add(&EGRESS_FORWARDED, Program::Vipcast, forwarded_rate);
 
-        self.set_egress_annotations(None)?;
+        self.disable_egress()?;
         wait_sources(self.local_pod, node_addresses(OWNER_NODE))?;
         let masqueraded_rate = measure_megabits_per_second(self.local_pod)?;
         results.add(&EGRESS_OWNER, Program::Vipcast, translated_rate);
         results.add(&EGRESS_MASQUERADED, Program::Vipcast, masqueraded_rate);
         results.add(&EGRESS_RATIO, Program::Vipcast, 100.0 * translated_rate / masqueraded_rate);
 
-        self.set_egress_annotations(Some("true"))?;
+        self.enable_egress()?;
         wait_sources(self.remote_pod, self.fixture.vips)
     }
 
-    /// Sets both annotations that turn egress on, or removes them.
-    fn set_egress_annotations(&self, value: Option<&str>) -> Result<()> {
-        self.service.patch(&json!({"metadata": {"annotations": {EGRESS: value, ALL_NODES: value}}}))
+    fn enable_egress(&self) -> Result<()> {
+        self.service.patch(&json!({"metadata": {"annotations": {EGRESS: "true", ALL_NODES: "true"}}}))
+    }
+
+    /// Removes both annotations: in a merge patch, `null` deletes a key.
+    fn disable_egress(&self) -> Result<()> {
+        self.service.patch(&json!({"metadata": {"annotations": {EGRESS: null, ALL_NODES: null}}}))
     }
 
     /// Adds a running pod on another node to the endpoints. The time includes the API request.
@@ -146,12 +160,15 @@ impl Workload<'_> {
         wait_sources(self.remote_pod, node_addresses(REMOTE_NODE))?;
 
         let addresses = [self.local_pod, self.remote_pod].map(|pod| pod.ipv4().to_string());
-        let from = clock::now();
+        let address_of = |index: usize| addresses.get(index).cloned().unwrap_or_default();
+        let [owner_name, remote_name] = [OWNER_NODE, REMOTE_NODE].map(|node| format!("n{node}"));
         // A pod that has just started is not ready, and its traffic must be translated nevertheless.
-        let endpoints = [ready_on("n2"), not_ready_on("n3")];
-        self.service.set_backends("v4", PORT, |index| addresses.get(index).cloned().unwrap_or_default(), &endpoints)?;
+        let endpoints = [ready_on(&owner_name), not_ready_on(&remote_name)];
+
+        let from = clock::now();
+        self.service.set_backends(IPV4_SLICE, PORT, address_of, &endpoints)?;
         let translated_at = self.wait_remote_translated()?;
-        results.add(&EGRESS_NEW_ENDPOINT, Program::Vipcast, millis(from, translated_at));
+        results.add(&EGRESS_NEW_ENDPOINT, Program::Vipcast, millis_between(from, translated_at));
 
         set_ready_endpoints(self.service, PORT, &[self.local_pod, self.remote_pod])
     }

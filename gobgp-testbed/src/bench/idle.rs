@@ -1,12 +1,12 @@
 //! Measures memory, CPU and API requests of three idle nodes, with gobgpd as a baseline.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 
-use super::metrics::{
-    API_CALLS, FOLLOWER_CPU, FOLLOWER_MEMORY, LEADER_CPU, LEADER_MEMORY, Measurements, Metric, Program,
-};
+use super::measurements::{Measurements, Program};
+use super::metrics::{API_CALLS, FOLLOWER_CPU, FOLLOWER_MEMORY, LEADER_CPU, LEADER_MEMORY, Metric};
 use super::usage::{self, CPU_WINDOW, RequestCounts};
 use super::{RUNS, TIMEOUT, baseline};
 use crate::cluster::Cluster;
@@ -15,6 +15,9 @@ use crate::lab::{node_address, node_numbers};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::PREFIX;
+
+/// The node on which gobgpd runs as the baseline.
+const BASELINE_NODE: u8 = 1;
 
 /// The metrics under which the cost of an idle process is recorded.
 #[derive(Clone, Copy)]
@@ -31,16 +34,17 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     let background_rate = measure_gobgpd(cluster, &router, results)?;
     let vipcasts = start_vipcasts(cluster, &router)?;
     let leader = cluster.wait_leader(TIMEOUT)?;
-    let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
-    let successors = heartbeats::wait_ready(process, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
+    let leader_vipcast = vipcasts.get(&leader).context("the leader is not a known node")?;
+    // The heartbeats with its successors are part of a leader's idle cost.
+    let successors = heartbeats::wait_ready(leader_vipcast, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
     println!("  n{leader} leads and exchanges heartbeats with {}", successors.join(" and "));
 
     let requests_before = RequestCounts::now(cluster)?;
     for run in 1..=RUNS {
         println!("  three nodes, run {run} of {RUNS}: {} s", CPU_WINDOW.as_secs());
-        let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
+        let processes: Vec<&Process> = vipcasts.values().map(Rc::as_ref).collect();
         let cpu_percents = usage::cpu_percents(&processes, CPU_WINDOW)?;
-        for (number, (process, cpu_percent)) in node_numbers().zip(vipcasts.iter().zip(cpu_percents)) {
+        for ((&number, process), cpu_percent) in vipcasts.iter().zip(cpu_percents) {
             let metrics = if number == leader { LEADER } else { FOLLOWER };
             record_cost(results, Program::Vipcast, metrics, process, cpu_percent)?;
         }
@@ -53,11 +57,12 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     Ok(())
 }
 
-fn start_vipcasts(cluster: &mut Cluster, router: &Router) -> Result<Vec<Rc<Process>>> {
-    let mut vipcasts = Vec::new();
+/// Starts vipcast on all nodes and waits for their sessions. Returns the processes by node number.
+fn start_vipcasts(cluster: &mut Cluster, router: &Router) -> Result<BTreeMap<u8, Rc<Process>>> {
+    let mut vipcasts = BTreeMap::new();
     for number in node_numbers() {
         let spec = cluster.spec(number, &[router])?;
-        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+        vipcasts.insert(number, cluster.site.vipcast(number, &spec)?);
     }
     for number in node_numbers() {
         router.wait_established(node_address(number), TIMEOUT)?;
@@ -68,10 +73,10 @@ fn start_vipcasts(cluster: &mut Cluster, router: &Router) -> Result<Vec<Rc<Proce
 /// Measures gobgpd with one peer. Returns the rate of the API servers' own requests during that time.
 fn measure_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements) -> Result<f64> {
     let kind = router.kind();
-    let conf = baseline::conf(1, &[kind.address()], kind.asn());
-    let speaker = Router::start(RouterKind::Gobgpd, cluster.site.node(1)?, conf)?;
-    speaker.originate(PREFIX, node_address(1), baseline::MED)?;
-    router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let conf = baseline::conf(BASELINE_NODE, &[kind.address()], kind.asn());
+    let speaker = Router::start(RouterKind::Gobgpd, cluster.site.node(BASELINE_NODE)?, conf)?;
+    speaker.originate(PREFIX, node_address(BASELINE_NODE), baseline::MED)?;
+    router.wait_best(PREFIX, node_address(BASELINE_NODE), TIMEOUT)?;
 
     let processes = speaker.processes();
     let process = processes.first().context("gobgpd is not running")?;
@@ -79,6 +84,7 @@ fn measure_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements
     for run in 1..=RUNS {
         println!("  gobgpd alone, run {run} of {RUNS}: {} s", CPU_WINDOW.as_secs());
         let cpu_percent = usage::cpu_percent(process, CPU_WINDOW)?;
+        // It advertises the VIP, so it is compared with the leader.
         record_cost(results, Program::Gobgpd, LEADER, process, cpu_percent)?;
     }
     requests_before.per_second(cluster)

@@ -1,24 +1,14 @@
-//! Benchmark metrics, their samples and their output formats.
-
-use std::fmt::Write as _;
+//! The quantities that `testbed bench` measures, with their units and targets.
 
 /// A measured quantity.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Metric {
     pub name: &'static str,
     pub unit: &'static str,
-    /// The upper limit for the median.
+    /// The upper limit for vipcast's median, in `unit`. The table marks a miss, but the benchmark does not fail.
     pub target: Option<u32>,
     /// The value for kube-vip v1.2.3, measured separately in a similar testbed. Empty if it was not measured.
     pub kube_vip: &'static str,
-}
-
-/// The program that a sample was measured for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Program {
-    Vipcast,
-    /// gobgpd on the node, in place of vipcast.
-    Gobgpd,
 }
 
 impl Metric {
@@ -113,7 +103,7 @@ pub(super) const BINARY_SIZE: Metric =
     Metric::new("size of the binary", "kB").with_target(20_000).with_kube_vip("61000");
 
 /// All metrics, in the order in which they are printed.
-const METRICS: [&Metric; 36] = [
+pub(super) const METRICS: [&Metric; 36] = [
     &START_TO_ESTABLISHED,
     &ESTABLISHED_TO_UPDATE,
     &START_TO_ROUTE,
@@ -151,165 +141,3 @@ const METRICS: [&Metric; 36] = [
     &EGRESS_FAILOVER_BGP,
     &BINARY_SIZE,
 ];
-
-/// One measured value, in the unit of its metric.
-#[derive(Debug)]
-struct Sample {
-    metric: &'static Metric,
-    program: Program,
-    value: f64,
-}
-
-/// All samples of a benchmark run.
-#[derive(Debug, Default)]
-pub(super) struct Measurements {
-    samples: Vec<Sample>,
-}
-
-impl Measurements {
-    pub(super) fn add(&mut self, metric: &'static Metric, program: Program, value: f64) {
-        self.samples.push(Sample { metric, program, value });
-    }
-
-    fn summarize(&self, metric: &Metric, program: Program) -> Option<Summary> {
-        let samples = self.samples.iter().filter(|sample| sample.metric == metric && sample.program == program);
-        summarize_values(samples.map(|sample| sample.value).collect())
-    }
-
-    /// One row per metric: median (worst) for both programs, the target, and kube-vip's value.
-    pub(super) fn table(&self) -> String {
-        let mut text = format!(
-            "{:58} {:4} {:>20} {:>20} {:>14} {:>10}\n",
-            "median (worst)", "", "vipcast", "gobgpd as client", "target", "kube-vip"
-        );
-        for metric in METRICS {
-            let vipcast = self.summarize(metric, Program::Vipcast);
-            let gobgpd = self.summarize(metric, Program::Gobgpd);
-            if vipcast.is_none() && gobgpd.is_none() {
-                continue;
-            }
-
-            let target = format_target(metric, vipcast);
-            let Metric { name, unit, kube_vip, .. } = metric;
-            let _ = writeln!(
-                text,
-                "{name:58} {unit:4} {:>20} {:>20} {target:>14} {kube_vip:>10}",
-                format_cell(vipcast),
-                format_cell(gobgpd)
-            );
-        }
-        text
-    }
-
-    /// The ratio of vipcast's median to gobgpd's, per metric.
-    pub(super) fn ratios(&self) -> String {
-        let mut text = String::new();
-        for metric in METRICS {
-            if let Some(vipcast) = self.summarize(metric, Program::Vipcast)
-                && let Some(gobgpd) = self.summarize(metric, Program::Gobgpd)
-            {
-                let _ = writeln!(text, "{:58} {:.2}", metric.name, vipcast.median / gobgpd.median);
-            }
-        }
-        text
-    }
-
-    /// One line per metric and program.
-    pub(super) fn csv(&self) -> String {
-        let mut text = "figure,unit,program,runs,median,best,worst\n".to_owned();
-        for metric in METRICS {
-            for (program, program_name) in [(Program::Vipcast, "vipcast"), (Program::Gobgpd, "gobgpd")] {
-                let Some(Summary { runs, median, best, worst }) = self.summarize(metric, program) else { continue };
-                let Metric { name, unit, .. } = metric;
-                let _ = writeln!(text, "\"{name}\",{unit},{program_name},{runs},{median:.3},{best:.3},{worst:.3}");
-            }
-        }
-        text
-    }
-}
-
-/// The metric's target, with a marker if vipcast's median misses it. Empty if there is no target.
-fn format_target(metric: &Metric, vipcast: Option<Summary>) -> String {
-    let Some(target) = metric.target else { return String::new() };
-    let is_missed = vipcast.is_some_and(|vipcast| vipcast.median > f64::from(target));
-    if is_missed { format!("<= {target} MISSED") } else { format!("<= {target}") }
-}
-
-/// "median (worst)", or nothing if there are no samples.
-fn format_cell(summary: Option<Summary>) -> String {
-    match summary {
-        Some(Summary { median, worst, .. }) => {
-            format!("{} ({})", format_significant(median), format_significant(worst))
-        }
-        None => String::new(),
-    }
-}
-
-/// Formats a value with three significant digits.
-fn format_significant(value: f64) -> String {
-    match value {
-        value if value >= 100.0 => format!("{value:.0}"),
-        value if value >= 10.0 => format!("{value:.1}"),
-        value if value >= 1.0 => format!("{value:.2}"),
-        value if value >= 0.0005 => format!("{value:.3}"),
-        _ => "0".to_owned(),
-    }
-}
-
-/// The statistics of one metric for one program. `best` is the smallest value and `worst` the largest.
-#[derive(Debug, Clone, Copy, PartialEq)]
-struct Summary {
-    runs: usize,
-    median: f64,
-    best: f64,
-    worst: f64,
-}
-
-/// Summarizes the samples, using the upper median.
-fn summarize_values(mut samples: Vec<f64>) -> Option<Summary> {
-    samples.sort_by(f64::total_cmp);
-    let median = *samples.get(samples.len() / 2)?;
-    Some(Summary { runs: samples.len(), median, best: *samples.first()?, worst: *samples.last()? })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn measurements() -> Measurements {
-        let mut results = Measurements::default();
-        for value in [3.0, 70.25, 51.5, 200.0, 60.0] {
-            results.add(&START_TO_ESTABLISHED, Program::Vipcast, value);
-        }
-        results.add(&START_TO_ESTABLISHED, Program::Gobgpd, 5000.4);
-        results.add(&API_CALLS, Program::Vipcast, 0.987);
-        results
-    }
-
-    #[test]
-    fn table_lists_measurements_and_flags_missed_target() {
-        let expected = "\
-median (worst)                                                               vipcast     gobgpd as client         target   kube-vip
-start to Established                                       ms             60.0 (200)          5000 (5000)   <= 50 MISSED           
-API calls of three idle nodes                              1/s         0.987 (0.987)                                            3.1
-";
-        assert_eq!(measurements().table(), expected);
-    }
-
-    #[test]
-    fn csv_keeps_full_precision() {
-        let expected = "\
-figure,unit,program,runs,median,best,worst
-\"start to Established\",ms,vipcast,5,60.000,3.000,200.000
-\"start to Established\",ms,gobgpd,1,5000.400,5000.400,5000.400
-\"API calls of three idle nodes\",1/s,vipcast,1,0.987,0.987,0.987
-";
-        assert_eq!(measurements().csv(), expected);
-    }
-
-    #[test]
-    fn even_count_median_is_upper_value() {
-        let summary = summarize_values(vec![4.0, 1.0, 3.0, 2.0]);
-        assert_eq!(summary, Some(Summary { runs: 4, median: 3.0, best: 1.0, worst: 4.0 }));
-    }
-}

@@ -1,10 +1,12 @@
 //! Measures how the cost of Services grows with the number of Services and of nodes.
 
+mod api_load;
 mod api_meter;
 mod arp;
 mod bgp;
 mod fleet;
 mod nodes;
+mod specs;
 
 use std::fmt;
 use std::time::Duration;
@@ -19,8 +21,8 @@ use crate::site::{Site, check_tools};
 
 /// How long a program may take to announce all addresses and finish its API requests.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// The API servers' flags, which turn streaming lists off. These need a later etcd than Debian's, with which kube-vip's
-/// watches would deliver nothing.
+/// Turns streaming lists off in the API servers. The feature needs a newer etcd than Debian's, and kube-vip's watches
+/// would otherwise deliver nothing.
 const API_FLAGS: [&str; 1] = ["--feature-gates=WatchList=false"];
 
 /// One part of `bench scale`.
@@ -90,6 +92,7 @@ impl Options {
     }
 
     fn add_peer(&mut self, name: &str) -> Result<()> {
+        // Any `--peer` replaces the default, so `none` leaves an empty list.
         let peers = self.peers.get_or_insert_default();
         match name {
             "kube-vip" => peers.push(Program::KubeVip),
@@ -98,6 +101,10 @@ impl Options {
             other => bail!("invalid --peer {other:?}; expected kube-vip, metallb or none"),
         }
         Ok(())
+    }
+
+    fn includes(&self, part: &str) -> bool {
+        self.parts.is_empty() || self.parts.iter().any(|name| name == part)
     }
 
     fn sizes_or(&self, default: &[u32]) -> Vec<u32> {
@@ -121,7 +128,7 @@ pub fn run(args: &[&str]) -> Result<()> {
     println!("{}", super::description()?);
 
     for Part { name, measure } in PARTS {
-        if options.parts.is_empty() || options.parts.iter().any(|part| part == name) {
+        if options.includes(name) {
             // A new cluster starts faster than thousands of Services can be deleted.
             let mut cluster = Cluster::start_with(Site::build()?, &API_FLAGS)?;
             if let Err(error) = measure(&mut cluster, &options) {
@@ -146,7 +153,7 @@ fn print_row(cluster: &mut Cluster, program: Program, size: u32, result: Result<
     Ok(())
 }
 
-/// Starts kube-vip for Services only. `environment` is that for the control plane.
+/// Starts kube-vip for Services only, by removing the control-plane VIP from `environment`.
 fn start_kube_vip(cluster: &Cluster, number: u8, mut environment: Environment) -> Result<Process> {
     environment.retain(|(name, _)| !matches!(*name, "address" | "cp_enable"));
     environment.push(("svc_enable", "true".to_owned()));

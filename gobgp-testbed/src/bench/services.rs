@@ -1,6 +1,8 @@
 //! Measures convergence, restart time and idle cost of 1,000 Services on three nodes with four routers, and the API
 //! load of 100 elected Services.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
@@ -8,12 +10,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::collector::{self, Collector};
+use super::measurements::{Measurements, Program};
 use super::metrics::{
-    ELECTED_SERVICES_API_CALLS, Measurements, NEW_SERVICE_CONVERGENCE, Program, SERVICES_API_CALLS,
-    SERVICES_CONVERGENCE, SERVICES_CPU, SERVICES_MEMORY, SERVICES_RESTART,
+    ELECTED_SERVICES_API_CALLS, NEW_SERVICE_CONVERGENCE, SERVICES_API_CALLS, SERVICES_CONVERGENCE, SERVICES_CPU,
+    SERVICES_MEMORY, SERVICES_RESTART,
 };
+use super::statistics::millis_between;
 use super::usage::{self, CPU_WINDOW, RequestCounts};
-use super::{RUNS, TIMEOUT, millis, service_address};
+use super::{RUNS, TIMEOUT, service_address};
 use crate::cluster::Cluster;
 use crate::lab::{node_address, node_numbers};
 use crate::parts::api::Api;
@@ -31,8 +35,15 @@ const ELECTED_SERVICES: usize = 100;
 const NODE_COUNT: usize = 3;
 /// The number of routers.
 const ROUTER_COUNT: u8 = 4;
+/// The node whose vipcast is restarted.
+const RESTARTED_NODE: u8 = 1;
+/// The start of the routers' host names.
+const ROUTER_NAME_PREFIX: &str = "s";
 /// Window for counting API requests.
 const IDLE_WINDOW: Duration = Duration::from_secs(30);
+
+/// The vipcast processes, by node number.
+type Vipcasts = BTreeMap<u8, Rc<Process>>;
 
 /// Which nodes advertise a Service.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,14 +63,15 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     println!("  {SERVICE_COUNT} Services");
     let services = (0..SERVICE_COUNT).map(|number| create_service(&api, number)).collect::<Result<Vec<_>>>()?;
     let created_at = clock::now();
+    // Every node advertises every Service, and a router counts each node's route.
     let converged_at = wait_route_count(&routers, SERVICE_COUNT * NODE_COUNT)?;
-    results.add(&SERVICES_CONVERGENCE, Program::Vipcast, millis(created_at, converged_at));
+    results.add(&SERVICES_CONVERGENCE, Program::Vipcast, millis_between(created_at, converged_at));
 
     for run in 1..=RUNS {
         println!("  one more Service and a restart: run {run} of {RUNS}");
         measure_new_service(&api, &routers, results)?;
-        let n1_vipcast = vipcasts.first_mut().context("vipcast is not running")?;
-        measure_restart(cluster, n1_vipcast, &routers, results)?;
+        let vipcast = vipcasts.get_mut(&RESTARTED_NODE).context("vipcast is not running")?;
+        measure_restart(cluster, vipcast, &routers, results)?;
     }
 
     let request_rate = measure_request_rate(cluster)?;
@@ -71,7 +83,7 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     Ok(())
 }
 
-/// Restarts n1's vipcast, and measures the time from its start until all routers have its routes again.
+/// Restarts one vipcast, and measures the time from its start until all routers have its routes again.
 fn measure_restart(
     cluster: &mut Cluster,
     vipcast: &mut Rc<Process>,
@@ -83,10 +95,10 @@ fn measure_restart(
     wait_route_count(routers, SERVICE_COUNT * (NODE_COUNT - 1))?;
 
     let from = clock::now();
-    let spec = services_spec(cluster, 1, Advertisers::AllNodes)?;
-    *vipcast = cluster.site.vipcast(1, &spec)?;
+    let spec = services_spec(cluster, RESTARTED_NODE, Advertisers::AllNodes)?;
+    *vipcast = cluster.site.vipcast(RESTARTED_NODE, &spec)?;
     let converged_at = wait_route_count(routers, SERVICE_COUNT * NODE_COUNT)?;
-    results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, converged_at));
+    results.add(&SERVICES_RESTART, Program::Vipcast, millis_between(from, converged_at));
     Ok(())
 }
 
@@ -96,12 +108,12 @@ fn measure_elected(
     cluster: &mut Cluster,
     routers: &[Router],
     services: &[Service],
-    vipcasts: &[Rc<Process>],
+    vipcasts: &Vipcasts,
 ) -> Result<f64> {
     for service in services.iter().skip(ELECTED_SERVICES) {
         service.delete()?;
     }
-    for vipcast in vipcasts {
+    for vipcast in vipcasts.values() {
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
     }
@@ -120,7 +132,7 @@ fn measure_new_service(api: &Api, routers: &[Router], results: &mut Measurements
     let extra_service = create_service(api, SERVICE_COUNT)?;
     let created_at = clock::now();
     let converged_at = wait_route_count(routers, (SERVICE_COUNT + 1) * NODE_COUNT)?;
-    results.add(&NEW_SERVICE_CONVERGENCE, Program::Vipcast, millis(created_at, converged_at));
+    results.add(&NEW_SERVICE_CONVERGENCE, Program::Vipcast, millis_between(created_at, converged_at));
 
     extra_service.delete()?;
     wait_route_count(routers, SERVICE_COUNT * NODE_COUNT)?;
@@ -128,8 +140,8 @@ fn measure_new_service(api: &Api, routers: &[Router], results: &mut Measurements
 }
 
 /// Measures the CPU and memory use of idle processes.
-fn measure_resources(vipcasts: &[Rc<Process>], results: &mut Measurements) -> Result<()> {
-    let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
+fn measure_resources(vipcasts: &Vipcasts, results: &mut Measurements) -> Result<()> {
+    let processes: Vec<&Process> = vipcasts.values().map(Rc::as_ref).collect();
     let cpu_percents = usage::cpu_percents(&processes, CPU_WINDOW)?;
     for (process, cpu_percent) in processes.iter().zip(cpu_percents) {
         results.add(&SERVICES_CPU, Program::Vipcast, cpu_percent);
@@ -139,15 +151,16 @@ fn measure_resources(vipcasts: &[Rc<Process>], results: &mut Measurements) -> Re
 }
 
 fn start_routers(cluster: &Cluster) -> Result<Vec<Router>> {
-    let nodes = [1, 2, 3].map(node_address);
+    let nodes: Vec<IpAddr> = node_numbers().map(node_address).collect();
     let mut routers = Vec::new();
     for collector in Collector::first(ROUTER_COUNT) {
-        let host = collector.create_host(&cluster.site.lab, "s")?;
+        let host = collector.create_host(&cluster.site.lab, ROUTER_NAME_PREFIX)?;
         routers.push(collector.start(&host, &nodes)?);
     }
     Ok(routers)
 }
 
+/// Creates a Service with one ready endpoint. Its traffic policy is `Cluster`, so the endpoint can be on any node.
 fn create_service(api: &Api, number: usize) -> Result<Service> {
     let service = Service::at(api, &format!("web-{number}"), &service_address(number))?;
     service.set_endpoints("a", &[ready_on("n1")])?;
@@ -171,11 +184,11 @@ fn services_spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Res
     Ok(collector::add_peers(spec, ROUTER_COUNT))
 }
 
-fn start_vipcasts(cluster: &mut Cluster, advertisers: Advertisers) -> Result<Vec<Rc<Process>>> {
-    let mut vipcasts = Vec::new();
+fn start_vipcasts(cluster: &mut Cluster, advertisers: Advertisers) -> Result<Vipcasts> {
+    let mut vipcasts = Vipcasts::new();
     for number in node_numbers() {
         let spec = services_spec(cluster, number, advertisers)?;
-        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+        vipcasts.insert(number, cluster.site.vipcast(number, &spec)?);
     }
     Ok(vipcasts)
 }

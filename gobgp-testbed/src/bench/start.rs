@@ -4,13 +4,15 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
+use super::measurements::{Measurements, Program};
 use super::metrics::{
-    ESTABLISHED_TO_UPDATE, LEASE_TO_ROUTE, LEASE_TO_UPDATE, Measurements, Program, SIGTERM_TO_ROUTE_REMOVED,
-    SIGTERM_TO_WITHDRAWAL, START_TO_ESTABLISHED, START_TO_ROUTE, START_TO_ROUTE_WITH_LEASE,
+    ESTABLISHED_TO_UPDATE, LEASE_TO_ROUTE, LEASE_TO_UPDATE, SIGTERM_TO_ROUTE_REMOVED, SIGTERM_TO_WITHDRAWAL,
+    START_TO_ESTABLISHED, START_TO_ROUTE, START_TO_ROUTE_WITH_LEASE,
 };
-use super::{RUNS, TIMEOUT, baseline, millis};
+use super::statistics::millis_between;
+use super::{RUNS, TIMEOUT, baseline};
 use crate::cluster::Cluster;
 use crate::events::{event, log_time};
 use crate::host::Host;
@@ -21,6 +23,9 @@ use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::site::PREFIX;
 use crate::{clock, wait};
+
+/// The node that runs vipcast or gobgpd.
+const NODE: u8 = 1;
 
 /// One node and its router, with a packet capture on the node and a monitor of the router's table.
 struct Fixture {
@@ -34,12 +39,12 @@ struct Fixture {
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let router = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let node = cluster.site.node(1)?.clone();
+    let node = cluster.site.node(NODE)?.clone();
     let capture = Capture::start(&node, Net::Data)?;
     let rib = Rib::watch(&router)?;
-    let with_election = cluster.spec(1, &[&router])?;
+    let with_election = cluster.spec(NODE, &[&router])?;
     let without_election = with_election.clone().without("leaderElection");
-    let fixture = Fixture { node, address: node_address(1), router, capture, rib };
+    let fixture = Fixture { node, address: node_address(NODE), router, capture, rib };
     for run in 1..=RUNS {
         println!("  run {run} of {RUNS}");
         fixture.measure_without_lease(&without_election, results)?;
@@ -52,36 +57,37 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
 impl Fixture {
     /// Measures startup without leader election, so only session setup delays the route.
     fn measure_without_lease(&self, spec: &VipcastSpec, results: &mut Measurements) -> Result<()> {
-        self.wait_ready()?;
+        self.wait_router_listening()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
         self.measure_session(start, Program::Vipcast, results)?;
 
+        // The shutdown is measured only with a Lease.
         vipcast.term()?;
-        self.wait_removed(start)?;
+        self.wait_route_removed(start)?;
         vipcast.wait_exit(TIMEOUT).map(drop)
     }
 
     /// Measures startup with an uncontested Lease.
     fn measure_with_lease(&self, spec: &VipcastSpec, results: &mut Measurements) -> Result<()> {
-        self.wait_ready()?;
+        self.wait_router_listening()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
-        let route_added_at = self.wait_route(start)?;
+        let route_added_at = self.wait_route_added(start)?;
         let announced_at = self.wait_announced(start)?;
 
         let line = vipcast.wait_log(&event("lease_acquired"), TIMEOUT)?;
         let acquired_at = log_time(&line).ok().with_context(|| format!("no timestamp in {line:?}"))?;
-        results.add(&START_TO_ROUTE_WITH_LEASE, Program::Vipcast, millis(start, route_added_at));
-        results.add(&LEASE_TO_UPDATE, Program::Vipcast, millis(acquired_at, announced_at));
-        results.add(&LEASE_TO_ROUTE, Program::Vipcast, millis(acquired_at, route_added_at));
+        results.add(&START_TO_ROUTE_WITH_LEASE, Program::Vipcast, millis_between(start, route_added_at));
+        results.add(&LEASE_TO_UPDATE, Program::Vipcast, millis_between(acquired_at, announced_at));
+        results.add(&LEASE_TO_ROUTE, Program::Vipcast, millis_between(acquired_at, route_added_at));
 
         let signalled_at = clock::now();
         vipcast.term()?;
         let withdrawn_at = self.wait_sent("the withdrawal", signalled_at, |kind| kind == EventKind::Withdraw)?;
-        results.add(&SIGTERM_TO_WITHDRAWAL, Program::Vipcast, millis(signalled_at, withdrawn_at));
-        let removed_at = self.wait_removed(signalled_at)?;
-        results.add(&SIGTERM_TO_ROUTE_REMOVED, Program::Vipcast, millis(signalled_at, removed_at));
+        results.add(&SIGTERM_TO_WITHDRAWAL, Program::Vipcast, millis_between(signalled_at, withdrawn_at));
+        let removed_at = self.wait_route_removed(signalled_at)?;
+        results.add(&SIGTERM_TO_ROUTE_REMOVED, Program::Vipcast, millis_between(signalled_at, removed_at));
 
         let status = vipcast.wait_exit(TIMEOUT)?;
         ensure!(status.success(), "vipcast exited with {status}");
@@ -90,9 +96,9 @@ impl Fixture {
 
     /// Measures gobgpd in place of vipcast. It sends no withdrawal on shutdown, so a NOTIFICATION or disconnect counts.
     fn measure_gobgpd(&self, results: &mut Measurements) -> Result<()> {
-        self.wait_ready()?;
+        self.wait_router_listening()?;
         let kind = self.router.kind();
-        let conf = baseline::conf(1, &[kind.address()], kind.asn());
+        let conf = baseline::conf(NODE, &[kind.address()], kind.asn());
 
         let start = clock::now();
         let speaker = Router::start(RouterKind::Gobgpd, &self.node, conf)?;
@@ -105,25 +111,25 @@ impl Fixture {
             matches!(kind, EventKind::Withdraw | EventKind::Notification(..) | EventKind::Fin | EventKind::Reset)
         };
         let withdrawn_at = self.wait_sent("the process to exit", signalled_at, is_withdrawal)?;
-        results.add(&SIGTERM_TO_WITHDRAWAL, Program::Gobgpd, millis(signalled_at, withdrawn_at));
-        let removed_at = self.wait_removed(signalled_at)?;
-        results.add(&SIGTERM_TO_ROUTE_REMOVED, Program::Gobgpd, millis(signalled_at, removed_at));
+        results.add(&SIGTERM_TO_WITHDRAWAL, Program::Gobgpd, millis_between(signalled_at, withdrawn_at));
+        let removed_at = self.wait_route_removed(signalled_at)?;
+        results.add(&SIGTERM_TO_ROUTE_REMOVED, Program::Gobgpd, millis_between(signalled_at, removed_at));
         Ok(())
     }
 
     /// Records the times from `start` to the established session, the first UPDATE and the route in the router.
     fn measure_session(&self, start: Duration, program: Program, results: &mut Measurements) -> Result<()> {
-        let route_added_at = self.wait_route(start)?;
+        let route_added_at = self.wait_route_added(start)?;
         let announced_at = self.wait_announced(start)?;
         let established_at = find_established_time(&self.capture.events()?, start, self.address)?;
-        results.add(&START_TO_ESTABLISHED, program, millis(start, established_at));
-        results.add(&ESTABLISHED_TO_UPDATE, program, millis(established_at, announced_at));
-        results.add(&START_TO_ROUTE, program, millis(start, route_added_at));
+        results.add(&START_TO_ESTABLISHED, program, millis_between(start, established_at));
+        results.add(&ESTABLISHED_TO_UPDATE, program, millis_between(established_at, announced_at));
+        results.add(&START_TO_ROUTE, program, millis_between(start, route_added_at));
         Ok(())
     }
 
     /// Waits until gobgpd accepts connections, which it refuses for a while after a session ends.
-    fn wait_ready(&self) -> Result<()> {
+    fn wait_router_listening(&self) -> Result<()> {
         /// The `SessionState` of gobgp's API in which it accepts connections.
         const ACTIVE: &str = "session_state 3";
         wait::until("the router to accept connections", TIMEOUT, || {
@@ -134,12 +140,12 @@ impl Fixture {
     }
 
     /// Returns when the router added the route. Like the other waits, it ignores everything before `from`.
-    fn wait_route(&self, from: Duration) -> Result<Duration> {
+    fn wait_route_added(&self, from: Duration) -> Result<Duration> {
         let is_added = |change: &Change| change.prefix == PREFIX && !change.is_withdrawal;
         Ok(self.rib.wait("the route", from, TIMEOUT, is_added)?.at)
     }
 
-    fn wait_removed(&self, from: Duration) -> Result<Duration> {
+    fn wait_route_removed(&self, from: Duration) -> Result<Duration> {
         let is_removed = |change: &Change| change.prefix == PREFIX && change.is_withdrawal;
         Ok(self.rib.wait("the route to be removed", from, TIMEOUT, is_removed)?.at)
     }
@@ -154,11 +160,14 @@ impl Fixture {
     }
 }
 
-/// The time at which both ends had sent their first KEEPALIVE after `from`.
+/// The time at which the session was established: both ends had sent their first KEEPALIVE after `from`.
 fn find_established_time(events: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
-    let keepalives = events.iter().filter(|event| event.at >= from && event.kind == EventKind::Keepalive);
-    let sent = keepalives.clone().find(|event| event.from == node);
-    let received = keepalives.clone().find(|event| event.from != node);
-    let (sent, received) = sent.zip(received).with_context(|| format!("no session in {events:?}"))?;
-    Ok(sent.at.max(received.at))
+    let mut keepalives = events.to_vec();
+    keepalives.retain(|event| event.at >= from && event.kind == EventKind::Keepalive);
+    let first_sent = keepalives.iter().find(|event| event.from == node);
+    let first_received = keepalives.iter().find(|event| event.from != node);
+    let (Some(first_sent), Some(first_received)) = (first_sent, first_received) else {
+        bail!("no session in {events:?}");
+    };
+    Ok(first_sent.at.max(first_received.at))
 }

@@ -8,12 +8,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::collector::{self, Collector};
+use super::measurements::{Measurements, Program};
 use super::metrics::{
-    Measurements, Metric, Program, TABLE_ADVERTISE_FOUR_PEERS, TABLE_ADVERTISE_ONE_PEER, TABLE_BIND,
-    TABLE_MEMORY_FOUR_PEERS, TABLE_MEMORY_ONE_PEER, TABLE_UNBIND, TABLE_WITHDRAW_FOUR_PEERS, TABLE_WITHDRAW_ONE_PEER,
+    Metric, TABLE_ADVERTISE_FOUR_PEERS, TABLE_ADVERTISE_ONE_PEER, TABLE_BIND, TABLE_MEMORY_FOUR_PEERS,
+    TABLE_MEMORY_ONE_PEER, TABLE_UNBIND, TABLE_WITHDRAW_FOUR_PEERS, TABLE_WITHDRAW_ONE_PEER,
 };
+use super::statistics::millis_between;
 use super::usage::resident_kib;
-use super::{TIMEOUT, baseline, millis};
+use super::{TIMEOUT, baseline};
 use crate::events::{event, field};
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_host_number, node_ipv4};
@@ -34,10 +36,12 @@ const SYN_FILTER: &str = "tcp port 179 and tcp[tcpflags] & tcp-syn != 0";
 /// The nftables table that rejects the node's BGP connections.
 const REJECT_BGP_TABLE: &str =
     "table inet gate { chain output { type filter hook output priority 0; tcp dport 179 reject with tcp reset; }; }";
+/// Undoes [`REJECT_BGP_TABLE`].
+const DELETE_REJECT_BGP_TABLE: &str = "delete table inet gate";
 
 /// A number of routers, and the metrics under which its results are recorded.
 struct Case {
-    routers: u8,
+    router_count: u8,
     advertisement: &'static Metric,
     withdrawal: &'static Metric,
     memory: &'static Metric,
@@ -45,13 +49,13 @@ struct Case {
 
 const CASES: [Case; 2] = [
     Case {
-        routers: 1,
+        router_count: 1,
         advertisement: &TABLE_ADVERTISE_ONE_PEER,
         withdrawal: &TABLE_WITHDRAW_ONE_PEER,
         memory: &TABLE_MEMORY_ONE_PEER,
     },
     Case {
-        routers: 4,
+        router_count: 4,
         advertisement: &TABLE_ADVERTISE_FOUR_PEERS,
         withdrawal: &TABLE_WITHDRAW_FOUR_PEERS,
         memory: &TABLE_MEMORY_FOUR_PEERS,
@@ -71,7 +75,7 @@ pub(super) fn measure(site: &mut Site, results: &mut Measurements) -> Result<()>
     let mut fixture_count = 0;
     for run in 1..=RUNS {
         for case in &CASES {
-            println!("  run {run} of {RUNS}, {} routers", case.routers);
+            println!("  run {run} of {RUNS}, {} routers", case.router_count);
             for program in [Program::Vipcast, Program::Gobgpd] {
                 let fixture = Fixture::build(site, &format!("t{fixture_count}"), case)?;
                 fixture_count += 1;
@@ -92,25 +96,26 @@ fn vips() -> Vec<Ipv4Addr> {
 }
 
 impl<'a> Fixture<'a> {
+    /// Creates the hosts. The node is called `name`, and the routers `<name>r0`, `<name>r1` and so on.
     fn build(site: &Site, name: &str, case: &'a Case) -> Result<Self> {
         let node = site.lab.host(name, &[(Net::Data, node_host_number(NODE))])?;
         let capture = Capture::with_filter(&node, Net::Data, SYN_FILTER)?;
         let mut router_hosts = Vec::new();
-        for collector in Collector::first(case.routers) {
+        for collector in Collector::first(case.router_count) {
             router_hosts.push(collector.create_host(&site.lab, &format!("{name}r"))?);
         }
         Ok(Self { case, node, router_hosts, capture })
     }
 
     fn collectors(&self) -> impl Iterator<Item = Collector> {
-        Collector::first(self.case.routers)
+        Collector::first(self.case.router_count)
     }
 
     /// Measures how long vipcast takes to bind, advertise, withdraw and unbind the VIPs.
     fn measure_vipcast(&self, site: &Site, results: &mut Measurements) -> Result<()> {
         let addresses: Vec<String> = vips().iter().map(ToString::to_string).collect();
         let spec = site.spec(NODE, &[]).flag("address", addresses.join(","));
-        let spec = collector::add_peers(spec, self.case.routers);
+        let spec = collector::add_peers(spec, self.case.router_count);
 
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
@@ -120,18 +125,20 @@ impl<'a> Fixture<'a> {
             ensure!(bound_count >= VIPS, "{bound_count} are bound");
             Ok(())
         })?;
-        results.add(&TABLE_BIND, Program::Vipcast, millis(start, clock::now()));
+        results.add(&TABLE_BIND, Program::Vipcast, millis_between(start, clock::now()));
 
         let routers = self.start_routers()?;
-        results.add(self.case.advertisement, Program::Vipcast, self.millis_until_full(&routers)?);
+        let advertisement_ms = self.millis_until_full(&routers)?;
+        results.add(self.case.advertisement, Program::Vipcast, advertisement_ms);
         results.add(self.case.memory, Program::Vipcast, resident_kib(&vipcast)?);
 
         let signalled_at = clock::now();
         vipcast.term()?;
-        results.add(self.case.withdrawal, Program::Vipcast, millis_until_empty(&routers, signalled_at)?);
+        let withdrawal_ms = millis_until_empty(&routers, signalled_at)?;
+        results.add(self.case.withdrawal, Program::Vipcast, withdrawal_ms);
 
         let status = vipcast.wait_exit(TIMEOUT)?;
-        results.add(&TABLE_UNBIND, Program::Vipcast, millis(signalled_at, clock::now()));
+        results.add(&TABLE_UNBIND, Program::Vipcast, millis_between(signalled_at, clock::now()));
         ensure!(status.success(), "vipcast exited with {status}");
         self.wait_unbound()
     }
@@ -144,13 +151,16 @@ impl<'a> Fixture<'a> {
         speaker.originate_all(node_ipv4(NODE), &vips())?;
 
         let routers = self.start_routers()?;
-        results.add(self.case.advertisement, Program::Gobgpd, self.millis_until_full(&routers)?);
-        let memory = resident_kib(speaker.processes().first().context("gobgpd is not running")?)?;
-        results.add(self.case.memory, Program::Gobgpd, memory);
+        let advertisement_ms = self.millis_until_full(&routers)?;
+        results.add(self.case.advertisement, Program::Gobgpd, advertisement_ms);
+        let processes = speaker.processes();
+        let gobgpd = processes.first().context("gobgpd is not running")?;
+        results.add(self.case.memory, Program::Gobgpd, resident_kib(gobgpd)?);
 
         let start = clock::now();
         speaker.delete_all()?;
-        results.add(self.case.withdrawal, Program::Gobgpd, millis_until_empty(&routers, start)?);
+        let withdrawal_ms = millis_until_empty(&routers, start)?;
+        results.add(self.case.withdrawal, Program::Gobgpd, withdrawal_ms);
         speaker.stop()
     }
 
@@ -161,7 +171,7 @@ impl<'a> Fixture<'a> {
         for (collector, host) in self.collectors().zip(&self.router_hosts) {
             routers.push(collector.start(host, &[node_address(NODE)])?);
         }
-        self.node.nft("delete table inet gate")?;
+        self.node.nft(DELETE_REJECT_BGP_TABLE)?;
         Ok(routers)
     }
 
@@ -176,7 +186,7 @@ impl<'a> Fixture<'a> {
             // Earlier attempts were rejected, so the last SYN started the session.
             let syn = syns.iter().rfind(|syn| syn.to == collector.address() && syn.at < full_at);
             let syn = syn.context("the node did not connect")?;
-            longest = longest.max(millis(syn.at, full_at));
+            longest = longest.max(millis_between(syn.at, full_at));
         }
         Ok(longest)
     }
@@ -207,7 +217,7 @@ fn count_logged_bindings(vipcast: &Process) -> Result<usize> {
 fn millis_until_empty(routers: &[Router], from: Duration) -> Result<f64> {
     let empty_times = wait_route_count(routers, 0)?;
     let last_empty_at = empty_times.into_iter().max().unwrap_or(from);
-    Ok(millis(from, last_empty_at))
+    Ok(millis_between(from, last_empty_at))
 }
 
 /// Waits until every router has this many routes, and returns the time at which each reached that number.

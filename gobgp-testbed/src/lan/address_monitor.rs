@@ -58,8 +58,20 @@ struct Span {
     end: Option<Duration>,
 }
 
+impl Span {
+    /// How long both spans were open between `from` and `now`.
+    fn overlap(self, other: Self, from: Duration, now: Duration) -> Duration {
+        let start = self.start.max(other.start).max(from);
+        let own_end = self.end.unwrap_or(now);
+        let other_end = other.end.unwrap_or(now);
+        let end = own_end.min(other_end).min(now);
+        end.saturating_sub(start)
+    }
+}
+
 fn start_monitor(node: &Host) -> Result<Process> {
     node.spawn("addresses", Path::new("/sbin/ip"), |command| {
+        // One line per change, with a timestamp. That has no time zone, so it must be in UTC for `parse_spans`.
         command.env("TZ", "UTC").args(["-ts", "-o", "monitor", "address"]);
     })
 }
@@ -74,8 +86,9 @@ fn parse_spans(output: &str, address: &str) -> Result<Vec<Span>> {
         let is_deleted = change.trim_start().starts_with("Deleted");
 
         // The kernel also reports each refresh of the address's lifetime, which does not start a new span.
-        match spans.last_mut().filter(|span| span.end.is_none()) {
-            Some(open_span) if is_deleted => open_span.end = Some(at),
+        let open_span = spans.last_mut().filter(|span| span.end.is_none());
+        match open_span {
+            Some(span) if is_deleted => span.end = Some(at),
             None if !is_deleted => spans.push(Span { start: at, end: None }),
             Some(_) | None => {}
         }
@@ -87,13 +100,11 @@ fn parse_spans(output: &str, address: &str) -> Result<Vec<Span>> {
 fn total_overlap(spans_by_node: &[Vec<Span>], from: Duration) -> Duration {
     let mut total = Duration::ZERO;
     for (index, spans) in spans_by_node.iter().enumerate() {
-        for other in spans_by_node.iter().skip(index + 1).flatten() {
+        // Only the later nodes are compared, so that each pair counts once.
+        let later_spans = spans_by_node.iter().skip(index + 1).flatten();
+        for other in later_spans {
             for span in spans {
-                let start = span.start.max(other.start).max(from);
-                // A span that is still open lasts until now.
-                let now = clock::now();
-                let end = span.end.unwrap_or(now).min(other.end.unwrap_or(now)).min(now);
-                total += end.saturating_sub(start);
+                total += span.overlap(*other, from, clock::now());
             }
         }
     }

@@ -35,11 +35,11 @@ pub struct Impact {
 
 impl fmt::Display for Impact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { near, far, lost, dual_owned, stale_replies } = self;
+        let Self { near: lan_outage, far: routed_outage, lost, dual_owned, stale_replies } = self;
         write!(
             f,
-            "outage {near:.1?} on the LAN, {far:.1?} behind the router; lost {lost}; dual ownership {dual_owned:.1?}; \
-             stale replies {stale_replies}"
+            "outage {lan_outage:.1?} on the LAN, {routed_outage:.1?} behind the router; lost {lost}; \
+             dual ownership {dual_owned:.1?}; stale replies {stale_replies}"
         )
     }
 }
@@ -60,13 +60,14 @@ impl Lan<'_> {
         let from = clock::now();
         self.inject(failure, holder)?;
         wait::until("a reply from another node", TIMEOUT, || takeover_reply(&lan_probe, holder, from))?;
+        // The leader resumes only after its lease has long expired.
         if failure == Failure::Frozen {
             sleep(FREEZE_DURATION.saturating_sub(clock::since(from)));
         }
         sleep(OBSERVATION);
 
         self.heal(failure, holder)?;
-        if matches!(self.speaker, Speaker::Other(_)) {
+        if matches!(self.speaker, Speaker::KubeVipCompatible(_)) {
             self.clean_up_kube_vip(holder)?;
         }
         self.settle(Duration::ZERO)?;
@@ -89,6 +90,7 @@ impl Lan<'_> {
         let min_tenure = if failure.needs_stable_holder() { STABLE_TENURE } else { Duration::ZERO };
         let holder = self.settle(min_tenure)?;
         if failure == Failure::EtcdLeaderLost {
+            // The etcd leader must be on the node that will lose power.
             let member_index = usize::from(holder) - 1;
             self.stacked_etcd()?.move_leader(member_index)?;
         }
@@ -108,7 +110,10 @@ impl Lan<'_> {
             Failure::ApiLost => self.cluster.site.lab.cut(&node, Net::Management, Cut::Both),
             Failure::NoCarrier => self.cluster.site.lab.drop_carrier(&node, Net::Data),
             Failure::ServerDead => self.cluster.server(holder)?.process()?.freeze(),
-            Failure::ServerKilled => self.cluster.server(holder).map(|server| server.kill()),
+            Failure::ServerKilled => {
+                self.cluster.server(holder)?.kill();
+                Ok(())
+            }
             Failure::SilentLink => self.cluster.site.lab.cut(&node, Net::Data, Cut::Both),
             Failure::AddressLost => self.cluster.site.lab.remove_address(&node, holder),
             // The etcd member keeps running without links, which its peers cannot distinguish from its death.
@@ -123,6 +128,7 @@ impl Lan<'_> {
         }
     }
 
+    /// Undoes [`Self::inject`], and restarts what it has stopped.
     fn heal(&mut self, failure: Failure, holder: u8) -> Result<()> {
         let node = self.cluster.site.node(holder)?.clone();
         match failure {
@@ -160,7 +166,8 @@ impl Lan<'_> {
             }
         }
 
-        if self.cluster.wait_leader(TIMEOUT)? != holder {
+        let leader = self.cluster.wait_leader(TIMEOUT)?;
+        if leader != holder {
             let address = format!("{}/32 dev {}", vip(), Net::Data.device());
             // The address is usually already unbound.
             let _ = self.cluster.site.node(holder)?.ip(&format!("address del {address}"));

@@ -10,8 +10,8 @@ use super::Failure;
 pub enum Speaker {
     /// vipcast.
     Vipcast(PathBuf),
-    /// Another program that accepts kube-vip's environment variables.
-    Other(PathBuf),
+    /// kube-vip, or another program that accepts its environment variables.
+    KubeVipCompatible(PathBuf),
     /// keepalived.
     Keepalived {
         /// The interval between VRRP advertisements, as a decimal number.
@@ -24,10 +24,10 @@ pub enum Speaker {
 impl Speaker {
     /// Whether it uses a Kubernetes Lease.
     pub(super) fn has_lease(&self) -> bool {
-        matches!(self, Self::Vipcast(_) | Self::Other(_))
+        matches!(self, Self::Vipcast(_) | Self::KubeVipCompatible(_))
     }
 
-    /// Whether the announcing node, and no other, binds the address.
+    /// Whether the announcing node, and no other, binds the address. MetalLB's speaker answers ARP requests itself.
     #[must_use]
     pub fn binds(&self) -> bool {
         !matches!(self, Self::Metallb)
@@ -42,8 +42,9 @@ impl Speaker {
             Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled | Failure::EtcdLeaderLost => {
                 self.has_lease()
             }
-            // kube-vip renews its Lease over the management network, which still works in these three cases.
-            Failure::NoCarrier => !matches!(self, Self::Other(_)),
+            // In the last three cases the management network still works, so kube-vip renews its Lease and keeps
+            // the address. A program fails over only if it notices the fault of the data link itself.
+            Failure::NoCarrier => !matches!(self, Self::KubeVipCompatible(_)),
             Failure::SilentLink => matches!(self, Self::Vipcast(_) | Self::Keepalived { .. }),
             Failure::AddressLost => matches!(self, Self::Vipcast(_)),
         }
@@ -54,7 +55,7 @@ impl fmt::Display for Speaker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Vipcast(_) => f.write_str("vipcast"),
-            Self::Other(path) => write!(f, "{}", path.file_name().unwrap_or(path.as_os_str()).display()),
+            Self::KubeVipCompatible(path) => write!(f, "{}", path.file_name().unwrap_or(path.as_os_str()).display()),
             Self::Keepalived { .. } => f.write_str("keepalived"),
             Self::Metallb => f.write_str("MetalLB"),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::case::Case;
-use super::samples::{Sample, Summary, csv, distinct, millis, parse, summary};
+use super::samples::{Sample, Summary, csv, distinct, format_millis, parse, summary};
 use super::{LIMIT, plot};
 use crate::bench::report;
 use crate::parts::outages::Outages;
@@ -20,6 +20,10 @@ best path changes. The predicted value is the worst case that `vipcast check` pr
 
 ";
 
+/// The text before and after the description of the test environment. [`redraw`] finds the description by them.
+const ENVIRONMENT_PREFIX: &str = "Measured with ";
+const ENVIRONMENT_SUFFIX: &str = ". Every run:";
+
 /// The worst-case outages that `vipcast check` prints for one variant of vipcast.
 pub(super) struct Prediction {
     pub program: String,
@@ -29,10 +33,10 @@ pub(super) struct Prediction {
 impl Prediction {
     /// The table cell for a case. It is empty if `vipcast check` has no row for it.
     fn cell(&self, case: Case) -> String {
-        match self.outages.get(case.predicted_as()) {
-            Some(Some(worst)) => worst.as_millis().to_string(),
-            Some(None) => "unbounded".to_owned(),
-            None => String::new(),
+        let Some(bound) = self.outages.get(case.predicted_as()) else { return String::new() };
+        match bound {
+            Some(worst) => worst.as_millis().to_string(),
+            None => "unbounded".to_owned(),
         }
     }
 }
@@ -54,8 +58,8 @@ pub(super) fn tables(samples: &[Sample], predictions: &[Prediction]) -> String {
 
 /// The table of one program, with a row per case and a column per router.
 fn render_table(samples: &[Sample], program: &str, prediction: Option<&Prediction>) -> String {
-    let program_samples = || samples.iter().filter(|sample| sample.program == program);
-    let routers = distinct(program_samples().map(|sample| sample.router.as_str()));
+    let program_samples: Vec<Sample> = samples.iter().filter(|sample| sample.program == program).cloned().collect();
+    let routers = distinct(program_samples.iter().map(|sample| sample.router.as_str()));
     let heading: String = routers.iter().map(|router| format!(" {router} |")).collect();
     let mut text = format!(
         "## {program}\n\n| case |{heading} runs | predicted |\n|---|{}---|---|\n",
@@ -66,21 +70,20 @@ fn render_table(samples: &[Sample], program: &str, prediction: Option<&Predictio
         let mut cells = String::new();
         let mut runs = 0;
         for router in &routers {
-            let is_in_cell =
-                |sample: &Sample| sample.program == program && sample.case == case && sample.router == *router;
-            let summary = summary(samples, is_in_cell);
+            let summary = summary(&program_samples, |sample| sample.case == case && sample.router == *router);
             let _ = write!(cells, " {} |", summary.map(format_summary).unwrap_or_default());
             runs = runs.max(summary.map_or(0, |summary| summary.runs));
         }
 
+        // A case that was not measured gets no row.
         if runs > 0 {
             let predicted_outage = prediction.map(|prediction| prediction.cell(case)).unwrap_or_default();
             let _ = writeln!(text, "| {case} |{cells} {runs} | {predicted_outage} |");
         }
     }
 
-    let stale_replies: usize = program_samples().map(|sample| sample.stale_replies).sum();
-    let moves = program_samples().map(|sample| sample.moves).max().unwrap_or_default();
+    let stale_replies: usize = program_samples.iter().map(|sample| sample.stale_replies).sum();
+    let moves = program_samples.iter().map(|sample| sample.moves).max().unwrap_or_default();
     let _ = writeln!(
         text,
         "\nStale replies from the old leader: {stale_replies}. Most leader changes per failure: {moves}.\n"
@@ -96,7 +99,7 @@ fn format_summary(Summary { median, worst, .. }: Summary) -> String {
 /// An outage in milliseconds. `None` is a run that did not recover within [`LIMIT`].
 fn format_outage(outage: Option<Duration>) -> String {
     match outage {
-        Some(time) => millis(time),
+        Some(time) => format_millis(time),
         None => format!("> {}", LIMIT.as_millis()),
     }
 }
@@ -104,7 +107,7 @@ fn format_outage(outage: Option<Duration>) -> String {
 /// Renders the report.
 pub(super) fn render_report(description: &str, samples: &[Sample], predictions: &[Prediction]) -> String {
     let mut text = INTRODUCTION.to_owned();
-    let _ = writeln!(text, "{ENVIRONMENT_PREFIX}{description}. Every run: [failover.csv](failover.csv).\n");
+    let _ = writeln!(text, "{ENVIRONMENT_PREFIX}{description}{ENVIRONMENT_SUFFIX} [failover.csv](failover.csv).\n");
     text.push_str("![Client outage by case, program and router](failover.svg)\n\n");
     text += &tables(samples, predictions);
     text.push_str("## Cases\n\n");
@@ -114,16 +117,19 @@ pub(super) fn render_report(description: &str, samples: &[Sample], predictions: 
     text
 }
 
-/// Prefix of the line that describes the test environment.
-const ENVIRONMENT_PREFIX: &str = "Measured with ";
-
 /// Regenerates the report and chart from the stored samples.
 pub(super) fn redraw(predictions: &[Prediction]) -> Result<()> {
     let samples = parse(&report::read("failover.csv")?)?;
     let document = report::read("failover.md")?;
-    let line = document.lines().find_map(|line| line.strip_prefix(ENVIRONMENT_PREFIX));
-    let description = line.and_then(|line| line.split_once(". Every run:")).map(|(description, _)| description);
-    write(description.context("failover.md has no line describing the test environment")?, &samples, predictions)
+    let description = find_description(&document).context("failover.md has no line describing the test environment")?;
+    write(description, &samples, predictions)
+}
+
+/// The description of the test environment in an earlier report. The CSV file does not have it.
+fn find_description(report: &str) -> Option<&str> {
+    let line = report.lines().find_map(|line| line.strip_prefix(ENVIRONMENT_PREFIX))?;
+    let (description, _) = line.split_once(ENVIRONMENT_SUFFIX)?;
+    Some(description)
 }
 
 /// Writes the report, the samples and the chart.

@@ -1,4 +1,5 @@
-//! Injects one fault at a time and waits for the cluster to converge between faults.
+//! Runs one case of the BGP failover benchmark: fails the leader, measures the outage behind each router, restores
+//! the node and waits for the cluster to converge.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -85,11 +86,12 @@ impl<'a> FailoverFixture<'a> {
     /// Fails the leader, waits for a successor, restores the node and waits for convergence.
     pub(super) fn run(&mut self, case: Case, run: u32) -> Result<Vec<Sample>> {
         let min_tenure = if case.needs_stable_leader() { STABLE_TENURE } else { Duration::ZERO };
-        let leader = self.settle(min_tenure)?;
+        let leader = self.wait_converged(min_tenure)?;
         // Without named successors, vipcast would wait for the lease to expire.
-        if self.subject.heartbeats {
+        if self.subject.has_heartbeats {
             heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
         }
+        // Each run fails the leader at another point between two renewals.
         sleep(PHASE * run);
         let transitions_before = self.lease_transitions()?;
         let clients = self.start_clients(leader)?;
@@ -100,10 +102,11 @@ impl<'a> FailoverFixture<'a> {
         let end = clock::now();
 
         self.heal(case, leader)?;
-        self.settle(Duration::ZERO)?;
+        self.wait_converged(Duration::ZERO)?;
         let moves = self.lease_transitions()?.saturating_sub(transitions_before);
 
-        // The pings ran until now, but only stale replies count after `end`.
+        // The outage is measured until `end`. Stale replies count until now, because the old leader's return can
+        // cause them.
         let mut samples = Vec::new();
         for (Client { router, probe }, takeover) in clients.iter().zip(takeovers) {
             let mut sample = self.unrecovered_sample(case, run, router, moves);
@@ -130,6 +133,7 @@ impl<'a> FailoverFixture<'a> {
         Sample { program, case, router: router.to_owned(), run, outage: None, stale_replies: 0, moves }
     }
 
+    /// How often the Lease has changed its holder.
     fn lease_transitions(&self) -> Result<u64> {
         Ok(self.cluster.lease()?.context("there is no Lease")?.transitions())
     }
@@ -150,12 +154,12 @@ impl<'a> FailoverFixture<'a> {
 
     /// Waits until all sessions are up and the leader has the best path and has led for `min_tenure`. Returns the
     /// leader.
-    fn settle(&self, min_tenure: Duration) -> Result<u8> {
+    fn wait_converged(&self, min_tenure: Duration) -> Result<u8> {
         self.routers.wait_sessions(self.subject)?;
         wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
             let leader = lease.holder_node()?;
-            self.routers.expect_toward(leader, self.subject)?;
+            self.routers.expect_forwarding_to(leader, self.subject)?;
             let tenure = lease.tenure()?;
             ensure!(tenure >= min_tenure, "n{leader} has held the lease for {tenure:?}");
             Ok(leader)
@@ -198,6 +202,7 @@ impl<'a> FailoverFixture<'a> {
                 Ok(())
             }
             Case::Frozen => self.speaker(leader)?.freeze(),
+            // A paused VM's kernel does not answer either, so the node is cut off too.
             Case::NodeFrozen => {
                 self.speaker(leader)?.freeze()?;
                 self.cluster.server(leader)?.process()?.freeze()?;
@@ -219,11 +224,13 @@ impl<'a> FailoverFixture<'a> {
         }
     }
 
+    /// Drops all of a node's frames on both networks.
     fn cut_off(&self, node: &Host) -> Result<()> {
         self.cluster.site.lab.cut(node, Net::Data, Cut::Both)?;
         self.cluster.site.lab.cut(node, Net::Management, Cut::Both)
     }
 
+    /// Undoes [`Self::inject`], and restarts what it has stopped.
     fn heal(&mut self, case: Case, leader: u8) -> Result<()> {
         let node = self.cluster.site.node(leader)?.clone();
         match case {
@@ -255,7 +262,8 @@ impl<'a> FailoverFixture<'a> {
 /// Whether the Lease has a holder other than this node.
 fn has_new_holder(api: &Api, old_leader: u8) -> Result<bool> {
     let Some(lease) = api.lease()? else { return Ok(false) };
-    Ok(!lease.holder().is_empty() && lease.holder() != format!("n{old_leader}"))
+    let is_released = lease.holder().is_empty();
+    Ok(!is_released && lease.holder() != format!("n{old_leader}"))
 }
 
 /// The time from `from` until gobgpd's best path led to a node other than `leader`, if it ever did.
@@ -263,6 +271,7 @@ fn time_to_new_path(rib: &Rib, leader: u8, from: Duration) -> Option<Duration> {
     let is_new_path = |change: &Change| {
         change.prefix == PREFIX && !change.is_withdrawal && change.next_hop != Some(node_address(leader))
     };
+    // The failover has ended, so a timeout of zero searches only the changes so far.
     let change = rib.wait("the next node's route", from, Duration::ZERO, is_new_path).ok()?;
     Some(change.at.saturating_sub(from))
 }

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 
 use super::case::Case;
 use super::samples::Sample;
@@ -27,6 +27,7 @@ const ADVERTISEMENT_INTERVAL: &str = "0.05";
 pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
     // The client's router only forwards, so BIRD itself does not run.
     let gateway = site.router_host(RouterKind::Bird)?;
+    // Dropping a process would kill it, so all are kept until the last run has ended.
     let mut processes = Vec::new();
     for number in node_numbers() {
         processes.push(keepalived::start(site.node(number)?, number, ADDRESS.into(), ADVERTISEMENT_INTERVAL)?);
@@ -36,7 +37,7 @@ pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
 
 /// Cuts off the master and reconnects it, while the client behind `router` pings the address.
 fn partition_master(site: &Site, router: &str, run: u32) -> Result<Sample> {
-    let master = settle(site)?;
+    let master = wait_one_master(site)?;
     sleep(PHASE * run);
     let probe = Probe::start(&site.lab.client, IpAddr::V4(ADDRESS), PING_INTERVAL)?;
     probe.set_realtime()?;
@@ -47,21 +48,21 @@ fn partition_master(site: &Site, router: &str, run: u32) -> Result<Sample> {
     for net in [Net::Data, Net::Management] {
         site.lab.cut(node, net, Cut::Both)?;
     }
-    let takeover = wait::until("a reply from another node", LIMIT, || {
+    let takeover_reply = wait::until("a reply from another node", LIMIT, || {
         probe.first_takeover_reply(master, from)?.context("no other node replied")
     });
     // A timeout is a result, not an error: the sample records that traffic did not recover.
-    let takeover = takeover.ok().map(|reply| reply.received);
+    let takeover_at = takeover_reply.ok().map(|reply| reply.received);
     sleep(OBSERVATION);
-    let outage = if takeover.is_some() { Some(probe.longest_gap(from, clock::now())?) } else { None };
+    let outage = if takeover_at.is_some() { Some(probe.longest_gap(from, clock::now())?) } else { None };
 
     site.lab.heal_all()?;
-    let final_master = settle(site)?;
+    let final_master = wait_one_master(site)?;
     // The old master can send stale replies after it is reconnected.
     sleep(OBSERVATION);
 
     let replies = probe.replies()?;
-    let stale_replies = takeover.map_or(0, |takeover| count_stale(&replies, master, takeover));
+    let stale_replies = takeover_at.map_or(0, |at| count_stale(&replies, master, at));
     // VRRP has no counter of transitions. If the old master has the address again, it has moved away and back.
     let moves = if final_master == master { 2 } else { 1 };
     println!("  cut-off, run {run}: n{master}; {outage:?}; stale replies {stale_replies}");
@@ -76,8 +77,8 @@ fn partition_master(site: &Site, router: &str, run: u32) -> Result<Sample> {
     })
 }
 
-/// Waits until exactly one node has the address, and returns it.
-fn settle(site: &Site) -> Result<u8> {
+/// Waits until exactly one node has the address, and returns that node.
+fn wait_one_master(site: &Site) -> Result<u8> {
     wait::until("one master", TIMEOUT, || {
         let mut masters = Vec::new();
         for number in node_numbers() {
@@ -85,7 +86,7 @@ fn settle(site: &Site) -> Result<u8> {
                 masters.push(number);
             }
         }
-        ensure!(masters.len() == 1, "the address is on {masters:?}");
-        masters.first().copied().context("no master")
+        let [master] = masters[..] else { bail!("the address is on {masters:?}") };
+        Ok(master)
     })
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::case::Case;
 use super::samples::{Sample, distinct, summary};
+use crate::bench::statistics::as_millis;
 
 /// The start of the axis. Shorter outages are drawn there too.
 const SHORTEST_MS: f64 = 1.0;
@@ -20,6 +21,20 @@ const FIRST_ROW_Y: f64 = 34.0;
 const ROW_HEIGHT: f64 = 17.0;
 /// The vertical space between two cases.
 const CASE_GAP: f64 = 12.0;
+/// The space between a row's label and the axis.
+const LABEL_GAP: f64 = 10.0;
+/// How far the baseline of a row's label lies below the row's center.
+const LABEL_BASELINE_OFFSET: f64 = 4.0;
+/// The baseline of the axis labels.
+const AXIS_LABEL_Y: f64 = 14.0;
+/// The distance from the end of the rows to the baseline of the caption.
+const CAPTION_GAP: f64 = 26.0;
+/// Room for the last axis label, which is centered on the end of the axis.
+const RIGHT_MARGIN: f64 = 30.0;
+const BOTTOM_MARGIN: f64 = 14.0;
+const DOT_RADIUS: f64 = 3.5;
+const MEDIAN_BAR_WIDTH: f64 = 2.0;
+const MEDIAN_BAR_HEIGHT: f64 = 14.0;
 /// One color per program.
 const COLORS: [&str; 5] = ["#1f6fb2", "#d1701d", "#3a8f4d", "#8450a8", "#666666"];
 
@@ -35,12 +50,12 @@ struct Row<'a> {
 /// Renders the chart.
 pub(super) fn svg(samples: &[Sample]) -> String {
     let (rows, height) = lay_out_rows(samples);
-    let bottom = height + 26.0;
+    let caption_y = height + CAPTION_GAP;
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{:.0}\" height=\"{:.0}\" font-family=\"sans-serif\" \
          font-size=\"11\">\n<rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n",
-        LABEL_WIDTH + AXIS_LENGTH + 30.0,
-        bottom + 14.0,
+        LABEL_WIDTH + AXIS_LENGTH + RIGHT_MARGIN,
+        caption_y + BOTTOM_MARGIN,
     );
 
     draw_axis(&mut text, height);
@@ -53,7 +68,7 @@ pub(super) fn svg(samples: &[Sample]) -> String {
 
     let _ = writeln!(
         text,
-        "<text x=\"{LABEL_WIDTH}\" y=\"{bottom}\">Longest client outage. Dots are runs, bars are medians, and empty \
+        "<text x=\"{LABEL_WIDTH}\" y=\"{caption_y}\">Longest client outage. Dots are runs, bars are medians, and empty \
          dots did not recover.</text>\n</svg>"
     );
     text
@@ -64,8 +79,8 @@ fn lay_out_rows(samples: &[Sample]) -> (Vec<Row<'_>>, f64) {
     let mut rows = Vec::new();
     let mut y = FIRST_ROW_Y;
     for case in Case::ALL {
-        let case_samples = || samples.iter().filter(|sample| sample.case == case);
-        let series = distinct(case_samples().map(|sample| (sample.program.as_str(), sample.router.as_str())));
+        let case_samples = samples.iter().filter(|sample| sample.case == case);
+        let series = distinct(case_samples.map(|sample| (sample.program.as_str(), sample.router.as_str())));
         if series.is_empty() {
             continue;
         }
@@ -85,7 +100,7 @@ fn draw_axis(text: &mut String, height: f64) {
         let _ = writeln!(
             text,
             "<line x1=\"{x:.1}\" y1=\"{:.1}\" x2=\"{x:.1}\" y2=\"{height:.1}\" stroke=\"#dddddd\"/>\
-             <text x=\"{x:.1}\" y=\"14\" text-anchor=\"middle\">{label}</text>",
+             <text x=\"{x:.1}\" y=\"{AXIS_LABEL_Y}\" text-anchor=\"middle\">{label}</text>",
             FIRST_ROW_Y - ROW_HEIGHT,
         );
     }
@@ -94,7 +109,7 @@ fn draw_axis(text: &mut String, height: f64) {
 /// The horizontal position of an outage. `None` is a run that never recovered.
 fn x_position(outage: Option<Duration>) -> f64 {
     let share = outage.map_or(1.0, |time| {
-        let decades = (time.as_secs_f64() * 1000.0).max(SHORTEST_MS).log10();
+        let decades = as_millis(time).max(SHORTEST_MS).log10();
         (decades / f64::from(DECADES)).min(1.0)
     });
     LABEL_WIDTH + AXIS_LENGTH * share
@@ -107,25 +122,26 @@ fn draw_row(text: &mut String, row: &Row<'_>, color: &str, samples: &[Sample]) {
     let _ = writeln!(
         text,
         "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{case}: {}, {router}</text>",
-        LABEL_WIDTH - 10.0,
-        y + 4.0,
+        LABEL_WIDTH - LABEL_GAP,
+        y + LABEL_BASELINE_OFFSET,
         escape_xml(program),
     );
     for sample in samples.iter().filter(|sample| is_in_row(sample)) {
         let fill = if sample.outage.is_some() { color } else { "none" };
         let _ = writeln!(
             text,
-            "<circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"3.5\" fill=\"{fill}\" fill-opacity=\"0.5\" stroke=\"{color}\" \
-             stroke-opacity=\"0.6\"/>",
+            "<circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"{DOT_RADIUS}\" fill=\"{fill}\" fill-opacity=\"0.5\" \
+             stroke=\"{color}\" stroke-opacity=\"0.6\"/>",
             x_position(sample.outage),
         );
     }
     if let Some(summary) = summary(samples, is_in_row) {
         let _ = writeln!(
             text,
-            "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"2\" height=\"14\" fill=\"{color}\"/>",
-            x_position(summary.median) - 1.0,
-            y - 7.0,
+            "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"{MEDIAN_BAR_WIDTH}\" height=\"{MEDIAN_BAR_HEIGHT}\" \
+             fill=\"{color}\"/>",
+            x_position(summary.median) - MEDIAN_BAR_WIDTH / 2.0,
+            y - MEDIAN_BAR_HEIGHT / 2.0,
         );
     }
 }

@@ -10,7 +10,7 @@ use crate::bench::TIMEOUT;
 use crate::fabric::{Fabric, Layout, Leaf};
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_numbers};
-use crate::parts::bfd::Session;
+use crate::parts::bfd::{Bfd, Session};
 use crate::parts::rib::Rib;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::scenarios::bfd::FAST;
@@ -24,7 +24,7 @@ const FRR_CLIENT_HOST: u8 = 11;
 pub(super) enum Topology {
     /// On one LAN with all routers.
     Lan,
-    /// In three racks.
+    /// In three racks, each with a leaf router that is its node's only peer.
     Fabric,
 }
 
@@ -41,31 +41,38 @@ pub(super) enum Routers {
 }
 
 impl Routers {
+    /// Starts the routers with real-time scheduling, so that they do not wait for the API servers' CPU time.
     pub(super) fn start(site: &mut Site, subject: &Subject, topology: Topology) -> Result<Self> {
-        let bfd = if subject.standby { Some(FAST) } else { None };
-        if topology == Topology::Fabric {
-            let fabric = Fabric::start(site, Layout { hold: HOLD, bfd, ..Layout::THREE_RACKS })?;
-            for router in fabric.routers() {
-                router.set_realtime()?;
-            }
-            return Ok(Self::Fabric(fabric));
+        let bfd = if subject.has_standby_routes { Some(FAST) } else { None };
+        match topology {
+            Topology::Lan => Self::start_lan(site, subject, bfd),
+            Topology::Fabric => Self::start_fabric(site, bfd),
         }
+    }
 
+    fn start_fabric(site: &mut Site, bfd: Option<Bfd>) -> Result<Self> {
+        let fabric = Fabric::start(site, Layout { hold: HOLD, bfd, ..Layout::THREE_RACKS })?;
+        for router in fabric.routers() {
+            router.set_realtime()?;
+        }
+        Ok(Self::Fabric(fabric))
+    }
+
+    fn start_lan(site: &mut Site, subject: &Subject, bfd: Option<Bfd>) -> Result<Self> {
+        // A switch to a standby route can take only some 15 ms, to which zebra's batching would add 10 ms.
+        let no_zebra_batching = subject.has_standby_routes;
         let mut routers = Vec::new();
         for &kind in subject.routers() {
             let neighbors = node_numbers().map(|node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
-            let conf =
-                RouterConfig { hold: HOLD, neighbors, no_zebra_batching: subject.standby, ..RouterConfig::new(kind) };
+            let conf = RouterConfig { hold: HOLD, neighbors, no_zebra_batching, ..RouterConfig::new(kind) };
             let router = site.router(kind, conf)?;
             router.set_realtime()?;
             routers.push(router);
         }
 
         let gobgpd = routers.iter().find(|router| router.kind() == RouterKind::Gobgpd);
-        let rib = match gobgpd {
-            Some(router) => Some(Rib::watch(router)?),
-            None => None,
-        };
+        let rib = gobgpd.map(|router| Rib::watch(router)).transpose()?;
+
         let frr_client = site.lab.host("client-frr", &[(Net::Client, FRR_CLIENT_HOST)])?;
         frr_client.ip(&format!("route add default via {}", Net::Client.v4(RouterKind::Frr.number())))?;
         Ok(Self::Lan { routers, rib, frr_client })
@@ -97,8 +104,8 @@ impl Routers {
         }
         for (router, address) in node_numbers().flat_map(|node| self.peers_of(node)) {
             router.wait_established(address, TIMEOUT)?;
-            if subject.standby {
-                // Until BFD is up, only the next leader moves the traffic.
+            if subject.has_standby_routes {
+                // Until BFD is up, a silent failure would not make the router switch to a standby route.
                 router.wait_bfd(address, "up", TIMEOUT, Session::is_up)?;
             }
         }
@@ -106,14 +113,14 @@ impl Routers {
     }
 
     /// Asserts that the routers forward to the leader, and have no routes of other nodes except standby routes.
-    pub(super) fn expect_toward(&self, leader: u8, subject: &Subject) -> Result<()> {
+    pub(super) fn expect_forwarding_to(&self, leader: u8, subject: &Subject) -> Result<()> {
         for node in node_numbers() {
             for (router, address) in self.peers_of(node) {
                 let paths = router.paths(PREFIX)?;
                 let path = paths.iter().find(|path| path.next_hop == address);
                 let is_expected = if node == leader {
                     path.is_some_and(|path| path.best)
-                } else if subject.standby {
+                } else if subject.has_standby_routes {
                     path.is_some_and(|path| !path.best)
                 } else {
                     path.is_none()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::case::Case;
+use crate::bench::statistics::as_millis;
 
 /// The impact of one failure on the client behind one router.
 #[derive(Debug, Clone, PartialEq)]
@@ -60,16 +61,17 @@ pub(super) fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
 }
 
 /// Formats milliseconds, with one decimal below 10.
-pub(super) fn millis(time: Duration) -> String {
-    let millis = time.as_secs_f64() * 1000.0;
+pub(super) fn format_millis(time: Duration) -> String {
+    let millis = as_millis(time);
     if millis < 10.0 { format!("{millis:.1}") } else { format!("{millis:.0}") }
 }
 
-/// Formats the samples as CSV, one per line.
+/// Formats the samples as CSV, one per line. `silence_ms` is the outage, which is empty if traffic did not recover, and
+/// `strays` is the number of stale replies.
 pub(super) fn csv(samples: &[Sample]) -> String {
     let mut text = "program,case,router,run,silence_ms,strays,moves\n".to_owned();
     for Sample { program, case, router, run, outage, stale_replies, moves } in samples {
-        let outage = outage.map(|time| format!("{:.1}", time.as_secs_f64() * 1000.0)).unwrap_or_default();
+        let outage = outage.map(|time| format!("{:.1}", as_millis(time))).unwrap_or_default();
         let _ = writeln!(text, "\"{program}\",{case},{router},{run},{outage},{stale_replies},{moves}");
     }
     text
@@ -77,7 +79,8 @@ pub(super) fn csv(samples: &[Sample]) -> String {
 
 /// Parses the output of [`csv`].
 pub(super) fn parse(text: &str) -> Result<Vec<Sample>> {
-    text.lines().skip(1).map(|line| parse_line(line).with_context(|| format!("invalid sample: {line:?}"))).collect()
+    let lines_after_header = text.lines().skip(1);
+    lines_after_header.map(|line| parse_line(line).with_context(|| format!("invalid sample: {line:?}"))).collect()
 }
 
 fn parse_line(line: &str) -> Option<Sample> {

@@ -13,6 +13,10 @@ use crate::paths;
 
 /// The hold time on both sides, in seconds.
 pub(super) const HOLD: u16 = 9;
+/// A third of the hold time, as RFC 4271 §10 suggests.
+const KEEPALIVE_INTERVAL: u16 = HOLD / 3;
+/// The exit code of `vipcast check` for an invalid configuration.
+const EXIT_INVALID_CONFIG: i32 = 1;
 /// The fields that follow a peer's address and AS in `bgp_peers`: no password, and not multihop.
 const PLAIN_PEER_OPTIONS: &str = "::false";
 /// Like [`PLAIN_PEER_OPTIONS`], with port 179 and BFD at 50 ms × 3.
@@ -24,24 +28,25 @@ pub(super) struct Subject {
     /// The name in the reports.
     pub name: String,
     pub program: PathBuf,
-    /// Whether standby routes and BFD are enabled.
-    pub standby: bool,
+    /// Whether the followers advertise the VIP too, with less preferred routes. BFD is then on, so that a router
+    /// switches to one of them as soon as the leader's session fails.
+    pub has_standby_routes: bool,
     /// Whether it is vipcast, which reports when it is ready for an early takeover.
-    pub heartbeats: bool,
+    pub has_heartbeats: bool,
 }
 
 impl Subject {
     /// vipcast with and without standby routes.
     pub(super) fn vipcasts() -> Result<Vec<Self>> {
         let program = paths::vipcast()?;
-        let plain = Self { name: "vipcast".to_owned(), program, standby: false, heartbeats: true };
-        let with_standby = Self { name: "vipcast with standby".to_owned(), standby: true, ..plain.clone() };
+        let plain = Self { name: "vipcast".to_owned(), program, has_standby_routes: false, has_heartbeats: true };
+        let with_standby = Self { name: "vipcast with standby".to_owned(), has_standby_routes: true, ..plain.clone() };
         Ok(vec![plain, with_standby])
     }
 
-    /// The routers that it peers with. The testbed has no BFD for gobgpd.
+    /// The routers that it peers with. A subject with standby routes uses BFD, which the testbed lacks for gobgpd.
     pub(super) fn routers(&self) -> &'static [RouterKind] {
-        if self.standby {
+        if self.has_standby_routes {
             &[RouterKind::Bird, RouterKind::Frr]
         } else {
             &[RouterKind::Gobgpd, RouterKind::Bird, RouterKind::Frr]
@@ -50,18 +55,20 @@ impl Subject {
 
     /// The variables for announcing the VIP from this node, in addition to [`kubevip::control_plane_variables`].
     pub(super) fn settings(&self, number: u8) -> Environment {
-        let options = if self.standby { BFD_PEER_OPTIONS } else { PLAIN_PEER_OPTIONS };
-        let peers: Vec<String> =
-            self.routers().iter().map(|router| format!("{}:{}{options}", router.address(), router.asn())).collect();
+        let options = if self.has_standby_routes { BFD_PEER_OPTIONS } else { PLAIN_PEER_OPTIONS };
+        let mut peers = Vec::new();
+        for router in self.routers() {
+            peers.push(format!("{}:{}{options}", router.address(), router.asn()));
+        }
 
         let mut environment = kubevip::bgp_variables(number, &peers.join(","));
         environment.extend(kubevip::lease_variables(Timing::FAST));
         environment.extend([
             variable("vip_arp", "false"),
             variable("bgp_hold_time", HOLD),
-            variable("bgp_keepalive_interval", HOLD / 3),
+            variable("bgp_keepalive_interval", KEEPALIVE_INTERVAL),
         ]);
-        if self.standby {
+        if self.has_standby_routes {
             environment.push(variable("bgp_standby", "true"));
         }
         environment
@@ -69,14 +76,21 @@ impl Subject {
 
     /// The outages that `vipcast check` predicts for this configuration.
     pub(super) fn outages(&self) -> Result<Outages> {
-        let mut environment = kubevip::control_plane_variables(1, Path::new("/etc/kubernetes/admin.conf"));
-        environment.extend(self.settings(1));
+        // All nodes have the same timers, so any node will do.
+        let node = 1;
+        let mut environment = kubevip::control_plane_variables(node, Path::new("/etc/kubernetes/admin.conf"));
+        environment.extend(self.settings(node));
 
         let mut command = Command::new(&self.program);
-        let output = command.args(["check", "--offline"]).env_clear().envs(environment).output()?;
+        command.args(["check", "--offline"]).env_clear().envs(environment);
+        let output = command.output()?;
         let stdout = String::from_utf8(output.stdout)?;
-        // Exit code 1 means that the configuration is invalid. Other findings do not affect the table.
-        ensure!(output.status.code() != Some(1), "vipcast check exited with {}:\n{stdout}", output.status);
+        // Other findings do not affect the table.
+        ensure!(
+            output.status.code() != Some(EXIT_INVALID_CONFIG),
+            "vipcast check exited with {}:\n{stdout}",
+            output.status
+        );
         outages::parse(&stdout)
     }
 }

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::Subject;
-use crate::bench::median_and_worst;
+use super::options::Subject;
+use crate::bench::statistics::{as_millis, median_and_worst};
 use crate::lan::{Failure, Impact, Speaker};
 
 pub(super) const INTRODUCTION: &str = "\
@@ -23,8 +23,8 @@ pub(super) struct Measurements {
     pub impacts: Vec<(Failure, Impact)>,
     /// The time from start to the first reply, in each run.
     pub starts: Vec<Duration>,
-    /// The idle cost of the leader and of one follower. Empty if that case was not selected.
-    pub idle: Vec<IdleCost>,
+    /// `None` if that case was not selected.
+    pub idle: Option<IdleCosts>,
 }
 
 impl Measurements {
@@ -33,11 +33,16 @@ impl Measurements {
     }
 }
 
+/// The resource use of the idle leader and of one idle follower.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct IdleCosts {
+    pub leader: IdleCost,
+    pub follower: IdleCost,
+}
+
 /// The resource use of an idle process.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct IdleCost {
-    /// "leader" or "follower".
-    pub role: &'static str,
     pub resident_kib: u64,
     pub cpu_percent: f64,
 }
@@ -46,10 +51,10 @@ pub(super) struct IdleCost {
 pub(super) fn section(subject: &Subject, results: &Measurements) -> String {
     let Subject { name, speaker, .. } = subject;
     let Some((first_failure, _)) = results.impacts.first() else {
-        if results.idle.is_empty() {
-            return format!("\n## {name}\n\nNone of the selected cases applies.\n");
-        }
-        return format!("\n## {name}\n\n{}", format_idle_costs(&results.idle));
+        return match results.idle {
+            Some(costs) => format!("\n## {name}\n\n{}", format_idle_costs(costs)),
+            None => format!("\n## {name}\n\nNone of the selected cases applies.\n"),
+        };
     };
     // The failures are interleaved, so the first one has been injected in every run.
     let runs = results.impacts_of(*first_failure).len();
@@ -72,7 +77,10 @@ pub(super) fn section(subject: &Subject, results: &Measurements) -> String {
             format_median_and_worst(results.starts.clone())
         );
     }
-    text + &format_idle_costs(&results.idle)
+    if let Some(costs) = results.idle {
+        text += &format_idle_costs(costs);
+    }
+    text
 }
 
 /// The cells that summarize all runs of one failure.
@@ -90,9 +98,9 @@ fn format_cells(speaker: &Speaker, impacts: &[Impact]) -> String {
     format!("{lan_outage} | {routed_outage} | {dual_owned} | at most {lost} | {stale_replies}")
 }
 
-fn format_idle_costs(costs: &[IdleCost]) -> String {
+fn format_idle_costs(costs: IdleCosts) -> String {
     let mut text = String::new();
-    for IdleCost { role, resident_kib, cpu_percent } in costs {
+    for (role, IdleCost { resident_kib, cpu_percent }) in [("leader", costs.leader), ("follower", costs.follower)] {
         let _ = writeln!(text, "Idle {role}: {resident_kib} KiB resident, {cpu_percent:.2} % of a core.");
     }
     text
@@ -101,7 +109,7 @@ fn format_idle_costs(costs: &[IdleCost]) -> String {
 /// Median and worst, in milliseconds.
 fn format_median_and_worst(times: Vec<Duration>) -> String {
     let (median, worst) = median_and_worst(times).unwrap_or_default();
-    format!("{:.0} ({:.0})", median.as_secs_f64() * 1000.0, worst.as_secs_f64() * 1000.0)
+    format!("{:.0} ({:.0})", as_millis(median), as_millis(worst))
 }
 
 #[cfg(test)]

@@ -11,8 +11,9 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::api_meter::{ApiMeter, describe_idle};
 use super::{Options, Program, START_LIMIT, fleet, print_row};
+use crate::bench::TIMEOUT;
+use crate::bench::statistics::millis_between;
 use crate::bench::usage::{CpuMeter, cpu_percent, resident_megabytes};
-use crate::bench::{TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::json::Lookup as _;
@@ -25,12 +26,17 @@ use crate::parts::{kubevip, metallb};
 use crate::process::Process;
 use crate::{clock, lan, wait};
 
+/// The default numbers of Services.
 const SIZES: [u32; 2] = [10, 2000];
+/// The node that owns all addresses at the start.
+const FIRST_OWNER: u8 = 1;
+/// The node that takes them over. In further failovers, the two take turns.
+const SECOND_OWNER: u8 = 2;
 /// The window for CPU time: one period of vipcast's address verification.
 const WINDOW: Duration = Duration::from_secs(15);
 /// The observer's number on the data network.
 const OBSERVER_HOST: u8 = 70;
-/// All addresses are requested this many times.
+/// The number of *sweeps* while idle. A sweep sends one ARP request for each address.
 const SWEEPS: usize = 5;
 /// The number of failovers of vipcast. Those of the other programs take too long to repeat.
 const FAILOVERS: usize = 3;
@@ -78,34 +84,34 @@ struct Speaker {
 }
 
 impl Trial<'_> {
+    /// Runs all steps, and returns the line to print.
     fn measure(&self) -> Result<String> {
-        let (mut owner, start) = self.measure_start()?;
-        let idle = self.measure_idle(&owner)?;
+        let (mut owner, start_result) = self.measure_start()?;
+        let idle_result = self.measure_idle(&owner)?;
 
         let mut failovers = Vec::new();
-        // n1 and n2 take turns as the owner.
-        let count = if self.program == Program::Vipcast { FAILOVERS } else { 1 };
-        for _ in 0..count {
-            let other_node = if owner.node == 1 { 2 } else { 1 };
+        let failover_count = if self.program == Program::Vipcast { FAILOVERS } else { 1 };
+        for _ in 0..failover_count {
+            let other_node = if owner.node == FIRST_OWNER { SECOND_OWNER } else { FIRST_OWNER };
             let successor = self.start(other_node)?;
             let failover = self.measure_failover(&owner, &successor);
-            failovers.push(failover.with_context(|| format!("{start}; {idle}; the failover failed"))?);
+            failovers.push(failover.with_context(|| format!("{start_result}; {idle_result}; the failover failed"))?);
             owner = successor;
         }
-        Ok(format!("{start}; {idle}; power loss: {}", failovers.join(", ")))
+        Ok(format!("{start_result}; {idle_result}; power loss: {}", failovers.join(", ")))
     }
 
-    /// Starts the program on n1, and measures the time and CPU that it takes to announce all addresses.
+    /// Starts the program on [`FIRST_OWNER`], and measures the time and CPU that it takes to announce all addresses.
     fn measure_start(&self) -> Result<(Speaker, String)> {
         let mut api_meter = ApiMeter::new(&self.cluster.servers)?;
         // Discard earlier packets.
         self.observer.take_packets()?;
         let started_at = clock::now();
-        let owner = self.start(1)?;
+        let owner = self.start(FIRST_OWNER)?;
         let mut meter = CpuMeter::new(&owner.process)?;
 
         let announce_seconds = match self.observer.wait_announced(owner.node, self.addresses, START_LIMIT) {
-            Ok((_, last)) => millis(started_at, last) / 1000.0,
+            Ok((_, last_announced_at)) => last_announced_at.saturating_sub(started_at).as_secs_f64(),
             Err(error) => {
                 owner.process.alive()?;
                 let megabytes = resident_megabytes(&owner.process)?;
@@ -124,6 +130,7 @@ impl Trial<'_> {
         Ok((owner, text))
     }
 
+    /// Waits until every Service has its address in its status.
     fn wait_statuses(&self) -> Result<()> {
         let api = self.cluster.api(1)?;
         wait::until("the status of all Services", TIMEOUT, || {
@@ -197,23 +204,27 @@ impl Trial<'_> {
             self.cluster.site.lab.heal_all()?;
             self.observer.wait_owner(successor.node, self.addresses, TIMEOUT)?;
         }
-        let first_ms = millis(failed_at, first_announced);
-        let last_ms = millis(failed_at, last_announced);
+        let first_ms = millis_between(failed_at, first_announced);
+        let last_ms = millis_between(failed_at, last_announced);
         Ok(format!("{} moved in {first_ms:.0} to {last_ms:.0} ms", moved_addresses.len()))
     }
 
     /// Waits until the second node is ready to take over, and the cluster is idle.
     fn wait_joined(&self, owner: &Speaker) -> Result<()> {
         if self.program == Program::Vipcast {
+            // Only two nodes run, so the owner can name only one successor.
             let successor_count = 1;
             heartbeats::wait_ready(&owner.process, Role::ServiceOwner, successor_count, TIMEOUT)?;
         } else {
+            // The other programs report nothing comparable to vipcast's successors.
             sleep(JOIN_TIME);
         }
-        ApiMeter::new(&self.cluster.servers)?.wait_idle(clock::now() + FAILOVER_LIMIT)?;
+        let mut api_meter = ApiMeter::new(&self.cluster.servers)?;
+        api_meter.wait_idle(clock::now() + FAILOVER_LIMIT)?;
         self.wait_announcements_end()
     }
 
+    /// Starts the program on a node, for Services only.
     fn start(&self, number: u8) -> Result<Speaker> {
         let cluster = self.cluster;
         let node = cluster.site.node(number)?;
@@ -238,8 +249,8 @@ impl Trial<'_> {
         self.cluster.site.lab.heal_all()?;
         self.cluster.delete_all(LEASES)?;
         if self.program == Program::KubeVip {
-            self.remove_addresses(1)?;
-            self.remove_addresses(2)?;
+            self.remove_addresses(FIRST_OWNER)?;
+            self.remove_addresses(SECOND_OWNER)?;
         }
 
         // A killed vipcast's addresses expire in the kernel. One of them stands for all.

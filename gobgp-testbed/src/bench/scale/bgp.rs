@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::api_meter::{ApiMeter, describe_idle};
 use super::fleet::EndpointChange;
-use super::{Options, Program, START_LIMIT, fleet, nodes, print_row};
+use super::{Options, Program, START_LIMIT, fleet, print_row, specs};
 use crate::bench::usage::{CpuMeter, cpu_percent, resident_megabytes};
 use crate::bench::{TIMEOUT, collector};
 use crate::cluster::Cluster;
@@ -19,10 +19,13 @@ use crate::parts::{kubevip, metallb};
 use crate::process::Process;
 use crate::{clock, lan, wait};
 
+/// The node that runs the program.
+const NODE: u8 = 1;
+/// The default numbers of Services.
 const SIZES: [u32; 2] = [500, 5000];
 /// The window for CPU time. No address is bound, so none is verified periodically.
 const WINDOW: Duration = Duration::from_secs(10);
-/// The minimum interval between route changes. No two of them share a batch.
+/// The minimum interval between route changes, so that a program cannot batch two of them.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(150);
 /// The number of the Service whose route changes.
 const CHANGING_SERVICE: u32 = 0;
@@ -30,11 +33,10 @@ const CHANGING_SERVICE: u32 = 0;
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
-    let api = cluster.api(1)?;
-    let bird = cluster.site.router(
-        RouterKind::Bird,
-        RouterConfig { hold: collector::HOLD, no_kernel_routes: true, ..RouterConfig::new(RouterKind::Bird) },
-    )?;
+    let api = cluster.api(NODE)?;
+    // BIRD only counts the routes, as a route collector does.
+    let config = RouterConfig { hold: collector::HOLD, no_kernel_routes: true, ..RouterConfig::new(RouterKind::Bird) };
+    let bird = cluster.site.router(RouterKind::Bird, config)?;
     prepare_metallb(cluster, &bird)?;
 
     let mut created_count = 0;
@@ -46,6 +48,7 @@ pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
         for program in options.programs() {
             let result = measure_program(cluster, &bird, program, size);
             print_row(cluster, program, size, result)?;
+            // The program has been killed, and the next one must start with an empty table.
             wait_routes(&bird, 0, TIMEOUT)?;
             // A failed measurement may have left the endpoint removed.
             fleet::change_endpoint(&api, CHANGING_SERVICE, EndpointChange::Add)?;
@@ -56,8 +59,9 @@ pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
 
 /// Creates MetalLB's objects, with a BGP session to BIRD in place of layer 2 mode.
 fn prepare_metallb(cluster: &Cluster, bird: &Router) -> Result<()> {
-    let api = cluster.api(1)?;
+    let api = cluster.api(NODE)?;
     fleet::prepare_metallb(cluster)?;
+    // That has created an L2Advertisement called `lan`.
     api.delete(&format!("{}/lan", metallb::collection("l2advertisements")))?;
 
     let metadata = json!({"name": "bird"});
@@ -78,12 +82,14 @@ fn measure_program(cluster: &Cluster, bird: &Router, program: Program, size: u32
         bail!("did not converge in {} s: {} routes, {megabytes:.1} MB", START_LIMIT.as_secs(), bird.count()?);
     }
     let start_seconds = clock::since(started_at).as_secs_f64();
-    let idle_at = ApiMeter::new(&cluster.servers)?.wait_idle(started_at + START_LIMIT)?;
+
+    let mut api_meter = ApiMeter::new(&cluster.servers)?;
+    let idle_at = api_meter.wait_idle(started_at + START_LIMIT)?;
     let api_idle = describe_idle(started_at, idle_at);
     sleep(SETTLE_TIME);
 
     let idle_percent = cpu_percent(&process, WINDOW)?;
-    let changes = change_routes(&cluster.api(1)?, bird, &process, size)?;
+    let changes = change_routes(&cluster.api(NODE)?, bird, &process, size)?;
     let per_change = changes.cpu_millis_each(idle_percent);
     let megabytes = resident_megabytes(&process)?;
     Ok(format!(
@@ -115,11 +121,12 @@ fn change_routes(api: &Api, bird: &Router, process: &Process, size: u32) -> Resu
     let mut meter = CpuMeter::new(process)?;
     let mut changes = RouteChanges { count: 0, elapsed: Duration::ZERO, cpu: Duration::ZERO };
     while changes.elapsed < WINDOW {
-        for (change, routes) in [(EndpointChange::Remove, size - 1), (EndpointChange::Add, size)] {
+        // A Service without endpoints is not advertised.
+        for (change, route_count) in [(EndpointChange::Remove, size - 1), (EndpointChange::Add, size)] {
             let from = clock::now();
             fleet::change_endpoint(api, CHANGING_SERVICE, change)?;
             sleep(CHANGE_INTERVAL.saturating_sub(clock::since(from)));
-            wait_routes(bird, routes, WINDOW)?;
+            wait_routes(bird, route_count, WINDOW)?;
             changes.count += 1;
         }
         changes.cpu = meter.read()?;
@@ -136,20 +143,20 @@ fn wait_routes(bird: &Router, expected: u32, within: Duration) -> Result<()> {
     })
 }
 
-/// Starts a program on n1. None of them updates the Services, whose status is already written.
+/// Starts a program. None of them updates the Services, whose status is already written.
 fn start(cluster: &Cluster, bird: &Router, program: Program) -> Result<Process> {
     match program {
         Program::Vipcast => {
-            let spec = nodes::with_bgp(nodes::services_spec(cluster, 1)?);
-            spec.switch("disableServiceUpdates").start(cluster.site.node(1)?)
+            let spec = specs::with_bgp(specs::services_only(cluster, NODE)?);
+            spec.switch("disableServiceUpdates").start(cluster.site.node(NODE)?)
         }
         Program::KubeVip => {
-            let mut environment = kubevip::bgp_environment(cluster, 1, bird)?;
+            let mut environment = kubevip::bgp_environment(cluster, NODE, bird)?;
             // Like the other two, it advertises without an election.
             environment.retain(|(name, _)| *name != "vip_leaderelection");
             environment.push(("disable_service_updates", "true".to_owned()));
-            super::start_kube_vip(cluster, 1, environment)
+            super::start_kube_vip(cluster, NODE, environment)
         }
-        Program::Metallb => metallb::start(cluster, 1, lan::vip()),
+        Program::Metallb => metallb::start(cluster, NODE, lan::vip()),
     }
 }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::lab::Net;
+use crate::lab::{Net, node_numbers};
 use crate::lan;
 use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, SERVICES, SLICES};
@@ -16,9 +16,17 @@ use crate::parts::{arp, metallb};
 /// The number of concurrent requests.
 const CONCURRENCY: &str = "12";
 
+/// What a [`Request`] does with its body.
+#[derive(Clone, Copy)]
+enum Operation {
+    Create,
+    /// A JSON merge patch (RFC 7386).
+    Merge,
+}
+
 /// One request to an API server.
 struct Request {
-    method: &'static str,
+    operation: Operation,
     path: String,
     body: Value,
 }
@@ -58,6 +66,7 @@ pub(super) fn change_endpoint(api: &Api, number: u32, change: EndpointChange) ->
 pub(super) fn prepare_metallb(cluster: &Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     metallb::prepare(cluster, lan::vip())?;
+    // That has created the Service `web` and the pool `lan` for a single address.
     api.delete(&format!("{SERVICES}/web"))?;
     let pool = json!({"spec": {"addresses": [format!("{}/16", Net::Data.v4(0))]}});
     api.merge(&format!("{}/lan", metallb::collection("ipaddresspools")), &pool)
@@ -73,7 +82,7 @@ fn service_request(number: u32) -> Request {
             "ports": [{"name": "http", "protocol": "TCP", "port": 80}],
         },
     });
-    Request { method: "POST", path: SERVICES.to_owned(), body }
+    Request { operation: Operation::Create, path: SERVICES.to_owned(), body }
 }
 
 fn slice_request(number: u32) -> Request {
@@ -83,22 +92,23 @@ fn slice_request(number: u32) -> Request {
         "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
         "endpoints": ready_endpoints(), "ports": [{"name": "http", "protocol": "TCP", "port": 8080}],
     });
-    Request { method: "POST", path: SLICES.to_owned(), body }
+    Request { operation: Operation::Create, path: SLICES.to_owned(), body }
 }
 
+/// One ready endpoint. No pod runs at its address, because no traffic is sent to the Services.
 fn ready_endpoints() -> Value {
     json!([{"addresses": ["10.244.0.1"], "nodeName": "n3", "conditions": {"ready": true, "serving": true}}])
 }
 
 fn status_request(number: u32) -> Request {
     let body = json!({"status": {"loadBalancer": {"ingress": [{"ip": arp::address(number)}]}}});
-    Request { method: "PATCH", path: format!("{SERVICES}/{}/status", service_name(number)), body }
+    Request { operation: Operation::Merge, path: format!("{SERVICES}/{}/status", service_name(number)), body }
 }
 
 /// Sends all requests, in any order, and fails if one is rejected.
 fn send_all(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Result<()> {
     // The requests are spread over all API servers, because each uses only one core.
-    let apis = [cluster.api(1)?, cluster.api(2)?, cluster.api(3)?];
+    let apis: Vec<Api> = node_numbers().map(|node| cluster.api(node)).collect::<Result<_>>()?;
     let requests_with_servers = requests.zip(apis.iter().cycle());
     let transfers: Vec<String> = requests_with_servers.map(|(request, api)| curl_config(api, &request)).collect();
     if transfers.is_empty() {
@@ -107,6 +117,7 @@ fn send_all(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Resul
 
     let host = &cluster.site.lab.ops;
     let file = host.file("requests.curl");
+    // `next` separates the options of two transfers.
     std::fs::write(&file, transfers.join("next\n"))?;
     let file = file.display().to_string();
     let args = ["--no-progress-meter", "--fail-early", "--parallel", "--parallel-max", CONCURRENCY, "--config", &file];
@@ -114,11 +125,14 @@ fn send_all(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Resul
 }
 
 /// One request in curl's configuration format, which quotes values as JSON does.
-fn curl_config(api: &Api, Request { method, path, body }: &Request) -> String {
-    let content_type = if *method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+fn curl_config(api: &Api, Request { operation, path, body }: &Request) -> String {
+    let (method, content_type) = match operation {
+        Operation::Create => ("POST", "application/json"),
+        Operation::Merge => ("PATCH", "application/merge-patch+json"),
+    };
     let options = [
         ("url", format!("{}{path}", api.server)),
-        ("request", (*method).to_owned()),
+        ("request", method.to_owned()),
         ("header", format!("Content-Type: {content_type}")),
         ("data", body.to_string()),
         ("cacert", api.ca.display().to_string()),
@@ -127,6 +141,7 @@ fn curl_config(api: &Api, Request { method, path, body }: &Request) -> String {
         ("noproxy", "*".to_owned()),
         ("output", "/dev/null".to_owned()),
     ];
+    // `fail` turns an HTTP error status into a failed transfer.
     let mut text = "fail\n".to_owned();
     for (name, value) in options {
         let _ = writeln!(text, "{name} = {}", Value::String(value));

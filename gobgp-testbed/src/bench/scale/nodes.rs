@@ -10,21 +10,19 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Options;
-use crate::bench::usage::RequestCounts;
+use super::api_load::{ApiLoad, count_connections, measure_idle, open_watches, service_status_writes};
+use super::specs::{services_only, with_arp_election, with_bgp};
 use crate::bench::{TIMEOUT, service_address};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
-use crate::lab::{NODE_AS, Net, node_numbers};
+use crate::lab::{Net, node_numbers};
 use crate::parts::api::{Api, NODES};
-use crate::parts::router::RouterKind;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::{clock, wait};
 
-/// The window for idle rates: one period of the slowest heartbeat.
-const IDLE_WINDOW: Duration = Duration::from_secs(12);
 /// How long new processes get to form their cells and finish their first requests.
 const SETTLE_TIME: Duration = Duration::from_secs(8);
 /// The numbers of Services on three nodes, in ascending order.
@@ -43,64 +41,33 @@ const START_INTERVAL: Duration = Duration::from_millis(200);
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
 /// The first node of the large cluster, which never fails.
 const FIRST_NODE: &str = "w0";
+/// The lab node whose API server all nodes of the large cluster use.
+const API_NODE: u8 = 1;
+/// The suffix of each Service's only EndpointSlice.
+const SLICE: &str = "a";
 /// The JSON pointer to the annotation that names a Service's owner.
 const VIP_HOST: &str = "/metadata/annotations/kube-vip.io~1vipHost";
 
-/// Creates a Service with this `externalTrafficPolicy` and a ready endpoint on `node`.
-fn create_service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service> {
+/// A Service's `externalTrafficPolicy`.
+#[derive(Clone, Copy)]
+enum TrafficPolicy {
+    /// Any node can serve it.
+    Cluster,
+    /// Only a node with a ready endpoint can serve it.
+    Local,
+}
+
+/// Creates a Service with a ready endpoint on `node`.
+fn create_service(api: &Api, number: usize, policy: TrafficPolicy, node: &str) -> Result<Service> {
+    let policy = match policy {
+        TrafficPolicy::Cluster => "Cluster",
+        TrafficPolicy::Local => "Local",
+    };
     let address = service_address(number);
     let spec = json!({"externalTrafficPolicy": policy});
     let service = Service::create(api, &format!("web-{number}"), &[(ADDRESSES, &address)], &spec)?;
-    service.set_endpoints("a", &[ready_on(node)])?;
+    service.set_endpoints(SLICE, &[ready_on(node)])?;
     Ok(service)
-}
-
-/// The flags of a node that serves only Services, without a mode.
-pub(super) fn services_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
-    let kubeconfig = cluster.kubeconfig(number)?;
-    Ok(VipcastSpec::manager()
-        .switch("services")
-        .flag("nodeName", format!("n{number}"))
-        .flag("k8sConfigPath", kubeconfig.display()))
-}
-
-fn with_arp_election(spec: VipcastSpec) -> VipcastSpec {
-    spec.switch("arp").switch("servicesElection").flag("interface", Net::Data.device())
-}
-
-pub(super) fn with_bgp(spec: VipcastSpec) -> VipcastSpec {
-    spec.switch("bgp").flag("localAS", NODE_AS).plain_peer(RouterKind::Bird.address(), RouterKind::Bird.asn())
-}
-
-/// The sum of a metric over all API servers, for the series that contain all `parts`.
-fn sum_metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
-    node_numbers().map(|number| cluster.api(number)?.metric::<f64>(parts)).sum()
-}
-
-/// The load on the API servers, per second.
-#[derive(Clone, Copy)]
-struct ApiLoad {
-    /// Requests of all kinds.
-    calls: f64,
-    /// Delivered Lease watch events.
-    events: f64,
-}
-
-impl ApiLoad {
-    /// The load in addition to `baseline`.
-    fn above(self, baseline: Self) -> Self {
-        Self { calls: self.calls - baseline.calls, events: self.events - baseline.events }
-    }
-}
-
-fn measure_idle(cluster: &Cluster) -> Result<ApiLoad> {
-    let requests_before = RequestCounts::now(cluster)?;
-    let events_before = lease_watch_events(cluster)?;
-    let from = clock::now();
-
-    sleep(IDLE_WINDOW);
-    let events = (lease_watch_events(cluster)? - events_before) / clock::since(from).as_secs_f64();
-    Ok(ApiLoad { calls: requests_before.per_second(cluster)?, events })
 }
 
 /// Waits until every Service has an owner.
@@ -115,31 +82,13 @@ fn wait_owners(services: &[Service]) -> Result<()> {
     Ok(())
 }
 
-fn lease_watch_events(cluster: &Cluster) -> Result<f64> {
-    sum_metric(cluster, &["apiserver_watch_events_total{", "\"leases\""])
-}
-
-fn service_status_writes(cluster: &Cluster) -> Result<f64> {
-    sum_metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""])
-}
-
-fn open_watches(cluster: &Cluster) -> Result<f64> {
-    sum_metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""])
-}
-
-/// The number of TCP connections that vipcast has on a node.
-fn count_connections(cluster: &Cluster, number: u8) -> Result<usize> {
-    let sockets = cluster.site.node(number)?.exec("ss", &["-Htnp", "state", "established"])?;
-    Ok(sockets.lines().filter(|line| line.contains("\"vipcast\"")).count())
-}
-
 /// Measures the idle API load of three nodes with elected Services of policy Local.
 pub(super) fn measure_local_services(cluster: &mut Cluster, _: &Options) -> Result<()> {
-    let api = cluster.api(1)?;
+    let api = cluster.api(API_NODE)?;
     let baseline = measure_idle(cluster)?;
     let baseline_watches = open_watches(cluster)?;
     for number in node_numbers() {
-        cluster.site.vipcast(number, &with_arp_election(services_spec(cluster, number)?))?;
+        cluster.site.vipcast(number, &with_arp_election(services_only(cluster, number)?))?;
     }
 
     let mut services = Vec::new();
@@ -147,7 +96,7 @@ pub(super) fn measure_local_services(cluster: &mut Cluster, _: &Options) -> Resu
         for number in services.len()..count {
             // The endpoints, and thus the owners, take turns over the nodes.
             let node = format!("n{}", number % cluster.site.lab.nodes.len() + 1);
-            services.push(create_service(&api, number, "Local", &node)?);
+            services.push(create_service(&api, number, TrafficPolicy::Local, &node)?);
         }
         wait_owners(&services)?;
 
@@ -162,9 +111,9 @@ pub(super) fn measure_local_services(cluster: &mut Cluster, _: &Options) -> Resu
     Ok(())
 }
 
-/// Creates [`NODE_COUNT`] hosts, each with its Node.
+/// Creates the hosts of the large cluster, `w0`, `w1` and so on, each with its Node object.
 fn add_nodes(cluster: &Cluster) -> Result<Vec<Host>> {
-    let api = cluster.api(1)?;
+    let api = cluster.api(API_NODE)?;
     let mut hosts = Vec::new();
     for index in 0..NODE_COUNT {
         let name = format!("w{index}");
@@ -189,13 +138,13 @@ fn start_on_all(hosts: &[Host], spec: &VipcastSpec) -> Result<Vec<Process>> {
 pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let baseline = measure_idle(cluster)?;
     let hosts = add_nodes(cluster)?;
-    let api = cluster.api(1)?;
-    let spec = with_arp_election(services_spec(cluster, 1)?);
+    let api = cluster.api(API_NODE)?;
+    let spec = with_arp_election(services_only(cluster, API_NODE)?);
 
     let mut services = Vec::new();
     for number in 0..ELECTED_SERVICES {
         let node = format!("w{}", number % hosts.len());
-        services.push(create_service(&api, number, "Local", &node)?);
+        services.push(create_service(&api, number, TrafficPolicy::Local, &node)?);
     }
 
     let processes = start_on_all(&hosts, &spec)?;
@@ -203,11 +152,11 @@ pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> 
     sleep(SETTLE_TIME);
 
     let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
-    let successor_count =
+    let nodes_with_successor =
         processes.iter().filter(|process| heartbeats::has_successor(process, Role::ServiceOwner)).count();
     println!(
         "{} nodes that all serve: {calls:.0} API calls/s, {events:.0} watch events/s, \
-         {successor_count} with a successor",
+         {nodes_with_successor} with a successor",
         hosts.len()
     );
     measure_failovers(cluster, &services, &hosts, &processes)
@@ -224,9 +173,10 @@ fn measure_failovers(cluster: &Cluster, services: &[Service], hosts: &[Host], pr
     Ok(())
 }
 
-/// Silences the owner of a Service, and returns the time until the Service names the first node instead.
+/// Freezes and disconnects the owner of a Service, and returns the time until the Service names the first node instead.
 fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Process) -> Result<Duration> {
-    service.set_endpoints("a", &[ready_on(host.name()), ready_on(FIRST_NODE)])?;
+    // With the policy `Local`, the address can move only to a node that has an endpoint.
+    service.set_endpoints(SLICE, &[ready_on(host.name()), ready_on(FIRST_NODE)])?;
     sleep(RECOVERY_TIME);
 
     let failed_at = clock::now();
@@ -243,25 +193,28 @@ fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Proce
 
 /// Measures the idle API load of [`NODE_COUNT`] nodes without an election, and their writes for a new Service.
 pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
+    /// The number of Services over which the status writes are averaged.
     const NEW_SERVICES: u8 = 20;
+    /// The number of the first one, which determines its name and address.
     const FIRST_NEW_SERVICE: usize = 100;
     /// How long the other nodes get to write a status that one node has already written.
     const WRITE_WINDOW: Duration = Duration::from_millis(500);
 
     let baseline = measure_idle(cluster)?;
     let hosts = add_nodes(cluster)?;
-    let api = cluster.api(1)?;
-    let spec = with_bgp(services_spec(cluster, 1)?);
+    let api = cluster.api(API_NODE)?;
+    let spec = with_bgp(services_only(cluster, API_NODE)?);
     let processes = start_on_all(&hosts, &spec)?;
     sleep(SETTLE_TIME);
     let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
 
     let writes_before = service_status_writes(cluster)?;
     for number in (FIRST_NEW_SERVICE..).take(usize::from(NEW_SERVICES)) {
-        let service = create_service(&api, number, "Cluster", FIRST_NODE)?;
+        let service = create_service(&api, number, TrafficPolicy::Cluster, FIRST_NODE)?;
         service.wait_status(&[&service_address(number)], TIMEOUT)?;
         sleep(WRITE_WINDOW);
     }
+    // A node that has crashed would lower the count.
     for process in &processes {
         process.alive()?;
     }
