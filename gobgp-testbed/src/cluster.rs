@@ -1,10 +1,12 @@
 //! A three-node Kubernetes control plane: etcd, one API server per node and kube-vip's RBAC role.
+//!
+//! All API servers share one etcd, so a request that may go to any of them goes to n1's.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
 
 use crate::host::Host;
@@ -46,7 +48,7 @@ pub struct Cluster {
     /// The client certificate of the testbed's own requests.
     admin: KeyPairFiles,
     /// vipcast's client certificate, for [`VIPCAST_USER`].
-    user: KeyPairFiles,
+    vipcast_user: KeyPairFiles,
     /// The hosts, routers and vipcast instances. Dropped last.
     pub site: Site,
 }
@@ -82,8 +84,8 @@ impl Cluster {
         let servers = step("three API servers", || start_servers(lab, &pki, &etcd.endpoints(), flags))?;
 
         let admin = pki.client("kubernetes-admin", Some("system:masters"))?;
-        let user = pki.client(VIPCAST_USER, None)?;
-        let cluster = Self { servers, etcd, etcd_host, stacked: None, pki, admin, user, site };
+        let vipcast_user = pki.client(VIPCAST_USER, None)?;
+        let cluster = Self { servers, etcd, etcd_host, stacked: None, pki, admin, vipcast_user, site };
         step("kube-vip's ClusterRole", || cluster.api(1)?.grant_kube_vip_role())?;
         cluster.wait_all_servers_listed()?;
         Ok(cluster)
@@ -116,7 +118,6 @@ impl Cluster {
     /// If the node has none.
     pub fn server(&mut self, number: u8) -> Result<&mut ApiServer> {
         let server = usize::from(number).checked_sub(1).and_then(|index| self.servers.get_mut(index));
-
         server.with_context(|| format!("no API server on n{number}"))
     }
 
@@ -125,6 +126,7 @@ impl Cluster {
     /// # Errors
     /// If there is no such node.
     pub fn api(&self, number: u8) -> Result<Api> {
+        // Rejects an unknown node number.
         self.site.node(number)?;
         Ok(Api {
             host: self.site.lab.ops.clone(),
@@ -139,14 +141,14 @@ impl Cluster {
     /// # Errors
     /// If no server responds.
     pub fn lease(&self) -> Result<Option<Lease>> {
-        let mut result = Err(anyhow::anyhow!("there is no API server"));
+        let mut last_error = anyhow!("there is no API server");
         for number in node_numbers() {
-            result = self.api(number)?.lease();
-            if result.is_ok() {
-                break;
+            match self.api(number)?.lease() {
+                Ok(lease) => return Ok(lease),
+                Err(error) => last_error = error,
             }
         }
-        result
+        Err(last_error)
     }
 
     /// Waits until the Lease exists and has this holder. An empty name matches a released Lease.
@@ -187,7 +189,7 @@ impl Cluster {
     /// If it cannot be written.
     pub fn kubeconfig(&self, number: u8) -> Result<PathBuf> {
         let file = self.site.node(number)?.file("vipcast.conf");
-        self.pki.kubeconfig(&file, &server_url(number.min(SERVERS)), &self.user)?;
+        self.pki.kubeconfig(&file, &server_url(number.min(SERVERS)), &self.vipcast_user)?;
         Ok(file)
     }
 
@@ -207,9 +209,11 @@ impl Cluster {
     /// # Errors
     /// If there is no such node.
     pub fn spec(&self, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
-        let spec = self.site.spec(number, routers).without("leaderElection=false").switch("leaderElection");
-        // A fourth node has no API server to check.
-        let spec = if number <= SERVERS { spec.without("controlPlaneHealthCheckAddress") } else { spec };
+        let mut spec = self.site.spec(number, routers).without("leaderElection=false").switch("leaderElection");
+        // A site's flags turn the health check off. It stays off only on a fourth node, which has no API server.
+        if number <= SERVERS {
+            spec = spec.without("controlPlaneHealthCheckAddress");
+        }
         Ok(spec.flag("k8sConfigPath", self.kubeconfig(number)?.display()).lease_timing(Timing::FAST))
     }
 
@@ -263,9 +267,7 @@ impl Cluster {
             server.run_with(&[])?;
             server.process()?.thaw()?;
         }
-        for server in &self.servers {
-            server.wait_ready(API_START_TIMEOUT)?;
-        }
+        wait_servers_ready(&self.servers)?;
 
         self.reset_endpoint_port()?;
         for path in [LEASES, NODES, SERVICES, SLICES, EVENTS, LEASE_EVENTS] {
@@ -298,16 +300,16 @@ impl Cluster {
     /// # Errors
     /// If a component fails to start.
     pub fn stack_etcd(&mut self) -> Result<()> {
-        let member_hosts = self.site.lab.nodes.iter().cloned().zip(node_numbers().map(management_address)).collect();
+        let member_addresses = node_numbers().map(management_address);
+        let member_hosts = self.site.lab.nodes.iter().cloned().zip(member_addresses).collect();
+        // Stored before the wait, so that a reset removes it even if it never becomes healthy.
         let etcd = self.stacked.insert(Etcd::start(member_hosts)?);
         etcd.wait_healthy(etcd::START_TIMEOUT)?;
 
         for (server, number) in self.servers.iter_mut().zip(1..) {
             server.move_to(&Etcd::endpoint(management_address(number)))?;
         }
-        for server in &self.servers {
-            server.wait_ready(API_START_TIMEOUT)?;
-        }
+        wait_servers_ready(&self.servers)?;
 
         // The new etcd is empty.
         self.api(1)?.grant_kube_vip_role()
@@ -373,9 +375,10 @@ fn start_servers(lab: &Lab, pki: &Pki, etcd: &str, flags: &[&str]) -> Result<Vec
         servers.push(server);
     }
 
-    for server in &servers {
-        server.wait_ready(API_START_TIMEOUT)?;
-    }
-
+    wait_servers_ready(&servers)?;
     Ok(servers)
+}
+
+fn wait_servers_ready(servers: &[ApiServer]) -> Result<()> {
+    servers.iter().try_for_each(|server| server.wait_ready(API_START_TIMEOUT))
 }

@@ -63,9 +63,11 @@ enum Network {
 impl Network {
     fn start(site: &mut Site, options: &Options) -> Result<Self> {
         if options.fabric {
-            return step("a spine and three leaves", || Fabric::start(site, Layout::THREE_RACKS)).map(Self::ThreeRacks);
+            let fabric = step("a spine and three leaves", || Fabric::start(site, Layout::THREE_RACKS))?;
+            return Ok(Self::ThreeRacks(fabric));
         }
-        step("BIRD", || site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))).map(Self::OneRouter)
+        let router = step("BIRD", || site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird)))?;
+        Ok(Self::OneRouter(router))
     }
 
     /// The client's router.
@@ -93,15 +95,15 @@ impl Network {
     }
 }
 
-/// The election backend.
-enum Backend {
-    /// The member election.
+/// How the nodes elect their leader, with the hosts that this needs.
+enum Election {
+    /// vipcast's own election among the nodes, which needs no Kubernetes.
     Members(Box<Site>),
     /// A Lease in a Kubernetes cluster.
     Kubernetes(Box<Cluster>),
 }
 
-impl Backend {
+impl Election {
     fn build(options: &Options) -> Result<Self> {
         let site = Site::build()?;
         if options.kubernetes {
@@ -125,14 +127,14 @@ impl Backend {
         }
     }
 
-    /// The lease holder, or an empty string if there is none or it is unknown.
-    fn holder(&self) -> Result<String> {
-        match self {
-            Self::Members(site) => Ok(site.lab.nodes.iter().find_map(query_holder).unwrap_or_default()),
-            Self::Kubernetes(cluster) => {
-                Ok(cluster.lease()?.map_or_else(String::new, |lease| lease.holder().to_owned()))
-            }
-        }
+    /// The lease holder. `None` if the lease is free or no node reports a holder.
+    fn holder(&self) -> Result<Option<String>> {
+        let holder = match self {
+            Self::Members(site) => site.lab.nodes.iter().find_map(query_holder),
+            Self::Kubernetes(cluster) => cluster.lease()?.map(|lease| lease.holder().to_owned()),
+        };
+        // A released lease has an empty holder.
+        Ok(holder.filter(|name| !name.is_empty()))
     }
 }
 
@@ -155,22 +157,22 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     let servers = if options.kubernetes { "three API servers, " } else { "" };
     let routers = if options.fabric { "a leaf-spine fabric" } else { "a router" };
     println!("creating three nodes, {servers}{routers} and a client in network namespaces");
-    let mut backend = Backend::build(&options)?;
-    let network = Network::start(backend.site(), &options)?;
-    let probe = Probe::start(&backend.site().lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
+    let mut election = Election::build(&options)?;
+    let network = Network::start(election.site(), &options)?;
+    let probe = Probe::start(&election.site().lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
 
     println!("\n  time s  event");
     let mut timeline = Timeline::new(network, probe);
     let mut vipcasts = Vec::new();
     for number in node_numbers() {
-        let spec = timeline.network.add_peer(backend.spec(number)?, number);
-        vipcasts.push(backend.site().vipcast(number, &spec)?);
+        let spec = timeline.network.add_peer(election.spec(number)?, number);
+        vipcasts.push(election.site().vipcast(number, &spec)?);
         timeline.print("start", &format!("vipcast on n{number}"));
     }
 
-    let new_leader = show_failover(&mut timeline, &backend, &vipcasts)?;
+    let new_leader = show_failover(&mut timeline, &election, &vipcasts)?;
     if options.keep {
-        leave_running(backend, timeline, vipcasts, new_leader);
+        leave_running(election, timeline, vipcasts, new_leader);
     } else {
         println!("cleaning up");
     }
@@ -178,22 +180,23 @@ pub fn run(arguments: &[&str]) -> Result<()> {
 }
 
 /// Waits until the VIP is served, kills the leader and reports the failover. Returns the new leader.
-fn show_failover(timeline: &mut Timeline, backend: &Backend, vipcasts: &[Rc<Process>]) -> Result<u8> {
-    let leader = timeline.watch_until_served(backend, None)?;
+fn show_failover(timeline: &mut Timeline, election: &Election, vipcasts: &[Rc<Process>]) -> Result<u8> {
+    let leader = timeline.watch_until_served(election, None)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
     let successors = heartbeats::wait_ready(process, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
     let successors = successors.join(" and ");
     timeline.print("ready", &format!("n{leader} exchanges heartbeats with its successors, {successors}"));
-    timeline.watch(backend, OBSERVATION)?;
+    timeline.watch(election, OBSERVATION)?;
 
     timeline.print("kill -9", &format!("vipcast on the leader, n{leader}"));
     let killed_at = clock::now();
     process.kill();
-    let new_leader = timeline.watch_until_served(backend, Some(leader))?;
-    timeline.watch(backend, OBSERVATION)?;
+    let new_leader = timeline.watch_until_served(election, Some(leader))?;
+    timeline.watch(election, OBSERVATION)?;
 
     let outage = timeline.probe.longest_gap(killed_at, clock::now())?;
-    let failover = timeline.probe.wait_reply(new_leader, killed_at, TIMEOUT)?.saturating_sub(killed_at);
+    let first_reply_at = timeline.probe.wait_reply(new_leader, killed_at, TIMEOUT)?;
+    let failover = first_reply_at.saturating_sub(killed_at);
     println!(
         "\nVIP {VIP} failed over from n{leader} to n{new_leader} in {:.2} s; the longest outage was {:.2} s",
         failover.as_secs_f64(),
@@ -203,8 +206,8 @@ fn show_failover(timeline: &mut Timeline, backend: &Backend, vipcasts: &[Rc<Proc
 }
 
 /// Prints commands for inspecting the demo, and leaves it running.
-fn leave_running(mut backend: Backend, timeline: Timeline, vipcasts: Vec<Rc<Process>>, leader: u8) {
-    let run = &mut backend.site().lab.run;
+fn leave_running(mut election: Election, timeline: Timeline, vipcasts: Vec<Rc<Process>>, leader: u8) {
+    let run = &mut election.site().lab.run;
     let dir = run.dir().display().to_string();
     println!("\nThe demo is still running. To inspect it:");
     println!("  {} status --controlSocket {dir}/n{leader}-vipcast.sock", vipcast_path());
@@ -217,8 +220,8 @@ fn leave_running(mut backend: Backend, timeline: Timeline, vipcasts: Vec<Rc<Proc
     println!("To stop it: gobgp-testbed/run clean");
 
     run.leave_running();
-    // Dropping the owner would stop the processes and delete the namespaces.
-    std::mem::forget((backend, timeline, vipcasts));
+    // Dropping these would stop the processes and delete the namespaces.
+    std::mem::forget((election, timeline, vipcasts));
 }
 
 fn vipcast_path() -> String {

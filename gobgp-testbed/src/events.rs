@@ -140,6 +140,7 @@ impl Process {
     #[must_use]
     pub fn logged_since(&self, mark: u64, pattern: &Pattern) -> Vec<String> {
         let text = self.log().since(mark);
+        // The last line may still be being written.
         let complete_lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
         complete_lines.filter(|line| pattern.matches(line)).map(str::to_owned).collect()
     }
@@ -221,13 +222,13 @@ mod tests {
             assert!(
                 state().level("WARN").field("count", 3).field_has("reason", "wrong").mentions("down").matches(line)
             );
-            let wrong = [
+            let mismatching_patterns = [
                 state().level("INFO"),
                 state().field("to", "Id"),
                 state().field_has("peer", ""),
                 state().mentions("?"),
             ];
-            assert_eq!(wrong.map(|pattern| pattern.matches(line)), [false; 4]);
+            assert_eq!(mismatching_patterns.map(|pattern| pattern.matches(line)), [false; 4]);
         }
         assert!(!event("healthy").matches(&TEXT.replace("session_state", "unhealthy")));
     }
@@ -238,6 +239,7 @@ mod tests {
         assert_eq!(["10.0.0.4", "10.0.0.4/32", "10.0.0.40/32"].map(matches), [true, true, false]);
     }
 
+    /// The text of all Rust files under `path`.
     fn sources(path: &Path) -> String {
         if path.is_dir() {
             return path.read_dir().unwrap().map(|entry| sources(&entry.unwrap().path())).collect();
@@ -249,6 +251,7 @@ mod tests {
     /// The string literals that are the first argument of `function` and are followed by `end`.
     fn literals<'a>(source: &'a str, function: &str, end: char) -> BTreeSet<&'a str> {
         let opening = format!("{function}(\"");
+        // An underscore before the name belongs to another function, such as `wait_event`.
         let calls = source.match_indices(&opening).filter(|(index, _)| !source[..*index].ends_with('_'));
         let arguments = calls.filter_map(|(index, _)| source[index + opening.len()..].split_once('"'));
         arguments.filter(|(_, rest)| rest.starts_with(end)).map(|(literal, _)| literal).collect()
@@ -265,6 +268,7 @@ mod tests {
         let mut keys = &literals(&testbed, ".field", ',') | &literals(&testbed, ".field_has", ',');
         assert!(events.contains("lease_lost") && keys.contains("holder"), "the scan misses known uses");
 
+        // What remains is unknown: events that vipcast never logs, and keys that the manual does not list.
         events.retain(|name| !vipcast.contains(&format!("event = \"{name}\"")));
         keys.retain(|key| !manual.contains(&format!("`{key}`")));
         assert_eq!((events, keys), Default::default());

@@ -92,6 +92,7 @@ impl Fabric {
         }
 
         fabric.wait_uplinks().context(SetupFailed)?;
+        // Only host routers advertise pod networks.
         if layout.host_router.is_some() {
             for node in layout.nodes() {
                 wait::until("the pod routes", CONVERGENCE_TIMEOUT, || Self::expect_pods(&site.lab, node))
@@ -118,7 +119,7 @@ impl Fabric {
         let layout = &self.layout;
         let mut spec = spec.flag("localAS", layout.local_as(node));
         if layout.attachment != Attachment::SharedLan {
-            // The site's router IDs are addresses on the data network.
+            // The site's router IDs are addresses on the data network, which this node has left.
             spec = spec.without("bgpRouterID");
         }
 
@@ -212,6 +213,7 @@ impl Fabric {
         ensure!(self.layout.attachment != Attachment::SharedLan, "a leaf on the data network has no links of its own");
 
         let router = self.router(leaf)?;
+        // Freeze first, so that the router does not observe its links going down one by one.
         router.freeze()?;
         Self::drop_uplink_carrier(lab, leaf)?;
         for node in self.layout.nodes_in(leaf.rack) {
@@ -242,11 +244,10 @@ impl Fabric {
         let other_rack = self.leaves.iter().find(|(leaf, _)| leaf.rack != local_leaf.rack);
         let (remote_leaf, remote_router) = other_rack.context("the fabric has only one rack")?;
 
-        Ok([
-            best_path_via(self.router(local_leaf)?, self.session_address(node))?,
-            best_path_via(&self.spine, self.spine_next_hop(node))?,
-            best_path_via(remote_router, remote_leaf.spine_address().into())?,
-        ])
+        let local_leaf_path = best_path_via(self.router(local_leaf)?, self.session_address(node))?;
+        let spine_path = best_path_via(&self.spine, self.spine_next_hop(node))?;
+        let remote_leaf_path = best_path_via(remote_router, remote_leaf.spine_address().into())?;
+        Ok([local_leaf_path, spine_path, remote_leaf_path])
     }
 
     /// Waits until every best path leads to this node.
@@ -262,10 +263,11 @@ impl Fabric {
     /// # Errors
     /// If the route is missing or has the other rank.
     pub fn expect_leaf_route(&self, node: u8, rank: PathRank) -> Result<()> {
-        let best = rank == PathRank::Best;
+        let should_be_best = rank == PathRank::Best;
         let leaf = self.leaf_of(node);
         let paths = leaf.paths(PREFIX)?;
-        let has_route = paths.iter().any(|path| path.next_hop == self.session_address(node) && path.best == best);
+        let has_route =
+            paths.iter().any(|path| path.next_hop == self.session_address(node) && path.best == should_be_best);
         ensure!(has_route, "no matching route from n{node}; {} has {paths:?}", leaf.host().name());
         Ok(())
     }

@@ -10,13 +10,11 @@ mod summary;
 mod wireshark;
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::host::capture;
 use crate::parts::router::RouterKind;
-use crate::paths::cached;
+use crate::paths;
 use crate::site::{Site, check_tools};
 
 /// The routers that have fixtures.
@@ -28,6 +26,7 @@ const KINDS: [RouterKind; 5] = RouterKind::WITH_EXABGP;
 /// If a program is missing, a router does not send the expected message, or a file cannot be written.
 pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
     check_tools()?;
+    // Subdirectories are deleted below, so reject a mistyped path.
     ensure!(directory.join("README.md").exists(), "{} is not bgp-fixtures/", directory.display());
     let router_names = KINDS.map(|kind| kind.to_string());
     let unknown_name = routers.iter().find(|name| !router_names.iter().any(|kind| kind == **name));
@@ -63,20 +62,18 @@ fn refresh_router(site: &mut Site, kind: RouterKind, directory: &Path) -> Result
     Ok(())
 }
 
+/// The router's name and version, with which each of its fixtures starts.
 fn router_version(kind: RouterKind) -> Result<String> {
     match kind {
-        RouterKind::Gobgpd => {
-            let output = capture(Command::new(cached("gobgpd")?).arg("--version"))?;
-            Ok(output.trim().replace("gobgpd", "GoBGP"))
-        }
-        RouterKind::Frr => debian_version("FRR", "frr"),
-        RouterKind::Bird => debian_version("BIRD", "bird2"),
-        RouterKind::Openbgpd => debian_version("OpenBGPD", "openbgpd"),
-        RouterKind::Exabgp => debian_version("ExaBGP", "exabgp"),
+        RouterKind::Gobgpd => Ok(paths::gobgpd_version()?.replace("gobgpd", "GoBGP")),
+        RouterKind::Frr => name_with_version("FRR", "frr"),
+        RouterKind::Bird => name_with_version("BIRD", "bird2"),
+        RouterKind::Openbgpd => name_with_version("OpenBGPD", "openbgpd"),
+        RouterKind::Exabgp => name_with_version("ExaBGP", "exabgp"),
     }
 }
 
-fn debian_version(name: &str, package: &str) -> Result<String> {
-    let version = capture(Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?;
+fn name_with_version(name: &str, package: &str) -> Result<String> {
+    let version = paths::debian_version(package)?;
     Ok(format!("{name} {version}"))
 }

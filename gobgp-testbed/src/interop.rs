@@ -31,7 +31,8 @@ const KINDS: [RouterKind; 5] = RouterKind::WITH_EXABGP;
 const VIPCAST_HOST: u8 = 99;
 /// The hold time that the router offers, in seconds.
 const ROUTER_HOLD: u16 = 90;
-/// How many instances stop at once. Their last update is short-lived, and polling the router is slow.
+/// How many instances stop at once. All their routes must be polled during [`GRACEFUL_SHUTDOWN_DELAY`], and polling
+/// the router is slow.
 const SHUTDOWN_BATCH: usize = 8;
 /// Timeout for establishing all sessions of one router.
 const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -102,7 +103,9 @@ struct Trial {
 impl Trial {
     /// Records the result of a step. Only the first failure is kept.
     fn record(&mut self, step: &str, result: Result<()>) {
-        if let (None, Err(error)) = (&self.failure, result) {
+        if let Err(error) = result
+            && self.failure.is_none()
+        {
             self.failure = Some(format!("{step}: {error:#}"));
         }
     }
@@ -110,21 +113,23 @@ impl Trial {
 
 /// Tests all session types of one router concurrently.
 fn test_router(lab: &Lab, kind: RouterKind) -> Result<Vec<(Cell, CellResult)>> {
+    // Dropping a host deletes it, so this one is kept although nothing runs on it.
     let _middle = lab.forwarding_host("middle", &[(Net::Data, MIDDLE), (Net::Far, MIDDLE)])?;
-    let near = lab.host("near", &[(Net::Data, VIPCAST_HOST)])?;
-    let distant = lab.host("distant", &[(Net::Far, VIPCAST_HOST)])?;
-    route_via_middle(&distant, Net::Far)?;
-    route_via_middle(&near, Net::Data)?;
-    let host = lab.host(&kind.to_string(), &[(Net::Data, kind.number())])?;
-    route_via_middle(&host, Net::Data)?;
+    let one_hop_host = lab.host("near", &[(Net::Data, VIPCAST_HOST)])?;
+    let two_hop_host = lab.host("distant", &[(Net::Far, VIPCAST_HOST)])?;
+    route_via_middle(&two_hop_host, Net::Far)?;
+    route_via_middle(&one_hop_host, Net::Data)?;
+    let router_host = lab.host(&kind.to_string(), &[(Net::Data, kind.number())])?;
+    route_via_middle(&router_host, Net::Data)?;
 
     let cells = cells();
     let neighbors = cells.iter().map(|cell| cell.neighbor(kind)).collect();
-    let router = Router::start(kind, &host, RouterConfig { hold: ROUTER_HOLD, neighbors, ..RouterConfig::new(kind) })?;
+    let router =
+        Router::start(kind, &router_host, RouterConfig { hold: ROUTER_HOLD, neighbors, ..RouterConfig::new(kind) })?;
 
     let mut trials = Vec::new();
     for cell in cells {
-        let node = if cell.multihop { &distant } else { &near };
+        let node = if cell.multihop { &two_hop_host } else { &one_hop_host };
         cell.add_addresses(node)?;
         let process = cell.spec(kind).start_as(&format!("vipcast-{}", cell.index), node)?;
         trials.push(Trial { cell, process, failure: None });
@@ -135,7 +140,9 @@ fn test_router(lab: &Lab, kind: RouterKind) -> Result<Vec<(Cell, CellResult)>> {
     println!("  up: {:.1} s", clock::since(start).as_secs_f64());
     expect_stable(&mut trials)?;
     expect_graceful_shutdown(&router, &mut trials)?;
-    Ok(trials.into_iter().map(|trial| (trial.cell, CellResult::of(trial.cell, trial.failure))).collect())
+
+    let results = trials.into_iter().map(|Trial { cell, failure, .. }| (cell, CellResult::of(cell, failure)));
+    Ok(results.collect())
 }
 
 /// Routes a host on this network through `middle`.
@@ -151,8 +158,8 @@ fn expect_routes(router: &Router, trials: &mut [Trial]) {
     for trial in trials.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
         let remaining = ESTABLISH_TIMEOUT.saturating_sub(clock::since(start));
         for prefix in trial.cell.prefixes() {
-            let learned = wait::until("the route", remaining, || trial.cell.expect_route(router, &prefix));
-            trial.record("route advertised", learned);
+            let result = wait::until("the route", remaining, || trial.cell.expect_route(router, &prefix));
+            trial.record("route advertised", result);
         }
     }
 }
@@ -189,18 +196,18 @@ fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()>
         for trial in batch.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
             for prefix in trial.cell.prefixes() {
                 let remaining = GRACEFUL_SHUTDOWN_DELAY.saturating_sub(clock::since(signalled_at));
-                let updated =
+                let result =
                     wait::until("the updated route", remaining, || trial.cell.expect_updated_route(router, &prefix));
-                trial.record("route updated", updated);
+                trial.record("route updated", result);
             }
         }
 
         for trial in batch.iter_mut() {
-            let exited = expect_clean_exit(&trial.process);
-            trial.record("clean exit", exited);
+            let result = expect_clean_exit(&trial.process);
+            trial.record("clean exit", result);
             for prefix in trial.cell.prefixes() {
-                let withdrawn = router.wait_gone(&prefix, None, WITHDRAWAL_TIMEOUT);
-                trial.record("route withdrawn", withdrawn);
+                let result = router.wait_gone(&prefix, None, WITHDRAWAL_TIMEOUT);
+                trial.record("route withdrawn", result);
             }
         }
     }

@@ -7,6 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use gobgp_testbed::{bench, demo, fixtures, interop, parts, run, scenarios, soak};
 
+/// The default COUNT of `testbed handover`, which the help states too.
+const DEFAULT_HANDOVERS: u32 = 20;
+
 const HELP: &str = "\
 Test vipcast against real routers and Kubernetes API servers in network namespaces
 
@@ -75,7 +78,7 @@ fn run_command(args: &[String]) -> Result<ExitCode> {
         ["bench", parts @ ..] => bench::run(parts)?,
         ["fixtures", directory, routers @ ..] => fixtures::refresh(Path::new(directory), routers)?,
         ["churn", count] => scenarios::churn(count.parse().context("churn requires a number of connections")?)?,
-        ["handover"] => scenarios::handovers(20)?,
+        ["handover"] => scenarios::handovers(DEFAULT_HANDOVERS)?,
         ["handover", count] => scenarios::handovers(count.parse().context("handover requires a number")?)?,
         ["interop", names @ ..] => interop::run(names)?,
         ["soak", arguments @ ..] => soak::run(arguments)?,

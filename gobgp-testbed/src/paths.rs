@@ -1,9 +1,12 @@
-//! Locates external programs. This is the only module that reads the environment.
+//! Locates external programs and reads their versions. This is the only module that reads the environment.
 
 use std::env;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+
+use crate::host::capture;
 
 /// The `PATH` of programs that start with an empty environment. It must lead to `ip`, which enters their namespace.
 pub const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
@@ -27,6 +30,17 @@ pub fn debian(path: &str, package: &str) -> Result<PathBuf> {
         PathBuf::from(path),
         &format!("apt-get install {package}, or use gobgp-testbed/run, which installs it"),
     )
+}
+
+/// The installed version of a Debian package.
+pub(crate) fn debian_version(package: &str) -> Result<String> {
+    capture(Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))
+}
+
+/// The line that `gobgpd --version` prints.
+pub(crate) fn gobgpd_version() -> Result<String> {
+    let output = capture(Command::new(cached("gobgpd")?).arg("--version"))?;
+    Ok(output.trim().to_owned())
 }
 
 fn cache_dir() -> Result<PathBuf> {
@@ -95,7 +109,9 @@ pub fn vipcast() -> Result<PathBuf> {
         Some(path) => path,
         None => current_exe()?.parent().unwrap_or(Path::new(".")).join("vipcast"),
     };
-    require_existing(path.canonicalize().unwrap_or(path), "cargo build, or set VIPCAST_BIN")
+    // A missing file has no canonical path, and is reported as it was given.
+    let path = path.canonicalize().unwrap_or(path);
+    require_existing(path, "cargo build, or set VIPCAST_BIN")
 }
 
 /// This program, to run its own subcommands inside a namespace.

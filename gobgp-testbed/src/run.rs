@@ -4,8 +4,10 @@
 //! program in its own session, holds the other end of a pipe. If the run dies for any reason, including SIGKILL, the
 //! pipe closes and the reaper cleans up.
 
-use std::fs::{self, File};
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -22,6 +24,8 @@ const NAMESPACE_PREFIX: &str = "vc-";
 pub(crate) const NETNS_FILES: &str = "/etc/netns";
 /// Sent to the reaper before a clean exit. Anything else indicates a crash.
 const CLEAN_EXIT: &[u8] = b"end";
+/// How long killed processes may take to leave their namespace or control group.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A run in progress. Dropping it cleans up; [`Run::keep_logs`] preserves the directory.
 #[derive(Debug)]
@@ -53,8 +57,8 @@ impl Run {
         let id = format!("{:x}", std::process::id());
         let dir = base_dir().join(&id);
         fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
-        // Daemons that drop their privileges (FRR, OpenBGPD) keep their sockets here.
-        fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+        // Daemons that drop their privileges (FRR, OpenBGPD) keep their sockets here, so all users may enter it.
+        fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
 
         let lock = File::create(dir.join("lock"))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
@@ -95,6 +99,11 @@ impl Run {
     /// Stops the reaper, so that running processes outlive this one until `testbed clean`. The caller must leak the
     /// owners of the hosts and processes.
     pub fn leave_running(&mut self) {
+        self.stop_reaper();
+    }
+
+    /// Makes the reaper exit without cleaning up, and waits for it.
+    fn stop_reaper(&mut self) {
         if let Some(mut pipe) = self.reaper.stdin.take() {
             // Fails only if the reaper has already exited.
             let _ = pipe.write_all(CLEAN_EXIT);
@@ -108,7 +117,7 @@ impl Drop for Run {
         if let Err(error) = tear_down(&self.id, self.logs) {
             eprintln!("testbed: cleanup failed: {error:#}; try `testbed clean`");
         }
-        self.leave_running();
+        self.stop_reaper();
     }
 }
 
@@ -131,12 +140,11 @@ pub fn reap(id: &str) -> Result<()> {
 /// # Errors
 /// If something cannot be removed.
 pub fn clean() -> Result<()> {
-    let mut ids: Vec<String> = list_namespaces()?.iter().filter_map(|namespace| run_id(namespace)).collect();
+    // A run can leave namespaces without a directory, or the reverse.
+    let mut ids: BTreeSet<String> = list_namespaces()?.iter().filter_map(|namespace| run_id(namespace)).collect();
     if let Ok(entries) = fs::read_dir(base_dir()) {
         ids.extend(entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()));
     }
-    ids.sort();
-    ids.dedup();
 
     for id in &ids {
         if is_in_progress(id) {
@@ -200,7 +208,7 @@ fn tear_down(id: &str, logs: Logs) -> Result<()> {
 /// Removes the cgroups that kubelets created. The kernel can be slow to report them as empty.
 fn remove_control_groups(prefix: &str) -> Result<()> {
     let pattern = format!("*/{prefix}*");
-    wait::until("empty control groups", Duration::from_secs(5), || {
+    wait::until("empty control groups", REMOVAL_TIMEOUT, || {
         capture(Command::new("find").args(["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &pattern, "-delete"]))
             .map(drop)
     })
@@ -214,7 +222,7 @@ pub fn remove_namespace(namespace: &str) -> Result<()> {
     if !namespace.starts_with(NAMESPACE_PREFIX) {
         bail!("namespace {namespace} does not belong to the testbed");
     }
-    wait::until(&format!("an empty namespace {namespace}"), Duration::from_secs(5), || {
+    wait::until(&format!("an empty namespace {namespace}"), REMOVAL_TIMEOUT, || {
         let pids = capture(Command::new("ip").args(["netns", "pids", namespace]))?;
         for pid in pids.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
             // Fails only if the process has already exited.

@@ -1,4 +1,7 @@
 //! A lab with routers and vipcast instances but no Kubernetes.
+//!
+//! Scenarios run one after another on the same [`Site`]. It tracks what each one starts, so that [`Site::reset`] can
+//! stop it and [`Site::report`] can show its logs.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -31,7 +34,7 @@ pub struct Site {
     /// The hosts of [`Site::host`], by host number.
     additional_hosts: BTreeMap<u8, Host>,
     /// The hosts on which the current scenario started a kubeadm node.
-    full_nodes: Vec<Host>,
+    kubeadm_hosts: Vec<Host>,
     /// The hosts. Dropped last.
     pub lab: Lab,
 }
@@ -47,7 +50,7 @@ impl Site {
             routers: Vec::new(),
             router_hosts: BTreeMap::new(),
             additional_hosts: BTreeMap::new(),
-            full_nodes: Vec::new(),
+            kubeadm_hosts: Vec::new(),
             lab: step("network namespaces", Lab::build)?,
         })
     }
@@ -109,6 +112,7 @@ impl Site {
             return Ok(host.clone());
         }
         let number = kind.number();
+        // Only a router that forwards traffic needs a link to the client.
         let host = if kind.forwards() {
             self.lab.forwarding_host(&kind.to_string(), &[(Net::Data, number), (Net::Client, number)])?
         } else {
@@ -161,14 +165,15 @@ impl Site {
         Ok(process)
     }
 
-    /// Starts a kubeadm node, with the lines `names` in its `/etc/hosts`. [`Site::report`] includes its vipcast logs.
+    /// Starts a kubeadm node, with the lines `hosts_lines` in its `/etc/hosts`. [`Site::report`] includes its vipcast
+    /// logs.
     ///
     /// # Errors
     /// If containerd does not start.
-    pub fn full_node(&mut self, number: u8, names: &str) -> Result<Node> {
+    pub fn full_node(&mut self, number: u8, hosts_lines: &str) -> Result<Node> {
         let host = self.node(number)?.clone();
-        self.full_nodes.push(host.clone());
-        Node::start(&host, names)
+        self.kubeadm_hosts.push(host.clone());
+        Node::start(&host, hosts_lines)
     }
 
     /// Stops vipcast and the routers, and restores the network, so that no scenario depends on the one before it.
@@ -176,12 +181,12 @@ impl Site {
     /// # Errors
     /// If a cleanup step fails.
     pub fn reset(&mut self) -> Result<()> {
-        // The scenario may still hold a reference.
+        // Dropping is not enough, because the scenario may still hold a reference.
         for vipcast in self.vipcasts.drain(..) {
             vipcast.kill();
         }
         self.routers.clear();
-        self.full_nodes.clear();
+        self.kubeadm_hosts.clear();
 
         self.lab.heal_all()?;
         self.lab.restore_wiring()?;
@@ -213,7 +218,7 @@ impl Site {
         node.nft("flush ruleset")?;
         // Enabled by kubeadm nodes and kube-proxy.
         node.sysctl(&["net.ipv4.ip_forward=0", "net.ipv4.conf.all.route_localnet=0"])?;
-        // A failed scenario may have left the node drained.
+        // A failed scenario may have left the file that keeps a node drained across restarts. Usually there is none.
         let _ = std::fs::remove_file(vipcast::socket("vipcast", node).with_extension("drained"));
         Ok(())
     }
@@ -231,7 +236,7 @@ impl Site {
 
         let vipcast_logs = self.vipcasts.iter().map(|process| process.log().clone());
         let router_logs = self.routers.iter().filter_map(|router| router.log().ok());
-        let node_logs = self.full_nodes.iter().flat_map(node::vipcast_logs);
+        let node_logs = self.kubeadm_hosts.iter().flat_map(node::vipcast_logs);
 
         // A restarted process appends to the same file.
         let mut logs_by_path = BTreeMap::new();

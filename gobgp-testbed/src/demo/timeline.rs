@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::{Backend, Network, TIMEOUT};
+use super::{Election, Network, TIMEOUT};
 use crate::clock;
 use crate::lab::VIP;
-use crate::parts::probe::Probe;
+use crate::parts::probe::{Probe, Reply};
+use crate::parts::router::BgpPath;
 use crate::site::PREFIX;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -23,10 +24,10 @@ pub(super) struct Timeline {
     pub network: Network,
     /// The client's ping.
     pub probe: Probe,
-    /// The lease holder that was printed last. Empty if there is none.
-    lease: String,
-    /// The description of the best path that was printed last. Empty if there is none.
-    route: String,
+    /// The lease holder that was printed last. `None` if there is none.
+    holder: Option<String>,
+    /// The description of the best path that was printed last. `None` if there is none.
+    route: Option<String>,
     /// The next hop of that path.
     next_hop: Option<IpAddr>,
     /// The node that last answered the client.
@@ -41,8 +42,8 @@ impl Timeline {
             start: clock::now(),
             network,
             probe,
-            lease: String::new(),
-            route: String::new(),
+            holder: None,
+            route: None,
             next_hop: None,
             responder: None,
             replies_seen: 0,
@@ -58,18 +59,20 @@ impl Timeline {
     }
 
     /// Polls the lease, the router's table and the client's ping once.
-    fn poll(&mut self, backend: &Backend) -> Result<()> {
-        self.poll_lease(backend)?;
+    fn poll(&mut self, election: &Election) -> Result<()> {
+        self.poll_lease(election)?;
         self.poll_route()?;
         self.poll_ping()
     }
 
-    fn poll_lease(&mut self, backend: &Backend) -> Result<()> {
-        let lease = backend.holder()?;
-        if lease != self.lease {
-            let message = if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") };
-            self.print("lease", &message);
-            self.lease = lease;
+    fn poll_lease(&mut self, election: &Election) -> Result<()> {
+        let holder = election.holder()?;
+        if holder != self.holder {
+            match &holder {
+                Some(node) => self.print("lease", &format!("held by {node}")),
+                None => self.print("lease", "no holder"),
+            }
+            self.holder = holder;
         }
         Ok(())
     }
@@ -78,12 +81,9 @@ impl Timeline {
         let best = self.network.router().best(PREFIX)?;
         self.next_hop = best.as_ref().map(|path| path.next_hop);
 
-        let route = match best {
-            None => String::new(),
-            Some(path) => format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0)),
-        };
+        let route = best.as_ref().map(describe_path);
         if route != self.route {
-            let change = if route.is_empty() { "withdrawn" } else { &route };
+            let change = route.as_deref().unwrap_or("withdrawn");
             self.print(self.network.router().host().name(), &format!("{PREFIX} {change}"));
             self.route = route;
         }
@@ -92,6 +92,13 @@ impl Timeline {
 
     fn poll_ping(&mut self) -> Result<()> {
         let replies = self.probe.replies()?;
+        self.print_outages(&replies);
+        self.print_new_responder(&replies);
+        Ok(())
+    }
+
+    /// Prints each long gap that ends at a reply which has not been seen yet.
+    fn print_outages(&mut self, replies: &[Reply]) {
         // Start with the pair that ends at the first new reply.
         for pair in replies.windows(2).skip(self.replies_seen.saturating_sub(1)) {
             let [earlier, later] = pair else { continue };
@@ -101,8 +108,11 @@ impl Timeline {
             }
         }
         self.replies_seen = replies.len();
+    }
 
-        let Some(last) = replies.last() else { return Ok(()) };
+    /// Prints a line if the latest reply came from another node than before.
+    fn print_new_responder(&mut self, replies: &[Reply]) {
+        let Some(last) = replies.last() else { return };
         if let Some(node) = last.node
             && last.node != self.responder
         {
@@ -112,29 +122,28 @@ impl Timeline {
             self.print_at(first.received, "client", &format!("ping {VIP}: reply from n{node}"));
             self.responder = last.node;
         }
-        Ok(())
     }
 
     /// Polls for this long.
-    pub(super) fn watch(&mut self, backend: &Backend, duration: Duration) -> Result<()> {
+    pub(super) fn watch(&mut self, election: &Election, duration: Duration) -> Result<()> {
         let start = clock::now();
         while clock::since(start) < duration {
-            self.poll(backend)?;
+            self.poll(election)?;
             sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Polls until the lease, the router and the client agree on a node other than `previous_owner`.
-    pub(super) fn watch_until_served(&mut self, backend: &Backend, previous_owner: Option<u8>) -> Result<u8> {
+    pub(super) fn watch_until_served(&mut self, election: &Election, previous_owner: Option<u8>) -> Result<u8> {
         let start = clock::now();
         loop {
-            self.poll(backend)?;
+            self.poll(election)?;
             if let Some(node) = self.responder
                 && Some(node) != previous_owner
             {
                 let is_routed = self.next_hop == Some(self.network.next_hop(node));
-                if is_routed && self.lease == format!("n{node}") {
+                if is_routed && self.holder == Some(format!("n{node}")) {
                     return Ok(node);
                 }
             }
@@ -142,11 +151,15 @@ impl Timeline {
             ensure!(
                 clock::since(start) < TIMEOUT,
                 "the VIP is not served after {TIMEOUT:?}; lease {:?}, route {:?}, ping {:?}",
-                self.lease,
+                self.holder,
                 self.route,
                 self.responder
             );
             sleep(POLL_INTERVAL);
         }
     }
+}
+
+fn describe_path(path: &BgpPath) -> String {
+    format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! A BIRD on a node that stands in for Calico's.
+//! The configuration of a *host router*: a BIRD on a node that advertises the node's pod network, as Calico's does.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -9,6 +9,9 @@ use super::layout::{HostRouter, Layout};
 pub(super) const LISTEN: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// The source address of that session. BIRD does not peer with its own address.
 pub(super) const SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
+/// The hop limit, at both ends, of a session from the node address. That address is on `lo` and not on the link.
+pub(super) const MULTIHOP_TTL: u8 = 2;
 
 /// A node's pod network. Calico allocates blocks of this size.
 pub(super) fn pod_network(node: u8) -> String {
@@ -24,19 +27,22 @@ pub(super) const fn pod_address(node: u8) -> Ipv4Addr {
 pub(super) fn config(layout: &Layout, role: HostRouter, node: u8) -> String {
     let asn = layout.external_as(node);
     let node_address = layout.node_address(node);
+    // BIRD's default delays before a connection attempt would take up to several minutes.
     let timers =
         format!("hold time {}; connect delay time 1; connect retry time 1; error wait time 1, 2;", layout.hold);
+    // The blackhole route only gives BGP a prefix to export.
     let mut text = format!(
         "log stderr all;\nrouter id {node_address};\nprotocol device {{ scan time 1; }}\n\
          protocol static pods {{ ipv4; route {} blackhole; }}\n",
         pod_network(node)
     );
 
+    // One session with each leaf. The next hop is the link address, wherever the session comes from.
     for leaf in layout.leaves_in(layout.rack_of(node)) {
         let link = layout.link(node, leaf);
         let (source, hops) = match role {
-            HostRouter::BesideVipcast => (node_address, "multihop 2"),
-            HostRouter::OnlyPeer => (link.address, "direct"),
+            HostRouter::BesideVipcast => (node_address, format!("multihop {MULTIHOP_TTL}")),
+            HostRouter::OnlyPeer => (link.address, "direct".to_owned()),
         };
         let _ = writeln!(
             text,
@@ -49,6 +55,7 @@ pub(super) fn config(layout: &Layout, role: HostRouter, node: u8) -> String {
         );
     }
 
+    // The session with vipcast, whose routes are then exported to the leaves.
     if role == HostRouter::OnlyPeer {
         let _ = writeln!(
             text,

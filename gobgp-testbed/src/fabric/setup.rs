@@ -60,14 +60,16 @@ pub(super) fn start_leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result
     host.ip(&format!("address add {}/24 dev spine", leaf.uplink_address()))?;
     host.ip(&format!("route add default via {}", leaf.spine_address()))?;
 
+    // The leaf connects to the spine, and the nodes connect to the leaf.
     let mut neighbors = vec![Neighbor { dial: true, ..transit_neighbor(leaf.spine_address(), SPINE_AS) }];
     for node in layout.nodes_in(leaf.rack) {
         let address = layout.link(node, leaf).address;
         let asn = layout.external_as(node);
         neighbors.push(Neighbor { asn, bfd: layout.bfd, ..Neighbor::new(address.into()) });
         if layout.host_router == Some(HostRouter::BesideVipcast) {
-            // The host router peers from the node address, which is on `lo` and not on the link.
-            neighbors.push(Neighbor { asn, multihop: Some(2), ..Neighbor::new(layout.node_address(node).into()) });
+            // The host router has a session of its own, from the node address.
+            let multihop = Some(host_router::MULTIHOP_TTL);
+            neighbors.push(Neighbor { asn, multihop, ..Neighbor::new(layout.node_address(node).into()) });
         }
     }
     site.router_on(&host, layout.kind, router_config(layout, leaf.asn(), Net::Data.v4(leaf.host_number()), neighbors))
@@ -110,6 +112,7 @@ pub(super) fn attach_node(site: &mut Site, layout: &Layout, number: u8) -> Resul
 }
 
 fn router_config(layout: &Layout, asn: u32, router_id: Ipv4Addr, neighbors: Vec<Neighbor>) -> RouterConfig {
+    // RFC 4271 §10 suggests a third of the hold time.
     let keepalive = Some(MAX_KEEPALIVE.min(layout.hold / 3));
     RouterConfig { asn, router_id, hold: layout.hold, keepalive, neighbors, ..RouterConfig::new(layout.kind) }
 }

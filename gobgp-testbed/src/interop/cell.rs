@@ -1,4 +1,4 @@
-//! Configures and runs one session of the interop matrix.
+//! The cells of the interop matrix: the settings of both ends of each session, and the routes that it must yield.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -69,16 +69,21 @@ pub(super) struct Cell {
     pub(super) hold: u16,
 }
 
-/// The hold times of the matrix.
+/// The hold times of the matrix, in seconds. 3 is the smallest that RFC 4271 §4.2 allows, and 0 turns the timer off.
 pub(super) const HOLD_TIMES: [u16; 4] = [3, 9, 90, 0];
+/// The key configurations with which no session may be established.
+pub(super) const MISMATCHES: [Md5; 3] = [Md5::Wrong, Md5::VipcastOnly, Md5::RouterOnly];
 /// The hold time of the sessions with mismatched keys.
 const MISMATCH_HOLD: u16 = 9;
 
 /// All sessions of one router, row by row. Matching keys are tested with every hold time, mismatched keys with one.
 pub(super) fn cells() -> Vec<Cell> {
-    let matching_columns = [Md5::None, Md5::Matching].into_iter().flat_map(|md5| HOLD_TIMES.map(|hold| (md5, hold)));
-    let mismatched_columns = [Md5::Wrong, Md5::VipcastOnly, Md5::RouterOnly].map(|md5| (md5, MISMATCH_HOLD));
-    let columns: Vec<(Md5, u16)> = matching_columns.chain(mismatched_columns).collect();
+    // Each column is a key configuration and a hold time.
+    let mut columns = Vec::new();
+    for md5 in [Md5::None, Md5::Matching] {
+        columns.extend(HOLD_TIMES.map(|hold| (md5, hold)));
+    }
+    columns.extend(MISMATCHES.map(|md5| (md5, MISMATCH_HOLD)));
 
     let mut cells = Vec::new();
     let mut index = 0;
@@ -113,8 +118,16 @@ impl Cell {
         if self.is_ipv6 { self.ipv6_address().into() } else { self.ipv4_address().into() }
     }
 
+    /// The cell's own IPv4 and IPv6 VIP, by which its routes can be told from those of the other sessions.
     fn vips(self) -> [IpAddr; 2] {
-        [Ipv4Addr::new(10, 88, 1, self.index).into(), Ipv6Addr::new(0xfd88, 0, 0, 0, 0, 0, 1, self.index.into()).into()]
+        let ipv4 = Ipv4Addr::new(10, 88, 1, self.index);
+        let ipv6 = Ipv6Addr::new(0xfd88, 0, 0, 0, 0, 0, 1, self.index.into());
+        [ipv4.into(), ipv6.into()]
+    }
+
+    /// A router ID that no other session has.
+    fn router_id(self) -> Ipv4Addr {
+        Ipv4Addr::new(10, 91, 0, self.index + 1)
     }
 
     /// The host routes of the cell's VIPs.
@@ -158,7 +171,7 @@ impl Cell {
             .flag("interface", "lo")
             .flag("nodeName", format!("cell-{}", self.index))
             .flag("localAS", self.asn(kind))
-            .flag("bgpRouterID", Ipv4Addr::new(10, 91, 0, self.index + 1))
+            .flag("bgpRouterID", self.router_id())
             .flag("bgpHoldTimer", self.hold)
             .flag("bgpPeerOptions", format!("*;graceful-shutdown={}", GRACEFUL_SHUTDOWN_DELAY.as_millis()))
             .flag("sourceIP", self.address())
@@ -174,14 +187,16 @@ impl Cell {
         ensure!(path.as_path == expected, "AS path {:?}", path.as_path);
         // The next hop of the other family's route is not the session's address.
         let session_family = if self.is_ipv6 { Family::V6 } else { Family::V4 };
-        let same_family = Family::of_prefix(prefix) == session_family;
-        ensure!(!same_family || path.next_hop == self.address(), "next hop {}", path.next_hop);
+        if Family::of_prefix(prefix) == session_family {
+            ensure!(path.next_hop == self.address(), "next hop {}", path.next_hop);
+        }
         Ok(())
     }
 
     /// Asserts that the route carries the GRACEFUL_SHUTDOWN community.
     pub(super) fn expect_updated_route(self, router: &Router, prefix: &str) -> Result<()> {
         let paths = router.paths(prefix)?;
+        // A withdrawn route cannot be updated any more, so the caller's wait ends at once.
         let path = paths.first().ok_or_else(|| Fatal("the route was withdrawn without an update".to_owned()))?;
         ensure!(path.communities.contains(GRACEFUL_SHUTDOWN), "{path:?}");
         Ok(())

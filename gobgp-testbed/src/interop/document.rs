@@ -2,12 +2,10 @@
 
 use std::fmt::Write;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::cell::{Cell, HOLD_TIMES, Md5};
-use crate::host::capture;
+use super::cell::{Cell, HOLD_TIMES, MISMATCHES, Md5};
 use crate::parts::router::RouterKind;
 use crate::paths;
 
@@ -49,14 +47,16 @@ pub(super) fn table(kind: RouterKind, version: &str, results: &[(Cell, CellResul
     let mut text = format!("## {kind}\n\n{version}\n\n| session |");
     let _ = writeln!(
         text,
-        "{}{} wrong key | key on vipcast only | key on router only |",
+        "{}{}{}",
         hold_time_headings(""),
-        hold_time_headings("MD5, ")
+        hold_time_headings("MD5, "),
+        MISMATCHES.map(|md5| format!(" {} |", key_name(md5))).concat()
     );
-    // Each hold time has a column with and without a key, and the three kinds of mismatch have one each.
-    let column_count = HOLD_TIMES.len() * 2 + 3;
+    // Each hold time has a column with and without a key.
+    let column_count = HOLD_TIMES.len() * 2 + MISMATCHES.len();
     let _ = writeln!(text, "|---|{}", "---|".repeat(column_count));
 
+    // The results are in the order of `cells`: row by row, and within a row as in the headings.
     for row in results.chunk_by(|(a, _), (b, _)| is_same_row(*a, *b)) {
         let Some((cell, _)) = row.first() else { continue };
         let columns: String = row.iter().map(|(_, result)| format!(" {} |", result.label())).collect();
@@ -102,17 +102,13 @@ fn key_name(md5: Md5) -> &'static str {
 /// The router's version, from its package or its own output.
 pub(super) fn version(kind: RouterKind) -> Result<String> {
     let package = match kind {
-        RouterKind::Gobgpd => {
-            let output = capture(Command::new(paths::cached("gobgpd")?).arg("--version"))?;
-            return Ok(format!("GoBGP, {}", output.trim()));
-        }
+        RouterKind::Gobgpd => return Ok(format!("GoBGP, {}", paths::gobgpd_version()?)),
         RouterKind::Bird => "bird2",
         RouterKind::Frr => "frr",
         RouterKind::Openbgpd => "openbgpd",
         RouterKind::Exabgp => "exabgp",
     };
-    let output = capture(Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?;
-    Ok(format!("Debian's {package} {output}"))
+    Ok(format!("Debian's {package} {}", paths::debian_version(package)?))
 }
 
 const INTRODUCTION: &str = "\

@@ -49,31 +49,34 @@ pub(super) struct RoundResult {
 
 /// Reports a finding if two nodes that could reach each other answered for one address for longer than the round
 /// permits.
-///
-/// A node that answers the observer has a working link, so only a partial partition separates two such nodes.
 pub(super) fn check_round(
     round: &Round,
     samples: &[Sample],
     healed_at: Duration,
     addresses: &[Ipv4Addr],
 ) -> RoundResult {
-    let are_partitioned =
-        |sample: &Sample| sample.at < healed_at && round.steps.iter().any(|step| separates(step, sample));
     let limit = overlap_limit(round);
 
     let mut result = RoundResult::default();
     for &address in addresses {
-        let dual_ownership = longest(samples, address, |sample| sample.nodes.len() > 1 && !are_partitioned(sample));
+        let dual_ownership = longest(samples, address, |sample| is_dual_ownership(sample, round, healed_at));
         if dual_ownership > limit {
-            result
-                .findings
-                .push(format!("two nodes answered for {address} for {dual_ownership:.0?}; the limit is {limit:?}"));
+            let finding = format!("two nodes answered for {address} for {dual_ownership:.0?}; the limit is {limit:?}");
+            result.findings.push(finding);
         }
         let outage = longest(samples, address, |sample| sample.nodes.is_empty());
         result.impact = result.impact.worst(Impact { outage, dual_ownership });
     }
 
     result
+}
+
+/// Whether several nodes answered although they could reach each other.
+///
+/// A node that answers the observer has a working link, so only a partial partition separates two such nodes.
+fn is_dual_ownership(sample: &Sample, round: &Round, healed_at: Duration) -> bool {
+    let are_partitioned = sample.at < healed_at && round.steps.iter().any(|step| separates(step, sample));
+    sample.nodes.len() > 1 && !are_partitioned
 }
 
 /// Whether this step partitions exactly the nodes that answered in this sample.
@@ -93,12 +96,12 @@ fn overlap_limit(round: &Round) -> Duration {
 
 /// The node that answered every request for `address` in these samples. Fails if none did, or if another answered too.
 pub(super) fn sole_owner(samples: &[Sample], address: Ipv4Addr) -> Result<u8> {
-    let of_address = || samples.iter().filter(|sample| sample.address == address);
-    let responders: BTreeSet<u8> = of_address().flat_map(|sample| &sample.nodes).copied().collect();
+    let address_samples: Vec<&Sample> = samples.iter().filter(|sample| sample.address == address).collect();
+    let responders: BTreeSet<u8> = address_samples.iter().flat_map(|sample| &sample.nodes).copied().collect();
     let nodes: Vec<u8> = responders.into_iter().collect();
     let [owner] = nodes[..] else { bail!("{nodes:?} answer for {address}") };
 
-    let has_gap = of_address().any(|sample| sample.nodes.is_empty());
+    let has_gap = address_samples.iter().any(|sample| sample.nodes.is_empty());
     ensure!(!has_gap, "n{owner} answers for {address} only part of the time");
     Ok(owner)
 }
@@ -121,6 +124,7 @@ mod tests {
 
     #[test]
     fn dual_ownership_is_permitted_only_within_the_limit_or_across_a_partition() {
+        // n1 and n2 both answer for 900 ms, which lies between the two limits.
         let both = samples(&[&[1_u8, 2][..]; 10]);
         let passes = |fault, healed_at| {
             let round = Round { steps: vec![Step { action: Action::Node(1, fault), duration: Duration::ZERO }] };

@@ -75,11 +75,8 @@ impl<'a> SoakFixture<'a> {
         let [control_plane_vip, ..] = self.addresses;
         let spec = self.network.spec(self.cluster, node)?.flag("address", control_plane_vip);
         let spec = spec.switch("services").switch("servicesElection");
-        self.nodes.start(
-            &mut self.cluster.site,
-            node,
-            spec.env("vip_preserve_on_leadership_loss", options.preserves_vip()),
-        )
+        let spec = spec.env("vip_preserve_on_leadership_loss", options.preserves_vip());
+        self.nodes.start(&mut self.cluster.site, node, spec)
     }
 
     /// Creates the Services, and waits until they have spread over the nodes.
@@ -91,6 +88,7 @@ impl<'a> SoakFixture<'a> {
         // The first address is the control-plane VIP.
         for (number, address) in self.addresses.iter().enumerate().skip(1) {
             let service = Service::at(&self.cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
+            // The traffic policy is `Cluster`, so the node of the endpoint does not decide the owner.
             service.set_endpoints("a", &[ready_on("n3")])?;
         }
         sleep(SPREADING_TIME);
@@ -100,12 +98,14 @@ impl<'a> SoakFixture<'a> {
     fn start_proxy(&mut self, node: u8) -> Result<()> {
         let host = self.cluster.site.node(node)?;
         let kubeconfig = self.cluster.admin_kubeconfig(node)?;
-        self.proxies.insert(node, kubeproxy::start(host, self.network.node_address(node), &kubeconfig)?);
+        let proxy = kubeproxy::start(host, self.network.node_address(node), &kubeconfig)?;
+        self.proxies.insert(node, proxy);
         Ok(())
     }
 
     fn wait_proxy(&self, node: u8) -> Result<()> {
         wait::until(&format!("kube-proxy on n{node} to be healthy"), RECOVERY_TIMEOUT, || {
+            // A process that has exited ends the wait at once.
             self.proxies.values().try_for_each(Process::alive)?;
             let host = self.cluster.site.node(node)?;
             host.exec("curl", &["-sSf", "--max-time", "2", PROXY_HEALTH_URL]).map(drop)
@@ -183,6 +183,7 @@ impl<'a> SoakFixture<'a> {
             self.wait_proxy(node)?;
         }
 
+        // `owners` reads the samples of the last `STABLE_FOR`, which must all be from after the faults.
         sleep(STABLE_FOR.saturating_sub(clock::since(healed_at)));
         let start = clock::now();
         loop {

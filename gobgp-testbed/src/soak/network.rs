@@ -127,6 +127,7 @@ impl Network {
     pub(super) fn expect_converged(&self, owners: &[u8]) -> Result<()> {
         match self {
             Self::Lan { neighbor, .. } => {
+                // The neighbor keeps its ARP cache between rounds, so a stale entry makes its ping fail.
                 for address in Mode::Arp.addresses() {
                     neighbor.exec("ping", &["-c", "1", "-W", "1", &address.to_string()])?;
                 }
@@ -165,6 +166,7 @@ fn expect_routes(fabric: &Fabric, node: u8, owners: &[u8]) -> Result<()> {
 fn replies_to_samples(address: Ipv4Addr, replies: &[Reply], now: Duration) -> Vec<Sample> {
     let unanswered = |at| Sample { at, address, nodes: BTreeSet::new() };
     let mut samples = Vec::new();
+    // Each reply is paired with the next one. The last is paired with `now`, to show an outage that has not ended.
     let next_times = replies.iter().skip(1).map(|reply| reply.sent).chain([now]);
     for (reply, next_sent_at) in replies.iter().zip(next_times) {
         samples.push(Sample { at: reply.sent, address, nodes: reply.node.into_iter().collect() });

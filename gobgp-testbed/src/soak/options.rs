@@ -8,6 +8,9 @@ use anyhow::{Context, Result, bail};
 
 use crate::lab::{Net, VIP};
 
+/// The host number of the control-plane VIP on the data network, in ARP mode.
+const ARP_VIP_HOST: u8 = 75;
+
 /// How the nodes announce their addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -18,12 +21,14 @@ pub(super) enum Mode {
 }
 
 impl Mode {
-    /// The control-plane VIP and three Services.
+    /// The control-plane VIP and three Services, at consecutive addresses.
     pub(super) fn addresses(self) -> [Ipv4Addr; 4] {
-        match self {
-            Self::Arp => [75, 76, 77, 78].map(|number| Net::Data.v4(number)),
-            Self::Bgp => [0, 1, 2, 3].map(|offset| Ipv4Addr::from_bits(VIP.to_bits() + offset)),
-        }
+        // ARP needs addresses in the nodes' subnet, and BGP uses routed ones.
+        let control_plane_vip = match self {
+            Self::Arp => Net::Data.v4(ARP_VIP_HOST),
+            Self::Bgp => VIP,
+        };
+        [0, 1, 2, 3].map(|offset| Ipv4Addr::from_bits(control_plane_vip.to_bits() + offset))
     }
 }
 

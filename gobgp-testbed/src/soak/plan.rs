@@ -11,7 +11,8 @@ use crate::lab::{Cut, next_node};
 use crate::nodes::Fault;
 use crate::random::Random;
 
-/// How long a fault can last, in milliseconds: around the heartbeat deadlines, the lease and the health check.
+/// How long a fault can last, in milliseconds. The values lie around the timeouts of the heartbeats, the lease and
+/// the health check, so that a fault can end just before or after each of them.
 const BASE_DURATIONS_MS: [u64; 6] = [200, 400, 1000, 2500, 4500, 9000];
 
 /// One fault.
@@ -111,9 +112,7 @@ impl Plan {
 
     /// The next round, given the owner of each address. A third of the rounds have two faults, on different targets.
     pub(super) fn next_round(&mut self, owners: &[u8]) -> Round {
-        // Three in four rounds target the owner of the chosen address.
-        let owner = self.pick_from(owners).unwrap_or(1);
-        let node = if self.random.below(4) == 0 { next_node(owner) } else { owner };
+        let node = self.draw_target(owners);
         let target_fault = self.draw_node_fault(node);
         let other_node_fault = self.draw_node_fault(next_node(node));
 
@@ -128,10 +127,22 @@ impl Plan {
             10 => vec![Action::RouterRestart],
             11 => vec![Action::Blackout],
             12..=16 => vec![self.draw_infrastructure_fault(node)],
-            _ => vec![other_node_fault, self.draw_infrastructure_fault(node)],
+            17.. => vec![other_node_fault, self.draw_infrastructure_fault(node)],
         };
         let steps = actions.into_iter().map(|action| Step { action, duration: self.draw_duration() }).collect();
         Round { steps }
+    }
+
+    /// The node that a round targets: the owner of a random address, or else the node after it.
+    fn draw_target(&mut self, owners: &[u8]) -> u8 {
+        /// One round in this many does not target the owner.
+        const NON_OWNER_ODDS: u64 = 4;
+        /// Stands in for the owner if there are no addresses.
+        const DEFAULT_NODE: u8 = 1;
+
+        let owner = self.pick_from(owners).unwrap_or(DEFAULT_NODE);
+        let spares_owner = self.random.below(NON_OWNER_ODDS) == 0;
+        if spares_owner { next_node(owner) } else { owner }
     }
 
     /// A fault of the node itself.
@@ -155,6 +166,7 @@ impl Plan {
     /// A fault of a program or router on which a node depends.
     fn draw_infrastructure_fault(&mut self, node: u8) -> Action {
         let mut actions = vec![Action::ApiRestart(node), Action::ProxyRestart(node)];
+        // Only BGP mode has leaves.
         if self.mode == Mode::Bgp {
             actions.extend([Action::LeafRestart(node), Action::UplinkLoss(node)]);
         }
@@ -192,6 +204,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_fault_occurs() {
+        // `Action::kind` has 16 names, of which the two faults of a leaf exist only in BGP mode.
         for (mode, count) in [(Mode::Arp, 14), (Mode::Bgp, 16)] {
             let kinds: BTreeSet<&str> =
                 rounds(7, mode).into_iter().flat_map(|round| round.steps).map(|step| step.action.kind()).collect();
