@@ -19,8 +19,9 @@
 //! | witness | A gateway or router. Its answers to ARP or NDP show that the node's own path works. |
 //! | holdover | An owner keeps serving while the lease store is down |
 //!
-//! Heartbeats only supply evidence; the lease store remains the arbiter. `auth`, `client`, `neighbor_probe`, `path`,
-//! `sockets`, `startup` and `thread` connect the other modules, which are pure, to the daemon.
+//! Heartbeats only supply evidence; the lease store remains the arbiter. `auth`, `client`, `incident`,
+//! `neighbor_probe`, `path`, `sockets`, `startup` and `thread` connect the other modules, which are pure, to the
+//! daemon.
 
 mod announce_mode;
 #[cfg(feature = "daemon")]
@@ -32,6 +33,8 @@ pub(crate) mod detector;
 mod evidence;
 mod guard;
 mod holdover;
+#[cfg(feature = "daemon")]
+mod incident;
 pub(crate) mod message;
 #[cfg(feature = "daemon")]
 mod neighbor_probe;
@@ -51,13 +54,15 @@ mod thread;
 
 pub(crate) use announce_mode::AnnounceMode;
 #[cfg(feature = "daemon")]
-pub(crate) use client::{Client, Incident, Liveness, Summary};
+pub(crate) use client::{Client, Liveness, Summary};
 pub(crate) use contact::{Contact, Group, Key};
 #[cfg(feature = "daemon")]
 pub(crate) use evidence::Opinion;
 pub(crate) use evidence::{Evidence, Interest, Path};
 pub(crate) use guard::{Guard, Protection};
 pub(crate) use holdover::{Extension, Holdover};
+#[cfg(feature = "daemon")]
+pub(crate) use incident::Incident;
 #[cfg(feature = "daemon")]
 pub(crate) use startup::start;
 pub(crate) use store_health::StoreHealth;

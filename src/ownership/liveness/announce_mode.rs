@@ -10,6 +10,7 @@ pub(crate) enum AnnounceMode {
     /// BGP, a routing table or a provider's API. A successor goes unnoticed.
     #[default]
     Bgp,
+    /// ARP and routes together. A successor that only attracts routed traffic goes unnoticed.
     Both,
 }
 
@@ -20,12 +21,11 @@ impl AnnounceMode {
     }
 
     pub(crate) const fn of(config: &Config) -> Self {
-        match (config.arp.is_some(), config.has_routes()) {
-            (true, true) => Self::Both,
-            (true, false) => Self::Arp,
-            // The only elected addresses are those of L2 advertisements.
-            (false, false) if config.metallb_namespace.is_some() => Self::Arp,
-            (false, _) => Self::Bgp,
+        let has_routes = config.has_routes();
+        if config.arp.is_some() {
+            return if has_routes { Self::Both } else { Self::Arp };
         }
+        // With MetalLB's resources alone, the only elected addresses are those of L2 advertisements.
+        if config.metallb_namespace.is_some() && !has_routes { Self::Arp } else { Self::Bgp }
     }
 }

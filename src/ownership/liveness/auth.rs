@@ -13,6 +13,7 @@ use super::message::Message;
 
 /// Identifies the protocol and its version.
 const MAGIC: &[u8; 4] = b"vhb1";
+/// The length of an HMAC-SHA-256 tag.
 const TAG_LENGTH: usize = 32;
 
 /// This process's key pair, and the HMAC keys that it has derived for its peers.
@@ -89,22 +90,45 @@ mod tests {
     use crate::base::time::Instant;
     use crate::ownership::liveness::message::Body;
 
-    #[test]
-    fn only_an_unchanged_packet_from_a_known_sender_to_this_process_is_accepted() {
-        let [mut one, mut other, mut third] = [(); 3].map(|()| Keyring::generate());
+    fn message() -> Message {
         let body = Body::Acknowledgement { is_replaced: false };
-        let message = Message { body, stamp: Instant::from_boot(Duration::from_secs(1)), is_store_failing: false };
-        let packet = one.seal(other.public(), &message).unwrap();
-        assert_eq!(other.open(&packet, |_| true), Some((one.public(), message)));
-        assert_eq!(
-            [other.open(&packet, |_| false), third.open(&packet, |_| true), one.open(&packet, |_| true)],
-            [None; 3]
-        );
+        Message { body, stamp: Instant::from_boot(Duration::from_secs(1)), is_store_failing: false }
+    }
+
+    fn knows_everybody(_: Key) -> bool {
+        true
+    }
+
+    #[test]
+    fn only_a_packet_from_a_known_sender_to_this_process_is_accepted() {
+        let mut sender = Keyring::generate();
+        let mut receiver = Keyring::generate();
+        let mut bystander = Keyring::generate();
+        let packet = sender.seal(receiver.public(), &message()).unwrap();
+        assert_eq!(receiver.open(&packet, knows_everybody), Some((sender.public(), message())));
+
+        let knows_nobody = |_| false;
+        assert_eq!(receiver.open(&packet, knows_nobody), None);
+        assert_eq!(bystander.open(&packet, knows_everybody), None);
+        // The packet is reflected to its sender.
+        assert_eq!(sender.open(&packet, knows_everybody), None);
+    }
+
+    #[test]
+    fn a_changed_or_truncated_packet_is_rejected() {
+        let mut receiver = Keyring::generate();
+        let packet = Keyring::generate().seal(receiver.public(), &message()).unwrap();
         for index in 0..packet.len() {
-            let mut changed = packet.clone();
-            changed[index] ^= 1;
-            assert_eq!([other.open(&changed, |_| true), other.open(&packet[..index], |_| true)], [None; 2]);
+            let mut changed_packet = packet.clone();
+            changed_packet[index] ^= 1;
+            assert_eq!(receiver.open(&changed_packet, knows_everybody), None);
+            assert_eq!(receiver.open(&packet[..index], knows_everybody), None);
         }
-        assert_eq!(one.seal(Key([0; 32]), &message), None);
+    }
+
+    #[test]
+    fn nothing_is_sent_to_a_key_of_low_order() {
+        let low_order_key = Key([0; 32]);
+        assert_eq!(Keyring::generate().seal(low_order_key, &message()), None);
     }
 }

@@ -8,48 +8,13 @@ use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Interest};
 use super::guard::Protection;
+use super::incident::Incident;
 use crate::base::clock;
 use crate::base::publish::{Receiver, Sender, channel};
 use crate::base::time::Until;
 
 /// The interest of each client, by its ID.
 pub(super) type Interests = BTreeMap<u64, Interest>;
-
-/// Something that the status counts and that becomes a Kubernetes Event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Incident {
-    /// This node has taken over before the silent owner's lease expired.
-    EarlyTakeover,
-    /// This node has stopped using a lease, because no successor acknowledges its heartbeats.
-    SelfFenced,
-    /// This node keeps serving although it cannot renew its lease.
-    Holdover,
-    /// This node serves a failed owner's addresses while the API is unreachable.
-    OutageTakeover,
-}
-
-impl Incident {
-    pub(crate) const ALL: [Self; 4] = [Self::EarlyTakeover, Self::SelfFenced, Self::Holdover, Self::OutageTakeover];
-
-    /// The name in the status, in metrics and in the log.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::EarlyTakeover => "early_takeover",
-            Self::SelfFenced => "self_fenced",
-            Self::Holdover => "holdover_started",
-            Self::OutageTakeover => "outage_takeover",
-        }
-    }
-
-    pub(crate) const fn describe(self) -> &'static str {
-        match self {
-            Self::EarlyTakeover => "the owner stopped sending heartbeats; taking over before its lease expires",
-            Self::SelfFenced => "no successor acknowledges heartbeats; the lease is not used until it is renewed",
-            Self::Holdover => "the lease cannot be renewed; keeping its addresses until a successor announces them",
-            Self::OutageTakeover => "the owner failed while the API is unreachable; serving its Service addresses",
-        }
-    }
-}
 
 /// The state of all leases that this node holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -105,6 +70,7 @@ impl Liveness {
 
     /// Registers a user of the detector. `lease` names it in the status.
     pub(crate) fn client(&self, lease: String) -> Client {
+        // The ID is chosen under the channel's lock, so that concurrent clients get different ones.
         let mut id = 0;
         self.interests.update_if(|interests| {
             id = interests.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -148,13 +114,7 @@ impl Client {
     /// Logs and counts an incident. `lease` is the lease concerned, if it is not this client's own.
     pub(crate) fn record(&self, incident: Incident, lease: Option<&str>) {
         let lease = lease.unwrap_or(&self.lease);
-        let text = incident.describe();
-        match incident {
-            Incident::EarlyTakeover => tracing::info!(lease, event = "early_takeover", "{text}"),
-            Incident::SelfFenced => tracing::warn!(lease, event = "self_fenced", "{text}"),
-            Incident::Holdover => tracing::warn!(lease, event = "holdover_started", "{text}"),
-            Incident::OutageTakeover => tracing::warn!(lease, event = "outage_takeover", "{text}"),
-        }
+        incident.log(lease);
         self.liveness.summary.update(|summary| {
             let (count, last_lease) = summary.incidents.entry(incident).or_default();
             *count += 1;
@@ -167,9 +127,11 @@ impl Client {
         if protection == self.protection {
             return;
         }
-        let before = std::mem::replace(&mut self.protection, protection.clone()).unwrap_or_default();
-        let after = protection.clone().unwrap_or_default();
-        self.log_change(&before, &after);
+        // For the log, a lease that is not held has the default protection.
+        let old_protection = self.protection.take().unwrap_or_default();
+        let new_protection = protection.clone().unwrap_or_default();
+        self.protection.clone_from(&protection);
+        self.log_change(&old_protection, &new_protection);
 
         self.liveness.summary.update(|summary| {
             match protection {
@@ -195,6 +157,7 @@ impl Client {
         });
     }
 
+    /// Logs the start of a fence, the start and end of holdover, and the successors when they change or apply again.
     fn log_change(&self, before: &Protection, after: &Protection) {
         if after.is_fenced && !before.is_fenced {
             self.record(Incident::SelfFenced, None);

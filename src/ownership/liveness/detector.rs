@@ -1,15 +1,19 @@
 //! The failure detector's state machine, for all leaders and successors that a process deals with.
 //!
 //! A leader sends heartbeats to its successors, and each acknowledgement is a *promise* not to take over for a while.
-//! The detector combines four parts into the [`Evidence`] on which elections and placement act:
+//! The detector combines four parts into the evidence on which elections and placement act:
 //!
 //! - A [`Sender`] per successor sends the heartbeats, and knows which promise this process has.
 //! - A [`Watcher`] per leader gives the promises, and queries the other successor when heartbeats stop.
 //! - [`Prober`] tests by ARP or NDP whether the fault is in this node's own *path* to the network.
 //! - The [`UplinkMonitor`] tests whether it is in the uplink of this node's rack.
 //!
-//! It performs no I/O. Early or repeated calls are harmless.
+//! `own_path` decides when to test the path, and `assessment` derives the evidence.
+//!
+//! The detector performs no I/O. Early or repeated calls are harmless.
 
+mod assessment;
+mod own_path;
 mod probing;
 mod sender;
 mod uplink;
@@ -20,7 +24,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::contact::{Contact, Group, Key};
-use super::evidence::{Evidence, Interest, Path, Silence, Unreachable};
+use super::evidence::{Interest, Unreachable};
 use super::message::{Body, Message};
 use crate::base::time::Instant;
 #[cfg(feature = "daemon")]
@@ -37,11 +41,6 @@ const PROMISE_INTERVALS: u32 = 5;
 const SELF_FENCE_INTERVALS: u32 = 4;
 /// After this many intervals without a heartbeat or an acknowledgement, a node tests its own path.
 const SUSPICION_INTERVALS: u32 = 2;
-/// The number of peers, apart from silent leaders, whose hosts are probed.
-const PROBED_PEERS: usize = 2;
-/// After a dead path has recovered, leaders get this long to send heartbeats again. The fault may have affected all
-/// nodes.
-const PATH_RECOVERY_TIME: Duration = Duration::from_millis(2500);
 
 /// On which pairs of addresses a request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +68,7 @@ pub(crate) struct Actions {
     pub(crate) deadline: Option<Instant>,
 }
 
-/// Exchanges heartbeats and queries with other processes, and derives the [`Evidence`] from their responses.
+/// Exchanges heartbeats and queries with other processes, and derives the evidence from their responses.
 #[derive(Debug)]
 pub(crate) struct Detector {
     /// This process's public key, which identifies it.
@@ -133,13 +132,13 @@ impl Detector {
 
     /// Applies this process's addresses, or the reason why it has none.
     pub(crate) fn set_own(&mut self, now: Instant, own: Result<Contact, Unreachable>) {
-        if own.is_ok() {
+        let has_regained_address = own.is_ok() && self.address_lost_at.is_some();
+        let has_lost_address = own.is_err() && self.own.is_ok();
+        if has_regained_address {
             // Without an address this node received nothing, which says nothing about the leaders.
-            if self.address_lost_at.is_some() {
-                self.address_lost_at = None;
-                self.discard_observations(now);
-            }
-        } else if self.own.is_ok() {
+            self.address_lost_at = None;
+            self.discard_observations(now);
+        } else if has_lost_address {
             self.address_lost_at = Some(now);
         }
         self.own = own;
@@ -154,6 +153,7 @@ impl Detector {
 
     /// Applies the processes to send heartbeats to, and the leaders to monitor.
     pub(crate) fn set_interest(&mut self, now: Instant, mut interest: Interest) {
+        // Only a leader that names this process as a successor is monitored.
         interest.groups.retain(|group| group.rank(self.key).is_some());
         self.addresses = interest.contacts().map(|contact| (contact.key, contact.addresses())).collect();
         self.addresses.remove(&self.key);
@@ -167,20 +167,6 @@ impl Detector {
         self.check_reported_losses(now, &interest.peers);
         self.interest = interest;
         self.update_uplink(now);
-    }
-
-    /// Tests this node's path when another process reports the loss of its own. The fault may affect all nodes, and one
-    /// that exchanges no heartbeats would otherwise look healthy and get the addresses.
-    fn check_reported_losses(&mut self, now: Instant, peers: &[Contact]) {
-        let peers_reporting_loss = peers.iter().filter(|peer| peer.is_path_lost);
-        let reporting_keys: BTreeSet<Key> = peers_reporting_loss.map(|peer| peer.key).collect();
-        let has_new_loss = !reporting_keys.is_subset(&self.peers_without_path);
-        self.peers_without_path = reporting_keys;
-
-        let is_idle = self.senders.is_empty() && !self.watchers.values().any(Watcher::is_monitoring);
-        if has_new_loss && is_idle && self.prober.path() == Path::Works {
-            self.prober.suspect_path(now);
-        }
     }
 
     /// Monitors the leaders of `groups`, which all name this process as a successor.
@@ -211,6 +197,7 @@ impl Detector {
 
         let body = match message.body {
             Body::Heartbeat { interval } => {
+                // A candidate acknowledges too, because a leader names only processes that already respond.
                 let watcher = self.watchers.entry(from).or_insert_with(|| Watcher::new(now, interval));
                 let is_accepted = watcher.handle_heartbeat(now, &message, interval);
                 if !is_accepted {
@@ -219,25 +206,30 @@ impl Detector {
                 Body::Acknowledgement { is_replaced: self.interest.replaced.contains(&from) }
             }
             Body::Query { leader } => {
+                // A process that does not know the leader has promised it nothing.
                 let is_silent = self.watchers.get(&leader).is_none_or(|watcher| !watcher.has_promised(now));
                 Body::Answer { leader, is_silent }
             }
             // A response echoes this process's clock. One from the future would extend a promise.
             Body::Acknowledgement { .. } | Body::Answer { .. } if message.stamp > now => return None,
             Body::Acknowledgement { is_replaced } => {
-                self.prober.record_answer(message.stamp);
-                self.uplink.record_answer(from, message.stamp);
+                self.record_response(from, message.stamp);
                 self.senders.get_mut(&from)?.handle_acknowledgement(now, &message, is_replaced);
                 return None;
             }
             Body::Answer { leader, is_silent } => {
-                self.prober.record_answer(message.stamp);
-                self.uplink.record_answer(from, message.stamp);
+                self.record_response(from, message.stamp);
                 self.watchers.get_mut(&leader)?.handle_answer(from, &message, is_silent);
                 return None;
             }
         };
         Some(Message { body, stamp: message.stamp, is_store_failing: self.interest.is_store_failing })
+    }
+
+    /// Any response shows that the path and the uplink worked after its request was `sent`.
+    fn record_response(&mut self, from: Key, sent: Instant) {
+        self.prober.record_answer(sent);
+        self.uplink.record_answer(from, sent);
     }
 
     /// Whether the last heartbeat to this process has not been acknowledged.
@@ -258,14 +250,16 @@ impl Detector {
         self.check_leaders(now, &mut requests);
         self.check_uplink(now, &mut requests);
 
-        let mut probe = None;
-        let mut probe_at = None;
-        match self.schedule_probe(now) {
-            Schedule::Start(started) => probe = Some(started),
-            Schedule::At(at) => probe_at = Some(at),
-            Schedule::Idle => {}
-        }
+        let (probe, probe_at) = match self.schedule_probe(now) {
+            Schedule::Start(probe) => (Some(probe), None),
+            Schedule::At(at) => (None, Some(at)),
+            Schedule::Idle => (None, None),
+        };
+        Actions { requests, probe, deadline: self.next_deadline(now, probe_at) }
+    }
 
+    /// The first time after `now` at which something is to be sent, or the evidence changes.
+    fn next_deadline(&self, now: Instant, probe_at: Option<Instant>) -> Option<Instant> {
         let own_deadlines = [
             probe_at,
             self.address_loss_deadline(),
@@ -273,11 +267,10 @@ impl Detector {
             self.recovery_ends_at,
             self.uplink.deadline(now),
         ];
-        let senders = self.senders.values().flat_map(Sender::deadlines);
-        let watchers = self.watchers.values().flat_map(Watcher::deadlines);
-        let deadlines = senders.chain(watchers).chain(own_deadlines).flatten();
-        let deadline = deadlines.filter(|at| now < *at).min();
-        Actions { requests, probe, deadline }
+        let sender_deadlines = self.senders.values().flat_map(Sender::deadlines);
+        let watcher_deadlines = self.watchers.values().flat_map(Watcher::deadlines);
+        let deadlines = sender_deadlines.chain(watcher_deadlines).chain(own_deadlines).flatten();
+        deadlines.filter(|at| now < *at).min()
     }
 
     fn send_heartbeats(&mut self, now: Instant, requests: &mut Vec<Request>) {
@@ -291,15 +284,6 @@ impl Detector {
 
     const fn message(&self, now: Instant, body: Body) -> Message {
         Message { body, stamp: now, is_store_failing: self.interest.is_store_failing }
-    }
-
-    /// Tests this node's own path when the last process stops acknowledging its heartbeats.
-    fn check_acknowledgements(&mut self, now: Instant) {
-        let is_acknowledged = self.senders.values().any(|sender| sender.is_recent(now));
-        if self.was_acknowledged && !is_acknowledged && !self.senders.is_empty() {
-            self.prober.suspect_path(now);
-        }
-        self.was_acknowledged = is_acknowledged;
     }
 
     /// Suspects the leaders whose heartbeats are overdue, and queries their other successors.
@@ -326,9 +310,9 @@ impl Detector {
     /// Suspects the uplink when no node in another rack acknowledges heartbeats, and queries those racks.
     fn check_uplink(&mut self, now: Instant, requests: &mut Vec<Request>) {
         let mut remote_senders = self.senders.iter().filter(|(key, _)| self.uplink.is_remote(**key)).peekable();
-        let has_remote = remote_senders.peek().is_some();
+        let has_remote_sender = remote_senders.peek().is_some();
         let is_acknowledged = remote_senders.any(|(_, sender)| sender.is_recent(now));
-        let are_other_racks_silent = has_remote && !is_acknowledged;
+        let are_other_racks_silent = has_remote_sender && !is_acknowledged;
         if are_other_racks_silent && !self.were_other_racks_silent {
             self.uplink.suspect(now);
         }
@@ -339,111 +323,5 @@ impl Detector {
         for to in self.uplink.poll(now) {
             requests.push(Request { to, paths: Paths::All, message });
         }
-    }
-
-    /// Notes when this node's own path dies. When it recovers, discards what was observed meanwhile.
-    fn track_path_failure(&mut self, now: Instant) {
-        let is_dead = self.prober.path() == Path::Dead;
-        if is_dead && self.path_died_at.is_none() {
-            self.path_died_at = Some(now);
-            // This cannot be decided later, because a leader stops sending heartbeats while no other node is healthy.
-            self.was_leader_when_path_died = !self.senders.is_empty();
-        }
-
-        if !is_dead && self.path_died_at.is_some() {
-            self.path_died_at = None;
-            self.recovery_ends_at = Some(self.discard_observations(now));
-        }
-    }
-
-    /// Restarts all suspicions, and returns from when a leader may count as silent again.
-    fn discard_observations(&mut self, now: Instant) -> Instant {
-        let recovery_ends_at = now + PATH_RECOVERY_TIME.max(self.interval * PROMISE_INTERVALS);
-        self.prober.forget_misses();
-        for watcher in self.watchers.values_mut() {
-            watcher.postpone(now, recovery_ends_at);
-        }
-        recovery_ends_at
-    }
-
-    /// When a dead path makes this node unhealthy. An owner is fenced by then, so a shorter blip starts no handover.
-    fn path_loss_deadline(&self) -> Option<Instant> {
-        self.path_died_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
-    }
-
-    /// When the loss of this node's address counts. Network managers remove and add addresses when they reload.
-    fn address_loss_deadline(&self) -> Option<Instant> {
-        self.address_lost_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
-    }
-
-    /// Selects the hosts to probe, and returns when to do so.
-    fn schedule_probe(&mut self, now: Instant) -> Schedule {
-        if self.own.is_err() || self.addresses.is_empty() {
-            return Schedule::Idle;
-        }
-
-        // A suspected leader's host matters only in ARP mode, in which its kernel may still answer for the VIP.
-        let suspected_groups = self.interest.groups.iter().filter(|group| {
-            let watcher = self.watchers.get(&group.leader.key);
-            watcher.is_some_and(Watcher::is_suspected)
-        });
-        let in_arp_mode = suspected_groups.clone().filter(|group| group.arp);
-        let leaders = in_arp_mode.map(|group| group.leader.address.ip()).collect();
-
-        // The processes on which a decision depends come first.
-        let other_successors = suspected_groups.filter_map(|group| group.other(self.key));
-        let contacts = self.interest.targets.iter().chain(other_successors).chain(self.interest.contacts());
-        let peers = contacts.filter(|contact| contact.key != self.key).map(|contact| contact.address.ip());
-        self.prober.poll(now, leaders, peers.take(PROBED_PEERS))
-    }
-
-    /// What is known at `now`. Call it after [`Self::poll`].
-    pub(crate) fn evidence(&self, now: Instant) -> Evidence {
-        let is_follower = !self.was_leader_when_path_died && self.senders.is_empty();
-        let is_unaddressed = self.address_loss_deadline().is_some_and(|at| now >= at);
-        // A leader that is also a successor may find its path dead up to one interval before the promises to it end,
-        // because it misses the other leader's heartbeats first. It must not count as unhealthy before it is fenced.
-        let has_promise = self.senders.values().any(|sender| sender.promise(now).is_some());
-        let is_path_lost = !has_promise && self.path_loss_deadline().is_some_and(|at| now >= at);
-        let is_in_recovery = self.recovery_ends_at.is_some_and(|at| now < at);
-
-        let own = self.own.as_ref().ok().map(|own| Contact {
-            uplink: self.uplink.state(now),
-            // Without a gateway or router that answers probes, a dead path cannot be told from failed peers.
-            is_path_lost: is_path_lost && self.prober.has_witness(),
-            ..own.clone()
-        });
-        Evidence {
-            own,
-            problem: self.own.as_ref().err().map(ToString::to_string),
-            interval: self.interval,
-            promises: self.senders.iter().filter_map(|(key, sender)| Some((*key, sender.promise(now)?))).collect(),
-            path: if is_unaddressed { Path::Unaddressed } else { self.prober.path() },
-            is_path_lost,
-            has_witness: self.prober.has_witness(),
-            is_recovering: is_follower && is_in_recovery,
-            is_isolated: self.uplink.is_isolated(now),
-            is_sole_successor: self.interest.groups.iter().any(|group| self.is_sole_successor(group)),
-            silent: self.silent_leaders(now),
-            is_store_doubted: self.watchers.values().any(|watcher| watcher.doubts_store(now)),
-        }
-    }
-
-    /// Whether the leader of `group` is alive and has no other successor.
-    fn is_sole_successor(&self, group: &Group) -> bool {
-        let is_alive = self.watchers.get(&group.leader.key).is_some_and(|watcher| !watcher.is_suspected());
-        is_alive && group.successors.len() == 1
-    }
-
-    fn silent_leaders(&self, now: Instant) -> BTreeMap<Key, Silence> {
-        let mut silent = BTreeMap::new();
-        for (leader, watcher) in &self.watchers {
-            let address = self.addresses(*leader).and_then(<[SocketAddr]>::first);
-            let is_host_silent = address.is_some_and(|address| self.prober.is_silent(address.ip()));
-            if let Some(silence) = watcher.silence(now, is_host_silent) {
-                silent.insert(*leader, silence);
-            }
-        }
-        silent
     }
 }

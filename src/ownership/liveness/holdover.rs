@@ -41,10 +41,10 @@ impl Holdover {
     /// less than the extension has left.
     pub(crate) fn renew(&mut self, until: Instant) {
         self.leased_until = Some(until);
-        self.extended_until = self.extended_until.filter(|extended| *extended > until);
+        self.extended_until = self.extended_until.filter(|extension_end| *extension_end > until);
     }
 
-    /// Ownership that rests on no Lease.
+    /// Ownership that rests on no Lease, as that of a successor that takes over during an outage.
     pub(crate) fn unleased(now: Instant) -> Self {
         Self { leased_until: Some(now), extended_until: Some(now + EXTENSION_TIME) }
     }
@@ -56,8 +56,8 @@ impl Holdover {
 
     /// When the ownership ends, unless it is renewed or extended.
     fn end(&self) -> Option<Instant> {
-        let leased = self.leased_until?;
-        Some(self.extended_until.map_or(leased, |extended| extended.max(leased)))
+        let lease_end = self.leased_until?;
+        Some(self.extended_until.map_or(lease_end, |extension_end| extension_end.max(lease_end)))
     }
 
     /// Extends the ownership if it is about to end because the store fails. Ownership that has already ended, for
@@ -76,6 +76,7 @@ impl Holdover {
     /// The ownership at `now`, if the Lease alone does not grant it.
     pub(crate) fn extension(&self, now: Instant, guard: &Guard) -> Option<Extension> {
         let until = self.end()?;
+        // A successor may have taken over from an owner that is cut off.
         if now >= until || guard.is_cut_off() {
             return None;
         }
@@ -92,6 +93,7 @@ impl Holdover {
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let end = self.end()?;
         let extend_at = end.saturating_sub(EXTENSION_LEAD);
+        // An extension changes its `is_unleased` when the owner would have begun to withdraw.
         let unleased_at = match (self.extended_until, self.leased_until) {
             (Some(_), Some(leased_until)) => Some(leased_until.saturating_sub(WITHDRAW_LEAD)),
             (None, _) | (_, None) => None,

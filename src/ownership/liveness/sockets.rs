@@ -50,7 +50,7 @@ impl Sockets {
     /// Opens a socket on each of `addresses` that has none, and closes the others. Returns the first failure.
     pub(super) fn bind(&mut self, addresses: &[IpAddr], port: u16) -> Result<(), BindError> {
         let mut previous_sockets = std::mem::take(&mut self.sockets);
-        let mut result = Ok(());
+        let mut first_error = None;
         for &ip in addresses {
             let socket = match previous_sockets.iter().position(|socket| socket.address.ip() == ip) {
                 Some(index) => Ok(previous_sockets.swap_remove(index)),
@@ -58,10 +58,13 @@ impl Sockets {
             };
             match socket {
                 Ok(socket) => self.sockets.push(socket),
-                Err(cause) => result = result.and(Err(BindError { ip, cause })),
+                // The other addresses are still tried, because one socket is enough.
+                Err(cause) => {
+                    first_error.get_or_insert(BindError { ip, cause });
+                }
             }
         }
-        result
+        first_error.map_or(Ok(()), Err)
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
@@ -117,6 +120,7 @@ impl Sockets {
             return;
         }
 
+        // After a miss, or before the first response, every path is tried.
         for local in self.addresses() {
             for &remote in peer_addresses.iter().filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
                 self.send(Pair { local, remote }, packet);
@@ -153,6 +157,7 @@ fn bind_free_port(ip: IpAddr, first: u16) -> io::Result<std::net::UdpSocket> {
             result => return result,
         }
     }
+    // The last attempt returns its error even if the port is in use.
     std::net::UdpSocket::bind((ip, last))
 }
 

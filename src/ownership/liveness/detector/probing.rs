@@ -79,7 +79,7 @@ pub(super) struct Prober {
     /// `None` while nothing suggests that this node's own path is dead.
     suspicion: Option<PathSuspicion>,
     /// The number of consecutive probes that each suspected leader's host has missed.
-    misses: BTreeMap<IpAddr, u8>,
+    leader_misses: BTreeMap<IpAddr, u8>,
     /// Whether a gateway or router answers, so that this node can test its path without its peers.
     has_witness: bool,
     /// Whether a gateway or router has ever answered.
@@ -99,7 +99,7 @@ impl Prober {
         Self {
             interval,
             suspicion: None,
-            misses: BTreeMap::new(),
+            leader_misses: BTreeMap::new(),
             has_witness: false,
             had_witness: false,
             witness_misses: 0,
@@ -131,9 +131,9 @@ impl Prober {
         peers: impl Iterator<Item = IpAddr>,
     ) -> Schedule {
         // Misses are counted only while a leader is suspected.
-        self.misses.retain(|host, _| leaders.contains(host));
+        self.leader_misses.retain(|host, _| leaders.contains(host));
         for host in &leaders {
-            self.misses.entry(*host).or_default();
+            self.leader_misses.entry(*host).or_default();
         }
 
         if self.is_running {
@@ -163,8 +163,8 @@ impl Prober {
 
     /// The time between the starts of two probes.
     fn probe_interval(&self) -> Duration {
-        let is_suspicious = self.suspicion.is_some() || !self.misses.is_empty();
-        let is_witness_failing = self.had_witness && (1..WITNESS_PROBES).contains(&self.witness_misses);
+        let is_suspicious = self.suspicion.is_some() || !self.leader_misses.is_empty();
+        let is_witness_failing = self.had_witness && self.witness_misses > 0 && self.witness_misses < WITNESS_PROBES;
         if is_suspicious && self.quick_probes_left > 0 {
             // All quick probes then end in the three intervals between a suspicion and a takeover.
             self.interval * 4 / 5
@@ -182,9 +182,10 @@ impl Prober {
 
         let is_answered = result.hosts.values().any(|reachability| *reachability == Reachability::Answered);
         self.update_witness(result.is_witnessed, is_answered);
-        for (host, misses) in &mut self.misses {
+        for (host, misses) in &mut self.leader_misses {
             match result.hosts.get(host) {
                 Some(Reachability::Silent) => *misses = misses.saturating_add(1),
+                // A host that cannot be tested must not count as gone.
                 Some(Reachability::Answered | Reachability::Unknown) => *misses = 0,
                 // The leader became suspected after this probe had started.
                 None => {}
@@ -202,7 +203,7 @@ impl Prober {
                 suspicion.failures = suspicion.failures.saturating_add(1);
             }
             // A silent leader must not be blamed for this node's own link.
-            None if self.has_witness && !self.misses.is_empty() => {
+            None if self.has_witness && !self.leader_misses.is_empty() => {
                 self.suspicion = Some(PathSuspicion { since: result.started, failures: 1 });
             }
             Some(_) | None => {}
@@ -223,8 +224,9 @@ impl Prober {
         }
     }
 
+    /// Forgets the misses of the leaders' hosts, after a fault of this node has caused them.
     pub(super) fn forget_misses(&mut self) {
-        self.misses.clear();
+        self.leader_misses.clear();
     }
 
     /// The state of this node's own path according to the probes.
@@ -242,13 +244,17 @@ impl Prober {
 
     /// Whether a suspected leader's host has missed enough probes to count as gone.
     pub(super) fn is_silent(&self, host: IpAddr) -> bool {
-        self.misses.get(&host).is_some_and(|misses| *misses >= QUICK_PROBES)
+        self.leader_misses.get(&host).is_some_and(|misses| *misses >= QUICK_PROBES)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const INTERVAL: Duration = Duration::from_millis(100);
+    const GATEWAY_ANSWERS: bool = true;
+    const GATEWAY_IS_SILENT: bool = false;
 
     /// Runs the probes of a LAN on which a peer always answers, and returns the seconds at which they start.
     fn probe_times(prober: &mut Prober, seconds: std::ops::Range<u64>, is_witnessed: bool) -> Vec<u64> {
@@ -267,18 +273,19 @@ mod tests {
 
     #[test]
     fn a_gateway_that_restarts_is_a_witness_again_within_a_second() {
-        let mut prober = Prober::new(Duration::from_millis(100));
-        assert_eq!(probe_times(&mut prober, 0..30, true), [0]);
-        probe_times(&mut prober, 30..42, false);
+        let mut prober = Prober::new(INTERVAL);
+        assert_eq!(probe_times(&mut prober, 0..30, GATEWAY_ANSWERS), [0]);
+        // The gateway is down from the second regular check until second 42.
+        probe_times(&mut prober, 30..42, GATEWAY_IS_SILENT);
         assert!(!prober.has_witness());
 
-        assert_eq!(probe_times(&mut prober, 42..60, true), [42]);
+        assert_eq!(probe_times(&mut prober, 42..60, GATEWAY_ANSWERS), [42]);
         assert!(prober.has_witness());
     }
 
     #[test]
     fn a_lan_without_a_gateway_is_probed_rarely() {
-        let mut prober = Prober::new(Duration::from_millis(100));
-        assert_eq!(probe_times(&mut prober, 0..61, false), [0, 30, 60]);
+        let mut prober = Prober::new(INTERVAL);
+        assert_eq!(probe_times(&mut prober, 0..61, GATEWAY_IS_SILENT), [0, 30, 60]);
     }
 }

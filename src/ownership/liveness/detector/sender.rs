@@ -18,6 +18,7 @@ use crate::ownership::liveness::message::{Message, STAMP_RESOLUTION};
 
 /// After this long without an acknowledgement, heartbeats are sent only every [`SLOW_INTERVAL`].
 const ABSENT_AFTER: Duration = Duration::from_secs(5);
+/// The time between heartbeats to a process that is probably gone.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of heartbeats per interval while an acknowledgement is missing. It makes false suspicions rare.
 const BURST_HEARTBEATS: u32 = 5;
@@ -58,14 +59,17 @@ impl Sender {
         Some(self.after_intervals(1)? + self.interval / 2)
     }
 
+    /// When the process stops counting as responsive.
     fn suspected_at(&self) -> Option<Instant> {
         self.after_intervals(SUSPICION_INTERVALS)
     }
 
+    /// When the leader stops naming the process as a successor.
     fn overdue_at(&self) -> Option<Instant> {
         Some(self.suspected_at()? + self.interval / 2)
     }
 
+    /// When the leader stops relying on the promise.
     fn expires_at(&self) -> Option<Instant> {
         self.after_intervals(SELF_FENCE_INTERVALS)
     }
@@ -81,6 +85,7 @@ impl Sender {
     fn next_tick(&self, sent: Instant) -> Instant {
         let is_absent = sent >= self.expires_at().unwrap_or(self.created_at) + ABSENT_AFTER;
         let period = if is_absent { SLOW_INTERVAL.max(self.interval) } else { self.interval };
+        // Ticks are the multiples of the period since boot.
         let nanos_past_tick = sent.since_boot().as_nanos() % period.as_nanos().max(1);
         let past_tick = Duration::from_nanos(u64::try_from(nanos_past_tick).unwrap_or_default());
         (sent + period).saturating_sub(past_tick)
@@ -127,6 +132,7 @@ impl Sender {
         // After a gap a new series of promises begins. It does not protect the Lease records that the leader wrote
         // before it.
         let since = previous_promise.map_or(now, |promise| promise.since);
+        // The quality depends on the time, so `Self::promise` replaces it.
         let promise = Promise { since, quality: Quality::New, is_store_failing: message.is_store_failing, is_replaced };
         self.last_acknowledged = Some(AcknowledgedHeartbeat { sent: message.stamp, promise });
     }

@@ -3,6 +3,9 @@
 //! A leaf that answers ARP proves only the first hop, and a node that loses the other racks cannot tell on which side
 //! the fault is. It therefore reports the loss in its Lease. The other nodes then query each other, and one that still
 //! reaches a third rack confirms the report in its own Lease. Nothing is sent while no loss is reported.
+//!
+//! A *third rack* is neither the reporting node's nor the confirming node's. See "Racks and uplinks" in
+//! docs/design/failover.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,9 +20,11 @@ use crate::ownership::liveness::rack::{Distance, Rack};
 const MAX_QUERIED: usize = 16;
 /// Queries are sent every interval for this many intervals, and then every [`SLOW_INTERVAL`].
 const QUICK_ROUNDS: u32 = 30;
+/// The time between rounds of queries while a loss lasts.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// A report that is this old may be a failed node's, whose Lease stays for ever. It is checked only rarely.
 const OLD_REPORT_AGE: Duration = Duration::from_secs(300);
+/// The time between rounds of queries while all reports are old.
 const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// How many intervals another rack gets to answer after a loss: as long as a leader may be silent.
 const ANSWER_INTERVALS: u32 = PROMISE_INTERVALS;
@@ -108,6 +113,7 @@ impl UplinkMonitor {
                     self.reports.insert(*id, report);
                 }
                 Some(Uplink::Confirms(ids)) => self.confirmed_losses.extend(ids),
+                // A process may be listed several times, and most report nothing.
                 Some(Uplink::Lost(_)) | None => {}
             }
         }
@@ -212,6 +218,7 @@ impl UplinkMonitor {
         // If the third rack did not answer promptly, this node may have shared the fault.
         let is_prompt = now <= report.seen_at + self.interval * ANSWER_INTERVALS;
         let delay = if is_prompt { CONFIRM_DELAY } else { SHARED_FAULT_DELAY };
+        // The delay runs from when the queries first supported the report.
         Some(report.confirm_at.unwrap_or(now + delay))
     }
 
@@ -224,12 +231,13 @@ impl UplinkMonitor {
         }
 
         // An answer counts for a few rounds of queries, whose period varies.
-        let oldest = now.saturating_sub(self.period(now) * MISSED_QUERIES);
+        let oldest_valid_answer = now.saturating_sub(self.period(now) * MISSED_QUERIES);
         let mut has_third_rack = false;
         for (key, peer_rack) in &self.remote_peers {
-            if self.last_answered.get(key).is_none_or(|sent| *sent < oldest) {
+            if self.last_answered.get(key).is_none_or(|sent| *sent < oldest_valid_answer) {
                 continue;
             }
+            // A node that may be in the reporting rack has answered.
             if !peer_rack.is_apart(rack) {
                 return false;
             }
@@ -264,6 +272,7 @@ impl UplinkMonitor {
     /// Whether this node reaches no other rack, and another node has confirmed that the fault is in this rack.
     pub(super) fn is_isolated(&self, now: Instant) -> bool {
         let Some(own_loss) = self.loss(now) else { return false };
+        // The nodes of a rack share its uplink, so a confirmation for any of them counts.
         self.confirmed_losses.iter().any(|id| *id == own_loss || self.is_in_own_rack(id))
     }
 

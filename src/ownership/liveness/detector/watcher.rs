@@ -95,6 +95,7 @@ impl Watcher {
         if self.last_heartbeat == Some(*heartbeat) {
             return self.has_promised(now);
         }
+        // A replayed or reordered heartbeat must not make a failed leader look alive.
         if self.last_heartbeat.is_some_and(|last| heartbeat.stamp <= last.stamp) {
             return false;
         }
@@ -106,6 +107,7 @@ impl Watcher {
         true
     }
 
+    /// When the leader becomes suspected, unless a heartbeat arrives.
     fn suspect_at(&self) -> Option<Instant> {
         if !self.is_monitoring() || self.is_suspected() {
             return None;
@@ -186,6 +188,7 @@ impl Watcher {
 
         let mut opinions = BTreeMap::new();
         for other in self.other_successors.iter().flatten() {
+            // A successor has no opinion until it has answered, and loses it if it stops answering.
             let answer = suspicion.answers.get(other);
             let unanswered_since = answer.map_or(suspicion.silent_from, |answer| answer.queried_at);
             if now >= unanswered_since + self.interval * ABSENCE_INTERVALS {
@@ -198,7 +201,7 @@ impl Watcher {
     }
 
     /// Whether the leader reports that it cannot reach the lease store.
-    pub(super) fn doubts_store(&self, now: Instant) -> bool {
+    pub(super) fn reports_store_failure(&self, now: Instant) -> bool {
         self.has_promised(now) && self.last_heartbeat.is_some_and(|heartbeat| heartbeat.is_store_failing)
     }
 
