@@ -130,6 +130,7 @@ const PURE: &[&str] = &[
     "src/ownership/election/recovery.rs",
     "src/ownership/election/rivalry.rs",
     "src/ownership/health/connectivity.rs",
+    "src/ownership/health/coverage/active_grants.rs",
     "src/ownership/health/coverage.rs",
     "src/ownership/health/gate",
     "src/ownership/health/gate.rs",

@@ -1,4 +1,5 @@
-//! What elections and placement need to know about this node's BGP sessions.
+//! What elections and placement need to know about this node's BGP sessions: the AS numbers, and whether a
+//! router has fallen silent.
 
 mod silence;
 
@@ -40,15 +41,16 @@ pub(crate) fn watch_silent_sessions(
 }
 
 /// This node's AS and those of its routers, which decide whether routers can compare the MED of two nodes.
-fn summarize_peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
-    // A peer can have a local AS of its own. If the sessions differ in that, the first one stands for the node.
-    let with_known_router = peers.values().find(|status| status.remote_as().is_some());
-    let first = with_known_router.or_else(|| peers.values().next());
-    let local_as = first.and_then(|status| status.local_as).unwrap_or(local_as);
+fn summarize_peering(default_local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
+    // A peer can have a local AS of its own. If the sessions differ in that, the first one stands for the node,
+    // preferably one whose router's AS is known.
+    let peer_with_router_as = peers.values().find(|status| status.remote_as().is_some());
+    let first_peer = peer_with_router_as.or_else(|| peers.values().next());
+    let local_as = first_peer.and_then(|status| status.local_as).unwrap_or(default_local_as);
     let mut peering = Peering { local_as, ..Peering::default() };
     for (key, status) in peers {
-        let Some(asn) = status.remote_as() else { continue };
-        peering.router_as.insert(asn);
+        let Some(router_as) = status.remote_as() else { continue };
+        peering.router_as.insert(router_as);
         if key.host.is_loopback() {
             peering.has_local_router = true;
         }

@@ -75,6 +75,7 @@ impl ConnectivityTracker {
             }
             // Keep the original reason when the session over a dead link times out.
             (Phase::Down { .. }, Sessions::None) => return,
+            // Carrier loss leaves no doubt, so it gets no grace period, and ends one that is running.
             (Phase::Up, Sessions::LinkDown(reason)) => Phase::Down { grace_until: now, reason: reason.clone() },
             (Phase::Down { grace_until, .. }, Sessions::LinkDown(reason)) => {
                 Phase::Down { grace_until: now.min(*grace_until), reason: reason.clone() }

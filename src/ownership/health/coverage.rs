@@ -5,6 +5,8 @@
 //!
 //! Only the addresses that a change affects are evaluated again. A renewal affects none.
 
+mod active_grants;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnetwork::IpNetwork;
@@ -13,9 +15,10 @@ use super::Coverage;
 use crate::base::keyed::Map;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Claim, Facts, Grant, Interface, Nodes, Owner, Via, Vip};
+use crate::base::vip::{Claim, Facts, Interface, Nodes, Owner, Vip};
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
+use active_grants::ActiveGrants;
 
 /// Follows the VIPs of one kind of owner that this node should advertise.
 pub(super) struct CoverageTracker {
@@ -86,15 +89,18 @@ impl CoverageTracker {
 
     /// How many of its VIPs the node serves. `None` while binding is in progress.
     pub(super) fn coverage(&self) -> Option<Coverage> {
-        match self.errors.values().next().cloned() {
+        let first_error = self.errors.values().next().cloned();
+        match first_error {
             Some(error) if self.served.is_empty() => Some(Coverage::Failed(error)),
             Some(error) => Some(Coverage::Partial(error)),
             None if self.served.is_empty() => Some(Coverage::Idle),
             None if self.unbound.is_empty() => Some(Coverage::Complete),
+            // It is too early to report a success, which would end the penalty for an earlier failure.
             None => None,
         }
     }
 
+    /// Moves the addresses whose claims have changed to their new grants, and marks them in `dirty`.
     fn apply_claims(&mut self, facts: &Facts, dirty: &mut BTreeSet<Vip>) {
         for vip in facts.changed_vips(&self.facts) {
             for claim in owned_claims(&self.facts, self.selects_owner, vip) {
@@ -128,6 +134,7 @@ impl CoverageTracker {
         }
     }
 
+    /// Marks the addresses whose binding or announcement on the LAN has changed.
     fn apply_announcer(&mut self, new: &AnnouncerState, dirty: &mut BTreeSet<Vip>) {
         let old = std::mem::replace(&mut self.announcer, new.clone());
         dirty.extend(new.bound.changed_keys(&old.bound));
@@ -136,9 +143,10 @@ impl CoverageTracker {
         dirty.extend(new.backend.recipients.changed_keys(&old.backend.recipients));
     }
 
+    /// Marks the addresses whose routes have changed.
     fn apply_peers(&mut self, peers: &BTreeMap<PeerKey, PeerStatus>, dirty: &mut BTreeSet<Vip>) {
-        let established = peers.iter().filter(|(_, status)| status.established());
-        let sessions = established.map(|(peer, status)| SessionRoutes {
+        let established_peers = peers.iter().filter(|(_, status)| status.established());
+        let sessions = established_peers.map(|(peer, status)| SessionRoutes {
             peer: peer.clone(),
             announced: status.announced.clone(),
             unsendable: status.unsendable.clone(),
@@ -168,6 +176,7 @@ impl CoverageTracker {
 
         let claims = owned_claims(&self.facts, self.selects_owner, vip);
         let mut claims = claims.filter(|claim| self.active_grants.contains(&claim.nodes)).peekable();
+        // The address is not assigned to this node.
         if claims.peek().is_none() {
             return;
         }
@@ -189,6 +198,7 @@ impl CoverageTracker {
         }
     }
 
+    /// Why the address is not bound, if another node could do better.
     fn bind_error(&self, vip: Vip) -> Option<String> {
         let failure = self.announcer.failures.get(&vip)?;
         // A failure that every node shares is no reason for a handover.
@@ -206,13 +216,13 @@ impl CoverageTracker {
     /// Why no peer can be sent the route.
     fn bgp_error(&self, vip: Vip) -> Option<String> {
         let route = vip.network();
-        let first = self.sessions.first()?;
-        let reason = first.unsendable.get(&route)?;
+        let first_session = self.sessions.first()?;
+        let reason = first_session.unsendable.get(&route)?;
         let is_unanimous = self.sessions.iter().all(|session| session.unsendable.contains_key(&route));
         if !is_unanimous {
             return None;
         }
-        Some(format!("advertise {route} to any peer; {}: {reason}", first.peer))
+        Some(format!("advertise {route} to any peer; {}: {reason}", first_session.peer))
     }
 
     fn is_advertised(&self, vip: Vip) -> bool {
@@ -226,48 +236,8 @@ impl CoverageTracker {
 /// itself, so that it does not affect the node's other addresses. Neither do the routes of an advertisement, which no
 /// other node could take over.
 fn owned_claims(facts: &Facts, selects_owner: fn(&Owner) -> bool, vip: Vip) -> impl Iterator<Item = &Claim> {
-    let owned = facts.claims_of(vip).filter(move |claim| selects_owner(&claim.owner));
-    owned.filter(|claim| !claim.nodes.is_placed() && !matches!(claim.via, Via::Routes(_)))
-}
-
-/// The grants that allow advertising. One that allows only binding does not count, because no other node could take its
-/// addresses over.
-#[derive(Default)]
-struct ActiveGrants {
-    /// When each ends, if ever.
-    ends: BTreeMap<Nodes, Option<Instant>>,
-    /// The grants that have an end, ordered by it.
-    by_end: BTreeSet<(Instant, Nodes)>,
-}
-
-impl ActiveGrants {
-    fn contains(&self, nodes: &Nodes) -> bool {
-        self.ends.contains_key(nodes)
-    }
-
-    /// The grants that have run out since they were set.
-    fn ended(&self, now: Instant) -> Vec<Nodes> {
-        let ended = self.by_end.iter().take_while(|(end, _)| *end <= now);
-        ended.map(|(_, nodes)| nodes.clone()).collect()
-    }
-
-    /// Applies the current `grant` for `nodes`. Returns whether it has become active or inactive.
-    fn set(&mut self, now: Instant, nodes: &Nodes, grant: Grant) -> bool {
-        let was_active = self.contains(nodes);
-        let old_end = self.ends.remove(nodes).flatten();
-        if let Some(end) = old_end {
-            self.by_end.remove(&(end, nodes.clone()));
-        }
-
-        let is_active = matches!(grant, Grant::Advertise { .. }) && grant.is_active(now);
-        if is_active {
-            self.ends.insert(nodes.clone(), grant.end());
-            if let Some(end) = grant.end() {
-                self.by_end.insert((end, nodes.clone()));
-            }
-        }
-        is_active != was_active
-    }
+    let claims = facts.claims_of(vip).filter(move |claim| selects_owner(&claim.owner));
+    claims.filter(|claim| !claim.nodes.is_placed() && !claim.via.is_routes())
 }
 
 #[cfg(test)]

@@ -133,6 +133,7 @@ impl Gate {
             return;
         }
         self.streak += 1;
+        // The threshold damps a flapping target, and must not delay one that has just started.
         if self.streak >= self.policy.rise || !self.health.was_good {
             self.health.was_good = true;
             self.transition(HealthState::Good);

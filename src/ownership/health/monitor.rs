@@ -28,7 +28,9 @@ type PeerStatuses = BTreeMap<PeerKey, PeerStatus>;
 /// The node's state from which the conditions are derived.
 #[derive(Clone)]
 pub(crate) struct Subscriptions {
+    /// The addresses that the node is asked to serve.
     pub(crate) facts: publish::Receiver<Facts>,
+    /// The addresses that it has bound and announced.
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) links: publish::Receiver<Links>,
     pub(crate) peers: publish::Receiver<PeerStatuses>,
@@ -36,6 +38,7 @@ pub(crate) struct Subscriptions {
     pub(crate) vips: Vips,
     /// Whether the node is drained.
     pub(crate) drained: publish::Receiver<bool>,
+    /// The failure detector, which knows whether the data path is dead.
     pub(crate) liveness: Liveness,
 }
 
@@ -61,7 +64,8 @@ pub(crate) struct Conditions {
     pub(crate) health: publish::Receiver<Health>,
 }
 
-/// Starts the health check and the monitors. `interface` carries the VIPs.
+/// Starts the health check and the monitors. `interface` carries the VIPs, and `services_listed` completes once the
+/// initial list of Services has arrived.
 pub(crate) fn watch(
     tasks: &mut Tasks,
     config: &Config,
@@ -106,20 +110,25 @@ fn watch_for_services(
         sender.send(Health::OFF);
     });
 
-    let path = match &services.interface {
-        // Only L2 addresses are elected, and placement checks the interface of each.
-        _ if config.metallb_namespace.is_some() => {
-            let lan_interface = None;
-            let needs_session = false;
-            PathTracker::new(lan_interface, needs_session)
-        }
-        Interface::Named(name) => required_path(config, name),
-        Interface::Usual | Interface::None => required_path(config, default_interface),
-    };
+    let path = required_path_for_services(config, services, default_interface);
     // If the node also serves the control plane, that monitor does the logging.
     let logs_changes = config.vips.is_empty();
     let scope = MonitorScope { selects_owner: Owner::is_service, path, is_elected: true, logs_changes };
     spawn_monitor(tasks, health, inputs, scope)
+}
+
+fn required_path_for_services(config: &Config, services: &ServicesConfig, default_interface: &str) -> PathTracker {
+    // With MetalLB's resources only L2 addresses are elected, and placement checks the interface of each.
+    if config.metallb_namespace.is_some() {
+        let lan_interface = None;
+        let needs_session = false;
+        return PathTracker::new(lan_interface, needs_session);
+    }
+    match &services.interface {
+        Interface::Named(name) => required_path(config, name),
+        // The Services have no interface of their own.
+        Interface::Usual | Interface::None => required_path(config, default_interface),
+    }
 }
 
 /// ARP needs carrier on `interface`, and BGP needs a session.

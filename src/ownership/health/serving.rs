@@ -1,7 +1,7 @@
 //! Tracks whether the node can bind and advertise its VIPs. Performs no I/O.
 //!
 //! Only the leader can detect such a failure. A node therefore stays degraded after handing over, twice as long each
-//! time, so that the lease does not keep rotating if every node fails.
+//! time, so that the lease does not keep rotating if every node fails. That time is its *penalty*.
 
 use std::time::Duration;
 
@@ -99,6 +99,7 @@ impl ServingTracker {
                 self.penalty = (self.penalty * 2).min(MAX_PENALTY);
             }
             Phase::Penalized { until, .. } if now < *until => {}
+            // A failure within the grace period was never reported, and is forgotten like a penalty that has ended.
             Phase::Healthy | Phase::Failing { .. } | Phase::Penalized { .. } => self.phase = Phase::Healthy,
         }
     }
@@ -119,8 +120,8 @@ impl ServingTracker {
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.phase {
-            Phase::Failing { grace_until: at, .. } | Phase::Penalized { until: at, .. } => (now < at).then_some(at),
-            Phase::Healthy => None,
+            Phase::Failing { grace_until: at, .. } | Phase::Penalized { until: at, .. } if now < at => Some(at),
+            Phase::Healthy | Phase::Failing { .. } | Phase::Penalized { .. } => None,
         }
     }
 }
@@ -153,20 +154,26 @@ mod tests {
         assert_eq!((serving.status_at(at(13)), serving.next_deadline(at(13))), (ServingStatus::Healthy, None));
     }
 
+    /// Lets the node fail at `failed_at` and hand over when the grace period ends. Returns the length of its penalty,
+    /// after which it reports `next_coverage`.
+    fn serve_penalty(serving: &mut ServingTracker, failed_at: Instant, next_coverage: Coverage) -> Duration {
+        let handed_over_at = failed_at + FAILURE_GRACE;
+        serving.update(failed_at, failed());
+        serving.update(handed_over_at, Coverage::Idle);
+
+        let end = serving.next_deadline(handed_over_at).unwrap();
+        assert_eq!(serving.status_at(handed_over_at), ServingStatus::Degraded("bind it (recent failure)".to_owned()));
+        assert_eq!(serving.status_at(end), ServingStatus::Healthy);
+        serving.update(end, next_coverage);
+        end - handed_over_at
+    }
+
     #[test]
     fn the_penalty_doubles_with_each_failure_until_a_success() {
         let mut serving = ServingTracker::default();
-        let mut penalty = |from: u64, after: Coverage| {
-            serving.update(at(from), failed());
-            serving.update(at(from + 2), Coverage::Idle);
-            let end = serving.next_deadline(at(from + 2)).unwrap();
-            assert_eq!(serving.status_at(at(from + 2)), ServingStatus::Degraded("bind it (recent failure)".to_owned()));
-            assert_eq!(serving.status_at(end), ServingStatus::Healthy);
-            serving.update(end, after);
-            (end - at(from + 2)).as_secs()
-        };
-        let all = [penalty(0, Coverage::Idle), penalty(1000, Coverage::Complete), penalty(2000, Coverage::Idle)];
-        assert_eq!(all, [60, 120, 60]);
+        assert_eq!(serve_penalty(&mut serving, at(0), Coverage::Idle), Duration::from_secs(60));
+        assert_eq!(serve_penalty(&mut serving, at(1000), Coverage::Complete), Duration::from_secs(120));
+        assert_eq!(serve_penalty(&mut serving, at(2000), Coverage::Idle), Duration::from_secs(60));
     }
 
     #[test]

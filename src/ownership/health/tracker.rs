@@ -1,4 +1,6 @@
 //! Derives the condition that the node publishes from what it observes. Performs no I/O.
+//!
+//! A [`Condition`] is the node's health, with a reason for the operator. Other nodes read it to decide who serves.
 
 use std::time::Duration;
 
@@ -40,6 +42,7 @@ impl Observation<'_> {
         if let Some(reason) = self.outage {
             return Sessions::LinkDown(reason.to_owned());
         }
+        // A node without BGP needs no session.
         self.path.sessions.clone().unwrap_or(Sessions::Established)
     }
 }
@@ -84,8 +87,8 @@ impl ConditionTracker {
 
         // Without an election, draining takes precedence over the health check, because an unhealthy node may still
         // advertise a last-resort route, and a drained one must not.
-        let off = Health::OFF;
-        let health = if observation.is_drained && !self.is_elected { &off } else { observation.health };
+        let disabled_check = Health::OFF;
+        let health = if observation.is_drained && !self.is_elected { &disabled_check } else { observation.health };
         let serving = self.serving.status_at(now);
         let connectivity = self.connectivity.connectivity(now);
         let mut current = condition(health, serving, connectivity, observation.is_drained);
@@ -118,6 +121,7 @@ fn should_publish(throttle: &mut LogThrottle, now: Instant, before: &Condition, 
     if is_urgent {
         *throttle = LogThrottle::default();
     }
+    // An urgent change is recorded too, so that the rate limit starts with it.
     let is_reason_due = throttle.should_log(now, &condition.reason);
     is_urgent || is_reason_due
 }

@@ -1,7 +1,8 @@
 //! Checks that the server which answers the health check also accepts connections to the VIPs.
 //!
 //! RKE2 agents and kubespray workers run an API proxy on 127.0.0.1:6443. It passes `/readyz`, but the node would refuse
-//! the clients of a VIP. A connection to the VIP cannot show this, because it reaches the leader.
+//! the clients of a VIP. A connection to the VIP cannot show this, because it reaches the leader. The check
+//! therefore tries to bind the port at each VIP, which fails if a listener would accept the connections.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,6 +17,7 @@ use crate::settings::{BalancerConfig, Config, split_host_port};
 
 /// Limits the cost of a check on a node with thousands of VIPs.
 const MAX_CHECKED_VIPS: usize = 16;
+const LOOPBACK_ADDRESSES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// Whether this node accepts connections to the VIPs at the API port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +54,8 @@ impl VipPort {
     /// Tests the API port at the VIPs. Call it after the health check has passed, so that the server is known to be
     /// running.
     pub(crate) async fn reachability(&self) -> Reachability {
-        if let Some(first) = self.refused_address().await {
-            return Reachability::LoopbackOnly(first);
+        if let Some(first_vip) = self.refused_address().await {
+            return Reachability::LoopbackOnly(first_vip);
         }
         let closed_address = self.addresses().into_iter().find(|address| !is_open(*address));
         closed_address.map_or(Reachability::Reachable, Reachability::NeedsForwarding)
@@ -63,13 +65,14 @@ impl VipPort {
     /// so it stops at the first listener.
     async fn refused_address(&self) -> Option<SocketAddr> {
         let addresses = self.addresses();
-        let first = *addresses.first()?;
+        let first_vip = *addresses.first()?;
         if addresses.into_iter().any(is_open) {
             return None;
         }
-        if self.is_checked_on_loopback().await { Some(first) } else { None }
+        if self.is_checked_on_loopback().await { Some(first_vip) } else { None }
     }
 
+    /// The API port at the VIPs that are tested.
     fn addresses(&self) -> Vec<SocketAddr> {
         let vips = self.vips.get();
         let checked_vips = vips.iter().take(MAX_CHECKED_VIPS);
@@ -82,8 +85,8 @@ impl VipPort {
         if !checked_address.ip().is_loopback() {
             return false;
         }
-        let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        loopback.into_iter().any(|address| has_listener(SocketAddr::new(address, self.port)).unwrap_or(false))
+        // Only a listener that is certain to exist may make the node unhealthy.
+        LOOPBACK_ADDRESSES.into_iter().any(|ip| has_listener(SocketAddr::new(ip, self.port)).unwrap_or(false))
     }
 }
 
@@ -113,6 +116,7 @@ fn is_open(address: SocketAddr) -> bool {
 fn has_listener(address: SocketAddr) -> io::Result<bool> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
+    // Only the leader has the VIP, so the bind must not require the address.
     match address {
         SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
         SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
@@ -125,15 +129,16 @@ fn has_listener(address: SocketAddr) -> io::Result<bool> {
 }
 
 /// A health check that also fails if clients could not connect to the VIPs.
-pub(crate) struct VipCheck<A> {
-    pub(crate) check: A,
+pub(crate) struct VipCheck<C> {
+    pub(crate) check: C,
     /// `None` if the port does not have to be tested.
     pub(crate) vip_port: Option<VipPort>,
 }
 
-impl<A: HealthCheck> HealthCheck for VipCheck<A> {
+impl<C: HealthCheck> HealthCheck for VipCheck<C> {
     async fn run(&mut self) -> CheckResult {
         let outcome = self.check.run().await;
+        // The port is tested only while the server is known to run.
         let (CheckResult::Good, Some(vip_port)) = (&outcome, &self.vip_port) else { return outcome };
         match vip_port.refused_address().await {
             Some(vip) => CheckResult::Refused(loopback_only(vip)),
@@ -143,71 +148,4 @@ impl<A: HealthCheck> HealthCheck for VipCheck<A> {
 }
 
 #[cfg(test)]
-mod tests {
-
-    use super::*;
-    use crate::base::publish;
-
-    const V4: &str = "192.0.2.40";
-    const V6: &str = "2001:db8::40";
-
-    fn listen(address: &str, port: u16, is_dual_stack: bool) -> Socket {
-        let address = SocketAddr::new(address.parse().unwrap(), port);
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).unwrap();
-        socket.set_reuse_address(true).unwrap();
-        socket.set_freebind_v4(true).unwrap();
-        if address.is_ipv6() {
-            socket.set_only_v6(!is_dual_stack).unwrap();
-        }
-        socket.bind(&address.into()).unwrap();
-        socket.listen(1).unwrap();
-        socket
-    }
-
-    /// The verdict and the VIP that it names, for listeners at one port.
-    async fn verdict(listeners: &[&str], is_dual_stack: bool, vips: &[&str]) -> String {
-        // Holds a port that is free on all addresses, without listening.
-        let reserved = Socket::new(Domain::IPV6, Type::STREAM, None).unwrap();
-        reserved.set_reuse_address(true).unwrap();
-        reserved.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into()).unwrap();
-        let port = reserved.local_addr().unwrap().as_socket().unwrap().port();
-        let _open: Vec<Socket> = listeners.iter().map(|address| listen(address, port, is_dual_stack)).collect();
-        let vips = publish::constant(vips.iter().map(|vip| vip.parse().unwrap()).collect());
-        match (VipPort { port, kubernetes_addr: None, vips }).reachability().await {
-            Reachability::Reachable => "reachable".to_owned(),
-            Reachability::NeedsForwarding(vip) => format!("forward {}", vip.ip()),
-            Reachability::LoopbackOnly(vip) => format!("refused {}", vip.ip()),
-        }
-    }
-
-    #[tokio::test]
-    async fn only_a_loopback_listener_that_serves_no_vip_makes_the_node_unhealthy() {
-        // kube-apiserver's default.
-        assert_eq!(verdict(&["::"], true, &[V4, V6]).await, "reachable");
-        // A worker's proxy.
-        assert_eq!(verdict(&["127.0.0.1"], false, &[V4]).await, "refused 192.0.2.40");
-        assert_eq!(verdict(&["127.0.0.1", "::1"], false, &[V6, V4]).await, "refused 2001:db8::40");
-        assert_eq!(verdict(&["127.0.0.1"], false, &[]).await, "reachable");
-        // HAProxy is bound to the VIP.
-        assert_eq!(verdict(&["127.0.0.1", V4], false, &[V4]).await, "reachable");
-        // One address family.
-        assert_eq!(verdict(&["0.0.0.0"], false, &[V6]).await, "refused 2001:db8::40");
-        assert_eq!(verdict(&["0.0.0.0"], false, &[V4, V6]).await, "forward 2001:db8::40");
-        assert_eq!(verdict(&["::"], false, &[V4]).await, "refused 192.0.2.40");
-        // --bind-address with kubernetes_addr, or DNAT.
-        assert_eq!(verdict(&["192.0.2.11"], false, &[V4]).await, "forward 192.0.2.40");
-        assert_eq!(verdict(&[], false, &[V4]).await, "forward 192.0.2.40");
-    }
-
-    #[test]
-    fn only_a_load_balancer_for_the_api_replaces_the_listener() {
-        let serves = |port, servers: &[&str]| {
-            let servers = servers.iter().map(|&server| server.to_owned()).collect();
-            serves_api(&BalancerConfig { port, at_vips: true, servers, is_http: false }, 6443)
-        };
-        assert!(serves(443, &[]));
-        assert!(serves(443, &["10.0.0.1:6443"]));
-        assert!(serves(6443, &["10.0.0.1:6444"]));
-        assert!(!serves(80, &["10.0.0.1:8080"]));
-    }
-}
+mod tests;

@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::base::observed::{BackendStatus, BindFailure, Recipient};
 use crate::base::time::Until;
-use crate::base::vip::{Assignment, ObjectName, Preference, Role, Tenure, by_address};
+use crate::base::vip::{Assignment, Grant, ObjectName, Preference, Role, Tenure, by_address};
 use crate::protocols::bgp::PeerHost;
 use crate::protocols::bgp::fsm::StateName;
 

@@ -8,6 +8,7 @@ use crate::base::clock::{Timer, now};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, NodeHealth};
+use crate::ownership::liveness::Evidence;
 
 /// Waits for changes of its inputs, and publishes the condition that follows from them.
 pub(super) struct Monitor {
@@ -60,8 +61,7 @@ impl Monitor {
                 Ok(()) = self.inputs.peers.changed() => self.update_peers(),
                 Ok(()) = self.health.changed() => {}
                 Ok(()) = self.inputs.drained.changed() => {}
-                // Of the failure detector's evidence, only a change of the outage matters here.
-                true = async { evidence.wait_for(|evidence| evidence.outage() != outage).await.is_ok() } => {}
+                Some(()) = outage_changed(&mut evidence, outage) => {}
                 Ok(()) = self.inputs.facts.changed(), if tracks_coverage => {}
                 Ok(()) = self.inputs.announcer.changed(), if tracks_coverage => {}
                 () = timer.until(self.tracker.next_deadline(at)) => {}
@@ -105,9 +105,17 @@ impl Monitor {
     }
 }
 
+/// Waits until the failure detector's verdict on the data path differs from `outage`. The rest of its evidence does not
+/// affect the condition. `None` if no detector runs.
+async fn outage_changed(evidence: &mut publish::Receiver<Evidence>, outage: Option<&str>) -> Option<()> {
+    evidence.wait_for(|evidence| evidence.outage() != outage).await.ok()?;
+    Some(())
+}
+
 /// Logs the start and the end of a degradation. The health check logs its own changes.
 fn log_change(before: NodeHealth, condition: &Condition) {
     match (before, condition.health) {
+        // This state also stands for a node that serves only some of its VIPs.
         (_, NodeHealth::Disconnected) => {
             tracing::warn!(reason = condition.reason, event = "serving_degraded", "node is degraded")
         }
