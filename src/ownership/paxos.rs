@@ -87,6 +87,7 @@ impl<V: Clone> Acceptor<V> {
     pub(crate) fn handle(&mut self, request: Request<V>) -> Reply<V> {
         match request {
             Request::Read => Reply::Current(self.accepted.clone()),
+            // The reply rejects the request, and tells the proposer which ballot to beat.
             Request::Prepare(ballot) | Request::Accept(ballot, _) if ballot < self.promised => {
                 Reply::Promised(self.promised)
             }
@@ -164,11 +165,12 @@ impl<V: Clone + PartialEq> Proposer<V> {
     /// Returns the proposer and its first request. Never reuse a ballot.
     #[must_use]
     pub fn new(members: usize, ballot: Ballot, operation: Operation<V>) -> (Self, Request<V>) {
-        let (phase, first) = match operation {
+        // A read asks for no promise at first, so that it preempts no writer.
+        let (phase, first_request) = match operation {
             Operation::Read => (Phase::Reading(Vec::new()), Request::Read),
             Operation::Replace(..) => (Phase::Preparing(Vec::new()), Request::Prepare(ballot)),
         };
-        (Self { majority: members / 2 + 1, ballot, operation, phase }, first)
+        (Self { majority: members / 2 + 1, ballot, operation, phase }, first_request)
     }
 
     /// Handles one reply to the last request. Returns `None` until enough have arrived.
@@ -193,29 +195,30 @@ impl<V: Clone + PartialEq> Proposer<V> {
     fn decide(&mut self) -> Step<V> {
         // `handle_reply` calls this only in these phases. In any other, writing nothing is the safe result.
         let (Phase::Reading(replies) | Phase::Preparing(replies)) = &self.phase else { return Step::Mismatch };
-        let newest = replies.iter().flatten().max_by_key(|(ballot, _)| *ballot);
-        let newest_ballot = newest.map(|(ballot, _)| *ballot);
+        let newest_proposal = replies.iter().flatten().max_by_key(|(ballot, _)| *ballot);
+        let newest_ballot = newest_proposal.map(|(ballot, _)| *ballot);
         // A value is chosen once a majority has accepted it with the same ballot.
         let mut ballots = replies.iter().map(|reply| reply.as_ref().map(|(ballot, _)| *ballot));
         let is_chosen = ballots.all(|ballot| ballot == newest_ballot);
-        let current = newest.map(|(_, value)| value.clone());
+        let current_value = newest_proposal.map(|(_, value)| value.clone());
 
         match &self.operation {
-            Operation::Read if is_chosen => Step::Done(current),
+            Operation::Read if is_chosen => Step::Done(current_value),
             // The value may be on a minority only. Complete that write before returning it.
             Operation::Read if matches!(self.phase, Phase::Reading(_)) => {
                 self.phase = Phase::Preparing(Vec::new());
                 Step::Send(Request::Prepare(self.ballot))
             }
-            Operation::Read => match current {
+            // A majority has promised, so phase 2 can make the newest value chosen.
+            Operation::Read => match current_value {
                 Some(value) => self.accept(value),
                 None => Step::Done(None),
             },
-            Operation::Replace(expected, new) => {
+            Operation::Replace(expected_version, new_value) => {
                 // An earlier attempt at this write may have succeeded.
-                let is_written = current.as_ref() == Some(new);
-                let is_expected = current.map(|value| value.number) == *expected;
-                if is_written || is_expected { self.accept(new.clone()) } else { Step::Mismatch }
+                let is_written = current_value.as_ref() == Some(new_value);
+                let is_expected = current_value.map(|value| value.number) == *expected_version;
+                if is_written || is_expected { self.accept(new_value.clone()) } else { Step::Mismatch }
             }
         }
     }

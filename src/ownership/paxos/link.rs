@@ -1,10 +1,11 @@
 //! The client for one other member. It pools connections, and logs when the member is unreachable or its clock is
 //! skewed.
 
+mod diagnostics;
+
 use std::io::{Error, ErrorKind, Result};
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -12,18 +13,17 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::message::{Connection, MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed, wall_micros};
+use super::message::{Connection, MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed};
 use super::secret::MemberTls;
-use crate::base::clock::now;
-use crate::base::time::LogThrottle;
 use crate::protocols::dns::Directory;
 use crate::settings::MemberConfig;
+use diagnostics::{Diagnostics, check_clock_skew};
 
 /// The size of the connection pool for each member, which accepts twice as many. Further requests wait, because a TLS
 /// handshake for each would slow a busy member down even more.
 const MAX_CONNECTIONS: usize = 8;
-/// Larger skew is logged. It affects the election only beyond [`super::member::MAX_CLOCK_LEAD_MICROS`].
-const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(5);
+/// How many addresses of a member can be tried before a request times out.
+const ADDRESSES_PER_REQUEST: u32 = 3;
 
 /// The connections to one other member.
 pub(super) struct Link {
@@ -37,19 +37,7 @@ pub(super) struct Link {
     idle: Mutex<Vec<Connection>>,
     /// One permit for each request in progress.
     slots: Semaphore,
-    reachability: Mutex<Reachability>,
-    /// Rate-limits clock skew warnings.
-    skew_log: Mutex<LogThrottle>,
-}
-
-/// Whether the member responds, and what has been logged about that.
-#[derive(Default)]
-struct Reachability {
-    /// The error of the last request, if it failed.
-    error: Option<String>,
-    /// Whether the current outage has been logged, so that its end must be too.
-    is_logged: bool,
-    log: LogThrottle,
+    diagnostics: Diagnostics,
 }
 
 impl Link {
@@ -61,8 +49,7 @@ impl Link {
             tls,
             idle: Mutex::default(),
             slots: Semaphore::new(MAX_CONNECTIONS),
-            reachability: Mutex::default(),
-            skew_log: Mutex::default(),
+            diagnostics: Diagnostics::default(),
         }
     }
 
@@ -76,29 +63,20 @@ impl Link {
             // The other pooled connections are probably broken too.
             self.lock_idle().clear();
         }
-        self.record_result(result.as_ref().err());
+        self.diagnostics.record_result(&self.member, result.as_ref().err());
 
-        if let Ok(MemberResponse::Greeting(_, time)) = &result {
-            self.log_clock_skew(*time);
+        if let Ok(MemberResponse::Greeting(_, wall_micros)) = &result {
+            self.diagnostics.log_clock_skew(&self.member, *wall_micros);
         }
         result
-    }
-
-    /// Warns if the member's wall clock, in Unix microseconds, is too far from the local one.
-    fn log_clock_skew(&self, theirs: u64) {
-        let Err(skew) = check_clock_skew(theirs) else { return };
-        let should_log = self.skew_log.lock().is_ok_and(|mut log| log.should_log(now(), &skew.to_string()));
-        if should_log {
-            tracing::warn!(member = %self.member, reason = %skew, event = "clock_skew", "clock skew detected");
-        }
     }
 
     /// Sends `request` on a pooled or new connection. Only a connection that has delivered a response returns to the
     /// pool.
     async fn exchange(&self, request: &MemberRequest) -> Result<MemberResponse> {
         let _slot = self.slots.acquire().await.map_err(Error::other)?;
-        let idle = self.lock_idle().pop();
-        let mut connection = match idle {
+        let idle_connection = self.lock_idle().pop();
+        let mut connection = match idle_connection {
             Some(connection) => connection,
             None => self.connect().await?,
         };
@@ -116,6 +94,7 @@ impl Link {
             ErrorKind::UnexpectedEof => "connection closed by the member",
             ErrorKind::InvalidData if self.tls.is_some() => "the member uses a different key or none",
             ErrorKind::InvalidData => "the member uses a key, but this node has none",
+            // Any other error comes from the socket, and is clear as it is.
             _ => return error,
         };
         Error::new(error.kind(), cause)
@@ -129,44 +108,25 @@ impl Link {
     pub(super) async fn probe(&self) -> Result<()> {
         self.directory.look_up(&[self.own.host.clone(), self.member.host.clone()]).await;
         let response = self.call(&MemberRequest::Greet).await?;
-        if let MemberResponse::Greeting(_, time) = response {
-            check_clock_skew(time)?;
+        if let MemberResponse::Greeting(_, wall_micros) = response {
+            check_clock_skew(wall_micros)?;
         }
         Ok(())
     }
 
-    /// Logs reachability changes, rate-limited because a lossy link can flap with every request.
-    fn record_result(&self, error: Option<&Error>) {
-        let Ok(mut guard) = self.reachability.lock() else { return };
-        let Reachability { error: last_error, is_logged, log } = &mut *guard;
-        let member = &self.member;
-        *last_error = error.map(ToString::to_string);
-        match last_error.as_deref() {
-            Some(reason) if log.should_log(now(), reason) => {
-                tracing::warn!(%member, reason, event = "member_unreachable", "election member is unreachable");
-                *is_logged = true;
-            }
-            None if *is_logged => {
-                tracing::info!(%member, event = "member_reachable", "election member is reachable again");
-                log.settle();
-                *is_logged = false;
-            }
-            Some(_) | None => {}
-        }
-    }
-
     /// The error of the last request, if it failed.
     pub(super) fn last_error(&self) -> Option<String> {
-        self.reachability.lock().ok()?.error.clone()
+        self.diagnostics.last_error()
     }
 
     /// Tries the member's addresses in turn, and returns the first connection or the last error.
     async fn connect(&self) -> Result<Connection> {
         let own_addresses = self.directory.of(&self.own.host);
-        let mut failure =
+        // This is the result if the member has no address at all.
+        let mut last_error =
             Error::new(ErrorKind::NotFound, "failed to resolve the host name; check --remotePeers (vip_peers) and DNS");
         // An unreachable address must leave time for the member's other ones.
-        let connect_timeout = REQUEST_TIMEOUT / 3;
+        let connect_timeout = REQUEST_TIMEOUT / ADDRESSES_PER_REQUEST;
         for address in self.directory.of(&self.member.host) {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             // Members identify each other by source address, which must never be a VIP.
@@ -175,11 +135,11 @@ impl Link {
             }
             match timeout(connect_timeout, socket.connect((address, self.member.port).into())).await {
                 Ok(Ok(stream)) => return self.handshake(stream).await,
-                Ok(Err(error)) => failure = error,
-                Err(_) => failure = ErrorKind::TimedOut.into(),
+                Ok(Err(error)) => last_error = error,
+                Err(_) => last_error = ErrorKind::TimedOut.into(),
             }
         }
-        Err(failure)
+        Err(last_error)
     }
 
     /// Starts TLS if the members share a key.
@@ -192,6 +152,7 @@ impl Link {
     }
 }
 
+/// Binds `socket` to `source` and any port. A missing address is reported as the configuration error that it is.
 fn bind_source(socket: &TcpSocket, source: IpAddr) -> Result<()> {
     match socket.bind((source, 0).into()) {
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
@@ -200,17 +161,4 @@ fn bind_source(socket: &TcpSocket, source: IpAddr) -> Result<()> {
         }
         result => result,
     }
-}
-
-/// Fails if the other member's clock is skewed.
-fn check_clock_skew(theirs: u64) -> Result<()> {
-    let ours = wall_micros();
-    let skew = Duration::from_micros(ours.abs_diff(theirs));
-    if skew < CLOCK_SKEW_WARNING {
-        return Ok(());
-    }
-
-    let seconds = skew.as_secs();
-    let direction = if theirs > ours { "ahead of" } else { "behind" };
-    Err(Error::other(format!("the member's clock is {seconds} s {direction} this node's; synchronise both with NTP")))
 }

@@ -1,9 +1,11 @@
-//! The local member of the election: its state, and its roles as Paxos acceptor and learner.
+//! The local member of the election: its state, and its connections to the other members.
 //!
 //! Each Lease is one *register*, with an acceptor of its own on every member. A value is *chosen* once a majority has
-//! accepted it. `proposals` reads and writes registers, and `startup` decides when this member may vote.
+//! accepted it. `proposals` reads and writes registers, `requests` responds to the members, and `startup` decides when
+//! this member may vote.
 
 mod proposals;
+mod requests;
 mod startup;
 
 use std::collections::BTreeMap;
@@ -20,7 +22,7 @@ use super::link::Link;
 use super::message::{MemberRequest, MemberResponse, wall_micros};
 use super::secret::MemberTls;
 use super::voting::{Greeting, VotingState};
-use super::{Acceptor, Ballot, Reply, Request, Versioned, server};
+use super::{Acceptor, Ballot, Versioned, server};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::protocols::dns::Directory;
@@ -29,9 +31,6 @@ pub(crate) use proposals::ProposalError;
 
 /// Ballots more than a day ahead of the local clock are ignored, because they would preempt all other proposers.
 pub(super) const MAX_CLOCK_LEAD_MICROS: u64 = 24 * 3600 * 1_000_000;
-/// Bounds the memory that other members can make this one use.
-const MAX_REGISTERS: usize = 1000;
-const MAX_NAME_BYTES: usize = 512;
 /// The minimum length of the shared secret, which is the length of the key derived from it.
 const MIN_KEY_BYTES: usize = 32;
 
@@ -44,7 +43,7 @@ pub(crate) enum KeyError {
     Tls(#[from] tokio_rustls::rustls::Error),
 }
 
-/// The chosen values, by register name.
+/// The chosen values by register name, each with the ballot in which it was chosen.
 pub type Learned = BTreeMap<String, (Ballot, Versioned<Value>)>;
 
 /// A handle on the local member.
@@ -78,12 +77,12 @@ impl std::fmt::Debug for Member {
 }
 
 impl Member {
-    /// Returns the member and the task that runs it. `secret` is the shared key, `lease` the longest lease duration,
-    /// and `is_clean` is false if a previous process left a VIP on this node.
+    /// Returns the member and the task that runs it. `secret` is the shared key, `lease_duration` is that of the
+    /// longest lease, and `is_clean` is false if a previous process left a VIP on this node.
     pub(crate) fn create(
         config: MembersConfig,
         secret: Option<&[u8]>,
-        lease: Duration,
+        lease_duration: Duration,
         is_clean: bool,
     ) -> Result<(Self, impl Future<Output = ()> + Send + use<>), KeyError> {
         let tls = match secret {
@@ -108,11 +107,11 @@ impl Member {
             round: AtomicU64::new(0),
             head_start_ends: OnceLock::new(),
         }));
-        Ok((member.clone(), member.run(config, directory, tls, lease)))
+        Ok((member.clone(), member.run(config, directory, tls, lease_duration)))
     }
 
     /// Keeps the members' host names resolved, answers their requests, and decides when to vote. It never returns.
-    async fn run(self, config: MembersConfig, directory: Directory, tls: Option<MemberTls>, lease: Duration) {
+    async fn run(self, config: MembersConfig, directory: Directory, tls: Option<MemberTls>, lease_duration: Duration) {
         let MembersConfig { own, others, .. } = config;
         let hosts = others.iter().chain([&own]).map(|member| member.host.clone()).collect();
         let participate = async {
@@ -120,7 +119,7 @@ impl Member {
             let listener = server::listen(&own).await;
             let member = self.clone();
             let serve = server::serve(listener, others, directory.clone(), tls, move |request| member.handle(request));
-            tokio::join!(serve, self.maintain_vote(lease));
+            tokio::join!(serve, self.maintain_vote(lease_duration));
         };
         // Connections read the directory when they need it, so a lookup needs no reaction.
         let resolve_hosts = directory.follow(hosts, || {});
@@ -156,19 +155,19 @@ impl Member {
 
     /// Describes the missing quorum, if too few members are reachable.
     pub(crate) fn quorum_error(&self) -> Option<String> {
-        let mut unreachable = Vec::new();
+        let mut link_errors = Vec::new();
         for link in &self.0.links {
             if let Some(error) = link.last_error() {
-                unreachable.push(format!("{}: {error}", link.member.id));
+                link_errors.push(format!("{}: {error}", link.member.id));
             }
         }
 
         let members = self.members();
         let needed = self.quorum();
-        if members - unreachable.len() >= needed {
+        if members - link_errors.len() >= needed {
             return None;
         }
-        Some(format!("no quorum: {needed} of {members} election members must be reachable; {}", unreachable.join("; ")))
+        Some(format!("no quorum: {needed} of {members} election members must be reachable; {}", link_errors.join("; ")))
     }
 
     /// The chosen values that this member has learned. They may lag.
@@ -184,62 +183,6 @@ impl Member {
         let process = self.0.process.load(Ordering::Relaxed);
         let state = VotingState::clone(&self.0.state.get());
         Greeting { process, state, leads: self.0.is_preferred_leader }
-    }
-
-    /// Responds to a request from any member, including this one.
-    fn handle(&self, request: MemberRequest) -> MemberResponse {
-        // The lock is held throughout, so that a reset after a clock step cannot interleave.
-        let mut acceptors = self.acceptors();
-        if is_out_of_bounds(&request, &acceptors) {
-            return MemberResponse::Abstain;
-        }
-
-        match request {
-            MemberRequest::Greet => MemberResponse::Greeting(self.greeting(), wall_micros()),
-            // Learning a chosen value is safe even without a vote.
-            MemberRequest::Learn(name, ballot, value) => {
-                acceptors.entry(name.clone()).or_default().learn(ballot, value.clone());
-                self.publish_chosen(name, ballot, value);
-                MemberResponse::Learned
-            }
-            MemberRequest::Names | MemberRequest::Paxos(..) if !self.votes() => MemberResponse::Abstain,
-            MemberRequest::Names => MemberResponse::Names(acceptors.keys().cloned().collect()),
-            // A read creates no register.
-            MemberRequest::Paxos(name, Request::Read) if !acceptors.contains_key(&name) => {
-                MemberResponse::Reply(Reply::Current(None))
-            }
-            MemberRequest::Paxos(name, request) => {
-                let reply = acceptors.entry(name.clone()).or_default().handle(request.clone());
-                if let (Request::Accept(ballot, value), Reply::Accepted) = (request, &reply) {
-                    // The proposer may fail before it announces the value as chosen.
-                    tokio::spawn(self.clone().complete_abandoned_write(name, ballot, value));
-                }
-                MemberResponse::Reply(reply)
-            }
-        }
-    }
-
-    /// Once a value exists a lease may depend on it, so this member is no longer new.
-    fn mark_not_new(&self) {
-        self.0.state.update_if(|state| {
-            let is_new = *state == VotingState::New;
-            if is_new {
-                *state = VotingState::Waiting;
-            }
-            is_new
-        });
-    }
-
-    /// Publishes a chosen value, unless a newer one is known.
-    fn publish_chosen(&self, name: String, ballot: Ballot, value: Versioned<Value>) {
-        self.mark_not_new();
-        self.0.learned.update_if(|learned| {
-            let is_newer = learned.get(&name).is_none_or(|(learned_ballot, _)| *learned_ballot < ballot);
-            if is_newer {
-                learned.insert(name, (ballot, value));
-            }
-            is_newer
-        });
     }
 
     /// Sends a request to all members, including this one, and returns the responses as they arrive.
@@ -265,21 +208,6 @@ impl Member {
     fn announce_chosen(&self, name: &str, ballot: Ballot, value: Versioned<Value>) {
         drop(self.broadcast(&MemberRequest::Learn(name.to_owned(), ballot, value)));
     }
-}
-
-/// Whether a request has a ballot from the far future, or would create a register that no election needs.
-fn is_out_of_bounds(request: &MemberRequest, acceptors: &BTreeMap<String, Acceptor<Value>>) -> bool {
-    let (name, ballot) = match request {
-        MemberRequest::Greet | MemberRequest::Names => return false,
-        MemberRequest::Paxos(name, Request::Read) => (name, None),
-        MemberRequest::Paxos(name, Request::Prepare(ballot) | Request::Accept(ballot, _))
-        | MemberRequest::Learn(name, ballot, _) => (name, Some(ballot)),
-    };
-    if ballot.is_some_and(|ballot| is_far_ahead(ballot.round)) {
-        return true;
-    }
-    let is_new = !acceptors.contains_key(name);
-    is_new && (acceptors.len() >= MAX_REGISTERS || name.len() > MAX_NAME_BYTES)
 }
 
 /// Whether a round is more than [`MAX_CLOCK_LEAD_MICROS`] ahead of the local clock. Rounds are Unix microseconds.

@@ -44,6 +44,7 @@ struct Admission {
     /// The other members, each with its free connection slots.
     members: Vec<(MemberConfig, Arc<Semaphore>)>,
     directory: Directory,
+    /// Rate-limits the warnings about rejected connections.
     log: LogThrottle,
 }
 
@@ -63,8 +64,8 @@ impl Admission {
         }
 
         // A member whose name is not resolved yet will reconnect.
-        let are_resolved = self.members.iter().all(|(member, _)| !self.directory.of(&member.host).is_empty());
-        if are_resolved && self.log.should_log(now(), &address.to_string()) {
+        let are_all_resolved = self.members.iter().all(|(member, _)| !self.directory.of(&member.host).is_empty());
+        if are_all_resolved && self.log.should_log(now(), &address.to_string()) {
             tracing::warn!(
                 %address,
                 event = "member_unknown",
@@ -101,11 +102,12 @@ pub(super) async fn serve<H>(
 
         let address = from.ip().to_canonical();
         let Some(slot) = admission.admit(address) else { continue };
-        let serving = serve_connection(stream, tls.clone(), handler.clone());
+        let connection = serve_connection(stream, tls.clone(), handler.clone());
         let invalid_message_log = invalid_message_log.clone();
         connections.spawn(async move {
-            let result = serving.await;
+            let result = connection.await;
             drop(slot);
+            // A broken connection is the client's to log. Invalid data suggests that the members' keys differ.
             if let Err(error) = result
                 && error.kind() == ErrorKind::InvalidData
             {
@@ -146,12 +148,12 @@ async fn serve_connection(
     };
 
     // A new connection must send its first request promptly, or it would hold a slot for nothing.
-    let mut next = timeout(REQUEST_TIMEOUT, connection.next()).await.map_err(|_| ErrorKind::TimedOut)?;
-    while let Some(frame) = next {
+    let mut next_frame = timeout(REQUEST_TIMEOUT, connection.next()).await.map_err(|_| ErrorKind::TimedOut)?;
+    while let Some(frame) = next_frame {
         let request = serde_json::from_slice(&frame?)?;
         let response = encode(&handler(request))?;
         connection.send(response).await?;
-        next = connection.next().await;
+        next_frame = connection.next().await;
     }
     Ok(())
 }

@@ -3,6 +3,8 @@
 //! The member waits one lease duration. By then any lease granted with its earlier vote has expired or was renewed by
 //! other votes. If all members are new, no lease exists and none waits. A member that knows a value is not new: it may
 //! hold a lease granted before a rolling restart of the others.
+//!
+//! Members that find each other all new *bootstrap* the cluster together, and are its *founders*.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,8 +30,8 @@ pub enum VotingState {
     Open(Vec<u64>),
 }
 
-/// Returns the processes that bootstrap together if `own` is among them and may vote immediately. `others` are the
-/// greetings received, and `members` is the cluster size.
+/// Returns the founders if `own` is among them and may vote immediately. `others` are the greetings
+/// received, and `members` is the cluster size.
 #[must_use]
 pub fn founders(own: &Greeting, others: &[Greeting], members: usize) -> Option<Vec<u64>> {
     // This member may receive the founders' first value before their greetings.
@@ -45,41 +47,71 @@ pub fn founders(own: &Greeting, others: &[Greeting], members: usize) -> Option<V
     if others.len() + 1 != members {
         return None;
     }
-    let all = others.iter().chain([own]);
-    let are_new = all.clone().all(|member| member.state == VotingState::New);
-    if !are_new {
+    let greetings = others.iter().chain([own]);
+    let are_all_new = greetings.clone().all(|member| member.state == VotingState::New);
+    if !are_all_new {
         return None;
     }
-    Some(all.map(|member| member.process).collect())
+    Some(greetings.map(|member| member.process).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const MEMBERS: usize = 3;
+
+    // The process IDs of the members.
+    const OWN: u64 = 1;
+    const SECOND: u64 = 2;
+    const THIRD: u64 = 3;
+    const OWN_BEFORE_RESTART: u64 = 9;
+
+    fn greeting(process: u64, state: VotingState) -> Greeting {
+        Greeting { process, state, leads: false }
+    }
+
+    fn new(process: u64) -> Greeting {
+        greeting(process, VotingState::New)
+    }
+
+    fn waiting(process: u64) -> Greeting {
+        greeting(process, VotingState::Waiting)
+    }
+
+    fn voting(process: u64, founders: &[u64]) -> Greeting {
+        greeting(process, VotingState::Open(founders.to_vec()))
+    }
+
     #[test]
-    fn only_a_member_that_was_new_with_all_others_votes_at_once() {
-        let greeting = |process, state| Greeting { process, state, leads: false };
-        let own = greeting(1, VotingState::New);
-        let open = |founders: &[u64]| VotingState::Open(founders.to_vec());
-        let cases = [
-            (vec![greeting(2, VotingState::New), greeting(3, VotingState::New)], Some(vec![2, 3, 1])),
-            // A member that does not respond may have voted.
-            (vec![greeting(2, VotingState::New)], None),
-            (vec![greeting(2, VotingState::New), greeting(3, VotingState::Waiting)], None),
-            (vec![greeting(2, VotingState::New), greeting(3, open(&[]))], None),
-            // The others bootstrapped before this member received all greetings.
-            (vec![greeting(2, open(&[3, 1, 2]))], Some(vec![3, 1, 2])),
-            // This member has restarted since the bootstrap.
-            (vec![greeting(2, open(&[3, 9, 2])), greeting(3, open(&[3, 9, 2]))], None),
-        ];
-        for (others, expected) in cases {
-            assert_eq!(founders(&own, &others, 3), expected, "{others:?}");
+    fn members_that_are_all_new_vote_at_once() {
+        assert_eq!(founders(&new(OWN), &[new(SECOND), new(THIRD)], MEMBERS), Some(vec![SECOND, THIRD, OWN]));
+        let single_member = 1;
+        assert_eq!(founders(&new(OWN), &[], single_member), Some(vec![OWN]));
+        assert_eq!(founders(&waiting(OWN), &[], single_member), None);
+    }
+
+    #[test]
+    fn a_member_waits_if_any_member_may_have_voted() {
+        // The third member does not respond.
+        assert_eq!(founders(&new(OWN), &[new(SECOND)], MEMBERS), None);
+        assert_eq!(founders(&new(OWN), &[new(SECOND), waiting(THIRD)], MEMBERS), None);
+        assert_eq!(founders(&new(OWN), &[new(SECOND), voting(THIRD, &[])], MEMBERS), None);
+        assert_eq!(founders(&waiting(OWN), &[new(SECOND), new(THIRD)], MEMBERS), None);
+    }
+
+    #[test]
+    fn a_founder_votes_even_if_the_others_have_bootstrapped_first() {
+        let all_founders = vec![THIRD, OWN, SECOND];
+        for own in [new(OWN), waiting(OWN)] {
+            assert_eq!(founders(&own, &[voting(SECOND, &all_founders)], MEMBERS), Some(all_founders.clone()));
         }
-        assert_eq!(founders(&own, &[], 1), Some(vec![1]));
-        let waiting = greeting(1, VotingState::Waiting);
-        assert_eq!(founders(&waiting, &[], 1), None);
-        assert_eq!(founders(&waiting, &[greeting(2, VotingState::New), greeting(3, VotingState::New)], 3), None);
-        assert_eq!(founders(&waiting, &[greeting(2, open(&[3, 1, 2]))], 3), Some(vec![3, 1, 2]));
+    }
+
+    #[test]
+    fn a_restarted_founder_waits() {
+        let all_founders = [THIRD, OWN_BEFORE_RESTART, SECOND];
+        let others = [voting(SECOND, &all_founders), voting(THIRD, &all_founders)];
+        assert_eq!(founders(&new(OWN), &others, MEMBERS), None);
     }
 }

@@ -1,4 +1,7 @@
 //! The member's role as proposer: reads and writes through a quorum, with retries.
+//!
+//! Each Lease is one *register*. An *attempt* runs one operation on it with one ballot, and is *preempted* if an
+//! acceptor has promised a higher one. A value is *chosen* once a majority has accepted it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -54,7 +57,8 @@ struct Retries {
 impl Retries {
     /// Records a failed attempt, and sleeps until the next one.
     async fn back_off(&mut self, error: ProposalError) {
-        let millis = rand::random_range(RETRY_JITTER_MILLIS) << self.count.min(MAX_BACKOFF_DOUBLINGS);
+        let doublings = self.count.min(MAX_BACKOFF_DOUBLINGS);
+        let millis = rand::random_range(RETRY_JITTER_MILLIS) << doublings;
         self.count += 1;
         self.last_error = error;
         sleep(Duration::from_millis(millis)).await;
@@ -83,17 +87,17 @@ impl Member {
     async fn try_list_names(&self) -> Result<BTreeSet<String>, ProposalError> {
         let mut responses = self.broadcast(&MemberRequest::Names);
         let mut names = BTreeSet::new();
-        let mut voting = 0;
+        let mut votes = 0;
         while let Some(response) = responses.recv().await {
-            if let MemberResponse::Names(listed) = response {
-                names.extend(listed);
-                voting += 1;
+            if let MemberResponse::Names(member_names) = response {
+                names.extend(member_names);
+                votes += 1;
             }
-            if voting >= self.quorum() {
+            if votes >= self.quorum() {
                 return Ok(names);
             }
         }
-        Err(self.no_quorum(voting))
+        Err(self.no_quorum(votes))
     }
 
     /// Runs an operation on the named register within `time_limit`, and returns the resulting value.
@@ -140,22 +144,24 @@ impl Member {
                 if !self.is_unfinished(&name, ballot) {
                     return None;
                 }
-                if let Ok(chosen) = self.attempt(&name, &Operation::Read, deadline).await {
-                    return chosen;
+                // A read completes a write that only a minority has accepted.
+                if let Ok(chosen_value) = self.attempt(&name, &Operation::Read, deadline).await {
+                    return chosen_value;
                 }
             }
         };
-        let chosen = timeout(COMPLETION_TIMEOUT, attempts).await.unwrap_or_default();
-        if chosen.as_ref() == Some(&value) {
+        let chosen_value = timeout(COMPLETION_TIMEOUT, attempts).await.unwrap_or_default();
+        // If a majority had accepted the value already, the read has announced nothing.
+        if chosen_value.as_ref() == Some(&value) {
             self.announce_chosen(&name, ballot, value);
         }
     }
 
     /// Whether `ballot` is the latest that this member has accepted, and its value is not known to be chosen.
     fn is_unfinished(&self, name: &str, ballot: Ballot) -> bool {
-        let accepted = self.acceptors().get(name).and_then(Acceptor::accepted_ballot);
-        let is_learned = self.0.learned.get().get(name).is_some_and(|(learned, _)| *learned >= ballot);
-        accepted == Some(ballot) && !is_learned
+        let accepted_ballot = self.acceptors().get(name).and_then(Acceptor::accepted_ballot);
+        let is_learned = self.0.learned.get().get(name).is_some_and(|(learned_ballot, _)| *learned_ballot >= ballot);
+        accepted_ballot == Some(ballot) && !is_learned
     }
 
     /// Runs an operation with one ballot.
@@ -202,25 +208,26 @@ impl Member {
         request: Request<Value>,
     ) -> Result<Step<Value>, ProposalError> {
         let mut responses = self.broadcast(&MemberRequest::Paxos(name.to_owned(), request));
-        let mut voting = 0;
-        let mut far_ahead = 0;
+        let mut votes = 0;
+        let mut far_ahead_promises = 0;
         while let Some(response) = responses.recv().await {
+            // A member that abstains counts like one that is unreachable.
             let MemberResponse::Reply(reply) = response else { continue };
             // Ignore a promise made to a proposer whose clock is days ahead. If a majority made one, the local clock is
             // behind.
             if matches!(&reply, Reply::Promised(higher) if is_far_ahead(higher.round)) {
-                far_ahead += 1;
-                if far_ahead < self.quorum() {
+                far_ahead_promises += 1;
+                if far_ahead_promises < self.quorum() {
                     continue;
                 }
             }
 
-            voting += 1;
+            votes += 1;
             if let Some(step) = proposer.handle_reply(reply) {
                 return Ok(step);
             }
         }
-        Err(self.no_quorum(voting))
+        Err(self.no_quorum(votes))
     }
 
     fn next_ballot(&self) -> Ballot {

@@ -2,6 +2,7 @@
 //!
 //! A starting member exchanges *greetings* with the others. If all are new, they are the cluster's *founders* and vote
 //! at once. Otherwise it waits one lease duration. [`crate::ownership::paxos::voting`] explains why.
+//! A member that votes is in the state [`VotingState::Open`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,6 +68,7 @@ impl Member {
             event = "members_bootstrapped",
             "all election members are new; voting starts immediately"
         );
+        // `leads` marks the preferred leader.
         if !own.leads && others.iter().any(|other| other.leads) {
             let _ = self.0.head_start_ends.set(now() + HEAD_START);
         }
@@ -102,7 +104,8 @@ impl Member {
     /// Waits for the preferred leader's head start, which is known only once this member votes.
     pub(super) async fn wait_for_head_start(&self) {
         let mut state = self.0.state.subscribe();
-        let _ = timeout(HEAD_START, state.wait_for(|state| matches!(state, VotingState::Open(_)))).await;
+        let starts_voting = state.wait_for(|state| matches!(state, VotingState::Open(_)));
+        let _ = timeout(HEAD_START, starts_voting).await;
         if let Some(end) = self.0.head_start_ends.get() {
             sleep_until(*end).await;
         }

@@ -11,6 +11,7 @@ use super::*;
 use crate::base::clock::now;
 use crate::ownership::paxos::Operation;
 use crate::ownership::paxos::voting::founders;
+use crate::ownership::paxos::{Reply, Request};
 
 const LEASE: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_secs(5);
