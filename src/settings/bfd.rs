@@ -36,13 +36,21 @@ enum RangeError<'a> {
     Multiplier(&'a str),
 }
 
-/// Returns the settings (`None` if BFD is off) and any warnings.
+/// A valid BFD field.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct ParsedBfd {
+    /// `None` if BFD is off.
+    pub settings: Option<BfdSettings>,
+    pub warnings: Vec<String>,
+}
+
+/// Parses the field. An empty one turns BFD off, and an empty part selects its default.
 ///
 /// # Errors
 /// All validation errors.
-pub(super) fn parse(text: &str, quoting: Quoting) -> Result<(Option<BfdSettings>, Vec<String>), Vec<String>> {
+pub(super) fn parse(text: &str, quoting: Quoting) -> Result<ParsedBfd, Vec<String>> {
     if text.is_empty() {
-        return Ok((None, Vec::new()));
+        return Ok(ParsedBfd::default());
     }
 
     let parts: Vec<&str> = text.split(';').map(str::trim).collect();
@@ -57,21 +65,23 @@ pub(super) fn parse(text: &str, quoting: Quoting) -> Result<(Option<BfdSettings>
     }
     // The ranges do not matter while BFD is off.
     if !enabled {
-        return Ok((None, Vec::new()));
+        return Ok(ParsedBfd::default());
     }
 
-    let mut notes = Vec::new();
-    let rx = parse_interval("rx", rx, quoting, &mut notes);
-    let tx = parse_interval("tx", tx, quoting, &mut notes);
+    let mut warnings = Vec::new();
+    let rx = parse_interval("rx", rx, quoting, &mut warnings);
+    let tx = parse_interval("tx", tx, quoting, &mut warnings);
     let multiplier = parse_multiplier(multiplier, quoting);
 
     let strict = extra_fields.contains(&STRICT);
     if extra_fields.iter().any(|part| !part.is_empty() && *part != STRICT) {
-        notes.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".to_owned());
+        warnings.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".to_owned());
     }
 
     match (rx, tx, multiplier) {
-        (Ok(rx), Ok(tx), Ok(multiplier)) => Ok((Some(BfdSettings { tx, rx, multiplier, strict }), notes)),
+        (Ok(rx), Ok(tx), Ok(multiplier)) => {
+            Ok(ParsedBfd { settings: Some(BfdSettings { tx, rx, multiplier, strict }), warnings })
+        }
         (rx, tx, multiplier) => {
             let errors = [rx.err(), tx.err(), multiplier.err()];
             Err(errors.iter().flatten().map(RangeError::to_string).collect())
@@ -83,7 +93,7 @@ fn parse_interval<'a>(
     name: &'static str,
     text: &'a str,
     quoting: Quoting,
-    notes: &mut Vec<String>,
+    warnings: &mut Vec<String>,
 ) -> Result<Duration, RangeError<'a>> {
     if text.is_empty() {
         // Both intervals have the same default.
@@ -94,12 +104,12 @@ fn parse_interval<'a>(
         Some(milliseconds @ MIN_MILLISECONDS..=MAX_MILLISECONDS) => Ok(Duration::from_millis(milliseconds)),
         Some(microseconds @ MIN_MICROSECONDS..) if microseconds <= MAX_MICROSECONDS => {
             let interval = Duration::from_micros(microseconds);
-            let reading = if quoting == Quoting::Hidden {
+            let interpretation = if quoting == Quoting::Hidden {
                 "is interpreted as microseconds".to_owned()
             } else {
                 format!("{text} is interpreted as microseconds, that is {} ms", interval.as_millis())
             };
-            notes.push(format!("bfd {name} {reading}; specify it in milliseconds"));
+            warnings.push(format!("bfd {name} {interpretation}; specify it in milliseconds"));
             Ok(interval)
         }
         Some(_) | None => Err(RangeError::Interval { name, value: quoting.plain(text) }),
@@ -140,21 +150,27 @@ mod tests {
             ("true;;;;strict", Some(BfdSettings { strict: true, ..bfd(300, 300, 3) })),
         ];
         for (text, expected) in cases {
-            assert_eq!(parse(text, Quoting::Allowed), Ok((expected, vec![])), "{text}");
+            assert_eq!(parse(text, Quoting::Allowed), Ok(ParsedBfd { settings: expected, warnings: vec![] }), "{text}");
         }
     }
 
     #[test]
     fn large_intervals_are_microseconds_with_a_warning() {
-        let note = |name, us, ms| {
+        let warning = |name, us, ms| {
             format!("bfd {name} {us} is interpreted as microseconds, that is {ms} ms; specify it in milliseconds")
         };
         assert_eq!(
             parse("true;300000;10000;3", Quoting::Allowed),
-            Ok((Some(bfd(300, 10, 3)), vec![note("rx", "300000", "300"), note("tx", "10000", "10")]))
+            Ok(ParsedBfd {
+                settings: Some(bfd(300, 10, 3)),
+                warnings: vec![warning("rx", "300000", "300"), warning("tx", "10000", "10")]
+            })
         );
         let hidden = "bfd tx is interpreted as microseconds; specify it in milliseconds".to_owned();
-        assert_eq!(parse("true;;1000000;3", Quoting::Hidden), Ok((Some(bfd(300, 1000, 3)), vec![hidden])));
+        assert_eq!(
+            parse("true;;1000000;3", Quoting::Hidden),
+            Ok(ParsedBfd { settings: Some(bfd(300, 1000, 3)), warnings: vec![hidden] })
+        );
     }
 
     #[test]
@@ -186,8 +202,11 @@ mod tests {
         for (text, quoting, expected) in cases {
             assert_eq!(parse(text, quoting), Err(expected), "{text}");
         }
-        let more = "bfd fields after enabled;rx;tx;multiplier;strict are ignored";
-        assert_eq!(parse("true;;;;7;strict", Quoting::Allowed).map(|(_, notes)| notes), Ok(vec![more.to_owned()]));
+        let extra_field_warning = "bfd fields after enabled;rx;tx;multiplier;strict are ignored";
+        assert_eq!(
+            parse("true;;;;7;strict", Quoting::Allowed).map(|parsed| parsed.warnings),
+            Ok(vec![extra_field_warning.to_owned()])
+        );
     }
 
     proptest! {
@@ -196,7 +215,8 @@ mod tests {
             text in "\\PC*", numbers in "true;[0-9]{0,25};[0-9]{0,25};[0-9]{0,25}",
         ) {
             let _ = parse(&text, Quoting::Allowed);
-            let output = format!("{:?}", parse(&numbers, Quoting::Hidden).map(|(_, notes)| notes));
+            let output = format!("{:?}", parse(&numbers, Quoting::Hidden).map(|parsed| parsed.warnings));
+            // Shorter numbers also occur in the fixed text, as the bounds of the ranges.
             for part in numbers.split(';').filter(|part| part.len() > 4) {
                 prop_assert!(!output.contains(part), "{output}");
             }

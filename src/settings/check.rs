@@ -17,10 +17,12 @@ mod failover;
 mod fallback;
 mod fences;
 mod health;
+mod health_url;
 mod hooks;
 mod identity;
 mod lease;
 mod lease_store;
+mod lease_timers;
 mod local_modes;
 mod logging;
 mod members;
@@ -42,8 +44,8 @@ mod timings;
 mod vip_options;
 mod vips;
 
-pub(super) use addresses::{control_plane_vip, quote_redacted};
-pub(crate) use addresses::{is_name, is_valid_vip, vip as virtual_ip};
+pub(crate) use addresses::{is_valid_vip, is_vip_host_name, parse_vip as virtual_ip};
+pub(super) use addresses::{parse_control_plane_vip, quote_redacted};
 pub(crate) use facts::HostFacts;
 
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Configuration files, in vipcast's format and in all of kube-vip's.
 //!
 //! A file is parsed into a tree with source locations ([`tree`]) and converted to option values, which variables and
-//! flags override. [`kubevip`] converts kube-vip's formats and [`typed`] converts vipcast's, whose [`layout`] also
+//! flags override. [`kubevip`] converts kube-vip's formats and [`native`] converts vipcast's, whose [`layout`] also
 //! defines the JSON schema.
 //!
 //! vipcast's format can end with `overrides`, a list of patches for single nodes. [`selection`] decides which of them
@@ -12,13 +12,14 @@
 mod kubevip;
 mod layout;
 mod merge;
+mod native;
 mod place;
 mod reference;
 mod schema;
 mod selection;
 mod tree;
+mod type_check;
 mod type_errors;
-mod typed;
 mod value_type;
 mod values;
 
@@ -37,7 +38,7 @@ pub use place::Place;
 use place::Source;
 pub(super) use reference::rows;
 pub use schema::schema;
-use selection::{NODE_SELECTOR_KEY, NODES_KEY, Selection};
+use selection::{NODE_SELECTOR_KEY, NODES_KEY, OverrideFilter, Selection};
 use tree::{Node, Position, SyntaxError, Value};
 use type_errors::TypeErrors;
 pub(super) use value_type::ValueType;
@@ -122,7 +123,7 @@ impl File {
     #[must_use]
     pub(crate) fn options_for(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileOptions {
         let selection = Selection { node, labels };
-        let mut options = self.convert_with_overrides(|_, item| selection.includes(item), labels.is_some());
+        let mut options = self.convert_with_overrides(OverrideFilter::ForNode(&selection));
         for item in self.overrides() {
             selection.record_misses(item, &self.source, &mut options);
         }
@@ -133,22 +134,19 @@ impl File {
     #[cfg(feature = "daemon")]
     pub(crate) fn variants(&self) -> Vec<FileOptions> {
         let count = self.overrides().count();
-        // The overrides are chosen here, so none of them waits for the labels of a Node.
-        let has_labels = true;
-        let mut variants = vec![self.convert_with_overrides(|_, _| false, has_labels)];
-        for selected in 0..count {
-            variants.push(self.convert_with_overrides(|index, _| index == selected, has_labels));
+        let mut variants = vec![self.convert_with_overrides(OverrideFilter::None)];
+        for index in 0..count {
+            variants.push(self.convert_with_overrides(OverrideFilter::Only(index)));
         }
         // With one override, this would repeat the last variant.
         if count > 1 {
-            variants.push(self.convert_with_overrides(|_, _| true, has_labels));
+            variants.push(self.convert_with_overrides(OverrideFilter::All));
         }
         variants
     }
 
-    /// Converts the file with the overrides for which `applies`, given their index and content, is true. `has_labels`
-    /// is false while the labels of the Node are unknown.
-    fn convert_with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileOptions {
+    /// Converts the file with the overrides that `filter` includes. kube-vip's formats have none.
+    fn convert_with_overrides(&self, filter: OverrideFilter<'_>) -> FileOptions {
         if !self.is_vipcast_format {
             return kubevip::convert(&self.root, &self.source);
         }
@@ -157,10 +155,10 @@ impl File {
         let type_errors = TypeErrors::find(&self.root, &self.source);
         let well_typed = type_errors.remove_from(&self.root);
 
-        let merged = merge::apply_overrides(&well_typed, applies);
-        let mut options = typed::convert(&merged, &self.source);
+        let merged = merge::apply_overrides(&well_typed, filter);
+        let mut options = native::convert(&merged, &self.source);
         options.depends_on_labels = self.wants_labels();
-        options.awaits_labels = options.depends_on_labels && !has_labels;
+        options.awaits_labels = options.depends_on_labels && filter.lacks_labels();
         type_errors.add_to(&mut options);
 
         for item in self.overrides() {
@@ -192,6 +190,7 @@ impl File {
 fn check_json_syntax(text: &str) -> Result<(), SyntaxError> {
     let Err(error) = serde_json::from_str::<IgnoredAny>(text) else { return Ok(()) };
 
+    // serde_json reports 0 at the start of a line or file, whereas positions count from 1.
     let at = Position { line: error.line().max(1), column: error.column().max(1) };
     let message = error.to_string();
     // The message quotes no input. Strip its trailing position.

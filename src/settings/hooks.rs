@@ -66,6 +66,7 @@ pub(crate) struct Hooks {
 }
 
 impl Hooks {
+    /// Whether the hooks run for the VIP at `address`.
     pub(crate) fn covers(&self, address: IpAddr) -> bool {
         self.addresses.is_empty() || self.addresses.iter().any(|network| network.contains(address))
     }
@@ -120,8 +121,8 @@ fn split_command(text: &str) -> Result<Vec<String>, HookError> {
     if text.trim_start().starts_with('[') {
         return serde_json::from_str(text).map_err(|error| HookError::NotAnArray { column: error.column() });
     }
-    if let Some(special) = text.chars().find(|c| SHELL_CHARACTERS.contains(*c)) {
-        return Err(HookError::ShellSyntax(special));
+    if let Some(character) = text.chars().find(|c| SHELL_CHARACTERS.contains(*c)) {
+        return Err(HookError::ShellSyntax(character));
     }
     Ok(text.split_whitespace().map(str::to_owned).collect())
 }
@@ -155,8 +156,8 @@ impl Url {
         }
 
         // Braces are valid only in placeholders, so check the characters with a dummy value in their place.
-        let plain = Template::parse(rest)?.expand(|_| "0".to_owned());
-        if !has_only_url_characters(&plain) {
+        let sample_url = Template::parse(rest)?.expand(|_| "0".to_owned());
+        if !has_only_url_characters(&sample_url) {
             return Err(HookError::UrlCharacter);
         }
 
@@ -207,10 +208,15 @@ fn is_host_and_port(text: &str) -> bool {
 /// A value that describes the event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placeholder {
+    /// `gain` or `loss`.
     Event,
+    /// The address, without a prefix length.
     Vip,
+    /// This node's name.
     Node,
+    /// A number that increases with each owner of the VIP, so that a receiver can reject late calls.
     Term,
+    /// The Services that use the VIP.
     Services,
 }
 
@@ -233,7 +239,7 @@ impl Placeholder {
     }
 
     /// The placeholder that `text` starts with, after the opening braces, and the text that follows it.
-    fn strip(text: &str) -> Option<(Self, &str)> {
+    fn strip_leading(text: &str) -> Option<(Self, &str)> {
         Self::ALL.into_iter().find_map(|placeholder| {
             let after_name = text.strip_prefix(placeholder.name())?;
             let rest = after_name.strip_prefix("}}")?;
@@ -247,9 +253,10 @@ impl Placeholder {
 pub(crate) struct Template(String);
 
 impl Template {
+    /// Checks that every `{{` starts a known placeholder.
     pub(crate) fn parse(text: &str) -> Result<Self, HookError> {
         let mut after_braces = text.split("{{").skip(1);
-        if after_braces.all(|rest| Placeholder::strip(rest).is_some()) {
+        if after_braces.all(|rest| Placeholder::strip_leading(rest).is_some()) {
             return Ok(Self(text.to_owned()));
         }
         Err(HookError::UnknownPlaceholder)
@@ -259,7 +266,7 @@ impl Template {
     pub(crate) fn expand(&self, value: impl Fn(Placeholder) -> String) -> String {
         let mut parts = self.0.split("{{");
         let mut text = parts.next().unwrap_or_default().to_owned();
-        for (placeholder, rest) in parts.filter_map(Placeholder::strip) {
+        for (placeholder, rest) in parts.filter_map(Placeholder::strip_leading) {
             text.push_str(&value(placeholder));
             text.push_str(rest);
         }

@@ -158,9 +158,9 @@ fn parse_setting(pair: &str, scope: Scope, quoting: &mut Quoting) -> Result<(&'s
         return Err(error);
     };
 
-    let value = value.or(key.implied).unwrap_or_default();
+    let value = value.or(key.implied_value).unwrap_or_default();
     if value.is_empty() {
-        return Err(SettingError::NoValue { key: key.name, placeholder: key.value });
+        return Err(SettingError::NoValue { key: key.name, placeholder: key.placeholder });
     }
 
     match (key.parse)(value) {

@@ -50,8 +50,8 @@ pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table};
 pub(crate) use password::password_rules;
 pub use password::{FilePassword, password_files};
 pub use peer::asn;
-pub(crate) use peer::before_colon;
 pub use provided::{Provided, ProvidedPeer, ProviderConfig, RuntimeInputs};
+pub(crate) use quoting::before_colon;
 pub use raw::{OptionValue, Origin, RawConfig};
 pub use redacted::{Redacted, with_password_file, without_passwords};
 pub use reference::{compatibility, reference};
@@ -59,10 +59,10 @@ pub use reference::{compatibility, reference};
 pub(crate) use scalar::{go_bool, split_host_port};
 pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
 pub use services::{Class, Election, PoolName, ServicesConfig, attributes};
+pub use shutdown::{GRACE_PERIOD, SHUTDOWN_ALLOWANCE};
 pub use types::{
-    ArpConfig, BalancerConfig, BgpConfig, DnsMode, EtcdConfig, GRACE_PERIOD, LeaseConfig, LeaseStoreKind, LogConfig,
-    LogFormat, LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, RouteKind, SHUTDOWN_ALLOWANCE,
-    TableConfig,
+    ArpConfig, BalancerConfig, BgpConfig, DnsMode, EtcdConfig, LeaseConfig, LeaseStoreKind, LogConfig, LogFormat,
+    LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, RouteKind, TableConfig,
 };
 pub(crate) use types::{Config, Priority};
 pub(crate) use typo::distance;

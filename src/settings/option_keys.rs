@@ -1,4 +1,6 @@
 //! The keys of `--bgpPeerOptions` and `--vipOptions`, and their parsers.
+//!
+//! [`KEYS`] defines them all. The configuration file and the annotation of a Service use the same definitions.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -45,7 +47,7 @@ pub(super) const GRACEFUL_SHUTDOWN_MILLIS: RangeInclusive<u64> = 0..=60_000;
 pub(super) const BFD_MULTIPLIERS: RangeInclusive<u64> =
     *bfd::MULTIPLIERS.start() as u64..=*bfd::MULTIPLIERS.end() as u64;
 
-/// One key with its value.
+/// One key with its parsed value. The help texts in [`KEYS`] describe each variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Setting {
     Communities(Communities),
@@ -102,11 +104,13 @@ pub(super) enum ValueError {
     ConnectMode,
 }
 
+type ParseValue = fn(&str) -> Result<Setting, ValueError>;
+
 /// The definition of a key.
 pub(super) struct Key {
     pub name: &'static str,
     /// The value's placeholder in the reference.
-    pub value: &'static str,
+    pub placeholder: &'static str,
     /// A one-line description.
     pub help: &'static str,
     /// Whether the key applies to peers.
@@ -114,25 +118,26 @@ pub(super) struct Key {
     /// Whether the key applies to VIPs.
     pub for_vips: bool,
     /// The value implied if the key has no `=value`.
-    pub implied: Option<&'static str>,
-    pub parse: fn(&str) -> Result<Setting, ValueError>,
+    pub implied_value: Option<&'static str>,
+    pub parse: ParseValue,
 }
 
-const fn common_key(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { name, value, help: "", for_peers: true, for_vips: true, implied: None, parse }
+/// A key for both peers and VIPs.
+const fn common_key(name: &'static str, placeholder: &'static str, parse: ParseValue) -> Key {
+    Key { name, placeholder, help: "", for_peers: true, for_vips: true, implied_value: None, parse }
 }
 
-const fn peer_key(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { for_vips: false, ..common_key(name, value, parse) }
+const fn peer_key(name: &'static str, placeholder: &'static str, parse: ParseValue) -> Key {
+    Key { for_vips: false, ..common_key(name, placeholder, parse) }
 }
 
-const fn vip_key(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { for_peers: false, ..common_key(name, value, parse) }
+const fn vip_key(name: &'static str, placeholder: &'static str, parse: ParseValue) -> Key {
+    Key { for_peers: false, ..common_key(name, placeholder, parse) }
 }
 
 impl Key {
-    const fn implied(self, text: &'static str) -> Self {
-        Self { implied: Some(text), ..self }
+    const fn implied_value(self, text: &'static str) -> Self {
+        Self { implied_value: Some(text), ..self }
     }
 
     const fn help(self, help: &'static str) -> Self {
@@ -153,16 +158,16 @@ pub(super) static KEYS: &[Key] = &[
     common_key(PREPEND, "0-25", |text| parse_number(text, PREPEND_COUNTS).map(Setting::Prepend))
         .help("number of times to prepend the local AS for eBGP peers"),
     peer_key(TTL_SECURITY, "1-254", |text| parse_number(text, TTL_SECURITY_HOPS).map(Setting::TtlSecurity))
-        .implied("1")
+        .implied_value("1")
         .help("GTSM (RFC 5082): maximum number of hops to the peer; 1 if no value is given"),
     peer_key(NEXT_HOP, "self or ADDRESS …", parse_next_hop)
         .help("next hop, at most one address per family; `self` is the session's local address"),
     peer_key(FAMILIES, "ipv4 ipv6", parse_families).help("address families to offer; both by default"),
     peer_key(REQUIRE_FAMILIES, "BOOL", |text| parse_switch(text).map(Setting::RequireFamilies))
-        .implied("true")
+        .implied_value("true")
         .help("reject a peer that does not support all offered families (RFC 5492)"),
     peer_key(EXTENDED_NEXT_HOP, "BOOL", |text| parse_switch(text).map(Setting::ExtendedNextHop))
-        .implied("true")
+        .implied_value("true")
         .help("IPv4 routes with an IPv6 next hop over a session over IPv6 (RFC 8950); on for unnumbered peers"),
     peer_key(CONNECT, "active, passive or both", parse_connect)
         .help("which side opens the connection; active by default"),
@@ -177,7 +182,7 @@ pub(super) static KEYS: &[Key] = &[
     peer_key(PASSWORD_FILE, "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
         .help("file with the TCP-MD5 password; reloaded when it changes"),
     peer_key(BFD, "BOOL", |text| parse_switch(text).map(Setting::Bfd))
-        .implied("true")
+        .implied_value("true")
         .help("enable BFD (RFC 5880); 300 ms × 3 by default"),
     peer_key(BFD_RX, "10-1000", |text| parse_millis(text, bfd::INTERVALS).map(Setting::BfdRx))
         .help("minimum receive interval in milliseconds"),
@@ -185,7 +190,7 @@ pub(super) static KEYS: &[Key] = &[
         .help("minimum transmit interval in milliseconds"),
     peer_key(BFD_MULTIPLIER, "3-255", parse_multiplier).help("detection time multiplier"),
     peer_key(BFD_STRICT, "BOOL", |text| parse_switch(text).map(Setting::BfdStrict))
-        .implied("true")
+        .implied_value("true")
         .help("keep the BGP session down until BFD is up"),
     vip_key(PEERS, "PEER …", parse_peers)
         .help("advertise only to these peers: addresses, or `unnumbered:eth0`; all peers by default"),
@@ -252,9 +257,10 @@ const MAX_TEXT_LENGTH: usize = 255;
 
 /// Parses a number within `range`, which must fit in `N`.
 fn parse_number<N: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<N, ValueError> {
-    let in_range = decimal(text).filter(|number| range.contains(number));
-    let number = in_range.and_then(|number| N::try_from(number).ok());
-    number.ok_or(ValueError::Number(range))
+    match decimal(text) {
+        Some(number) if range.contains(&number) => N::try_from(number).map_err(|_| ValueError::Number(range)),
+        Some(_) | None => Err(ValueError::Number(range)),
+    }
 }
 
 fn parse_millis(text: &str, range: RangeInclusive<u64>) -> Result<Duration, ValueError> {
@@ -294,6 +300,7 @@ fn parse_communities(text: &str) -> Result<Setting, ValueError> {
 }
 
 fn parse_next_hop(text: &str) -> Result<Setting, ValueError> {
+    // Without a configured next hop, a session uses its local address.
     if text == "self" {
         return Ok(Setting::NextHop { v4: None, v6: None });
     }

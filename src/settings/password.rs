@@ -78,7 +78,7 @@ impl FilePassword {
 
     /// Reads the content of a file; one line break at its end is not part of the password.
     pub(crate) fn parse(content: &[u8]) -> Result<Self, PasswordError> {
-        let line = content.strip_suffix(b"\n").map(|line| line.strip_suffix(b"\r").unwrap_or(line));
+        let line = content.strip_suffix(b"\r\n").or_else(|| content.strip_suffix(b"\n"));
         let bytes = line.unwrap_or(content);
         password_rules(bytes)?;
         match std::str::from_utf8(bytes) {

@@ -9,10 +9,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use secrecy::SecretString;
 
+use super::bfd::{self, ParsedBfd};
 use super::mpbgp::{Key, MpBgp};
 use super::quoting::Quoting;
 use super::scalar::{decimal, go_bool, is_interface_name};
-use super::{Hops, PeerHost, PeerSettings, bfd, password_rules};
+use super::{Hops, PeerHost, PeerSettings, password_rules};
 pub(super) use crate::base::peer::BGP_PORT;
 
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
@@ -70,7 +71,7 @@ pub(super) struct ParsedPeer {
     pub peer: PeerSettings,
     pub mpbgp: MpBgp,
     /// Warnings about the peer.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Parses a list into one result per peer, skipping empty items.
@@ -158,6 +159,7 @@ fn parse(item: &str, quoting: Quoting) -> Result<ParsedPeer, Vec<String>> {
     let has_password = !fields.password.is_empty();
     let after_password = if has_password { Quoting::Hidden } else { quoting };
 
+    // Every field is validated, so that all errors are reported together.
     let mut errors = Vec::new();
     let asn = value_or_record_error(parse_peer_as(fields.asn, &host, quoting), &mut errors);
     let multihop = value_or_record_error(parse_multihop(fields.multihop, after_password), &mut errors);
@@ -170,7 +172,7 @@ fn parse(item: &str, quoting: Quoting) -> Result<ParsedPeer, Vec<String>> {
     }
     value_or_record_error(password_rules(fields.password.as_bytes()), &mut errors);
 
-    let (bfd, mut notes) = match bfd::parse(fields.bfd, after_password) {
+    let ParsedBfd { settings: bfd, mut warnings } = match bfd::parse(fields.bfd, after_password) {
         Ok(parsed) => parsed,
         Err(bfd_errors) => {
             errors.extend(bfd_errors);
@@ -181,18 +183,17 @@ fn parse(item: &str, quoting: Quoting) -> Result<ParsedPeer, Vec<String>> {
         return Err(errors);
     }
 
-    notes.extend(fields.warnings(&host, asn));
+    warnings.extend(fields.warnings(&host, asn));
     let password = if has_password { Some(SecretString::from(fields.password)) } else { None };
     let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host, port, asn) };
-    Ok(ParsedPeer { peer, mpbgp, notes })
+    Ok(ParsedPeer { peer, mpbgp, warnings })
 }
 
 /// Splits off the legacy MP-BGP options, without their slash. IPv6 values have colons there.
 fn split_legacy_mpbgp(item: &str) -> (&str, &str) {
-    match item.split_once(LEGACY_MPBGP_START) {
-        Some((before, _)) => (before, item.get(before.len() + 1..).unwrap_or_default()),
-        None => (item, ""),
-    }
+    let start = item.find(LEGACY_MPBGP_START).unwrap_or(item.len());
+    let (fields, options) = item.split_at(start);
+    (fields, options.strip_prefix('/').unwrap_or(options))
 }
 
 /// Records an error and returns a placeholder, so that the remaining fields are validated too.
@@ -219,15 +220,16 @@ fn parse_peer_as(text: &str, host: &PeerHost, quoting: Quoting) -> Result<Option
 fn split_fields(rest: &str) -> Vec<&str> {
     const MPBGP_INDEX: usize = 4;
     let mut fields: Vec<&str> = rest.splitn(MPBGP_INDEX + 1, ':').collect();
-    let Some(last) = fields.pop() else { return fields };
-    if fields.len() < MPBGP_INDEX || !last.contains("mpbgp_") {
-        fields.extend(last.split(':'));
+    let Some(tail) = fields.pop() else { return fields };
+    let has_mpbgp_options = fields.len() == MPBGP_INDEX && tail.contains("mpbgp_");
+    if !has_mpbgp_options {
+        fields.extend(tail.split(':'));
         return fields;
     }
 
-    match last.rsplit_once(':') {
+    match tail.rsplit_once(':') {
         Some((options, bfd)) if bfd.is_empty() || has_bfd_syntax(bfd) => fields.extend([options, bfd]),
-        Some(_) | None => fields.push(last),
+        Some(_) | None => fields.push(tail),
     }
     fields
 }
@@ -254,20 +256,25 @@ fn split_interface(text: &str, quoting: Quoting) -> Result<(PeerHost, &str), Fie
 }
 
 fn split_address(item: &str, quoting: Quoting) -> Result<(IpAddr, &str), FieldError> {
-    let Some(bracketed) = item.strip_prefix('[') else {
-        let (host, rest) = item.split_once(':').unwrap_or((item, ""));
-        let host = host.trim_end();
-        return match host.parse::<Ipv4Addr>() {
-            Ok(ip) => Ok((ip.into(), rest)),
-            Err(_) if looks_like_ipv6(item, host) => Err(FieldError::MissingBrackets),
-            Err(_) => Err(FieldError::Address(quoting.quote(host))),
-        };
-    };
-    let Some((host, rest)) = bracketed.split_once(']') else {
+    if let Some(after_bracket) = item.strip_prefix('[') {
+        return split_ipv6_address(after_bracket);
+    }
+
+    let (host, rest) = item.split_once(':').unwrap_or((item, ""));
+    let host = host.trim_end();
+    match host.parse::<Ipv4Addr>() {
+        Ok(ip) => Ok((ip.into(), rest)),
+        Err(_) if looks_like_ipv6(item, host) => Err(FieldError::MissingBrackets),
+        Err(_) => Err(FieldError::Address(quoting.quote(host))),
+    }
+}
+
+/// Splits `IPV6]:rest`. No error quotes the bracketed text, which may be a whole peer with its password.
+fn split_ipv6_address(after_bracket: &str) -> Result<(IpAddr, &str), FieldError> {
+    let Some((host, rest)) = after_bracket.split_once(']') else {
         return Err(FieldError::UnclosedBracket);
     };
 
-    // Do not quote the bracketed text, which may be a whole peer with its password.
     if host.contains('%') {
         return Err(FieldError::Zone);
     }
@@ -284,12 +291,15 @@ fn split_address(item: &str, quoting: Quoting) -> Result<(IpAddr, &str), FieldEr
 
 /// Whether `item` seems to start with an IPv6 address that lacks brackets. `host` is the text before its first colon.
 fn looks_like_ipv6(item: &str, host: &str) -> bool {
-    is_ipv6_group(host) && item.bytes().filter(|b| *b == b':').count() >= 2
+    // The shortest IPv6 address is `::`.
+    const MIN_COLONS: usize = 2;
+    is_ipv6_group(host) && item.matches(':').count() >= MIN_COLONS
 }
 
 /// Whether `text` can be one group of an IPv6 address.
 pub(super) fn is_ipv6_group(text: &str) -> bool {
-    text.len() <= 4 && text.bytes().all(|b| b.is_ascii_hexdigit())
+    const MAX_DIGITS: usize = 4;
+    text.len() <= MAX_DIGITS && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 /// Parses an AS number.
@@ -302,14 +312,6 @@ pub fn asn(text: &str) -> Result<u32, &'static str> {
         Some(Ok(AS_TRANS)) => Err("is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give the real number"),
         Some(Ok(number)) => Ok(number),
         Some(Err(_)) | None => Err("is invalid; expected 1 to 4294967295, in plain decimal"),
-    }
-}
-
-/// Quotes a value up to its first colon, because it may be a peer in `host:AS:password` form.
-pub(crate) fn before_colon(text: &str) -> String {
-    match text.split_once(':') {
-        Some((head, _)) => format!("{head:?} and more (not shown)"),
-        None => format!("{text:?}"),
     }
 }
 
@@ -344,9 +346,10 @@ fn parse_mpbgp_options(text: &str, quoting: Quoting, mpbgp: &mut MpBgp) -> Resul
     }
 
     for option in text.split(';') {
-        let Some((key, value)) = option.split_once('=').filter(|(_, value)| !value.is_empty()) else {
+        let (key, value) = option.split_once('=').unwrap_or((option, ""));
+        if value.is_empty() {
             return Err(FieldError::OptionWithoutValue(quoting.quote(option)));
-        };
+        }
         let Some(parsed_key) = Key::from_name(key) else {
             return Err(FieldError::UnknownOption(quoting.quote(key)));
         };
@@ -359,9 +362,9 @@ fn parse_mpbgp_options(text: &str, quoting: Quoting, mpbgp: &mut MpBgp) -> Resul
 
 /// Parses `IP`, `IPv4:port`, `[IPv6]` or `[IPv6]:port`.
 pub(super) fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    if let Some(ip) = bare {
-        return ip.parse::<Ipv6Addr>().ok().map(|ip| (ip.into(), BGP_PORT));
+    if let Some(literal) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        let ip: Ipv6Addr = literal.parse().ok()?;
+        return Some((ip.into(), BGP_PORT));
     }
     if let Ok(ip) = text.parse() {
         return Some((ip, BGP_PORT));

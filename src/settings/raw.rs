@@ -38,6 +38,7 @@ impl Origin {
         }
     }
 
+    /// Like [`Self::name`], but without the alternative name.
     fn short_name(&self, spec: &Spec) -> String {
         match self {
             Self::Variable(variable) => (*variable).to_owned(),
@@ -82,30 +83,41 @@ impl RawConfig {
     ) -> Self {
         let mut raw = Self::default();
         for (spec, text) in flags {
-            match raw.flags.get_mut(spec.flag) {
-                Some(list) if spec.kind.is_list() => {
-                    list.push(',');
-                    list.push_str(&text);
-                }
-                Some(_) | None => {
-                    raw.flags.insert(spec.flag, text);
-                }
-            }
+            raw.add_flag(spec, text);
         }
-
-        for (name, text) in variables.into_iter().filter(|(_, text)| !text.is_empty()) {
-            let declared_name =
-                OPTIONS.iter().flat_map(|spec| spec.variables).find(|declared_name| **declared_name == name);
-            if let Some(declared_name) = declared_name {
-                raw.variables.insert(declared_name, text);
-            } else if !text.contains("://")
-                && let Some(intended) = intended_variable(&name)
-            {
-                // URLs are excluded because Kubernetes sets LB_PORT=tcp://10.96.0.1:80 for a Service named `lb`.
-                raw.misspelled.push((name, intended));
-            }
+        for (name, text) in variables {
+            raw.add_variable(name, text);
         }
         raw
+    }
+
+    fn add_flag(&mut self, spec: &'static Spec, text: String) {
+        if spec.kind.is_list()
+            && let Some(list) = self.flags.get_mut(spec.flag)
+        {
+            list.push(',');
+            list.push_str(&text);
+        } else {
+            self.flags.insert(spec.flag, text);
+        }
+    }
+
+    fn add_variable(&mut self, name: String, text: String) {
+        if text.is_empty() {
+            return;
+        }
+
+        let mut declared_names = OPTIONS.iter().flat_map(|spec| spec.variables);
+        if let Some(declared_name) = declared_names.find(|declared_name| **declared_name == name) {
+            self.variables.insert(declared_name, text);
+            return;
+        }
+
+        // A URL is no sign of a typo, because Kubernetes sets LB_PORT=tcp://10.96.0.1:80 for a Service named `lb`.
+        let is_url = text.contains("://");
+        if !is_url && let Some(intended_name) = intended_variable(&name) {
+            self.misspelled.push((name, intended_name));
+        }
     }
 
     /// Adds a file's values, which take precedence only over the defaults.
@@ -206,6 +218,7 @@ impl RawConfig {
         })
     }
 
+    /// Every value that is set for the option, starting with the effective one.
     fn values_by_precedence(&self, spec: &'static Spec) -> impl Iterator<Item = OptionValue<'_>> {
         let variables = spec.variables.iter().filter_map(|&name| {
             self.variables.get(name).map(|text| OptionValue { text, origin: Origin::Variable(name) })
@@ -236,18 +249,19 @@ fn may_hold_password(spec: &Spec, text: &str) -> bool {
 
 /// The warning that `winner` overrides `loser`, with the rule of precedence.
 fn describe_conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Finding {
-    let first = winner.origin.short_name(spec);
-    let second = loser.origin.short_name(spec);
+    let winner_name = winner.origin.short_name(spec);
+    let loser_name = loser.origin.short_name(spec);
     let rule = match (&winner.origin, &loser.origin) {
         (Origin::File(_), _) => "with `start`, the file takes precedence over a flag, as in kube-vip",
         (Origin::Variable(_), Origin::Variable(_)) => "the newer name takes precedence",
         (_, Origin::File(_)) => "variables and flags take precedence over the file",
+        // The only remaining pair is a variable over a flag.
         _ => "a variable takes precedence over a flag, as in kube-vip",
     };
     let text = if may_hold_password(spec, winner.text) || may_hold_password(spec, loser.text) {
-        format!("differs from {second}, which is ignored: {rule}")
+        format!("differs from {loser_name}, which is ignored: {rule}")
     } else {
-        format!("{first} is {:?} and {second} is {:?}, which is ignored: {rule}", winner.text, loser.text)
+        format!("{winner_name} is {:?} and {loser_name} is {:?}, which is ignored: {rule}", winner.text, loser.text)
     };
     Finding { subject: winner.origin.name(spec), text }
 }
@@ -266,7 +280,7 @@ impl fmt::Debug for RawConfig {
     }
 }
 
-/// Omits the value, which may be secret.
+/// Omits the value, which may be secret. `Given` is the released name of this type.
 impl fmt::Debug for OptionValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Given").field("origin", &self.origin).finish_non_exhaustive()

@@ -101,9 +101,9 @@ fn find_table(page: &str, heading: &str) -> Option<Range<usize>> {
 }
 
 fn key_row(key: &Key) -> String {
-    let value = match key.implied {
-        Some(_) => format!("[={}]", key.value),
-        None => format!("={}", key.value),
+    let value = match key.implied_value {
+        Some(_) => format!("[={}]", key.placeholder),
+        None => format!("={}", key.placeholder),
     };
     let scope = if !key.for_peers {
         "VIP"

@@ -1,4 +1,6 @@
-//! Parsers for scalar values: Go booleans, numbers, and interface and Kubernetes names.
+//! The syntax of single values, shared by all options: booleans, numbers, lists, hosts with ports, and names.
+//!
+//! Booleans and numbers follow Go's parsers, so that the values in kube-vip manifests keep their meaning.
 
 use std::fmt::Display;
 
@@ -34,6 +36,13 @@ pub(super) fn host_port(host: &str, port: impl Display) -> String {
 pub(crate) fn split_host_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
+/// Whether `text` is `HOST:PORT` without other parts of a URL.
+pub(super) fn is_host_port(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let is_host = !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']);
+    is_host && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
 /// Removes the brackets around an IPv6 address, if it has both.
@@ -90,6 +99,7 @@ pub(crate) fn is_dns_subdomain(text: &str) -> bool {
     text.len() <= MAX_DNS_NAME && text.split('.').all(is_label)
 }
 
+/// The characters of a DNS label, at any length. Kubernetes does not limit the labels of a subdomain.
 fn is_label(text: &str) -> bool {
     !text.is_empty()
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use super::{GRACE_PERIOD, PeerSettings, SHUTDOWN_ALLOWANCE};
+use super::PeerSettings;
+
+/// The default `terminationGracePeriodSeconds` of a pod.
+pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The time allowed for handover, withdrawal, unbinding and release, excluding BGP graceful shutdown.
+pub const SHUTDOWN_ALLOWANCE: Duration = Duration::from_secs(20);
 
 /// The `terminationGracePeriodSeconds` that a node with these peers needs.
 pub(crate) fn required_seconds(peers: &[PeerSettings]) -> u64 {

@@ -139,8 +139,8 @@ impl Config {
     /// Whether any feature other than providers and the health check uses the Kubernetes API.
     pub(crate) fn needs_kubernetes(&self) -> bool {
         let discovers_api_servers = self.balancers.iter().any(|balancer| balancer.servers.is_empty());
-        let is_needed = self.lease_in_kubernetes().is_some() || self.services.is_some() || discovers_api_servers;
-        is_needed || self.drain_on_cordon || self.labels_node
+        let uses_node = self.drain_on_cordon || self.labels_node;
+        self.lease_in_kubernetes().is_some() || self.services.is_some() || discovers_api_servers || uses_node
     }
 
     /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
@@ -298,11 +298,6 @@ impl BgpConfig {
     }
 }
 
-/// The default `terminationGracePeriodSeconds` of a pod.
-pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// The time allowed for handover, withdrawal, unbinding and release, excluding BGP graceful shutdown.
-pub const SHUTDOWN_ALLOWANCE: Duration = Duration::from_secs(20);
-
 /// The lease that elects the leader. Invariant: `duration` > `renew_deadline` > 1.2 × `retry_period`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseConfig {
@@ -325,14 +320,16 @@ impl LeaseConfig {
         ObjectName::new(&self.namespace, &self.name)
     }
 
-    /// How long the leader may announce after a renewal that took `took`, measured from just before it was sent. As in
-    /// client-go, the renew deadline starts when the next renewal is due, or at the response if that is later, so a
-    /// slow API does not cause a failover. The result is capped at 95% of the lease duration to allow for clock drift
+    /// How long the leader may announce after a renewal, measured from just before it was sent. `round_trip` is the
+    /// time until its response.
+    ///
+    /// As in client-go, the renew deadline starts when the next renewal is due, or at the response if that is later, so
+    /// a slow API does not cause a failover. The result is capped at 95% of the lease duration to allow for clock drift
     /// and withdrawal.
     #[must_use]
-    pub fn entitlement(&self, took: Duration) -> Duration {
+    pub fn entitlement(&self, round_trip: Duration) -> Duration {
         const MARGIN_DIVISOR: u32 = 20;
-        let deadline = self.retry_period.max(took) + self.renew_deadline;
+        let deadline = self.retry_period.max(round_trip) + self.renew_deadline;
         let margin = self.duration / MARGIN_DIVISOR;
         deadline.min(self.duration - margin)
     }

@@ -27,13 +27,17 @@ pub fn intended_variable(name: &str) -> Option<&'static str> {
 
     let normalized_name = normalize_variable(name);
     // In a short name, one different letter is probably not a typo.
-    let max_edits = usize::from(normalized_name.len() >= MIN_LENGTH_FOR_TYPO);
+    let max_edits = if normalized_name.len() >= MIN_LENGTH_FOR_TYPO { 1 } else { 0 };
 
     let mut candidates = Vec::new();
     for &variable in OPTIONS.iter().flat_map(|spec| spec.variables) {
+        // Generic names are not suggested either, and a correct name is no typo.
+        if !variable.contains('_') || variable == name {
+            continue;
+        }
+        // The difference in length is a lower bound of the distance, and much cheaper.
         let normalized_variable = normalize_variable(variable);
-        let is_too_different = normalized_variable.len().abs_diff(normalized_name.len()) > max_edits;
-        if !variable.contains('_') || variable == name || is_too_different {
+        if normalized_variable.len().abs_diff(normalized_name.len()) > max_edits {
             continue;
         }
         let edits = distance(&normalized_variable, &normalized_name);
@@ -41,7 +45,8 @@ pub fn intended_variable(name: &str) -> Option<&'static str> {
             candidates.push((edits, variable));
         }
     }
-    candidates.into_iter().min().map(|(_, variable)| variable)
+    let (_edits, closest_variable) = candidates.into_iter().min()?;
+    Some(closest_variable)
 }
 
 fn normalize_variable(name: &str) -> String {
@@ -53,15 +58,15 @@ pub(crate) fn distance(a: &str, b: &str) -> usize {
     // Wagner-Fischer algorithm: `row[n]` is the distance from the part of `a` read so far to `n` characters of `b`.
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
     for (row_number, letter) in (1..=MAX_COMPARED).zip(a.chars()) {
-        let mut next = vec![row_number];
-        for ((other, above_left), above) in b.chars().zip(&row).zip(row.iter().skip(1)) {
-            let left = next.last().copied().unwrap_or_default();
-            let substitution = above_left + usize::from(letter != other);
+        let mut next_row = vec![row_number];
+        for ((other_letter, above_left), above) in b.chars().zip(&row).zip(row.iter().skip(1)) {
+            let left = next_row.last().copied().unwrap_or_default();
+            let substitution = above_left + usize::from(letter != other_letter);
             let insertion = left + 1;
             let deletion = above + 1;
-            next.push(substitution.min(insertion).min(deletion));
+            next_row.push(substitution.min(insertion).min(deletion));
         }
-        row = next;
+        row = next_row;
     }
     row.last().copied().unwrap_or_default()
 }

@@ -14,21 +14,21 @@ pub(crate) enum VipError {
     TrailingText(IpAddr),
     #[error("is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40")]
     NotAnAddress,
-    #[error("is a subnet; expected {0} or {0}/{1}")]
-    Subnet(IpAddr, &'static str),
+    #[error("is a subnet; expected {address} or {address}/{host_prefix_length}")]
+    Subnet { address: IpAddr, host_prefix_length: &'static str },
     #[error("is {0}; expected a routable address")]
     NotRoutable(&'static str),
 }
 
 /// Parses a routable address, optionally with the prefix length of a host route.
-pub(crate) fn vip(entry: &str) -> Result<Vip, VipError> {
-    routable_vip(host_address(entry)?)
+pub(crate) fn parse_vip(entry: &str) -> Result<Vip, VipError> {
+    require_routable(parse_host_address(entry)?)
 }
 
-/// Like [`vip`], but also accepts an IPv4 link-local address, which Services cannot use.
-pub(in crate::settings) fn control_plane_vip(entry: &str) -> Result<Vip, VipError> {
-    let address = host_address(entry)?;
-    if is_ipv4_link_local(address) { Ok(Vip::new(address)) } else { routable_vip(address) }
+/// Like [`parse_vip`], but also accepts an IPv4 link-local address, which Services cannot use.
+pub(in crate::settings) fn parse_control_plane_vip(entry: &str) -> Result<Vip, VipError> {
+    let address = parse_host_address(entry)?;
+    if is_ipv4_link_local(address) { Ok(Vip::new(address)) } else { require_routable(address) }
 }
 
 pub(super) const fn is_ipv4_link_local(address: IpAddr) -> bool {
@@ -36,9 +36,9 @@ pub(super) const fn is_ipv4_link_local(address: IpAddr) -> bool {
 }
 
 /// Parses `ADDRESS`, `IPV4/32` or `IPV6/128`.
-fn host_address(entry: &str) -> Result<IpAddr, VipError> {
-    let (address, mask) = match entry.split_once('/') {
-        Some((address, mask)) => (address, Some(mask)),
+fn parse_host_address(entry: &str) -> Result<IpAddr, VipError> {
+    let (address, prefix_length) = match entry.split_once('/') {
+        Some((address, prefix_length)) => (address, Some(prefix_length)),
         None => (entry, None),
     };
     if let Some(ip) = parse_with_brackets_or_port(address) {
@@ -47,26 +47,26 @@ fn host_address(entry: &str) -> Result<IpAddr, VipError> {
 
     let ip: IpAddr = address.parse().map_err(|_| VipError::NotAnAddress)?;
 
-    let host_mask = if ip.is_ipv4() { "32" } else { "128" };
-    if mask.is_some_and(|mask| mask != host_mask) {
-        return Err(VipError::Subnet(ip, host_mask));
+    let host_prefix_length = if ip.is_ipv4() { "32" } else { "128" };
+    if prefix_length.is_some_and(|prefix_length| prefix_length != host_prefix_length) {
+        return Err(VipError::Subnet { address: ip, host_prefix_length });
     }
     Ok(ip)
 }
 
-fn routable_vip(ip: IpAddr) -> Result<Vip, VipError> {
+fn require_routable(ip: IpAddr) -> Result<Vip, VipError> {
     match special_purpose(ip) {
-        Some(class) => Err(VipError::NotRoutable(class)),
+        Some(kind) => Err(VipError::NotRoutable(kind)),
         None => Ok(Vip::new(ip)),
     }
 }
 
-/// Whether `ip` can be a VIP. [`vip`] applies the same rule to text.
+/// Whether `ip` can be a VIP. [`parse_vip`] applies the same rule to text.
 pub(crate) fn is_valid_vip(ip: IpAddr) -> bool {
     special_purpose(ip).is_none()
 }
 
-/// The special-purpose class that makes `ip` unusable as a host address, if any.
+/// The kind of special-purpose address that `ip` is, as a noun phrase. `None` if a host can have it.
 pub(super) fn special_purpose(ip: IpAddr) -> Option<&'static str> {
     match ip {
         _ if ip.is_unspecified() => Some("the unspecified address"),
@@ -81,9 +81,11 @@ pub(super) fn special_purpose(ip: IpAddr) -> Option<&'static str> {
 }
 
 /// Whether `entry` is a host name rather than a possibly malformed address.
-pub(crate) fn is_name(entry: &str) -> bool {
-    let is_like_an_address = entry.contains([':', '/']) || !entry.bytes().any(|b| b.is_ascii_alphabetic());
-    !is_like_an_address && is_host_name(entry)
+pub(crate) fn is_vip_host_name(entry: &str) -> bool {
+    // A malformed IPv4 address such as `10.0.0.400` has the syntax of a host name, but no letter.
+    let has_letter = entry.bytes().any(|byte| byte.is_ascii_alphabetic());
+    let has_address_separator = entry.contains([':', '/']);
+    has_letter && !has_address_separator && is_host_name(entry)
 }
 
 /// Parses an address that has brackets or a port.
@@ -96,15 +98,18 @@ fn parse_with_brackets_or_port(text: &str) -> Option<IpAddr> {
 
 /// Quotes only the address-like part of an invalid VIP, which may be a peer with a password.
 pub(in crate::settings) fn quote_redacted(entry: &str) -> String {
+    // A short suffix passes for a prefix length. Any other stays, so that the entry is not taken for an address.
     let address = match entry.split_once('/') {
-        Some((address, mask)) if is_ipv6_group(mask) => address,
+        Some((address, suffix)) if is_ipv6_group(suffix) => address,
         Some(_) | None => entry,
     };
     if address.parse::<IpAddr>().is_ok() || parse_with_brackets_or_port(address).is_some() {
         return format!("{entry:?}");
     }
+
+    // Cutting a malformed IPv6 address at its first colon would leave too little to recognise it.
     match address.split_once("::") {
         Some((first, _)) if first.split(':').all(is_ipv6_group) => format!("\"{first}::\" and more (not shown)"),
-        _ => before_colon(entry),
+        Some(_) | None => before_colon(entry),
     }
 }

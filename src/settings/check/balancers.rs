@@ -1,4 +1,7 @@
 //! Validates `--loadBalancers` and kube-vip's load balancer options.
+//!
+//! A load balancer is a TCP proxy in this process. It listens on a port of all addresses, or only of the VIPs, and
+//! forwards connections to its backends. If it lists none, they are the election members or the cluster's API servers.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,11 +11,11 @@ use super::{enabled, vips};
 use crate::settings::options::{
     ADD_PEERS, LB_BACKEND_PORT, LB_BACKENDS, LB_BIND, LB_PORT, LB_TYPE, LOAD_BALANCER, LOAD_BALANCERS, PORT,
 };
-use crate::settings::scalar::{decimal, host_port, listed, split_host_port};
+use crate::settings::scalar::{decimal, host_port, is_host_port, listed, split_host_port};
 use crate::settings::{BalancerConfig, LeaseStoreKind};
 
 /// The remedy for a forwarding loop or a port conflict.
-const REMEDY: &str = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";
+const LOOP_REMEDY: &str = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";
 
 /// Why an item of `--loadBalancers` is invalid. The message follows the quoted item.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +50,7 @@ pub(super) fn parse_balancers(
         balancers.push(parse_kube_vip_balancer(reader)?);
     }
 
+    // If this leaves the backends empty, the daemon discovers the API servers.
     for balancer in balancers.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
         balancer.servers = member_backends(reader, store)?;
     }
@@ -118,7 +122,7 @@ fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, store: Option<&
     // Without backends it fronts the API servers, and the local one already listens on this port.
     let is_api_port = decimal(reader.raw.get(&PORT).text) == Some(u64::from(*port));
     if servers.is_empty() && !at_vips && is_api_port {
-        return Some(format!("conflicts with the API server; {REMEDY}"));
+        return Some(format!("conflicts with the API server; {LOOP_REMEDY}"));
     }
 
     // A backend that leads back to a load balancer would forward connections in a loop.
@@ -128,7 +132,7 @@ fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, store: Option<&
             return Some(format!("has the backend {server}, which is a VIP; use the servers' own addresses"));
         }
         if !at_vips && backend_port == *port && is_self_or_member(reader, host, store) {
-            return Some(format!("has the backend {server}, which is the load balancer itself; {REMEDY}"));
+            return Some(format!("has the backend {server}, which is the load balancer itself; {LOOP_REMEDY}"));
         }
     }
     None
@@ -155,8 +159,8 @@ fn parse_kube_vip_balancer(reader: &mut Reader<'_>) -> Validated<BalancerConfig>
     let port = reader.number(&LB_PORT);
     let binds_to_vip = reader.switch(&LB_BIND)?;
     let servers: Vec<String> = listed(reader.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
-    if let Some(invalid) = servers.iter().find(|server| !is_host_port(server)) {
-        return reader.reject(&LB_BACKENDS, format!("{invalid:?} is not a valid backend; expected HOST:PORT"));
+    if let Some(backend) = servers.iter().find(|server| !is_host_port(server)) {
+        return reader.reject(&LB_BACKENDS, format!("{backend:?} is not a valid backend; expected HOST:PORT"));
     }
     let is_http = match parse_is_http(reader.text(&LB_TYPE).unwrap_or_default()) {
         Ok(is_http) => is_http,
@@ -168,8 +172,8 @@ fn parse_kube_vip_balancer(reader: &mut Reader<'_>) -> Validated<BalancerConfig>
 /// Parses `PORT;vip;type=tcp;backends=HOST:PORT …`.
 fn parse_item(text: &str) -> Result<BalancerConfig, BalancerError<'_>> {
     let mut fields = text.split(';').map(str::trim);
-    let port = fields.next().and_then(|port| port.parse().ok()).filter(|port| *port != 0);
-    let port = port.ok_or(BalancerError::NoPort)?;
+    let port_field = fields.next().unwrap_or_default();
+    let Ok(port @ 1..) = port_field.parse::<u16>() else { return Err(BalancerError::NoPort) };
 
     let mut balancer = BalancerConfig { port, at_vips: false, servers: Vec::new(), is_http: false };
     for field in fields.filter(|field| !field.is_empty()) {
@@ -179,8 +183,8 @@ fn parse_item(text: &str) -> Result<BalancerConfig, BalancerError<'_>> {
             ("vip", "false") => balancer.at_vips = false,
             ("type", text) => balancer.is_http = parse_is_http(text)?,
             ("backends", list) => {
-                if let Some(invalid) = list.split_whitespace().find(|server| !is_host_port(server)) {
-                    return Err(BalancerError::Backend(invalid));
+                if let Some(backend) = list.split_whitespace().find(|server| !is_host_port(server)) {
+                    return Err(BalancerError::Backend(backend));
                 }
                 balancer.servers = list.split_whitespace().map(str::to_owned).collect();
             }
@@ -197,11 +201,4 @@ fn parse_is_http(text: &str) -> Result<bool, BalancerError<'_>> {
         "http" => Ok(true),
         _ => Err(BalancerError::Protocol(text)),
     }
-}
-
-/// Whether it is `HOST:PORT`.
-pub(super) fn is_host_port(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let is_host = !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']);
-    is_host && port.parse::<u16>().is_ok_and(|port| port != 0)
 }

@@ -13,7 +13,7 @@ use crate::settings::scalar::decimal;
 use crate::settings::{PeerSettings, Place, ROUTER_SLACK, shutdown};
 
 /// The settings of one item of an option, or of one peer or VIP in the configuration file.
-pub(super) struct Group<'a> {
+pub(super) struct SettingGroup<'a> {
     /// The option name or file location.
     subject: String,
     /// The message prefix: the item's selector, a colon and a space.
@@ -23,7 +23,7 @@ pub(super) struct Group<'a> {
     pub peers: Vec<&'a PeerSettings>,
 }
 
-impl Group<'_> {
+impl SettingGroup<'_> {
     /// A group from an item of the option named `subject`.
     pub(super) fn from_item(subject: &str, item: &Item<'_>) -> Self {
         let prefix = format!("{:?}: ", item.selector);
@@ -47,7 +47,7 @@ impl Group<'_> {
 /// Warns about per-peer settings.
 pub(super) fn check_peer_settings(
     reader: &mut Reader<'_>,
-    groups: &[Group<'_>],
+    groups: &[SettingGroup<'_>],
     peers: &[PeerSettings],
     local_as: Option<u32>,
 ) {
@@ -88,7 +88,7 @@ fn is_ibgp(peer: &PeerSettings, local_as: Option<u32>) -> bool {
 }
 
 /// Warns about settings that apply to none of the selected peers.
-fn warn_if_unused(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
+fn warn_if_unused(reader: &mut Reader<'_>, group: &SettingGroup<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
     let has_ibgp = peers.iter().any(|peer| is_ibgp(peer, local_as));
     let has_ebgp = peers.iter().any(|peer| !is_ibgp(peer, local_as));
     // An unnumbered peer has no address, and uses IPv6.
@@ -107,12 +107,14 @@ fn warn_if_unused(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSett
 
 /// Warns about a fixed MED or LOCAL_PREF. Each leader normally advertises better values than the last one (fencing),
 /// so that routers leave a failed leader's route at once.
-fn warn_if_unfenced(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
+fn warn_if_unfenced(reader: &mut Reader<'_>, group: &SettingGroup<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
     if !enabled::uses_election(reader) {
         return;
     }
 
-    let stale_seconds = decimal(reader.raw.get(&HOLD_TIME).text).unwrap_or_default() * u64::from(ROUTER_SLACK);
+    // Without fencing, only the router's hold timer removes the stale route. A hold time of 0 turns that timer off.
+    let hold_seconds = decimal(reader.raw.get(&HOLD_TIME).text).unwrap_or_default();
+    let stale_seconds = hold_seconds * u64::from(ROUTER_SLACK);
     let duration = if stale_seconds == 0 { "indefinitely".to_owned() } else { format!("up to {stale_seconds} s") };
 
     let text = format!(

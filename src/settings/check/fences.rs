@@ -92,8 +92,8 @@ fn warn_of_missing_bfd(reader: &mut Reader<'_>, config: &Config, peer: &PeerSett
         "{}: without BFD, this router switches to a standby route only after {}, as set by {}; enable bfd for this \
          peer",
         peer.name(),
-        detection.after,
-        detection.by
+        detection.time,
+        detection.mechanism
     );
     reader.warn(&STANDBY, text);
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::health_url::check_url;
 use super::reader::{Reader, Validated};
 use super::{enabled, lease_store};
 use crate::base::vip::Vip;
@@ -10,7 +11,7 @@ use crate::settings::options::{
     HEALTH_ADDRESS, HEALTH_CA, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME, HEALTH_TIMEOUT,
     Spec,
 };
-use crate::settings::scalar::{OFF, has_only_url_characters, is_dns_subdomain, is_host_name, is_port};
+use crate::settings::scalar::{OFF, is_dns_subdomain};
 use crate::settings::{HealthConfig, HealthTarget};
 
 /// A name in every API server certificate, including kubeadm's, which does not cover 127.0.0.1.
@@ -18,17 +19,18 @@ const SERVER_NAME: &str = "kubernetes";
 /// The number of consecutive successes that restore health.
 const SUCCESSES_TO_RECOVER: u32 = 2;
 
-/// The default period and timeout in seconds, and the failure threshold.
+/// The values for the timing options that are unset.
 struct Defaults {
-    period: u64,
-    timeout: u64,
+    period_seconds: u64,
+    timeout_seconds: u64,
+    /// The number of consecutive failures that make the node unhealthy.
     failures: u32,
 }
 
 /// The defaults for the local API server, which is reached over loopback.
-const LOCAL_DEFAULTS: Defaults = Defaults { period: 1, timeout: 1, failures: 3 };
+const LOCAL_DEFAULTS: Defaults = Defaults { period_seconds: 1, timeout_seconds: 1, failures: 3 };
 /// kube-vip's defaults, used with an explicit URL.
-const URL_DEFAULTS: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
+const URL_DEFAULTS: Defaults = Defaults { period_seconds: 5, timeout_seconds: 3, failures: 3 };
 
 /// The health check. `None` if it is disabled.
 pub(super) fn parse_health_check(
@@ -98,9 +100,9 @@ struct Timing {
 }
 
 fn parse_timing(reader: &mut Reader<'_>, defaults: &Defaults) -> Validated<Timing> {
-    let period = number_or(reader, &HEALTH_PERIOD, defaults.period);
+    let period = number_or(reader, &HEALTH_PERIOD, defaults.period_seconds);
     // A short period must not turn the default timeout into an error.
-    let default_timeout = period.map_or(defaults.timeout, |period| defaults.timeout.min(period));
+    let default_timeout = period.map_or(defaults.timeout_seconds, |period| defaults.timeout_seconds.min(period));
     let timeout = number_or(reader, &HEALTH_TIMEOUT, default_timeout);
     let failures = number_or(reader, &HEALTH_FAILURES, defaults.failures);
 
@@ -116,6 +118,7 @@ fn parse_timing(reader: &mut Reader<'_>, defaults: &Defaults) -> Validated<Timin
     Ok(Timing { period: Duration::from_secs(period), timeout: Duration::from_secs(timeout), failures: failures? })
 }
 
+/// The value of an option whose default depends on the target, so that the option table cannot declare it.
 fn number_or<N: TryFrom<u64>>(reader: &mut Reader<'_>, spec: &'static Spec, default: N) -> Validated<N> {
     if reader.is_default(spec) { Ok(default) } else { reader.number(spec) }
 }
@@ -146,64 +149,4 @@ fn warn_if_plain_http(reader: &mut Reader<'_>, address: Option<&str>) {
 fn warn_if_unused(reader: &mut Reader<'_>, reason: &str) {
     let specs = [&HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES, &HEALTH_CA, &HEALTH_SERVER_NAME, &HEALTH_FAIL_OPEN];
     reader.warn_if_set(&specs, &format!("has no effect: {reason}"));
-}
-
-const EXPECTED_URL: &str =
-    "expected a URL like https://10.0.0.1:6443/readyz, off, or nothing for /readyz of this node's own API server";
-
-#[derive(Debug, thiserror::Error)]
-enum UrlError<'a> {
-    /// The URL is not quoted, because it may contain a password.
-    #[error("the URL contains \"@\"; remove the user name and password")]
-    Credentials,
-    #[error("{0:?} is not a URL; {EXPECTED_URL}")]
-    Scheme(&'a str),
-    #[error("{0:?} contains an invalid character; {EXPECTED_URL}")]
-    Character(&'a str),
-    #[error("{0:?} has no host; {EXPECTED_URL}")]
-    Host(&'a str),
-    #[error("{0:?} has an invalid port; {EXPECTED_URL}")]
-    Port(&'a str),
-    #[error("{0:?} points to the VIP, so the leader would answer for every node; use this node's own server")]
-    Vip(&'a str),
-}
-
-fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
-    if text.contains('@') {
-        return Err(UrlError::Credentials);
-    }
-
-    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).ok_or(UrlError::Scheme(text))?;
-    if !has_only_url_characters(text) {
-        return Err(UrlError::Character(text));
-    }
-
-    let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    let (host, port) = split_authority(authority).ok_or(UrlError::Host(text))?;
-    if port.is_some_and(|port| !is_port(port)) {
-        return Err(UrlError::Port(text));
-    }
-
-    match host.parse::<IpAddr>() {
-        Ok(address) if vips.iter().any(|vip| vip.address() == address) => Err(UrlError::Vip(text)),
-        Ok(_) => Ok(()),
-        // Brackets are valid only around an IPv6 address.
-        Err(_) if !authority.starts_with('[') && is_host_name(host) => Ok(()),
-        Err(_) => Err(UrlError::Host(text)),
-    }
-}
-
-/// The parts of `host`, `host:port`, `[IPv6]` or `[IPv6]:port`.
-fn split_authority(authority: &str) -> Option<(&str, Option<&str>)> {
-    if let Some(rest) = authority.strip_prefix('[') {
-        let (host, rest) = rest.split_once(']')?;
-        return match rest {
-            "" => Some((host, None)),
-            _ => Some((host, Some(rest.strip_prefix(':')?))),
-        };
-    }
-    match authority.split_once(':') {
-        Some((host, port)) => Some((host, Some(port))),
-        None => Some((authority, None)),
-    }
 }

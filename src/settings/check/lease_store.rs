@@ -3,11 +3,10 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::balancers::is_host_port;
 use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, members, vips};
 use crate::settings::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, ETCD_KEY};
-use crate::settings::scalar::listed;
+use crate::settings::scalar::{is_host_port, listed};
 use crate::settings::{EtcdConfig, LeaseStoreKind};
 
 // The values of the election type option. `members` handles the third one.
@@ -29,6 +28,8 @@ pub(super) fn parse_lease_store(reader: &mut Reader<'_>) -> Validated<LeaseStore
             }
         }
     }
+
+    // Legacy options can select the member election without its election type.
     if members::is_selected(reader) {
         return members::parse_members(reader).map(LeaseStoreKind::Members);
     }
@@ -40,6 +41,7 @@ pub(super) fn parse_lease_store(reader: &mut Reader<'_>) -> Validated<LeaseStore
         ETCD if enabled::uses_election(reader) || enabled::has_services(reader) => {
             parse_etcd(reader).map(LeaseStoreKind::Etcd)
         }
+        // Nothing takes a lease, so the etcd settings need not be valid.
         ETCD => {
             reader.note(&ELECTION_TYPE, "has no effect: leader election is disabled");
             Ok(LeaseStoreKind::Kubernetes)
@@ -52,7 +54,7 @@ pub(super) fn parse_lease_store(reader: &mut Reader<'_>) -> Validated<LeaseStore
 }
 
 fn parse_etcd(reader: &mut Reader<'_>) -> Validated<EtcdConfig> {
-    let authority = reader.text(&ETCD_CA).map(PathBuf::from);
+    let ca = reader.text(&ETCD_CA).map(PathBuf::from);
     let certificate = reader.text(&ETCD_CERT).map(PathBuf::from);
     let key = reader.text(&ETCD_KEY).map(PathBuf::from);
 
@@ -60,20 +62,19 @@ fn parse_etcd(reader: &mut Reader<'_>) -> Validated<EtcdConfig> {
     let has_key = key.is_some();
     let is_incomplete = has_certificate != has_key;
     if is_incomplete {
-        let missing = if has_key { &ETCD_CERT } else { &ETCD_KEY };
-        let present = if has_key { &ETCD_KEY } else { &ETCD_CERT };
-        reader
-            .error(missing, format!("is required with {}: set both the certificate and its key", reader.name(present)));
+        let (set_option, missing_option) = if has_key { (&ETCD_KEY, &ETCD_CERT) } else { (&ETCD_CERT, &ETCD_KEY) };
+        let text = format!("is required with {}: set both the certificate and its key", reader.name(set_option));
+        reader.error(missing_option, text);
     }
 
     // Validate the endpoints in any case, so that all errors are reported together.
-    let uses_tls = authority.is_some() || has_certificate || has_key;
+    let uses_tls = ca.is_some() || has_certificate || has_key;
     let scheme = if uses_tls { "https" } else { "http" };
     let endpoints = parse_endpoints(reader, scheme)?;
     if is_incomplete {
         return Err(Invalid);
     }
-    Ok(EtcdConfig { endpoints, authority, certificate: certificate.zip(key) })
+    Ok(EtcdConfig { endpoints, authority: ca, certificate: certificate.zip(key) })
 }
 
 /// The etcd URLs. `scheme` is the default scheme.
@@ -91,13 +92,13 @@ fn parse_endpoints(reader: &mut Reader<'_>, scheme: &str) -> Validated<Vec<Strin
         );
     }
 
-    let invalid: Vec<&String> = endpoints.iter().filter(|endpoint| !is_url(endpoint)).collect();
-    for endpoint in &invalid {
+    let invalid_endpoints: Vec<&String> = endpoints.iter().filter(|endpoint| !is_endpoint_url(endpoint)).collect();
+    for endpoint in &invalid_endpoints {
         // Do not quote a URL that may contain a password.
-        let shown = if endpoint.contains('@') { "one".to_owned() } else { format!("{endpoint:?}") };
+        let subject = if endpoint.contains('@') { "one".to_owned() } else { format!("{endpoint:?}") };
         reader.error(
             &ETCD_ENDPOINTS,
-            format!("{shown} is not an etcd endpoint; expected a value such as http://10.0.0.1:2379"),
+            format!("{subject} is not an etcd endpoint; expected a value such as http://10.0.0.1:2379"),
         );
     }
 
@@ -107,7 +108,7 @@ fn parse_endpoints(reader: &mut Reader<'_>, scheme: &str) -> Validated<Vec<Strin
             format!("{vip} is the VIP, which is unreachable until a leader is elected; use etcd's own addresses");
         return reader.reject(&ETCD_ENDPOINTS, text);
     }
-    if invalid.is_empty() { Ok(endpoints) } else { Err(Invalid) }
+    if invalid_endpoints.is_empty() { Ok(endpoints) } else { Err(Invalid) }
 }
 
 /// The host of an endpoint URL, if it is an IP address.
@@ -118,7 +119,7 @@ fn endpoint_address(endpoint: &str) -> Option<IpAddr> {
 }
 
 /// Whether `text` is `http[s]://HOST:PORT` without a path.
-fn is_url(text: &str) -> bool {
+fn is_endpoint_url(text: &str) -> bool {
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     rest.is_some_and(|rest| is_host_port(rest.trim_end_matches('/')))
 }

@@ -31,10 +31,10 @@ pub(super) fn is_implied(reader: &Reader<'_>) -> bool {
     let is_from_variable = matches!(reader.raw.get(&LOCAL_PEER).origin, Origin::Variable(_));
     let is_generated = is_from_variable && !enabled::is_on(reader, &START_AS_LEADER);
     let has_local_peer = reader.text(&LOCAL_PEER).is_some() && !is_generated;
-    let are_listed = has_local_peer || reader.text(&REMOTE_PEERS).is_some();
+    let has_members = has_local_peer || reader.text(&REMOTE_PEERS).is_some();
 
     let has_routing_mode = enabled::has_bgp(reader) || enabled::has_table(reader) || metal::is_eip(reader);
-    are_listed && !has_routing_mode && !enabled::is_on(reader, &LEADER_ELECTION)
+    has_members && !has_routing_mode && !enabled::is_on(reader, &LEADER_ELECTION)
 }
 
 /// Reports member options that are ignored.
@@ -49,7 +49,7 @@ pub(super) fn report_unused(reader: &mut Reader<'_>) {
 
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
         let text = format!("is ignored: {reason}; set {type_option} members to use the member election");
-        // A switch that is set to its default asks for nothing.
+        // `--startAsLeader=false` is the default, and asks for nothing.
         let is_turned_off = reader.text(spec) == Some("false");
         if reader.is_default(spec) || is_turned_off {
             continue;
@@ -65,7 +65,7 @@ pub(super) fn report_unused(reader: &mut Reader<'_>) {
 
 /// The member configuration.
 pub(super) fn parse_members(reader: &mut Reader<'_>) -> Validated<MembersConfig> {
-    let leads = reader.switch(&START_AS_LEADER);
+    let starts_as_leader = reader.switch(&START_AS_LEADER);
     let Some(text) = reader.text(&LOCAL_PEER) else {
         return reader.reject(
             &LOCAL_PEER,
@@ -89,7 +89,12 @@ pub(super) fn parse_members(reader: &mut Reader<'_>) -> Validated<MembersConfig>
             "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
         );
     }
-    Ok(MembersConfig { own: own?, others, leads: leads?, key_file: reader.text(&MEMBER_KEY).map(PathBuf::from) })
+    Ok(MembersConfig {
+        own: own?,
+        others,
+        leads: starts_as_leader?,
+        key_file: reader.text(&MEMBER_KEY).map(PathBuf::from),
+    })
 }
 
 /// Reports a cluster size with poor fault tolerance. `size` includes this node.

@@ -60,7 +60,8 @@ pub(super) fn resolve_eip(
             format!("without --bgp, the Elastic IP is assigned to the leader; enable {leader_election} to elect one");
         reader.error(&METAL, text);
     }
-    metal.clone().ok().flatten()
+    // Invalid API settings have been reported already.
+    metal.clone().unwrap_or_default()
 }
 
 /// The API settings, or `None` if Equinix Metal is off. `node` is this node's name.
@@ -71,14 +72,14 @@ pub(super) fn parse_metal(reader: &mut Reader<'_>, node: Option<&str>) -> Valida
     }
     let file = parse_provider_file(reader);
     let api = parse_api_url(reader);
-    let authority = reader.text(&METAL_CA).map(PathBuf::from);
+    let ca = reader.text(&METAL_CA).map(PathBuf::from);
     // An invalid file may hold both values, so neither is reported as missing.
     let (token, project) = match &file {
         Ok(file) => (resolve_token(reader, file.as_ref()), resolve_project(reader, file.as_ref())),
         Err(Invalid) => (Err(Invalid), Err(Invalid)),
     };
     let device = parse_device(reader, node);
-    Ok(Some(MetalConfig { api: api?, token: token?, project: project?, device: device?, authority }))
+    Ok(Some(MetalConfig { api: api?, token: token?, project: project?, device: device?, authority: ca }))
 }
 
 fn warn_if_unused(reader: &mut Reader<'_>) {
@@ -103,8 +104,8 @@ fn parse_api_url(reader: &mut Reader<'_>) -> Validated<String> {
     }
 
     // Do not quote a URL that may contain a password.
-    let shown = if text.contains('@') { "it".to_owned() } else { format!("{text:?}") };
-    reader.reject(&METAL_API, format!("{shown} is not a valid base URL; expected https://host[:port][/path]"))
+    let subject = if text.contains('@') { "it".to_owned() } else { format!("{text:?}") };
+    reader.reject(&METAL_API, format!("{subject} is not a valid base URL; expected https://host[:port][/path]"))
 }
 
 /// Whether `text` is an HTTPS URL with a host, and without credentials, a query or a fragment.
@@ -166,6 +167,7 @@ fn resolve_token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Valida
         (&METAL_AUTH_TOKEN, reader.text(&METAL_AUTH_TOKEN).map(SecretString::from)),
     ];
 
+    // The first source with a token wins. The others are only compared with it.
     let mut tokens = sources.into_iter().filter_map(|(spec, token)| Some((spec, token?)));
     let Some((spec, token)) = tokens.next() else {
         return reader.reject(
@@ -174,12 +176,13 @@ fn resolve_token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Valida
              (provider_config) or PACKET_AUTH_TOKEN",
         );
     };
+    // A token file usually ends with a line break.
     let token: SecretString = token.expose_secret().trim().into();
 
-    for (overridden, other) in tokens {
-        if other.expose_secret().trim() != token.expose_secret() {
+    for (overridden_option, other_token) in tokens {
+        if other_token.expose_secret().trim() != token.expose_secret() {
             reader.warn(
-                overridden,
+                overridden_option,
                 format!("its token differs from that of {}, which takes precedence", reader.name(spec)),
             );
         }

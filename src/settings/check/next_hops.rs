@@ -50,20 +50,20 @@ pub(super) fn parse_global_options(reader: &mut Reader<'_>) -> Validated<MpBgp> 
 
 /// Warns about next hops that no peer uses.
 pub(super) fn warn_if_unused(reader: &mut Reader<'_>, global: MpBgp, peers: &[LabeledPeer]) {
-    let is_fixed = |peer: &&LabeledPeer| peer.mpbgp.or(global).mode == Some(Mode::Fixed);
-    let (fixed, automatic): (Vec<&LabeledPeer>, Vec<&LabeledPeer>) = peers.iter().partition(is_fixed);
+    let (fixed_peers, automatic_peers): (Vec<&LabeledPeer>, Vec<&LabeledPeer>) =
+        peers.iter().partition(|peer| peer.mpbgp.or(global).mode == Some(Mode::Fixed));
 
     // A global address is used only by a peer in fixed mode that has none of its own.
     let mode = reader.name(&MPBGP_NEXTHOP);
     let text = format!("has no effect: no peer uses the fixed mode, through {mode} or its own settings");
-    if global.ipv4.is_some() && fixed.iter().all(|peer| peer.mpbgp.ipv4.is_some()) {
+    if global.ipv4.is_some() && fixed_peers.iter().all(|peer| peer.mpbgp.ipv4.is_some()) {
         reader.warn(&MPBGP_IPV4, &text);
     }
-    if global.ipv6.is_some() && fixed.iter().all(|peer| peer.mpbgp.ipv6.is_some()) {
+    if global.ipv6.is_some() && fixed_peers.iter().all(|peer| peer.mpbgp.ipv6.is_some()) {
         reader.warn(&MPBGP_IPV6, &text);
     }
 
-    for LabeledPeer { subject, label, mpbgp, .. } in automatic {
+    for LabeledPeer { subject, label, mpbgp, .. } in automatic_peers {
         if mpbgp.ipv4.is_some() {
             reader.warn_at(subject.clone(), format!("{label}: mpbgp_ipv4 applies only with mpbgp_nexthop=fixed"));
         }
@@ -78,7 +78,7 @@ pub(super) fn warn_if_unused(reader: &mut Reader<'_>, global: MpBgp, peers: &[La
 /// In `fixed` mode, kube-vip also binds the session to the next hop of the peer's family, and routers may expect that
 /// source. The other two modes match the default: the session's local address, and its interface's address of the other
 /// family.
-pub(super) fn assign(
+pub(super) fn apply_to_peer(
     reader: &Reader<'_>,
     peer: &mut PeerSettings,
     options: MpBgp,
@@ -100,13 +100,13 @@ pub(super) fn assign(
     peer.next_hop_v4 = options.ipv4;
     peer.next_hop_v6 = options.ipv6;
 
-    let same_family = match peer.host.address() {
+    let same_family_next_hop = match peer.host.address() {
         Some(IpAddr::V4(_)) => options.ipv4.map(IpAddr::from),
         Some(IpAddr::V6(_)) => options.ipv6.map(IpAddr::from),
         None => None,
     };
     if matches!(peer.source, LocalEnd::Any)
-        && let Some(next_hop) = same_family
+        && let Some(next_hop) = same_family_next_hop
     {
         peer.source = LocalEnd::Address(next_hop);
     }
@@ -122,7 +122,7 @@ pub(super) fn check_usable(address: IpAddr, host: &PeerHost, vips: &[Vip]) -> Re
     let is_local_daemon = host.is_loopback();
     match special_purpose(address) {
         Some(_) if is_local_daemon && address.is_loopback() => Ok(()),
-        Some(class) => Err(NextHopError::NotRoutable(address, class)),
+        Some(kind) => Err(NextHopError::NotRoutable(address, kind)),
         None => Ok(()),
     }
 }

@@ -10,7 +10,7 @@ use crate::settings::scalar::{is_host_name, shortened};
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NearMiss<'a> {
     #[error("{} matches no node, because it is not a single node name; {remedy}", shortened(.name))]
-    NotOneName { name: &'a str, remedy: &'static str },
+    NotAHostName { name: &'a str, remedy: &'static str },
     #[error(
         "{} does not match this node, whose name is {node:?}; write that name if this node is meant",
         shortened(.name)
@@ -18,33 +18,47 @@ pub(super) enum NearMiss<'a> {
     OtherSpelling { name: &'a str, node: &'a str },
 }
 
-/// Warns about the `nodes` of the file's overrides. `node` is the node's name in the election.
-pub(super) fn check_overrides(reader: &mut Reader<'_>, node: &str) {
+/// The names of this node.
+#[derive(Clone, Copy)]
+pub(super) struct NodeNames<'a> {
+    /// The name that selects it.
+    pub name: &'a str,
+    /// A name that it has elsewhere in the configuration.
+    pub alias: Option<&'a str>,
+}
+
+/// Warns about the `nodes` of the file's overrides.
+///
+/// The overrides are selected before validation, so the name that they were compared with can differ from
+/// `election_name`, which may be a member ID.
+pub(super) fn check_overrides(reader: &mut Reader<'_>, election_name: &str) {
     let Some(file) = reader.raw.file() else { return };
     for unmatched in &file.unmatched_names {
         let remedy = "list each name, as in [cp1, cp2]";
-        if let Some(miss) = near_miss(reader, &unmatched.name, &unmatched.node, node, remedy) {
-            reader.warn_of_ignored_input(unmatched.place.to_string(), miss);
+        let node = NodeNames { name: &unmatched.node, alias: Some(election_name) };
+        if let Some(near_miss) = find_near_miss(reader, &unmatched.name, node, remedy) {
+            reader.warn_of_ignored_input(unmatched.place.to_string(), near_miss);
         }
     }
 }
 
-/// Classifies a `name` that differs from `node`. Operators also know this node by `alias`, its host name and
-/// its addresses.
-pub(super) fn near_miss<'a>(
+/// Reports why `name`, which is not this node's, was probably meant to be. `None` if it looks like another node's.
+/// `remedy` is the advice for a text that is no name at all, such as several names with the wrong separator.
+pub(super) fn find_near_miss<'a>(
     reader: &Reader<'_>,
     name: &'a str,
-    node: &'a str,
-    alias: &str,
+    node: NodeNames<'a>,
     remedy: &'static str,
 ) -> Option<NearMiss<'a>> {
+    // Operators also know this node by its host name and its addresses.
+    let own_names = [Some(node.name), node.alias, reader.facts.host_name.as_deref()];
+    let resembles_own_name = own_names.into_iter().flatten().any(|own_name| are_similar(name, own_name));
     let is_own_address = name.parse().is_ok_and(|address| reader.facts.addresses.contains(&address));
-    let mut own_names = [node, alias].into_iter().chain(reader.facts.host_name.as_deref());
-    if is_own_address || own_names.any(|own| are_similar(name, own)) {
-        return Some(NearMiss::OtherSpelling { name, node });
+    if resembles_own_name || is_own_address {
+        return Some(NearMiss::OtherSpelling { name, node: node.name });
     }
     if !is_host_name(name) {
-        return Some(NearMiss::NotOneName { name, remedy });
+        return Some(NearMiss::NotAHostName { name, remedy });
     }
     None
 }
@@ -66,6 +80,7 @@ fn normalized_labels(name: &str) -> Vec<String> {
 fn normalize(label: &str) -> String {
     let mut parts: Vec<String> = Vec::new();
     for part in label.trim().split(['-', '_']) {
+        // Alternating runs of digits and of other characters.
         for run in part.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
             let run = String::from_utf8_lossy(run).to_lowercase();
             match run.parse::<u64>() {

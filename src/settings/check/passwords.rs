@@ -45,15 +45,15 @@ fn parse_inline_password(reader: &mut Reader<'_>, password: &str) -> Validated<P
     Ok(Password { secret: Some(secret), file: None })
 }
 
-/// Validates the password in `path`. `subject` is the option or file location that messages are about, and `label`
-/// starts their text.
+/// Validates the password in `path`. `subject` is the option or file location that messages are about.
+/// `path_label` precedes the path in their text, and is empty if `subject` already identifies the setting.
 pub(super) fn parse_password_file(
     reader: &mut Reader<'_>,
     subject: &str,
-    label: &str,
+    path_label: &str,
     path: &Path,
 ) -> Validated<Password> {
-    let prefix = format!("{label}{path:?}");
+    let prefix = format!("{path_label}{path:?}");
     let parsed = match reader.facts.password_files.get(path) {
         Some(Ok(content)) => FilePassword::parse(content.expose_secret()).map_err(|error| format!("{prefix}: {error}")),
         Some(Err(reason)) => Err(format!("{prefix} cannot be read: {reason}")),
@@ -67,6 +67,7 @@ pub(super) fn parse_password_file(
         }
     };
 
+    // One warning is enough, and characters that stay in the password matter more than one that was removed.
     if let Some(warning) = FilePassword::invisible_characters(&secret) {
         reader.warn_at(subject.to_owned(), format!("{prefix}: {warning}"));
     } else if trimmed {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::effects::{self, Group};
+use super::effects::{self, SettingGroup};
 use super::next_hops::{NextHopError, check_usable};
 use super::passwords::parse_password_file;
 use super::peers;
@@ -60,9 +60,9 @@ pub(super) fn apply_peer_options(
     };
 
     let mut is_valid = true;
-    let from_file = peers::file_peers(reader).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
+    let file_peers = peers::file_peers(reader).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
     for peer in &mut peers {
-        for (setting, place) in peer_settings(peer, from_file, &items) {
+        for (setting, place) in peer_settings(peer, file_peers, &items) {
             let is_applied = apply_or_report(reader, peer, setting, place, vips);
             if !is_applied {
                 is_valid = false;
@@ -75,7 +75,7 @@ pub(super) fn apply_peer_options(
         return Err(Invalid);
     }
 
-    report_peer_effects(reader, &peers, from_file, &items, local_as);
+    report_peer_effects(reader, &peers, file_peers, &items, local_as);
     Ok(peers)
 }
 
@@ -83,20 +83,20 @@ pub(super) fn apply_peer_options(
 fn report_peer_effects(
     reader: &mut Reader<'_>,
     peers: &[PeerSettings],
-    from_file: &[FilePeer],
+    file_peers: &[FilePeer],
     items: &ItemsBySelector<'_, PeerHost>,
     local_as: Option<u32>,
 ) {
     let mut groups = Vec::new();
-    for file_peer in from_file {
-        let mut group = Group::from_file(&file_peer.place, &file_peer.settings);
+    for file_peer in file_peers {
+        let mut group = SettingGroup::from_file(&file_peer.place, &file_peer.settings);
         group.peers = peers.iter().filter(|peer| peer.key() == file_peer.peer.key()).collect();
         groups.push(group);
     }
 
     let subject = reader.name(&BGP_PEER_OPTIONS);
     for (selector, item) in items {
-        let mut group = Group::from_item(&subject, item);
+        let mut group = SettingGroup::from_item(&subject, item);
         group.peers = peers.iter().filter(|peer| selects(selector, peer)).collect();
         groups.push(group);
     }
@@ -131,11 +131,11 @@ fn peer_names(peers: &[PeerSettings]) -> String {
 /// A peer's settings and their file locations. `--bgpPeerOptions` takes precedence over the file.
 fn peer_settings<'a>(
     peer: &PeerSettings,
-    from_file: &'a [FilePeer],
+    file_peers: &'a [FilePeer],
     items: &ItemsBySelector<'_, PeerHost>,
 ) -> Vec<(Setting, Option<&'a Place>)> {
     let mut settings = BTreeMap::new();
-    if let Some(file_peer) = from_file.iter().find(|file_peer| file_peer.peer.key() == peer.key()) {
+    if let Some(file_peer) = file_peers.iter().find(|file_peer| file_peer.peer.key() == peer.key()) {
         for PlacedSetting { place, key, setting } in &file_peer.settings {
             settings.insert(*key, (setting.clone(), Some(place)));
         }
@@ -177,7 +177,7 @@ fn apply_or_report(
             peer.password_file = password.file;
             Ok(())
         }
-        setting => apply(peer, setting, vips),
+        setting => apply_setting(peer, setting, vips),
     };
     match result {
         Ok(()) => true,
@@ -227,7 +227,7 @@ fn selects(selector: &Selector<PeerHost>, peer: &PeerSettings) -> bool {
 }
 
 /// Applies a setting that does not depend on a file.
-fn apply(peer: &mut PeerSettings, setting: Setting, vips: &[Vip]) -> Result<(), ApplyError> {
+fn apply_setting(peer: &mut PeerSettings, setting: Setting, vips: &[Vip]) -> Result<(), ApplyError> {
     let is_attribute = setting.apply_attribute(&mut peer.attributes);
     if is_attribute {
         return Ok(());
@@ -254,18 +254,20 @@ fn apply(peer: &mut PeerSettings, setting: Setting, vips: &[Vip]) -> Result<(), 
             peer.next_hop_v6 = v6;
         }
         Setting::Families(families) => peer.families = families,
-        Setting::RequireFamilies(on) => peer.require_families = on,
-        Setting::ExtendedNextHop(on) => peer.extended_next_hop = on,
+        Setting::RequireFamilies(is_on) => peer.require_families = is_on,
+        Setting::ExtendedNextHop(is_on) => peer.extended_next_hop = is_on,
         Setting::Connect(connect) => peer.connect = connect,
         Setting::Description(text) => peer.description = Some(text),
         Setting::ShutdownText(text) => peer.shutdown_text = Some(text),
+        // Zero turns it off, so that one peer can opt out of a setting for all.
         Setting::GracefulShutdown(time) => peer.graceful_shutdown = if time.is_zero() { None } else { Some(time) },
+        // This keeps any timers from the BFD field of `--bgppeers`.
         Setting::Bfd(true) => peer.bfd = Some(peer.bfd.unwrap_or_default()),
         Setting::Bfd(false) => peer.bfd = None,
         Setting::BfdRx(time) => bfd_mut(peer, BFD_RX)?.rx = time,
         Setting::BfdTx(time) => bfd_mut(peer, BFD_TX)?.tx = time,
-        Setting::BfdMultiplier(times) => bfd_mut(peer, BFD_MULTIPLIER)?.multiplier = times,
-        Setting::BfdStrict(on) => bfd_mut(peer, BFD_STRICT)?.strict = on,
+        Setting::BfdMultiplier(multiplier) => bfd_mut(peer, BFD_MULTIPLIER)?.multiplier = multiplier,
+        Setting::BfdStrict(is_on) => bfd_mut(peer, BFD_STRICT)?.strict = is_on,
     }
     Ok(())
 }

@@ -40,15 +40,15 @@ pub(super) struct LabeledPeer {
 /// The peers. Empty only if BGP is off or run-time data is pending.
 pub(super) fn parse_peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<Vec<PeerSettings>> {
     let source = sources::resolve_global_source(reader, vips);
-    let listed = listed_peers(reader);
-    let single = single_peer(reader);
-    let is_parsed = listed.is_ok() && single.is_ok();
+    let listed_entries = parse_listed_peers(reader);
+    let single_entry = parse_single_peer(reader);
+    let is_parsed = listed_entries.is_ok() && single_entry.is_ok();
     // The valid peers are checked further even if others are invalid, so that all errors are reported together.
-    let mut configured = listed.unwrap_or_default();
-    configured.extend(single.unwrap_or_default());
+    let mut configured_entries = listed_entries.unwrap_or_default();
+    configured_entries.extend(single_entry.unwrap_or_default());
 
-    let labeled: Vec<LabeledPeer> = match provided::state(reader) {
-        ProviderState::Unused => configured,
+    let entries: Vec<LabeledPeer> = match provided::state(reader) {
+        ProviderState::Unused => configured_entries,
         ProviderState::Pending => Vec::new(),
         ProviderState::Available(provider_data) => provided::label_peers(reader, provider_data, vips)?,
     };
@@ -62,19 +62,19 @@ pub(super) fn parse_peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<Ve
     }
 
     // With MetalLB's objects, all peers may come from BGPPeers.
-    if labeled.is_empty() && is_parsed && !enabled::has_metallb(reader) {
+    if entries.is_empty() && is_parsed && !enabled::has_metallb(reader) {
         report_no_peers(reader);
         return Err(Invalid);
     }
 
-    let are_usable = check_peers(reader, &labeled, vips, source.as_ref().ok());
+    let are_usable = check_peers(reader, &entries, vips, source.as_ref().ok());
     let mpbgp = next_hops::parse_global_options(reader);
     if !is_parsed || !are_usable {
         return Err(Invalid);
     }
 
-    let labeled = sources::assign(reader, labeled, &source?)?;
-    assign_next_hops(reader, labeled, mpbgp?, vips)
+    let entries = sources::assign_sources(reader, entries, &source?)?;
+    assign_next_hops(reader, entries, mpbgp?, vips)
 }
 
 fn report_no_peers(reader: &mut Reader<'_>) {
@@ -85,14 +85,14 @@ fn report_no_peers(reader: &mut Reader<'_>) {
 }
 
 /// Reports missing interfaces and unusable peers. Returns whether all peers are usable.
-fn check_peers(reader: &mut Reader<'_>, labeled: &[LabeledPeer], vips: &[Vip], source: Option<&LocalEnd>) -> bool {
+fn check_peers(reader: &mut Reader<'_>, entries: &[LabeledPeer], vips: &[Vip], source: Option<&LocalEnd>) -> bool {
     let mut is_valid = true;
-    for (index, entry) in labeled.iter().enumerate() {
+    for (index, entry) in entries.iter().enumerate() {
         if let Some(text) = missing_interface_warning(reader.facts, &entry.peer.host) {
             reader.warn_at(entry.subject.clone(), format!("{}: {text}", entry.label));
         }
 
-        let earlier = labeled.get(..index).unwrap_or_default();
+        let earlier = entries.get(..index).unwrap_or_default();
         if let Some(error) = unusable_reason(entry, earlier, vips, source) {
             reader.error_at(entry.subject.clone(), format!("{}: {error}", entry.label));
             is_valid = false;
@@ -104,16 +104,16 @@ fn check_peers(reader: &mut Reader<'_>, labeled: &[LabeledPeer], vips: &[Vip], s
 /// Gives each peer its next hops.
 fn assign_next_hops(
     reader: &mut Reader<'_>,
-    labeled: Vec<LabeledPeer>,
+    entries: Vec<LabeledPeer>,
     global: MpBgp,
     vips: &[Vip],
 ) -> Validated<Vec<PeerSettings>> {
-    next_hops::warn_if_unused(reader, global, &labeled);
+    next_hops::warn_if_unused(reader, global, &entries);
 
     let mut peers = Vec::new();
     let mut is_valid = true;
-    for LabeledPeer { subject, label, mut peer, mpbgp, .. } in labeled {
-        if let Err(error) = next_hops::assign(reader, &mut peer, mpbgp.or(global), vips) {
+    for LabeledPeer { subject, label, mut peer, mpbgp, .. } in entries {
+        if let Err(error) = next_hops::apply_to_peer(reader, &mut peer, mpbgp.or(global), vips) {
             reader.error_at(subject, format!("{label}: {error}"));
             is_valid = false;
         }
@@ -139,7 +139,8 @@ fn unusable_reason(
         return Some("is a VIP; expected the router's address".to_owned());
     }
 
-    let class = special_purpose(address)?;
+    // Of the special-purpose addresses, only link-local and loopback ones can be peers.
+    let kind = special_purpose(address)?;
     match address {
         IpAddr::V6(ip) if ip.is_unicast_link_local() => match source {
             // `None` is an invalid source, which has been reported already.
@@ -151,8 +152,8 @@ fn unusable_reason(
         // Unlike an IPv6 one, it is reachable without naming an interface.
         IpAddr::V4(ip) if ip.is_link_local() => None,
         // A routing daemon on this host.
-        _ if address.is_loopback() => None,
-        _ => Some(format!("is {class}; expected the router's own address")),
+        IpAddr::V4(_) | IpAddr::V6(_) if address.is_loopback() => None,
+        IpAddr::V4(_) | IpAddr::V6(_) => Some(format!("is {kind}; expected the router's own address")),
     }
 }
 
@@ -186,13 +187,13 @@ fn labeled_file_peer(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> LabeledP
 }
 
 /// The peers from `--bgppeers` and the file.
-fn listed_peers(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
+fn parse_listed_peers(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
     warn_if_file_is_overridden(reader);
-    let mut labeled = Vec::new();
+    let mut entries = Vec::new();
     let mut text = reader.text(&BGP_PEERS).unwrap_or_default();
 
     if let Some((place, peers)) = file_peers(reader) {
-        labeled.extend(peers.iter().map(labeled_file_peer));
+        entries.extend(peers.iter().map(labeled_file_peer));
         if reader.raw.is_outranked_by_file(&BGP_PEERS) {
             reader.warn(
                 &BGP_PEERS,
@@ -202,8 +203,8 @@ fn listed_peers(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
         }
     }
 
-    labeled.extend(parse_peer_list(reader, text)?);
-    Ok(labeled)
+    entries.extend(parse_peer_list(reader, text)?);
+    Ok(entries)
 }
 
 /// Warns if a variable or flag overrides the file's peers.
@@ -222,11 +223,11 @@ fn warn_if_file_is_overridden(reader: &mut Reader<'_>) {
 /// Parses the value of `--bgppeers` and reports all errors.
 fn parse_peer_list(reader: &mut Reader<'_>, text: &str) -> Validated<Vec<LabeledPeer>> {
     let subject = reader.name(&BGP_PEERS);
-    let mut labeled = Vec::new();
+    let mut entries = Vec::new();
     let mut is_valid = true;
 
     for (number, parsed) in (1..).zip(parse_list(text)) {
-        let ParsedPeer { peer, mpbgp, notes } = match parsed {
+        let ParsedPeer { peer, mpbgp, warnings } = match parsed {
             Ok(peer) => peer,
             Err(errors) => {
                 for error in &errors {
@@ -241,16 +242,16 @@ fn parse_peer_list(reader: &mut Reader<'_>, text: &str) -> Validated<Vec<Labeled
             PeerHost::Address(address) => format!("peer {number} ({address})"),
             PeerHost::Interface(name) => format!("peer {number} (unnumbered on {name})"),
         };
-        for note in &notes {
-            reader.warn(&BGP_PEERS, format!("{label}: {note}"));
+        for warning in &warnings {
+            reader.warn(&BGP_PEERS, format!("{label}: {warning}"));
         }
-        labeled.push(LabeledPeer { subject: subject.clone(), label, peer, mpbgp, own_source: None });
+        entries.push(LabeledPeer { subject: subject.clone(), label, peer, mpbgp, own_source: None });
     }
-    if is_valid { Ok(labeled) } else { Err(Invalid) }
+    if is_valid { Ok(entries) } else { Err(Invalid) }
 }
 
 /// The `--peerAddress` peer. Empty if the option is not set.
-fn single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
+fn parse_single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
     let multihop = reader.switch(&MULTIHOP);
     // As in kube-vip, AS 0 accepts any peer.
     let accepts_any_as = reader.text(&PEER_AS) == Some(ANY_AS_NUMBER);
@@ -294,13 +295,14 @@ fn warn_of_unused_password(reader: &mut Reader<'_>) {
 /// The error for a `--peerAddress` value that cannot be parsed.
 fn invalid_address_error(text: &str) -> String {
     let expected = "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179";
-    let shown = quotable_host(text);
-    let more = if shown == text { "" } else { " and more" };
-    format!("{shown:?}{more} is not a valid peer address; {expected}")
+    let host = quotable_host(text);
+    let omission = if host == text { "" } else { " and more" };
+    format!("{host:?}{omission} is not a valid peer address; {expected}")
 }
 
 /// The host part, which is safe to quote. In `--bgppeers` syntax a password may follow it.
 fn quotable_host(text: &str) -> &str {
+    // The colons of a bracketed IPv6 address do not end the host.
     if let Some(end) = text.find("]:")
         && let Some(bracketed) = text.get(..=end)
         && parse_address(bracketed).is_some()

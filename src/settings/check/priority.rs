@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::node_names::near_miss;
+use super::node_names::{NodeNames, find_near_miss};
 use super::reader::{Reader, Validated};
 use crate::settings::options::{FAILBACK_DELAY, MAX_FAILBACK_SECONDS, NODE_PRIORITY};
 use crate::settings::scalar::{OFF, decimal, listed, shortened};
@@ -30,15 +30,15 @@ pub(super) fn reset_without_election(reader: &mut Reader<'_>, config: &mut Confi
 /// The number given for `node`, or else the one without a name.
 fn node_priority(reader: &mut Reader<'_>, node: &str) -> Validated<u8> {
     let priorities = parse_priorities(reader)?;
-    if let Some(&own) = priorities.by_node.get(node) {
-        return Ok(own);
+    if let Some(&priority) = priorities.by_node.get(node) {
+        return Ok(priority);
     }
 
+    // This node is not listed, which may be a spelling error.
+    let node = NodeNames { name: node, alias: None };
     for name in priorities.by_node.keys() {
-        // The names are compared with the election's node name, so the node has no other alias.
-        let alias = node;
-        if let Some(miss) = near_miss(reader, name, node, alias, "separate the items with commas") {
-            reader.warn(&NODE_PRIORITY, miss);
+        if let Some(near_miss) = find_near_miss(reader, name, node, "separate the items with commas") {
+            reader.warn(&NODE_PRIORITY, near_miss);
         }
     }
     Ok(priorities.other_nodes.unwrap_or(Priority::default().value))

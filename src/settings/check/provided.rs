@@ -9,7 +9,7 @@ use super::enabled;
 use super::metal;
 use super::peers::LabeledPeer;
 use super::reader::{Invalid, Reader, Validated};
-use super::sources::{EXPECTED_LOCAL_ADDRESS, invalid_source_class};
+use super::sources::{EXPECTED_LOCAL_ADDRESS, unusable_source_kind};
 use crate::base::vip::Vip;
 use crate::settings::mpbgp::MpBgp;
 use crate::settings::options::{
@@ -41,6 +41,7 @@ pub(super) fn provider_option(reader: &Reader<'_>) -> Option<&'static Spec> {
     }
 }
 
+/// Where the peers of this validation pass come from, if they are known yet.
 pub(super) fn state<'a>(reader: &Reader<'a>) -> ProviderState<'a> {
     // Without BGP no peers are needed.
     if !enabled::has_bgp(reader) {
@@ -71,36 +72,38 @@ pub(super) fn parse_annotations(reader: &mut Reader<'_>) -> Validated<Option<Pro
 
 /// The local AS. The provider overrides the configured value.
 pub(super) fn override_local_as(reader: &mut Reader<'_>, configured: u32) -> u32 {
-    let ProviderState::Available(Provided { local_as: Some(asn), source, .. }) = state(reader) else {
+    let ProviderState::Available(Provided { local_as: Some(asn), source: provider, .. }) = state(reader) else {
         return configured;
     };
     if configured != *asn && !reader.is_default(&LOCAL_AS) {
-        reader.warn(&LOCAL_AS, format!("{configured} is overridden by {asn} from {source}"));
+        reader.warn(&LOCAL_AS, format!("{configured} is overridden by {asn} from {provider}"));
     }
     *asn
 }
 
 /// The router ID. The provider overrides the configured value.
 pub(super) fn override_router_id(reader: &mut Reader<'_>, configured: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-    let ProviderState::Available(Provided { router_id: Some(id), source, .. }) = state(reader) else {
+    let ProviderState::Available(Provided { router_id: Some(id), source: provider, .. }) = state(reader) else {
         return configured;
     };
     if let Some(configured) = configured
         && configured != *id
     {
-        reader.warn(&ROUTER_ID, format!("{configured} is overridden by {id} from {source}"));
+        reader.warn(&ROUTER_ID, format!("{configured} is overridden by {id} from {provider}"));
     }
     Some(*id)
 }
 
 /// The provider's source address, if any. Warns about the options that it overrides.
 pub(super) fn source_ip(reader: &mut Reader<'_>) -> Option<IpAddr> {
-    let ProviderState::Available(Provided { source_ip: Some(ip), source, .. }) = state(reader) else { return None };
+    let ProviderState::Available(Provided { source_ip: Some(ip), source: provider, .. }) = state(reader) else {
+        return None;
+    };
     for spec in [&SOURCE_IP, &SOURCE_IF] {
         if let Some(configured) = reader.text(spec)
             && configured.parse() != Ok(*ip)
         {
-            reader.warn(spec, format!("{configured:?} is overridden by {ip} from {source}"));
+            reader.warn(spec, format!("{configured:?} is overridden by {ip} from {provider}"));
         }
     }
     Some(*ip)
@@ -133,14 +136,14 @@ pub(super) fn source_option(reader: &Reader<'_>) -> Option<&'static Spec> {
     }
 }
 
-/// The provider's peers.
+/// Converts the provider's peers, and validates the source addresses that it gives to single ones.
 pub(super) fn label_peers(reader: &mut Reader<'_>, provided: &Provided, vips: &[Vip]) -> Validated<Vec<LabeledPeer>> {
     let spec = provider_option(reader).ok_or(Invalid)?;
     let mut is_valid = true;
     let mut peers = Vec::new();
     for ProvidedPeer { address, asn, password, multihop, source_ip, label } in &provided.peers {
         if let Some(ip) = source_ip {
-            let is_usable = check_source(reader, *ip, &format!("{label}: "), vips);
+            let is_usable = check_source(reader, *ip, Some(label.as_str()), vips);
             if !is_usable {
                 is_valid = false;
             }
@@ -162,12 +165,13 @@ pub(super) fn label_peers(reader: &mut Reader<'_>, provided: &Provided, vips: &[
     if is_valid { Ok(peers) } else { Err(Invalid) }
 }
 
-/// Reports a source address from the provider if it is unusable, and returns whether it is usable. `label` is
-/// "PEER: " or empty.
-pub(super) fn check_source(reader: &mut Reader<'_>, ip: IpAddr, label: &str, vips: &[Vip]) -> bool {
-    let Some(class) = invalid_source_class(ip, vips) else { return true };
+/// Reports a source address from the provider if it is unusable, and returns whether it is usable. `peer_label` is
+/// `None` for the source that all peers share.
+pub(super) fn check_source(reader: &mut Reader<'_>, ip: IpAddr, peer_label: Option<&str>, vips: &[Vip]) -> bool {
+    let Some(kind) = unusable_source_kind(ip, vips) else { return true };
     let Some(spec) = provider_option(reader) else { return true };
-    reader.error(spec, format!("{label}the source {ip} is {class}{EXPECTED_LOCAL_ADDRESS}"));
+    let prefix = peer_label.map(|label| format!("{label}: ")).unwrap_or_default();
+    reader.error(spec, format!("{prefix}the source {ip} is {kind}{EXPECTED_LOCAL_ADDRESS}"));
     false
 }
 

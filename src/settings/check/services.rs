@@ -64,7 +64,7 @@ pub(super) fn parse_services(
     };
     // Another process may manage the control-plane VIPs, and no Service may take them from it.
     if !enabled::has_control_plane(reader, command) {
-        config.reserved = vips::externally_managed(reader);
+        config.reserved = vips::externally_managed_vips(reader);
     }
     Ok(Some(config))
 }
@@ -86,7 +86,7 @@ fn parse_services_lease(reader: &mut Reader<'_>, control_plane: Option<&LeaseCon
     Ok(lease)
 }
 
-/// The Services lease of a configuration that elects nobody. That Lease is never acquired, but its settings also name
+/// The Services lease of a configuration without an election. That Lease is never acquired, but its settings also name
 /// the Lease in which each node reports its health. `None` if there is an election, or if the settings are invalid.
 pub(super) fn lease_without_election(reader: &Reader<'_>, services: &ServicesConfig) -> Option<LeaseConfig> {
     if services.lease.is_some() {
@@ -112,7 +112,8 @@ pub(super) fn parse_kube_proxy_health(reader: &mut Reader<'_>) -> Validated<Opti
     reader.reject(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
 }
 
-/// Which nodes serve a Service. As in kube-vip, ARP needs a single owner, while routers can use several paths.
+/// Whether there is an election for each Service, one for all of them, or none. As in kube-vip, ARP needs a single
+/// owner, while routers can use several paths.
 fn select_election(reader: &mut Reader<'_>) -> Validated<Election> {
     let is_requested = reader.switch(&LEADER_ELECTION)?;
     let per_service = reader.switch(&SERVICES_ELECTION)?;
@@ -144,8 +145,8 @@ fn parse_load_balancer_class(reader: &mut Reader<'_>) -> Validated<Class> {
     let name = reader.required_text(&LB_CLASS_NAME)?.to_owned();
 
     // Legacy handling also matches Services without a class, unless a class is explicitly required.
-    let or_none = is_legacy? && !requires_class?;
-    let class = Class { name, or_none };
+    let matches_classless = is_legacy? && !requires_class?;
+    let class = Class { name, or_none: matches_classless };
     if enabled::has_metallb(reader) {
         return Ok(metallb::narrow_class(reader, class));
     }

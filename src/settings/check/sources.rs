@@ -17,15 +17,16 @@ use crate::settings::{LocalEnd, PeerHost};
 pub(super) fn resolve_global_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<LocalEnd> {
     let configured = parse_configured_source(reader, vips)?;
     let Some(ip) = provided::source_ip(reader) else { return Ok(configured) };
-    let is_valid = provided::check_source(reader, ip, "", vips);
+    let is_valid = provided::check_source(reader, ip, None, vips);
     if is_valid { Ok(LocalEnd::Address(ip)) } else { Err(Invalid) }
 }
 
 /// Ends the error about an invalid source address.
 pub(super) const EXPECTED_LOCAL_ADDRESS: &str = "; expected one of this node's own addresses";
 
-/// Why `ip` cannot be a source address. A loopback address reaches a routing daemon on this host.
-pub(super) fn invalid_source_class(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
+/// The kind of address that `ip` is, as a noun phrase, if it cannot be a source. A loopback address can, because it
+/// reaches a routing daemon on this host.
+pub(super) fn unusable_source_kind(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
     let is_vip = vips.iter().any(|vip| vip.address() == ip);
     if is_vip {
         return Some("a virtual IP");
@@ -51,25 +52,26 @@ fn parse_configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<L
         return reader
             .reject(&SOURCE_IP, format!("{text:?} is not an IP address; expected one of this node's addresses"));
     };
-    match invalid_source_class(ip, vips) {
-        Some(class) => reader.reject(&SOURCE_IP, format!("{text:?} is {class}{EXPECTED_LOCAL_ADDRESS}")),
+    match unusable_source_kind(ip, vips) {
+        Some(kind) => reader.reject(&SOURCE_IP, format!("{text:?} is {kind}{EXPECTED_LOCAL_ADDRESS}")),
         None => Ok(LocalEnd::Address(ip)),
     }
 }
 
 /// Assigns each peer's source. An address applies only to peers of its family; unnumbered peers use their own
 /// interface.
-pub(super) fn assign(
+pub(super) fn assign_sources(
     reader: &mut Reader<'_>,
     mut peers: Vec<LabeledPeer>,
     source: &LocalEnd,
 ) -> Validated<Vec<LabeledPeer>> {
-    // The option that findings are about.
+    // Errors and warnings name the option that supplied the source.
     let spec = match source {
         LocalEnd::Interface(_) => &SOURCE_IF,
         LocalEnd::Address(_) | LocalEnd::Any => provided::source_option(reader).unwrap_or(&SOURCE_IP),
     };
 
+    // A source of its own takes precedence. The other peers start without one, and keep that if `source` does not fit.
     for LabeledPeer { peer, own_source, .. } in &mut peers {
         peer.source = own_source.map_or(LocalEnd::Any, LocalEnd::Address);
     }

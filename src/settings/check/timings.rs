@@ -17,6 +17,7 @@ pub(super) fn warn_of_slow_timers(reader: &mut Reader<'_>, config: &Config) {
         warn_of_slow_bfd(reader, peer, config.bgp.hold_time);
     }
 
+    // All leases share their timers, so checking one is enough.
     let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
     if let Some(lease) = config.election.as_ref().or(services_lease) {
         warn_of_long_lease(reader, lease);
@@ -42,13 +43,13 @@ fn warn_of_long_lease(reader: &mut Reader<'_>, lease: &LeaseConfig) {
 /// Warns about very slow health checks.
 fn warn_of_slow_health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
     const WARN_ABOVE: Duration = Duration::from_secs(30);
-    let longest = health_detection_time(health);
-    if longest > WARN_ABOVE {
+    let detection_time = health_detection_time(health);
+    if detection_time > WARN_ABOVE {
         let HealthConfig { period, timeout, fall, .. } = health;
         let text = format!(
             "detecting a hung API server takes up to {} ({fall} checks, period {}, timeout {}), during which the VIP \
              points to it; reduce the period or the failure threshold",
-            seconds(longest),
+            seconds(detection_time),
             seconds(*period),
             seconds(*timeout),
         );
@@ -58,24 +59,26 @@ fn warn_of_slow_health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
 
 /// Warns if the keepalive interval is capped at a third of the hold time.
 fn warn_of_capped_keepalive(reader: &mut Reader<'_>, bgp: &BgpConfig) {
-    let longest = bgp.hold_time / KEEPALIVES_PER_HOLD_TIME;
-    if bgp.keepalive > longest && !longest.is_zero() {
-        let hold = reader.name(&HOLD_TIME);
-        let configured = seconds(bgp.keepalive);
-        let hold_time = seconds(bgp.hold_time);
-        let longest = seconds(longest);
-        reader.warn(
-            &KEEPALIVE,
-            format!(
-                "{configured} is more than a third of the {hold_time} of {hold}: a KEEPALIVE is sent every {longest}"
-            ),
-        );
+    let max_keepalive = bgp.hold_time / KEEPALIVES_PER_HOLD_TIME;
+    // A hold time of 0 turns the hold timer off, and with it the cap.
+    if bgp.hold_time.is_zero() || bgp.keepalive <= max_keepalive {
+        return;
     }
+
+    let text = format!(
+        "{} is more than a third of the {} of {}: a KEEPALIVE is sent every {}",
+        seconds(bgp.keepalive),
+        seconds(bgp.hold_time),
+        reader.name(&HOLD_TIME),
+        seconds(max_keepalive),
+    );
+    reader.warn(&KEEPALIVE, text);
 }
 
 /// Warns if BFD is slower than the hold timer.
 fn warn_of_slow_bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
     let Some(bfd) = peer.bfd else { return };
+    // Without a hold timer, any BFD timers are an improvement.
     if hold.is_zero() {
         return;
     }
@@ -92,7 +95,7 @@ fn warn_of_slow_bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration
             seconds(detection),
             seconds(interval),
             seconds(hold),
-            router_detection(peer, hold).after,
+            router_detection(peer, hold).time,
         );
         reader.warn(bfd_option(reader), text);
     }
@@ -113,21 +116,21 @@ fn warn_of_slow_detection(reader: &mut Reader<'_>, config: &Config, lease: &Leas
     }
 
     let detections = config.bgp.peers.iter().map(|peer| (peer.name(), node_detection(peer, config.bgp.hold_time)));
-    let slowest = detections.max_by_key(|(_, detection)| detection.after);
-    let Some((name, Detection { after, by })) = slowest else { return };
+    let slowest = detections.max_by_key(|(_, detection)| detection.time);
+    let Some((name, Detection { time, mechanism })) = slowest else { return };
     // Detection is unbounded only with a hold time of 0, which has its own warning.
-    if after == Outage::Unbounded || after <= Outage::AtMost(lease.duration * MAX_LEASE_DURATIONS) {
+    if time == Outage::Unbounded || time <= Outage::AtMost(lease.duration * MAX_LEASE_DURATIONS) {
         return;
     }
 
-    let worst = outages(config).into_iter().find(|row| row.failure == Failure::UplinkSilent);
-    let worst = worst.map_or(after, |row| row.worst);
+    let estimate = outages(config).into_iter().find(|estimate| estimate.failure == Failure::UplinkSilent);
+    let outage = estimate.map_or(time, |estimate| estimate.worst);
     let duration = lease.duration.as_secs();
     let suggested_hold = (duration * u64::from(MAX_LEASE_DURATIONS)).max(MIN_HOLD_SECONDS);
     let text = format!(
-        "{name}: a silent uplink failure is detected after {after}, by {by}, which exceeds the lease of {duration} s \
-         and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold \
-         time of {suggested_hold} s or less"
+        "{name}: a silent uplink failure is detected after {time}, by {mechanism}, which exceeds the lease of \
+         {duration} s and, without heartbeats, causes an outage of up to {outage}; enable BFD for this peer, or use a \
+         hold time of {suggested_hold} s or less"
     );
     reader.warn(&HOLD_TIME, text);
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::effects::Group;
+use super::effects::SettingGroup;
 use super::reader::{Invalid, Reader, Validated};
 use super::selectors::{ItemsBySelector, Selector, parse_items, require_matches};
 use crate::base::vip::Vip;
@@ -22,7 +22,7 @@ pub(super) struct VipOptions {
     /// The names of per-VIP leases.
     pub leases: BTreeMap<Vip, String>,
     /// The settings as they were specified, for warnings.
-    pub groups: Vec<Group<'static>>,
+    pub groups: Vec<SettingGroup<'static>>,
 }
 
 impl VipOptions {
@@ -73,8 +73,8 @@ pub(super) fn parse_vip_options(reader: &mut Reader<'_>, vips: &Validated<Vec<Vi
     }
 
     let subject = reader.name(&VIP_OPTIONS);
-    options.groups.extend(file_vips.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)));
-    options.groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
+    options.groups.extend(file_vips.map(|file_vip| SettingGroup::from_file(&file_vip.place, &file_vip.settings)));
+    options.groups.extend(items.values().map(|item| SettingGroup::from_item(&subject, item)));
     Ok(options)
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::addresses::{control_plane_vip, is_ipv4_link_local, is_name, quote_redacted};
+use super::addresses::{is_ipv4_link_local, is_vip_host_name, parse_control_plane_vip, quote_redacted};
 use super::reader::{Invalid, Reader, Validated};
 use crate::base::vip::Vip;
 use crate::settings::options::{ADDRESS, DDNS, DHCP_MODE, DNS_MODE, Spec, VIP};
@@ -32,7 +32,7 @@ pub(super) fn parse_control_plane_vips(reader: &mut Reader<'_>) -> ControlPlaneV
     let mode = select_dns_mode(reader, by_dhcp);
     let Ok((spec, text)) = address_option(reader) else { return ControlPlaneVips::INVALID };
 
-    let (names, addresses): (Vec<&str>, Vec<&str>) = listed(text).partition(|entry| is_name(entry));
+    let (names, addresses): (Vec<&str>, Vec<&str>) = listed(text).partition(|entry| is_vip_host_name(entry));
     let names: Vec<String> = names.into_iter().map(|name| normalize_name(name, by_dhcp)).collect();
     let entries = with_resolved_addresses(reader, &addresses, &names);
 
@@ -42,8 +42,9 @@ pub(super) fn parse_control_plane_vips(reader: &mut Reader<'_>) -> ControlPlaneV
         parse_vips(reader, spec, &entries)
     };
 
+    // The options for host names are unused without one. kube-vip's manifests set the default mode explicitly, which
+    // deserves no note.
     let name_option = if by_dhcp { &DDNS } else { &DNS_MODE };
-    // kube-vip's manifests set the default mode explicitly, which deserves no note.
     if names.is_empty() && !reader.is_default(name_option) && mode != Ok(DnsMode::First) {
         reader.note(name_option, "has no effect: no VIP is a host name");
     }
@@ -62,8 +63,8 @@ fn normalize_name(name: &str, by_dhcp: bool) -> String {
 /// The listed `addresses`, followed by those to which the `names` have resolved so far.
 fn with_resolved_addresses(reader: &Reader<'_>, addresses: &[&str], names: &[String]) -> Vec<String> {
     let mut entries: Vec<String> = addresses.iter().copied().map(str::to_owned).collect();
-    let resolved = names.iter().filter_map(|name| reader.facts.names.get(name)).flatten();
-    for address in resolved.map(IpAddr::to_string) {
+    let resolved_addresses = names.iter().filter_map(|name| reader.facts.names.get(name)).flatten();
+    for address in resolved_addresses.map(IpAddr::to_string) {
         // A name may resolve to an address that is already listed.
         if !entries.contains(&address) {
             entries.push(address);
@@ -74,6 +75,7 @@ fn with_resolved_addresses(reader: &Reader<'_>, addresses: &[&str], names: &[Str
 
 /// Which addresses of a host name to use. With DHCP, `first` means IPv4.
 fn select_dns_mode(reader: &mut Reader<'_>, by_dhcp: bool) -> Validated<DnsMode> {
+    // Both options are validated, but `--dhcpMode` replaces `--dnsMode` only with DHCP.
     let mut mode = parse_mode(reader, &DNS_MODE);
     if reader.text(&DHCP_MODE).is_some() {
         let dhcp_mode = parse_mode(reader, &DHCP_MODE);
@@ -100,7 +102,7 @@ fn parse_mode(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<DnsMode
 /// Whether `address` is a configured VIP.
 pub(super) fn is_configured(reader: &Reader<'_>, address: IpAddr) -> bool {
     let lists = [&ADDRESS, &VIP].map(|spec| reader.text(spec).unwrap_or_default());
-    lists.into_iter().flat_map(listed).any(|entry| control_plane_vip(entry) == Ok(Vip::new(address)))
+    lists.into_iter().flat_map(listed).any(|entry| parse_control_plane_vip(entry) == Ok(Vip::new(address)))
 }
 
 /// Whether `address` is a VIP that must not be a backend or an etcd endpoint.
@@ -111,11 +113,11 @@ pub(super) fn is_forbidden_target(reader: &Reader<'_>, address: IpAddr) -> bool 
 }
 
 /// The control-plane VIPs that another process manages. Services must not use them.
-pub(super) fn externally_managed(reader: &mut Reader<'_>) -> Vec<IpAddr> {
+pub(super) fn externally_managed_vips(reader: &mut Reader<'_>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for spec in [&ADDRESS, &VIP] {
         for entry in reader.text(spec).into_iter().flat_map(listed) {
-            match control_plane_vip(entry) {
+            match parse_control_plane_vip(entry) {
                 Ok(vip) => addresses.push(vip.address()),
                 // Do not quote the value, which may be a peer with a password.
                 Err(_) => reader.warn(
@@ -135,7 +137,7 @@ fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String]) 
     let mut seen = BTreeSet::new();
     let mut is_valid = true;
     for entry in entries {
-        match control_plane_vip(entry) {
+        match parse_control_plane_vip(entry) {
             Ok(vip) => {
                 if is_ipv4_link_local(vip.address()) {
                     let text = format!("{entry:?} is a link-local address; only clients on the same link can reach it");

@@ -21,6 +21,7 @@ use peers::{convert_peer, convert_single_peer};
 
 /// The node name, if the file sets it.
 pub(super) fn node_name(root: &Node) -> Option<&Node> {
+    /// The `kube_vip_keys` of `--nodeName`, in lower case. The name is needed before the file is converted.
     const KEYS: [&str; 2] = ["nodename", "leasenodename"];
     let entry = root.entries().iter().find(|entry| KEYS.contains(&entry.key.to_lowercase().as_str()))?;
     Some(&entry.value)
@@ -62,6 +63,8 @@ fn convert_section(node: &Node, layout: &Section, file: &Source, options: &mut F
             continue;
         }
         first_lines.insert(key.name, entry.at.line);
+
+        // A key without a value is unset.
         if !matches!(entry.value.value, Value::Null) {
             convert_entry(key, entry, file, options);
         }
@@ -72,7 +75,8 @@ fn find_key<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
     keys.iter().find(|key| key.name.eq_ignore_ascii_case(name))
 }
 
-/// The hint that follows the warning about an unknown key. Empty unless the key looks like a typo.
+/// The hint that follows the warning about an unknown key. Empty unless the key looks like a typo. Unlike
+/// `typo::closest`, this ignores case.
 fn suggestion(keys: &[Key], name: &str) -> String {
     let name = name.to_lowercase();
     let distances = keys.iter().map(|key| (distance(&name, &key.name.to_lowercase()), key.name));
@@ -98,8 +102,7 @@ fn convert_entry(key: &Key, entry: &Entry, file: &Source, options: &mut FileOpti
         Conversion::Balancers => convert_balancers(value, file, options),
         Conversion::RaftPeers(spec) => convert_raft_peers(spec, value, file, options),
         Conversion::Ignored(reason) => options.warn(&file.key(entry), format!("is ignored: {reason}")),
-        // The converter of the enclosing mapping reads this key.
-        Conversion::Part => {}
+        Conversion::ReadByParent => {}
     }
 }
 
@@ -152,7 +155,7 @@ fn lookup<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
 }
 
 /// The text and node of a key, if its value is a non-empty scalar.
-fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
+fn lookup_scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
     let value = lookup(node, name)?;
     match value.text()? {
         "" => None,
@@ -161,13 +164,13 @@ fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
 }
 
 /// The text of a scalar, or an empty string if it is unset.
-fn text<'a>(node: &'a Node, name: &str) -> &'a str {
-    scalar(node, name).map_or("", |(text, _)| text)
+fn lookup_text<'a>(node: &'a Node, name: &str) -> &'a str {
+    lookup_scalar(node, name).map_or("", |(text, _)| text)
 }
 
 /// In all kube-vip versions, `singleNode: true` disables both Raft and any configured lease.
 fn convert_single_node(root: &Node, file: &Source, options: &mut FileOptions) {
-    let Some((text, node)) = scalar(root, "singleNode") else { return };
+    let Some((text, node)) = lookup_scalar(root, "singleNode") else { return };
     if parse_bool(text) != Some(true) {
         return;
     }
@@ -189,7 +192,7 @@ fn convert_single_node(root: &Node, file: &Source, options: &mut FileOptions) {
 fn convert_raft_peers(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
     let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
     let mut members: Vec<String> = items.iter().map(format_raft_peer).collect();
-    // A peer without a name and address is Go's zero value.
+    // An unset peer is written as Go's zero value: no name, no address, and no port or port 0.
     members.retain(|member| !matches!(member.as_str(), "" | "::" | "::0"));
     if !members.is_empty() {
         options.set(spec, members.join(","), file.place(value));
@@ -200,6 +203,8 @@ fn convert_raft_peers(spec: &'static Spec, value: &Node, file: &Source, options:
 fn format_raft_peer(item: &Node) -> String {
     match &item.value {
         Value::Scalar { text, .. } => text.clone(),
-        Value::Null | Value::List(_) | Value::Map(_) => ["id", "address", "port"].map(|key| text(item, key)).join(":"),
+        Value::Null | Value::List(_) | Value::Map(_) => {
+            ["id", "address", "port"].map(|key| lookup_text(item, key)).join(":")
+        }
     }
 }

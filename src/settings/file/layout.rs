@@ -42,7 +42,7 @@ const fn number_in(range: RangeInclusive<u64>) -> ValueType {
 
 const PORT: ValueType = ValueType::number(1, u16::MAX as u64);
 const FAMILIES: ValueType =
-    ValueType::List { of: &ValueType::Keyword(&["ipv4", "ipv6"]), min_items: 1, accepts_scalar: true };
+    ValueType::List { item_type: &ValueType::Keyword(&["ipv4", "ipv6"]), min_items: 1, accepts_scalar: true };
 
 /// The whole document.
 pub(super) static ROOT: ValueType = ValueType::Keys(&[HEADER, VIPS, TOP_LEVEL_OPTIONS, SECTIONS, OVERRIDES]);
@@ -70,7 +70,7 @@ static NODE_SELECTION: KeyGroup = KeyGroup::Listed(&[
 
 static VIPS: KeyGroup = KeyGroup::Listed(&[custom(
     "vips",
-    ValueType::List { of: &ValueType::TextOr(&VIP_MAPPING), min_items: 1, accepts_scalar: true },
+    ValueType::List { item_type: &ValueType::TextOr(&VIP_MAPPING), min_items: 1, accepts_scalar: true },
     "control-plane VIPs: addresses, DNS names, or mappings with route attributes; implies --controlplane",
 )]);
 
@@ -197,7 +197,11 @@ static PEERS: KeyGroup = KeyGroup::Listed(&[
     section("peerDefaults", &[PEER, ATTRIBUTES], "default settings for all peers"),
     custom(
         "peers",
-        ValueType::List { of: &ValueType::Keys(&[PEER_HOST, PEER, ATTRIBUTES]), min_items: 1, accepts_scalar: false },
+        ValueType::List {
+            item_type: &ValueType::Keys(&[PEER_HOST, PEER, ATTRIBUTES]),
+            min_items: 1,
+            accepts_scalar: false,
+        },
         "BGP peers",
     ),
 ]);

@@ -1,13 +1,13 @@
 //! Merges one tree over another, as per-node overrides and `peerDefaults` require.
 
-use super::selection::overrides;
+use super::selection::{OverrideFilter, overrides};
 use super::tree::{Entry, Node, Value};
 
-/// Merges the overrides that apply over the document, in order.
-pub(super) fn apply_overrides(root: &Node, applies: impl Fn(usize, &Node) -> bool) -> Node {
+/// Merges the overrides that `filter` includes over the document, in order.
+pub(super) fn apply_overrides(root: &Node, filter: OverrideFilter<'_>) -> Node {
     let mut merged = root.clone();
     for (index, item) in overrides(root).iter().enumerate() {
-        if applies(index, item) {
+        if filter.includes(index, item) {
             merged = merge(Some(merged), item);
         }
     }
@@ -17,20 +17,30 @@ pub(super) fn apply_overrides(root: &Node, applies: impl Fn(usize, &Node) -> boo
 /// Applies a merge patch (RFC 7396): mappings are merged, `null` deletes a key, and other values are replaced.
 pub(super) fn merge(base: Option<Node>, patch: &Node) -> Node {
     let Value::Map(changes) = &patch.value else { return patch.clone() };
-    // Messages point to the original mapping, if there is one.
+
+    // Messages point to the original mapping, if there is one. Any other base is replaced by an empty mapping.
     let mut merged = match base {
         Some(base) if matches!(base.value, Value::Map(_)) => base,
-        Some(_) | None => Node { at: patch.at, path: patch.path.clone(), value: Value::Null },
+        Some(_) | None => Node { at: patch.at, path: patch.path.clone(), value: Value::Map(Vec::new()) },
     };
-    let mut entries = if let Value::Map(entries) = merged.value { entries } else { Vec::new() };
-    for change in changes {
-        // The key is removed in any case, and added again unless the patch deletes it.
-        let index = entries.iter().position(|entry| entry.key == change.key);
-        let base_value = index.map(|index| entries.remove(index).value);
-        if !matches!(change.value.value, Value::Null) {
-            entries.push(Entry { value: merge(base_value, &change.value), ..change.clone() });
+    if let Value::Map(entries) = &mut merged.value {
+        for change in changes {
+            merge_entry(entries, change);
         }
     }
-    merged.value = Value::Map(entries);
     merged
+}
+
+/// Applies one key of a patch to the entries of a mapping.
+fn merge_entry(entries: &mut Vec<Entry>, change: &Entry) {
+    let mut base_value = None;
+    if let Some(index) = entries.iter().position(|entry| entry.key == change.key) {
+        base_value = Some(entries.remove(index).value);
+    }
+
+    let is_deletion = matches!(change.value.value, Value::Null);
+    if !is_deletion {
+        let value = merge(base_value, &change.value);
+        entries.push(Entry { key: change.key.clone(), at: change.at, value });
+    }
 }

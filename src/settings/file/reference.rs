@@ -18,19 +18,20 @@ fn add_rows(value_type: &ValueType, prefix: &str, rows: &mut Vec<String>) {
         rows.push(format_row(&key, &field));
         match field.value_type {
             // An override's other keys are already listed.
-            ValueType::Patches(nested) => {
-                for field in nested.fields().filter(|field| matches!(field.key, NODES_KEY | NODE_SELECTOR_KEY)) {
+            ValueType::Patches(nested_type) => {
+                for field in nested_type.fields().filter(|field| matches!(field.key, NODES_KEY | NODE_SELECTOR_KEY)) {
                     rows.push(format_row(&format!("{key}[].{}", field.key), &field));
                 }
             }
-            ValueType::List { of: nested, .. } => {
+            ValueType::List { item_type: nested_type, .. } => {
                 // Of the two forms of an item, only the mapping has keys.
-                let nested = if let ValueType::TextOr(mapping) = nested { mapping } else { nested };
-                add_rows(nested, &format!("{key}[]."), rows);
+                let nested_type = if let ValueType::TextOr(mapping) = nested_type { mapping } else { nested_type };
+                add_rows(nested_type, &format!("{key}[]."), rows);
             }
             // These keys are listed under the peers.
             ValueType::Keys(_) if field.key == "peerDefaults" => {}
-            nested => add_rows(&nested, &format!("{key}."), rows),
+            // Of the other types, only a mapping has fields, so the recursion ends at a scalar.
+            nested_type => add_rows(&nested_type, &format!("{key}."), rows),
         }
     }
 }
@@ -42,8 +43,8 @@ fn format_row(path: &str, field: &Field) -> String {
 fn type_name(value_type: &ValueType) -> String {
     match value_type {
         ValueType::Switch => "boolean".to_owned(),
-        ValueType::Number { from, to } => format!("{from} to {to}"),
-        ValueType::NumberOr { from, to, keyword } => format!("{from} to {to}, or `{keyword}`"),
+        ValueType::Number { min, max } => format!("{min} to {max}"),
+        ValueType::NumberOr { min, max, keyword } => format!("{min} to {max}, or `{keyword}`"),
         ValueType::Text | ValueType::Secret => "text".to_owned(),
         ValueType::Keyword(keywords) => {
             keywords.iter().map(|keyword| format!("`{keyword}`")).collect::<Vec<_>>().join(", ")
@@ -56,9 +57,12 @@ fn type_name(value_type: &ValueType) -> String {
 
 /// The key's description, or the name of its equivalent option.
 fn description(field: &Field, path: &str) -> String {
+    if !field.help.is_empty() {
+        return field.help.to_owned();
+    }
     match field.target {
-        _ if !field.help.is_empty() => field.help.to_owned(),
         Target::Option(spec) if spec.is_flag => format!("`--{}`", spec.flag),
+        // An option without a flag is named after its variable.
         Target::Option(spec) => format!("`{}`", spec.flag),
         Target::Setting(name) if path.starts_with("vips[]") => format!("`{name}` of `--vipOptions`"),
         Target::Setting(name) => format!("`{name}` of `--bgpPeerOptions`"),

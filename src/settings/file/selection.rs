@@ -29,6 +29,35 @@ pub(in crate::settings) struct UnmatchedName {
     pub node: String,
 }
 
+/// Which overrides to apply to a document. All variants but the first serve to cover every node at once.
+#[derive(Clone, Copy)]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads a file for all nodes"))]
+pub(super) enum OverrideFilter<'a> {
+    /// Those that select this node.
+    ForNode(&'a Selection<'a>),
+    None,
+    /// The one at this index.
+    Only(usize),
+    All,
+}
+
+impl OverrideFilter<'_> {
+    /// Whether to apply `patch`, which is the override at `index`.
+    pub(super) fn includes(self, index: usize, patch: &Node) -> bool {
+        match self {
+            Self::ForNode(selection) => selection.includes(patch),
+            Self::None => false,
+            Self::Only(only_index) => index == only_index,
+            Self::All => true,
+        }
+    }
+
+    /// Whether the choice of overrides depends on Node labels that are not known yet.
+    pub(super) const fn lacks_labels(self) -> bool {
+        matches!(self, Self::ForNode(Selection { labels: None, .. }))
+    }
+}
+
 /// The node for which a file is read.
 pub(super) struct Selection<'a> {
     /// The node's name, in lower case.
@@ -39,7 +68,7 @@ pub(super) struct Selection<'a> {
 
 impl Selection<'_> {
     /// Whether an override is for this node.
-    pub(super) fn includes(&self, patch: &Node) -> bool {
+    fn includes(&self, patch: &Node) -> bool {
         self.matches_name(patch) && required_labels(patch).iter().all(|entry| self.has_label(entry))
     }
 

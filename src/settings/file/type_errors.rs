@@ -4,7 +4,8 @@ use super::FileOptions;
 use super::layout::ROOT;
 use super::place::{PlacedText, Source};
 use super::tree::{Entry, Node, Value};
-use super::value_type::{Form, SchemaError};
+use super::type_check::SchemaError;
+use super::value_type::Form;
 
 /// The type errors of a document in vipcast's format.
 pub(super) struct TypeErrors(Vec<PlacedText>);

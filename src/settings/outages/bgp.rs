@@ -18,9 +18,9 @@ const STANDBY_RECOVERY: &str = "routers switch to a standby route";
 
 /// Whether this peer prefers a new leader's route over a stale one, for every VIP.
 pub(super) fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
-    let configured: Vec<_> = config.vip_attributes.values().chain([&peer.attributes]).collect();
-    let has_fixed_med = configured.iter().any(|attributes| attributes.med.is_some());
-    let has_fixed_local_pref = configured.iter().any(|attributes| attributes.local_pref.is_some());
+    let attribute_sets: Vec<_> = config.vip_attributes.values().chain([&peer.attributes]).collect();
+    let has_fixed_med = attribute_sets.iter().any(|attributes| attributes.med.is_some());
+    let has_fixed_local_pref = attribute_sets.iter().any(|attributes| attributes.local_pref.is_some());
     // Unless it is configured, the MED improves with each leader.
     if !has_fixed_med {
         return true;
@@ -49,7 +49,7 @@ impl Router {
 
     /// The time until the router drops the stale route on its own.
     fn stale_route_time(&self) -> Outage {
-        self.detection.after.plus(ROUTER_SWITCH_TIME)
+        self.detection.time.plus(ROUTER_SWITCH_TIME)
     }
 }
 
@@ -61,13 +61,13 @@ fn routers(config: &Config) -> Vec<Router> {
 pub(super) fn with_election(config: &Config, lease: &LeaseConfig) -> Vec<OutageEstimate> {
     // The leader hands over only when its last session is down.
     let detections = config.bgp.peers.iter().map(|peer| node_detection(peer, config.bgp.hold_time));
-    let Some(local_detection) = detections.max_by_key(|detection| detection.after) else { return Vec::new() };
+    let Some(local_detection) = detections.max_by_key(|detection| detection.time) else { return Vec::new() };
     ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers: routers(config) }.outages()
 }
 
 /// The estimates if every node advertises.
 pub(super) fn without_election(config: &Config) -> Vec<OutageEstimate> {
-    match routers(config).iter().max_by_key(|router| router.detection.after) {
+    match routers(config).iter().max_by_key(|router| router.detection.time) {
         Some(slowest) => anycast_outages(slowest),
         None if config.table.is_some() => table_mode_outages(),
         None => Vec::new(),
@@ -82,7 +82,7 @@ fn table_mode_outages() -> Vec<OutageEstimate> {
 
 /// BGP without an election: every node advertises, so an outage ends when the routers drop the stale route.
 fn anycast_outages(slowest: &Router) -> Vec<OutageEstimate> {
-    let detected = format!("routers detect it by {} and use the other nodes", slowest.detection.by);
+    let recovery = format!("routers detect it by {} and use the other nodes", slowest.detection.mechanism);
     let switch_time = Outage::AtMost(ROUTER_SWITCH_TIME);
     let stale_time = slowest.stale_route_time();
     vec![
@@ -92,10 +92,10 @@ fn anycast_outages(slowest: &Router) -> Vec<OutageEstimate> {
             switch_time,
             "its sessions close immediately; routers use the other nodes",
         ),
-        OutageEstimate::new(Failure::Frozen, stale_time, &detected),
-        OutageEstimate::new(Failure::CutOff, stale_time, &detected),
-        OutageEstimate::new(Failure::NoCarrier, stale_time, &detected),
-        OutageEstimate::new(Failure::UplinkSilent, stale_time, &detected),
+        OutageEstimate::new(Failure::Frozen, stale_time, &recovery),
+        OutageEstimate::new(Failure::CutOff, stale_time, &recovery),
+        OutageEstimate::new(Failure::NoCarrier, stale_time, &recovery),
+        OutageEstimate::new(Failure::UplinkSilent, stale_time, &recovery),
     ]
 }
 
@@ -111,11 +111,13 @@ struct ElectedBgp<'a> {
 
 impl ElectedBgp<'_> {
     fn outages(&self) -> Vec<OutageEstimate> {
+        // A leader that has died or is isolated is replaced when its lease expires.
         let expiry = Outage::AtMost(self.lease.duration + TAKEOVER_TIME);
         let takeover = describe_takeover(self.lease);
-        let silent_uplink = self.local_detection.after.plus(SESSION_GRACE + HANDOVER_TIME);
+        // One that has only lost its uplink can still hand the lease over, once it has noticed.
+        let silent_uplink = self.local_detection.time.plus(SESSION_GRACE + HANDOVER_TIME);
         let handover = "the lease is handed to a node with a BGP session";
-        let detected = format!("detected by {}, then {handover}", self.local_detection.by);
+        let recovery = format!("detected by {}, then {handover}", self.local_detection.mechanism);
 
         vec![
             OutageEstimate::planned_handover(),
@@ -123,17 +125,19 @@ impl ElectedBgp<'_> {
             self.estimate_stale_route(Failure::Frozen, expiry, &takeover),
             self.estimate_stale_route(Failure::CutOff, expiry, &takeover),
             self.estimate_stale_route(Failure::NoCarrier, Outage::AtMost(HANDOVER_TIME), handover),
-            self.estimate_stale_route(Failure::UplinkSilent, silent_uplink, &detected),
+            self.estimate_stale_route(Failure::UplinkSilent, silent_uplink, &recovery),
             self.estimate_api_lost(&takeover),
         ]
     }
 
+    /// The kernel closes the sessions of a killed process, so no stale route remains.
     fn estimate_killed(&self, expiry: Outage, takeover: &str) -> OutageEstimate {
         let worst = if self.standby { Outage::AtMost(ROUTER_SWITCH_TIME) } else { expiry };
         let recovery = if self.standby { STANDBY_RECOVERY } else { takeover };
         OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close immediately; {recovery}") }
     }
 
+    /// A leader that cannot renew withdraws before its lease expires. The outage lasts from then until the takeover.
     fn estimate_api_lost(&self, takeover: &str) -> OutageEstimate {
         let valid_for = self.lease.entitlement(Duration::ZERO);
         let until_takeover = self.lease.duration.saturating_sub(valid_for) + WITHDRAW_LEAD + TAKEOVER_TIME;
@@ -144,8 +148,9 @@ impl ElectedBgp<'_> {
     }
 
     /// The estimate for a failure that leaves a stale route, at the slowest router.
-    fn estimate_stale_route(&self, failure: Failure, worst: Outage, how: &str) -> OutageEstimate {
-        let takeover = OutageEstimate::new(failure, worst, how);
+    /// `takeover_time` and `recovery` describe when and how the successor starts to advertise.
+    fn estimate_stale_route(&self, failure: Failure, takeover_time: Outage, recovery: &str) -> OutageEstimate {
+        let takeover = OutageEstimate::new(failure, takeover_time, recovery);
         let estimates = self.routers.iter().map(|router| self.estimate_at_router(router, &takeover));
         estimates.max_by_key(|estimate| estimate.worst).unwrap_or(takeover)
     }
@@ -159,13 +164,13 @@ impl ElectedBgp<'_> {
         } else {
             estimate.worst = estimate.worst.max(router.stale_route_time());
             estimate.how +=
-                &format!("; {name} has a fixed MED and keeps the stale route until {} clears it", detection.by);
+                &format!("; {name} has a fixed MED and keeps the stale route until {} clears it", detection.mechanism);
         }
 
         // A standby route is already installed, so the router need not wait for the takeover.
         if self.standby && router.stale_route_time() <= estimate.worst {
             estimate.worst = router.stale_route_time();
-            estimate.how = format!("routers detect it by {} and switch to a standby route", detection.by);
+            estimate.how = format!("routers detect it by {} and switch to a standby route", detection.mechanism);
         }
         estimate
     }

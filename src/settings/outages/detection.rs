@@ -12,13 +12,14 @@ const LOCAL_SLACK: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::settings) struct Detection {
     /// The time from the failure until it is detected.
-    pub after: Outage,
+    pub time: Outage,
     /// The mechanism, as a phrase that follows "by".
-    pub by: String,
+    pub mechanism: String,
 }
 
 /// How a router detects the failure of this node.
 pub(in crate::settings) fn router_detection(peer: &PeerSettings, hold: Duration) -> Detection {
+    // The router counts the packets that this node transmits.
     let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.tx, bfd.multiplier));
     fastest(bfd, hold_detection(hold, ROUTER_SLACK))
 }
@@ -30,22 +31,22 @@ pub(in crate::settings) fn node_detection(peer: &PeerSettings, hold: Duration) -
 }
 
 fn bfd_detection(interval: Duration, multiplier: u8) -> Detection {
-    let by = format!("BFD ({multiplier} x {})", seconds(interval));
-    Detection { after: Outage::AtMost(interval * u32::from(multiplier)), by }
+    let mechanism = format!("BFD ({multiplier} x {})", seconds(interval));
+    Detection { time: Outage::AtMost(interval * u32::from(multiplier)), mechanism }
 }
 
 /// `slack` is the number of hold times after which the session ends.
 fn hold_detection(hold: Duration, slack: u32) -> Detection {
     if hold.is_zero() {
-        return Detection { after: Outage::Unbounded, by: "nothing (hold time 0, no BFD)".to_owned() };
+        return Detection { time: Outage::Unbounded, mechanism: "nothing (hold time 0, no BFD)".to_owned() };
     }
-    let times = if slack == LOCAL_SLACK { "" } else { "twice " };
-    Detection { after: Outage::AtMost(hold * slack), by: format!("{times}the hold time of {}", seconds(hold)) }
+    let multiple = if slack == LOCAL_SLACK { "" } else { "twice " };
+    Detection { time: Outage::AtMost(hold * slack), mechanism: format!("{multiple}the hold time of {}", seconds(hold)) }
 }
 
 fn fastest(bfd: Option<Detection>, hold_timer: Detection) -> Detection {
     match bfd {
-        Some(bfd) if bfd.after < hold_timer.after => bfd,
+        Some(bfd) if bfd.time < hold_timer.time => bfd,
         Some(_) | None => hold_timer,
     }
 }

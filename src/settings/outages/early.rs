@@ -13,45 +13,45 @@ const TAKEOVER_INTERVALS: u32 = 5;
 
 /// The outage table of `vipcast check`.
 pub(crate) fn describe_outages(config: &Config) -> String {
-    let mut rows = outages(config);
+    let mut estimates = outages(config);
     let has_routers = !config.bgp.peers.is_empty();
     // Both mechanisms need an election.
-    if governing_lease(config).is_none() || rows.is_empty() {
-        return outage_table(&rows, has_routers);
+    if governing_lease(config).is_none() || estimates.is_empty() {
+        return outage_table(&estimates, has_routers);
     }
 
-    let holds_over = if config.has_control_plane() { config.preserves_vip } else { config.services_holdover };
-    for row in &mut rows {
+    let has_holdover = if config.has_control_plane() { config.preserves_vip } else { config.services_holdover };
+    for estimate in &mut estimates {
         // Only in ARP mode does the owner see its successor's announcement.
-        if row.failure == Failure::ApiLost && holds_over && !config.has_routes() {
+        if estimate.failure == Failure::ApiLost && has_holdover && !config.has_routes() {
             let how = "it keeps the VIP until its successor announces it".to_owned();
-            *row = OutageEstimate { worst: Outage::AtMost(ROUTER_SWITCH_TIME), how, ..*row };
+            *estimate = OutageEstimate { worst: Outage::AtMost(ROUTER_SWITCH_TIME), how, ..*estimate };
         }
 
-        apply_early_takeover(config, row);
+        apply_early_takeover(config, estimate);
     }
 
-    let table = outage_table(&rows, has_routers);
+    let table = outage_table(&estimates, has_routers);
     let heartbeats = heartbeat_note(config);
-    let unfenced = unfenced_peer_note(config).unwrap_or_default();
-    format!("{table}{heartbeats}{unfenced}\n{}\n", store_outage_note(config))
+    let unfenced_peer = unfenced_peer_note(config).unwrap_or_default();
+    format!("{table}{heartbeats}{unfenced_peer}\n{}\n", store_outage_note(config))
 }
 
 /// Lowers the estimate if early takeover is faster than the lease timer.
-fn apply_early_takeover(config: &Config, row: &mut OutageEstimate) {
+fn apply_early_takeover(config: &Config, estimate: &mut OutageEstimate) {
     let Some(interval) = config.heartbeat_interval else { return };
-    if !has_early_takeover(config, row.failure) {
+    if !has_early_takeover(config, estimate.failure) {
         return;
     }
 
     let worst = Outage::AtMost(interval * TAKEOVER_INTERVALS + TAKEOVER_TIME);
-    if worst < row.worst {
+    if worst < estimate.worst {
         let how = format!(
             "a successor takes over after {TAKEOVER_INTERVALS} x {}; {} without heartbeats",
             seconds(interval),
-            row.worst
+            estimate.worst
         );
-        *row = OutageEstimate { worst, how, ..*row };
+        *estimate = OutageEstimate { worst, how, ..*estimate };
     }
 }
 
@@ -77,10 +77,13 @@ fn unfenced_peer_note(config: &Config) -> Option<String> {
 fn has_early_takeover(config: &Config, failure: Failure) -> bool {
     let all_peers_fenced = config.bgp.peers.iter().all(|peer| is_fenced(config, peer));
     match failure {
-        // In ARP mode the kernel keeps answering.
+        // In ARP mode, the kernel keeps answering for the VIP of a dead or frozen process until the address expires.
+        // The sessions of a killed process close, so routers need no fencing to drop its route.
         Failure::Killed => config.arp.is_none(),
         Failure::Frozen => config.arp.is_none() && all_peers_fenced,
+        // These leave a stale route, so the takeover helps only if all routers prefer the new one.
         Failure::CutOff | Failure::UplinkSilent => all_peers_fenced,
+        // The leader still runs, and gives up the VIP itself.
         Failure::Stopped | Failure::NoCarrier | Failure::ApiLost | Failure::ServerDead => false,
     }
 }

@@ -3,36 +3,38 @@
 use std::time::Duration;
 
 use super::{Failure, HANDOVER_TIME, Outage, OutageEstimate, TAKEOVER_TIME, describe_takeover, seconds};
-use crate::base::time::LATE;
+use crate::base::time::LATE as MAX_EXPIRY_DELAY;
 use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::LeaseConfig;
 
 /// The estimates if the holder of `lease` binds the VIP. `is_balanced` is true if clients connect through vipcast's
 /// load balancer, which fails with the process.
 pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstimate> {
+    // All times count from the leader's last renewal, after which it may announce for this long.
     let valid_for = lease.entitlement(Duration::ZERO);
     // The grant ends one lead time early, and the announcer unbinds an expiring address as much earlier again.
     let unbind_after = valid_for.saturating_sub(WITHDRAW_LEAD * 2);
     // Address lifetimes are in whole seconds, and the kernel may expire them late.
-    let lifetime = Duration::from_secs(valid_for.saturating_sub(LATE).as_secs());
+    let lifetime = Duration::from_secs(valid_for.saturating_sub(MAX_EXPIRY_DELAY).as_secs());
     let takeover = describe_takeover(lease);
 
     // The process may die between a renewal and the refresh of the address lifetime.
     let min_remaining = lifetime.saturating_sub(lease.retry_period);
     let kernel_answers = format!("its kernel answers for at least {} more; {takeover}", seconds(min_remaining));
+    // An outage lasts from when the old leader stops answering until the lease has expired and been taken over.
     let after_address_expiry = Outage::AtMost(lease.duration.saturating_sub(min_remaining) + TAKEOVER_TIME);
     let after_lease_expiry = Outage::AtMost(lease.duration + TAKEOVER_TIME);
-    let killed = if is_balanced {
+    let killed_estimate = if is_balanced {
         OutageEstimate::new(Failure::Killed, after_lease_expiry, format!("its kernel refuses connections; {takeover}"))
     } else {
         OutageEstimate::new(Failure::Killed, after_address_expiry, &kernel_answers)
     };
 
     let after_unbinding = Outage::AtMost(lease.duration.saturating_sub(unbind_after) + TAKEOVER_TIME);
-    let api_lost = format!("it releases the VIP {} after its last renewal; {takeover}", seconds(unbind_after));
+    let releases_vip = format!("it releases the VIP {} after its last renewal; {takeover}", seconds(unbind_after));
     vec![
         OutageEstimate::planned_handover(),
-        killed,
+        killed_estimate,
         OutageEstimate::new(Failure::Frozen, after_address_expiry, kernel_answers),
         OutageEstimate::new(Failure::CutOff, after_lease_expiry, takeover),
         OutageEstimate::new(
@@ -41,6 +43,6 @@ pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstim
             "the lease is handed to a node with carrier",
         ),
         OutageEstimate::new(Failure::UplinkSilent, Outage::Unbounded, "undetected, because the link stays up"),
-        OutageEstimate::new(Failure::ApiLost, after_unbinding, api_lost),
+        OutageEstimate::new(Failure::ApiLost, after_unbinding, releases_vip),
     ]
 }

@@ -4,20 +4,20 @@ use secrecy::ExposeSecret as _;
 use super::*;
 use crate::settings::mpbgp::Mode;
 
-/// A peer as plain values: host, AS, password, multihop, port, notes.
+/// A peer as plain values: host, AS, password, multihop, port, warnings.
 type Plain = (String, Option<u32>, Option<String>, bool, u16, Vec<String>);
 
 fn list(text: &str) -> Vec<Result<Plain, Vec<String>>> {
-    let plain = |ParsedPeer { peer, notes, .. }: ParsedPeer| {
+    let plain = |ParsedPeer { peer, warnings, .. }: ParsedPeer| {
         let password = peer.password.map(|p| p.expose_secret().to_owned());
-        (peer.host.to_string(), peer.asn, password, peer.hops == Hops::Multihop, peer.port, notes)
+        (peer.host.to_string(), peer.asn, password, peer.hops == Hops::Multihop, peer.port, warnings)
     };
     parse_list(text).into_iter().map(|peer| peer.map(plain)).collect()
 }
 
-fn peer(address: &str, asn: u32, password: &str, multihop: bool, port: u16, notes: &[&'static str]) -> Vec<Plain> {
+fn peer(address: &str, asn: u32, password: &str, multihop: bool, port: u16, warnings: &[&'static str]) -> Vec<Plain> {
     let password = (!password.is_empty()).then(|| password.to_owned());
-    vec![(address.to_owned(), Some(asn), password, multihop, port, notes.iter().map(ToString::to_string).collect())]
+    vec![(address.to_owned(), Some(asn), password, multihop, port, warnings.iter().map(ToString::to_string).collect())]
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn bfd_is_the_last_field_whatever_colons_an_ipv6_address_has() {
     for before in ["", "mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::1"] {
         let [Ok(peer)] = &parse_list(&format!("10.0.0.1:1::::{before}:true;300000;;"))[..] else { panic!("{before}") };
         assert_eq!(
-            (peer.peer.bfd, &peer.notes),
+            (peer.peer.bfd, &peer.warnings),
             (Some(crate::base::peer::BfdSettings::default()), &vec![note.to_owned()]),
             "{before}"
         );

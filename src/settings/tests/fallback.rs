@@ -1,6 +1,6 @@
 //! Settings that kube-vip starts with, or that are unused, cause at most a warning.
 
-use super::options::{Class, Group};
+use super::options::{Group, support};
 use super::*;
 
 const ARP: &[(&str, &str)] = &[("bgp", "false"), ("arp", "true")];
@@ -15,11 +15,11 @@ fn no_value_of_an_unused_option_changes_the_configuration() {
     let base = [ARP, &[("enableLoadBalancer", "false")]].concat();
     let used = |config: Config| (config.vips, config.arp, config.election, config.table, config.balancers);
     let is_unused = |spec: &Spec| match spec.class {
-        Class::Works => {
+        support::Supported => {
             matches!(spec.group, Group::Bgp | Group::Table | Group::Services | Group::Metal | Group::Balancer)
         }
-        Class::Turns(_) => false,
-        Class::Of(_) | Class::Anyway(_) | Class::Ignored(_) => true,
+        support::EnablesUnsupported(_) => false,
+        support::ConfiguresUnsupported(_) | support::BuiltIn(_) | support::Ignored(_) => true,
     };
     for spec in OPTIONS.iter().filter(|spec| is_unused(spec) && !switches.contains(&spec.flag)) {
         for value in ["0", "-1", "99999999999", "not valid!"] {

@@ -1,11 +1,14 @@
 //! Converts the load balancers of kube-vip's file formats.
 
-use super::{convert_option, convert_section, keys, lookup, parse_bool, scalar, text};
+use super::{convert_option, convert_section, keys, lookup, lookup_scalar, lookup_text, parse_bool};
 use crate::settings::file::FileOptions;
 use crate::settings::file::place::Source;
 use crate::settings::file::tree::{MAX_EXPANSION, Node, Value, expansion_error};
 use crate::settings::options::{LB_BACKEND_PORT, LOAD_BALANCERS};
 use crate::settings::scalar::host_port;
+
+/// The port of a backend URL that has none.
+const HTTP_PORT: u16 = 80;
 
 /// Converts each load balancer port to `--loadBalancers` syntax. Current files list several ports; legacy files have
 /// one.
@@ -14,36 +17,20 @@ pub(super) fn convert_balancers(list: &Node, file: &Source, options: &mut FileOp
         options.error(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
     }
 
-    // A load balancer without backends uses the election members, at the port in `backendPort`.
-    let mut members_port = None;
+    let mut member_port = None;
     let mut copied_bytes = 0;
     for item in list.items() {
         convert_section(item, &keys::BALANCER, file, options);
-        let backend_nodes = lookup(item, "backends").map(Node::items).unwrap_or_default();
-        let backends: Vec<String> =
-            backend_nodes.iter().map(|backend| backend_address(backend, file, options)).collect();
-        if backends.is_empty()
-            && let Some(port) = lookup(item, "backendPort")
-        {
-            // `--lbBackEndPort` is global, so all load balancers must agree on it.
-            let port_text = text(item, "backendPort");
-            let previous = members_port.replace(port_text);
-            if previous.is_some_and(|previous| previous != port_text) {
-                options.error(&file.place(port), "differs from another load balancer's; list the backends of this one");
-            }
-            convert_option(&LB_BACKEND_PORT, port, file, options);
+        let backends = backend_addresses(item, file, options);
+        if backends.is_empty() {
+            convert_member_port(item, &mut member_port, file, options);
         }
 
         let vip_flag = if binds_to_vip(item, file, options) { ";vip" } else { "" };
         let backend_list = backends.join(" ");
-        let ports = match lookup(item, "ports") {
-            Some(ports) => ports.items(),
-            // A legacy load balancer has `port` and `type` among its own keys.
-            None => std::slice::from_ref(item),
-        };
-        for port in ports {
-            let kind = text(port, "type");
-            let balancer = format!("{};type={kind}{vip_flag};backends={backend_list}", text(port, "port"));
+        for port in port_mappings(item) {
+            let protocol = lookup_text(port, "type");
+            let balancer = format!("{};type={protocol}{vip_flag};backends={backend_list}", lookup_text(port, "port"));
             // Every port gets a copy of the backends, so a small file could expand to a huge value.
             copied_bytes += balancer.len();
             if copied_bytes > MAX_EXPANSION {
@@ -54,8 +41,38 @@ pub(super) fn convert_balancers(list: &Node, file: &Source, options: &mut FileOp
     }
 }
 
+/// The mappings that hold a `port` and a `type`. A legacy load balancer has these among its own keys.
+fn port_mappings(balancer: &Node) -> &[Node] {
+    match lookup(balancer, "ports") {
+        Some(ports) => ports.items(),
+        None => std::slice::from_ref(balancer),
+    }
+}
+
+/// Converts `backendPort`, at which a load balancer without backends reaches the election members. `--lbBackEndPort` is
+/// global, so the value must agree with `member_port`, which is that of the previous such load balancer.
+fn convert_member_port<'a>(
+    balancer: &'a Node,
+    member_port: &mut Option<&'a str>,
+    file: &Source,
+    options: &mut FileOptions,
+) {
+    let Some(port) = lookup(balancer, "backendPort") else { return };
+    let port_text = port.text().unwrap_or_default();
+    if member_port.is_some_and(|previous| previous != port_text) {
+        options.error(&file.place(port), "differs from another load balancer's; list the backends of this one");
+    }
+    *member_port = Some(port_text);
+    convert_option(&LB_BACKEND_PORT, port, file, options);
+}
+
+fn backend_addresses(balancer: &Node, file: &Source, options: &mut FileOptions) -> Vec<String> {
+    let backends = lookup(balancer, "backends").map(Node::items).unwrap_or_default();
+    backends.iter().map(|backend| backend_address(backend, file, options)).collect()
+}
+
 fn binds_to_vip(balancer: &Node, file: &Source, options: &mut FileOptions) -> bool {
-    let Some((text, node)) = scalar(balancer, "bindToVip") else { return false };
+    let Some((text, node)) = lookup_scalar(balancer, "bindToVip") else { return false };
     let is_on = parse_bool(text);
     if is_on.is_none() {
         options.error(&file.place(node), "is not a boolean; expected true or false");
@@ -66,8 +83,8 @@ fn binds_to_vip(balancer: &Node, file: &Source, options: &mut FileOptions) -> bo
 /// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
 fn backend_address(backend: &Node, file: &Source, options: &mut FileOptions) -> String {
     convert_section(backend, &keys::BACKEND, file, options);
-    let Some((url, node)) = scalar(backend, "url").or_else(|| scalar(backend, "rawURL")) else {
-        return host_port(text(backend, "address"), text(backend, "port"));
+    let Some((url, node)) = lookup_scalar(backend, "url").or_else(|| lookup_scalar(backend, "rawURL")) else {
+        return host_port(lookup_text(backend, "address"), lookup_text(backend, "port"));
     };
 
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
@@ -81,5 +98,5 @@ fn backend_address(backend: &Node, file: &Source, options: &mut FileOptions) -> 
 
     // The last colon of a bracketed IPv6 address is no port separator.
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-    if has_port { authority.to_owned() } else { format!("{authority}:80") }
+    if has_port { authority.to_owned() } else { format!("{authority}:{HTTP_PORT}") }
 }

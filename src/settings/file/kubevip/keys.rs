@@ -18,6 +18,7 @@ impl Section {
 
         for row in options::rows() {
             let names = row.rules.kube_vip_keys.iter().filter_map(|path| path.strip_prefix(prefix));
+            // A name with a dot belongs to a nested section.
             for name in names.filter(|name| !name.contains('.')) {
                 keys.push(key(name, Conversion::Option(row.spec)));
             }
@@ -49,8 +50,8 @@ pub(super) enum Conversion {
     Balancers,
     /// Raft's peers, which become the members in this option.
     RaftPeers(&'static Spec),
-    /// Read together with its parent mapping.
-    Part,
+    /// Not converted on its own: the converter of the enclosing mapping combines it with other keys.
+    ReadByParent,
     /// Has no effect, for the given reason.
     Ignored(&'static str),
 }
@@ -60,10 +61,11 @@ const fn key(name: &'static str, conversion: Conversion) -> Key {
 }
 
 /// A key that the converter of its mapping reads together with the others.
-const fn part(name: &'static str) -> Key {
-    key(name, Conversion::Part)
+const fn read_by_parent(name: &'static str) -> Key {
+    key(name, Conversion::ReadByParent)
 }
 
+/// The top level of the file.
 pub(super) static TOP: Section = Section {
     prefix: Some(""),
     special_keys: &[
@@ -93,25 +95,26 @@ static BGP: Section = Section {
 };
 
 /// The `--peerAddress` peer. Its port is read together with the address.
-pub(super) static SINGLE_PEER: Section = Section { prefix: Some("bgpPeerConfig."), special_keys: &[part("port")] };
+pub(super) static SINGLE_PEER: Section =
+    Section { prefix: Some("bgpPeerConfig."), special_keys: &[read_by_parent("port")] };
 
 /// The keys of a listed peer. They are read together to build one peer.
 pub(super) static PEER: Section = Section {
     prefix: None,
     special_keys: &[
-        part("address"),
-        part("port"),
-        part("interface"),
-        part("as"),
-        part("password"),
-        part("multiHop"),
-        part("mpbgpNexthop"),
-        part("mpbgpIPv4"),
-        part("mpbgpIPv6"),
-        part("bfdEnabled"),
-        part("bfdReceiveInterval"),
-        part("bfdTransmitInterval"),
-        part("bfdDetectMultiplier"),
+        read_by_parent("address"),
+        read_by_parent("port"),
+        read_by_parent("interface"),
+        read_by_parent("as"),
+        read_by_parent("password"),
+        read_by_parent("multiHop"),
+        read_by_parent("mpbgpNexthop"),
+        read_by_parent("mpbgpIPv4"),
+        read_by_parent("mpbgpIPv6"),
+        read_by_parent("bfdEnabled"),
+        read_by_parent("bfdReceiveInterval"),
+        read_by_parent("bfdTransmitInterval"),
+        read_by_parent("bfdDetectMultiplier"),
     ],
 };
 
@@ -119,19 +122,25 @@ pub(super) static PEER: Section = Section {
 pub(super) static BALANCER: Section = Section {
     prefix: None,
     special_keys: &[
-        part("name"),
-        part("type"),
-        part("port"),
-        part("ports"),
-        part("bindToVip"),
-        part("backends"),
-        part("backendPort"),
-        part("forwardingMethod"),
+        read_by_parent("name"),
+        read_by_parent("type"),
+        read_by_parent("port"),
+        read_by_parent("ports"),
+        read_by_parent("bindToVip"),
+        read_by_parent("backends"),
+        read_by_parent("backendPort"),
+        read_by_parent("forwardingMethod"),
     ],
 };
 
 /// The keys of a backend. Early releases wrote `rawURL` and `parsedURL` alongside `url`.
 pub(super) static BACKEND: Section = Section {
     prefix: None,
-    special_keys: &[part("address"), part("port"), part("url"), part("rawURL"), part("parsedURL")],
+    special_keys: &[
+        read_by_parent("address"),
+        read_by_parent("port"),
+        read_by_parent("url"),
+        read_by_parent("rawURL"),
+        read_by_parent("parsedURL"),
+    ],
 };

@@ -6,22 +6,23 @@ use std::net::SocketAddr;
 use secrecy::SecretString;
 
 use super::keys::{self, PEER};
-use super::{convert_section, normalize_bool, parse_bool, scalar, text};
+use super::{convert_section, lookup_scalar, lookup_text, normalize_bool, parse_bool};
+use crate::settings::bfd::{self, ParsedBfd};
 use crate::settings::file::place::Source;
 use crate::settings::file::tree::Node;
 use crate::settings::file::{FileOptions, FilePeer, Place};
 use crate::settings::mpbgp::{Key, MpBgp};
 use crate::settings::options::PEER_ADDRESS;
-use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address};
-use crate::settings::quoting::Quoting;
+use crate::settings::peer::{BGP_PORT, asn, parse_address};
+use crate::settings::quoting::{Quoting, before_colon};
 use crate::settings::scalar::{decimal, is_interface_name};
-use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, bfd, password_rules};
+use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, password_rules};
 
 /// Converts the `--peerAddress` peer, appending its port to the address.
 pub(super) fn convert_single_peer(value: &Node, file: &Source, options: &mut FileOptions) {
     convert_section(value, &keys::SINGLE_PEER, file, options);
-    let Some((address, node)) = scalar(value, "address") else { return };
-    let Some((port, port_node)) = scalar(value, "port") else { return };
+    let Some((address, node)) = lookup_scalar(value, "address") else { return };
+    let Some((port, port_node)) = lookup_scalar(value, "port") else { return };
 
     // A port in the address takes precedence.
     let Some((ip, BGP_PORT)) = parse_address(address) else { return };
@@ -30,6 +31,7 @@ pub(super) fn convert_single_peer(value: &Node, file: &Source, options: &mut Fil
         options.warn(&file.place(port_node), "is invalid (not shown), so port 179 is used; expected 1 to 65535");
         return;
     };
+    // Zero is Go's value for an unset field.
     let address = SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
     options.set(&PEER_ADDRESS, address.to_string(), file.place(node));
 }
@@ -83,7 +85,7 @@ impl PeerReader<'_> {
 
     /// Parses the value of `key`. An invalid one is not quoted, because it may be a misplaced password.
     fn read<T>(&mut self, key: &str, parse: impl Fn(&str) -> Option<T>, expected: &str) -> Option<T> {
-        let (text, node) = scalar(self.node, key)?;
+        let (text, node) = lookup_scalar(self.node, key)?;
         let value = parse(text);
         if value.is_none() {
             self.options.error(&self.place(node), format!("is invalid (not shown); {expected}"));
@@ -93,13 +95,13 @@ impl PeerReader<'_> {
 
     /// The peer's address or interface, and the port that is written with the address or else the default one.
     fn read_host(&mut self) -> Option<(PeerHost, u16)> {
-        if let Some((address, node)) = scalar(self.node, "address") {
+        if let Some((address, node)) = lookup_scalar(self.node, "address") {
             let Some((ip, port)) = parse_address(address) else {
                 return self.reject(node, "is not an IP address (not shown); host names are not supported");
             };
             return Some((PeerHost::Address(ip), port));
         }
-        let Some((name, node)) = scalar(self.node, "interface") else {
+        let Some((name, node)) = lookup_scalar(self.node, "interface") else {
             let text = "has no address; give the peer's IP address, or the interface of an unnumbered peer";
             return self.reject(self.node, text);
         };
@@ -111,8 +113,8 @@ impl PeerReader<'_> {
 
     fn read_asn(&mut self, host: Option<&PeerHost>) -> Option<u32> {
         // Zero is Go's value for an unset field.
-        let configured = scalar(self.node, "as").filter(|(text, _)| *text != "0");
-        let Some((text, node)) = configured else {
+        let as_number = lookup_scalar(self.node, "as").filter(|(text, _)| *text != "0");
+        let Some((text, node)) = as_number else {
             // Only an unnumbered peer may omit its AS.
             if matches!(host, Some(PeerHost::Address(_))) {
                 return self.reject(self.node, "has no as; expected the peer's AS number, 1 to 4294967295");
@@ -126,7 +128,7 @@ impl PeerReader<'_> {
     }
 
     fn read_password(&mut self) -> Option<SecretString> {
-        let (text, node) = scalar(self.node, "password")?;
+        let (text, node) = lookup_scalar(self.node, "password")?;
         match password_rules(text.as_bytes()) {
             Ok(()) => Some(text.into()),
             Err(reason) => self.reject(node, reason),
@@ -136,7 +138,7 @@ impl PeerReader<'_> {
     fn read_mpbgp(&mut self) -> MpBgp {
         let mut mpbgp = MpBgp::default();
         for (name, key) in [("mpbgpNexthop", Key::NextHop), ("mpbgpIPv4", Key::Ipv4), ("mpbgpIPv6", Key::Ipv6)] {
-            let Some((text, node)) = scalar(self.node, name) else { continue };
+            let Some((text, node)) = lookup_scalar(self.node, name) else { continue };
             if let Err(reason) = mpbgp.set(key, text) {
                 self.options.error(&self.place(node), format!("{text:?} {reason}"));
             }
@@ -146,19 +148,19 @@ impl PeerReader<'_> {
 
     /// Joins the BFD keys in the syntax of `--bgppeers`, so that one parser validates both.
     fn read_bfd(&mut self) -> Option<BfdSettings> {
-        let (enabled, node) = scalar(self.node, "bfdEnabled")?;
+        let (enabled, node) = lookup_scalar(self.node, "bfdEnabled")?;
         let enabled = normalize_bool(enabled);
         let keys = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"];
         // Zero is Go's value for an unset field.
-        let timers = keys.map(|key| text(self.node, key).trim_start_matches('0')).join(";");
+        let timers = keys.map(|key| lookup_text(self.node, key).trim_start_matches('0')).join(";");
 
         let place = self.place(node);
         match bfd::parse(&format!("{enabled};{timers}"), Quoting::Allowed) {
-            Ok((bfd, notes)) => {
-                for note in notes {
-                    self.options.warn(&place, note);
+            Ok(ParsedBfd { settings, warnings }) => {
+                for warning in warnings {
+                    self.options.warn(&place, warning);
                 }
-                bfd
+                settings
             }
             Err(errors) => {
                 for error in errors {
