@@ -1,4 +1,4 @@
-//! The testbed's own Kubernetes client.
+//! The testbed's own Kubernetes client. It sends untyped JSON to API paths, and shares no code with vipcast.
 
 mod lease;
 mod metrics;
@@ -26,15 +26,20 @@ pub const LEASE_EVENTS: &str = "/api/v1/namespaces/kube-system/events";
 pub const NODES: &str = "/api/v1/nodes";
 /// The control-plane Lease of both kube-vip and vipcast.
 pub const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/plndr-cp-lock";
-const NOT_FOUND: u16 = 404;
-/// The HTTP status for creating an object that exists.
-pub(super) const CONFLICT: u16 = 409;
 /// The timeout of each step of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write is retried while etcd is unavailable.
 const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The user in vipcast's client certificate.
 pub const VIPCAST_USER: &str = "vipcast";
+
+pub(super) const OK: u16 = 200;
+pub(super) const CREATED: u16 = 201;
+const ACCEPTED: u16 = 202;
+const NOT_FOUND: u16 = 404;
+/// The HTTP status for creating an object that exists.
+pub(super) const CONFLICT: u16 = 409;
+const INTERNAL_SERVER_ERROR: u16 = 500;
 
 /// A client for one API server and user.
 #[derive(Debug, Clone)]
@@ -79,7 +84,8 @@ impl Api {
         let server = self.server.strip_prefix("https://").unwrap_or(&self.server);
         let server = server.parse().with_context(|| format!("{server} is not an address with a port"))?;
         let https = HttpsClient { host: &self.host, server, ca: &self.ca, client: Some(&self.client) };
-        https.send(method, path, content_type, &body.map(Value::to_string).unwrap_or_default(), TIMEOUT)
+        let body = body.map(Value::to_string).unwrap_or_default();
+        https.send(method, path, content_type, &body, TIMEOUT)
     }
 
     /// Creates an object, unless it already exists.
@@ -105,16 +111,17 @@ impl Api {
     fn write(&self, method: &str, path: &str, body: Option<&Value>, already_done: u16) -> Result<()> {
         wait::until(&format!("{method} {path}"), WRITE_RETRY_TIMEOUT, || {
             let (code, response) = self.request(method, path, body)?;
-            if matches!(code, 200..=202) || code == already_done {
+            if matches!(code, OK | CREATED | ACCEPTED) || code == already_done {
                 return Ok(());
             }
 
             let summary = format!("{code} {response}");
             // The API server passes etcd's gRPC status on only as text in its message.
-            let is_etcd_unavailable = code == 500 && summary.contains("code = Unavailable");
+            let is_etcd_unavailable = code == INTERNAL_SERVER_ERROR && summary.contains("code = Unavailable");
             if is_etcd_unavailable {
                 bail!(summary);
             }
+            // Any other error ends the retries at once.
             Err(Fatal(summary).into())
         })
     }
@@ -151,7 +158,7 @@ impl Api {
     /// If the request fails.
     pub fn lease_at(&self, path: &str) -> Result<Option<Lease>> {
         let (code, response) = self.request("GET", path, None)?;
-        ensure!(matches!(code, 200 | NOT_FOUND), "GET {path}: {code} {response}");
+        ensure!(matches!(code, OK | NOT_FOUND), "GET {path}: {code} {response}");
         if code == NOT_FOUND {
             return Ok(None);
         }
@@ -165,7 +172,7 @@ impl Api {
     pub fn patch(&self, path: &str, patch: &Value) -> Result<()> {
         let (code, response) =
             self.send_with_content_type("application/json-patch+json", "PATCH", path, Some(patch))?;
-        ensure!(code == 200, "PATCH {path}: {code} {response}");
+        ensure!(code == OK, "PATCH {path}: {code} {response}");
         Ok(())
     }
 
@@ -175,7 +182,7 @@ impl Api {
     /// If the server rejects the request.
     pub fn merge(&self, path: &str, patch: &Value) -> Result<()> {
         let (code, response) = self.request("PATCH", path, Some(patch))?;
-        ensure!(code == 200, "PATCH {path}: {code} {response}");
+        ensure!(code == OK, "PATCH {path}: {code} {response}");
         Ok(())
     }
 
@@ -187,7 +194,7 @@ impl Api {
         let path = format!("{}?fieldManager=testbed&force=true", object_path(object)?);
         let (code, response) =
             self.send_with_content_type("application/apply-patch+yaml", "PATCH", &path, Some(object))?;
-        ensure!(matches!(code, 200 | 201), "PATCH {path}: {code} {response}");
+        ensure!(matches!(code, OK | CREATED), "PATCH {path}: {code} {response}");
         Ok(())
     }
 
@@ -197,7 +204,7 @@ impl Api {
     /// If the request fails.
     pub fn list(&self, path: &str) -> Result<Vec<Value>> {
         let (code, list) = self.request("GET", path, None)?;
-        ensure!(code == 200, "GET {path}: {code} {list}");
+        ensure!(code == OK, "GET {path}: {code} {list}");
         Ok(list.items_at("/items").to_vec())
     }
 }

@@ -1,11 +1,12 @@
 //! A kube-apiserver on a node.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::api::OK;
 use super::https::HttpsClient;
 use super::pki::{KeyPairFiles, Pki};
 use crate::host::Host;
@@ -15,6 +16,8 @@ use crate::wait;
 
 /// The API server's port. It listens on all of its node's addresses, including the VIP.
 pub const PORT: u16 = 6443;
+/// The timeout of each step of a request for `/readyz`.
+const READYZ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Records when an API server's `/readyz` first succeeds.
 #[derive(Debug)]
@@ -38,13 +41,16 @@ pub struct ApiServer {
     host: Host,
     /// The address that the server advertises in the `kubernetes` Service.
     address: Ipv4Addr,
-    certificate: KeyPairFiles,
+    /// The serving certificate and its key.
+    key_pair: KeyPairFiles,
     /// The value of `--etcd-servers`.
     etcd: String,
-    /// The path of the CA certificate. The next two fields are the paths of the key pair for service account tokens.
-    ca: String,
-    service_account_key: String,
-    service_account_public: String,
+    /// The CA certificate.
+    ca: PathBuf,
+    /// The private key that signs service account tokens.
+    service_account_key: PathBuf,
+    /// The public key that verifies them.
+    service_account_public: PathBuf,
     /// [`PORT`], unless [`ApiServer::listen_at`] has changed it.
     port: u16,
     /// `None` after [`ApiServer::kill`].
@@ -63,11 +69,11 @@ impl ApiServer {
         let mut server = Self {
             host: host.clone(),
             address,
-            certificate: pki.api_server(host.name(), address, endpoint)?,
+            key_pair: pki.api_server(host.name(), address, endpoint)?,
             etcd: etcd.to_owned(),
-            ca: pki.ca.display().to_string(),
-            service_account_key: pki.service_account_key.display().to_string(),
-            service_account_public: pki.service_account_public.display().to_string(),
+            ca: pki.ca.clone(),
+            service_account_key: pki.service_account_key.clone(),
+            service_account_public: pki.service_account_public.clone(),
             port: PORT,
             process: None,
             extra_flags: Vec::new(),
@@ -82,11 +88,11 @@ impl ApiServer {
                 format!("--etcd-servers={}", self.etcd),
                 format!("--advertise-address={}", self.address),
                 format!("--secure-port={}", self.port),
-                format!("--client-ca-file={}", self.ca),
-                format!("--tls-cert-file={}", self.certificate.certificate.display()),
-                format!("--tls-private-key-file={}", self.certificate.key.display()),
-                format!("--service-account-key-file={}", self.service_account_public),
-                format!("--service-account-signing-key-file={}", self.service_account_key),
+                format!("--client-ca-file={}", self.ca.display()),
+                format!("--tls-cert-file={}", self.key_pair.certificate.display()),
+                format!("--tls-private-key-file={}", self.key_pair.key.display()),
+                format!("--service-account-key-file={}", self.service_account_public.display()),
+                format!("--service-account-signing-key-file={}", self.service_account_key.display()),
                 format!("--cert-dir={}", self.host.file("certs").display()),
                 "--service-account-issuer=https://kubernetes.default.svc.cluster.local".to_owned(),
                 "--service-cluster-ip-range=10.96.0.0/16,fd00:96::/112".to_owned(),
@@ -110,9 +116,9 @@ impl ApiServer {
         wait::until(&format!("the API server on {} to be ready", self.host.name()), within, || {
             self.process()?.alive()?;
             let server = (self.address, self.port).into();
-            let https = HttpsClient { host: &self.host, server, ca: Path::new(&self.ca), client: None };
-            let response = https.send("GET", "/readyz", "", "", Duration::from_secs(2))?;
-            ensure!(response == (200, "ok".to_owned()), "{response:?}");
+            let https = HttpsClient { host: &self.host, server, ca: &self.ca, client: None };
+            let response = https.send("GET", "/readyz", "", "", READYZ_TIMEOUT)?;
+            ensure!(response == (OK, "ok".to_owned()), "{response:?}");
             Ok(())
         })
     }
@@ -126,7 +132,8 @@ impl ApiServer {
         let script = format!(
             "until curl -s --max-time 0.5 --cacert {} https://{}:{PORT}/readyz | grep -qx ok; do sleep 0.01; done; \
              cut -d' ' -f1 /proc/uptime",
-            self.ca, self.address
+            self.ca.display(),
+            self.address
         );
         let process = self.host.spawn("readyz", Path::new("/bin/sh"), |command| {
             command.args(["-c", &script]);
@@ -176,6 +183,7 @@ impl ApiServer {
 
     /// Kills the server.
     pub fn kill(&mut self) {
+        // Dropping a process kills it.
         self.process = None;
     }
 
@@ -188,7 +196,8 @@ impl ApiServer {
         if self.port != PORT {
             return self.listen_at(PORT);
         }
-        if self.process.as_ref().is_some_and(|process| process.alive().is_ok()) {
+        let is_running = self.process.as_ref().is_some_and(|process| process.alive().is_ok());
+        if is_running {
             return Ok(());
         }
         self.launch()

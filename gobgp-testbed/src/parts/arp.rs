@@ -17,14 +17,17 @@ pub use packet::{Kind, Packet};
 /// The address of Service `number`. It is on the data network, but outside the nodes' subnet.
 #[must_use]
 pub fn address(number: u32) -> Ipv4Addr {
-    const PER_SUBNET: u32 = 250;
+    // The Services take the host numbers 1 to 250 of each /24 that follows the nodes' own.
+    const SERVICES_PER_SUBNET: u32 = 250;
+    const SUBNET_SIZE: u32 = 256;
 
-    let subnet = 1 + number / PER_SUBNET;
-    let host = number % PER_SUBNET;
-    Ipv4Addr::from_bits(Net::Data.v4(1).to_bits() + 256 * subnet + host)
+    let subnet = 1 + number / SERVICES_PER_SUBNET;
+    let host_number = 1 + number % SERVICES_PER_SUBNET;
+    let node_subnet = Net::Data.v4(0).to_bits();
+    Ipv4Addr::from_bits(node_subnet + subnet * SUBNET_SIZE + host_number)
 }
 
-/// Creates Service `number` with a ready endpoint.
+/// Creates Service `number` at its [`address`], with one ready endpoint.
 ///
 /// # Errors
 /// If the API server rejects the request.

@@ -2,7 +2,7 @@
 
 mod bgp;
 mod datagram;
-mod headers;
+pub(super) mod headers;
 mod pcap;
 
 use std::net::IpAddr;

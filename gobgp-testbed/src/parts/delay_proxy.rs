@@ -80,39 +80,69 @@ pub fn helper(control_file: &str) -> Result<()> {
     Ok(())
 }
 
-/// Connects to the client's original destination and forwards its requests, noting when each response is due.
-fn forward(mut client: TcpStream, control_file: &Path) -> Result<()> {
-    let target = SockRef::from(&client).original_dst_v4()?;
+/// When the response to a connection's pending request may be forwarded. It is empty while no request is pending.
+#[derive(Clone, Default)]
+struct ResponseDeadline(Arc<Mutex<Option<Duration>>>);
+
+impl ResponseDeadline {
+    /// Starts the delay, unless it is running. A request may arrive in several segments, and only the first counts.
+    fn start(&self, delay: Duration) {
+        let mut deadline = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if deadline.is_none() {
+            *deadline = Some(clock::now() + delay);
+        }
+    }
+
+    fn take(&self) -> Option<Duration> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+/// Connects to the server that the client wanted to reach before nftables redirected it.
+fn connect_to_original_destination(client: &TcpStream) -> Result<TcpStream> {
+    let destination = SockRef::from(client).original_dst_v4()?;
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_mark(MARK)?;
-    socket.connect(&target)?;
-    let mut server = TcpStream::from(socket);
+    socket.connect(&destination)?;
+    Ok(socket.into())
+}
+
+/// Proxies one connection, with a thread for each direction.
+fn forward(client: TcpStream, control_file: &Path) -> Result<()> {
+    let server = connect_to_original_destination(&client)?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
 
-    // When the response to the pending request may be forwarded. `None` while no request is pending.
-    let release_at = Arc::new(Mutex::new(None));
+    let deadline = ResponseDeadline::default();
     let from_server = server.try_clone()?;
     let to_client = client.try_clone()?;
-    let shared_release_at = Arc::clone(&release_at);
+    let shared_deadline = deadline.clone();
     // This thread ends when the connection closes.
-    thread::spawn(move || drop(forward_responses(from_server, to_client, &shared_release_at)));
+    thread::spawn(move || drop(forward_responses(from_server, to_client, &shared_deadline)));
+    forward_requests(client, server, &deadline, control_file)
+}
 
+/// Forwards the client's data at once, and notes when each response is due.
+fn forward_requests(
+    mut client: TcpStream,
+    mut server: TcpStream,
+    deadline: &ResponseDeadline,
+    control_file: &Path,
+) -> Result<()> {
     let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let length = client.read(&mut buffer)?;
         if length == 0 {
             return Ok(server.shutdown(Shutdown::Write)?);
         }
-        let delay = Duration::from_millis(fs::read_to_string(control_file)?.parse()?);
-        // A request may arrive in several segments. The delay starts at the first.
-        release_at.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| clock::now() + delay);
+        let delay_millis = fs::read_to_string(control_file)?.parse()?;
+        deadline.start(Duration::from_millis(delay_millis));
         server.write_all(buffer.get(..length).unwrap_or_default())?;
     }
 }
 
 /// Forwards the server's data, delaying the start of each response until it is due.
-fn forward_responses(mut server: TcpStream, mut client: TcpStream, release_at: &Mutex<Option<Duration>>) -> Result<()> {
+fn forward_responses(mut server: TcpStream, mut client: TcpStream, deadline: &ResponseDeadline) -> Result<()> {
     let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let length = server.read(&mut buffer)?;
@@ -120,9 +150,8 @@ fn forward_responses(mut server: TcpStream, mut client: TcpStream, release_at: &
             return Ok(client.shutdown(Shutdown::Both)?);
         }
         // Data that answers no pending request, such as the rest of a response, is not delayed.
-        let deadline = release_at.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(deadline) = deadline {
-            sleep(deadline.saturating_sub(clock::now()));
+        if let Some(due_at) = deadline.take() {
+            sleep(due_at.saturating_sub(clock::now()));
         }
         client.write_all(buffer.get(..length).unwrap_or_default())?;
     }

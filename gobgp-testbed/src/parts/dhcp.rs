@@ -97,8 +97,9 @@ impl Server {
 /// Waits until a new host can use its link-local address, which DHCPv6 clients and servers need.
 pub(crate) fn wait_link_local(host: &Host) -> Result<()> {
     wait::until(&format!("a link-local address on {}", host.name()), TIMEOUT, || {
-        let usable = host.ip(&format!("-6 address show dev {} scope link -tentative", Net::Data.device()))?;
-        ensure!(usable.contains("fe80:"), "the address is missing or tentative");
+        // `-tentative` omits an address whose duplicate address detection is still running.
+        let addresses = host.ip(&format!("-6 address show dev {} scope link -tentative", Net::Data.device()))?;
+        ensure!(addresses.contains("fe80:"), "the address is missing or tentative");
         Ok(())
     })
 }

@@ -1,6 +1,8 @@
 //! Pods, an egress Service and a server behind the router, for the egress scenarios and benchmark.
+//!
+//! With egress, the connections that a Service's pods open leave the cluster with the Service's VIP as their source.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +25,10 @@ pub const EGRESS: &str = "kube-vip.io/egress";
 pub const ALL_NODES: &str = "vipcast.io/egress-all-nodes";
 /// The host number of the Service's addresses on the data network, in ARP mode.
 const ARP_VIP_HOST: u8 = 76;
+// The Service's addresses in BGP mode, which are outside all of the lab's subnets.
+const BGP_VIP4: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
+const BGP_VIP6: Ipv6Addr = Ipv6Addr::new(0xfd90, 0, 0, 0, 0, 0, 0, 1);
+/// How long [`wait_sources`] waits for each address family.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the nodes announce the Service.
@@ -64,7 +70,7 @@ impl EgressFixture {
         cluster.api(1)?.grant_events()?;
         let vips = match mode {
             AnnounceMode::Arp => [Net::Data.v4(ARP_VIP_HOST).into(), Net::Data.v6(ARP_VIP_HOST).into()],
-            AnnounceMode::Bgp => ["10.90.0.1".parse()?, "fd90::1".parse()?],
+            AnnounceMode::Bgp => [BGP_VIP4.into(), BGP_VIP6.into()],
         };
         let source_server = SourceServer::start(&cluster.site.lab.client)?;
         Ok(Self { network: PodNetwork::start(cluster)?, source_server, vips, mode, router })
@@ -79,8 +85,10 @@ impl EgressFixture {
             AnnounceMode::Arp => cluster.lan_spec(number, Net::Data.device())?,
             AnnounceMode::Bgp => cluster.spec(number, &[&self.router])?.switch("servicesElection"),
         };
-        // kube-proxy may start later than vipcast, which would move the address.
-        Ok(spec.without("address").without("controlplane").switch("services").flag("kubeProxyHealthAddress", "off"))
+        // The node serves Services instead of a control-plane VIP.
+        let spec = spec.without("address").without("controlplane").switch("services");
+        // kube-proxy may start later than vipcast, whose health check would then move the address.
+        Ok(spec.flag("kubeProxyHealthAddress", "off"))
     }
 
     /// Starts vipcast on a node.

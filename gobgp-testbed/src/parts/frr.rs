@@ -23,9 +23,11 @@ use crate::wait;
 
 /// Where Debian installs the daemons.
 const PROGRAMS: &str = "/usr/lib/frr";
+/// How long a daemon may take to create its socket.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The directory for sockets, configuration and PID files. FRR's user owns it, because the daemons drop privileges.
-fn directory(host: &Host) -> PathBuf {
+pub(super) fn directory(host: &Host) -> PathBuf {
     host.file("frr")
 }
 
@@ -78,7 +80,7 @@ fn spawn_daemon(host: &Host, name: &str, extra_args: &[&str]) -> Result<Process>
 }
 
 fn wait_for_socket(daemon: &Process, socket: &Path) -> Result<()> {
-    wait::until("a daemon's socket", Duration::from_secs(10), || {
+    wait::until("a daemon's socket", START_TIMEOUT, || {
         daemon.alive()?;
         ensure!(socket.exists(), "{} does not exist", socket.display());
         Ok(())
@@ -120,8 +122,14 @@ fn query_neighbors(host: &Host) -> Result<Value> {
 
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     let output = query_neighbors(host)?;
-    let peers = output.as_object().into_iter().flatten().filter(|(_, peer)| peer.is_object());
-    peers.map(|(address, peer)| parse_session(address, peer)).collect()
+    let mut sessions = Vec::new();
+    for (name, entry) in output.as_object().into_iter().flatten() {
+        // Only the objects describe neighbors.
+        if entry.is_object() {
+            sessions.push(parse_session(name, entry)?);
+        }
+    }
+    Ok(sessions)
 }
 
 /// The number of times that the session was established and dropped.
@@ -135,20 +143,20 @@ pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
 
 /// The address of the neighbor that FRR lists under `name`.
 ///
-/// An unnumbered neighbor is named after its interface, and `discovered` is its address. Until FRR has discovered one,
+/// An unnumbered neighbor is named after its interface, and has a `discovered_address`. Until FRR has discovered one,
 /// this returns the unspecified address, which matches no peer.
-fn parse_peer_address(name: &str, discovered: &str) -> Result<IpAddr> {
+fn parse_peer_address(name: &str, discovered_address: &str) -> Result<IpAddr> {
     if let Ok(address) = name.parse() {
         return Ok(address);
     }
-    if discovered == "none" {
+    if discovered_address == "none" {
         return Ok(Ipv6Addr::UNSPECIFIED.into());
     }
-    Ok(discovered.parse()?)
+    Ok(discovered_address.parse()?)
 }
 
-fn parse_session(address: &str, peer: &Value) -> Result<Session> {
-    let peer_address = parse_peer_address(address, peer.text_at("/bgpNeighborAddr"));
+fn parse_session(name: &str, peer: &Value) -> Result<Session> {
+    let peer_address = parse_peer_address(name, peer.text_at("/bgpNeighborAddr"));
     let state = peer.text_at("/bgpState");
     let mut reasons = vec![
         peer.text_at("/lastResetDueTo"),
@@ -157,7 +165,7 @@ fn parse_session(address: &str, peer: &Value) -> Result<Session> {
     ];
     reasons.retain(|reason| !reason.is_empty());
     Ok(Session {
-        peer: peer_address.with_context(|| format!("vtysh printed the peer {address:?}"))?,
+        peer: peer_address.with_context(|| format!("vtysh printed the peer {name:?}"))?,
         established: state == "Established",
         state: state.to_owned(),
         last_error: reasons.join(", "),
@@ -171,13 +179,14 @@ pub(super) fn bfd_sessions(host: &Host) -> Result<Vec<bfd::Session>> {
 
 fn parse_bfd_session(entry: &Value) -> Result<bfd::Session> {
     // RFC 5880 §6.8.4 and §6.8.7: the slower side determines each interval.
-    let interval = bfd_field(entry, "transmit-interval")?.max(bfd_field(entry, "remote-receive-interval")?);
-    let receive_interval = bfd_field(entry, "receive-interval")?.max(bfd_field(entry, "remote-transmit-interval")?);
+    let transmit_millis = bfd_field(entry, "transmit-interval")?.max(bfd_field(entry, "remote-receive-interval")?);
+    let receive_millis = bfd_field(entry, "receive-interval")?.max(bfd_field(entry, "remote-transmit-interval")?);
+    let peer_multiplier = bfd_field(entry, "remote-detect-multiplier")?;
     Ok(bfd::Session {
         peer: entry.text_at("/peer").parse().with_context(|| format!("a BFD session without peer: {entry}"))?,
         state: entry.text_at("/status").to_owned(),
-        interval: Duration::from_millis(interval),
-        detection_time: Duration::from_millis(receive_interval * bfd_field(entry, "remote-detect-multiplier")?),
+        interval: Duration::from_millis(transmit_millis),
+        detection_time: Duration::from_millis(receive_millis * peer_multiplier),
     })
 }
 

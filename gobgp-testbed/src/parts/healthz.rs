@@ -22,11 +22,11 @@ pub const PORT: u16 = 8080;
 /// The line that the helper prints for each connection.
 const CONNECTION_LINE: &str = "connection";
 /// The start of the line that it prints for each response.
-const RESPONSE_PREFIX: &str = "answer";
+const RESPONSE_PREFIX: &str = "response";
 /// How often a hanging request checks the control file.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The response to send.
+/// How the server responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Response {
     /// Status 200.
@@ -121,58 +121,56 @@ pub fn helper(control_file: &str) -> Result<()> {
 
 /// Answers the requests on one connection until the client closes it.
 fn serve(stream: &TcpStream, control_file: &Path) -> Result<()> {
-    let mut lines = BufReader::new(stream).lines();
-    loop {
-        // Skip to the empty line that ends the headers. Requests have no body.
-        loop {
-            let Some(line) = lines.next() else { return Ok(()) };
-            if line?.is_empty() {
-                break;
-            }
+    for line in BufReader::new(stream).lines() {
+        // Requests have no body, so each ends with the empty line after its headers.
+        if !line?.is_empty() {
+            continue;
         }
 
-        let Reply { status, body } = wait_reply(control_file)?;
+        let HttpResponse { status, body } = wait_response(control_file)?;
         println!("{RESPONSE_PREFIX} {status}");
         let length = body.len();
+        // Clients follow `Location` only in a redirect, so every response can have it.
         write!(
             &*stream,
             "HTTP/1.1 {status}\r\nLocation: http://127.0.0.1:{PORT}/\r\nContent-Length: {length}\r\n\r\n{body}"
         )?;
     }
+    Ok(())
 }
 
-/// An HTTP response.
-struct Reply {
+/// The status line and body that a [`Response`] setting produces.
+struct HttpResponse {
     status: &'static str,
     body: &'static str,
 }
 
-impl Reply {
+impl HttpResponse {
     const HEALTHY: Self = Self { status: "200 OK", body: "ok" };
     const UNHEALTHY: Self =
         Self { status: "500 Internal Server Error", body: "[+]ping ok\n[-]etcd failed: reason withheld\n" };
     const REDIRECT: Self = Self { status: "302 Found", body: "" };
 }
 
-/// The reply that the control file selects. Blocks while that is [`Response::Hang`].
-fn wait_reply(control_file: &Path) -> Result<Reply> {
+/// The response that the control file selects. Blocks while that is [`Response::Hang`].
+fn wait_response(control_file: &Path) -> Result<HttpResponse> {
     loop {
         let name = fs::read_to_string(control_file)?;
         let response = Response::ALL.into_iter().find(|response| response.as_str() == name);
         match response.with_context(|| format!("unknown response {name:?}"))? {
-            Response::Healthy => return Ok(Reply::HEALTHY),
-            Response::Unhealthy => return Ok(Reply::UNHEALTHY),
-            Response::Redirect => return Ok(Reply::REDIRECT),
-            Response::Flapping => return Ok(random_reply()),
+            Response::Healthy => return Ok(HttpResponse::HEALTHY),
+            Response::Unhealthy => return Ok(HttpResponse::UNHEALTHY),
+            Response::Redirect => return Ok(HttpResponse::REDIRECT),
+            Response::Flapping => return Ok(random_response()),
             Response::Hang => thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
 /// Healthy or unhealthy, equally often.
-fn random_reply() -> Reply {
-    static REPLY_COUNT: AtomicU64 = AtomicU64::new(0);
+fn random_response() -> HttpResponse {
+    static RESPONSE_COUNT: AtomicU64 = AtomicU64::new(0);
     // The process ID gives each node another sequence.
-    let seed = REPLY_COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
-    if Random::new(seed).below(2) == 0 { Reply::HEALTHY } else { Reply::UNHEALTHY }
+    let seed = RESPONSE_COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
+    if Random::new(seed).below(2) == 0 { HttpResponse::HEALTHY } else { HttpResponse::UNHEALTHY }
 }

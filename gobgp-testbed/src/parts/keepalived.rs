@@ -1,7 +1,6 @@
 //! Runs keepalived (VRRP) for comparison.
 
 use std::net::IpAddr;
-use std::path::Path;
 
 use anyhow::Result;
 
@@ -9,6 +8,11 @@ use crate::host::Host;
 use crate::lab::Net;
 use crate::paths;
 use crate::process::Process;
+
+/// The ID of the VRRP group. Any value works, as long as all nodes have the same.
+const VIRTUAL_ROUTER_ID: u8 = 51;
+/// A node's VRRP priority is this plus its number, so that no two nodes tie.
+const BASE_PRIORITY: u8 = 100;
 
 /// Starts keepalived on node `number`, without preemption. `interval` is the advertisement interval in seconds.
 ///
@@ -18,7 +22,8 @@ pub fn start(node: &Host, number: u8, address: IpAddr, interval: &str) -> Result
     let program = paths::debian("/usr/sbin/keepalived", "keepalived")?;
     let file = node.file("keepalived.conf");
     let device = Net::Data.device();
-    let priority = 100 + number;
+    let priority = BASE_PRIORITY + number;
+    // keepalived applies `nopreempt` only to an instance that starts as BACKUP.
     let text = format!(
         "\
 global_defs {{
@@ -28,7 +33,7 @@ vrrp_instance vip {{
   state BACKUP
   nopreempt
   interface {device}
-  virtual_router_id 51
+  virtual_router_id {VIRTUAL_ROUTER_ID}
   priority {priority}
   advert_int {interval}
   virtual_ipaddress {{
@@ -45,7 +50,7 @@ vrrp_instance vip {{
     let _ = std::fs::remove_file(&pid_file);
     let _ = std::fs::remove_file(&vrrp_pid_file);
 
-    let process = node.spawn("keepalived", Path::new(&program), |command| {
+    let process = node.spawn("keepalived", &program, |command| {
         command.args(["--dont-fork", "--log-console", "--vrrp", "--use-file"]).arg(&file);
         command.arg("--pid").arg(&pid_file).arg("--vrrp_pid").arg(&vrrp_pid_file);
     })?;

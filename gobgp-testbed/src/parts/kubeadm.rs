@@ -4,11 +4,12 @@
 //! default-deny firewall of docs/examples/firewall.nft. There is no cluster DNS, because the testbed has no CoreDNS
 //! image.
 
-use std::collections::BTreeSet;
+mod checks;
+
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::apiserver;
@@ -23,8 +24,9 @@ use crate::site::{Site, step};
 /// How long Kubernetes may take to start or stop a pod on a busy machine.
 pub const POD_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Prints a Node's name and addresses on one line.
-const ADDRESS_FORMAT: &str = r#"jsonpath='{.metadata.name}: {.status.addresses[*].address}{"\n"}'"#;
+// The nodes' numbers in the lab.
+const CONTROL_PLANE: u8 = 1;
+const WORKER: u8 = 2;
 
 /// A running cluster. Dropping it stops both nodes and removes the pod network.
 #[derive(Debug)]
@@ -59,9 +61,9 @@ impl Kubeadm {
     fn boot(site: &mut Site) -> Result<Self> {
         paths::debian(CNI_PLUGINS, "containernetworking-plugins")?;
         let firewall = repository_file("docs/examples/firewall.nft")?;
-        let hosts = [site.node(1)?.clone(), site.node(2)?.clone()];
-        let control_plane = Self::boot_node(site, 1, &firewall)?;
-        let worker = Self::boot_node(site, 2, &firewall)?;
+        let hosts = [site.node(CONTROL_PLANE)?.clone(), site.node(WORKER)?.clone()];
+        let control_plane = Self::boot_node(site, CONTROL_PLANE, &firewall)?;
+        let worker = Self::boot_node(site, WORKER, &firewall)?;
         let cluster = Self { control_plane, worker, hosts };
 
         let images = [node::kubernetes_images_with_iptables, node::vipcast_image, node::busybox_image];
@@ -69,6 +71,7 @@ impl Kubeadm {
         Ok(cluster)
     }
 
+    /// Starts a node with Debian's default hosts file, the CNI plugins and this nftables ruleset.
     fn boot_node(site: &mut Site, number: u8, firewall: &str) -> Result<Node> {
         let ipv6_hosts = "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
         let node = site.full_node(number, &format!("127.0.1.1 n{number}\n{ipv6_hosts}"))?;
@@ -98,20 +101,11 @@ impl Kubeadm {
         self.record_node_addresses()
     }
 
-    /// Appends every change of a Node's addresses to a file, for [`Kubeadm::expect_own_node_addresses`].
-    fn record_node_addresses(&self) -> Result<()> {
-        // The watch bypasses the VIP, so it continues while vipcast restarts.
-        let server = SocketAddr::new(node_address(1), apiserver::PORT);
-        let watch = format!("kubectl --server https://{server} get nodes --watch -o {ADDRESS_FORMAT}");
-        // The watch runs in the background. If it ends early, the extra line makes the later comparison fail.
-        self.control_plane.run(&format!("({watch} || true; echo the watch ended) >node-addresses 2>&1 &")).map(drop)
-    }
-
     /// Gives each node a bridge for its pod subnet, and the other node a route to it.
     fn install_pod_network(&self) -> Result<()> {
         let [control_plane_host, worker_host] = &self.hosts;
-        self.install_pod_subnet(1, &self.control_plane, worker_host)?;
-        self.install_pod_subnet(2, &self.worker, control_plane_host)?;
+        self.install_pod_subnet(CONTROL_PLANE, &self.control_plane, worker_host)?;
+        self.install_pod_subnet(WORKER, &self.worker, control_plane_host)?;
         self.wait("wait nodes --all --for=condition=Ready")?;
         self.wait("-n kube-system rollout status daemonset kube-proxy")
     }
@@ -174,49 +168,6 @@ impl Kubeadm {
             ]},
         }))?;
         self.wait(&format!("wait pod/{name} --for=condition=Ready"))
-    }
-
-    /// Checks that each Node has only had its own address since `kubeadm init`.
-    ///
-    /// # Errors
-    /// If a Node had any other address.
-    pub fn expect_own_node_addresses(&self) -> Result<()> {
-        let history = self.control_plane.run("cat node-addresses")?;
-        let recorded_lines: BTreeSet<&str> = history.lines().collect();
-        // In `ADDRESS_FORMAT`, the name is followed by the InternalIP and the host name.
-        let expected = [1, 2].map(|number| format!("n{number}: {} n{number}", node_address(number)));
-        ensure!(
-            recorded_lines.iter().eq(&expected),
-            "expected the Node addresses {expected:?}, saw {recorded_lines:?}"
-        );
-        Ok(())
-    }
-
-    /// Every line above the info level in the logs of the running vipcast containers.
-    ///
-    /// # Errors
-    /// If the number of running containers is not `pods`, or one of them has restarted.
-    pub fn vipcast_warnings(&self, pods: usize) -> Result<BTreeSet<String>> {
-        // Prints the log file of each running vipcast container. The file is named after its restart count.
-        let list_log_files = "for id in $(ctr -n k8s.io tasks list -q); do
-            find /var/log/containers -name \"kube-vip*-$id.log\" -printf '%l\\n'
-        done";
-
-        let mut container_count = 0;
-        let mut warnings = BTreeSet::new();
-        for node in self.nodes() {
-            for file in node.run(list_log_files)?.lines() {
-                let log = node.run(&format!("cat {file}"))?;
-                ensure!(file.ends_with("/0.log"), "a vipcast container has restarted: {file}");
-                ensure!(!log.is_empty(), "{file} is empty");
-                for line in log.lines().filter(|line| !line.contains(" INFO ")) {
-                    warnings.insert(format!("{file}: {line}"));
-                }
-                container_count += 1;
-            }
-        }
-        ensure!(container_count == pods, "expected {pods} vipcast containers, found {container_count}");
-        Ok(warnings)
     }
 }
 

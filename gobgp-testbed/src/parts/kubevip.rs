@@ -1,6 +1,7 @@
 //! Runs kube-vip, and builds the environment that configures both it and vipcast.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -53,6 +54,7 @@ pub fn arp_environment(cluster: &Cluster, number: u8) -> Result<Environment> {
 /// # Errors
 /// If there is no such node.
 pub fn bgp_environment(cluster: &Cluster, number: u8, router: &Router) -> Result<Environment> {
+    // The syntax is `address:AS:password:multihop`.
     let peers = format!("{}:{}::false", router.kind().address(), router.asn());
     let mut environment = prepare_node(cluster, number)?;
     environment.extend(lease_variables(Timing::SLOW));
@@ -82,7 +84,7 @@ fn create_home(node: &Host, kubeconfig: &Path) -> Result<PathBuf> {
 pub(crate) fn control_plane_variables(number: u8, kubeconfig: &Path) -> Environment {
     vec![
         variable("port", apiserver::PORT),
-        variable("vip_subnet", 32),
+        variable("vip_subnet", Ipv4Addr::BITS),
         variable("cp_enable", "true"),
         variable("cp_namespace", "kube-system"),
         variable("vip_leaderelection", "true"),

@@ -17,7 +17,7 @@ const RESPONSE_SIZE: usize = 256;
 /// The size of each write in a bulk transfer.
 const BULK_SIZE: usize = 256 * 1024;
 /// The stack size of a server thread. It is small, because each of thousands of connections has its own thread.
-const STACK_SIZE: usize = 64 * 1024;
+const SERVER_STACK_SIZE: usize = 64 * 1024;
 /// The stack size of a client thread, of which there are few.
 const CLIENT_STACK_SIZE: usize = 512 * 1024;
 /// What [`idle_clients`] prints after the number of connections, once all of them are open.
@@ -32,7 +32,7 @@ const BULK_REQUEST: u8 = b'!';
 pub fn server(port: u16) -> Result<()> {
     for stream in TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?.incoming() {
         let Ok(stream) = stream else { continue };
-        thread::Builder::new().stack_size(STACK_SIZE).spawn(move || serve(stream))?;
+        thread::Builder::new().stack_size(SERVER_STACK_SIZE).spawn(move || serve(stream))?;
     }
     Ok(())
 }
@@ -44,6 +44,7 @@ fn serve(mut stream: TcpStream) {
     while stream.read_exact(&mut request).is_ok() {
         if request.first() == Some(&BULK_REQUEST) {
             let zeros = vec![0; BULK_SIZE];
+            // The transfer ends only when the client disconnects.
             while stream.write_all(&zeros).is_ok() {}
         }
         if stream.write_all(&[0; RESPONSE_SIZE]).is_err() {
@@ -95,8 +96,8 @@ pub fn client(kind: &str, port: u16, count: usize, duration: Duration) -> Result
         let mut clients = Vec::new();
         for number in 0..count {
             let builder = thread::Builder::new().stack_size(CLIENT_STACK_SIZE);
-            let client =
-                builder.spawn_scoped(scope, move || generate(workload, server_address(number, port)?, end, total))?;
+            let target = server_address(number, port)?;
+            let client = builder.spawn_scoped(scope, move || generate(workload, target, end, total))?;
             clients.push(client);
         }
         for client in clients {
@@ -132,7 +133,7 @@ fn generate(workload: Workload, target: SocketAddr, end: Duration, total: &Atomi
             stream.write_all(&[BULK_REQUEST; REQUEST_SIZE])?;
             let mut buffer = vec![0; BULK_SIZE];
             while clock::now() < end {
-                // The kernel discards the data.
+                // With `MSG_TRUNC`, the kernel discards the data instead of copying it.
                 let (_, length) = recv(&stream, &mut buffer, RecvFlags::TRUNC)?;
                 total.fetch_add(u64::try_from(length)?, Ordering::Relaxed);
             }

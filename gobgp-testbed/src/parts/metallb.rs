@@ -19,19 +19,23 @@ pub use single_service::{prepare, start};
 
 /// The namespace of MetalLB's objects.
 pub const NAMESPACE: &str = "metallb-system";
+/// The API version of all of MetalLB's kinds except BGPPeer, which alone has a second one.
+const API_VERSION: &str = "metallb.io/v1beta1";
+const BGP_PEER_API_VERSION: &str = "metallb.io/v1beta2";
+/// The value of the label `app` on the speakers' Pods.
+const SPEAKER_APP: &str = "metallb";
 
 /// One of MetalLB's configuration objects.
 #[must_use]
 pub fn object(kind: &str, name: &str, spec: Value) -> Value {
-    // Only BGPPeer has a second version.
-    let version = if kind == "BGPPeer" { "metallb.io/v1beta2" } else { "metallb.io/v1beta1" };
+    let version = if kind == "BGPPeer" { BGP_PEER_API_VERSION } else { API_VERSION };
     json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": NAMESPACE}, "spec": spec})
 }
 
 /// The API path of a resource such as `ipaddresspools`. Not for BGPPeers, which have another version.
 #[must_use]
 pub fn collection(resource: &str) -> String {
-    format!("/apis/metallb.io/v1beta1/namespaces/{NAMESPACE}/{resource}")
+    format!("/apis/{API_VERSION}/namespaces/{NAMESPACE}/{resource}")
 }
 
 /// The status that a kubelet would write for a running pod on the host network of node `number`.
@@ -46,8 +50,12 @@ fn spawn_speaker(cluster: &Cluster, number: u8) -> Result<Process> {
     let node = cluster.site.node(number)?;
     let kubeconfig = cluster.admin_kubeconfig(number)?;
     node.spawn("metallb", &paths::cached("metallb-speaker")?, |command| {
-        command.arg("--port=0").env("KUBECONFIG", kubeconfig).env("METALLB_NAMESPACE", NAMESPACE);
-        command.env("METALLB_NODE_NAME", node.name()).env("METALLB_POD_NAME", format!("speaker-{}", node.name()));
-        command.env("METALLB_ML_BIND_ADDR", node_address(number).to_string()).env("METALLB_ML_LABELS", "app=metallb");
+        command.arg("--port=0");
+        command.env("KUBECONFIG", kubeconfig);
+        command.env("METALLB_NAMESPACE", NAMESPACE);
+        command.env("METALLB_NODE_NAME", node.name());
+        command.env("METALLB_POD_NAME", format!("speaker-{}", node.name()));
+        command.env("METALLB_ML_BIND_ADDR", node_address(number).to_string());
+        command.env("METALLB_ML_LABELS", format!("app={SPEAKER_APP}"));
     })
 }

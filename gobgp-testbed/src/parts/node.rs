@@ -36,18 +36,19 @@ impl Node {
     ///
     /// # Errors
     /// If containerd is missing or does not start.
-    pub fn start(host: &Host, names: &str) -> Result<Self> {
+    pub fn start(host: &Host, hosts_lines: &str) -> Result<Self> {
         let dir = host.file(DIRECTORY);
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }
         fs::create_dir_all(&dir)?;
 
-        fs::write(dir.join("hosts"), format!("127.0.0.1 localhost\n{names}"))?;
+        fs::write(dir.join("hosts"), format!("127.0.0.1 localhost\n{hosts_lines}"))?;
         fs::write(dir.join("node.sh"), include_str!("node.sh"))?;
         fs::write(dir.join("systemctl"), include_str!("systemctl.sh"))?;
         fs::set_permissions(dir.join("systemctl"), Permissions::from_mode(0o755))?;
 
+        // The node's commands find the stand-in `systemctl` first, and then the programs under test.
         let kubernetes = paths::cached("kubernetes")?;
         let vipcast = paths::vipcast()?;
         let kubernetes_dir = kubernetes.parent().unwrap_or(Path::new("/")).display();

@@ -52,15 +52,25 @@ fn render_config(conf: &RouterConfig, socket: &str) -> String {
         return format!("socket \"{socket}\"\n{text}");
     }
 
+    // The router installs no kernel routes, and accepts next hops that it reaches only through the default route.
     let mut text = format!(
-        "AS {asn}\nrouter-id {id}\nsocket \"{socket}\"\nlisten on 0.0.0.0 port {port}\nlisten on :: port {port}\n\
-         fib-update no\nnexthop qualify via default\nholdtime {hold}\n{evaluate}",
+        r#"AS {asn}
+router-id {id}
+socket "{socket}"
+listen on 0.0.0.0 port {port}
+listen on :: port {port}
+fib-update no
+nexthop qualify via default
+holdtime {hold}
+"#,
         asn = conf.asn,
         id = conf.router_id,
         port = conf.port,
         hold = conf.hold,
-        evaluate = if conf.multipath { "rde evaluate all\n" } else { "" },
     );
+    if conf.multipath {
+        text.push_str("rde evaluate all\n");
+    }
     if conf.neighbors.iter().any(|neighbor| neighbor.dial) {
         text.push_str("connect-retry 1\n");
     }
@@ -82,6 +92,7 @@ fn render_neighbor(conf: &RouterConfig, neighbor: &Neighbor) -> String {
         text.push_str(" passive\n");
     }
     for (family, name) in [(Family::V4, "IPv4"), (Family::V6, "IPv6")] {
+        // A family is turned off explicitly, because OpenBGPD enables that of the session by default.
         let safi = if neighbor.carries(family) { "unicast" } else { "none" };
         let _ = writeln!(text, " announce {name} {safi}");
     }
@@ -98,8 +109,10 @@ fn render_neighbor(conf: &RouterConfig, neighbor: &Neighbor) -> String {
     text + "}\n"
 }
 
+/// Runs `bgpctl` and returns its output.
 pub(super) fn bgpctl(host: &Host, args: &[&str]) -> Result<String> {
-    capture(Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?).arg("-s").arg(control_socket(host)).args(args))
+    let mut command = Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?);
+    capture(command.arg("-s").arg(control_socket(host)).args(args))
 }
 
 fn query(host: &Host, args: &[&str]) -> Result<Value> {

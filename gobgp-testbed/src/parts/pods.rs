@@ -138,6 +138,7 @@ impl PodNetwork {
         let file = host.file("cni.json");
         fs::write(&file, config.to_string())?;
 
+        // As a container runtime does, pass the command in the environment and the configuration on standard input.
         let plugin = paths::debian(CNI_PLUGINS, "containernetworking-plugins")?.join("bridge");
         let mut command = cluster.site.node(node)?.command(plugin);
         command.envs([
@@ -147,7 +148,8 @@ impl PodNetwork {
             ("CNI_CONTAINERID", host.name()),
         ]);
         command.env("CNI_NETNS", format!("/run/netns/{}", host.namespace()));
-        capture(command.stdin(File::open(file)?))?;
+        command.stdin(File::open(file)?);
+        capture(&mut command)?;
         Ok(Pod { host, addresses: [ipv4, ipv6], node })
     }
 }
@@ -185,6 +187,7 @@ pub fn set_not_ready_endpoints(service: &Service, port: u16, pods: &[&Pod]) -> R
     set_endpoints(service, port, pods, not_ready_on)
 }
 
+/// Writes one EndpointSlice per family. `endpoint_on` gives the conditions of a pod on the named node.
 fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], endpoint_on: fn(&str) -> Endpoint<'_>) -> Result<()> {
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
     let endpoints: Vec<_> = nodes.iter().map(|node| endpoint_on(node)).collect();

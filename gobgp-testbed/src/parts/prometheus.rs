@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::vipcast::METRICS_PORT;
 use crate::host::{Host, capture};
+use crate::json::Lookup as _;
 use crate::process::Process;
 use crate::{paths, wait};
 
@@ -97,8 +98,8 @@ impl Prometheus {
         let query = format!("query={expression}");
         let output = self.host.exec("curl", &["--silent", "--show-error", "--data-urlencode", &query, &url])?;
         let response: Value = serde_json::from_str(&output).with_context(|| output.clone())?;
-        ensure!(response.pointer("/status") == Some(&"success".into()), "{expression}: {output}");
-        Ok(response.pointer("/data/result").and_then(Value::as_array).cloned().unwrap_or_default())
+        ensure!(response.text_at("/status") == "success", "{expression}: {output}");
+        Ok(response.items_at("/data/result").to_vec())
     }
 
     /// The firing alerts.

@@ -34,25 +34,27 @@ pub fn manifest_command(arguments: &[&str], vip: IpAddr) -> Result<String> {
 fn find_and_adapt_command(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
     // Join the lines of each command.
     let text = text.replace("\\\n", " ").replace("&&\n", "&& ").replace("|\n", "| ");
-    let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let tokens = lines.find(|tokens| {
-        let is_manifest_command = tokens.starts_with(&["vipcast", "manifest"]);
-        is_manifest_command && arguments.iter().all(|argument| tokens.contains(argument))
-    })?;
+    let command = text.lines().find(|line| is_manifest_command_with(line, arguments))?;
 
     let mut adapted_tokens = Vec::new();
     let mut previous = "";
-    for token in tokens {
+    for token in command.split_whitespace() {
         adapted_tokens.push(adapt_value(previous, token, vip));
         previous = token;
     }
     Some(adapted_tokens.join(" "))
 }
 
-/// Replaces the value of a flag that depends on the network.
+fn is_manifest_command_with(line: &str, arguments: &[&str]) -> bool {
+    let tokens: Vec<&str> = line.split_whitespace().collect();
+    tokens.starts_with(&["vipcast", "manifest"]) && arguments.iter().all(|argument| tokens.contains(argument))
+}
+
+/// Replaces the value of a flag that depends on the network. Any other token stays as it is.
 fn adapt_value(flag: &str, value: &str, vip: IpAddr) -> String {
     match flag {
         "--vip" | "--address" => vip.to_string(),
+        // The loopback interface exists everywhere, while the name of a LAN interface is only an example.
         "--interface" if value != "lo" => Net::Data.device().to_owned(),
         "--bgppeers" => format!("{}:{}", ROUTER.address(), ROUTER.asn()),
         _ => value.to_owned(),

@@ -46,9 +46,9 @@ impl Responders {
     pub fn watch(site: &mut Site, addresses: Vec<Ipv4Addr>) -> Result<Self> {
         let observer = Observer::start(&site.host("observer", OBSERVER_HOST)?, OBSERVER_HOST)?;
         let samples = Arc::default();
-        let shared = Arc::downgrade(&samples);
+        let weak_samples = Arc::downgrade(&samples);
         let thread = thread::spawn(move || {
-            if let Err(error) = record(&observer, &addresses, &shared) {
+            if let Err(error) = record(&observer, &addresses, &weak_samples) {
                 println!("    the ARP observer failed: {error:#}");
             }
         });
@@ -63,7 +63,8 @@ impl Responders {
         ensure!(!self.thread.is_finished(), "the ARP observer has stopped");
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         let start = samples.partition_point(|sample| sample.at < from);
-        Ok(samples.split_at(start).1.to_vec())
+        let (_, recent_samples) = samples.split_at(start);
+        Ok(recent_samples.to_vec())
     }
 }
 
@@ -104,16 +105,16 @@ mod tests {
 
     #[test]
     fn longest_run_ignores_other_addresses() {
-        let one = Ipv4Addr::new(10, 0, 0, 1);
-        let other = Ipv4Addr::new(10, 0, 0, 2);
+        let vip = Ipv4Addr::new(10, 0, 0, 1);
+        let other_vip = Ipv4Addr::new(10, 0, 0, 2);
         let replies: [(Ipv4Addr, &[u8]); 6] =
-            [(one, &[1, 2]), (other, &[3]), (one, &[1, 2]), (one, &[2]), (one, &[2, 3]), (other, &[1, 3])];
+            [(vip, &[1, 2]), (other_vip, &[3]), (vip, &[1, 2]), (vip, &[2]), (vip, &[2, 3]), (other_vip, &[1, 3])];
         let mut samples = Vec::new();
         for (secs, (address, nodes)) in (0..).zip(replies) {
             samples.push(Sample { at: Duration::from_secs(secs), address, nodes: nodes.iter().copied().collect() });
         }
 
-        let dual = |address| longest(&samples, address, |sample| sample.nodes.len() > 1).as_secs();
-        assert_eq!([dual(one), dual(other)], [2, 0]);
+        let dual_ownership_secs = |address| longest(&samples, address, |sample| sample.nodes.len() > 1).as_secs();
+        assert_eq!([dual_ownership_secs(vip), dual_ownership_secs(other_vip)], [2, 0]);
     }
 }

@@ -24,6 +24,10 @@ pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The receive buffer of [`Listener::with_small_buffer`], in bytes.
 const SMALL_RECEIVE_BUFFER: usize = 1024;
 const LISTEN_BACKLOG: i32 = 64;
+/// The shortest read timeout, because a timeout of zero would mean no timeout.
+const MIN_READ_TIMEOUT: Duration = Duration::from_millis(1);
+/// The most that one read takes from the socket, in bytes.
+const READ_SIZE: usize = 64 * 1024;
 
 /// A listening socket that accepts vipcast's connections.
 #[derive(Debug)]
@@ -67,8 +71,8 @@ impl Listener {
     /// # Errors
     /// If the wait times out.
     pub fn accept(&self, within: Duration) -> Result<Session> {
-        // On Linux the read timeout also applies to accept. Zero would disable it.
-        self.socket.set_read_timeout(Some(within.max(Duration::from_millis(1))))?;
+        // On Linux the read timeout also applies to accept.
+        self.socket.set_read_timeout(Some(within.max(MIN_READ_TIMEOUT)))?;
         let (stream, _) = self.socket.accept().with_context(|| format!("no connection within {within:.1?}"))?;
         Ok(Session { stream: stream.into(), buffer: Vec::new(), received_at: clock::now() })
     }
@@ -168,6 +172,7 @@ impl Session {
     /// # Errors
     /// If `SO_LINGER` cannot be set.
     pub fn reset(self) -> Result<()> {
+        // With a linger time of zero, dropping the socket sends RST instead of FIN.
         Ok(SockRef::from(&self.stream).set_linger(Some(Duration::ZERO))?)
     }
 
@@ -188,8 +193,8 @@ impl Session {
                 return Ok(Event::Timeout);
             }
 
-            self.stream.set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
-            let mut chunk = [0; 65536];
+            self.stream.set_read_timeout(Some(remaining.max(MIN_READ_TIMEOUT)))?;
+            let mut chunk = [0; READ_SIZE];
             match self.stream.read(&mut chunk) {
                 Ok(0) if self.buffer.is_empty() => return Ok(Event::End(End::Closed)),
                 Ok(0) => bail!("the connection closed in the middle of a message: {:02x?}", self.buffer),
@@ -197,6 +202,7 @@ impl Session {
                     self.received_at = clock::now();
                     self.buffer.extend(chunk.iter().take(length));
                 }
+                // After a timeout or a signal, the next iteration checks the remaining time.
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ok(Event::End(End::Reset)),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::api::{Api, CONFLICT};
+use super::api::{Api, CONFLICT, CREATED, OK};
 use crate::json::Lookup as _;
 use crate::wait;
 
@@ -64,7 +64,7 @@ impl Service {
     /// # Errors
     /// If the API server rejects the request.
     pub fn create(api: &Api, name: &str, annotations: &[(&str, &str)], spec: &Value) -> Result<Self> {
-        let annotations: Value = annotations.iter().map(|(key, value)| ((*key).to_owned(), json!(value))).collect();
+        let annotations: Value = annotations.iter().copied().collect();
         let mut full_spec = json!({
             "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "selector": {"app": name},
             "ports": [{"name": "http", "protocol": "TCP", "port": 80}],
@@ -87,6 +87,11 @@ impl Service {
 
     fn path(&self) -> String {
         format!("{SERVICES}/{}", self.name)
+    }
+
+    /// The object name of one of the Service's EndpointSlices. Callers identify a slice only by this suffix.
+    fn slice_name(&self, suffix: &str) -> String {
+        format!("{}-{suffix}", self.name)
     }
 
     /// Applies a merge patch, in which null deletes a field.
@@ -135,11 +140,13 @@ impl Service {
     ) -> Result<()> {
         let mut items = Vec::new();
         for (index, &Endpoint { node, ready, serving }) in endpoints.iter().enumerate() {
-            let conditions = json!({"ready": ready, "serving": serving, "terminating": serving && !ready});
+            // Only a terminating endpoint can be serving without being ready.
+            let terminating = serving && !ready;
+            let conditions = json!({"ready": ready, "serving": serving, "terminating": terminating});
             items.push(json!({"addresses": [address(index)], "nodeName": node, "conditions": conditions}));
         }
 
-        let name = format!("{}-{slice}", self.name);
+        let name = self.slice_name(slice);
         let labels = json!({"kubernetes.io/service-name": self.name});
         // Only an IPv6 address has a colon.
         let family = if address(0).contains(':') { "IPv6" } else { "IPv4" };
@@ -155,10 +162,10 @@ impl Service {
         let (code, response) = self.api.request("POST", SLICES, Some(slice))?;
         if code == CONFLICT {
             let (code, response) = self.api.request("PATCH", &format!("{SLICES}/{name}"), Some(slice))?;
-            ensure!(code == 200, "PATCH {name}: {code} {response}");
+            ensure!(code == OK, "PATCH {name}: {code} {response}");
             return Ok(());
         }
-        ensure!(code == 201, "POST {name}: {code} {response}");
+        ensure!(code == CREATED, "POST {name}: {code} {response}");
         Ok(())
     }
 
@@ -167,7 +174,7 @@ impl Service {
     /// # Errors
     /// If the API server rejects the request.
     pub fn delete_endpoints(&self, slice: &str) -> Result<()> {
-        self.api.delete(&format!("{SLICES}/{}-{slice}", self.name))
+        self.api.delete(&format!("{SLICES}/{}", self.slice_name(slice)))
     }
 
     /// Deletes the Service.
@@ -184,7 +191,7 @@ impl Service {
     /// If the Service does not exist.
     pub fn object(&self) -> Result<Value> {
         let (code, object) = self.api.request("GET", &self.path(), None)?;
-        ensure!(code == 200, "GET {}: {code} {object}", self.name);
+        ensure!(code == OK, "GET {}: {code} {object}", self.name);
         Ok(object)
     }
 

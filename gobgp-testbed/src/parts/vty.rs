@@ -7,24 +7,28 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::frr;
 use crate::host::Host;
 
 /// The read timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The status of a command that succeeded.
+const CMD_SUCCESS: u8 = 0;
 
 /// Runs commands in order, in enable mode, and returns their output.
 pub(super) fn execute(host: &Host, daemon: &str, commands: &[&str]) -> Result<String> {
-    let socket = host.file("frr").join(format!("{daemon}.vty"));
+    let socket = frr::directory(host).join(format!("{daemon}.vty"));
     let mut stream = UnixStream::connect(&socket)
         .with_context(|| format!("failed to connect to {daemon} at {}", socket.display()))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
 
     let mut output = String::new();
     for command in ["enable"].iter().chain(commands) {
+        // A zero byte ends the command.
         stream.write_all(format!("{command}\0").as_bytes())?;
         let (text, status) =
             read_response(&mut stream).with_context(|| format!("{daemon} did not respond to {command:?}"))?;
-        ensure!(status == 0, "{daemon} rejected {command:?} ({status}): {text}");
+        ensure!(status == CMD_SUCCESS, "{daemon} rejected {command:?} ({status}): {text}");
         output += &text;
     }
     Ok(output)

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use crate::clock;
+use crate::json::Lookup as _;
 
 /// A Lease as returned by the API server.
 #[derive(Debug, Clone, PartialEq)]
@@ -15,11 +16,12 @@ impl Lease {
     /// The holder, or an empty string if the Lease is released.
     #[must_use]
     pub fn holder(&self) -> &str {
-        self.0.pointer("/spec/holderIdentity").and_then(Value::as_str).unwrap_or_default()
+        self.0.text_at("/spec/holderIdentity")
     }
 
     /// The number of the node that holds the Lease. Fails if it is released or its holder is not a node.
     pub(crate) fn holder_node(&self) -> Result<u8> {
+        // A node uses its name, such as `n2`, as its identity.
         let number = self.holder().strip_prefix('n').and_then(|number| number.parse().ok());
         number.with_context(|| format!("the Lease is held by {:?}", self.holder()))
     }
@@ -29,7 +31,7 @@ impl Lease {
         Ok(clock::wall().saturating_sub(self.time("acquireTime")?))
     }
 
-    /// `acquireTime` or `renewTime`, since the Unix epoch.
+    /// The value of `acquireTime` or `renewTime`, since the Unix epoch.
     ///
     /// # Errors
     /// If the field is missing.
@@ -44,7 +46,7 @@ impl Lease {
         self.0.pointer("/spec/leaseTransitions").and_then(Value::as_u64).unwrap_or(0)
     }
 
-    /// The time of the last renewal, on the testbed's clock.
+    /// The time of the last renewal, on the clock of [`clock::now`]. For wall-clock time, use [`Lease::time`].
     ///
     /// # Errors
     /// If it was never renewed.

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use anyhow::{Result, ensure};
 
-use super::Api;
+use super::{Api, OK};
 
 impl Api {
     /// The number of requests that this server has handled, including its own loopback requests but not readiness
@@ -30,7 +30,7 @@ impl Api {
 
     fn sum_series<T: FromStr + Sum>(&self, is_selected: impl Fn(&str) -> bool) -> Result<T> {
         let (code, text) = self.send("GET", "/metrics", None)?;
-        ensure!(code == 200, "GET /metrics: {code}");
+        ensure!(code == OK, "GET /metrics: {code}");
         let series = text.lines().filter(|line| is_selected(line));
         Ok(series.filter_map(parse_value).sum())
     }

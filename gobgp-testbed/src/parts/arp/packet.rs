@@ -11,8 +11,12 @@ const ETH_P_ARP: u16 = 0x0806;
 const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
 /// The length of an ARP packet for Ethernet and IPv4 (RFC 826).
 pub(super) const PACKET_LEN: usize = 28;
+// The low octets of the operation codes. Their high octets are zero.
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
+const MAC_LEN: u8 = 6;
+/// The first octet of the lab's MAC addresses.
+const LOCALLY_ADMINISTERED: u8 = 2;
 
 /// An ARP packet from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,22 +43,29 @@ pub(super) fn encode_request(host_number: u8, target: Ipv4Addr) -> Vec<u8> {
     // The lab derives a host's MAC address from its network and number.
     let sender_ip = Net::Data.v4(host_number).octets();
     let [_, network, ..] = sender_ip;
-    let sender_mac = [2, 0, 0, 0, network, host_number];
+    let sender_mac = [LOCALLY_ADMINISTERED, 0, 0, 0, network, host_number];
     let target_mac = [0; 6];
     [&HEADER[..], &[0, REQUEST], &sender_mac, &sender_ip, &target_mac, &target.octets()].concat()
 }
 
 /// Returns `None` for ordinary requests, and for packets that are not from a node.
 pub(super) fn decode(bytes: [u8; PACKET_LEN]) -> Option<Packet> {
-    let (&[_, operation], rest) = bytes.get(HEADER.len()..)?.split_first_chunk::<2>()?;
+    // After the header follow the operation, the sender's MAC and IP address, and the target's.
+    let body = bytes.get(HEADER.len()..)?;
+    let (&[_, operation], rest) = body.split_first_chunk::<2>()?;
     let (sender_mac, rest) = rest.split_first_chunk::<6>()?;
     let sender = Ipv4Addr::from(*rest.first_chunk::<4>()?);
     let target = Ipv4Addr::from(*rest.last_chunk::<4>()?);
-    let kind = match operation {
-        _ if sender == target => Kind::Announcement(sender),
-        REQUEST if sender.is_unspecified() => Kind::Probe(target),
-        REPLY => Kind::Reply(sender),
-        _ => return None,
+
+    // RFC 5227 §2.3 and §2.1.1: an announcement is about the sender's own address, and a probe has no sender address.
+    let kind = if sender == target {
+        Kind::Announcement(sender)
+    } else if operation == REQUEST && sender.is_unspecified() {
+        Kind::Probe(target)
+    } else if operation == REPLY {
+        Kind::Reply(sender)
+    } else {
+        return None;
     };
 
     // The last octet of a MAC address is the host number.
@@ -62,7 +73,7 @@ pub(super) fn decode(bytes: [u8; PACKET_LEN]) -> Option<Packet> {
     Some(Packet { node, kind })
 }
 
-/// The `sockaddr_ll` for broadcasting ARP on a link.
+/// The `sockaddr_ll` for broadcasting ARP on the link with this index.
 #[expect(unsafe_code, reason = "socket2 does not support sockaddr_ll")]
 pub(super) fn broadcast_address(index: u32) -> SockAddr {
     const AF_PACKET: u16 = 17;
@@ -71,8 +82,10 @@ pub(super) fn broadcast_address(index: u32) -> SockAddr {
     let family = AF_PACKET.to_ne_bytes();
     let protocol = ETH_P_ARP.to_be_bytes();
     let index = index.to_ne_bytes();
-    // The index is followed by the unused hardware and packet types, the address length, and the padded address.
-    let bytes = [&family[..], &protocol, &index, &[0, 0, 0, 6], &[0xff; 6], &[0; 2]].concat();
+    let hardware_and_packet_type = [0; 3];
+    // The field for the address has eight octets.
+    let padded_broadcast_mac = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0];
+    let bytes = [&family[..], &protocol, &index, &hardware_and_packet_type, &[MAC_LEN], &padded_broadcast_mac].concat();
 
     let mut storage = SockAddrStorage::zeroed();
     // SAFETY: the storage is larger than a `sockaddr_ll`, and any bytes are valid in it.

@@ -38,7 +38,8 @@ pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<BgpPath>> {
         let value = value.trim();
         // The origin is the first attribute of every BGP route.
         if name == "BGP.origin" {
-            paths.push(BgpPath { best: is_best, ..path_without_attributes(prefix, Origin::from_name(value)?) });
+            let origin = Origin::from_name(value)?;
+            paths.push(BgpPath { best: is_best, ..path_without_attributes(prefix, origin) });
         }
         if let Some(path) = paths.last_mut() {
             apply_attribute(path, name, value).with_context(|| format!("birdc printed {line:?}"))?;
@@ -105,15 +106,20 @@ pub(super) fn parse_session_marker(output: &str, peer: IpAddr) -> Result<String>
             heading = Some(line);
         }
         if line.trim() == format!("Neighbor address: {peer}") {
-            // peer0 BGP --- up 16:04:12.345 Established
             let heading = heading.context("a neighbor without its protocol")?;
-            // BIRD converts the time for each query, so its milliseconds vary. Only the tenths are kept.
-            let (start, rest) = heading.split_once('.').context("a heading without a time")?;
-            let (fraction, state) = rest.split_once(' ').unwrap_or((rest, ""));
-            return Ok(format!("{start}.{fraction:.1} {state}"));
+            return truncate_time_to_tenths(heading);
         }
     }
     bail!("BIRD has no neighbor {peer}: {output}")
+}
+
+/// Shortens the time in a heading such as `peer0 BGP --- up 16:04:12.345 Established`.
+///
+/// BIRD converts the time anew for each query, so its milliseconds vary even if the session is unchanged.
+fn truncate_time_to_tenths(heading: &str) -> Result<String> {
+    let (up_to_seconds, rest) = heading.split_once('.').context("a heading without a time")?;
+    let (fraction, state) = rest.split_once(' ').unwrap_or((rest, ""));
+    Ok(format!("{up_to_seconds}.{fraction:.1} {state}"))
 }
 
 /// Parses the output of `show protocols all`, in which a session's state precedes its neighbor's address.
@@ -179,19 +185,24 @@ mod tests {
             \tBGP.large_community: (65000, 1, 2)\n\
             \x20                    unicast [peer0 10:11:20.1] (100) [AS65000i]\n\tvia 10.77.0.11 on data0\n\
             \tType: BGP univ\n\tBGP.origin: IGP\n\tBGP.as_path: 65000\n\tBGP.next_hop: 10.77.0.11\n\tBGP.local_pref: 100\n";
-        let path = |last: u8, med, communities: &[&str], best| BgpPath {
+        let other_path = BgpPath {
             prefix: "10.88.0.40/32".to_owned(),
-            next_hop: IpAddr::from([10, 77, 0, last]),
+            next_hop: IpAddr::from([10, 77, 0, 11]),
             as_path: vec![65000],
             origin: Origin::Igp,
-            med,
+            med: None,
             local_pref: Some(100),
-            communities: communities.iter().map(|&community| community.to_owned()).collect(),
-            best,
+            communities: BTreeSet::new(),
+            best: false,
         };
-        let all = ["65000:1", "65000:1:2", "65000:2", "rt:65000:1"];
-        let expected = vec![path(12, Some(7), &all, true), path(11, None, &[], false)];
-        assert_eq!(parse_paths(output, "10.88.0.40/32").unwrap(), expected);
+        let best_path = BgpPath {
+            next_hop: IpAddr::from([10, 77, 0, 12]),
+            med: Some(7),
+            communities: ["65000:1", "65000:1:2", "65000:2", "rt:65000:1"].map(str::to_owned).into(),
+            best: true,
+            ..other_path.clone()
+        };
+        assert_eq!(parse_paths(output, "10.88.0.40/32").unwrap(), [best_path, other_path]);
     }
 
     #[test]

@@ -17,6 +17,10 @@ const TYPE_OFFSET: usize = 18;
 /// The message type of KEEPALIVE.
 const KEEPALIVE: u8 = 4;
 
+// The type codes of the multiprotocol attributes (RFC 4760 §3 and §4).
+const MP_REACH: u8 = 14;
+const MP_UNREACH: u8 = 15;
+
 /// TCP sequence numbers wrap, so a distance of this much or more is negative.
 const HALF_SEQUENCE_SPACE: usize = 1 << 31;
 
@@ -38,7 +42,7 @@ struct Direction {
 /// The state of one direction: the bytes of an incomplete message, and the next sequence number.
 #[derive(Debug)]
 struct Stream {
-    next: u32,
+    next_sequence: u32,
     buffer: Vec<u8>,
 }
 
@@ -56,7 +60,8 @@ impl Reassembler {
 
         stream.append(sequence, data);
         while let Some(message) = stream.take_message() {
-            self.events.push(event(classify(message.get(TYPE_OFFSET..).unwrap_or_default())));
+            let type_and_body = message.get(TYPE_OFFSET..).unwrap_or_default();
+            self.events.push(event(classify(type_and_body)));
             self.messages.push(CapturedMessage { at, from: from.ip(), to: to.ip(), bytes: message });
         }
 
@@ -70,18 +75,19 @@ impl Reassembler {
 
 impl Stream {
     const fn starting_at(sequence: u32) -> Self {
-        Self { next: sequence, buffer: Vec::new() }
+        Self { next_sequence: sequence, buffer: Vec::new() }
     }
 
     /// Appends a segment's payload. Skips retransmitted data, and gives up on data that tcpdump missed.
     fn append(&mut self, sequence: u32, data: &[u8]) {
-        let overlap = usize::try_from(self.next.wrapping_sub(sequence)).unwrap_or(usize::MAX);
+        // How far the segment starts before the first byte that the stream lacks.
+        let overlap = usize::try_from(self.next_sequence.wrapping_sub(sequence)).unwrap_or(usize::MAX);
         // A negative overlap is a gap, after which the stream continues with this segment.
-        let retransmitted = if overlap < HALF_SEQUENCE_SPACE { overlap } else { 0 };
-        let new = data.get(retransmitted..).unwrap_or_default();
-        if !new.is_empty() {
-            self.next = sequence.wrapping_add(u32::try_from(data.len()).unwrap_or(0));
-            self.buffer.extend(new);
+        let retransmitted_len = if overlap < HALF_SEQUENCE_SPACE { overlap } else { 0 };
+        let new_data = data.get(retransmitted_len..).unwrap_or_default();
+        if !new_data.is_empty() {
+            self.next_sequence = sequence.wrapping_add(u32::try_from(data.len()).unwrap_or(0));
+            self.buffer.extend(new_data);
         }
     }
 
@@ -112,8 +118,6 @@ fn classify(message: &[u8]) -> EventKind {
 
 /// Classifies the body of an UPDATE (RFC 4271 §4.3). Returns `None` if it is malformed.
 fn classify_update(body: &[u8]) -> Option<EventKind> {
-    const MP_REACH: u8 = 14;
-    const MP_UNREACH: u8 = 15;
     /// The length of an AFI and a SAFI.
     const FAMILY_LEN: usize = 3;
 
@@ -142,16 +146,24 @@ fn classify_update(body: &[u8]) -> Option<EventKind> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::parts::scripted::wire::{attribute, message, notification, update};
 
     const FROM: [u8; 4] = [10, 77, 0, 11];
     const TO: [u8; 4] = [10, 77, 0, 1];
 
+    /// An Ethernet frame with a TCP segment from [`FROM`] to [`TO`].
     fn frame(sequence: u32, flags: u8, data: &[u8]) -> Vec<u8> {
+        const IP_AND_TCP_HEADER_LEN: usize = 40;
+
+        // Ethernet: two MAC addresses and the type.
         let mut frame = vec![0; 12];
-        frame.extend([0x08, 0x00, 0x45, 0]);
-        frame.extend(u16::try_from(40 + data.len()).unwrap().to_be_bytes());
+        frame.extend([0x08, 0x00]);
+        // IPv4 without options, with TTL 64 and protocol 6.
+        frame.extend([0x45, 0]);
+        frame.extend(u16::try_from(IP_AND_TCP_HEADER_LEN + data.len()).unwrap().to_be_bytes());
         frame.extend([0, 0, 0, 0, 64, 6, 0, 0]);
         frame.extend([FROM, TO].concat());
+        // TCP without options, to port 179.
         frame.extend([0xb0, 0, 0, 179]);
         frame.extend(sequence.to_be_bytes());
         frame.extend([0, 0, 0, 0, 0x50, flags, 0, 0, 0, 0, 0, 0]);
@@ -161,18 +173,15 @@ mod tests {
         frame
     }
 
-    fn message(kind: u8, body: &[u8]) -> Vec<u8> {
-        let length = u16::try_from(19 + body.len()).unwrap().to_be_bytes();
-        [&[0xff; 16], length.as_slice(), &[kind], body].concat()
-    }
-
     #[test]
     fn reassembles_each_message_once_across_segments() {
-        let bytes = [message(1, &[4; 10]), message(4, &[]), message(3, &[6, 2])].concat();
+        // The messages end after 29, 48 and 69 bytes.
+        let bytes = [message(OPEN, &[4; 10]), message(KEEPALIVE, &[]), notification(6, 2, &[])].concat();
         let mut reassembler = Reassembler::default();
         let second = Duration::from_secs;
         reassembler.add_frame(second(1), &frame(99, SYN, &[]));
         reassembler.add_frame(second(2), &frame(100, 0, &bytes[..40]));
+        // A retransmission, and then a segment that overlaps it.
         reassembler.add_frame(second(3), &frame(100, 0, &bytes[..40]));
         reassembler.add_frame(second(4), &frame(130, 0, &bytes[30..]));
         reassembler.add_frame(second(5), &frame(168, FIN, &[]));
@@ -196,21 +205,24 @@ mod tests {
 
     #[test]
     fn updates_are_classified() {
-        let prefix = [32, 10, 88, 0, 40];
-        let origin = [0x40, 1, 1, 0];
-        let announce = [&[0, 0, 0, 4], origin.as_slice(), &prefix].concat();
-        let withdraw = [&[0, 5], prefix.as_slice(), &[0, 0]].concat();
-        let unreach = [0, 0, 0, 8, 0x80, 15, 5, 0, 2, 1, 8, 0xfd];
-        let bodies =
-            [announce.as_slice(), &withdraw, &unreach, &[0, 0, 0, 0], &[0, 0, 0, 6, 0x80, 15, 3, 0, 2, 1], &[0]];
-        let expected = [
-            EventKind::Announce,
-            EventKind::Withdraw,
-            EventKind::Withdraw,
-            EventKind::EndOfRib,
-            EventKind::EndOfRib,
-            EventKind::Other(2),
-        ];
-        assert_eq!(bodies.map(|body| classify(&[&[2], body].concat())), expected);
+        const TRANSITIVE: u8 = 0x40;
+        const OPTIONAL: u8 = 0x80;
+        const ORIGIN: u8 = 1;
+
+        let ipv4_prefix = [32, 10, 88, 0, 40];
+        let ipv6_unicast = [0, 2, 1];
+        let ipv6_prefix = [8, 0xfd];
+        let origin = attribute(TRANSITIVE, ORIGIN, &[0]);
+        let ipv6_withdrawal = attribute(OPTIONAL, MP_UNREACH, &[&ipv6_unicast[..], &ipv6_prefix].concat());
+        let ipv6_end_of_rib = attribute(OPTIONAL, MP_UNREACH, &ipv6_unicast);
+        let truncated_update = message(UPDATE, &[0]);
+
+        let kind_of = |bytes: Vec<u8>| classify(&bytes[TYPE_OFFSET..]);
+        assert_eq!(kind_of(update(&[], &origin, &ipv4_prefix)), EventKind::Announce);
+        assert_eq!(kind_of(update(&ipv4_prefix, &[], &[])), EventKind::Withdraw);
+        assert_eq!(kind_of(update(&[], &ipv6_withdrawal, &[])), EventKind::Withdraw);
+        assert_eq!(kind_of(update(&[], &[], &[])), EventKind::EndOfRib);
+        assert_eq!(kind_of(update(&[], &ipv6_end_of_rib, &[])), EventKind::EndOfRib);
+        assert_eq!(kind_of(truncated_update), EventKind::Other(UPDATE));
     }
 }

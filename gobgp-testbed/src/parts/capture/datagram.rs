@@ -10,6 +10,11 @@ use super::headers::{ETHERNET_HEADER_LEN, ETHERTYPE_IPV4, ETHERTYPE_OFFSET, ipv4
 use super::pcap::frames;
 use crate::clock;
 
+/// The IP protocol number of UDP.
+const PROTOCOL_UDP: u8 = 17;
+/// The offset of the destination port in a UDP header.
+const DESTINATION_PORT_OFFSET: usize = 2;
+
 /// A UDP datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Datagram {
@@ -42,11 +47,8 @@ impl Capture {
 
 /// Returns `None` unless the frame carries UDP over IPv4.
 fn parse_datagram(at: Duration, frame: &[u8]) -> Option<Datagram> {
-    const UDP: u8 = 17;
-    const DESTINATION_PORT_OFFSET: usize = 2;
-
     let packet = frame.get(ETHERNET_HEADER_LEN..)?;
-    if read_u16(frame, ETHERTYPE_OFFSET)? != ETHERTYPE_IPV4 || *packet.get(ipv4::PROTOCOL)? != UDP {
+    if read_u16(frame, ETHERTYPE_OFFSET)? != ETHERTYPE_IPV4 || *packet.get(ipv4::PROTOCOL)? != PROTOCOL_UDP {
         return None;
     }
 
@@ -62,17 +64,24 @@ fn parse_datagram(at: Duration, frame: &[u8]) -> Option<Datagram> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::parts::capture::headers::PROTOCOL_TCP;
 
     #[test]
     fn parses_only_udp() {
         let frame = |protocol| {
+            // Ethernet: two MAC addresses and the type.
             let mut frame = vec![0; 12];
-            frame.extend([0x08, 0x00, 0x45, 0, 0, 28, 0, 0, 0, 0, 62, protocol, 0, 0]);
-            frame.extend([10, 77, 0, 11, 10, 78, 0, 1, 0xc0, 0, 0x12, 0xb0, 0, 8, 0, 0]);
+            frame.extend([0x08, 0x00]);
+            // IPv4 with TTL 62.
+            frame.extend([0x45, 0, 0, 28, 0, 0, 0, 0, 62, protocol, 0, 0]);
+            frame.extend([10, 77, 0, 11, 10, 78, 0, 1]);
+            // UDP to port 4784, without a payload.
+            frame.extend([0xc0, 0, 0x12, 0xb0, 0, 8, 0, 0]);
             frame
         };
         let at = Duration::from_secs(1);
         let expected = Datagram { at, from: [10, 77, 0, 11].into(), to: [10, 78, 0, 1].into(), port: 4784, ttl: 62 };
-        assert_eq!([17, 6].map(|protocol| parse_datagram(at, &frame(protocol))), [Some(expected), None]);
+        assert_eq!(parse_datagram(at, &frame(PROTOCOL_UDP)), Some(expected));
+        assert_eq!(parse_datagram(at, &frame(PROTOCOL_TCP)), None);
     }
 }

@@ -4,13 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 
 pub(super) const ETHERTYPE_OFFSET: usize = 12;
 pub(super) const ETHERTYPE_IPV4: u16 = 0x0800;
+const ETHERTYPE_IPV6: u16 = 0x86dd;
 pub(super) const ETHERNET_HEADER_LEN: usize = 14;
 
 /// The IP protocol number of TCP.
-const PROTOCOL_TCP: u8 = 6;
+pub(super) const PROTOCOL_TCP: u8 = 6;
 
 /// The IPv4 header (RFC 791 §3.1). The constants are offsets.
-pub(super) mod ipv4 {
+pub(in crate::parts) mod ipv4 {
     use std::net::IpAddr;
 
     pub const TOTAL_LENGTH: usize = 2;
@@ -110,12 +111,13 @@ pub(super) struct Segment<'a> {
 }
 
 impl<'a> Segment<'a> {
-    /// The TCP segment in an Ethernet frame.
+    /// The TCP segment in an Ethernet frame, or `None` for any other protocol.
     pub(super) fn parse(frame: &'a [u8]) -> Option<Self> {
         let packet = frame.get(ETHERNET_HEADER_LEN..)?;
         let packet = match read_u16(frame, ETHERTYPE_OFFSET)? {
             ETHERTYPE_IPV4 => TcpPacket::parse_ipv4(packet)?,
-            _ => TcpPacket::parse_ipv6(packet)?,
+            ETHERTYPE_IPV6 => TcpPacket::parse_ipv6(packet)?,
+            _ => return None,
         };
 
         let bytes = packet.payload;

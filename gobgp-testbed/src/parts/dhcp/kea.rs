@@ -38,8 +38,9 @@ struct Subnet {
     network: String,
     /// The range of addresses to lease, in the form `first - last`.
     pool: String,
-    /// A top-level setting that only this family has.
-    setting: (&'static str, Value),
+    /// The name of a top-level setting that only this family has.
+    setting_name: &'static str,
+    setting_value: Value,
 }
 
 /// Starts one process per address family.
@@ -52,14 +53,16 @@ pub(super) fn start(host: &Host, pool: (u8, u8), mode: Mode) -> Result<Server> {
             family: 4,
             network: format!("{}/24", Net::Data.v4(0)),
             pool: format!("{} - {}", Net::Data.v4(first), Net::Data.v4(last)),
-            setting: ("authoritative", json!(mode == Mode::Authoritative)),
+            setting_name: "authoritative",
+            setting_value: json!(mode == Mode::Authoritative),
         },
         Subnet {
             family: 6,
             network: format!("{}/64", Net::Data.v6(0)),
             pool: format!("{} - {}", Net::Data.v6(first), Net::Data.v6(last)),
             // A DUID from the link-layer address needs no file.
-            setting: ("server-id", json!({"type": "LL", "persist": false})),
+            setting_name: "server-id",
+            setting_value: json!({"type": "LL", "persist": false}),
         },
     ];
 
@@ -68,21 +71,22 @@ pub(super) fn start(host: &Host, pool: (u8, u8), mode: Mode) -> Result<Server> {
     for subnet in subnets {
         let family = subnet.family;
         let lease_file = create_empty(host, &format!("kea{family}.leases"))?;
-        processes.push(spawn(host, family, &render_config(subnet, mode, &lease_file))?);
+        let config = render_config(subnet, mode, &lease_file);
+        processes.push(spawn(host, family, &config)?);
         lease_files.push(lease_file);
     }
     Ok(Server { kind: Kind::Kea, processes, lease_files })
 }
 
 fn render_config(subnet: Subnet, mode: Mode, lease_file: &Path) -> Value {
-    let Subnet { family, network, pool, setting: (name, value) } = subnet;
+    let Subnet { family, network, pool, setting_name, setting_value } = subnet;
     // An `lfc-interval` of 0 turns the compaction of the lease file off, so that one file has all leases.
     let settings = json!({
         "interfaces-config": {"interfaces": [Net::Data.device()]},
         "lease-database": {"type": "memfile", "name": lease_file, "lfc-interval": 0},
         "valid-lifetime": mode.valid_lifetime(),
         "renew-timer": RENEW_TIME_SECS,
-        name: value,
+        setting_name: setting_value,
         format!("subnet{family}"): [
             {"id": 1, "subnet": network, "interface": Net::Data.device(), "pools": [{"pool": pool}]},
         ],
@@ -97,6 +101,7 @@ fn spawn(host: &Host, family: u8, config: &Value) -> Result<Process> {
 
     let directory = file.parent().context("the configuration file has no parent directory")?;
     host.spawn(&format!("kea{family}"), &program, |command| {
+        // All hosts share one file system, so Kea's files must not go to their default directories.
         command.env("KEA_PIDFILE_DIR", directory).env("KEA_DHCP_DATA_DIR", directory).env("KEA_LOCKFILE_DIR", "none");
         command.arg("-c").arg(&file);
     })

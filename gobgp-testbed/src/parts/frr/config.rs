@@ -20,11 +20,11 @@ pub(super) fn bfdd(conf: &RouterConfig) -> String {
     let mut text = "log stdout\nlog timestamp precision 3\ndebug bfd peer\nbfd\n".to_owned();
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
         let Some(Bfd { tx, rx, multiplier }) = neighbor.bfd else { continue };
-        let _ = writeln!(
-            text,
-            " profile n{index}\n  transmit-interval {tx}\n  receive-interval {rx}\n  \
-             detect-multiplier {multiplier}\n exit"
-        );
+        let _ = writeln!(text, " profile n{index}");
+        let _ = writeln!(text, "  transmit-interval {tx}");
+        let _ = writeln!(text, "  receive-interval {rx}");
+        let _ = writeln!(text, "  detect-multiplier {multiplier}");
+        text.push_str(" exit\n");
     }
     text + "exit\n"
 }
@@ -34,26 +34,42 @@ pub(super) fn bgpd(conf: &RouterConfig) -> String {
     if let Some(text) = &conf.text {
         return format!("log stdout\n{text}");
     }
+    // The router exchanges routes without a policy, but only in the families that are activated for each neighbor.
     let mut text = format!(
-        "log stdout\nlog timestamp precision 3\ndebug bgp updates in\nrouter bgp {}\n bgp router-id {}\n\
-         \x20no bgp ebgp-requires-policy\n no bgp default ipv4-unicast\n bgp log-neighbor-changes\n",
-        conf.asn, conf.router_id
+        "\
+log stdout
+log timestamp precision 3
+debug bgp updates in
+router bgp {asn}
+ bgp router-id {router_id}
+ no bgp ebgp-requires-policy
+ no bgp default ipv4-unicast
+ bgp log-neighbor-changes
+",
+        asn = conf.asn,
+        router_id = conf.router_id,
     );
 
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
         text += &render_neighbor(conf, index, neighbor);
     }
 
-    let paths = if conf.multipath { MAX_PATHS } else { 1 };
     for family in Family::BOTH {
-        let name = family.keyword();
-        let _ = writeln!(text, " address-family {name} unicast\n  maximum-paths {paths}\n  maximum-paths ibgp {paths}");
-        for neighbor in conf.neighbors.iter().filter(|neighbor| neighbor.carries(family)) {
-            let _ = writeln!(text, "  neighbor {} activate", neighbor_name(neighbor));
-        }
-        text.push_str(" exit-address-family\n");
+        text += &render_address_family(conf, family);
     }
     text
+}
+
+/// The `address-family` section, which sets up ECMP and activates the neighbors that carry this family.
+fn render_address_family(conf: &RouterConfig, family: Family) -> String {
+    let max_paths = if conf.multipath { MAX_PATHS } else { 1 };
+    let mut text = format!(" address-family {} unicast\n", family.keyword());
+    let _ = writeln!(text, "  maximum-paths {max_paths}");
+    let _ = writeln!(text, "  maximum-paths ibgp {max_paths}");
+    for neighbor in conf.neighbors.iter().filter(|neighbor| neighbor.carries(family)) {
+        let _ = writeln!(text, "  neighbor {} activate", neighbor_name(neighbor));
+    }
+    text + " exit-address-family\n"
 }
 
 /// A neighbor's lines in the `router bgp` section.

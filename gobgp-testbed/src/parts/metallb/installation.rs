@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{NAMESPACE, running_pod_status, spawn_speaker};
+use super::{API_VERSION, BGP_PEER_API_VERSION, NAMESPACE, SPEAKER_APP, running_pod_status, spawn_speaker};
 use crate::cluster::Cluster;
 use crate::lab::{Net, node_host_number, node_numbers};
 use crate::parts::api::{Api, object_path};
@@ -18,9 +18,8 @@ use crate::{paths, wait};
 const USER: &str = "vipcast-metallb";
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const TIMEOUT: Duration = Duration::from_secs(60);
-// The values of the Pods' label `app`.
+/// The value of the label `app` on the controller's Pod.
 const CONTROLLER_APP: &str = "controller";
-const SPEAKER_APP: &str = "metallb";
 /// The node whose address the controller's Pod reports.
 const CONTROLLER_NODE: u8 = 1;
 
@@ -56,6 +55,8 @@ impl Installation {
             let metadata = json!({"name": format!("n{number}"), "labels": {"rack": format!("r{number}")}});
             let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata});
             api.apply(&node)?;
+
+            // No kubelet runs, so the testbed writes the Node's status.
             let addresses = json!([{"type": "InternalIP", "address": Net::Management.v4(node_host_number(number))}]);
             let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
             api.merge(&format!("{}/status", object_path(&node)?), &json!({"status": status}))?;
@@ -82,7 +83,11 @@ impl Installation {
             Crds::Metallb => {
                 self.kubectl(&format!("apply --server-side -f {}", paths::cached("metallb-crds")?.display()))?;
             }
-            Crds::Vipcast => self.generate_manifests(&["crds"])?.iter().try_for_each(|crd| self.api.apply(crd))?,
+            Crds::Vipcast => {
+                for crd in self.generate_manifests(&["crds"])? {
+                    self.api.apply(&crd)?;
+                }
+            }
         }
         self.wait_crds_served()
     }
@@ -93,10 +98,10 @@ impl Installation {
     /// If the wait times out.
     pub fn wait_crds_served(&self) -> Result<()> {
         for name in self.crd_names()? {
+            // A CRD is named `<resource>.<group>`.
             let resource = name.trim_end_matches(".metallb.io");
-            // Only BGPPeer has a second version.
-            let version = if resource == "bgppeers" { "v1beta2" } else { "v1beta1" };
-            wait::until(&name, TIMEOUT, || self.api.list(&format!("/apis/metallb.io/{version}/{resource}")))?;
+            let version = if resource == "bgppeers" { BGP_PEER_API_VERSION } else { API_VERSION };
+            wait::until(&name, TIMEOUT, || self.api.list(&format!("/apis/{version}/{resource}")))?;
         }
         Ok(())
     }
@@ -206,6 +211,7 @@ impl Installation {
     ///
     /// MetalLB's programs read their own Pod, and the speakers find each other by the label `app`.
     fn create_pod(&self, name: &str, app: &str, number: u8) -> Result<()> {
+        // The API server rejects a Pod without its service account, and no controller manager creates that.
         let account = json!({"name": "default", "namespace": NAMESPACE});
         self.api.apply(&json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": account}))?;
 
@@ -217,6 +223,7 @@ impl Installation {
         self.api.merge(&format!("{}/status", object_path(&pod)?), &json!({"status": status}))
     }
 
+    /// Deletes what the scenario created, apart from the namespace and the Nodes.
     fn remove(&self) -> Result<()> {
         for resource in ["pods", "secrets", "events"] {
             self.api.delete(&format!("/api/v1/namespaces/{NAMESPACE}/{resource}"))?;

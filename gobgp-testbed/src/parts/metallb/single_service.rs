@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::{NAMESPACE, running_pod_status, spawn_speaker};
+use super::{NAMESPACE, SPEAKER_APP, running_pod_status, spawn_speaker};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, node_numbers};
@@ -55,9 +55,17 @@ fn manifests(address: IpAddr) -> String {
 /// The manifests of a Node and its speaker's Pod, through which the other speakers discover it.
 fn node_manifests(number: u8) -> String {
     format!(
-        "---\napiVersion: v1\nkind: Node\nmetadata: {{name: n{number}}}\n---\napiVersion: v1\nkind: Pod\n\
-         metadata: {{name: speaker-n{number}, namespace: {NAMESPACE}, labels: {{app: metallb}}}}\n\
-         spec: {{nodeName: n{number}, hostNetwork: true, containers: [{{name: speaker, image: metallb}}]}}\n"
+        "\
+---
+apiVersion: v1
+kind: Node
+metadata: {{name: n{number}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {{name: speaker-n{number}, namespace: {NAMESPACE}, labels: {{app: {SPEAKER_APP}}}}}
+spec: {{nodeName: n{number}, hostNetwork: true, containers: [{{name: speaker, image: metallb}}]}}
+"
     )
 }
 

@@ -18,11 +18,14 @@ use crate::paths;
 /// The name of [`busybox_image`].
 pub const BUSYBOX: &str = "testbed.invalid/busybox:1";
 
+/// One of this module's builders, such as [`busybox_image`].
+type ImageBuilder = fn(&Path) -> Result<PathBuf>;
+
 /// Builds the images in a temporary directory below `dir` and imports them on every node.
 ///
 /// # Errors
 /// If an image cannot be built or imported.
-pub fn import(dir: &Path, images: &[fn(&Path) -> Result<PathBuf>], nodes: &[&Node]) -> Result<()> {
+pub fn import(dir: &Path, images: &[ImageBuilder], nodes: &[&Node]) -> Result<()> {
     let dir = dir.join("images");
     fs::create_dir_all(&dir)?;
     for build in images {
@@ -42,14 +45,16 @@ pub fn kubernetes_images_with_iptables(dir: &Path) -> Result<PathBuf> {
     let program = paths::debian("/usr/sbin/xtables-nft-multi", "iptables")?;
     let root = dir.join("kubernetes");
     let package_files = capture(Command::new("dpkg").args(["--listfiles", "iptables"]))?;
-    let extensions = package_files.lines().filter(|file| file.contains("/xtables/"));
+    let extensions: Vec<&str> = package_files.lines().filter(|file| file.contains("/xtables/")).collect();
     // The `statistic` extension, which balances over several endpoints, also needs libm.
-    let statistic = extensions.clone().find(|file| file.contains("statistic")).context("iptables has no extensions")?;
-    let libraries = [libraries(&program), libraries(Path::new(statistic))].concat();
+    let statistic = extensions.iter().find(|file| file.contains("statistic")).context("iptables has no extensions")?;
 
-    for file in extensions.chain(libraries.iter().map(String::as_str)) {
-        copy_into(&root, Path::new(file), file)?;
+    for extension in &extensions {
+        copy_into(&root, Path::new(extension), extension)?;
     }
+    copy_libraries(&root, &program)?;
+    copy_libraries(&root, Path::new(statistic))?;
+    // The program runs the command that its file name selects.
     for name in ["iptables", "iptables-save", "iptables-restore", "ip6tables", "ip6tables-save", "ip6tables-restore"] {
         copy_into(&root, &program, &format!("/usr/local/bin/{name}"))?;
     }
@@ -96,9 +101,7 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
 pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
     let program = paths::vipcast()?;
     let root = dir.join("vipcast");
-    for library in libraries(&program) {
-        copy_into(&root, Path::new(&library), &library)?;
-    }
+    copy_libraries(&root, &program)?;
     copy_into(&root, &program, "/vipcast")?;
     capture(Command::new("strip").arg(root.join("vipcast")))?;
     // kube-vip's manifests run the program by this name.
@@ -106,6 +109,15 @@ pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
     pack_image(&root, "/kube-vip", &["docker.io/library/vipcast:0.1.0"])
 }
 
+/// Copies the shared libraries that `program` needs to the same paths below `root`.
+fn copy_libraries(root: &Path, program: &Path) -> Result<()> {
+    for library in libraries(program) {
+        copy_into(root, Path::new(&library), &library)?;
+    }
+    Ok(())
+}
+
+/// Copies a file of the host to the absolute path `target` below `root`.
 fn copy_into(root: &Path, file: &Path, target: &str) -> Result<()> {
     let target = root.join(target.trim_start_matches('/'));
     fs::create_dir_all(target.parent().context("the file has no parent directory")?)?;

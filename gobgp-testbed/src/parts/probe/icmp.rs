@@ -10,6 +10,7 @@ use anyhow::Result;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::clock;
+use crate::parts::capture::headers::ipv4;
 
 // The ICMP message types of RFC 792 and RFC 4443 §4.
 const ECHO_REQUEST_V4: u8 = 8;
@@ -23,8 +24,8 @@ const IDENTIFIER: Range<usize> = 4..6;
 const SEQUENCE: Range<usize> = 6..8;
 const SEND_TIME: Range<usize> = 8..16;
 
-/// The offset of the TTL in an IPv4 header.
-const TTL_OFFSET: usize = 8;
+/// The size of the receive buffer. It truncates only packets that are too long to be replies to this probe.
+const MAX_PACKET_LEN: usize = 2048;
 
 /// The main function of the helper: pings at this interval and prints the replies until it is killed.
 ///
@@ -41,7 +42,7 @@ pub fn helper(target: IpAddr, interval: Duration) -> Result<()> {
     let id = u16::try_from(std::process::id() & 0xffff)?;
     thread::spawn(move || send_requests(&sender, target, id, interval));
 
-    let mut packet = [0; 2048];
+    let mut packet = [0; MAX_PACKET_LEN];
     loop {
         let length = match socket.read(&mut packet) {
             // An ICMP unreachable message surfaces as a socket error, and only means that there is no reply.
@@ -75,6 +76,7 @@ fn send_requests(socket: &Socket, target: IpAddr, id: u16, interval: Duration) {
 /// checksum.
 fn echo_request(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
     let kind = if target.is_ipv4() { ECHO_REQUEST_V4 } else { ECHO_REQUEST_V6 };
+    // The code is zero, and so is the checksum while it is computed.
     let mut packet = vec![kind, 0, 0, 0];
     packet.extend(id.to_be_bytes());
     packet.extend(sequence.to_be_bytes());
@@ -92,7 +94,8 @@ pub fn internet_checksum(bytes: &[u8]) -> [u8; 2] {
     let sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
     // Adding the carry can carry once more.
     let folded = (sum & 0xffff) + (sum >> 16);
-    let [.., high, low] = (!(folded + (folded >> 16))).to_be_bytes();
+    let folded = folded + (folded >> 16);
+    let [.., high, low] = (!folded).to_be_bytes();
     [high, low]
 }
 
@@ -111,9 +114,9 @@ fn parse_reply(packet: &[u8], target: IpAddr, id: u16) -> Option<Echo> {
     if target.is_ipv6() {
         return parse_echo(packet, ECHO_REPLY_V6, id);
     }
-    let header_len = usize::from(packet.first()? & 0x0f) * 4;
+    let header_len = ipv4::header_len(packet)?;
     let echo = parse_echo(packet.get(header_len..)?, ECHO_REPLY_V4, id)?;
-    Some(Echo { ttl: *packet.get(TTL_OFFSET)?, ..echo })
+    Some(Echo { ttl: *packet.get(ipv4::TTL)?, ..echo })
 }
 
 /// Parses an ICMP message of this type and identifier. The TTL is not part of it, and stays 0.
@@ -139,8 +142,9 @@ mod tests {
 
     #[test]
     fn reply_is_matched_by_id() {
+        // An IPv4 header of 20 octets, and then an echo reply with the identifier 0x1234.
         let mut packet = vec![0x45; 20];
-        packet[8] = 119;
+        packet[ipv4::TTL] = 119;
         packet.extend([0, 0, 0, 0, 0x12, 0x34, 0, 1, 0, 0, 0, 0, 0, 0, 0, 5]);
         let target = IpAddr::from([10, 88, 0, 40]);
         assert_eq!(parse_reply(&packet, target, 0x1234), Some(Echo { sent: 5, ttl: 119, sequence: 1 }));
