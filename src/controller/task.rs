@@ -365,7 +365,7 @@ impl Controller<'_> {
     }
 }
 
-/// Names the member Leases if the lease settings are unused and invalid.
+/// The default lease settings. They name the member Leases if the configured ones are unused and invalid.
 fn default_lease() -> LeaseConfig {
     LeaseConfig {
         name: SERVICES_LEASE.default.to_owned(),

@@ -113,8 +113,10 @@ pub(super) fn choose(
     let keeps_pool = !kept.is_empty() && !applicant.requests_other_pool(model);
 
     match &applicant.pool_request.addresses {
+        // A mistake in the request must not take the present addresses away.
         RequestedAddresses::Invalid => Ok(applicant.request.ingress.clone()),
         RequestedAddresses::Exactly(requested) => {
+            // Addresses that it has already are not checked again, so an edit of the pools cannot revoke them.
             if keeps_pool && kept.len() == requested.len() && applicant.has_exactly(requested) {
                 return Ok(kept);
             }
@@ -146,8 +148,8 @@ fn check_request(
     }
     check_admission(pool, applicant)?;
 
-    let mut new = requested.iter().filter(|address| !kept.contains(address));
-    match new.find(|address| !occupancy.is_available(applicant, **address)) {
+    let mut new_addresses = requested.iter().filter(|address| !kept.contains(address));
+    match new_addresses.find(|address| !occupancy.is_available(applicant, **address)) {
         Some(address) => Err(PoolError::InUse { address: *address }),
         None => Ok(()),
     }

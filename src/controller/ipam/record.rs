@@ -35,9 +35,9 @@ impl Record {
         }
 
         // The allocator sets `loadBalancerIP` too, so an allocated address counts only if it was pinned before.
-        let was_pinned = annotations.get(PINNED).map(String::as_str).and_then(parse_address);
-        let requested = spec.load_balancer_ip.as_deref().and_then(parse_address);
-        let pinned = requested.filter(|address| !addresses.contains(address) || was_pinned == Some(*address));
+        let earlier_pin = annotations.get(PINNED).map(String::as_str).and_then(parse_address);
+        let spec_address = spec.load_balancer_ip.as_deref().and_then(parse_address);
+        let pinned = spec_address.filter(|address| !addresses.contains(address) || earlier_pin == Some(*address));
         Some(Self { addresses, pinned })
     }
 
@@ -65,7 +65,8 @@ impl Record {
         let is_replaceable =
             |address: &IpAddr| is_occupied(address) && request.vip_host.is_none() && self.pinned != Some(*address);
         let is_outdated = self.addresses != accepted || accepted.len() < request.families.len();
-        is_outdated && request.addresses.iter().all(|address| accepted.contains(address) || is_replaceable(address))
+        let mut refused_addresses = request.addresses.iter().filter(|address| !accepted.contains(address));
+        is_outdated && refused_addresses.all(is_replaceable)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::controller::request::{ServiceObject, ServiceRequest};
 use crate::controller::vlan::{VLAN, Vlan};
 use crate::settings::{Election, ServicesConfig};
 
-/// The annotations of one Service that lead to needs.
+/// The annotations of one Service that lead to needs: state that a node keeps besides the address itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::controller) struct FeatureRequests {
     pub(in crate::controller) egress: Option<Arc<egress::EgressRequest>>,
@@ -43,6 +43,7 @@ impl FeatureRequests {
         let binds_addresses = config.interface != Interface::None;
         let names_vlan = !annotations.text(VLAN).is_empty();
         requests.has_invalid_vlan = binds_addresses && names_vlan && requests.vlan.is_none();
+        // A VLAN interface exists only to carry the addresses.
         if !binds_addresses && requests.vlan.is_some() {
             requests.vlan = None;
             let remedy = "set --bgpAttachIPToInterface, or remove the annotation";
@@ -83,6 +84,19 @@ impl FeatureRequests {
             needs.vlan = self.vlan.clone().map(|vlan| VlanNeed { vlan, service: service.clone() });
         }
 
+        self.add_egress(needs, &service, request, addresses, holder, pods)
+    }
+
+    /// Adds the egress assignments of a Service, if it asks for any, and returns warnings.
+    fn add_egress(
+        &self,
+        needs: &mut ServiceNeeds,
+        service: &ServiceRef,
+        request: &ServiceRequest,
+        addresses: &[IpAddr],
+        holder: impl Fn(IpAddr) -> Holder,
+        pods: &Pods,
+    ) -> Vec<String> {
         let Some(egress) = &self.egress else { return Vec::new() };
         // Egress has one assignment per IP family, even while the Service waits for its address.
         let mut families: BTreeSet<bool> = request.addresses.iter().map(IpAddr::is_ipv6).collect();

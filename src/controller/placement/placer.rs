@@ -198,7 +198,8 @@ impl Placer {
         }
     }
 
-    /// Decides whether the addresses without a successor stay bound after the process exits.
+    /// Decides whether the addresses without a successor *linger*: they stay bound after the process exits, so that a
+    /// restart does not interrupt them. Only ARP and NDP keep working without the process.
     pub(crate) fn decide_lingering(&mut self, now: Instant) {
         let uses_arp = self.agent.settings().announce_mode.uses_arp();
         self.stays_bound = uses_arp && self.has_valid_membership(now) && self.output.is_serving();

@@ -39,18 +39,18 @@ impl PoolObjects {
     /// The advertisements for the addresses of a Service.
     pub(super) fn advertised<'a>(&'a self, applicant: &'a Applicant<'a>, node: &'a str) -> Advertisements<'a> {
         let pool = applicant.current_pool(&self.model);
-        let mut advertised = Advertisements { node, pool, l2: Vec::new(), bgp: Vec::new() };
-        let Some(pool) = pool else { return advertised };
+        let mut advertisements = Advertisements { node, pool, l2: Vec::new(), bgp: Vec::new() };
+        let Some(pool) = pool else { return advertisements };
 
         let labels = &applicant.pool_request.labels;
         for (advertisement, group) in self.model.l2.iter().zip(&self.groups) {
             if advertisement.coverage.covers(pool, labels) {
-                advertised.l2.push((advertisement, group));
+                advertisements.l2.push((advertisement, group));
             }
         }
-        advertised.bgp =
+        advertisements.bgp =
             self.model.bgp.iter().filter(|advertisement| advertisement.coverage.covers(pool, labels)).collect();
-        advertised
+        advertisements
     }
 }
 
@@ -82,8 +82,9 @@ impl Advertisements<'_> {
 
     /// The routes that this node advertises for an address.
     pub(super) fn routes(&self, address: IpAddr) -> Vec<Route> {
-        let selecting = self.bgp.iter().filter(|advertisement| advertisement.coverage.nodes.contains(self.node));
-        selecting.map(|advertisement| advertisement.route(address)).collect()
+        let local_advertisements =
+            self.bgp.iter().filter(|advertisement| advertisement.coverage.nodes.contains(self.node));
+        local_advertisements.map(|advertisement| advertisement.route(address)).collect()
     }
 
     /// Why this node does not advertise a Service that has no L2 advertisement. `base_obstacle` is the reason that
@@ -132,16 +133,17 @@ impl Advertisements<'_> {
 impl ServiceCache {
     /// The interface on which this node answers for an address: that of its subnet if possible. [`Interface::None`] if
     /// the node has none of the allowed ones.
-    pub(super) fn l2_interface(&self, advertised: &Advertisements<'_>, address: IpAddr) -> Interface {
-        let allowed = advertised.interfaces();
+    pub(super) fn l2_interface(&self, advertisements: &Advertisements<'_>, address: IpAddr) -> Interface {
+        let allowed = advertisements.interfaces();
         let is_allowed = |name: &str| allowed.as_ref().is_none_or(|allowed| allowed.contains(name));
         if let Some(name) = self.attached_interface(address, is_allowed) {
             return Interface::Named(name.clone());
         }
 
+        // No allowed interface is in the subnet, so the first one that the host has is used.
         if let Some(allowed) = allowed {
-            let existing = allowed.into_iter().find(|name| self.host.interfaces.contains(*name));
-            return existing.map_or(Interface::None, |name| Interface::Named(name.into()));
+            let existing_name = allowed.into_iter().find(|name| self.host.interfaces.contains(*name));
+            return existing_name.map_or(Interface::None, |name| Interface::Named(name.into()));
         }
         // The default interface is `lo` beside a control-plane VIP in BGP mode.
         let node_interface = self.pooled.as_ref().and_then(|pooled| pooled.node_interface.clone());
@@ -160,14 +162,18 @@ impl ServiceCache {
     }
 
     /// Why the L2 advertisements keep this node from answering on `binding`.
-    pub(super) fn l2_obstacle(&self, advertised: &Advertisements<'_>, binding: &Interface) -> Option<UnservedReason> {
-        if advertised.l2_for_this_node().next().is_none() {
+    pub(super) fn l2_obstacle(
+        &self,
+        advertisements: &Advertisements<'_>,
+        binding: &Interface,
+    ) -> Option<UnservedReason> {
+        if advertisements.l2_for_this_node().next().is_none() {
             return Some(UnservedReason::Ineligible("no L2Advertisement selects this node".to_owned()));
         }
         if *binding != Interface::None {
             return None;
         }
-        let names: Vec<&str> = advertised.interfaces().into_iter().flatten().collect();
+        let names: Vec<&str> = advertisements.interfaces().into_iter().flatten().collect();
         Some(UnservedReason::NodeLocal(format!(
             "this node has none of the L2Advertisement's interfaces: {}",
             names.join(", ")

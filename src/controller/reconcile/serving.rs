@@ -73,6 +73,7 @@ impl ServiceCache {
         address: IpAddr,
     ) -> Option<UnservedReason> {
         let ServiceContext { name, request, nodes, advertised } = service;
+        // The default interface is on another network, so it is no substitute for the VLAN.
         if self.feature_requests.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
             return Some(UnservedReason::Everywhere(format!("annotation {VLAN} is invalid")));
         }
@@ -81,6 +82,7 @@ impl ServiceCache {
         if obstacle.as_ref().is_some_and(UnservedReason::is_cluster_wide) {
             return obstacle;
         }
+        // Without valid BGP attributes there is nothing to claim.
         let Some(attributes) = &request.attributes else { return obstacle };
 
         let mut claim = Claim {
@@ -162,6 +164,7 @@ impl ServiceCache {
 
     /// The interface on which this node binds an address.
     pub(super) fn interface(&self, service: ServiceContext<'_>, address: Option<IpAddr>) -> Interface {
+        // An address that only BGPAdvertisements cover is not bound.
         if service.advertised.is_some_and(|advertised| !advertised.has_l2()) {
             return Interface::None;
         }
@@ -173,6 +176,7 @@ impl ServiceCache {
             return self.l2_interface(advertised, address);
         }
 
+        // The flags or the Service can ask for the interface in the address's subnet, unless nothing is bound at all.
         let is_requested = self.hints.get(service.name).is_some_and(|hints| hints.selects_interface);
         if (self.selects_interface || is_requested)
             && self.config.interface != Interface::None

@@ -14,7 +14,7 @@ use crate::ownership::placement::eligibility::{Obstacle, explain};
 use crate::ownership::placement::hints::NODE_SELECTOR;
 
 /// Why this node does not advertise an address that needs no election.
-struct Withheld {
+struct WithholdingReason {
     reason: String,
     /// Whether the reason applies to all nodes.
     is_cluster_wide: bool,
@@ -29,7 +29,7 @@ impl RenderPass<'_> {
 
     /// Takes the addresses that this node withholds out of a verdict.
     pub(super) fn apply_withholding(&self, verdict: &mut Arc<ServiceVerdict>) {
-        let Some(first) = verdict.addresses.iter().find_map(|address| self.withholding_reason(verdict, *address))
+        let Some(withheld) = verdict.addresses.iter().find_map(|address| self.withholding_reason(verdict, *address))
         else {
             return;
         };
@@ -37,15 +37,16 @@ impl RenderPass<'_> {
         served.retain(|address| self.withholding_reason(verdict, *address).is_none());
 
         let verdict = Arc::make_mut(verdict);
-        verdict.unserved_reason = Some(first.reason);
-        verdict.is_reason_cluster_wide = first.is_cluster_wide;
+        verdict.unserved_reason = Some(withheld.reason);
+        verdict.is_reason_cluster_wide = withheld.is_cluster_wide;
         verdict.is_served_here &= !served.is_empty();
         verdict.served = served;
+        // The reconciler delays the status until the addresses are bound, which a withheld one never is.
         verdict.is_status_wrong = self.tables.reconciled.outdated.contains(&verdict.name);
     }
 
     /// Every node advertises, unless the Service does not select it or a healthier node can serve instead.
-    fn withholding_reason(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<Withheld> {
+    fn withholding_reason(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<WithholdingReason> {
         let demand = self.demands_at(address).iter().find(|demand| demand.service == verdict.name)?;
         if let Some(withheld) = self.selector_mismatch(demand) {
             return Some(withheld);
@@ -56,21 +57,21 @@ impl RenderPass<'_> {
             return None;
         }
         let (node, _) = self.context.healthier.iter().find(|(node, profile)| self.can_serve(node, profile, demand))?;
-        Some(Withheld { reason: format!("this node is unhealthy and {node} is not"), is_cluster_wide: false })
+        Some(WithholdingReason { reason: format!("this node is unhealthy and {node} is not"), is_cluster_wide: false })
     }
 
     /// Withholds an address whose node selector excludes this node.
-    fn selector_mismatch(&self, demand: &Demand) -> Option<Withheld> {
+    fn selector_mismatch(&self, demand: &Demand) -> Option<WithholdingReason> {
         let selector = &demand.hints.selector;
         if selector.matches(self.labels(self.node())) {
             return None;
         }
         if self.inventory.values().any(|node| selector.matches(Some(&node.labels))) {
-            return Some(Withheld {
+            return Some(WithholdingReason {
                 reason: format!("this node does not match {NODE_SELECTOR}"),
                 is_cluster_wide: false,
             });
         }
-        Some(Withheld { reason: explain(demand, Some(&Obstacle::NotSelected)), is_cluster_wide: true })
+        Some(WithholdingReason { reason: explain(demand, Some(&Obstacle::NotSelected)), is_cluster_wide: true })
     }
 }
