@@ -244,8 +244,27 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
 
     local_service.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
     wait::until("the address to follow the endpoint", TIMEOUT * 2, || expect_bound_on(cluster, local_address, &[2]))?;
+    expect_one_owner_after_churn(cluster, &local_service, local_address)?;
     local_service.delete()?;
     services.iter().try_for_each(Service::delete)
+}
+
+/// Moves the only endpoint faster than the address can follow. No earlier owner may keep the address (kube-vip #1775).
+fn expect_one_owner_after_churn(cluster: &Cluster, service: &Service, address: IpAddr) -> Result<()> {
+    /// The pauses differ, so that the changes interrupt different steps of a move.
+    const PAUSES_MS: [u64; 7] = [0, 5, 20, 50, 100, 200, 400];
+    const LAST_NODE: u8 = 3;
+
+    for pause in PAUSES_MS.map(Duration::from_millis) {
+        for number in 1..=LAST_NODE {
+            service.set_endpoints(MAIN_SLICE, &[ready_on(&format!("n{number}"))])?;
+            sleep(pause);
+        }
+    }
+
+    let is_on_last_node = || expect_bound_on(cluster, address, &[LAST_NODE]);
+    wait_host(service, LAST_NODE)?;
+    wait::until("the address to be on the node of the last endpoint alone", TIMEOUT * 2, is_on_last_node)
 }
 
 /// The address of one of the [`SPREAD_COUNT`] Services.
