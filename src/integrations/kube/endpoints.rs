@@ -9,6 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use kube::Client;
 use tokio::sync::Notify;
 
@@ -107,6 +109,20 @@ impl Endpoint {
         let Ok(request) = http::Request::get(READYZ).body(Vec::new()) else { return false };
         matches!(tokio::time::timeout(limit, self.client.request_text(request)).await, Ok(Ok(_)))
     }
+}
+
+/// Probes all `servers` at once, and returns the first to pass `/readyz` within `timeout`.
+pub(super) async fn first_ready(servers: Vec<&Endpoint>, timeout: Duration) -> Option<Endpoint> {
+    let mut probes = FuturesUnordered::new();
+    for server in servers {
+        probes.push(async move { (server, server.is_ready(timeout).await) });
+    }
+    while let Some((server, is_ready)) = probes.next().await {
+        if is_ready {
+            return Some(server.clone());
+        }
+    }
+    None
 }
 
 /// The initial endpoint list, without discovery.

@@ -2,6 +2,8 @@
 //!
 //! The connection is reused. Certificates are reloaded every minute and after a failure, because they are renewed while
 //! vipcast runs. Redirects are not followed.
+//!
+//! A check starts anonymously. It sends the kubeconfig's credentials only after a 401 or 403.
 
 pub(super) mod request;
 mod settings;
@@ -49,9 +51,15 @@ pub enum ProbeError {
     /// The connection was refused.
     #[error("{0}")]
     Refused(String),
-    /// The check is misconfigured.
+    /// The check is misconfigured, for example with the wrong CA.
     #[error("{0}")]
     Fault(String),
+}
+
+impl ProbeError {
+    const fn is_misconfiguration(&self) -> bool {
+        matches!(self, Self::Fault(_))
+    }
 }
 
 /// An HTTP health check that reuses its connection.
@@ -64,7 +72,7 @@ pub(crate) struct HttpProber {
     loading: Option<JoinHandle<Result<ProbeSettings, ProbeError>>>,
     /// When the files are to be read again.
     reload_at: Instant,
-    /// When the server last refused a connection.
+    /// When the server last refused a connection. A 401 or 403 soon afterwards is attributed to its restart.
     refused_at: Option<Instant>,
 }
 
@@ -115,7 +123,7 @@ impl HttpProber {
 
         let result = self.request().await;
         // The server's CA may have been rotated since the last reload.
-        if !is_reload_due && matches!(result, Err(ProbeError::Fault(_))) {
+        if !is_reload_due && result.as_ref().is_err_and(ProbeError::is_misconfiguration) {
             let has_changed = self.reload_files().await.unwrap_or(false);
             if has_changed {
                 return self.request().await;
@@ -126,13 +134,15 @@ impl HttpProber {
 
     /// Sends the request, and repeats it with credentials if the server requires them.
     async fn request(&mut self) -> Result<(), ProbeError> {
+        // `try_check` has created the session.
         let Some(session) = self.session.as_mut() else { return Ok(()) };
         let response = send(&session.client, &self.target.url).await?;
         if !response.is_unauthorized() {
             return response.into_result();
         }
 
-        if !session.is_authenticated && session.settings.options.auth.is_some() {
+        let has_unused_credentials = !session.is_authenticated && session.settings.options.auth.is_some();
+        if has_unused_credentials {
             session.client = build_client(session.settings.options.clone(), self.target.vips.clone()).await?;
             session.is_authenticated = true;
             let response = send(&session.client, &self.target.url).await?;
@@ -144,7 +154,8 @@ impl HttpProber {
         // Start anonymously next time: the credentials may have expired.
         self.session = None;
         // A restarted API server rejects valid requests until it has loaded its RBAC rules.
-        if self.refused_at.is_some_and(|at| clock::now() < at + startup::RESTART_GRACE) {
+        let was_down_recently = self.refused_at.is_some_and(|at| clock::now() < at + startup::RESTART_GRACE);
+        if was_down_recently {
             return Err(ProbeError::Failed(format!("{} (the server has just started)", response.status)));
         }
         let hint = "allow anonymous access to this path, or grant it to the kubeconfig's user";

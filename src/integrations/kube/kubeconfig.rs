@@ -18,8 +18,14 @@ use crate::integrations::http::url::UrlError;
 
 /// Size limit of a kubeconfig, both as a file and with its YAML aliases expanded.
 pub(super) const MAX_BYTES: u32 = 4 << 20;
+/// Base64 as lenient as Go's decoder.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+
+/// The byte order marks with which editors on Windows may start a file.
+const UTF16_LE_BOM: &[u8] = &[0xff, 0xfe];
+const UTF16_BE_BOM: &[u8] = &[0xfe, 0xff];
+const UTF8_BOM: &[u8] = &[0xef, 0xbb, 0xbf];
 
 /// What is wrong with a kubeconfig. No message quotes a secret.
 #[derive(Debug, thiserror::Error)]
@@ -188,6 +194,7 @@ pub(super) struct CurrentContext {
     pub cluster: Cluster,
     pub user: User,
     pub namespace: Text,
+    /// Not part of the kubeconfig. A command sets it for the user's credential plugin.
     pub console: Console,
 }
 
@@ -276,7 +283,9 @@ impl LocatedEntry<'_> {
 /// The first entry with this name in one of a document's lists.
 fn find_entry<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: &str) -> Option<LocatedEntry<'a>> {
     files.iter().find_map(|file| {
-        let mut entries = file.documents.iter().flat_map(list).flatten().flatten();
+        let lists = file.documents.iter().filter_map(|document| list(document).as_ref());
+        // Null entries are skipped.
+        let mut entries = lists.flatten().filter_map(Option::as_ref);
         let entry = entries.find(|entry| entry.name.0 == name)?;
         Some(LocatedEntry { entry, directory: file.path.parent().unwrap_or(file.path) })
     })
@@ -286,6 +295,7 @@ fn find_entry<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: 
 fn parse_documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
     let mut budget = Budget::default();
     budget.max_total_scalar_bytes = MAX_BYTES as usize;
+    // The size limit already bounds the expansion, so any number of aliases is accepted.
     budget.enforce_alias_anchor_ratio = false;
 
     let mut options = Options::default();
@@ -305,22 +315,28 @@ fn parse_documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
 
 /// Decodes UTF-8, or UTF-16 if the file starts with its byte order mark.
 fn decode(bytes: &[u8]) -> Option<String> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    if let Some(text) = bytes.strip_prefix(UTF16_LE_BOM) {
+        return decode_utf16(text, u16::from_le_bytes);
     }
+    if let Some(text) = bytes.strip_prefix(UTF16_BE_BOM) {
+        return decode_utf16(text, u16::from_be_bytes);
+    }
+    let text = bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes);
+    String::from_utf8(text.to_vec()).ok()
 }
 
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
+    let code_units: Vec<u16> = pairs.iter().copied().map(to_code_unit).collect();
+    String::from_utf16(&code_units).ok()
 }
 
 /// The content of `FIELD-data`, or else of the file that `FIELD` names. Blocks.
 pub(super) fn pem(field: &'static str, data: &Text, file: &Text) -> Result<Option<Vec<u8>>, KubeconfigError> {
     if let Some(data) = data.get() {
-        let decoded = BASE64.decode(data.split_ascii_whitespace().collect::<String>());
+        // YAML may wrap the value over several lines.
+        let encoded: String = data.split_ascii_whitespace().collect();
+        let decoded = BASE64.decode(encoded);
         return decoded.map(Some).map_err(|_| KubeconfigError::Base64 { field });
     }
     let Some(path) = file.get() else { return Ok(None) };

@@ -14,7 +14,9 @@ use crate::settings::Config;
 
 /// A name in every API server certificate. kubeadm's certificate does not include 127.0.0.1.
 pub(super) const SERVER_NAME: &str = "kubernetes";
+/// How long the endpoint list and the health check wait for DNS.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long [`is_listening`] waits.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// An arbitrary port for a route lookup.
 const DISCARD_PORT: u16 = 9;
@@ -50,11 +52,10 @@ impl Resolved {
         // In its own task, a slow lookup still fills the resolver's cache for the next attempt.
         let host = url.host().to_owned();
         let lookup = tokio::spawn(async move { dns::lookup(&host).await });
-        let addresses = match timeout(LOOKUP_TIMEOUT, lookup).await {
-            Ok(Ok(Ok(addresses))) => addresses.into_iter().collect(),
-            Ok(Ok(Err(_)) | Err(_)) | Err(_) => Vec::new(),
+        let Ok(Ok(records)) = timeout(LOOKUP_TIMEOUT, lookup).await else {
+            return Self { url: url.clone(), addresses: Vec::new() };
         };
-        Self { url: url.clone(), addresses }
+        Self { url: url.clone(), addresses: records.into_iter().flatten().collect() }
     }
 }
 

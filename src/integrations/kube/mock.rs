@@ -1,8 +1,12 @@
 //! An API server in memory, over real HTTP, for tests: Leases with compare-and-swap, list and watch.
+//!
+//! A test creates one [`Etcd`], starts one or more servers on it, and switches each one's [`ServerMode`] to inject a
+//! fault. It reads and writes the Leases directly to act as another node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -11,7 +15,7 @@ use super::Endpoint;
 use crate::base::publish;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-/// The shared Lease's name in most tests.
+/// The name of the control-plane Lease, which most tests use.
 const LEASE: &str = "plndr-cp-lock";
 
 /// The content of etcd.
@@ -29,12 +33,14 @@ struct Store {
 #[derive(Clone, Debug)]
 pub(crate) struct Etcd {
     state: Arc<publish::Sender<Store>>,
+    /// The method and path of each request that a server has received.
     requests: Arc<Mutex<Vec<String>>>,
 }
 
 /// How a server behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerMode {
+    /// Responds normally.
     Serves,
     /// Reads requests, but never responds.
     Hangs,
@@ -53,19 +59,20 @@ impl Etcd {
         Self { state: self.state.clone(), requests: Arc::default() }
     }
 
-    /// The shared Lease.
+    /// The stored [`LEASE`], if it exists.
     pub(crate) fn object(&self) -> Option<Value> {
         self.named(LEASE)
     }
 
+    /// The stored Lease with this name, if it exists.
     pub(crate) fn named(&self, name: &str) -> Option<Value> {
         self.state.get().objects.get(name).cloned()
     }
 
-    /// Waits until an object matches.
-    pub(crate) async fn until(&self, name: &str, mut wanted: impl FnMut(&Value) -> bool) -> Value {
+    /// Waits until the Lease `name` exists and `matches`, and returns it.
+    pub(crate) async fn until(&self, name: &str, mut matches: impl FnMut(&Value) -> bool) -> Value {
         let mut states = self.state.subscribe();
-        let state = states.wait_for(|state| state.objects.get(name).is_some_and(&mut wanted)).await.unwrap();
+        let state = states.wait_for(|state| state.objects.get(name).is_some_and(&mut matches)).await.unwrap();
         state.objects[name].clone()
     }
 
@@ -79,11 +86,12 @@ impl Etcd {
         object
     }
 
-    /// Deletes the shared Lease.
+    /// Deletes [`LEASE`].
     pub(crate) fn delete(&self) {
         self.delete_named(LEASE);
     }
 
+    /// Deletes a Lease, and keeps a copy for the `DELETED` event of watches.
     pub(crate) fn delete_named(&self, name: &str) {
         self.state.update(|state| {
             state.revision += 1;
@@ -116,54 +124,67 @@ impl Etcd {
     }
 
     /// The status and body for any request other than a watch.
-    fn respond(&self, method: &str, path: &str, body: &[u8]) -> (u16, Value) {
-        let sent: Value = serde_json::from_slice(body).unwrap_or_default();
+    fn respond(&self, method: &str, path: &str, body: &[u8]) -> (StatusCode, Value) {
+        let sent_object: Value = serde_json::from_slice(body).unwrap_or_default();
         let without_query = path.split('?').next().unwrap();
         // A creation names the object in its body, and any other request in its path.
-        let name = without_query.strip_prefix(&format!("{LEASES}/")).or(sent["metadata"]["name"].as_str());
-        let current = name.and_then(|name| self.named(name));
+        let name = without_query.strip_prefix(&format!("{LEASES}/")).or(sent_object["metadata"]["name"].as_str());
+        let stored_object = name.and_then(|name| self.named(name));
         let is_object_path = path.starts_with(&format!("{LEASES}/"));
 
         match method {
-            "GET" if path == "/readyz" => (200, json!("ok")),
-            "GET" if is_object_path => current.map_or_else(|| failure(404, "NotFound"), |object| (200, object)),
+            "GET" if path == "/readyz" => (StatusCode::OK, json!("ok")),
+            "GET" if is_object_path => match stored_object {
+                Some(object) => (StatusCode::OK, object),
+                None => failure(StatusCode::NOT_FOUND, "NotFound"),
+            },
             "GET" if path.starts_with(LEASES) => {
                 let state = Store::clone(&self.state.get());
                 let items: Vec<Value> = state.objects.into_values().filter(|object| selects(path, object)).collect();
                 let metadata = json!({ "resourceVersion": state.revision.to_string() });
-                (200, json!({ "kind": "LeaseList", "metadata": metadata, "items": items }))
+                (StatusCode::OK, json!({ "kind": "LeaseList", "metadata": metadata, "items": items }))
             }
-            "POST" if current.is_some() => failure(409, "AlreadyExists"),
-            "POST" => (201, self.put(sent)),
+            "POST" if stored_object.is_some() => failure(StatusCode::CONFLICT, "AlreadyExists"),
+            "POST" => (StatusCode::CREATED, self.put(sent_object)),
             "PUT" if is_object_path => {
-                let Some(current) = current else { return failure(404, "NotFound") };
-                let is_current = sent["metadata"]["resourceVersion"] == current["metadata"]["resourceVersion"];
-                if is_current { (200, self.put(sent)) } else { failure(409, "Conflict") }
+                let Some(stored_object) = stored_object else { return failure(StatusCode::NOT_FOUND, "NotFound") };
+                let is_current =
+                    sent_object["metadata"]["resourceVersion"] == stored_object["metadata"]["resourceVersion"];
+                if is_current {
+                    (StatusCode::OK, self.put(sent_object))
+                } else {
+                    failure(StatusCode::CONFLICT, "Conflict")
+                }
             }
-            _ => failure(404, "NotFound"),
+            _ => failure(StatusCode::NOT_FOUND, "NotFound"),
         }
     }
 }
 
 /// Whether the selectors of a list or watch name this object; one `name=value` each.
 fn selects(path: &str, object: &Value) -> bool {
-    let query = path.split_once('?').map_or("", |(_, query)| query).replace("%3D", "=").replace("%2F", "/");
-    query.split('&').all(|part| match part.split_once('=') {
-        Some(("fieldSelector", selector)) => {
-            selector.strip_prefix("metadata.name=") == object["metadata"]["name"].as_str()
-        }
-        Some(("labelSelector", selector)) => {
-            let (label, value) = selector.split_once('=').unwrap();
-            object["metadata"]["labels"][label] == value
-        }
-        // Other parameters, such as the page size, select nothing.
-        Some(_) | None => true,
-    })
+    let metadata = &object["metadata"];
+    if let Some(selector) = query_parameter(path, "fieldSelector")
+        && selector.strip_prefix("metadata.name=") != metadata["name"].as_str()
+    {
+        return false;
+    }
+    let Some(selector) = query_parameter(path, "labelSelector") else { return true };
+    let (label, value) = selector.split_once('=').unwrap();
+    metadata["labels"][label] == value
 }
 
-fn failure(code: u16, reason: &str) -> (u16, Value) {
+/// The decoded value of a parameter in the query of `path`.
+fn query_parameter(path: &str, name: &str) -> Option<String> {
+    let (_, query) = path.split_once('?')?;
+    let (_, value) = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name)?;
+    Some(value.into_owned())
+}
+
+fn failure(code: StatusCode, reason: &str) -> (StatusCode, Value) {
     let status = json!({
-        "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason, "message": reason,
+        "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code.as_u16(), "reason": reason,
+        "message": reason,
     });
     (code, status)
 }
@@ -175,13 +196,13 @@ async fn serve_connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver
         let mode = *mode.get();
         let (code, response) = match mode {
             ServerMode::Hangs => return std::future::pending().await,
-            ServerMode::Unavailable => failure(503, "ServiceUnavailable"),
+            ServerMode::Unavailable => failure(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
             ServerMode::Serves if path.contains("watch=true") => return watch_stream(&etcd, &mut stream, &path).await,
             ServerMode::Serves => etcd.respond(&method, &path, &body),
         };
         let text = response.to_string();
         let head =
-            format!("HTTP/1.1 {code} X\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n", text.len());
+            format!("HTTP/1.1 {code}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n", text.len());
         if stream.write_all(format!("{head}{text}").as_bytes()).await.is_err() {
             return;
         }
@@ -198,11 +219,12 @@ struct Request {
 /// The next request. `None` if the connection has ended.
 async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<Request> {
     let mut request_line = String::new();
-    let read = stream.read_line(&mut request_line).await.ok()?;
-    if read == 0 {
+    let bytes_read = stream.read_line(&mut request_line).await.ok()?;
+    if bytes_read == 0 {
         return None;
     }
 
+    // The headers end at an empty line. Only the length of the body matters.
     let mut length = 0;
     loop {
         let mut line = String::new();
@@ -225,8 +247,7 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<Request> {
 
 /// The `resourceVersion` in the query of a watch request.
 fn start_revision(path: &str) -> Option<u64> {
-    let (_, rest) = path.split_once("resourceVersion=")?;
-    rest.split('&').next()?.parse().ok()
+    query_parameter(path, "resourceVersion")?.parse().ok()
 }
 
 fn revision(object: &Value) -> u64 {
@@ -240,13 +261,13 @@ async fn watch_stream(etcd: &Etcd, stream: &mut BufReader<TcpStream>, path: &str
         return;
     }
     let mut states = etcd.state.subscribe();
-    let mut seen = start_revision(path).unwrap_or(0);
+    let mut sent_revision = start_revision(path).unwrap_or(0);
     loop {
-        let Ok(state) = states.wait_for(|state| state.revision > seen).await else { return };
+        let Ok(state) = states.wait_for(|state| state.revision > sent_revision).await else { return };
         let modified = state.objects.values().map(|object| ("MODIFIED", object));
         let deleted = state.deleted.iter().map(|object| ("DELETED", object));
-        let all = modified.chain(deleted);
-        let mut events: Vec<_> = all.filter(|(_, object)| revision(object) > seen && selects(path, object)).collect();
+        let mut events: Vec<_> = modified.chain(deleted).collect();
+        events.retain(|(_, object)| revision(object) > sent_revision && selects(path, object));
         events.sort_by_key(|(_, object)| revision(object));
         for (kind, object) in events {
             let text = format!("{}\n", json!({ "type": kind, "object": object }));
@@ -255,6 +276,6 @@ async fn watch_stream(etcd: &Etcd, stream: &mut BufReader<TcpStream>, path: &str
                 return;
             }
         }
-        seen = state.revision;
+        sent_revision = state.revision;
     }
 }

@@ -143,9 +143,9 @@ impl WatchTask {
         // it.
         let mut is_searching = false;
         loop {
-            let current = subscribers.get_and_update();
+            let current_subscribers = subscribers.get_and_update();
             tokio::select! {
-                () = self.watch(&current, is_searching) => is_searching = !is_searching,
+                () = self.watch(&current_subscribers, is_searching) => is_searching = !is_searching,
                 Ok(()) = subscribers.changed() => {}
             }
         }
@@ -154,16 +154,8 @@ impl WatchTask {
     /// Runs the watch, and returns when the search for the local Node among all Nodes has to start or stop.
     async fn watch(&mut self, subscribers: &Subscribers, is_searching: bool) {
         let Some(api) = &subscribers.api else { return std::future::pending().await };
-        let by_name = Selector::Named(self.finder.node_name().to_owned());
         let covers_all = subscribers.need_all_nodes || is_searching;
-        let select = if covers_all { Selector::All } else { by_name.clone() };
-        let denial_impact = if subscribers.need_all_nodes { Some(WITHOUT_ADDRESSES) } else { None };
-        let preferred = open_watch(api, select, denial_impact);
-
-        // An account may be restricted to its own Node, as a kubelet is.
-        let fallback_selector = if covers_all && subscribers.need_local_node { Some(by_name) } else { None };
-        let mut updates =
-            Fallback::new(preferred, || fallback_selector.clone().map(|select| open_watch(api, select, None)));
+        let mut updates = self.open_watches(api, subscribers, covers_all);
 
         loop {
             let (source, update) = updates.next().await;
@@ -186,10 +178,32 @@ impl WatchTask {
                         return;
                     }
                 }
+                // The local Node has not failed yet, because the fallback may read it by name.
                 Err(ListError::Denied(_)) if is_from_all_nodes => self.all_nodes.publish_without_other_nodes(),
                 Err(error) => self.report_error(&error),
             }
         }
+    }
+
+    /// Watches all Nodes if `covers_all`, and otherwise the local one by name.
+    fn open_watches<'a>(
+        &self,
+        api: &'a Endpoints,
+        subscribers: &Subscribers,
+        covers_all: bool,
+    ) -> Fallback<WatchUpdate<Node>, impl Fn() -> Option<Updates<WatchUpdate<Node>>> + use<'a>> {
+        let by_name = Selector::Named(self.finder.node_name().to_owned());
+        let select = if covers_all { Selector::All } else { by_name.clone() };
+        // A denial that concerns only the local Node is published as a `Lookup`, and not logged here.
+        let denial_impact = if subscribers.need_all_nodes { Some(WITHOUT_ADDRESSES) } else { None };
+        let preferred = open_watch(api, select, denial_impact);
+
+        // An account may be restricted to its own Node, as a kubelet is.
+        let can_fall_back = covers_all && subscribers.need_local_node;
+        Fallback::new(
+            preferred,
+            move || if can_fall_back { Some(open_watch(api, by_name.clone(), None)) } else { None },
+        )
     }
 
     /// Publishes why the local Node could not be read.

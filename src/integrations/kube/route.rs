@@ -26,6 +26,9 @@ use hedging::{DelayLimits, PreferReady};
 
 /// A throttled lease renewal is retried after this fraction of its timeout, which leaves room for two attempts.
 const RENEWAL_RETRY_DIVISOR: u32 = 4;
+/// A copy of a request may last this many times as long as its call, so that a slow connection attempt can complete
+/// for the next call.
+const ATTEMPT_TIMEOUT_FACTOR: u32 = 2;
 /// The longest `Retry-After` that lease calls honour. No leader is elected while all nodes wait.
 const MAX_LEASE_DELAY: Duration = Duration::from_secs(10);
 
@@ -103,22 +106,18 @@ impl Route {
         F: Future<Output = kube::Result<T>> + Send + 'static,
     {
         self.await_endpoints(limit).await;
-        let waited = self.await_retry_after(limit).await?;
+        let throttled_for = self.await_retry_after(limit).await?;
         let servers = self.unthrottled_endpoints();
         let Some(first) = servers.first().cloned() else {
             return Err(CallError::Failed("no API endpoint is known yet".to_owned()));
         };
-        // The endpoint in use may have been skipped because it is throttled.
-        let is_preferred = self.list.get().first().is_none_or(|preferred| preferred.name == first.name);
-        if self.current.is_some() || !is_preferred {
-            self.current = Some(first.name.clone());
-        }
+        self.set_current(&first);
 
         let limits = self.delay_limits(limit);
-        let timeout = limit.saturating_sub(waited);
+        let timeout = limit.saturating_sub(throttled_for);
         let mut policy = PreferReady::new(servers, timeout, &mut self.throttle, limits);
-        // A copy may outlast the call, so that a slow connection attempt can complete for the next one.
-        let attempt = move |server: Endpoint| hedging::attempt(timeout * 2, request(server.client));
+        let attempt =
+            move |server: Endpoint| hedging::attempt(timeout * ATTEMPT_TIMEOUT_FACTOR, request(server.client));
         let response = hedge::call(&mut policy, first.clone(), timeout, attempt).await;
         drop(policy);
 
@@ -130,6 +129,15 @@ impl Route {
         };
         self.record_response(&response, &first, timeout);
         response.result
+    }
+
+    /// Records the endpoint at which a call starts. It differs from the one in use if that is throttled.
+    fn set_current(&mut self, endpoint: &Endpoint) {
+        let is_preferred = self.list.get().first().is_none_or(|preferred| preferred.name == endpoint.name);
+        // A route that is at the first endpoint keeps `None`, so that it follows a reordered list.
+        if self.current.is_some() || !is_preferred {
+            self.current = Some(endpoint.name.clone());
+        }
     }
 
     /// Stays with the endpoint that was tried `first` or leaves it, depending on who responded and how.
@@ -193,6 +201,7 @@ impl Route {
         if wait.is_zero() {
             return Ok(Duration::ZERO);
         }
+        // Even a call that is going to fail waits, so that its caller does not retry in a busy loop.
         tokio::time::sleep(wait.min(limit)).await;
         if wait > limit / 2 {
             return Err(CallError::Failed("throttled by the API server; waiting for Retry-After to pass".to_owned()));

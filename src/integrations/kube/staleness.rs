@@ -7,11 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 use tokio::sync::broadcast;
 
-use super::endpoints::Endpoint;
+use super::endpoints::{Endpoint, first_ready};
 use crate::base::publish;
 
 /// How long a suspected server may take to pass `/readyz`. An API with 2 s of latency is still usable.
@@ -55,9 +53,12 @@ impl Staleness {
     /// is, so they stay if all servers are slow.
     pub(super) fn suspect(&self, suspect: Endpoint, servers: Arc<Vec<Endpoint>>) {
         // A probe is useful only if there is a watch to move, and another server to move it to.
-        if servers.len() < 2 || self.failovers.receiver_count() == 0 {
+        let has_watch = self.failovers.receiver_count() > 0;
+        let has_other_server = servers.len() > 1;
+        if !has_watch || !has_other_server {
             return;
         }
+        // One probe per server is enough, however many requests have failed.
         let is_new = self.suspects.update_if(|suspects| suspects.insert(suspect.name.clone()));
         if is_new {
             tokio::spawn(self.clone().probe(suspect, servers));
@@ -100,16 +101,6 @@ impl Staleness {
 
 /// The first other server to pass `/readyz`.
 async fn find_replacement(failed: &Endpoint, servers: &[Endpoint]) -> Option<Endpoint> {
-    let mut probes = FuturesUnordered::new();
-    for server in servers {
-        if server.name != failed.name {
-            probes.push(async move { server.is_ready(PROBE_TIMEOUT).await.then_some(server) });
-        }
-    }
-    while let Some(result) = probes.next().await {
-        if let Some(ready) = result {
-            return Some(ready.clone());
-        }
-    }
-    None
+    let other_servers = servers.iter().filter(|server| server.name != failed.name).collect();
+    first_ready(other_servers, PROBE_TIMEOUT).await
 }

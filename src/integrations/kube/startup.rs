@@ -43,6 +43,7 @@ impl Phase {
             return Self::Started;
         }
         let failed: Vec<&str> = failed_checks(body).collect();
+        // A body without checks is a rejection of the request itself, or comes from a proxy.
         if failed.is_empty() {
             return Self::Unknown;
         }
@@ -80,12 +81,14 @@ struct RejectionStreak {
 impl Rejections {
     /// Records a rejection by a server in this phase, and returns whether the server's decisions can be trusted.
     pub(super) fn record(&mut self, now: Instant, phase: Phase) -> bool {
-        let previous = self.streak.take().filter(|streak| now <= streak.last_at + MAX_PAUSE);
+        // A known phase ends the streak. So does a long pause, in which the server may have restarted unnoticed.
+        let last_streak = self.streak.take();
+        let ongoing_streak = last_streak.filter(|streak| now <= streak.last_at + MAX_PAUSE);
         match phase {
             Phase::Started => true,
             Phase::Starting => false,
             Phase::Unknown => {
-                let first_at = previous.map_or(now, |streak| streak.first_at);
+                let first_at = ongoing_streak.map_or(now, |streak| streak.first_at);
                 self.streak = Some(RejectionStreak { first_at, last_at: now });
                 let grace = if self.was_down { RESTART_GRACE } else { GRACE };
                 now >= first_at + grace
@@ -148,10 +151,12 @@ mod tests {
             assert_eq!(rejections.record(at(seconds), phase), expected, "at {seconds} s");
         }
 
+        // After an outage, the streak has to last for `RESTART_GRACE`.
         rejections.record_connection_failure();
         let trusted = [120, 150, 180, 210, 239, 240].map(|seconds| rejections.record(at(seconds), Phase::Unknown));
         assert_eq!(trusted, [false, false, false, false, false, true]);
 
+        // An accepted request restores the shorter `GRACE`.
         rejections.record_connection_failure();
         rejections.record_success();
         assert_eq!([250, 265].map(|seconds| rejections.record(at(seconds), Phase::Unknown)), [false, true]);

@@ -8,7 +8,8 @@ use super::credentials::{self, CredentialsError};
 use crate::base::clock;
 use crate::integrations::http::tls;
 
-/// A certificate's validity by this host's clock.
+/// A certificate's validity by this host's clock. The variants have their released names: valid *for* some time, or
+/// *over*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
     /// Not valid yet.

@@ -56,6 +56,7 @@ impl Selection {
         }
 
         let mut options = Source::fixed(context).credentials()?.options;
+        // As in kubectl, the kubeconfig's `proxy-url` takes precedence over the environment.
         if options.proxy.is_none() {
             #[expect(clippy::disallowed_methods, reason = "kubectl's proxy variables are not vipcast options")]
             let variable = |name: &str| std::env::var(name).ok();
@@ -70,8 +71,8 @@ impl Selection {
 
     /// Reads the kubeconfigs, and returns the selected cluster and user. Blocks.
     fn load_context(&self) -> Result<CurrentContext, ConnectError> {
-        let default = [files::home_dir().unwrap_or_default().join(".kube/config")];
-        let paths = if self.files.is_empty() { &default[..] } else { &self.files };
+        let default_paths = [files::home_dir().unwrap_or_default().join(".kube/config")];
+        let paths = if self.files.is_empty() { &default_paths[..] } else { &self.files };
         let files = read_existing(paths)?;
         if !files.is_empty() {
             return kubeconfig::select(&files, self.context.as_deref())?.ok_or(ConnectError::NoCluster);
@@ -113,8 +114,8 @@ mod tests {
                       users: [{name: u, user: {token: ignored}}, {name: v, user: {tokenFile: t}}]";
         let files = [(first, "/1/config"), (second, "/2/config")];
         let files = files.map(|(text, path)| File::parse(text.as_bytes(), Path::new(path)).unwrap());
-        let paths = |wanted| {
-            let context = kubeconfig::select(&files, wanted).unwrap().unwrap();
+        let paths = |context_name| {
+            let context = kubeconfig::select(&files, context_name).unwrap().unwrap();
             format!("{} {}", context.cluster.certificate_authority.0, context.user.token_file.0)
         };
         assert_eq!([None, Some("b")].map(paths), ["/2/ca /1/t", "/2/ca /2/t"]);

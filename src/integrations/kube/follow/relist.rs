@@ -60,7 +60,8 @@ where
             Cache::Trusted => None,
             Cache::Suspect | Cache::Ahead => self.fetch_cache_revision().await?,
         };
-        let (field_selector, label_selector) = self.scope.select.selectors();
+        let field_selector = self.scope.select.field_selector();
+        let label_selector = self.scope.select.label_selector();
         let params = ListParams { field_selector, label_selector, ..ListParams::default() };
         let api = self.api;
         let namespace = &self.scope.namespace;

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::list::{ListError, is_denial};
 use crate::integrations::kube::startup::READYZ;
-use crate::integrations::kube::{CallError, Route};
+use crate::integrations::kube::{CallError, Route, throttle};
 
 /// Upper bound for a slow page: just above kube-apiserver's default `--request-timeout`.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(65);
@@ -64,9 +64,10 @@ impl RequestPolicy {
     /// Waits for one server's response. If the server is slow but alive, returns the request unfinished, which ends
     /// the route's call without a failover.
     async fn attempt<T>(self, client: Client, mut pending: PendingRequest<T>) -> kube::Result<Reply<T>> {
+        // The delay lets the route try other servers first, and leaves a third of the timeout for the probe.
+        let probe_delay = self.timeout * 2 / 3;
         let is_alive = async {
-            // The wait lets the route try other servers first, and leaves a third of the timeout for the probe.
-            sleep(self.timeout * 2 / 3).await;
+            sleep(probe_delay).await;
             readyz_status(&client).await.is_some()
         };
         tokio::select! {
@@ -93,6 +94,7 @@ impl RequestPolicy {
             () = sleep(SLOW_TIMEOUT) => CallError::timeout(SLOW_TIMEOUT),
             () = self.wait_until_unresponsive(client) => CallError::timeout(self.timeout),
         };
+        // The route's call has ended, so the route learns of this failure only here.
         route.leave(&error.to_string());
         Err(error.into())
     }
@@ -112,10 +114,8 @@ impl RequestPolicy {
 
 /// Honours `Retry-After` for a request that was throttled after it had queued, when the route no longer sees it.
 async fn await_retry_after(error: &kube::Error) {
-    if let kube::Error::Api(status) = error
-        && let Some(details) = &status.details
-    {
-        sleep(Duration::from_secs(details.retry_after_seconds.into()).min(SLOW_TIMEOUT)).await;
+    if let Some(delay) = throttle::requested_delay(error) {
+        sleep(delay.min(SLOW_TIMEOUT)).await;
     }
 }
 

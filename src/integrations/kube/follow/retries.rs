@@ -59,9 +59,11 @@ impl Retries {
             // Keep the delay short, so that the watch returns with the server.
             self.failures = self.failures.min(FAILOVER_RETRIES);
         }
-        self.back_off_up_to(if is_permanent { MAX_DENIED_BACKOFF } else { self.max_backoff });
+        let max_delay = if is_permanent { MAX_DENIED_BACKOFF } else { self.max_backoff };
+        self.back_off_up_to(max_delay);
 
-        if !is_permanent || self.last_logged_error.as_ref() == Some(error) {
+        let is_repeated = self.last_logged_error.as_ref() == Some(error);
+        if !is_permanent || is_repeated {
             return false;
         }
         self.last_logged_error = Some(error.clone());
@@ -103,6 +105,7 @@ impl Retries {
 pub(super) fn backoff(failures: u32, max: Duration) -> Duration {
     let factor = 2_u32.saturating_pow(failures.saturating_sub(FAILOVER_RETRIES));
     let delay = (MIN_BACKOFF * factor).min(max);
+    // All nodes lose their watches together, and must not list at the same moment.
     let jitter = rand::random_range(0.5..=1.0);
     delay.mul_f64(jitter)
 }

@@ -21,17 +21,25 @@ pub enum Selector {
 }
 
 impl Selector {
-    /// The field selector and the label selector.
-    pub(super) fn selectors(&self) -> (Option<String>, Option<String>) {
+    /// The `fieldSelector` of a request.
+    pub(super) fn field_selector(&self) -> Option<String> {
         match self {
-            Self::Named(name) => (Some(format!("metadata.name={name}")), None),
-            Self::Labels(labels) => (None, Some(labels.clone())),
-            Self::All => (None, None),
+            Self::Named(name) => Some(format!("metadata.name={name}")),
+            Self::Labels(_) | Self::All => None,
+        }
+    }
+
+    /// The `labelSelector` of a request.
+    pub(super) fn label_selector(&self) -> Option<String> {
+        match self {
+            Self::Labels(labels) => Some(labels.clone()),
+            Self::Named(_) | Self::All => None,
         }
     }
 }
 
-/// A list result or a watch event.
+/// A list result or a watch event. `New`, `Changed` and `Gone` are the released names for Kubernetes' `ADDED`,
+/// `MODIFIED` and `DELETED`.
 #[derive(Clone, Debug)]
 pub enum WatchUpdate<K> {
     /// A complete list, which replaces all earlier state.

@@ -17,9 +17,11 @@ use crate::integrations::kube::staleness::Failover;
 
 /// Server-side timeout of a watch.
 const WATCH_TIMEOUT_SECONDS: u32 = 290;
+/// How much earlier than that a watch may end and still count as having timed out.
+const TIMEOUT_TOLERANCE_SECONDS: u64 = 10;
 /// A watch that ends sooner is not resumed. Its server has stopped, possibly for an etcd restore, and a server accepts
 /// a `resourceVersion` that is ahead of etcd and then stays silent.
-const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_TIMEOUT_SECONDS as u64 - 10);
+const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_TIMEOUT_SECONDS as u64 - TIMEOUT_TOLERANCE_SECONDS);
 /// A watch that lasts this long resets the backoff.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 
@@ -42,7 +44,8 @@ where
 {
     /// Opens a watch. If that fails, the next step is another list.
     pub(super) async fn open(&mut self, from: String) {
-        let (field_selector, label_selector) = self.scope.select.selectors();
+        let field_selector = self.scope.select.field_selector();
+        let label_selector = self.scope.select.label_selector();
         let timeout = Some(WATCH_TIMEOUT_SECONDS);
         let params = WatchParams { bookmarks: true, field_selector, label_selector, timeout, ..WatchParams::default() };
         let api = self.api;
@@ -80,7 +83,8 @@ where
 
     /// Waits for one event and sets the next stage. Returning without setting it causes another list.
     pub(super) async fn receive(&mut self, mut watch: Watch<K>, idle_timeout: Duration) -> Option<WatchUpdate<K>> {
-        let received = tokio::select! {
+        // Evidence that the watch is stale takes precedence over its events.
+        let next_event = tokio::select! {
             biased;
             Ok(()) = self.restores.changed() => {
                 self.cache.mark_suspect();
@@ -90,18 +94,19 @@ where
                 self.route.follow_failover(failover);
                 return None;
             }
-            received = tokio::time::timeout(idle_timeout, watch.events.next()) => received,
+            next_event = tokio::time::timeout(idle_timeout, watch.events.next()) => next_event,
         };
         let is_stable = now() >= watch.opened_at + STABLE_AFTER;
         if is_stable {
             self.retries.record_stable_watch();
         }
 
-        let Ok(received) = received else {
+        let Ok(next_event) = next_event else {
+            // The server may have stopped delivering events, so the next list goes to another one.
             self.route.leave_stale(&format!("no watch event for {idle_timeout:?}"));
             return None;
         };
-        match received {
+        match next_event {
             Some(Ok(event)) => return self.apply_event(watch, event),
             Some(Err(error)) => {
                 self.route.leave(&format!("watch failed: {error}"));
@@ -109,6 +114,7 @@ where
             }
             // The server has ended the watch at its timeout, so no change has been missed.
             None if now() >= watch.opened_at + RESUMABLE_AFTER => self.stage = Stage::Open { from: watch.version },
+            // It has ended early, and cannot be resumed; see `RESUMABLE_AFTER`.
             None => self.retries.back_off(),
         }
         None
@@ -146,6 +152,7 @@ async fn wait_for_failover(server: Option<&str>, failovers: &mut broadcast::Rece
     loop {
         match failovers.recv().await {
             Ok(failover) if Some(failover.from.as_str()) == server => return failover,
+            // A missed failover is repeated after the next failed request.
             Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
             Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
         }

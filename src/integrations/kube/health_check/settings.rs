@@ -37,6 +37,7 @@ pub(super) async fn load(target: ProbeTarget) -> Result<ProbeSettings, ProbeErro
     // The local API server may listen only at the address that `kubernetes_addr` names.
     if target.kubeconfig.is_some() && local::is_loopback_api(&target.url, url.port()) {
         let address = local::api_address(url.port(), target.kubernetes_addr.as_ref(), &target.vips).await;
+        // This is the default result, which must not replace `localhost` or `[::1]` in the URL.
         if address.ip() != std::net::Ipv4Addr::LOCALHOST {
             url = origin(&address.to_string())?;
         }
@@ -50,29 +51,31 @@ pub(super) async fn load(target: ProbeTarget) -> Result<ProbeSettings, ProbeErro
 /// Reads the CA and the kubeconfig. Blocks.
 fn read_files(target: &ProbeTarget, url: BaseUrl) -> Result<ProbeSettings, LoadError> {
     let ca = target.ca.as_deref().map(Trust::from_file).transpose().map_err(LoadError::CaFile)?;
-    let name = target.server_name.as_deref();
+    let configured_name = target.server_name.as_deref();
     let credentials = match target.kubeconfig.as_deref().map(credentials::load_cluster) {
         Some(Ok(credentials)) => Some(credentials),
         // The kubeconfig was the only source of the CA, because no public CA issues a certificate for this name.
-        Some(Err(error)) if ca.is_none() && name == Some(SERVER_NAME) => return Err(LoadError::NoCa(error)),
+        Some(Err(error)) if ca.is_none() && configured_name == Some(SERVER_NAME) => return Err(LoadError::NoCa(error)),
         // Any other check can run anonymously without the kubeconfig.
         Some(Err(_)) | None => None,
     };
     let cluster_fingerprint = credentials.as_ref().map(|credentials| credentials.fingerprint);
     let cluster = credentials.map(|credentials| credentials.options);
 
+    // The configured CA file takes precedence over the kubeconfig's CA, and both over the system's.
     let cluster_trust = cluster.as_ref().map(|cluster| cluster.trust.clone());
     let trust = ca.or(cluster_trust).unwrap_or(Trust::System);
     let fingerprint = credentials::hash((cluster_fingerprint, &trust, url.uri()));
 
     let mut options = ClientOptions::new(url, trust);
     // Distributions differ in which of these names they put into the API server's certificate.
-    if target.kubeconfig.is_some() && name.is_none_or(|name| name == SERVER_NAME) {
+    let has_custom_name = configured_name.is_some_and(|name| name != SERVER_NAME);
+    if target.kubeconfig.is_some() && !has_custom_name {
         let kubeconfig_name = cluster.as_ref().and_then(ClientOptions::verified_name);
         let names = [server_name(SERVER_NAME).ok(), options.verified_name(), kubeconfig_name];
         options.aliases = names.into_iter().flatten().collect();
     }
-    options.server_name = name.map(server_name).transpose()?;
+    options.server_name = configured_name.map(server_name).transpose()?;
     options.auth = cluster.and_then(|cluster| cluster.auth);
     Ok(ProbeSettings { options, fingerprint })
 }

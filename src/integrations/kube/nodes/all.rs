@@ -57,7 +57,10 @@ impl AllNodes {
             }
             WatchUpdate::Gone(node) => {
                 let name = inventory_key(node);
-                self.inventory.update_if(|nodes| Arc::make_mut(nodes.get_or_insert_default()).remove(&name).is_some());
+                self.inventory.update_if(|nodes| {
+                    let nodes = Arc::make_mut(nodes.get_or_insert_default());
+                    nodes.remove(&name).is_some()
+                });
             }
         }
     }

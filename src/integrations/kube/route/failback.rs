@@ -47,7 +47,8 @@ impl FailbackProbe {
 impl Route {
     /// Runs before each call with the timeout `limit`. It starts a probe if one is due, or acts on the last one.
     pub(super) async fn try_failback(&mut self, list: &[Endpoint], limit: Duration) {
-        if self.current_index(list) == 0 {
+        let is_at_first_endpoint = self.current_index(list) == 0;
+        if is_at_first_endpoint {
             self.failback = FailbackProbe::default();
             return;
         }
@@ -70,6 +71,7 @@ impl Route {
         let now = clock::now();
         let is_throttled = !self.throttle.remaining(now, &first.name).is_zero();
         if self.failback.is_due(now) && !is_throttled {
+            // A server that is slower than this would have each call hedged, so it does not count as ready.
             self.failback.spawn(now, first.clone(), hedge::first_delay(limit));
         }
     }

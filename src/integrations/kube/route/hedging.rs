@@ -1,18 +1,20 @@
 //! Chooses the API servers for a hedged request: a copy goes to a server that passes `/readyz`, if there is one.
 
-use std::pin::pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
 
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::integrations::hedge::{self, AttemptError, Next, Policy};
+use crate::integrations::kube::endpoints::first_ready;
 use crate::integrations::kube::throttle::{self, Throttle};
 use crate::integrations::kube::{CallError, Endpoint};
+
+/// A server has this many times [`hedge::first_delay`] to pass `/readyz`.
+const PROBE_TIMEOUT_FACTOR: u32 = 2;
 
 /// How far one call honours `Retry-After`.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +67,7 @@ impl<'a> PreferReady<'a> {
 
     /// Starts to look for the next server after `delay`.
     fn schedule_next_copy(&mut self, delay: Duration) {
-        let probe_timeout = hedge::first_delay(self.timeout) * 2;
+        let probe_timeout = hedge::first_delay(self.timeout) * PROBE_TIMEOUT_FACTOR;
         self.next = choose_next_server(self.servers.clone(), self.contacted.clone(), delay, probe_timeout).boxed();
     }
 }
@@ -91,6 +93,7 @@ impl Policy<Endpoint> for PreferReady<'_> {
     fn on_retry_after(&mut self, server: &Endpoint, delay: Duration) {
         let now = clock::now();
         self.throttle.record(now, &server.name, self.limits.apply(now, delay));
+        // This server gets no further copy of the request either.
         self.servers.retain(|other| other.name != server.name);
     }
 }
@@ -114,19 +117,11 @@ async fn choose_next_server(
 ) -> Endpoint {
     tokio::time::sleep(delay).await;
 
-    let mut probes = FuturesUnordered::new();
-    for server in &servers {
-        if !contacted.contains(&server.name) {
-            let server = server.clone();
-            probes.push(async move { server.is_ready(probe_timeout).await.then_some(server) });
-        }
-    }
-    let mut deadline = pin!(tokio::time::sleep(probe_timeout));
-    loop {
-        tokio::select! {
-            Some(probe) = probes.next() => if let Some(ready) = probe { return ready },
-            () = &mut deadline => break,
-        }
+    let untried_servers = servers.iter().filter(|server| !contacted.contains(&server.name)).collect();
+    tokio::select! {
+        Some(server) = first_ready(untried_servers, probe_timeout) => return server,
+        // The wait lasts this long even if every probe fails at once, which paces the copies.
+        () = tokio::time::sleep(probe_timeout) => {}
     }
 
     // No server is ready, so take turns. The last one is followed by the first.
