@@ -48,6 +48,7 @@ pub(crate) fn watch(
 
     let run = async {
         futures::future::join_all(providers).await;
+        // The task must not end, even if no provider is configured.
         std::future::pending().await
     };
     (run, reported)

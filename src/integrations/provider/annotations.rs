@@ -1,6 +1,7 @@
 //! Parses BGP settings from kube-vip's Node annotations. Performs no I/O.
 //!
-//! `PREFIX/FIELD` is an alias of `PREFIX/bgp-peers-0-FIELD`. Other indexes inherit unset fields from index 0.
+//! A key has the form `PREFIX/bgp-peers-INDEX-FIELD`. Each *index* describes a group of peers with the same settings,
+//! and inherits unset fields from index 0. `PREFIX/FIELD` is an alias of `PREFIX/bgp-peers-0-FIELD`.
 //!
 //! Errors quote a value only up to its first colon, because it may be a misplaced `host:AS:password` entry.
 
@@ -46,7 +47,8 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
     let mut parser = FieldParser { prefix, fields, errors: Vec::new() };
     let local_as = parser.local_as();
     let source = parser.source(BASE_INDEX);
-    if !parser.fields.contains_key(&(BASE_INDEX, SRC_IP)) {
+    // An invalid address also yields `None`, but has been reported already.
+    if !parser.fields.contains_key(&FieldKey { index: BASE_INDEX, field: SRC_IP }) {
         parser.report_missing(SRC_IP);
     }
 
@@ -60,6 +62,7 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
             source_ip: Some(source),
             peers,
         }),
+        // Each missing value has been reported, so there is at least one error.
         _ => Err(parser.errors),
     }
 }
@@ -72,17 +75,26 @@ struct Annotation<'a> {
     value: &'a str,
 }
 
-/// The annotations by index and field. There are several if the keys are aliases.
-type Fields<'a> = BTreeMap<(u32, &'static str), Vec<Annotation<'a>>>;
+/// The setting that an annotation's key `PREFIX/bgp-peers-INDEX-FIELD` names.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct FieldKey {
+    index: u32,
+    /// One of [`FIELDS`].
+    field: &'static str,
+}
+
+/// The annotations for each setting. There are several if their keys are aliases.
+type Fields<'a> = BTreeMap<FieldKey, Vec<Annotation<'a>>>;
 
 fn collect_fields<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Fields<'a> {
     let mut fields = Fields::new();
     for (key, value) in annotations {
         let name = key.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('/'));
-        let Some(slot) = name.and_then(parse_key) else { continue };
+        let Some(field_key) = name.and_then(parse_key) else { continue };
         let value = value.trim();
+        // An empty annotation counts as not set.
         if !value.is_empty() {
-            fields.entry(slot).or_default().push(Annotation { key, value });
+            fields.entry(field_key).or_default().push(Annotation { key, value });
         }
     }
     fields
@@ -90,23 +102,23 @@ fn collect_fields<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -
 
 /// The number of listed peers, including duplicates, or the number of indexes if that is larger.
 fn count_peers(fields: &Fields<'_>) -> usize {
-    let lists = fields.iter().filter(|((_, field), _)| *field == PEER_IP).flat_map(|(_, lists)| lists);
+    let lists = fields.iter().filter(|(key, _)| key.field == PEER_IP).flat_map(|(_, lists)| lists);
     let peers = lists.flat_map(|list| listed(list.value)).count();
-    let indexes: BTreeSet<u32> = fields.keys().map(|(index, _)| *index).collect();
+    let indexes: BTreeSet<u32> = fields.keys().map(|key| key.index).collect();
     peers.max(indexes.len())
 }
 
 /// Index and field of a key without its prefix.
-fn parse_key(name: &str) -> Option<(u32, &'static str)> {
+fn parse_key(name: &str) -> Option<FieldKey> {
     if let Some(field) = known_field(name) {
-        return Some((BASE_INDEX, field));
+        return Some(FieldKey { index: BASE_INDEX, field });
     }
     let (index, field) = name.strip_prefix("bgp-peers-")?.split_once('-')?;
     // `parse` would accept a leading plus sign.
     if !index.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    Some((index.parse().ok()?, known_field(field)?))
+    Some(FieldKey { index: index.parse().ok()?, field: known_field(field)? })
 }
 
 /// The entry of [`FIELDS`] that has this name.
@@ -144,7 +156,7 @@ impl<'a> FieldParser<'a> {
 
     /// The annotation of a field that has one value. Reports aliases that disagree.
     fn single_annotation(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
-        let aliases = self.fields.get(&(index, field))?;
+        let aliases = self.fields.get(&FieldKey { index, field })?;
         let first = *aliases.first()?;
         if let Some(other) = aliases.iter().copied().find(|other| other.value != first.value) {
             // Messages must not quote a password.
@@ -161,9 +173,9 @@ impl<'a> FieldParser<'a> {
     }
 
     /// The indexes at which a field is set.
-    fn indexes_with_field(&self, wanted_field: &str) -> Vec<u32> {
-        let matching = self.fields.keys().filter(|(_, field)| *field == wanted_field);
-        matching.map(|(index, _)| *index).collect()
+    fn indexes_with_field(&self, field: &str) -> Vec<u32> {
+        let keys = self.fields.keys().filter(|key| key.field == field);
+        keys.map(|key| key.index).collect()
     }
 
     /// The annotation at this index, or else the one at index 0.
@@ -265,7 +277,8 @@ impl<'a> FieldParser<'a> {
             if index == BASE_INDEX { None } else { self.source(index).filter(|address| Some(*address) != source) };
 
         let mut peers = Vec::new();
-        for Annotation { key, value: list } in self.fields.get(&(index, PEER_IP)).cloned().unwrap_or_default() {
+        let lists = self.fields.get(&FieldKey { index, field: PEER_IP }).cloned().unwrap_or_default();
+        for Annotation { key, value: list } in lists {
             for (number, text) in (1..).zip(listed(list)) {
                 let Some(address) = self.peer_address(key, number, text) else { continue };
                 let password = password.clone();

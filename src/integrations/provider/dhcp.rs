@@ -11,12 +11,15 @@ use crate::settings::NamesConfig;
 
 /// Maintains one lease per name and address family on `interface`. Never returns.
 pub(super) async fn run(config: NamesConfig, interface: Option<String>, publisher: Publisher) {
+    // An unspecified address stands for its family.
     let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let mut leases = Vec::new();
     for name in &config.names {
         for family in families.into_iter().filter(|family| config.mode.has(*family)) {
-            let is_v6 = family.is_ipv6();
-            let dhcp_client = DhcpClient::new(interface.as_deref(), name, name, is_v6, None).with_dns_name(name);
+            // The name is both the client's identity and its host name, so every node is given the same address.
+            let known_address = None;
+            let dhcp_client = DhcpClient::new(interface.as_deref(), name, name, family.is_ipv6(), known_address);
+            let dhcp_client = dhcp_client.with_dns_name(name);
             leases.push(maintain_lease(name, dhcp_client, family, publisher.clone()));
         }
     }

@@ -43,19 +43,22 @@ pub(super) async fn run(config: NamesConfig, publisher: Publisher) {
 
 /// Updates the addresses of `name`. Returns an error message if none of its `records` can be used.
 fn apply_lookup(name: &str, addresses: &mut NameAddresses, mode: DnsMode, records: &[IpAddr]) -> Option<String> {
-    let (valid, invalid): (Vec<IpAddr>, Vec<IpAddr>) =
-        records.iter().copied().partition(|address| is_valid_vip(*address));
-    addresses.update(now(), mode, &valid);
+    let valid_records: Vec<IpAddr> = records.iter().copied().filter(|address| is_valid_vip(*address)).collect();
+    addresses.update(now(), mode, &valid_records);
 
-    match (valid.first(), invalid.first()) {
-        (None, Some(invalid)) => Some(format!(
-            "VIP name {name} resolves to {invalid}, which cannot be a VIP; correct it in DNS or /etc/hosts"
-        )),
-        (Some(other), _) if addresses.current.is_empty() => Some(format!(
-            "VIP name {name} resolves to {other}, but --dnsMode (dns_mode) selects the other address family"
-        )),
-        (Some(_), _) | (None, None) => None,
+    let Some(valid_record) = valid_records.first() else {
+        let record = records.first()?;
+        return Some(format!(
+            "VIP name {name} resolves to {record}, which cannot be a VIP; correct it in DNS or /etc/hosts"
+        ));
+    };
+    // A valid record is left out only if it is of the wrong family.
+    if addresses.current.is_empty() {
+        return Some(format!(
+            "VIP name {name} resolves to {valid_record}, but --dnsMode (dns_mode) selects the other address family"
+        ));
     }
+    None
 }
 
 /// The addresses of one name.
@@ -71,29 +74,30 @@ impl NameAddresses {
     /// Applies a lookup, and starts the grace period of each address that it replaces.
     fn update(&mut self, now: Instant, mode: DnsMode, records: &[IpAddr]) {
         // If only one of the A and AAAA queries fails, the lookup succeeds. Keep the addresses of the missing family.
-        let mut new = records.to_vec();
+        let mut new_addresses = records.to_vec();
         for current in &self.current {
             let has_family = records.iter().any(|address| address.is_ipv6() == current.is_ipv6());
             if !has_family {
-                new.push(*current);
+                new_addresses.push(*current);
             }
         }
 
-        new.retain(|address| mode.has(*address));
-        new.sort_unstable();
-        new.dedup();
+        new_addresses.retain(|address| mode.has(*address));
+        new_addresses.sort_unstable();
+        new_addresses.dedup();
         if mode == DnsMode::First {
             // Name servers rotate records, so all nodes choose the lowest address.
-            new.truncate(1);
+            new_addresses.truncate(1);
         }
-        if new.is_empty() || new == self.current {
+        // A lookup without a usable address must not withdraw the VIP.
+        if new_addresses.is_empty() || new_addresses == self.current {
             return;
         }
 
-        let replaced = self.current.iter().filter(|address| !new.contains(address));
+        let replaced = self.current.iter().filter(|address| !new_addresses.contains(address));
         self.previous.extend(replaced.map(|address| (*address, now + GRACE_PERIOD)));
-        self.previous.retain(|(address, _)| !new.contains(address));
-        self.current = new;
+        self.previous.retain(|(address, _)| !new_addresses.contains(address));
+        self.current = new_addresses;
     }
 
     /// Drops the replaced addresses whose grace period has ended, and returns all addresses that remain.
@@ -106,40 +110,44 @@ impl NameAddresses {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
     use super::*;
+
+    const LOW_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
+    const HIGH_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
+    const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1));
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
 
     #[test]
     fn a_new_address_is_served_beside_the_old_one_for_a_while() {
-        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
-        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let a = ip("10.0.0.1");
-        let b = ip("10.0.0.2");
-        let six = ip("fd00::1");
-        let mut known = NameAddresses::default();
-        known.update(at(0), DnsMode::First, &[a, b]);
-        known.update(at(3), DnsMode::First, &[b, a]);
-        assert_eq!(known.prune_and_list(at(3)), [a]);
-        known.update(at(6), DnsMode::First, &[b]);
-        assert_eq!([known.prune_and_list(at(65)), known.prune_and_list(at(66))], [vec![b, a], vec![b]]);
+        let mut addresses = NameAddresses::default();
+        addresses.update(at(0), DnsMode::First, &[LOW_V4, HIGH_V4]);
+        addresses.update(at(3), DnsMode::First, &[HIGH_V4, LOW_V4]);
+        assert_eq!(addresses.prune_and_list(at(3)), [LOW_V4]);
+        // The grace period of the replaced address ends at 66 s.
+        addresses.update(at(6), DnsMode::First, &[HIGH_V4]);
+        assert_eq!(
+            [addresses.prune_and_list(at(65)), addresses.prune_and_list(at(66))],
+            [vec![HIGH_V4, LOW_V4], vec![HIGH_V4]]
+        );
         // No usable address for a moment.
-        known.update(at(70), DnsMode::Ipv6, &[b]);
-        assert_eq!(known.prune_and_list(at(70)), [b]);
-        known.update(at(73), DnsMode::Dual, &[six, a]);
-        assert_eq!(known.prune_and_list(at(200)), [a, six]);
+        addresses.update(at(70), DnsMode::Ipv6, &[HIGH_V4]);
+        assert_eq!(addresses.prune_and_list(at(70)), [HIGH_V4]);
+        addresses.update(at(73), DnsMode::Dual, &[V6, LOW_V4]);
+        assert_eq!(addresses.prune_and_list(at(200)), [LOW_V4, V6]);
     }
 
     #[test]
     fn an_address_stays_until_one_of_its_family_replaces_it() {
-        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
-        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let a = ip("10.0.0.1");
-        let b = ip("10.0.0.2");
-        let six = ip("fd00::1");
-        for (mode, expected) in [(DnsMode::Dual, vec![b, six]), (DnsMode::First, vec![b])] {
-            let mut known = NameAddresses::default();
-            known.update(at(0), mode, &[six, a]);
-            known.update(at(3), mode, &[b]);
-            assert_eq!(known.prune_and_list(at(200)), expected, "{mode:?}");
+        for (mode, expected) in [(DnsMode::Dual, vec![HIGH_V4, V6]), (DnsMode::First, vec![HIGH_V4])] {
+            let mut addresses = NameAddresses::default();
+            addresses.update(at(0), mode, &[V6, LOW_V4]);
+            addresses.update(at(3), mode, &[HIGH_V4]);
+            assert_eq!(addresses.prune_and_list(at(200)), expected, "{mode:?}");
         }
     }
 }

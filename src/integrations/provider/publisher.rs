@@ -63,31 +63,43 @@ mod tests {
         Provided { source: "x".to_owned(), local_as, router_id: None, source_ip: None, peers: vec![] }
     }
 
+    /// What a receiver sees after a change.
+    #[derive(Debug, PartialEq)]
+    struct Observation {
+        has_changed: bool,
+        local_as: Option<u32>,
+        errors: String,
+    }
+
+    fn changed(local_as: Option<u32>, errors: &str) -> Observation {
+        Observation { has_changed: true, local_as, errors: errors.to_owned() }
+    }
+
+    fn unchanged(local_as: Option<u32>, errors: &str) -> Observation {
+        Observation { has_changed: false, ..changed(local_as, errors) }
+    }
+
     #[test]
     fn the_last_valid_settings_stay_and_only_changes_are_published() {
-        let (publisher, mut reported) = Publisher::new();
-        let mut observe = || {
-            let has_changed = reported.has_changed().unwrap();
-            let reported = reported.get_and_update();
-            let local_as = reported.learned.provided.as_ref().and_then(|provided| provided.local_as);
-            (has_changed, local_as, reported.errors().join("; "))
-        };
+        let (publisher, mut receiver) = Publisher::new();
         let mut apply = |change: &dyn Fn(&mut Reported)| {
             publisher.change(change);
-            observe()
+            let has_changed = receiver.has_changed().unwrap();
+            let reported = receiver.get_and_update();
+            let local_as = reported.learned.provided.as_ref().and_then(|provided| provided.local_as);
+            Observation { has_changed, local_as, errors: reported.errors().join("; ") }
         };
-        let none = String::new;
-        assert_eq!(apply(&|reported| reported.set_errors("x", vec![])), (false, None, none()));
-        assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(1)))), (true, Some(1), none()));
-        assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(1)))), (false, Some(1), none()));
-        let bad = || Err(vec!["bad".to_owned()]);
-        assert_eq!(apply(&|reported| reported.set_provided("x", bad())), (true, Some(1), "bad".to_owned()));
-        assert_eq!(apply(&|reported| reported.set_provided("x", bad())), (false, Some(1), "bad".to_owned()));
-        let worse = |reported: &mut Reported| reported.set_errors("a", vec!["worse".to_owned(), "worst".to_owned()]);
-        assert_eq!(apply(&worse), (true, Some(1), "worse; worst; bad".to_owned()));
-        assert_eq!(
-            apply(&|reported| reported.set_provided("x", Ok(provided(2)))),
-            (true, Some(2), "worse; worst".to_owned())
-        );
+        assert_eq!(apply(&|reported| reported.set_errors("x", vec![])), unchanged(None, ""));
+        assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(1)))), changed(Some(1), ""));
+        assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(1)))), unchanged(Some(1), ""));
+
+        let fail = |reported: &mut Reported| reported.set_provided("x", Err(vec!["bad".to_owned()]));
+        assert_eq!(apply(&fail), changed(Some(1), "bad"));
+        assert_eq!(apply(&fail), unchanged(Some(1), "bad"));
+
+        // Errors are ordered by provider, and a provider that recovers clears only its own.
+        let fail_other = |reported: &mut Reported| reported.set_errors("a", vec!["worse".into(), "worst".into()]);
+        assert_eq!(apply(&fail_other), changed(Some(1), "worse; worst; bad"));
+        assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(2)))), changed(Some(2), "worse; worst"));
     }
 }

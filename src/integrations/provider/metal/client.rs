@@ -38,7 +38,7 @@ impl Metal {
         let result = self.get::<Neighbors>(&operation, &format!("/devices/{}/bgp/neighbors", device.id)).await;
         let neighbors = self.clear_cache_on_404(result)?;
         neighbors
-            .provided(&display_name(&device))
+            .into_settings(&display_name(&device))
             .map_err(|reason| MetalError::permanent(&operation, &reason.to_string()))
     }
 

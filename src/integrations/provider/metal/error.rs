@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+// The `http` crate is not available without the `daemon` feature.
+const UNAUTHORIZED: u16 = 401;
+const FORBIDDEN: u16 = 403;
+const NOT_FOUND: u16 = 404;
+const TOO_MANY_REQUESTS: u16 = 429;
+
 /// The delay after a 429 response without `Retry-After`.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// Caps `Retry-After`, which may be wrong because of clock skew.
@@ -17,7 +23,7 @@ const MAX_MESSAGE_LEN: usize = 200;
 pub struct MetalError {
     /// The operation, the cause and the remedy.
     pub text: String,
-    /// When to retry.
+    /// When to try the request again.
     pub again: Retry,
     /// Whether the resource was not found (404).
     pub is_missing: bool,
@@ -56,6 +62,18 @@ impl MetalError {
         Self { text: format!("{operation}: {reason}"), again: Retry::Soon, is_missing: false, is_of_one: false }
     }
 
+    /// Marks the error as specific to one resource.
+    #[cfg(feature = "daemon")]
+    pub(super) fn for_one_resource(self) -> Self {
+        Self { is_of_one: true, ..self }
+    }
+
+    /// Whether requests for other resources may still succeed.
+    #[cfg(feature = "daemon")]
+    pub(super) const fn affects_one_resource(&self) -> bool {
+        self.is_of_one
+    }
+
     /// Classifies a non-2xx response. Redacts `token`, which the API may echo.
     #[must_use]
     pub(crate) fn from_status(
@@ -67,22 +85,22 @@ impl MetalError {
     ) -> Self {
         let summary = summarize(status, body, token);
         let error = match status {
-            401 => Self::permanent(
+            UNAUTHORIZED => Self::permanent(
                 operation,
                 &format!(
                     "the API rejected the token ({summary}); set a valid one with --metalKeyFile, --metalKey, \
                      --provider-config or PACKET_AUTH_TOKEN"
                 ),
             ),
-            403 => Self::permanent(
+            FORBIDDEN => Self::permanent(
                 operation,
                 &format!("permission denied ({summary}); use a read-write user or project token"),
             ),
-            404 => Self {
+            NOT_FOUND => Self {
                 is_missing: true,
                 ..Self::permanent(operation, &format!("not found, or not visible to this token ({summary})"))
             },
-            429 => Self::rate_limited(operation, &summary, retry_after),
+            TOO_MANY_REQUESTS => Self::rate_limited(operation, &summary, retry_after),
             500.. => Self::transient(operation, &format!("API server error ({summary})")),
             300..=399 => Self::permanent(
                 operation,
@@ -93,7 +111,8 @@ impl MetalError {
         };
 
         // A redirect, a rejected token and the rate limit affect every request.
-        Self { is_of_one: !matches!(status, 300..=399 | 401 | 429), ..error }
+        let affects_all_requests = matches!(status, 300..=399 | UNAUTHORIZED | TOO_MANY_REQUESTS);
+        Self { is_of_one: !affects_all_requests, ..error }
     }
 
     fn rate_limited(operation: &str, summary: &str, retry_after: Option<Duration>) -> Self {
@@ -117,10 +136,10 @@ fn summarize(status: u16, body: &[u8], token: &str) -> String {
 
 /// The retry delay after `failures` consecutive failures.
 #[must_use]
-pub fn retry_delay(again: Retry, failures: u32) -> Duration {
+pub fn retry_delay(retry: Retry, failures: u32) -> Duration {
     const MIN_DELAY: Duration = Duration::from_secs(1);
     const MAX_DELAY: Duration = Duration::from_secs(30);
-    match again {
+    match retry {
         Retry::Soon => {
             let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
             MIN_DELAY.saturating_mul(factor).min(MAX_DELAY)
@@ -154,11 +173,12 @@ mod tests {
 
     #[test]
     fn the_token_is_redacted_before_truncation() {
-        let text = |before: usize| {
-            let body = format!(r#"{{"error":"{}t0ken-of-32-characters is bad"}}"#, "x".repeat(before));
+        let text = |padding: usize| {
+            let body = format!(r#"{{"error":"{}t0ken-of-32-characters is bad"}}"#, "x".repeat(padding));
             MetalError::from_status("x", 422, None, body.as_bytes(), "t0ken-of-32-characters").text
         };
         assert_eq!(text(2), "x: the API rejected the request (422: xx[REDACTED] is bad)");
+        // The limit of 200 characters falls inside the token.
         assert_eq!(text(195), format!("x: the API rejected the request (422: {}[REDA)", "x".repeat(195)));
     }
 
@@ -171,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_retry_delay_doubles_up_to_a_limit() {
-        let seconds = |again, failures| retry_delay(again, failures).as_secs();
+        let seconds = |retry, failures| retry_delay(retry, failures).as_secs();
         assert_eq!([1, 2, 3, 5, 6, 1000].map(|n| seconds(Retry::Soon, n)), [1, 2, 4, 16, 30, 30]);
         assert_eq!([seconds(Retry::Later, 1), seconds(Retry::After(Duration::ZERO), 1)], [30, 1]);
     }

@@ -15,22 +15,22 @@ const MAX_LISTED: usize = 10;
 /// IDs are UUIDs, which have 36 characters.
 const MAX_ID_LENGTH: usize = 64;
 
-/// Why a response does not contain what vipcast needs.
+/// Why a response does not contain what vipcast needs. `available` lists what it has instead.
 #[derive(Debug, thiserror::Error)]
 pub enum ResponseError {
     #[error(
-        "project {name:?} not found (the token can read {found}); set --metalProjectID (vip_packetprojectid), or use \
+        "project {name:?} not found (the token can read {available}); set --metalProjectID (vip_packetprojectid), or use \
          a token with access to it"
     )]
-    NoProject { name: String, found: String },
+    NoProject { name: String, available: String },
     #[error("{count} projects are named {name:?}; select one with --metalProjectID")]
     AmbiguousProject { name: String, count: usize },
     #[error("the project has no device with the ID {0}; correct --metalDevice")]
     NoDeviceWithId(String),
     #[error(
-        "no device in the project is named {names} (found {found}); set --metalDevice (metal_device) to this node's ID"
+        "no device in the project is named {names} (found {available}); set --metalDevice (metal_device) to this node's ID"
     )]
-    NoDeviceWithName { names: String, found: String },
+    NoDeviceWithName { names: String, available: String },
     #[error("several devices are named {names}: {ids}; select this node with --metalDevice")]
     AmbiguousDevice { names: String, ids: String },
     #[error(
@@ -49,10 +49,10 @@ pub enum ResponseError {
     #[error("the neighbour of {neighbor}: {reason}")]
     InvalidPassword { neighbor: String, reason: String },
     #[error(
-        "no IP reservation in the project contains {address} (found {found}); reserve an Elastic IP, or correct \
+        "no IP reservation in the project contains {address} (found {available}); reserve an Elastic IP, or correct \
          --address"
     )]
-    NoReservation { address: IpAddr, found: String },
+    NoReservation { address: IpAddr, available: String },
 }
 
 /// Pagination metadata.
@@ -66,10 +66,18 @@ pub struct Meta {
     pub total: Option<usize>,
 }
 
+impl Meta {
+    /// A response without page numbers is not paginated.
+    pub(super) fn has_next_page(&self) -> bool {
+        let (Some(current_page), Some(last_page)) = (self.current_page, self.last_page) else { return false };
+        current_page < last_page
+    }
+}
+
 /// One page of a list response.
 #[derive(Debug, Deserialize)]
 pub struct Page<T> {
-    /// Its entries.
+    /// Its entries, which each list has under its own key.
     #[serde(rename = "projects", alias = "devices", alias = "ip_addresses")]
     pub entries: Vec<T>,
     /// The pagination metadata.
@@ -86,14 +94,14 @@ pub fn is_id(text: &str) -> bool {
 /// Lists the first few names for an error message.
 fn summarize_names<'a>(names: impl Iterator<Item = Option<&'a str>>) -> String {
     let names: Vec<&str> = names.flatten().collect();
-    let more = names.len().saturating_sub(MAX_LISTED);
-    let shown = names.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
-    if shown.is_empty() {
+    let omitted_count = names.len().saturating_sub(MAX_LISTED);
+    let list = names.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
+    if list.is_empty() {
         "none".to_owned()
-    } else if more == 0 {
-        shown
+    } else if omitted_count == 0 {
+        list
     } else {
-        format!("{shown} and {more} more")
+        format!("{list} and {omitted_count} more")
     }
 }
 

@@ -57,14 +57,17 @@ impl Metal {
         let mut first_error = None;
         for entry in entries {
             let result = match entry {
-                Entry::Known(assigned, assignment) => Ok(Some((assigned, assignment))),
-                Entry::Link(id) => self.fetch_assignment(&id).await,
+                Entry::Complete(assigned_address, assignment) => Ok(Some((assigned_address, assignment))),
+                Entry::IdOnly(id) => self.fetch_assignment(&id).await,
             };
             match result {
-                Ok(Some((assigned, assignment))) if assigned == address => return Ok(Ok(Some(assignment))),
+                Ok(Some((assigned_address, assignment))) if assigned_address == address => {
+                    return Ok(Ok(Some(assignment)));
+                }
+                // The entry is for another address of the block, or has been deleted since the list.
                 Ok(Some(_) | None) => {}
                 // The error concerns only this entry, so a later one may still match.
-                Err(error) if error.is_of_one => {
+                Err(error) if error.affects_one_resource() => {
                     first_error.get_or_insert(LookupError::Unreadable(error));
                 }
                 Err(error) => return Err(error),
@@ -82,12 +85,11 @@ impl Metal {
         match self.get::<AssignmentEntry>(&operation, &format!("/ips/{id}")).await {
             Err(error) if error.is_missing => Ok(None),
             Err(error) => Err(error),
-            Ok(entry) => match entry.entry() {
-                Some(Entry::Known(address, assignment)) => Ok(Some((address, assignment))),
-                Some(Entry::Link(_)) | None => {
-                    let error =
-                        MetalError::transient(&operation, "the response contains neither an address nor a device");
-                    Err(MetalError { is_of_one: true, ..error })
+            Ok(entry) => match entry.interpret() {
+                Some(Entry::Complete(address, assignment)) => Ok(Some((address, assignment))),
+                Some(Entry::IdOnly(_)) | None => {
+                    let reason = "the response contains neither an address nor a device";
+                    Err(MetalError::transient(&operation, reason).for_one_resource())
                 }
             },
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
 use secrecy::ExposeSecret as _;
 use serde::de::DeserializeOwned;
 
@@ -35,9 +36,8 @@ impl Metal {
             let is_empty = page.entries.is_empty();
             let meta = page.meta.unwrap_or_default();
             entries.extend(page.entries);
-            // A response without page numbers is not paginated.
-            let is_last = meta.current_page.zip(meta.last_page).is_none_or(|(current, last)| current >= last);
-            if !is_last && !is_empty {
+            // An empty page ends the list, even if it announces more.
+            if meta.has_next_page() && !is_empty {
                 continue;
             }
 
@@ -60,7 +60,7 @@ impl Metal {
             let size = body.len();
             let reason =
                 format!("invalid API response of {size} bytes (line {}, column {})", error.line(), error.column());
-            MetalError { is_of_one: true, ..MetalError::transient(operation, &reason) }
+            MetalError::transient(operation, &reason).for_one_resource()
         })
     }
 
@@ -69,7 +69,7 @@ impl Metal {
         let client = self.client(operation).await?;
         let response =
             client.request(request, REQUEST_TIMEOUT).await.map_err(|error| request_error(operation, &error))?;
-        if (200..300).contains(&response.status) {
+        if StatusCode::from_u16(response.status).is_ok_and(|status| status.is_success()) {
             return Ok(response.body);
         }
         let token = self.config.token.expose_secret();
@@ -81,8 +81,8 @@ impl Metal {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
-        let MetalConfig { api, authority, token, .. } = &self.config;
-        let client = JsonClient::new(api, authority.clone(), TOKEN_HEADER, token)
+        let MetalConfig { api, authority: ca_file, token, .. } = &self.config;
+        let client = JsonClient::new(api, ca_file.clone(), TOKEN_HEADER, token)
             .await
             .map_err(|error| request_error(operation, &error))?;
         Ok(self.client.insert(client).clone())

@@ -26,15 +26,15 @@ pub struct Device {
 /// # Errors
 /// If no project or several projects match.
 pub fn find_project(projects: &[Project], name: &str) -> Result<String, ResponseError> {
-    let named: Vec<&Project> = projects.iter().filter(|project| project.name.as_deref() == Some(name)).collect();
-    match named.as_slice() {
+    let matches: Vec<&Project> = projects.iter().filter(|project| project.name.as_deref() == Some(name)).collect();
+    match matches.as_slice() {
         [project] if is_id(&project.id) => Ok(project.id.clone()),
         [] => {
-            let found = summarize_names(projects.iter().map(|project| project.name.as_deref()));
-            Err(ResponseError::NoProject { name: name.to_owned(), found })
+            let available = summarize_names(projects.iter().map(|project| project.name.as_deref()));
+            Err(ResponseError::NoProject { name: name.to_owned(), available })
         }
         // A single match with an ID that is unsafe in a URL path also ends here, so that the operator sets the ID.
-        _ => Err(ResponseError::AmbiguousProject { name: name.to_owned(), count: named.len() }),
+        _ => Err(ResponseError::AmbiguousProject { name: name.to_owned(), count: matches.len() }),
     }
 }
 
@@ -42,20 +42,22 @@ pub fn find_project(projects: &[Project], name: &str) -> Result<String, Response
 ///
 /// # Errors
 /// If no device or several devices match.
-pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'a Device, ResponseError> {
-    let names = match wanted {
+pub fn find_device<'a>(devices: &'a [Device], selector: &MetalDevice) -> Result<&'a Device, ResponseError> {
+    let names = match selector {
         MetalDevice::Id(id) => {
-            let found = devices.iter().find(|device| device.id.eq_ignore_ascii_case(id));
-            return found.ok_or_else(|| ResponseError::NoDeviceWithId(id.clone()));
+            let device = devices.iter().find(|device| device.id.eq_ignore_ascii_case(id));
+            return device.ok_or_else(|| ResponseError::NoDeviceWithId(id.clone()));
         }
         MetalDevice::Names(names) => names,
     };
 
+    // Full names are tried first, so that devices in different domains can share a first label.
     for form in [NameForm::Full, NameForm::Short] {
-        let matching: Vec<&Device> = devices.iter().filter(|device| has_any_name(device, names, form)).collect();
-        match matching.as_slice() {
+        let matches: Vec<&Device> = devices.iter().filter(|device| has_any_name(device, names, form)).collect();
+        match matches.as_slice() {
             [] => {}
             [device] if is_id(&device.id) => return Ok(device),
+            // As for a project, a single match with an unsafe ID also ends here.
             several => {
                 let ids: Vec<&str> = several.iter().map(|device| device.id.as_str()).collect();
                 return Err(ResponseError::AmbiguousDevice { names: names.join(" or "), ids: ids.join(", ") });
@@ -63,8 +65,8 @@ pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'
         }
     }
 
-    let found = summarize_names(devices.iter().map(|device| device.hostname.as_deref()));
-    Err(ResponseError::NoDeviceWithName { names: names.join(" or "), found })
+    let available = summarize_names(devices.iter().map(|device| device.hostname.as_deref()));
+    Err(ResponseError::NoDeviceWithName { names: names.join(" or "), available })
 }
 
 /// Which part of a host name is compared.

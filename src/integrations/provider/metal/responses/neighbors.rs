@@ -37,7 +37,7 @@ impl Neighbors {
     ///
     /// # Errors
     /// If BGP is not enabled for the device, or the data is incomplete or inconsistent.
-    pub fn provided(self, device: &str) -> Result<Provided, ResponseError> {
+    pub fn into_settings(self, device: &str) -> Result<Provided, ResponseError> {
         let Some(first) = self.bgp_neighbors.first() else {
             return Err(ResponseError::NoNeighbors { device: device.to_owned() });
         };
@@ -51,6 +51,7 @@ impl Neighbors {
         let mut peers = Vec::new();
         for neighbor in &self.bgp_neighbors {
             let customer_as = neighbor.require_asn("customer_as", neighbor.customer_as)?;
+            // The settings have one local AS number for all peers.
             if customer_as != local_as {
                 return Err(ResponseError::ConflictingAs {
                     device: device.to_owned(),

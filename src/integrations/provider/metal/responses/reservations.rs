@@ -49,9 +49,9 @@ pub struct Assignment {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
     /// The address and its assignment.
-    Known(IpAddr, Assignment),
+    Complete(IpAddr, Assignment),
     /// Only the ID. The details need another request.
-    Link(String),
+    IdOnly(String),
 }
 
 /// Finds the reservation that contains `address`.
@@ -67,36 +67,40 @@ pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result
         }
         blocks.push(block.to_string());
     }
-    let found = summarize_names(blocks.iter().map(|block| Some(block.as_str())));
-    Err(ResponseError::NoReservation { address, found })
+    let reserved_blocks = summarize_names(blocks.iter().map(|block| Some(block.as_str())));
+    Err(ResponseError::NoReservation { address, available: reserved_blocks })
 }
 
 impl Reservation {
     fn block(&self) -> Option<IpNetwork> {
         let address = self.network.or(self.address)?;
-        let host_prefix_length = if address.is_ipv4() { 32 } else { 128 };
-        IpNetwork::new(address, self.cidr.unwrap_or(host_prefix_length)).ok()
+        match self.cidr {
+            Some(prefix_length) => IpNetwork::new(address, prefix_length).ok(),
+            None => Some(IpNetwork::from(address)),
+        }
     }
 
     /// The assignments. An entry with the reservation's own ID is skipped, because deleting it would release the block.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
-        self.assignments.iter().filter_map(AssignmentEntry::entry).filter(|entry| entry.id() != self.id).collect()
+        let entries = self.assignments.iter().filter_map(AssignmentEntry::interpret);
+        entries.filter(|entry| entry.id() != self.id).collect()
     }
 }
 
 impl Entry {
     fn id(&self) -> &str {
         match self {
-            Self::Known(_, Assignment { id, .. }) | Self::Link(id) => id,
+            Self::Complete(_, Assignment { id, .. }) | Self::IdOnly(id) => id,
         }
     }
 }
 
 impl AssignmentEntry {
-    /// Returns `None` if the entry has no valid ID.
+    /// Extracts what the API has included. Returns `None` if the entry has no valid ID.
     #[must_use]
-    pub fn entry(&self) -> Option<Entry> {
+    pub fn interpret(&self) -> Option<Entry> {
+        // A link has only `href`, which ends with the ID.
         let id = self.id.clone().or_else(|| last_segment(self.href.as_deref()?))?;
         if !is_id(&id) {
             return None;
@@ -104,8 +108,8 @@ impl AssignmentEntry {
         let device_link = self.assigned_to.as_ref().and_then(|device| device.href.as_deref());
         let device = device_link.and_then(last_segment).filter(|id| is_id(id));
         Some(match (self.address, device) {
-            (Some(address), Some(device)) => Entry::Known(address, Assignment { id, device }),
-            (None, _) | (_, None) => Entry::Link(id),
+            (Some(address), Some(device)) => Entry::Complete(address, Assignment { id, device }),
+            (None, _) | (_, None) => Entry::IdOnly(id),
         })
     }
 }

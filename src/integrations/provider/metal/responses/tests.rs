@@ -65,7 +65,7 @@ const SIX: &str = r#"{"address_family": 6, "customer_as": 65000, "customer_ip": 
     "md5_password": null, "multihop": false, "peer_as": 65530, "peer_ips": ["2604:1380::2"]}"#;
 
 fn provided(neighbors: &[&str]) -> Result<Provided, ResponseError> {
-    read::<Neighbors>(&format!(r#"{{"bgp_neighbors": [{}]}}"#, neighbors.join(","))).provided("d-1")
+    read::<Neighbors>(&format!(r#"{{"bgp_neighbors": [{}]}}"#, neighbors.join(","))).into_settings("d-1")
 }
 
 #[test]
@@ -120,12 +120,12 @@ fn reservations() -> Vec<Reservation> {
 #[test]
 fn a_reservation_is_found_by_any_address_in_its_block() {
     let entries = |address: &str| find_reservation(&reservations(), address.parse().unwrap()).map(Reservation::entries);
-    assert_eq!(entries("147.75.1.1").unwrap(), [Entry::Link("a-1".to_owned())]);
+    assert_eq!(entries("147.75.1.1").unwrap(), [Entry::IdOnly("a-1".to_owned())]);
     let assignment = Assignment { id: "a-2".to_owned(), device: "d-9".to_owned() };
     // Entries with the ID of the reservation, or an invalid one, are skipped.
     assert_eq!(
         entries("147.75.2.3").unwrap(),
-        [Entry::Known(IpAddr::from([147, 75, 2, 2]), assignment), Entry::Link("x".to_owned())]
+        [Entry::Complete(IpAddr::from([147, 75, 2, 2]), assignment), Entry::IdOnly("x".to_owned())]
     );
     let none = "no IP reservation in the project contains 10.1.1.1 (found 147.75.1.1/32, 147.75.2.0/30); reserve an Elastic \
          IP, or correct --address";
