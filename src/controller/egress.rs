@@ -1,4 +1,7 @@
 //! Egress: connections that a Service's pods open leave with the Service's address. See docs/design/egress.md.
+//!
+//! This module parses the annotations. `plan` combines them with the owner of each address, and `task` applies the
+//! result to the kernel.
 
 #[cfg(feature = "daemon")]
 mod plan;
@@ -23,12 +26,12 @@ pub(super) const ALL_NODES: &str = "vipcast.io/egress-all-nodes";
 /// Restricts egress to one family.
 const IPV6: &str = "kube-vip.io/egress-ipv6";
 pub(super) const DESTINATION_PORTS: &str = "kube-vip.io/egress-destination-ports";
-const ALLOWED: &str = "kube-vip.io/egress-allowed-networks";
-const DENIED: &str = "kube-vip.io/egress-denied-networks";
+const ALLOWED_NETWORKS: &str = "kube-vip.io/egress-allowed-networks";
+const DENIED_NETWORKS: &str = "kube-vip.io/egress-denied-networks";
 /// Despite its name, this makes kube-vip translate connections within the cluster too.
 const INCLUDES_CLUSTER: &str = "kube-vip.io/egress-no-internal-traffic";
 pub(super) const ANNOTATIONS: [&str; 7] =
-    [EGRESS, ALL_NODES, IPV6, DESTINATION_PORTS, ALLOWED, DENIED, INCLUDES_CLUSTER];
+    [EGRESS, ALL_NODES, IPV6, DESTINATION_PORTS, ALLOWED_NETWORKS, DENIED_NETWORKS, INCLUDES_CLUSTER];
 
 /// The egress annotations of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +86,7 @@ impl EgressRequest {
                 }
                 None
             }
+            // The annotation is neither `true` nor `false`.
             None => previous,
         }
     }
@@ -90,12 +94,13 @@ impl EgressRequest {
     /// An invalid annotation leaves its setting at the default.
     fn read_valid_settings(annotations: &mut Annotations<'_>) -> Self {
         let covers_all_nodes = annotations.switch(ALL_NODES).unwrap_or_default();
+        // A missing annotation selects both families, whereas `false` selects IPv4.
         let only_v6 = if annotations.text(IPV6).is_empty() { None } else { annotations.switch(IPV6) };
         Self {
             covers_all_nodes,
             only_v6,
-            allowed: annotations.networks(ALLOWED).unwrap_or_default(),
-            denied: annotations.networks(DENIED).unwrap_or_default(),
+            allowed: annotations.networks(ALLOWED_NETWORKS).unwrap_or_default(),
+            denied: annotations.networks(DENIED_NETWORKS).unwrap_or_default(),
             ports: annotations.ports(DESTINATION_PORTS).unwrap_or_default(),
             // Unlike a switch, this annotation is on with any other value.
             includes_cluster: !matches!(annotations.text(INCLUDES_CLUSTER), "" | "false"),
@@ -104,17 +109,20 @@ impl EgressRequest {
 
     /// Whether egress applies to an IP family.
     pub(super) fn covers(&self, is_v6: bool) -> bool {
-        self.only_v6.is_none_or(|only| only == is_v6)
+        self.only_v6.is_none_or(|only_v6| only_v6 == is_v6)
     }
 
     /// A warning if the annotations exclude every family of a Service. In `families`, `true` stands for IPv6.
     pub(super) fn family_refusal(&self, families: &BTreeSet<bool>) -> Option<String> {
-        let only = self.only_v6?;
-        if families.is_empty() || families.contains(&only) {
+        let only_v6 = self.only_v6?;
+        // A Service that has no address yet may still get one of this family.
+        if families.is_empty() || families.contains(&only_v6) {
             return None;
         }
-        let family = family_name(only);
-        Some(format!("{IPV6}: \"{only}\" selects {family}, but the Service has no such address; remove the annotation"))
+        let family = family_name(only_v6);
+        Some(format!(
+            "{IPV6}: \"{only_v6}\" selects {family}, but the Service has no such address; remove the annotation"
+        ))
     }
 }
 
@@ -122,9 +130,13 @@ impl EgressRequest {
 mod tests {
     use super::*;
     use crate::controller::ServiceObject;
+    use crate::wire::udp::UDP;
 
-    fn read(all: &[(&str, &str)], previous: Option<Arc<EgressRequest>>) -> (Option<Arc<EgressRequest>>, Vec<String>) {
-        let annotations = all.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    const TCP: u8 = 6;
+    const SCTP: u8 = 132;
+
+    fn read(pairs: &[(&str, &str)], previous: Option<Arc<EgressRequest>>) -> (Option<Arc<EgressRequest>>, Vec<String>) {
+        let annotations = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let object = ServiceObject { annotations, ..ServiceObject::default() };
         let mut errors = Vec::new();
         (EgressRequest::read(&mut Annotations { object: &object, errors: &mut errors }, previous), errors)
@@ -136,27 +148,29 @@ mod tests {
             (EGRESS, "true"),
             (IPV6, "true"),
             (DESTINATION_PORTS, "tcp:53, UDP:53,sctp:2905"),
-            (ALLOWED, "10.0.0.0/8, fd00::/8"),
-            (DENIED, "10.0.0.9"),
+            (ALLOWED_NETWORKS, "10.0.0.0/8, fd00::/8"),
+            (DENIED_NETWORKS, "10.0.0.9"),
             (INCLUDES_CLUSTER, "yes"),
         ];
-        let networks = |all: &[&str]| all.iter().map(|text| text.parse().unwrap()).collect();
+        let networks = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
         let expected = EgressRequest {
             covers_all_nodes: false,
             only_v6: Some(true),
             allowed: networks(&["10.0.0.0/8", "fd00::/8"]),
             denied: networks(&["10.0.0.9/32"]),
-            ports: [(6, 53), (17, 53), (132, 2905)].into(),
+            ports: [(TCP, 53), (UDP, 53), (SCTP, 2905)].into(),
             includes_cluster: true,
         };
         assert_eq!(read(&all, None), (Some(Arc::new(expected)), Vec::new()));
-        assert_eq!(read(&all[..1], None), (Some(Arc::default()), Vec::new()));
-        assert_eq!(read(&all[1..], Some(Arc::default())), (None, Vec::new()));
+
+        let (switch, settings) = all.split_at(1);
+        assert_eq!(read(switch, None), (Some(Arc::default()), Vec::new()));
+        assert_eq!(read(settings, Some(Arc::default())), (None, Vec::new()));
     }
 
     #[test]
     fn forwarding_survives_a_restart_with_an_invalid_annotation() {
-        let valid = [(EGRESS, "true"), (ALL_NODES, "true"), (DENIED, "10.0.0.9")];
+        let valid = [(EGRESS, "true"), (ALL_NODES, "true"), (DENIED_NETWORKS, "10.0.0.9")];
         let (request, errors) = read(&[&valid[..], &[(DESTINATION_PORTS, "443")]].concat(), None);
         assert_eq!((request, errors.len()), (read(&valid, None).0, 1));
     }
@@ -170,8 +184,8 @@ mod tests {
             (ALL_NODES, "on"),
             (DESTINATION_PORTS, "tcp:1-9"),
             (DESTINATION_PORTS, "icmp:8"),
-            (ALLOWED, "10.0.0.0/33"),
-            (DENIED, &"10.0.0.1,".repeat(257)),
+            (ALLOWED_NETWORKS, "10.0.0.0/33"),
+            (DENIED_NETWORKS, &"10.0.0.1,".repeat(257)),
         ] {
             for previous in [previous.clone(), None] {
                 let (request, errors) = read(&[(EGRESS, "true"), invalid], previous.clone());

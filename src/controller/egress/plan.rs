@@ -52,9 +52,10 @@ impl Cluster<'_> {
     /// Plans for the `assignments`, which are ordered by the age of their Service.
     pub(super) fn plan(&self, assignments: &[Assignment], locations: &BTreeMap<IpAddr, Location>) -> EgressOutcome {
         let mut outcome = EgressOutcome::default();
-        let nodes: BTreeSet<IpAddr> = self.nodes.values().flatten().copied().collect();
+        let node_addresses: BTreeSet<IpAddr> = self.nodes.values().flatten().copied().collect();
+        // Connections to these addresses are never translated, and a pod that has one uses the host's network.
         let hosts: BTreeSet<IpAddr> =
-            nodes.iter().chain(&self.own_addresses).chain(&self.control_plane).copied().collect();
+            node_addresses.iter().chain(&self.own_addresses).chain(&self.control_plane).copied().collect();
         let forwarded_by = forwarding_services(assignments);
 
         for assignment in assignments {
@@ -81,9 +82,10 @@ impl Cluster<'_> {
             }
         }
 
+        // The tunnel exists even on a node without pods, so that a failover only has to replace routes.
         if assignments.iter().any(|assignment| assignment.request.covers_all_nodes) {
             outcome.plan.tunnel_port = Some(self.config.tunnel_port);
-            outcome.plan.nodes = nodes;
+            outcome.plan.nodes = node_addresses;
         }
         if !outcome.plan.policies.is_empty() {
             self.add_exemptions(&mut outcome.plan, hosts);
@@ -96,8 +98,8 @@ impl Cluster<'_> {
         plan.has_ipvs = self.has_ipvs;
         let unrouted = UNROUTED.iter().filter_map(|text| text.parse().ok());
         plan.exempt = hosts.into_iter().map(IpNetwork::from).chain(unrouted).collect();
-        let configured = self.config.pod_networks.iter().chain(&self.config.service_networks);
-        plan.cluster = self.pod_networks.values().flatten().chain(configured).copied().collect();
+        let configured_networks = self.config.pod_networks.iter().chain(&self.config.service_networks);
+        plan.cluster = self.pod_networks.values().flatten().chain(configured_networks).copied().collect();
     }
 
     /// The pods that can be translated. Each node warns only of its own pods.
@@ -108,26 +110,26 @@ impl Cluster<'_> {
         forwarded_by: &BTreeMap<IpAddr, &ServiceRef>,
         warnings: &mut BTreeSet<String>,
     ) -> Pods {
-        let mut usable = Pods::new();
+        let mut pods = Pods::new();
         for (pod, node) in &assignment.pods {
-            let obstacle = if hosts.contains(pod) {
+            let refusal = if hosts.contains(pod) {
                 Some("pods with hostNetwork get no egress address; use the pod network".to_owned())
-            } else if let Some(first) = forwarded_by.get(pod)
-                && **first != assignment.target.service
+            } else if let Some(&forwarder) = forwarded_by.get(pod)
+                && *forwarder != assignment.target.service
             {
-                Some(format!("some pods already leave by {}, which has {ALL_NODES}; change a selector", first.name))
+                Some(format!("some pods already leave by {}, which has {ALL_NODES}; change a selector", forwarder.name))
             } else {
                 None
             };
 
-            if obstacle.is_none() {
-                usable.insert(*pod, node.clone());
+            if refusal.is_none() {
+                pods.insert(*pod, node.clone());
             }
             if node == self.node {
-                warnings.extend(obstacle.or_else(|| self.pod_network_warning(*pod)));
+                warnings.extend(refusal.or_else(|| self.pod_network_warning(*pod)));
             }
         }
-        usable
+        pods
     }
 
     /// A warning if a local pod is in none of the known pod networks.
@@ -153,6 +155,7 @@ impl Cluster<'_> {
 
         let route = match location {
             Location::Here => Route::Here,
+            // Only a node that has pods to forward needs a hop to the owner.
             Location::On(node) if request.covers_all_nodes && !local_pods.is_empty() => {
                 self.hop_or_warn(node, warnings).map_or(Route::Elsewhere, Route::Via)
             }
@@ -219,6 +222,7 @@ impl Cluster<'_> {
     /// The addresses between which the tunnel to another node runs: the first address of its Node for which this one
     /// has a source address of the same family. Receivers accept only the addresses of Nodes.
     fn find_hop(&self, node: &str) -> Option<Hop> {
+        // A Node may list an address that is on none of its interfaces, which cannot be a source.
         let sources = self.nodes.get(self.node)?.iter().filter(|address| self.own_addresses.contains(address));
         for &to in self.nodes.get(node)? {
             if let Some(&from) = sources.clone().find(|from| from.is_ipv4() == to.is_ipv4()) {
@@ -274,13 +278,14 @@ fn has_pod_on(assignment: &Assignment, node: &str) -> bool {
 }
 
 /// A warning if the pods of another Service hold a shared address on a node where this Service has none.
-fn sharing_warning(assignment: &Assignment, all: &[Assignment], location: &Location) -> Option<String> {
+fn sharing_warning(assignment: &Assignment, assignments: &[Assignment], location: &Location) -> Option<String> {
     let Location::On(owner) = location else { return None };
+    // Forwarded pods do get the address. With a pod on the owner, the sharing is not what keeps it from the others.
     if assignment.request.covers_all_nodes || has_pod_on(assignment, owner) {
         return None;
     }
     let address = assignment.target.address;
-    let other = all.iter().find(|other| other.target.address == address && has_pod_on(other, owner))?;
+    let other = assignments.iter().find(|other| other.target.address == address && has_pod_on(other, owner))?;
     Some(format!(
         "pods leave with their node's address, because {address} is on node {owner} with the pods of {}; set \
          {ALL_NODES}, or choose a different address",
@@ -299,6 +304,10 @@ mod tests {
 
     const VIP: &str = "10.0.0.80";
     const PODS: [(&str, &str); 2] = [("10.244.1.5", "n1"), ("10.244.2.5", "n2")];
+
+    // The values of `covers_all_nodes`.
+    const FORWARDING: bool = true;
+    const OWNER_ONLY: bool = false;
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()
@@ -339,14 +348,16 @@ mod tests {
         use Treatment::{Dropped, Forwarded, Translated, Untranslated};
         let hop = Hop { from: ip("10.0.0.1"), to: ip("10.0.0.2") };
         let on = |node: &str| Location::On(node.to_owned());
+        // Expects the route, the treatment, the number of pods and the number of warnings. n3 has only IPv6, so there is
+        // no hop to it.
         for (all_nodes, location, expected) in [
-            (false, Location::Here, (Route::Here, Translated, 1, 0)),
-            (false, on("n2"), (Route::Elsewhere, Untranslated, 1, 0)),
-            (false, Location::Nowhere, (Route::Nowhere, Untranslated, 1, 0)),
-            (true, Location::Here, (Route::Here, Translated, 2, 0)),
-            (true, on("n2"), (Route::Via(hop), Forwarded, 1, 0)),
-            (true, on("n3"), (Route::Elsewhere, Dropped, 1, 1)),
-            (true, Location::Nowhere, (Route::Nowhere, Dropped, 1, 0)),
+            (OWNER_ONLY, Location::Here, (Route::Here, Translated, 1, 0)),
+            (OWNER_ONLY, on("n2"), (Route::Elsewhere, Untranslated, 1, 0)),
+            (OWNER_ONLY, Location::Nowhere, (Route::Nowhere, Untranslated, 1, 0)),
+            (FORWARDING, Location::Here, (Route::Here, Translated, 2, 0)),
+            (FORWARDING, on("n2"), (Route::Via(hop), Forwarded, 1, 0)),
+            (FORWARDING, on("n3"), (Route::Elsewhere, Dropped, 1, 1)),
+            (FORWARDING, Location::Nowhere, (Route::Nowhere, Dropped, 1, 0)),
         ] {
             let EgressOutcome { plan, states, problems, .. } = plan(&[assignment("web", all_nodes, &PODS)], location);
             assert_eq!((plan.policies[0].route, states[0].treatment, states[0].pods, problems.len()), expected);
@@ -362,7 +373,7 @@ mod tests {
         for (location, is_owner, treatment) in
             [(Location::On("n2".to_owned()), true, Treatment::Blocked), (Location::Here, false, Treatment::Translated)]
         {
-            let outcome = plan_with_silent(&[assignment("web", true, &PODS)], location, &["n2"]);
+            let outcome = plan_with_silent(&[assignment("web", FORWARDING, &PODS)], location, &["n2"]);
             let peer = Peer { hop, addresses: vec![ip("fd00::2"), ip("10.0.0.2")], is_owner };
             assert_eq!(outcome.peers, [("n2".to_owned(), peer)].into());
             assert_eq!(outcome.states[0].treatment, treatment);
@@ -372,14 +383,15 @@ mod tests {
 
     #[test]
     fn a_node_without_pods_has_no_state_unless_a_service_forwards() {
-        assert_eq!(plan(&[assignment("web", false, &PODS[1..])], Location::Here).plan, Plan::default());
-        let forwarding = plan(&[assignment("web", true, &PODS[1..])], Location::Nowhere).plan;
-        assert_eq!((forwarding.policies.len(), forwarding.nodes.len()), (0, 5));
+        assert_eq!(plan(&[assignment("web", OWNER_ONLY, &PODS[1..])], Location::Here).plan, Plan::default());
+        let forwarding = plan(&[assignment("web", FORWARDING, &PODS[1..])], Location::Nowhere).plan;
+        assert_eq!(forwarding.policies.len(), 0);
+        assert_eq!(forwarding.nodes.len(), 5, "the addresses of all three Nodes");
     }
 
     #[test]
     fn an_address_that_several_nodes_announce_has_no_owner() {
-        let mut shared = assignment("web", false, &PODS);
+        let mut shared = assignment("web", OWNER_ONLY, &PODS);
         shared.target.holder = Holder::Several;
         assert_eq!(plan(&[shared], Location::Here).plan.policies[0].route, Route::Nowhere);
     }
@@ -387,20 +399,24 @@ mod tests {
     #[test]
     fn a_service_whose_shared_address_follows_other_pods_gets_a_warning() {
         let warnings = |all_nodes, pods: &[(&str, &str)]| -> Vec<String> {
-            let both = [assignment("old", false, &[("10.244.2.9", "n2")]), assignment("new", all_nodes, pods)];
+            let both = [assignment("old", OWNER_ONLY, &[("10.244.2.9", "n2")]), assignment("new", all_nodes, pods)];
             plan(&both, Location::On("n2".to_owned())).problems.into_iter().map(|problem| problem.text).collect()
         };
         let expected = "pods leave with their node's address, because 10.0.0.80 is on node n2 with the pods of a/old; set \
                         vipcast.io/egress-all-nodes, or choose a different address";
-        assert_eq!(warnings(false, &PODS[..1]), [expected]);
-        assert_eq!(warnings(true, &PODS[..1]), [""; 0]);
-        assert_eq!(warnings(false, &PODS), [""; 0]);
+        assert_eq!(warnings(OWNER_ONLY, &PODS[..1]), [expected]);
+        assert_eq!(warnings(FORWARDING, &PODS[..1]), [""; 0]);
+        assert_eq!(warnings(OWNER_ONLY, &PODS), [""; 0]);
     }
 
     #[test]
     fn unusable_pods_are_left_out_with_a_warning() {
-        let others = [PODS[0], ("10.0.0.1", "n1"), ("10.0.0.2", "n2"), ("192.168.7.5", "n1")];
-        let outcome = plan(&[assignment("old", false, &others), assignment("new", true, &PODS)], Location::Here);
+        let forwarded_pod = PODS[0];
+        let host_network_pods = [("10.0.0.1", "n1"), ("10.0.0.2", "n2")];
+        let pod_in_unknown_network = ("192.168.7.5", "n1");
+        let others = [forwarded_pod, host_network_pods[0], host_network_pods[1], pod_in_unknown_network];
+        let outcome =
+            plan(&[assignment("old", OWNER_ONLY, &others), assignment("new", FORWARDING, &PODS)], Location::Here);
         assert_eq!(outcome.plan.policies[0].local_pods, [ip("192.168.7.5")].into());
         let expected = [
             "pods with hostNetwork get no egress address; use the pod network",

@@ -22,14 +22,18 @@ impl Reachability {
     pub(super) fn record(&mut self, now: Instant, results: BTreeMap<String, bool>) {
         let previous = std::mem::take(&mut self.last_received);
         for (node, is_receiving) in results {
-            let last = if is_receiving { now } else { previous.get(&node).copied().unwrap_or(now) };
-            self.last_received.insert(node, last);
+            let last_received = match previous.get(&node) {
+                Some(&earlier) if !is_receiving => earlier,
+                // A new peer gets the whole limit to answer.
+                Some(_) | None => now,
+            };
+            self.last_received.insert(node, last_received);
         }
     }
 
     pub(super) fn silent_nodes(&self, now: Instant) -> BTreeSet<String> {
-        let silent = self.last_received.iter().filter(|(_, last)| now.saturating_since(**last) >= SILENCE_LIMIT);
-        silent.map(|(node, _)| node.clone()).collect()
+        let silent_peers = self.last_received.iter().filter(|(_, last)| now.saturating_since(**last) >= SILENCE_LIMIT);
+        silent_peers.map(|(node, _)| node.clone()).collect()
     }
 }
 

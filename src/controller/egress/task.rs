@@ -30,9 +30,12 @@ const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// The task and its inputs.
 pub(in crate::controller) struct EgressTask {
     pub(in crate::controller) config: EgressConfig,
+    /// Provides the Services' needs and the owner of each address.
     pub(in crate::controller) locator: Locator,
     pub(in crate::controller) nodes: publish::Receiver<NodeAddresses>,
+    /// Provides the pod networks of the Nodes.
     pub(in crate::controller) inventory: publish::Receiver<Option<Arc<Inventory>>>,
+    /// Provides this host's addresses, and shows whether it uses IPVS.
     pub(in crate::controller) links: publish::Receiver<Links>,
     pub(in crate::controller) reporter: Reporter,
 }
@@ -71,14 +74,15 @@ impl EgressTask {
             }
             self.reporter.update(|effects| effects.egress = states);
 
-            let is_used = !needs.egress.is_empty();
+            // Without egress Services the plan is empty, whatever the Nodes and links are.
+            let has_egress = !needs.egress.is_empty();
             let wake_at = installed.refresh_at.into_iter().chain(probes.next_at).min();
             tokio::select! {
                 () = self.locator.changed(wake_at) => {}
                 () = installed.monitor.changed() => installed.refresh_at = Some(now()),
-                Ok(()) = self.nodes.changed(), if is_used => {}
-                Ok(()) = self.inventory.changed(), if is_used => {}
-                Ok(()) = self.links.changed(), if is_used => {}
+                Ok(()) = self.nodes.changed(), if has_egress => {}
+                Ok(()) = self.inventory.changed(), if has_egress => {}
+                Ok(()) = self.links.changed(), if has_egress => {}
             }
         }
     }
@@ -199,21 +203,22 @@ const fn tunnel_refresh_delay(applied: &Plan, had_tunnel: bool) -> Option<Durati
 
 /// When the plan is applied again: after `delay`, or as `scheduled` if that is earlier and still outstanding.
 fn next_refresh(delay: Option<Duration>, scheduled: Option<Instant>) -> Option<Instant> {
-    let next = delay.map(|delay| now() + delay);
-    let outstanding = scheduled.filter(|at| now() < *at);
-    next.into_iter().chain(outstanding).min()
+    let after_delay = delay.map(|delay| now() + delay);
+    let earlier_deadline = scheduled.filter(|at| now() < *at);
+    after_delay.into_iter().chain(earlier_deadline).min()
 }
 
 /// All Services share the kernel state, so a failure concerns each of them.
 fn problems_of(needs: &Needs, error: &StepError) -> Vec<Problem> {
-    let mut all: Vec<Problem> =
+    let mut problems: Vec<Problem> =
         needs.egress.iter().map(|assignment| Problem::failure(&assignment.target.service, error)).collect();
     // A dual-stack Service has two adjacent assignments.
-    all.dedup();
-    if all.is_empty() {
-        all.push(Problem { service: None, text: format!("failed to {error}") });
+    problems.dedup();
+    // Removing the state of the last Service can fail too.
+    if problems.is_empty() {
+        problems.push(Problem { service: None, text: format!("failed to {error}") });
     }
-    all
+    problems
 }
 
 fn log_changes(states: &[EgressState], logged_states: &[EgressState]) {
