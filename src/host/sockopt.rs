@@ -55,10 +55,11 @@ pub fn set_min_ttl(socket: &impl AsFd, peer: IpAddr, lowest: u8) -> io::Result<(
 pub fn filter_icmpv6(socket: &impl AsFd, types: &[u8]) -> io::Result<()> {
     /// ICMPV6_FILTER of `linux/icmpv6.h`: one bit per type, set to block it.
     const FILTER: libc::c_int = 1;
+    const TYPES_PER_WORD: u8 = 32;
     let mut blocked = [u32::MAX; 8];
     for kind in types {
-        if let Some(word) = blocked.get_mut(usize::from(kind / 32)) {
-            *word &= !(1 << (kind % 32));
+        if let Some(word) = blocked.get_mut(usize::from(kind / TYPES_PER_WORD)) {
+            *word &= !(1 << (kind % TYPES_PER_WORD));
         }
     }
     set(socket, libc::IPPROTO_ICMPV6, FILTER, &blocked)

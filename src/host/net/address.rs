@@ -54,11 +54,12 @@ pub struct Binding {
     pub interface: Option<Arc<str>>,
     /// When the address expires, even if this process has died.
     pub until: Until,
-    /// Whether binding fails if another host answers for the address.
+    /// Whether a new address is probed for conflicts. Binding then fails if another host, or another vipcast on this
+    /// one, uses the address.
     pub gives_way: bool,
 }
 
-/// How addresses are bound.
+/// The prefix lengths and the lifetime with which addresses are bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Form {
     /// The IPv4 and IPv6 prefix lengths.
@@ -134,15 +135,15 @@ impl Addresses {
         let handle = open_handle()?;
         let interfaces = list_interfaces().await?;
         let interface = interface.map(primary_name);
-        let selected = match interface.as_deref() {
+        let selected_name = match interface.as_deref() {
             Some(name) => name,
             None => {
                 let index = default_link(lan_addresses).await?;
                 index.and_then(|index| name_of(&interfaces, index)).unwrap_or(LOOPBACK_NAME)
             }
         };
-        let name = selected.to_owned();
-        if !interfaces.iter().any(|interface| interface.name == selected) {
+        let name = selected_name.to_owned();
+        if !interfaces.iter().any(|interface| interface.name == selected_name) {
             return Err(Error::NoInterface(name, names(interfaces)));
         }
 
@@ -261,14 +262,14 @@ impl Addresses {
     /// If addresses cannot be listed. An individual result fails if the interface is missing, or if the kernel rejects
     /// the address or does not list it afterwards.
     pub async fn bind(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let before = self.list_for_binding(bindings).await?;
-        let topology = self.find_topology(bindings, &before).await;
-        let admitted = self.admit(bindings, &before).await?;
+        let host_addresses = self.list_for_binding(bindings).await?;
+        let topology = self.find_topology(bindings, &host_addresses).await;
+        let interface_indexes = self.admit(bindings, &host_addresses).await?;
 
         let bind = async |(binding, index): (&Binding, Result<u32, Error>)| {
-            self.bind_one(binding, index?, &before, &topology).await
+            self.bind_one(binding, index?, &host_addresses, &topology).await
         };
-        let requests = bindings.iter().zip(admitted).map(bind);
+        let requests = bindings.iter().zip(interface_indexes).map(bind);
         let mut outcomes: Vec<_> = stream::iter(requests).buffered(MAX_IN_FLIGHT).collect().await;
 
         let is_any_added = outcomes.iter().any(|outcome| matches!(outcome, Ok(true)));
@@ -293,24 +294,26 @@ mod tests {
     use crate::base::clock;
     use crate::host::net::listed::AddressEntry;
 
+    // Interface indexes.
+    const ETH: u32 = 2;
+    const OTHER_ETH: u32 = 3;
+
     #[tokio::test]
     async fn the_prefix_length_applies_only_in_a_subnet_of_the_node() {
         let form = Form { lengths: (24, 64), expires: true };
         let addresses = Addresses::open(Some("lo"), &[]).await.unwrap().in_form(form);
-        let entry = |index, length, is_vip| {
-            let is_never_source = is_vip;
-            vec![AddressEntry { index, length, is_vip, is_never_source, ..AddressEntry::default() }]
-        };
+        let node = |index, length| AddressEntry { index, length, ..AddressEntry::default() };
+        let vip = |index, length| AddressEntry { is_vip: true, is_never_source: true, ..node(index, length) };
         // A node address, one with another prefix length, one on another interface, another VIP, and a bound VIP.
-        let all = [
-            ("10.0.0.11", entry(2, 24, false)),
-            ("10.0.1.11", entry(2, 16, false)),
-            ("10.0.2.11", entry(3, 24, false)),
-            ("10.0.3.11", entry(2, 24, true)),
-            ("10.0.0.76", entry(2, 32, true)),
+        let entries = [
+            ("10.0.0.11", node(ETH, 24)),
+            ("10.0.1.11", node(ETH, 16)),
+            ("10.0.2.11", node(OTHER_ETH, 24)),
+            ("10.0.3.11", vip(ETH, 24)),
+            ("10.0.0.76", vip(ETH, 32)),
         ];
-        let all = BTreeMap::from(all.map(|(own, entries)| (own.parse::<IpAddr>().unwrap(), entries)));
-        let length = |vip: &str| addresses.prefix_length_on(vip.parse().unwrap(), 2, &all);
+        let host_addresses = BTreeMap::from(entries.map(|(ip, entry)| (ip.parse::<IpAddr>().unwrap(), vec![entry])));
+        let length = |vip: &str| addresses.prefix_length_on(vip.parse().unwrap(), ETH, &host_addresses);
         let vips = ["10.0.0.75", "10.0.1.75", "10.0.2.75", "10.0.3.75", "10.0.0.76", "2001:db8::75"];
         assert_eq!(vips.map(length), [24, 32, 32, 32, 32, 64]);
     }
@@ -321,7 +324,7 @@ mod tests {
         let other = Addresses::open(Some("lo"), &[]).await.unwrap();
         let missing_index = u32::MAX >> 1;
         assert!(addresses.reopened().unwrap().link(missing_index).await.is_err());
-        assert_eq!([addresses, other].map(|one| one.failures().get()), [1, 0]);
+        assert_eq!([addresses, other].map(|instance| instance.failures().get()), [1, 0]);
     }
 
     #[tokio::test]
@@ -329,10 +332,11 @@ mod tests {
         let addresses = Addresses::open(Some("lo"), &[]).await.unwrap();
         let end = clock::now() + Duration::from_millis(20);
         let [own, other] = ["127.0.0.1", "192.0.2.99"].map(|text| text.parse().unwrap());
-        let reached =
+        let have_routes =
             async || (addresses.wait_local_route(own, end).await, addresses.wait_local_route(other, end).await);
-        assert_eq!(reached().await, (true, false));
+        assert_eq!(have_routes().await, (true, false));
         assert!(clock::now() >= end);
-        assert_eq!(reached().await, (true, false));
+        // After the deadline, each address is still looked up once.
+        assert_eq!(have_routes().await, (true, false));
     }
 }

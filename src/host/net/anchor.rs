@@ -72,8 +72,8 @@ impl Anchor {
         // Only the first datagram carries the routes. A repetition carries just the anchor.
         let mut first_results = None;
         loop {
-            let before = now();
-            let Some(lifetime) = lifetime(until, before) else {
+            let sent_at = now();
+            let Some(lifetime) = lifetime(until, sent_at) else {
                 // A delayed request may have extended the lifetime beyond the lease.
                 if first_results.is_some() {
                     self.delete()?;
@@ -91,8 +91,9 @@ impl Anchor {
             }
 
             let results = first_results.take().unwrap_or(results);
-            // The lifetime starts when the kernel processes the request, so a delayed request is repeated.
-            if now() < before + LATE {
+            // The lifetime starts when the kernel processes the request, and allows only for a delay of `LATE`. A slower
+            // request is repeated with a shorter lifetime.
+            if now() < sent_at + LATE {
                 return Ok(results);
             }
             first_results = Some(results);
@@ -123,12 +124,13 @@ fn owner_of(name: &str) -> Option<u32> {
     if Anchor::name(owner) == name { Some(owner) } else { None }
 }
 
-/// Removes the interfaces that dead processes left, each after its anchor has expired.
+/// Removes the interfaces that dead processes left, each after its anchor has expired. Until then its routes still
+/// carry traffic, and a restarted process can adopt them.
 pub(crate) async fn remove_abandoned() {
     loop {
         match remove_expired().await {
             Ok(0) => return,
-            Ok(_) => tokio::time::sleep(CLEANUP_INTERVAL).await,
+            Ok(_remaining) => tokio::time::sleep(CLEANUP_INTERVAL).await,
             Err(error) => {
                 tracing::warn!(
                     reason = %error,
@@ -143,9 +145,9 @@ pub(crate) async fn remove_abandoned() {
 
 /// Returns the number of abandoned interfaces that still have their anchor.
 async fn remove_expired() -> Result<usize, Error> {
-    let mut abandoned = list_interfaces().await?;
-    abandoned.retain(|interface| owner_of(&interface.name).is_some_and(|owner| !Owner::is_alive(owner)));
-    if abandoned.is_empty() {
+    let mut abandoned_interfaces = list_interfaces().await?;
+    abandoned_interfaces.retain(|interface| owner_of(&interface.name).is_some_and(|owner| !Owner::is_alive(owner)));
+    if abandoned_interfaces.is_empty() {
         return Ok(0);
     }
 
@@ -153,7 +155,7 @@ async fn remove_expired() -> Result<usize, Error> {
     anchors.retain(|message| address_of(message) == Some(ANCHOR));
 
     let mut remaining = 0;
-    for Interface { index, .. } in abandoned {
+    for Interface { index, .. } in abandoned_interfaces {
         if anchors.iter().any(|message| message.header.index == index) {
             remaining += 1;
         } else {

@@ -8,12 +8,13 @@ use std::io;
 use std::net::IpAddr;
 
 use libc::{ENOENT, EOPNOTSUPP};
-use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, SocketId};
 use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagDestroy, SockDiagMessage, TCP_FIN_WAIT2};
 use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 
 use super::netlink::Socket;
+use super::tcp_sockets::connection_states;
 
 /// Resets the connections and logs the result. Returns `false` if any reset failed.
 pub(super) async fn reset_all(addresses: BTreeSet<IpAddr>) -> bool {
@@ -114,8 +115,7 @@ fn list(socket: &mut Socket, family: u8, addresses: &BTreeSet<IpAddr>) -> io::Re
 }
 
 fn request(family: u8, socket_id: SocketId) -> SockDiagMessage {
-    // The states in which the peer may still be waiting for data.
-    let states = !(StateFlags::LISTEN | StateFlags::SYN_RECV | StateFlags::TIME_WAIT | StateFlags::CLOSE);
+    let states = connection_states();
     let extensions = ExtensionFlags::empty();
     SockDiagMessage::InetRequest(InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id })
 }
@@ -124,7 +124,8 @@ fn request(family: u8, socket_id: SocketId) -> SockDiagMessage {
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
-    use netlink_packet_sock_diag::TCP_ESTABLISHED;
+    use libc::EPERM;
+    use netlink_packet_sock_diag::{TCP_CLOSE_WAIT, TCP_ESTABLISHED};
 
     use super::*;
 
@@ -136,9 +137,11 @@ mod tests {
             let from = client.local_addr().unwrap();
             let to = client.peer_addr().unwrap();
             let states = |address: IpAddr| {
-                let mut all = list(&mut Socket::open(NETLINK_SOCK_DIAG).unwrap(), family, &[address].into()).unwrap();
-                all.retain(|c| (c.socket_id.source_port, c.socket_id.destination_port) == (from.port(), to.port()));
-                all.iter().map(|connection| connection.state).collect::<Vec<_>>()
+                let mut connections =
+                    list(&mut Socket::open(NETLINK_SOCK_DIAG).unwrap(), family, &[address].into()).unwrap();
+                connections
+                    .retain(|c| (c.socket_id.source_port, c.socket_id.destination_port) == (from.port(), to.port()));
+                connections.iter().map(|connection| connection.state).collect::<Vec<_>>()
             };
             assert_eq!([from.ip().to_canonical(), [192, 0, 2, 1].into()].map(states), [vec![TCP_ESTABLISHED], vec![]]);
         }
@@ -146,6 +149,13 @@ mod tests {
 
     #[test]
     fn a_failed_reset_does_not_hide_others_or_imply_missing_kernel_support() {
+        // The TCP state of a connection, and the errno of its reset.
+        let success = (TCP_ESTABLISHED, 0);
+        let closed = (TCP_ESTABLISHED, ENOENT);
+        let orphan = (TCP_FIN_WAIT2, EOPNOTSUPP);
+        let unsupported = (TCP_ESTABLISHED, EOPNOTSUPP);
+        let denied = (TCP_ESTABLISHED, EPERM);
+        // Returns the number of resets, the number of failures, the first error, and whether support is missing.
         let after = |answers: &[(u8, i32)]| {
             let mut outcome = Outcome::default();
             for (state, code) in answers {
@@ -155,10 +165,10 @@ mod tests {
             (outcome.count, outcome.failed, error, outcome.is_unsupported())
         };
         assert_eq!(after(&[]), (0, 0, None, false));
-        assert_eq!(after(&[(1, 0), (1, ENOENT), (TCP_FIN_WAIT2, EOPNOTSUPP), (1, 0)]), (2, 0, None, false));
-        assert_eq!(after(&[(TCP_FIN_WAIT2, EOPNOTSUPP)]), (0, 0, None, false));
-        assert_eq!(after(&[(1, EOPNOTSUPP), (8, EOPNOTSUPP)]), (0, 2, Some(EOPNOTSUPP), true));
-        assert_eq!(after(&[(1, EOPNOTSUPP), (1, 1)]), (0, 2, Some(EOPNOTSUPP), false));
-        assert_eq!(after(&[(1, 1), (1, EOPNOTSUPP), (1, 0)]), (1, 2, Some(1), false));
+        assert_eq!(after(&[success, closed, orphan, success]), (2, 0, None, false));
+        assert_eq!(after(&[orphan]), (0, 0, None, false));
+        assert_eq!(after(&[unsupported, (TCP_CLOSE_WAIT, EOPNOTSUPP)]), (0, 2, Some(EOPNOTSUPP), true));
+        assert_eq!(after(&[unsupported, denied]), (0, 2, Some(EOPNOTSUPP), false));
+        assert_eq!(after(&[denied, unsupported, success]), (1, 2, Some(EPERM), false));
     }
 }

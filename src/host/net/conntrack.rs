@@ -47,6 +47,7 @@ fn try_delete(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     })?;
     for batch in deletions.chunks(BATCH_SIZE) {
         for result in socket.requests(batch.to_vec(), 0)? {
+            // The entry may have expired since it was listed.
             ignore_missing(result)?;
         }
     }
@@ -54,7 +55,8 @@ fn try_delete(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
 }
 
 fn message(family: NetfilterProtoFamily, message: ConntrackMessage) -> NetfilterMessage {
-    NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message)
+    let (version, resource_id) = (0, 0);
+    NetfilterMessage::new(NetfilterHeader::new(family, version, resource_id), message)
 }
 
 fn parse_flow(entry: &[u8]) -> Option<Flow> {
@@ -130,18 +132,22 @@ fn delete_request(entry: &[u8]) -> Option<NetfilterMessage> {
     let mut has_tuple = false;
     for attribute in NlasIterator::new(entry.get(HEADER_LENGTH..)?).map_while(Result::ok) {
         let kind = match attribute.kind() {
-            CTA_TUPLE_ORIG => CTA_TUPLE_ORIG | NLA_F_NESTED,
+            CTA_TUPLE_ORIG => {
+                has_tuple = true;
+                // `kind` has stripped this flag.
+                CTA_TUPLE_ORIG | NLA_F_NESTED
+            }
+            // These tell the entry from a newer one with the same tuple, and from those of other zones.
             kind @ (CTA_ID | CTA_ZONE) => kind,
             _ => continue,
         };
-        if attribute.kind() == CTA_TUPLE_ORIG {
-            has_tuple = true;
-        }
         key.push(ConntrackAttribute::Other(DefaultNla::new(kind, attribute.value().to_vec())));
     }
-    let family = NetfilterProtoFamily::from(*entry.first()?);
     if !has_tuple {
         return None;
     }
+
+    // `struct nfgenmsg` begins with the family.
+    let family = NetfilterProtoFamily::from(*entry.first()?);
     Some(message(family, ConntrackMessage::Delete(key)))
 }

@@ -35,9 +35,9 @@ pub(super) const NAME: &str = "vipcast-egress";
 pub(super) const GUARD_LIFETIME: Duration = Duration::from_secs(60);
 /// How long the kernel remembers a node whose tunnel packet has arrived.
 pub(super) const SENDER_LIFETIME: Duration = Duration::from_secs(3);
-/// Not a VXLAN header, so the receiver discards it after its firewall has accepted it.
+/// The payload of a probe. It is not a VXLAN header, so the receiver discards it after its firewall has accepted it.
 const PROBE: &[u8] = b"\0vipcast tunnel probe";
-/// How often [`Egress::apply`] must run while the plan has a tunnel.
+/// How often [`Egress::apply`] must run while the plan has a tunnel, so that the guard does not expire.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What the kernel needs for the nftables rules, as shown in errors.
@@ -96,6 +96,7 @@ impl Egress {
         let lacks_tunnel = plan.tunnel_port.is_some() && self.forwarding.is_none();
         let plan = if lacks_tunnel { &plan.without_tunnel() } else { plan };
         if let Err(error) = self.apply_nat(plan) {
+            // The previous rules are still in force, so their conntrack entries stay.
             applied.errors.push(nftables_error(error));
             return applied;
         }
@@ -144,7 +145,7 @@ impl Egress {
         forwarding.remove()
     }
 
-    /// Removes kube-vip's egress tables, which outlive it.
+    /// Removes kube-vip's egress tables, which outlive it. Their names include its `instance` name, if it had one.
     pub(crate) fn remove_kube_vip_tables(instance: Option<&str>) -> Result<(), StepError> {
         let prefix = instance.map_or_else(|| "kube_vip".to_owned(), |instance| format!("kube_vip_{instance}"));
         Firewall::remove_kube_vip_tables(&prefix).map_err(StepError::of("remove kube-vip's nftables tables", NFTABLES))

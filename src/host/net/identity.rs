@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use super::IpVersion;
 use crate::base::peer::BGP_PORT;
 
 /// Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. Nothing is sent to them.
@@ -73,8 +74,9 @@ fn hash_to_id(address: Ipv6Addr) -> Ipv4Addr {
 
 /// The source address that the kernel would choose, with its scope and port 0. Sends nothing.
 pub(crate) fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
-    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
+    let wildcard = IpVersion::of(target.ip()).unspecified();
+    let socket = UdpSocket::bind(SocketAddr::new(wildcard, 0)).ok()?;
+    // Connecting a UDP socket only looks up the route.
     socket.connect(target).ok()?;
     let mut source = socket.local_addr().ok()?;
     source.set_port(0);

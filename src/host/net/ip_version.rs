@@ -1,6 +1,6 @@
 //! The IP version, as a key for kernel state that exists once per address family.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use rtnetlink::packet_route::AddressFamily;
 
@@ -23,6 +23,22 @@ impl IpVersion {
         match self {
             Self::V4 => 32,
             Self::V6 => 128,
+        }
+    }
+
+    /// `0.0.0.0` or `::`.
+    pub(crate) const fn unspecified(self) -> IpAddr {
+        match self {
+            Self::V4 => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+            Self::V6 => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+        }
+    }
+
+    /// The length of an IP header without options or extension headers.
+    pub(super) const fn header_length(self) -> u16 {
+        match self {
+            Self::V4 => 20,
+            Self::V6 => 40,
         }
     }
 

@@ -20,6 +20,8 @@ use crate::wire::ndp::{self, Message};
 const READ_LENGTH: usize = 64;
 /// The number of addresses that fit in a BPF filter (BPF_MAXINSNS). With more, all ARP packets are received.
 const MAX_FILTER_ADDRESSES: usize = 2000;
+/// The offset of the sender's IP address in an ARP packet.
+const SENDER_IP_OFFSET: u32 = 14;
 
 /// How a host claims an address, from least to most informative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +61,10 @@ impl Lan {
     /// # Errors
     /// Without CAP_NET_RAW, or when the link has gone.
     pub(crate) fn on_link(index: u32, mac: Mac) -> io::Result<Self> {
-        Ok(Self { index, mac, arp: arp_socket(index, &sender_filter(&[]))?, ndp: advertisement_socket(index).ok() })
+        // No ARP packet is received until the caller names the addresses that it listens for.
+        let arp = arp_socket(index, &sender_filter(&[]))?;
+        let ndp = advertisement_socket(index).ok();
+        Ok(Self { index, mac, arp, ndp })
     }
 
     /// Opens a responder for IPv6 addresses that are not bound on this link.
@@ -197,13 +202,18 @@ impl Lan {
 pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
     let table = std::fs::read_to_string("/proc/self/net/arp").unwrap_or_default();
     let mac = mac.to_string();
-    // The columns begin with the IP address, the hardware type, the flags and the MAC address.
-    let entries = table.lines().filter(|line| line.split_whitespace().nth(3) == Some(&mac));
-    let mut addresses = entries.filter_map(|line| line.split_whitespace().next()?.parse::<Ipv4Addr>().ok());
+    let mut addresses = table.lines().filter_map(|line| arp_cache_address(line, &mac));
     match addresses.find(|address| *address != vip) {
         Some(address) => format!("{mac} ({address})"),
         None => mac.clone(),
     }
+}
+
+/// The IP address in a line of `/proc/net/arp`, if the entry has this MAC address.
+fn arp_cache_address(line: &str, mac: &str) -> Option<Ipv4Addr> {
+    let columns: Vec<&str> = line.split_whitespace().collect();
+    let [address, _hardware_type, _flags, entry_mac, ..] = columns.as_slice() else { return None };
+    if *entry_mac == mac { address.parse().ok() } else { None }
 }
 
 /// Interprets an ARP packet as its sender's claim to the sender address.
@@ -235,9 +245,6 @@ fn ndp_claim(bytes: &[u8]) -> Option<ObservedClaim> {
 fn advertisement_socket(index: u32) -> io::Result<AsyncFd<Socket>> {
     register(ndp_socket(index, ndp::NEIGHBOR_ADVERTISEMENT)?)
 }
-
-/// The offset of the sender's IP address in an ARP packet.
-const SENDER_IP_OFFSET: u32 = 14;
 
 /// A filter for ARP packets with a sender address from `first` to `last`.
 const fn sender_range_filter(first: Ipv4Addr, last: Ipv4Addr) -> [SockFilter; 5] {

@@ -51,6 +51,7 @@ pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
     // A VLAN is connected through the ports of its parent.
     let parent = link.vlan_of.unwrap_or(index);
     let uplinks: Vec<&Link> = links.values().filter(|port| port.uplink_of == Some(parent)).collect();
+    // A link without external ports is not a bridge or bond that depends on them.
     if uplinks.is_empty() || uplinks.iter().any(|port| port.has_carrier) {
         return None;
     }
@@ -127,24 +128,23 @@ impl Link {
 
     /// This host's own addresses, without the Service addresses of IPVS and of kube-vip.
     pub fn own(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        let own = self.addresses.iter().filter(|address| !address.is_vip && !self.is_for_ipvs());
-        own.map(|address| address.network.ip())
+        let own_addresses = self.addresses.iter().filter(|address| !address.is_vip && !self.is_for_ipvs());
+        own_addresses.map(|address| address.network.ip())
     }
 
     /// Addresses that may be another program's VIPs: permanent host addresses next to a regular address. Router
     /// loopback addresses look the same, but are alone on their link or on `lo`.
     pub fn floating(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        let floating = self.addresses.iter().filter(|address| address.rank == Rank::Floating);
-        floating
-            .map(|address| address.network.ip())
-            .filter(|ip| self.name != LOOPBACK_NAME && self.has_regular_address_like(*ip))
+        let host_addresses = self.addresses.iter().filter(|address| address.rank == Rank::Floating);
+        let ips = host_addresses.map(|address| address.network.ip());
+        ips.filter(|ip| self.name != LOOPBACK_NAME && self.has_regular_address_like(*ip))
     }
 
     /// Whether the link has a regular address of the same family. Every link has an IPv6 link-local one.
     fn has_regular_address_like(&self, ip: IpAddr) -> bool {
         let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        let regular = self.addresses.iter().filter(|address| address.rank > Rank::Floating);
-        regular
+        let regular_addresses = self.addresses.iter().filter(|address| address.rank > Rank::Floating);
+        regular_addresses
             .map(|address| address.network.ip())
             .any(|other| !is_link_local(other) && other.is_ipv4() == ip.is_ipv4())
     }
@@ -152,9 +152,9 @@ impl Link {
     /// The usable addresses, in order of preference.
     #[must_use]
     pub fn addresses(&self) -> Vec<IpNetwork> {
-        let mut usable: Vec<&Address> = self.addresses.iter().filter(|entry| entry.rank != Rank::Unusable).collect();
-        usable.sort_by_key(|entry| Reverse(entry.rank));
-        usable.into_iter().map(|entry| entry.network).collect()
+        let mut entries: Vec<&Address> = self.addresses.iter().filter(|entry| entry.rank != Rank::Unusable).collect();
+        entries.sort_by_key(|entry| Reverse(entry.rank));
+        entries.into_iter().map(|entry| entry.network).collect()
     }
 
     /// The usable, routable addresses that are not host prefixes, in order of preference.

@@ -94,43 +94,31 @@ pub(super) fn entry_on(listed: Option<&Vec<AddressEntry>>, index: u32) -> Option
 mod tests {
     use super::*;
 
+    // Interface indexes.
+    const ETH: u32 = 2;
+    const OTHER_ETH: u32 = 3;
+
+    /// A correctly bound VIP on [`ETH`].
+    fn vip(marked_by: MarkedBy) -> AddressEntry {
+        AddressEntry { index: ETH, length: 32, is_vip: true, marked_by, is_never_source: true, ..Default::default() }
+    }
+
     #[test]
     fn an_expiring_address_is_renewed_with_or_without_a_mark() {
-        let index = 1;
-        let length = 32;
-        let is_vip = true;
-        let is_never_source = true;
-        let is_current = |marked_by| {
-            let listed = AddressEntry { index, length, is_vip, marked_by, is_never_source, ..AddressEntry::default() };
-            [false, true].map(|expires| listed.is_up_to_date(expires))
-        };
-        assert_eq!(
-            [is_current(MarkedBy::ThisProcess), is_current(MarkedBy::OtherProcess)],
-            [[true, false], [true, true]]
-        );
-        assert_eq!(
-            [is_current(MarkedBy::ExitedProcess), is_current(MarkedBy::Nobody)],
-            [[false, false], [true, false]]
-        );
+        // As a permanent address, and as one that expires.
+        let is_up_to_date = |marked_by| [false, true].map(|expires| vip(marked_by).is_up_to_date(expires));
+        assert_eq!(is_up_to_date(MarkedBy::ThisProcess), [true, false]);
+        assert_eq!(is_up_to_date(MarkedBy::OtherProcess), [true, true]);
+        assert_eq!(is_up_to_date(MarkedBy::ExitedProcess), [false, false]);
+        assert_eq!(is_up_to_date(MarkedBy::Nobody), [true, false]);
     }
 
     #[test]
     fn an_address_of_another_running_process_is_not_removed() {
-        let index = 1;
-        let length = 32;
-        let is_vip = true;
-        let is_never_source = true;
-        let is_removable = |marked_by| {
-            let listed = AddressEntry { index, length, is_vip, marked_by, is_never_source, ..AddressEntry::default() };
-            [1, 2].map(|place| listed.is_removable(&[place].into()))
-        };
-        assert_eq!(
-            [
-                is_removable(MarkedBy::OtherProcess),
-                is_removable(MarkedBy::ExitedProcess),
-                is_removable(MarkedBy::Nobody)
-            ],
-            [[false; 2], [true; 2], [true, false]]
-        );
+        // If its interface is the configured one, and if it is not.
+        let is_removable = |marked_by| [ETH, OTHER_ETH].map(|index| vip(marked_by).is_removable(&[index].into()));
+        assert_eq!(is_removable(MarkedBy::OtherProcess), [false, false]);
+        assert_eq!(is_removable(MarkedBy::ExitedProcess), [true, true]);
+        assert_eq!(is_removable(MarkedBy::Nobody), [true, false]);
     }
 }

@@ -5,12 +5,12 @@
 
 use std::net::IpAddr;
 
-use ipnetwork::IpNetwork;
 use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol, AddressScope, CacheInfo,
 };
 
 use super::identity::is_global;
+use super::ip_version::IpVersion;
 use super::owner::Owner;
 
 /// The protocol number that marks vipcast's addresses, routes and policy rules; `ip -d address` shows `proto 0x76`.
@@ -32,8 +32,8 @@ pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
 }
 
 /// The length of a host prefix: 32 or 128.
-pub(super) fn host_prefix_length(address: IpAddr) -> u8 {
-    IpNetwork::from(address).prefix()
+pub(super) const fn host_prefix_length(address: IpAddr) -> u8 {
+    IpVersion::of(address).host_prefix_length()
 }
 
 /// Whether the address is a /32 or /128.

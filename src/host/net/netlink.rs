@@ -16,7 +16,9 @@ use super::error::{Error, refused};
 
 /// The kernel sends dumps in datagrams of up to 32 KiB, unless a single message is larger.
 const BUFFER_SIZE: usize = 1 << 16;
+/// How long a read waits for the kernel's reply. It then fails with `WouldBlock`.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a dump is run while the kernel marks it as interrupted.
 const MAX_DUMP_ATTEMPTS: usize = 10;
 /// The alignment of the messages in a datagram, from linux/netlink.h.
 const NLMSG_ALIGNTO: usize = 4;
@@ -201,7 +203,17 @@ mod tests {
     use super::*;
 
     fn message(kind: u16, flags: u16, payload: i32) -> Vec<u8> {
-        [&20_u32.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], &payload.to_ne_bytes()].concat()
+        // The 16 bytes of `struct nlmsghdr`, and the payload.
+        let length: u32 = 20;
+        let sequence_and_port = [0; 8];
+        [
+            &length.to_ne_bytes()[..],
+            &kind.to_ne_bytes(),
+            &flags.to_ne_bytes(),
+            &sequence_and_port,
+            &payload.to_ne_bytes(),
+        ]
+        .concat()
     }
 
     /// Dumps the attempt number; the first `interruptions` attempts are flagged on their final message only.

@@ -33,6 +33,7 @@ impl Pacer {
 
     /// The number of packets that the rate allows in `time`.
     pub(super) fn packets_in(&self, time: Duration) -> usize {
+        // Without a rate, a packet costs nothing and the division fails.
         let packets = time.as_nanos().checked_div(self.budgets().per_packet.as_nanos());
         packets.and_then(|packets| packets.try_into().ok()).unwrap_or(usize::MAX)
     }
@@ -83,7 +84,13 @@ mod tests {
             }
             sent
         };
-        assert_eq!([(1, second), (2, second), (1, second * 60)].map(|(i, at)| send_for_a_second(i, at)), [2010; 3]);
+        // The rate, and the 5 ms by which the sender is still ahead when it waits for the last time.
+        let expected = 2000 + 10;
+        let (eth0, eth1) = (1, 2);
+        assert_eq!(send_for_a_second(eth0, second), expected);
+        assert_eq!(send_for_a_second(eth1, second), expected);
+        // An idle minute earns no credit.
+        assert_eq!(send_for_a_second(eth0, second * 60), expected);
         assert_eq!([&pacer, &Pacer::default()].map(|pacer| pacer.packets_in(second)), [2000, usize::MAX]);
     }
 }

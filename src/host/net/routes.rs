@@ -52,13 +52,7 @@ impl Table {
     }
 
     fn is_ours(&self, route: &RouteMessage) -> bool {
-        // The header has room only for table IDs up to 255, so the attribute takes precedence.
-        let attribute = route.attributes.iter().find_map(|attribute| match attribute {
-            RouteAttribute::Table(id) => Some(*id),
-            _ => None,
-        });
-        let table = attribute.unwrap_or_else(|| route.header.table.into());
-        table == self.id && u8::from(route.header.protocol) == self.protocol
+        table_of(route) == self.id && u8::from(route.header.protocol) == self.protocol
     }
 
     /// Adds routes, continuing after errors.
@@ -71,7 +65,7 @@ impl Table {
         let mut outcome = Ok(());
         for address in addresses {
             let route = self.route_message(*address, Some(index));
-            // Never replace another program's route.
+            // The request fails if the route exists, so that another program's route is never replaced.
             let result = host.handle().route().add(route).execute().await;
             outcome = outcome.and(result.map_err(host.on_rejection("add the route to", address)));
         }
@@ -125,6 +119,15 @@ pub(super) fn host_route(address: IpAddr) -> RouteMessage {
     }
 }
 
+/// The ID of a route's table. The header has room only for IDs up to 255, so the attribute takes precedence.
+fn table_of(route: &RouteMessage) -> u32 {
+    let attribute = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Table(id) => Some(*id),
+        _ => None,
+    });
+    attribute.unwrap_or_else(|| route.header.table.into())
+}
+
 /// The destination of a host route, or `None` for any other route.
 pub(super) fn destination(route: &RouteMessage) -> Option<IpAddr> {
     let address = route.attributes.iter().find_map(|attribute| match attribute {
@@ -142,13 +145,16 @@ mod tests {
 
     #[tokio::test]
     async fn the_kernel_filters_by_table_and_protocol() {
-        let unfiltered = async |id, protocol| {
+        let list_routes = async |id, protocol| {
             let filter = Table { id, protocol, is_local: true }.dump_filter(AddressFamily::Inet);
             dump::routes(filter, 32, |route| destination(&route)).await.unwrap()
         };
         let local = u32::from(libc::RT_TABLE_LOCAL);
         let kernel = libc::RTPROT_KERNEL;
-        assert!(unfiltered(local, kernel).await.contains(&Ipv4Addr::LOCALHOST.into()));
-        assert_eq!([unfiltered(local, 248).await.len(), unfiltered(987_654, kernel).await.len()], [0, 0]);
+        assert!(list_routes(local, kernel).await.contains(&Ipv4Addr::LOCALHOST.into()));
+        let unused_protocol = 248;
+        let missing_table = 987_654;
+        assert_eq!(list_routes(local, unused_protocol).await.len(), 0);
+        assert_eq!(list_routes(missing_table, kernel).await.len(), 0);
     }
 }

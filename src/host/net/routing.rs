@@ -46,6 +46,7 @@ impl Uplinks {
 async fn find_uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> {
     for destination in destinations {
         let mut request = route_lookup(destination);
+        // The reply is then the matching entry with its prefix length, instead of a host route.
         request.header.flags = RouteFlags::FibMatch;
         // An error means that there is no route.
         if let Ok(Some(route)) = handle.route().get(request).execute().try_next().await
@@ -62,10 +63,7 @@ pub(super) fn route_lookup(address: IpAddr) -> RouteMessage {
     let mut request = RouteMessage::default();
     request.header.address_family = IpVersion::of(address).family();
     request.header.destination_prefix_length = host_prefix_length(address);
-    request.attributes.push(RouteAttribute::Destination(match address {
-        IpAddr::V4(v4) => RouteAddress::Inet(v4),
-        IpAddr::V6(v6) => RouteAddress::Inet6(v6),
-    }));
+    request.attributes.push(RouteAttribute::Destination(address.into()));
     request
 }
 
@@ -107,8 +105,8 @@ pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
 
 /// The interfaces whose subnet contains the first VIP, longest prefix first.
 pub(super) async fn links_in_subnet(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
-    let Some(first) = vips.first() else { return Ok(Vec::new()) };
-    let mut addresses = dump::addresses(IpVersion::of(*first).family()).await?;
+    let Some(vip) = vips.first() else { return Ok(Vec::new()) };
+    let mut addresses = dump::addresses(IpVersion::of(*vip).family()).await?;
     addresses.sort_by_key(|message| Reverse(message.header.prefix_len));
 
     let mut candidates = Vec::new();
@@ -116,14 +114,15 @@ pub(super) async fn links_in_subnet(vips: &[IpAddr]) -> Result<Vec<u32>, Error> 
         // Ignore bound VIPs, which may be on the wrong interface.
         let Some(address) = address_of(message).filter(|address| !vips.contains(address)) else { continue };
         let subnet = IpNetwork::new(address, message.header.prefix_len);
-        if subnet.is_ok_and(|subnet| subnet.contains(*first)) {
+        if subnet.is_ok_and(|subnet| subnet.contains(*vip)) {
             candidates.push(message.header.index);
         }
     }
     Ok(candidates)
 }
 
-/// The interface in the VIPs' subnet, or else the default route's.
+/// The interface in the VIPs' subnet, or else the default route's. If several are in the subnet, the default
+/// route's is preferred.
 pub(super) async fn default_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> {
     let candidates = links_in_subnet(vips).await?;
     match default_route_link().await? {
@@ -136,6 +135,7 @@ pub(super) async fn default_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> 
 async fn default_route_link() -> Result<Option<u32>, Error> {
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         for route in default_routes(family, RouteHeader::RT_TABLE_MAIN).await? {
+            // Kernels before 4.20 ignore the dump's filter.
             let is_main = route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.kind == RouteType::Unicast;
             if is_main && let Some(link) = route.attributes.iter().find_map(link_of) {
                 return Ok(Some(link));

@@ -58,14 +58,18 @@ pub(crate) enum Selector {
     RemotePort(u16),
 }
 
+/// The states of a connection whose peer may still be waiting for data.
+pub(super) fn connection_states() -> StateFlags {
+    !(StateFlags::LISTEN | StateFlags::SYN_RECV | StateFlags::TIME_WAIT | StateFlags::CLOSE)
+}
+
 /// Lists sockets of both families. Blocks while the kernel walks its socket table.
 pub(crate) fn list(selector: Selector) -> io::Result<Vec<TcpSocket>> {
-    let connections = !(StateFlags::LISTEN | StateFlags::SYN_RECV | StateFlags::TIME_WAIT | StateFlags::CLOSE);
     // A port of zero matches any.
     let (states, source_port, destination_port) = match selector {
         Selector::ListeningOn(port) => (StateFlags::LISTEN, port, 0),
-        Selector::LocalPort(port) => (connections, port, 0),
-        Selector::RemotePort(port) => (connections, 0, port),
+        Selector::LocalPort(port) => (connection_states(), port, 0),
+        Selector::RemotePort(port) => (connection_states(), 0, port),
     };
     let mut netlink = Socket::open(NETLINK_SOCK_DIAG)?;
     let mut sockets = Vec::new();
@@ -92,6 +96,7 @@ impl ClosedSockets {
             ACCEPT,
             DROP,
         ])?;
+        // An overflow then loses notifications instead of failing the next read.
         socket.set_no_enobufs(true)?;
         socket.bind(&rtnetlink::sys::SocketAddr::new(0, DESTROY_GROUPS))?;
         Ok(Self(subscription))
@@ -132,15 +137,17 @@ fn parse(payload: &[u8]) -> Option<TcpSocket> {
     for attribute in NlasIterator::new(attributes).map_while(Result::ok) {
         match attribute.kind() {
             CGROUP_ID => socket.cgroup = attribute.value().try_into().ok().map(u64::from_ne_bytes),
-            INFO => {
-                let segments =
-                    attribute.value().get(DATA_SEGMENTS_OUT_OFFSET..DATA_SEGMENTS_OUT_OFFSET + size_of::<u32>());
-                socket.has_sent_data = segments.is_some_and(|count| count.iter().any(|byte| *byte != 0));
-            }
+            INFO => socket.has_sent_data = data_segments_out(attribute.value()).is_some_and(|count| count > 0),
             _ => {}
         }
     }
     Some(socket)
+}
+
+/// Reads `tcpi_data_segs_out`. Returns `None` if the kernel's `struct tcp_info` is too short to have it.
+fn data_segments_out(tcp_info: &[u8]) -> Option<u32> {
+    let field = tcp_info.get(DATA_SEGMENTS_OUT_OFFSET..)?.first_chunk()?;
+    Some(u32::from_ne_bytes(*field))
 }
 
 #[cfg(test)]
@@ -160,7 +167,8 @@ mod tests {
             let canonical = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
             let [from, to] = [client.local_addr(), client.peer_addr()].map(|end| canonical(end.unwrap()));
             let listed = |selector| -> Vec<_> {
-                let ours = list(selector).unwrap().into_iter().filter(|it| it.local == to || it.remote == to);
+                let ours =
+                    list(selector).unwrap().into_iter().filter(|socket| socket.local == to || socket.remote == to);
                 ours.map(|socket| (socket.local, socket.state)).collect()
             };
             assert_eq!(listed(Selector::ListeningOn(to.port())), [(to, TcpState::Other)]);

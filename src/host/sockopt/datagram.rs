@@ -2,7 +2,7 @@
 
 use std::io;
 use std::mem::MaybeUninit;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use socket2::{MaybeUninitSlice, MsgHdrMut, SockAddr, Socket};
 
@@ -53,10 +53,7 @@ pub fn receive(socket: &Socket, version: IpVersion) -> io::Result<Datagram> {
     let mut bytes = [MaybeUninit::new(0_u8); MAX_LENGTH];
     let mut control = [MaybeUninit::new(0_u8); CONTROL_LENGTH];
     // A placeholder of the socket's family has the right length for the source address.
-    let mut from = SockAddr::from(match version {
-        IpVersion::V4 => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-        IpVersion::V6 => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
-    });
+    let mut from = SockAddr::from(SocketAddr::new(version.unspecified(), 0));
 
     let mut buffers = [MaybeUninitSlice::new(&mut bytes)];
     let mut message = MsgHdrMut::new().with_addr(&mut from).with_buffers(&mut buffers).with_control(&mut control);
@@ -83,11 +80,11 @@ fn parse_hop_limit(mut control: &[u8]) -> Option<u8> {
         let length = usize::from_ne_bytes(*length);
         let (level, rest) = rest.split_first_chunk::<INT>()?;
         let (kind, _) = rest.split_first_chunk::<INT>()?;
-        let is_hops = matches!(
+        let is_hop_limit = matches!(
             (libc::c_int::from_ne_bytes(*level), libc::c_int::from_ne_bytes(*kind)),
             (libc::IPPROTO_IP, libc::IP_TTL) | (libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT)
         );
-        if is_hops {
+        if is_hop_limit {
             let value = control.get(HEADER_LENGTH..)?.first_chunk::<INT>()?;
             return u8::try_from(libc::c_int::from_ne_bytes(*value)).ok();
         }
@@ -100,8 +97,11 @@ fn parse_hop_limit(mut control: &[u8]) -> Option<u8> {
 mod tests {
     use super::*;
 
+    /// The length, the level and the type.
+    const HEADER_LENGTH: usize = size_of::<usize>() + 2 * size_of::<libc::c_int>();
+
     fn message(level: libc::c_int, kind: libc::c_int, data: &[u8]) -> Vec<u8> {
-        let mut bytes = (size_of::<usize>() + 8 + data.len()).to_ne_bytes().to_vec();
+        let mut bytes = (HEADER_LENGTH + data.len()).to_ne_bytes().to_vec();
         bytes.extend(level.to_ne_bytes());
         bytes.extend(kind.to_ne_bytes());
         bytes.extend(data);
@@ -118,7 +118,8 @@ mod tests {
         assert_eq!(parse_hop_limit(&[other.clone(), limit].concat()), Some(64));
         assert_eq!(parse_hop_limit(&other), None);
         assert_eq!(parse_hop_limit(&[]), None);
-        assert_eq!(parse_hop_limit(&ttl[..size_of::<usize>() + 9]), None);
+        let truncated_ttl = &ttl[..=HEADER_LENGTH];
+        assert_eq!(parse_hop_limit(truncated_ttl), None);
         assert_eq!(parse_hop_limit(&[0; 64]), None);
     }
 

@@ -1,4 +1,6 @@
 //! Decides whether an address may be bound: its interface must exist, and nobody else may use a new address.
+//!
+//! The second condition applies only to bindings that ask for conflict detection with [`Binding::gives_way`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,38 +32,45 @@ impl Addresses {
     pub(super) async fn admit(
         &self,
         bindings: &[Binding],
-        listed: &AddressList,
+        host_addresses: &AddressList,
     ) -> Result<Vec<Result<u32, Error>>, Error> {
         let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
+        // Unbinding looks for unmarked VIPs on these interfaces.
         locked(&self.used_interfaces).extend(interfaces.iter().map(|name| (*name).to_owned()));
 
         let mut indexes = BTreeMap::new();
         let mut conflicts = BTreeMap::new();
         for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };
-            let mut probed = Vec::new();
-            for binding in bindings {
-                // Only a new address is probed.
-                let is_bound = listed.contains_key(&binding.address);
-                if binding.gives_way && self.interface_of(binding) == name && !is_bound {
-                    probed.push(binding.address);
-                }
-            }
-            conflicts.extend(self.probe_conflicts(index, probed).await?);
+            let probe_targets = self.probe_targets(name, bindings, host_addresses);
+            conflicts.extend(self.probe_conflicts(index, probe_targets).await?);
             indexes.insert(name, index);
         }
 
         // List the interfaces once for all error messages.
-        let available = if indexes.len() < interfaces.len() { names(list_interfaces().await?) } else { Vec::new() };
-        let admitted = bindings.iter().map(|binding| {
+        let is_any_missing = indexes.len() < interfaces.len();
+        let available_names = if is_any_missing { names(list_interfaces().await?) } else { Vec::new() };
+        let results = bindings.iter().map(|binding| {
             // The replies may include addresses that were not probed, so they count only if `gives_way` is set.
             if binding.gives_way {
-                check_unused(binding.address, &conflicts, listed)?;
+                check_unused(binding.address, &conflicts, host_addresses)?;
             }
             let name = self.interface_of(binding);
-            indexes.get(name).copied().ok_or_else(|| Error::NoInterface(name.to_owned(), available.clone()))
+            indexes.get(name).copied().ok_or_else(|| Error::NoInterface(name.to_owned(), available_names.clone()))
         });
-        Ok(admitted.collect())
+        Ok(results.collect())
+    }
+
+    /// The addresses to probe on `interface`: those that need conflict detection and are new on this host.
+    fn probe_targets(&self, interface: &str, bindings: &[Binding], host_addresses: &AddressList) -> Vec<IpAddr> {
+        let mut targets = Vec::new();
+        for binding in bindings {
+            let is_new = !host_addresses.contains_key(&binding.address);
+            if binding.gives_way && is_new && self.interface_of(binding) == interface {
+                targets.push(binding.address);
+            }
+        }
+        targets
     }
 
     /// Probes the link and returns the hosts that answer for these addresses.
@@ -99,12 +108,17 @@ impl Addresses {
 }
 
 /// Fails if another host or another running vipcast has the address.
-fn check_unused(address: IpAddr, conflicts: &BTreeMap<IpAddr, Vec<Mac>>, listed: &AddressList) -> Result<(), Error> {
+fn check_unused(
+    address: IpAddr,
+    conflicts: &BTreeMap<IpAddr, Vec<Mac>>,
+    host_addresses: &AddressList,
+) -> Result<(), Error> {
     // The lowest MAC address keeps the message the same from one probe to the next.
     if let Some(mac) = conflicts.get(&address).into_iter().flatten().min() {
         return Err(Error::Taken(address, *mac));
     }
-    if listed.get(&address).into_iter().flatten().any(|entry| entry.marked_by == MarkedBy::OtherProcess) {
+    if host_addresses.get(&address).into_iter().flatten().any(|entry| entry.marked_by == MarkedBy::OtherProcess) {
+        // The other process is on this host, so no probe would reveal it.
         return Err(Error::Anothers(address));
     }
     Ok(())

@@ -1,4 +1,7 @@
 //! Adds one VIP to the kernel, or corrects how it is bound.
+//!
+//! The host may already have entries for the VIP, from this process, an earlier one or kube-vip. An entry in the right
+//! place is kept, and the others are removed once the new one exists.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -25,8 +28,8 @@ impl Addresses {
         let uplinks = Uplinks::find(&self.handle).await;
         // A VIP left by an old kube-vip looks like a node address.
         let vips: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
-        let others = host_addresses.iter().filter(|(address, _)| !vips.contains(address));
-        let entries = others.flat_map(|(address, entries)| entries.iter().map(|entry| (*address, *entry)));
+        let non_vips = host_addresses.iter().filter(|(address, _)| !vips.contains(address));
+        let entries = non_vips.flat_map(|(address, entries)| entries.iter().map(|entry| (*address, *entry)));
         Topology::new(uplinks, entries)
     }
 
@@ -43,7 +46,7 @@ impl Addresses {
             return length;
         }
 
-        // An existing /32 stays a /32.
+        // Changing the prefix length would mean removing the address, so an existing /32 stays one.
         if entry_on(host_addresses.get(&address), index).is_some_and(|entry| entry.length == IPV4_HOST_LENGTH) {
             return IPV4_HOST_LENGTH;
         }
@@ -74,31 +77,29 @@ impl Addresses {
         };
 
         // Add or update the entry on the chosen interface.
-        let existing = entry_on(entries, placement.index);
-        let usable = existing.filter(|entry| is_usable(address, entry, placement, previous, topology));
-        let is_up_to_date = usable.is_some_and(|entry| entry.is_up_to_date(self.expires(binding)));
+        let existing_entry = entry_on(entries, placement.index);
+        let usable_entry = existing_entry.filter(|entry| is_usable(address, entry, placement, previous, topology));
+        let is_up_to_date = usable_entry.is_some_and(|entry| entry.is_up_to_date(self.expires(binding)));
         if !is_up_to_date {
             // The kernel cannot change the scope, position or prefix length in place.
-            let can_update = usable.is_some_and(|entry| entry.length == placement.length);
-            if existing.is_some() && !can_update {
+            let can_update = usable_entry.is_some_and(|entry| entry.length == placement.length);
+            if existing_entry.is_some() && !can_update {
                 self.remove_from_interface(address, placement.index, host_addresses).await?;
             }
-            let is_bound = existing.is_some_and(|entry| entry.marked_by == MarkedBy::ThisProcess);
+            let is_bound = existing_entry.is_some_and(|entry| entry.marked_by == MarkedBy::ThisProcess);
             self.add(binding, placement, is_bound).await?;
         }
         self.relocated.update_if(|relocated| relocated.put(address, is_relocated));
 
         // Remove the address from other interfaces and its routes only now, so that it is never missing.
-        for stale in entries.into_iter().flatten().filter(|entry| entry.index != placement.index) {
-            let was_placed_here = previous.is_some_and(|previous| previous.index == stale.index);
-            let is_foreign = stale.marked_by == MarkedBy::OtherProcess;
-            if stale.is_removable(&[configured_index].into()) || (was_placed_here && !is_foreign) {
-                self.remove_stale(address, stale).await?;
+        for entry in entries.into_iter().flatten().filter(|entry| entry.index != placement.index) {
+            if is_superseded(entry, configured_index, previous) {
+                self.remove_stale(address, entry).await?;
             }
         }
         locked(&self.shared).routed.remove(&address);
 
-        let is_new_entry = usable.is_none();
+        let is_new_entry = usable_entry.is_none();
         if is_new_entry && topology.hides_node_address(address, placement.index) {
             warn_node_address_hidden(address);
         }
@@ -122,12 +123,12 @@ impl Addresses {
     }
 
     /// Removes an entry that the newly bound address replaces.
-    async fn remove_stale(&self, address: IpAddr, stale: &AddressEntry) -> Result<(), Error> {
+    async fn remove_stale(&self, address: IpAddr, entry: &AddressEntry) -> Result<(), Error> {
         // The kernel adds the local route of an IPv6 address asynchronously. Until then, ours carries the traffic.
-        if stale.route_of.is_some() && address.is_ipv6() {
+        if entry.route_of.is_some() && address.is_ipv6() {
             self.wait_local_route(address, clock::now() + LOCAL_ROUTE_TIMEOUT).await;
         }
-        self.remove_entry(address, stale).await
+        self.remove_entry(address, entry).await
     }
 
     /// Adds the address, or updates its mark and lifetime. `is_bound` is set if this process has already bound it, in
@@ -138,8 +139,8 @@ impl Addresses {
         let until = if self.expires(binding) { binding.until } else { Until::Forever };
 
         loop {
-            let before = clock::now();
-            let Some(lifetime) = lifetime(until, before) else {
+            let sent_at = clock::now();
+            let Some(lifetime) = lifetime(until, sent_at) else {
                 // A delayed request may have extended the lifetime beyond the lease.
                 if is_bound {
                     self.delete_address(address, index, length).await?;
@@ -156,8 +157,9 @@ impl Addresses {
             let interface = self.interface_of(binding).to_owned();
             locked(&self.bound).insert(address, BoundAddress { interface, placement });
 
-            // The lifetime starts when the kernel processes the request, so a delayed request is repeated.
-            if lifetime == FOREVER || clock::now() < before + LATE {
+            // The lifetime starts when the kernel processes the request, and allows only for a delay of `LATE`. A slower
+            // request is repeated with a shorter lifetime.
+            if lifetime == FOREVER || clock::now() < sent_at + LATE {
                 return Ok(());
             }
         }
@@ -180,6 +182,14 @@ fn is_usable(
     // Any other entry must be safe from source address selection, and in the right position.
     let has_safe_form = entry.is_never_source || previous == Some(desired);
     has_safe_form && !topology.is_misplaced(address, entry, desired)
+}
+
+/// Whether an entry on another interface, or a local route, is an earlier form of the VIP that has just been bound.
+fn is_superseded(entry: &AddressEntry, configured_index: u32, previous: Option<Placement>) -> bool {
+    // Before Linux 5.18 an address has no mark, so this process recognizes its own by where it has placed it.
+    let was_placed_here = previous.is_some_and(|previous| previous.index == entry.index);
+    let is_foreign = entry.marked_by == MarkedBy::OtherProcess;
+    entry.is_removable(&[configured_index].into()) || (was_placed_here && !is_foreign)
 }
 
 fn warn_node_address_hidden(address: IpAddr) {

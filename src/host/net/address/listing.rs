@@ -1,4 +1,7 @@
 //! Finds out how addresses are bound now, and by whom.
+//!
+//! A [`Record`] is what the kernel reports. It becomes an [`AddressEntry`] once it is known whether it looks like a VIP,
+//! and whether the process that marked it, its [`Owner`], is still running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -63,7 +66,8 @@ impl Addresses {
         for record in records {
             let entry = self.classify(record, &mut owners);
             // kube-vip and old kernels leave no mark, so a configured VIP on the interface counts too.
-            if entry.is_ours_or_abandoned() || (entry.is_vip_on(&interfaces) && configured.contains(&record.address)) {
+            let is_configured_vip = entry.is_vip_on(&interfaces) && configured.contains(&record.address);
+            if entry.is_ours_or_abandoned() || is_configured_vip {
                 leftovers.insert(record.address);
             }
         }
@@ -72,13 +76,13 @@ impl Addresses {
 
     /// The entries of these addresses, and of the node's addresses that decide how they are bound.
     pub(super) async fn list_entries(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
-        let mut listed = AddressList::new();
+        let mut entries = AddressList::new();
         let mut owners = OwnerCache::default();
         for record in self.records(addresses).await? {
             let entry = self.classify(&record, &mut owners);
-            listed.entry(record.address).or_default().push(entry);
+            entries.entry(record.address).or_default().push(entry);
         }
-        Ok(listed)
+        Ok(entries)
     }
 
     /// Like [`Self::list_entries`], but does not rely on notifications.
@@ -144,12 +148,17 @@ mod tests {
 
     use super::*;
 
+    // Interface indexes.
+    const ETH: u32 = 2;
+    const OTHER_ETH: u32 = 3;
+
     #[tokio::test]
     async fn a_relocated_vip_is_found_and_removable_without_a_mark() {
         let addresses = Addresses::open(Some("lo"), &[]).await.unwrap();
         let running = Owner::new().unwrap();
+        // No socket has this number.
         let exited = running.number() ^ 1;
-        let configured = BTreeSet::from([2]);
+        let configured = BTreeSet::from([ETH]);
         let classify = |index, metric: Option<u32>| {
             let mut message = AddressMessage::default();
             message.header.index = index;
@@ -161,7 +170,7 @@ mod tests {
             [entry.is_vip_on(&configured), entry.is_removable(&configured)]
         };
         assert_eq!(classify(LOOPBACK, Some(exited)), [true; 2]);
-        for (index, metric) in [(LOOPBACK, Some(running.number())), (LOOPBACK, None), (3, Some(exited))] {
+        for (index, metric) in [(LOOPBACK, Some(running.number())), (LOOPBACK, None), (OTHER_ETH, Some(exited))] {
             assert_eq!(classify(index, metric), [false; 2], "{index} {metric:?}");
         }
     }

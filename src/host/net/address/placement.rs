@@ -64,12 +64,14 @@ impl Topology {
 
     /// Whether a VIP configured for interface `index` must be bound on `lo` instead.
     pub(super) fn needs_loopback(&self, vip: IpAddr, index: u32, uses_arp: bool) -> bool {
+        // Kubernetes does not look at other interfaces.
         if self.uplink(vip) != Some(index) {
             return false;
         }
         let has_node_address = |index| self.node_address(vip, index).is_some();
         match vip {
-            // With `arp_ignore` the kernel would not answer ARP requests for an address on `lo`.
+            // On an uplink without an address, the VIP would be found before the node's address on `lo`. But with
+            // `arp_ignore` the kernel would not answer ARP requests for an address on `lo`.
             IpAddr::V4(_) => !uses_arp && !has_node_address(index) && has_node_address(LOOPBACK),
             // The kernel would list the VIP ahead of the node's address.
             IpAddr::V6(_) => has_node_address(index),
@@ -112,6 +114,7 @@ impl Topology {
 
     /// Whether a bound VIP must be removed and added again: the kernel cannot change scope or order in place.
     pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &AddressEntry, desired: Placement) -> bool {
+        // The newest IPv6 address is always listed first, so adding it again would not help.
         if vip.is_ipv6() {
             return false;
         }
@@ -130,12 +133,19 @@ mod tests {
 
     const V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
     const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
+    // Interface indexes.
     const ETH: u32 = 2;
+    const OTHER_ETH: u32 = 3;
+    /// The position of the node's addresses in the kernel's list.
+    const NODE_POSITION: usize = 5;
+    // The values of `uses_arp`.
+    const WITH_ARP: bool = true;
+    const WITHOUT_ARP: bool = false;
 
-    /// A node with addresses of both families on `index`.
-    fn node(index: u32, v4: Option<u32>) -> Topology {
-        let entry = AddressEntry { index, position: 5, is_node_address: true, ..AddressEntry::default() };
-        Topology::new(Uplinks { v4, v6: Some(ETH) }, [(V4, entry), (V6, entry)])
+    /// A node with addresses of both families on `index`. Its IPv6 default route uses [`ETH`].
+    fn node(index: u32, v4_uplink: Option<u32>) -> Topology {
+        let entry = AddressEntry { index, position: NODE_POSITION, is_node_address: true, ..AddressEntry::default() };
+        Topology::new(Uplinks { v4: v4_uplink, v6: Some(ETH) }, [(V4, entry), (V6, entry)])
     }
 
     #[test]
@@ -143,15 +153,19 @@ mod tests {
         use AddressScope::{Host, Universe};
         let node = node(ETH, Some(ETH));
         assert_eq!([ETH, LOOPBACK].map(|index| node.place(V4, index, 32).scope), [Universe, Host]);
-        let misplaced = |(index, position, scope)| {
+        let is_misplaced = |(index, position, scope)| {
             node.is_misplaced(
                 V4,
                 &AddressEntry { index, position, scope, ..AddressEntry::default() },
                 node.place(V4, index, 32),
             )
         };
-        assert_eq!([(ETH, 4, Host), (ETH, 4, Universe), (LOOPBACK, 1, Universe)].map(misplaced), [true; 3]);
-        assert_eq!([(ETH, 6, Universe), (LOOPBACK, 1, Host)].map(misplaced), [false; 2]);
+        let (before_node, after_node) = (NODE_POSITION - 1, NODE_POSITION + 1);
+        assert_eq!(
+            [(ETH, before_node, Host), (ETH, before_node, Universe), (LOOPBACK, 1, Universe)].map(is_misplaced),
+            [true; 3]
+        );
+        assert_eq!([(ETH, after_node, Universe), (LOOPBACK, 1, Host)].map(is_misplaced), [false; 2]);
     }
 
     #[test]
@@ -165,16 +179,16 @@ mod tests {
     #[test]
     fn a_vip_moves_to_loopback_only_if_kubernetes_would_choose_it() {
         let moves = |node: Topology, index, arp| [V4, V6].map(|vip| node.needs_loopback(vip, index, arp));
-        assert_eq!(moves(node(ETH, Some(ETH)), ETH, false), [false, false]);
-        assert_eq!(moves(node(ETH, None), ETH, true), [false, true]);
-        assert_eq!(moves(node(3, None), 3, true), [false, false]);
-        assert_eq!(moves(node(LOOPBACK, Some(ETH)), ETH, false), [true, false]);
-        assert_eq!(moves(node(LOOPBACK, Some(ETH)), ETH, true), [false, false]);
+        assert_eq!(moves(node(ETH, Some(ETH)), ETH, WITHOUT_ARP), [false, false]);
+        assert_eq!(moves(node(ETH, None), ETH, WITH_ARP), [false, true]);
+        assert_eq!(moves(node(OTHER_ETH, None), OTHER_ETH, WITH_ARP), [false, false]);
+        assert_eq!(moves(node(LOOPBACK, Some(ETH)), ETH, WITHOUT_ARP), [true, false]);
+        assert_eq!(moves(node(LOOPBACK, Some(ETH)), ETH, WITH_ARP), [false, false]);
     }
 
     #[test]
     fn unsafe_placements_on_unnumbered_nodes_are_detected() {
-        let hides = |node: Topology, vip| [LOOPBACK, ETH, 3].map(|index| node.hides_node_address(vip, index));
+        let hides = |node: Topology, vip| [LOOPBACK, ETH, OTHER_ETH].map(|index| node.hides_node_address(vip, index));
         assert_eq!(hides(node(LOOPBACK, None), V6), [true, true, false]);
         assert_eq!(hides(node(LOOPBACK, Some(ETH)), V4), [false, true, false]);
         assert_eq!(hides(node(ETH, None), V6), [false; 3]);

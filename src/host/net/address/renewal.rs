@@ -26,9 +26,9 @@ impl Addresses {
     pub async fn renew(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         match bindings.split_first() {
             Some((anchor, others)) if anchor.address == ANCHOR => {
-                let renewed = self.renew_anchor(anchor.until).await;
-                let others = if others.is_empty() { Vec::new() } else { self.renew_each(others).await? };
-                Ok(std::iter::once(renewed).chain(others).collect())
+                let anchor_result = self.renew_anchor(anchor.until).await;
+                let other_results = if others.is_empty() { Vec::new() } else { self.renew_each(others).await? };
+                Ok(std::iter::once(anchor_result).chain(other_results).collect())
             }
             Some(_) | None => self.renew_each(bindings).await,
         }
@@ -41,8 +41,8 @@ impl Addresses {
             bindings.iter().map(|binding| Some((self.renewal_request(binding)?, binding.until))).collect();
         if let Some(requests) = requests {
             let owner = self.owner.clone();
-            let renewed = tokio::task::spawn_blocking(move || send_renewals(requests, &owner)).await;
-            if matches!(renewed, Ok(Ok(()))) {
+            let result = tokio::task::spawn_blocking(move || send_renewals(requests, &owner)).await;
+            if matches!(result, Ok(Ok(()))) {
                 return Ok(bindings.iter().map(|_| Ok(false)).collect());
             }
         }
@@ -54,7 +54,8 @@ impl Addresses {
         let BoundAddress { interface, placement } = locked(&self.bound).get(&binding.address)?.clone();
         // A shorter prefix is only safe next to a node address, which `bind` checks.
         let is_host = placement.length == host_prefix_length(binding.address);
-        if !is_host || interface != self.interface_of(binding) {
+        let has_moved = interface != self.interface_of(binding);
+        if !is_host || has_moved {
             return None;
         }
 
@@ -70,12 +71,12 @@ impl Addresses {
 fn send_renewals(requests: Vec<(AddressMessage, Until)>, owner: &Owner) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_ROUTE)?;
     for (mut message, until) in requests {
-        let before = now();
-        let lifetime = lifetime(until, before).ok_or(io::ErrorKind::TimedOut)?;
+        let sent_at = now();
+        let lifetime = lifetime(until, sent_at).ok_or(io::ErrorKind::TimedOut)?;
         mark(&mut message, owner, lifetime);
         socket.replace(RouteNetlinkMessage::NewAddress(message))?;
         // The lifetime starts when the kernel processes the request. After a delay, a full bind corrects it.
-        if now() >= before + LATE {
+        if now() >= sent_at + LATE {
             return Err(io::ErrorKind::Other.into());
         }
     }

@@ -1,6 +1,7 @@
 //! Binds many VIPs as local routes that share the lifetime of one [anchor](crate::host::net::anchor).
 //!
-//! The kernel scans all addresses whenever one is updated, so renewing each one takes quadratic time.
+//! The kernel scans all addresses whenever one is updated, so renewing each one takes quadratic time. Routes
+//! through the anchor's interface need no renewal: they all disappear when the anchor expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -58,19 +59,21 @@ impl Addresses {
     ) -> Result<Vec<Result<bool, Error>>, Error> {
         let Some(anchor) = self.ensure_anchor().await? else { return self.bind(bindings).await };
         let vrf_ports = self.vrf_ports(bindings).await?;
-        let (separate, shared): (Vec<Binding>, Vec<Binding>) =
+        // A VRF does not use the `local` table, so the VIPs on its ports remain addresses.
+        let (address_bindings, route_bindings): (Vec<Binding>, Vec<Binding>) =
             bindings.iter().cloned().partition(|binding| vrf_ports.contains(self.interface_of(binding)));
 
-        let mut outcomes = self.bind_as_routes(anchor, &shared, until).await?;
-        if !separate.is_empty() {
-            let results = self.bind(&separate).await?;
-            let addresses = separate.iter().map(|binding| binding.address);
+        let mut outcomes = self.bind_as_routes(anchor, &route_bindings, until).await?;
+        if !address_bindings.is_empty() {
+            let results = self.bind(&address_bindings).await?;
+            let addresses = address_bindings.iter().map(|binding| binding.address);
             outcomes.extend(addresses.zip(results));
         }
+        // The anchor is unused if no binding has become a route.
         self.release_anchor().await;
 
-        let in_order = bindings.iter().map(|binding| outcomes.remove(&binding.address).unwrap_or(Ok(false)));
-        Ok(in_order.collect())
+        let results = bindings.iter().map(|binding| outcomes.remove(&binding.address).unwrap_or(Ok(false)));
+        Ok(results.collect())
     }
 
     /// Whether the address is bound as a route.
@@ -112,6 +115,7 @@ impl Addresses {
         let owner = self.owner.number();
         let previous = locked(&self.shared).interface;
         let name = Anchor::name(owner);
+        // Another program may have removed the interface.
         if let AnchorInterface::Present(anchor) = previous
             && self.index_of(&name).await? == Some(anchor.index)
         {
@@ -135,7 +139,7 @@ impl Addresses {
         Ok(anchor)
     }
 
-    /// The interfaces of these bindings that belong to a VRF, which does not use the `local` table.
+    /// The interfaces of these bindings that belong to a VRF.
     async fn vrf_ports<'a>(&'a self, bindings: &'a [Binding]) -> Result<BTreeSet<&'a str>, Error> {
         let names: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
         let mut ports = BTreeSet::new();
@@ -150,12 +154,12 @@ impl Addresses {
 
     /// Adds the routes first, and then removes the addresses and the routes of dead processes that they replace.
     async fn bind_as_routes(&self, anchor: Anchor, bindings: &[Binding], until: Until) -> Result<Outcomes, Error> {
-        let listed = self.list_for_binding(bindings).await?;
-        let admitted = self.admit(bindings, &listed).await?;
+        let host_addresses = self.list_for_binding(bindings).await?;
+        let interface_indexes = self.admit(bindings, &host_addresses).await?;
         let mut outcomes = Outcomes::new();
         // The configured interface of each address that has not failed so far.
         let mut interfaces = BTreeMap::new();
-        for (binding, index) in bindings.iter().zip(admitted) {
+        for (binding, index) in bindings.iter().zip(interface_indexes) {
             match index {
                 Ok(index) => {
                     interfaces.insert(binding.address, index);
@@ -166,20 +170,20 @@ impl Addresses {
             }
         }
 
-        for (address, error) in self.install_routes(anchor, &interfaces, &listed, until).await? {
+        for (address, error) in self.install_routes(anchor, &interfaces, &host_addresses, until).await? {
             interfaces.remove(&address);
             outcomes.insert(address, Err(error));
         }
 
         self.relocated.update_if(|relocated| {
-            let before = relocated.len();
+            let previous_count = relocated.len();
             relocated.extend(interfaces.keys().copied());
-            relocated.len() != before
+            relocated.len() != previous_count
         });
 
-        let replace = async |(address, index)| (address, self.remove_replaced(address, index, &listed).await);
-        let replaced = stream::iter(interfaces.into_iter().map(replace)).buffered(MAX_IN_FLIGHT);
-        outcomes.extend(replaced.collect::<Vec<_>>().await);
+        let replace = async |(address, index)| (address, self.remove_replaced(address, index, &host_addresses).await);
+        let removals = stream::iter(interfaces.into_iter().map(replace)).buffered(MAX_IN_FLIGHT);
+        outcomes.extend(removals.collect::<Vec<_>>().await);
         Ok(outcomes)
     }
 
@@ -188,23 +192,23 @@ impl Addresses {
         &self,
         anchor: Anchor,
         interfaces: &BTreeMap<IpAddr, u32>,
-        listed: &AddressList,
+        host_addresses: &AddressList,
         until: Until,
     ) -> Result<Vec<(IpAddr, Error)>, Error> {
         // Recorded first, so that unbinding removes the routes even if this job is cancelled.
         locked(&self.shared).routed.extend(interfaces.keys());
 
         // An IPv6 route has a lifetime of its own, which adding it again refreshes.
-        let to_add = interfaces.keys().filter(|address| address.is_ipv6() || !has_own_route(listed, address));
+        let to_add = interfaces.keys().filter(|address| address.is_ipv6() || !has_own_route(host_addresses, address));
         let owner = self.owner.number();
         let routes = to_add.map(|&address| LocalRoute { address, owner }).collect();
         let add = move || add_routes(anchor, routes, until);
-        let rejected = self.run_blocking("add local routes on", Anchor::name(owner), add).await?;
+        let rejections = self.run_blocking("add local routes on", Anchor::name(owner), add).await?;
 
         let mut errors = Vec::new();
-        for (address, error) in rejected {
+        for (address, error) in rejections {
             // A route that could not be refreshed still exists.
-            if !has_own_route(listed, &address) {
+            if !has_own_route(host_addresses, &address) {
                 locked(&self.shared).routed.remove(&address);
             }
             errors.push((address, self.failures.record(refused("bind", address, &error))));
@@ -212,13 +216,15 @@ impl Addresses {
         Ok(errors)
     }
 
-    /// Removes what this process's route for `address` replaces. Returns whether the address is new on this node.
-    async fn remove_replaced(&self, address: IpAddr, index: u32, listed: &AddressList) -> Result<bool, Error> {
-        let Some(entries) = listed.get(&address) else {
+    /// Removes what this process's route for `address` replaces. `index` is its configured interface. Returns whether
+    /// the address is new on this node.
+    async fn remove_replaced(&self, address: IpAddr, index: u32, host_addresses: &AddressList) -> Result<bool, Error> {
+        let Some(entries) = host_addresses.get(&address) else {
             locked(&self.bound).remove(&address);
             return Ok(true);
         };
 
+        // An unmarked address is removed only from its configured interface, or from where this process has placed it.
         let mut interfaces = BTreeSet::from([index]);
         if let Some(placement) = self.placement(address) {
             interfaces.insert(placement.index);
@@ -236,8 +242,8 @@ fn is_vrf_port(attribute: &LinkAttribute) -> bool {
     info.contains(&LinkInfo::PortKind(InfoPortKind::Vrf))
 }
 
-fn has_own_route(listed: &AddressList, address: &IpAddr) -> bool {
-    listed.get(address).into_iter().flatten().any(AddressEntry::is_own_route)
+fn has_own_route(host_addresses: &AddressList, address: &IpAddr) -> bool {
+    host_addresses.get(address).into_iter().flatten().any(AddressEntry::is_own_route)
 }
 
 /// Adds or refreshes routes, extends the anchor, and returns the addresses that the kernel refused. Blocks.

@@ -63,11 +63,7 @@ impl Addresses {
     pub async fn unbind(&self, addresses: &[IpAddr]) -> Result<Vec<Result<bool, Error>>, Error> {
         let interfaces = self.interfaces_in_use(addresses).await?;
         let to_unbind: BTreeSet<IpAddr> = addresses.iter().copied().collect();
-        let mut listed = self.list_entries(&to_unbind).await?;
-        // An address that stayed by mistake would have two owners, so only a new list proves its absence.
-        if !to_unbind.iter().all(|address| listed.contains_key(address)) {
-            listed = self.list_uncached(&to_unbind).await?;
-        }
+        let listed = self.list_for_unbinding(&to_unbind).await?;
 
         // If an entry stays, the connections may belong to the program that owns it.
         let mut to_reset = to_unbind;
@@ -76,8 +72,11 @@ impl Addresses {
             entries.iter().all(|entry| self.may_remove(*address, entry, &interfaces))
         });
         if self.was_just_fenced() {
-            self.reset_later(std::mem::take(&mut to_reset));
+            // The addresses may return, so nothing is reset now.
+            let deferred_resets = std::mem::take(&mut to_reset);
+            self.reset_later(deferred_resets);
         }
+        // The kernel can send a reset only while the address is bound.
         let can_reset = connections::reset_all(to_reset.clone()).await;
 
         let requests: Vec<_> =
@@ -92,12 +91,22 @@ impl Addresses {
         Ok(outcomes)
     }
 
+    /// Lists the entries of these addresses. An address that stayed by mistake would have two owners, so the cache is not
+    /// trusted to show that one is absent.
+    async fn list_for_unbinding(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+        let cached_entries = self.list_entries(addresses).await?;
+        if addresses.iter().all(|address| cached_entries.contains_key(address)) {
+            return Ok(cached_entries);
+        }
+        self.list_uncached(addresses).await
+    }
+
     /// The interfaces from which these addresses may be removed even without a mark.
     async fn interfaces_in_use(&self, addresses: &[IpAddr]) -> Result<BTreeSet<u32>, Error> {
         let placements = addresses.iter().filter_map(|address| self.placement(*address));
         let mut interfaces: BTreeSet<u32> = placements.map(|placement| placement.index).collect();
-        let used = locked(&self.used_interfaces).clone();
-        for name in used {
+        let used_names = locked(&self.used_interfaces).clone();
+        for name in used_names {
             interfaces.extend(self.index_of(&name).await?);
         }
         Ok(interfaces)

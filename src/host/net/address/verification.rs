@@ -21,23 +21,22 @@ use crate::host::net::routing::route_lookup;
 pub(super) const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the notification of a new IPv6 address before all addresses are listed instead.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_millis(20);
-
-/// How often the local route is looked up meanwhile.
+/// How often a local route is looked up while it is awaited.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Addresses {
     /// Verifies that the new addresses, whose outcome is `Ok(true)`, are listed and have local routes. A failure
     /// replaces the outcome.
     pub(super) async fn verify(&self, bindings: &[Binding], outcomes: &mut [Result<bool, Error>]) -> Result<(), Error> {
-        let added = bindings.iter().zip(&*outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
-        let added = added.map(|(binding, _)| binding.address).collect();
-        let after = self.list_after_binding(&added).await?;
+        let additions = bindings.iter().zip(&*outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
+        let new_addresses = additions.map(|(binding, _)| binding.address).collect();
+        let host_addresses = self.list_after_binding(&new_addresses).await?;
 
         // One deadline for all, because policy routing can make every check time out.
         let deadline = clock::now() + LOCAL_ROUTE_TIMEOUT;
         let to_verify = bindings.iter().zip(outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
         let verify = async |(binding, outcome): (&Binding, &mut Result<bool, Error>)| {
-            if let Err(error) = self.verify_one(binding.address, &after, deadline).await {
+            if let Err(error) = self.verify_one(binding.address, &host_addresses, deadline).await {
                 *outcome = Err(error);
             }
         };
@@ -46,20 +45,20 @@ impl Addresses {
     }
 
     /// Lists the addresses from the cache, or from the kernel if their notifications have not all arrived.
-    async fn list_after_binding(&self, added: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+    async fn list_after_binding(&self, new_addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
         // The kernel reports an IPv6 address asynchronously, just before it adds the local route.
         let deadline = clock::now() + NOTIFICATION_TIMEOUT;
-        // IPv6 addresses sort last.
-        if let Some(&last) = added.last()
+        // IPv6 addresses sort last, so this waits for one of them if there is any.
+        if let Some(&last) = new_addresses.last()
             && last.is_ipv6()
         {
             self.wait_local_route(last, deadline).await;
         }
-        let listed = self.list_entries(added).await?;
-        if added.iter().all(|address| self.is_in_place(*address, &listed)) {
+        let listed = self.list_entries(new_addresses).await?;
+        if new_addresses.iter().all(|address| self.is_in_place(*address, &listed)) {
             return Ok(listed);
         }
-        self.list_uncached(added).await
+        self.list_uncached(new_addresses).await
     }
 
     /// Whether the address is listed where this process has bound it.

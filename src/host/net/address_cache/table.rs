@@ -123,7 +123,8 @@ impl AddressTable {
         // matter here, because they are verified against a new list.
         let has_narrow_scope = record.address.is_ipv4() && record.entry.scope != AddressScope::Universe;
         let may_have_moved = stored.is_none() || record.entry.is_node_address;
-        if has_narrow_scope && may_have_moved && record.metric != Some(self.owner) {
+        let is_own = record.metric == Some(self.owner);
+        if has_narrow_scope && may_have_moved && !is_own {
             return Err(Outdated);
         }
 
@@ -145,12 +146,13 @@ impl AddressTable {
     }
 
     /// The records of `addresses`, of the first other node address of each interface, and of the node's subnets.
+    /// The first node address decides the placement of a VIP, and the subnets decide its prefix length.
     pub(super) fn select(&self, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
         let interfaces = self.node_addresses.values();
-        let first_others =
+        let first_node_addresses =
             interfaces.filter_map(|by_position| by_position.values().find(|address| !addresses.contains(address)));
-        let selected: BTreeSet<&IpAddr> = addresses.iter().chain(first_others).chain(&self.subnets).collect();
-        let records = selected.into_iter().filter_map(|address| self.records.get(address));
+        let keys: BTreeSet<&IpAddr> = addresses.iter().chain(first_node_addresses).chain(&self.subnets).collect();
+        let records = keys.into_iter().filter_map(|address| self.records.get(address));
         records.flatten().copied().collect()
     }
 
@@ -200,8 +202,12 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
+    use crate::host::net::interface::LOOPBACK;
 
     const OWNER: u32 = 7;
+    // Interface indexes.
+    const ETH: u32 = 2;
+    const IPVS: u32 = 3;
 
     fn ip(number: u32) -> IpAddr {
         Ipv4Addr::from_bits(0x0a00_0000 + number).into()
@@ -222,10 +228,11 @@ mod tests {
     #[test]
     fn a_lookup_among_thousands_of_addresses_returns_a_few() {
         // The node's address, and the Service addresses of kube-proxy in IPVS mode.
-        let records = [record(1, 24, 2)].into_iter().chain((10..5000).map(|number| record(number, 32, 3)));
+        let records = [record(1, 24, ETH)].into_iter().chain((10..5000).map(|number| record(number, 32, IPVS)));
         let table = AddressTable::new(OWNER, records.collect());
         let selected =
-            |number| -> Vec<_> { table.select(&[ip(number)].into()).iter().map(|one| one.address).collect() };
+            |number| -> Vec<_> { table.select(&[ip(number)].into()).iter().map(|record| record.address).collect() };
+        // Each lookup also returns the first other address of both interfaces.
         assert_eq!(selected(77), [1, 10, 77].map(ip));
         assert_eq!(selected(10), [1, 10, 11].map(ip));
     }
@@ -234,7 +241,7 @@ mod tests {
     fn changes_that_are_not_reported_in_full_outdate_the_table() {
         let mut table = AddressTable::new(OWNER, Vec::new());
         let with_host_scope = |address, metric: Option<u32>| {
-            let mut message = message(address, 32, 1);
+            let mut message = message(address, 32, LOOPBACK);
             message.header.scope = AddressScope::Host;
             message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
             Record::of_address(&message).unwrap()
@@ -257,23 +264,28 @@ mod tests {
             let number = random.random_range(0..6);
             let changed = match random.random_range(0..4) {
                 0 => Record::of_route(LocalRoute { address: ip(number), owner: random.random_range(1..3) }),
-                1 => record(number, 24, random.random_range(2..4)),
-                _ => record(number, 32, random.random_range(2..4)),
+                1 => record(number, 24, random.random_range(ETH..=IPVS)),
+                _ => record(number, 32, random.random_range(ETH..=IPVS)),
             };
             let is_changed = |stored: &Record| stored.address == changed.address && stored.is_same(&changed);
             if random.random_bool(0.3) {
                 table.add(changed).unwrap();
-                listed.extend((!listed.iter().any(is_changed)).then_some(changed));
+                if !listed.iter().any(is_changed) {
+                    listed.push(changed);
+                }
             } else {
                 table.remove(&changed).unwrap();
                 listed.retain(|stored| !is_changed(stored));
             }
 
-            let wanted = BTreeSet::from([ip(random.random_range(0..6))]);
+            let query = BTreeSet::from([ip(random.random_range(0..6))]);
             let selected = |table: &AddressTable| -> Vec<_> {
-                let mut records = table.select(&wanted);
+                let mut records = table.select(&query);
                 records.sort_by_key(|record| record.entry.position);
-                records.iter().map(|one| (one.address, one.entry.index, one.entry.length, one.owner)).collect()
+                records
+                    .iter()
+                    .map(|record| (record.address, record.entry.index, record.entry.length, record.owner))
+                    .collect()
             };
             assert_eq!(selected(&table), selected(&AddressTable::new(OWNER, listed.clone())), "step {step}");
         }

@@ -137,9 +137,9 @@ impl Plan {
         // A destination that was translated belongs to a Service.
         let is_internal =
             flow.destination != flow.final_destination || contains(&self.cluster, flow.final_destination.ip());
-        let active = self.policies.iter().filter(|policy| policy.has_rules());
-        let mut applicable = active.filter(|policy| policy.includes_cluster || !is_internal);
-        applicable
+        let active_policies = self.policies.iter().filter(|policy| policy.has_rules());
+        let mut candidates = active_policies.filter(|policy| policy.includes_cluster || !is_internal);
+        candidates
             .find(|policy| policy.matches_source(flow) && policy.matches_port(flow) && policy.matches_destination(flow))
     }
 }
@@ -174,10 +174,12 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::*;
+    use crate::wire::udp::UDP;
 
     const POD: &str = "10.244.0.5";
     const NODE: &str = "10.0.0.1";
     const VIP: &str = "10.0.0.80";
+    const TCP: u8 = 6;
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()
@@ -204,7 +206,7 @@ mod tests {
     fn flow(destination: &str, final_source: &str) -> Flow {
         let destination: SocketAddr = destination.parse().unwrap();
         Flow {
-            protocol: 6,
+            protocol: TCP,
             source: ip(POD),
             destination,
             final_source: ip(final_source),
@@ -244,7 +246,7 @@ mod tests {
     #[test]
     fn a_narrowed_policy_releases_the_flows_that_it_no_longer_matches() {
         let changes: [fn(&mut Policy); 4] = [
-            |policy| policy.ports = [(17, 443), (6, 80)].into(),
+            |policy| policy.ports = [(UDP, 443), (TCP, 80)].into(),
             |policy| policy.denied = ["192.0.2.0/24".parse().unwrap()].into(),
             |policy| policy.allowed = ["2001:db8::/32".parse().unwrap()].into(),
             |policy| policy.local_pods = [ip("10.244.0.6")].into(),

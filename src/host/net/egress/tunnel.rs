@@ -8,7 +8,7 @@ mod route;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnetwork::IpNetwork;
 use rtnetlink::packet_route::RouteNetlinkMessage::{DelRoute, NewRoute};
@@ -17,9 +17,10 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use self::route::{RouteKey, encapsulated_route, selector};
 use super::policy_rules::{self, REPLY_TABLE};
 use super::{Hop, NAME, Plan, Route};
-use crate::host::net::MarkMask;
 use crate::host::net::netlink::Socket;
+use crate::host::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
 use crate::host::net::step::{StepError, ignore_missing};
+use crate::host::net::{IpVersion, MarkMask};
 
 /// Below this MTU the kernel disables IPv6 on an interface.
 pub(super) const MIN_MTU: u16 = 1280;
@@ -76,8 +77,8 @@ impl Tunnel {
         routes: BTreeMap<RouteKey, Hop>,
     ) -> Result<(), StepError> {
         let mut result = Ok(());
-        let previous = std::mem::take(&mut self.routes);
-        for key in previous.into_iter().filter(|key| !routes.contains_key(key)) {
+        let previous_routes = std::mem::take(&mut self.routes);
+        for key in previous_routes.into_iter().filter(|key| !routes.contains_key(key)) {
             let outcome = ignore_missing(socket.execute(DelRoute(selector(key))));
             // A route that could not be removed is tried again next time.
             if outcome.is_err() {
@@ -116,9 +117,9 @@ impl Tunnel {
         self.tables.retain(|address, _| plan.policies.iter().any(|policy| policy.address == *address));
         for policy in &plan.policies {
             // Local pods reach a remote owner by the default route in the address's table.
-            let unspecified =
-                if policy.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-            if let (Route::Via(hop), Ok(default)) = (policy.route, IpNetwork::new(unspecified, 0)) {
+            if let Route::Via(hop) = policy.route
+                && let Some(default) = default_network(policy.address)
+            {
                 let table = self.assign_table(policy.address);
                 routes.insert(RouteKey { table, destination: default }, hop);
                 rules.extend(policy.local_pods.iter().map(|pod| policy_rules::Rule::to_owner(*pod, mask, table)));
@@ -136,14 +137,15 @@ impl Tunnel {
     /// Returns the routing table of a forwarded address. A new address gets the lowest free one.
     fn assign_table(&mut self, address: IpAddr) -> u32 {
         let is_free = |table: &u32| !self.tables.values().any(|used| used == table);
-        let free = (REPLY_TABLE + 1..u32::MAX).find(is_free).unwrap_or(u32::MAX);
-        *self.tables.entry(address).or_insert(free)
+        let free_table = (REPLY_TABLE + 1..u32::MAX).find(is_free).unwrap_or(u32::MAX);
+        *self.tables.entry(address).or_insert(free_table)
     }
 
     /// Creates the interface if needed, configures it, and returns its index. An interface from an earlier process is
     /// replaced, because its port and routes are unknown.
     fn set_up(&mut self, socket: &mut Socket, port: u16, mtu: u16) -> io::Result<u32> {
-        if self.mtu.is_none() || !link::exists(socket) {
+        let is_first_setup = self.mtu.is_none();
+        if is_first_setup || !link::exists(socket) {
             link::delete(socket)?;
             link::create(socket, port)?;
         }
@@ -151,6 +153,11 @@ impl Tunnel {
         self.mtu = Some(mtu);
         link::configure(socket, mtu)
     }
+}
+
+/// `0.0.0.0/0` or `::/0`, in the family of `address`.
+fn default_network(address: IpAddr) -> Option<IpNetwork> {
+    IpNetwork::new(IpVersion::of(address).unspecified(), DEFAULT_ROUTE_PREFIX_LENGTH).ok()
 }
 
 fn open_socket() -> Result<Socket, StepError> {

@@ -37,6 +37,7 @@ const DNAT: u32 = 0x20;
 
 // The names of the chains that only this table has.
 const INPUT: &str = "input";
+/// Sees only the packets that every filter has accepted.
 const ACCEPTED: &str = "accepted";
 const FORWARD: &str = "forward";
 /// The sets of nodes whose tunnel packets have recently arrived.
@@ -49,19 +50,20 @@ impl Firewall {
             let selectors = SelectorBuilder::new(batch, plan, mask, Table::Translation);
             batch.add_chain(POSTROUTING, ChainType::Nat, PostRouting, BEFORE_MASQUERADING);
 
-            let mut guarded = Vec::new();
+            let mut guarded_selectors = Vec::new();
             for (number, policy) in plan.policies.iter().enumerate().filter(|(_, policy)| policy.has_rules()) {
                 let selector = selectors.add(batch, number, policy);
                 if policy.route == Route::Here {
                     batch.add_rule(POSTROUTING, [selector.matches.clone(), snat_to(policy.address)]);
                 }
                 if policy.is_guarded {
-                    guarded.push(selector);
+                    guarded_selectors.push(selector);
                 }
             }
 
-            if plan.tunnel_port.is_some() || !guarded.is_empty() {
-                add_steering_rules(batch, mask, &guarded, plan);
+            // Guarded connections are dropped even if another process has the tunnel.
+            if plan.tunnel_port.is_some() || !guarded_selectors.is_empty() {
+                add_steering_rules(batch, mask, &guarded_selectors, plan);
             }
             if let Some(port) = plan.tunnel_port {
                 protect_tunnel(batch, &plan.nodes, port, mtu);
@@ -98,12 +100,12 @@ impl Firewall {
 }
 
 /// Admits the expected packets from the tunnel, and marks those that have to enter it.
-fn add_steering_rules(batch: &mut Batch, mask: MarkMask, guarded: &[Selector<'_>], plan: &Plan) {
+fn add_steering_rules(batch: &mut Batch, mask: MarkMask, guarded_selectors: &[Selector<'_>], plan: &Plan) {
     batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT);
 
     // These rules come last, so that no packet from the tunnel reaches them.
-    let mut outbound = Vec::new();
-    for selector in guarded {
+    let mut outbound_rules = Vec::new();
+    for selector in guarded_selectors {
         let policy = selector.policy;
         let family = IpVersion::of(policy.address);
         match policy.route {
@@ -118,7 +120,7 @@ fn add_steering_rules(batch: &mut Batch, mask: MarkMask, guarded: &[Selector<'_>
                     [from_tunnel(), selector.matches.clone(), mark_and_accept(mask, EgressMark::Admitted)],
                 );
                 let is_translated = Field::TranslatedSource(family).is(&octets(policy.address));
-                outbound.push(
+                outbound_rules.push(
                     [is_reply_to(family, &set), is_translated, mark_and_accept(mask, EgressMark::ToPod)].concat(),
                 );
             }
@@ -126,11 +128,11 @@ fn add_steering_rules(batch: &mut Batch, mask: MarkMask, guarded: &[Selector<'_>
             Route::Via(_) => {
                 let is_reply = is_reply_to(family, &selector.pods_set());
                 batch.add_rule(PREROUTING, [from_tunnel(), is_reply, mark_and_accept(mask, EgressMark::Admitted)]);
-                outbound.push([selector.matches.clone(), mark_and_accept(mask, EgressMark::ToOwner)].concat());
+                outbound_rules.push([selector.matches.clone(), mark_and_accept(mask, EgressMark::ToOwner)].concat());
             }
             // Without a path to an owner, the packets would leave with the node's address.
             Route::Elsewhere | Route::Nowhere => {
-                outbound.push([selector.matches.clone(), verdict(libc::NF_DROP)].concat())
+                outbound_rules.push([selector.matches.clone(), verdict(libc::NF_DROP)].concat())
             }
         }
     }
@@ -139,7 +141,7 @@ fn add_steering_rules(batch: &mut Batch, mask: MarkMask, guarded: &[Selector<'_>
     if plan.tunnel_port.is_some() {
         batch.add_rule(PREROUTING, [from_tunnel(), verdict(libc::NF_DROP)]);
     }
-    for rule in outbound {
+    for rule in outbound_rules {
         batch.add_rule(PREROUTING, [rule]);
     }
 }
@@ -178,15 +180,8 @@ fn protect_tunnel(batch: &mut Batch, nodes: &BTreeSet<IpAddr>, port: u16, mtu: u
 
 /// The MTU less the IP and TCP headers.
 fn max_segment_size(family: IpVersion, mtu: u16) -> u16 {
-    const IPV4_HEADER: u16 = 20;
-    const IPV6_HEADER: u16 = 40;
     const TCP_HEADER: u16 = 20;
-
-    let ip_header = match family {
-        IpVersion::V4 => IPV4_HEADER,
-        IpVersion::V6 => IPV6_HEADER,
-    };
-    mtu.saturating_sub(ip_header + TCP_HEADER)
+    mtu.saturating_sub(family.header_length() + TCP_HEADER)
 }
 
 /// Remembers the sources of the tunnel packets that no chain has dropped.

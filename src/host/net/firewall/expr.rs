@@ -1,4 +1,7 @@
 //! Compiles nftables matches and statements to kernel expressions. The comments give the equivalent `nft` syntax.
+//!
+//! The kernel runs a rule on a small register machine. A match loads a [`Field`] into a register and compares it, and a
+//! failed comparison ends the rule.
 
 mod routing;
 
@@ -52,6 +55,8 @@ const TCP_OPTION_MSS: u8 = 2;
 const MSS_VALUE_OFFSET: u32 = 2;
 const MSS_VALUE_LENGTH: u32 = 2;
 const PORT_LENGTH: u32 = 2;
+const TCP_FLAGS_LENGTH: u32 = 1;
+const IPV6_ADDRESS_LENGTH: u32 = 16;
 
 /// Every statement starts at this register. Longer values continue in the following registers.
 const REGISTER: Register = Register::Reg32_00;
@@ -114,7 +119,7 @@ impl Field {
     /// and IPv6 addresses from conntrack, so such a field must come last in a key.
     pub(super) const fn padded_length(self) -> u32 {
         if matches!(self, Self::Source(IpVersion::V6) | Self::Destination(IpVersion::V6)) {
-            4 * REGISTER_LENGTH
+            IPV6_ADDRESS_LENGTH
         } else {
             REGISTER_LENGTH
         }
@@ -164,7 +169,7 @@ impl Field {
             Self::TranslatedSource(IpVersion::V4) => conntrack(libc::NFT_CT_DST_IP, Some(IP_CT_DIR_REPLY)),
             Self::TranslatedSource(IpVersion::V6) => conntrack(libc::NFT_CT_DST_IP6, Some(IP_CT_DIR_REPLY)),
             Self::Status => conntrack(libc::NFT_CT_STATUS, None),
-            Self::TcpFlags => transport(TCP_FLAGS_OFFSET, 1),
+            Self::TcpFlags => transport(TCP_FLAGS_OFFSET, TCP_FLAGS_LENGTH),
             Self::Destination(IpVersion::V4) => address(IPV4_DESTINATION_OFFSET),
             Self::Destination(IpVersion::V6) => address(IPV6_DESTINATION_OFFSET),
             Self::DestinationPort => transport(DESTINATION_PORT_OFFSET, PORT_LENGTH),
@@ -268,6 +273,7 @@ pub(super) fn clamp_mss(mss: u16) -> Statement {
     ];
     let mut expressions = Field::Protocol.is(&[IPPROTO_TCP]);
     expressions.extend([
+        // `tcp flags & syn != 0`
         Field::TcpFlags.load(REGISTER.into()),
         bitwise(vec![TCP_SYN], vec![0]),
         Expressions::Cmp(vec![
@@ -275,6 +281,7 @@ pub(super) fn clamp_mss(mss: u16) -> Statement {
             Cmp::Op(Operator::NotEqual),
             Cmp::Data(DataAttribute::Value(vec![0])),
         ]),
+        // The `exthdr` expression writes the register to the option.
         immediate(REGISTER, DataAttribute::Value(mss.to_be_bytes().to_vec())),
         Expressions::Other { expression_type: "exthdr".to_owned(), attributes },
     ]);

@@ -48,6 +48,7 @@ impl Match {
     fn instructions(self) -> Vec<SockFilter> {
         let load_type = load_u16(TYPE);
         let message_type = self.message_type.to_be().into();
+        // Each failed comparison skips the remaining instructions.
         match self.field {
             None => vec![load_type, skip_unless_equal(message_type, 1), ACCEPT],
             Some(Field { offset, value }) => vec![
@@ -66,7 +67,7 @@ pub(in crate::host::net) fn accepting(matches: &[Match]) -> Vec<SockFilter> {
     matches.iter().flat_map(|kind| kind.instructions()).chain([DROP]).collect()
 }
 
-/// Like [`accepting`], but drops the notifications that a vipcast process has caused.
+/// Like [`accepting`], but drops the notifications that a vipcast process has caused, which repeat its [`SEQUENCE`].
 pub(super) fn accepting_foreign(matches: &[Match]) -> Vec<SockFilter> {
     let mut program = vec![load_u32(SEQUENCE_NUMBER), skip_unless_equal(SEQUENCE.to_be(), 1), DROP];
     program.extend(accepting(matches));
@@ -77,37 +78,59 @@ pub(super) fn accepting_foreign(matches: &[Match]) -> Vec<SockFilter> {
 mod tests {
     use std::os::unix::net::UnixDatagram;
 
+    use rtnetlink::packet_core::NetlinkMessage;
+    use rtnetlink::packet_route::route::RouteMessage;
+    use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
     use socket2::SockRef;
 
     use super::*;
+    use crate::host::net::mark::PROTOCOL;
 
-    /// Runs the program in the kernel, on a route notification.
-    fn accepts(program: &[SockFilter], message_type: u16, sequence: u32, prefix_length: u8, protocol: u8) -> bool {
+    /// The sequence number of another program's request.
+    const FOREIGN: u32 = 1;
+    /// `RTPROT_BGP`, the protocol number of a routing daemon's routes.
+    const BGP: u8 = 186;
+
+    /// Encodes a route notification without attributes.
+    fn notification(message_type: u16, sequence: u32, prefix_length: u8, protocol: u8) -> Vec<u8> {
+        let mut route = RouteMessage::default();
+        route.header.address_family = AddressFamily::Inet;
+        route.header.destination_prefix_length = prefix_length;
+        route.header.protocol = protocol.into();
+        let mut message = NetlinkMessage::from(RouteNetlinkMessage::NewRoute(route));
+        message.finalize();
+        message.header.message_type = message_type;
+        message.header.sequence_number = sequence;
+
+        let mut bytes = vec![0; message.buffer_len()];
+        message.serialize(&mut bytes);
+        bytes
+    }
+
+    /// Runs the program in the kernel.
+    fn accepts(program: &[SockFilter], datagram: &[u8]) -> bool {
         let (sender, receiver) = UnixDatagram::pair().unwrap();
         SockRef::from(&receiver).attach_filter(program).unwrap();
         receiver.set_nonblocking(true).unwrap();
-        let header =
-            [&28_u32.to_ne_bytes()[..], &message_type.to_ne_bytes(), &[0; 2], &sequence.to_ne_bytes(), &[0; 4]];
-        let route = [2, prefix_length, 0, 0, 254, protocol, 0, 1, 0, 0, 0, 0];
-        sender.send(&[&header.concat()[..], &route].concat()).unwrap();
+        sender.send(datagram).unwrap();
         receiver.recv(&mut [0; 64]).is_ok()
     }
 
     #[test]
     fn only_foreign_changes_of_the_selected_routes_pass() {
         use libc::{RTM_DELROUTE, RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE};
-        let matches = [Match::removed_route(118), Match::default_route(RTM_NEWROUTE), Match::any(RTM_DELRULE)];
+        let matches = [Match::removed_route(PROTOCOL), Match::default_route(RTM_NEWROUTE), Match::any(RTM_DELRULE)];
         let program = accepting_foreign(&matches);
         for (message_type, sequence, prefix_length, protocol, expected) in [
-            (RTM_DELROUTE, 1, 32, 118, true),
-            (RTM_DELROUTE, SEQUENCE, 32, 118, false),
-            (RTM_DELROUTE, 1, 24, 186, false),
-            (RTM_NEWROUTE, 1, 0, 186, true),
-            (RTM_NEWROUTE, 1, 24, 118, false),
-            (RTM_DELRULE, 1, 0, 0, true),
-            (RTM_NEWRULE, 1, 0, 118, false),
+            (RTM_DELROUTE, FOREIGN, 32, PROTOCOL, true),
+            (RTM_DELROUTE, SEQUENCE, 32, PROTOCOL, false),
+            (RTM_DELROUTE, FOREIGN, 24, BGP, false),
+            (RTM_NEWROUTE, FOREIGN, 0, BGP, true),
+            (RTM_NEWROUTE, FOREIGN, 24, PROTOCOL, false),
+            (RTM_DELRULE, FOREIGN, 0, libc::RTPROT_UNSPEC, true),
+            (RTM_NEWRULE, FOREIGN, 0, PROTOCOL, false),
         ] {
-            let is_accepted = accepts(&program, message_type, sequence, prefix_length, protocol);
+            let is_accepted = accepts(&program, &notification(message_type, sequence, prefix_length, protocol));
             assert_eq!(is_accepted, expected, "{message_type} {sequence} /{prefix_length} {protocol}");
         }
     }

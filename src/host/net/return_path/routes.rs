@@ -31,19 +31,20 @@ impl DesiredRoute<'_> {
 /// Makes the tables of `networks` hold exactly their default routes, and empties the tables of exited processes.
 pub(super) fn synchronize(sync: &mut SyncPass<'_>, networks: &[(Slot, Network)]) -> Result<(), StepError> {
     for version in IpVersion::ALL {
-        let mut missing = desired_routes(version, networks);
+        // Each installed route either satisfies a desired one or is removed. The remaining ones are added.
+        let mut missing_routes = desired_routes(version, networks);
         for (slot, route) in list(sync, version)? {
             let hops = next_hops(version, &route);
             if let Some(hop) = hops.first()
-                && missing.iter().any(|desired| desired.matches(slot, hop))
+                && missing_routes.iter().any(|desired| desired.matches(slot, hop))
             {
-                missing.retain(|desired| !desired.matches(slot, hop));
+                missing_routes.retain(|desired| !desired.matches(slot, hop));
             } else {
                 remove(sync, version, slot);
             }
         }
 
-        for route in missing {
+        for route in missing_routes {
             add(sync, version, &route);
         }
     }
@@ -120,6 +121,7 @@ fn default_route(version: IpVersion, slot: Slot, index: u32, gateway: Option<IpA
     route.attributes.push(match (gateway, version) {
         (IpAddr::V4(v4), _) => RouteAttribute::Gateway(RouteAddress::Inet(v4)),
         (IpAddr::V6(v6), IpVersion::V6) => RouteAttribute::Gateway(RouteAddress::Inet6(v6)),
+        // An unnumbered link has an IPv6 next hop for IPv4 too.
         (IpAddr::V6(v6), IpVersion::V4) => RouteAttribute::Via(RouteVia::Inet6(v6)),
     });
     route

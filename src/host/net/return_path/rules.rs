@@ -72,9 +72,9 @@ pub(super) fn synchronize(
     networks: &[(Slot, Network)],
 ) -> Result<(), StepError> {
     for version in IpVersion::ALL {
-        let routed = networks.iter().filter(|(_, network)| network.gateways.contains_key(&version));
+        let routed_networks = networks.iter().filter(|(_, network)| network.gateways.contains_key(&version));
         let desired: Vec<_> =
-            routed.flat_map(|(slot, network)| desired_rules(version, mask, *slot, &network.name)).collect();
+            routed_networks.flat_map(|(slot, network)| desired_rules(version, mask, *slot, &network.name)).collect();
         let installed = match list(sync, version) {
             // A kernel without rules for this version has no leftovers either.
             Err(_) if desired.is_empty() => continue,
@@ -129,8 +129,10 @@ fn desired_rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str
     let main_table = Table(RouteHeader::RT_TABLE_MAIN.into());
     let hairpin = key.with_action(version, RuleAction::ToTable, &[main_table, SuppressPrefixLen(0)]);
 
+    // Replies and the reverse lookup use the network's table.
     let key = RuleKey { priority: first + 2, interface: None, mark: Some(mask.network_or_hairpin(number)) };
     let reply = key.with_action(version, RuleAction::ToTable, &[Table(slot.table())]);
 
+    // The target comes first, so that the `goto` is never unresolved.
     [end, request, hairpin, reply]
 }

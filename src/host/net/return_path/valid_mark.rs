@@ -25,20 +25,21 @@ const ON: u32 = 1;
 
 /// Turns the setting on for the IPv4 `networks`, and off on the recorded interfaces that no longer need it.
 ///
-/// `changed` remembers the interfaces that had a record, in case another program removes the rule.
+/// `changed_interfaces` remembers the interfaces that had a record, in case another program removes the rule.
 pub(super) fn synchronize(
     sync: &mut SyncPass<'_>,
     networks: &[(Slot, Network)],
-    changed: &mut BTreeSet<String>,
+    changed_interfaces: &mut BTreeSet<String>,
 ) -> Result<(), StepError> {
     let keys = rules::list(sync, V4)?;
-    let (records, in_use): (Vec<RuleKey>, Vec<RuleKey>) =
+    let (records, routing_rules): (Vec<RuleKey>, Vec<RuleKey>) =
         keys.into_iter().partition(|key| key.priority == RECORD_PRIORITY);
-    restore_unused(sync, &records, &in_use);
+    restore_unused(sync, &records, &routing_rules);
 
-    // `changed` is replaced at the end, so that an error does not lose it.
-    let mut recorded = BTreeSet::new();
+    // `changed_interfaces` is replaced at the end, so that an error does not lose it.
+    let mut recorded_interfaces = BTreeSet::new();
     for (_, Network { name, gateways, .. }) in networks {
+        // `rp_filter` and this setting exist only for IPv4.
         if !gateways.contains_key(&V4) {
             continue;
         }
@@ -48,26 +49,26 @@ pub(super) fn synchronize(
 
         // The record precedes the change, so that a crash in between cannot leave the setting on for good.
         let mut is_recorded = records.contains(&record);
-        if !is_recorded && (is_off || changed.contains(name)) {
+        if !is_recorded && (is_off || changed_interfaces.contains(name)) {
             let rule = record.with_action(V4, RuleAction::Nop, &[]);
             is_recorded = sync.add_rule(V4, rule.message);
         }
         if is_recorded {
-            recorded.insert(name.clone());
+            recorded_interfaces.insert(name.clone());
         }
         if is_recorded && is_off {
             let result = sync.socket.execute(set_valid_mark(name, ON));
             sync.record(format!("set src_valid_mark on {name}"), result);
         }
     }
-    *changed = recorded;
+    *changed_interfaces = recorded_interfaces;
     Ok(())
 }
 
 /// Turns the setting off again on the recorded interfaces that no rule uses.
-fn restore_unused(sync: &mut SyncPass<'_>, records: &[RuleKey], in_use: &[RuleKey]) {
+fn restore_unused(sync: &mut SyncPass<'_>, records: &[RuleKey], routing_rules: &[RuleKey]) {
     for record in records {
-        if in_use.iter().any(|key| key.interface == record.interface) {
+        if routing_rules.iter().any(|key| key.interface == record.interface) {
             continue;
         }
         let Some(name) = &record.interface else { continue };

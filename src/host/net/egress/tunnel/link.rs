@@ -33,6 +33,8 @@ pub(super) fn create(socket: &mut Socket, port: u16) -> io::Result<()> {
 }
 
 /// Sets the address, the reverse-path filter and the MTU, and brings the interface up. Returns its index.
+///
+/// The main table routes no packet's source through the tunnel, so a strict reverse-path filter would drop them all.
 pub(super) fn configure(socket: &mut Socket, mtu: u16) -> io::Result<u32> {
     let index = find(socket, link_lookup(NAME))?.header.index;
 
@@ -71,8 +73,6 @@ fn find(socket: &mut Socket, lookup: LinkMessage) -> io::Result<LinkMessage> {
 
 /// The largest inner packet that fits the interface towards a node; `None` if the node is unreachable.
 pub(super) fn path_mtu(socket: &mut Socket, hop: Hop) -> Option<u16> {
-    const IPV4_HEADER: u16 = 20;
-    const IPV6_HEADER: u16 = 40;
     const UDP_HEADER: u16 = 8;
     const VXLAN_HEADER: u16 = 8;
 
@@ -84,8 +84,7 @@ pub(super) fn path_mtu(socket: &mut Socket, hop: Hop) -> Option<u16> {
         _ => None,
     })?;
 
-    let ip_header = if hop.to.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
-    let overhead = ip_header + UDP_HEADER + VXLAN_HEADER;
+    let overhead = IpVersion::of(hop.to).header_length() + UDP_HEADER + VXLAN_HEADER;
     u16::try_from(mtu).unwrap_or(u16::MAX).checked_sub(overhead)
 }
 

@@ -61,6 +61,7 @@ impl<'a> SelectorBuilder<'a> {
     /// Adds what the selectors of all policies share.
     pub(super) fn new(batch: &mut Batch, plan: &'a Plan, mask: MarkMask, table: Table) -> Self {
         if plan.has_ipvs {
+            // Runs just before the chains that test its mark.
             batch.add_chain(IPVS, ChainType::Filter, PreRouting, AFTER_DNAT - 1);
         }
         for family in IpVersion::ALL {
@@ -83,6 +84,8 @@ impl<'a> SelectorBuilder<'a> {
             }
             Table::Guard => add_addresses(batch, &pods, family, policy.local_pods.iter(), Some(GUARD_LIFETIME)),
         }
+
+        // The pods' requests to destinations that are not exempt. Each option of the policy narrows this further.
         let mut matches = vec![
             Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
             family.matches(),
