@@ -2,7 +2,7 @@
 //!
 //! A leader exchanges heartbeats with its *successors*, which may take over as soon as those stop. A leader that loses
 //! its successors is *fenced*: it stops serving first. Without successors, other nodes wait for the lease to expire.
-//! See docs/design/failover.md.
+//! In *holdover*, a leader keeps serving although it cannot renew its lease. See docs/design/failover.md.
 
 use std::collections::BTreeMap;
 
@@ -74,6 +74,7 @@ mod summary {
     use crate::ownership::liveness::{Evidence, Incident, Summary};
 
     impl Failover {
+        /// Summarizes all leases that this node holds. `heartbeats` is whether the configuration enables them.
         pub(crate) fn new(Summary { leases, incidents }: &Summary, evidence: &Evidence, heartbeats: bool) -> Self {
             // One lease that no successor monitors is enough to make a failover slow.
             let reason = if leases.is_empty() {
@@ -109,19 +110,26 @@ mod tests {
     use crate::daemon::status::features::tests::example;
     use crate::ownership::liveness::{Evidence, Protection, Summary};
 
+    /// The status of a node that has heartbeats enabled, and holds one lease for each of `protections`.
+    fn failover_of(protections: &[&Protection]) -> Failover {
+        let mut summary = Summary::default();
+        for (index, protection) in protections.iter().enumerate() {
+            summary.leases.insert(index.to_string(), Protection::clone(protection));
+        }
+        let has_heartbeats = true;
+        Failover::new(&summary, &Evidence::default(), has_heartbeats)
+    }
+
     #[test]
     fn one_unmonitored_lease_is_reported() {
         let monitored = Protection { successors: vec!["n2".to_owned()], ..Protection::default() };
         let blocked = Protection { reason: Some("blocked".to_owned()), is_holding_over: true, ..Protection::default() };
-        let of = |all: &[&Protection]| {
-            let leases = all.iter().enumerate().map(|(name, one)| (name.to_string(), (*one).clone())).collect();
-            Failover::new(&Summary { leases, ..Summary::default() }, &Evidence::default(), true)
-        };
-        assert_eq!(of(&[]).describe(), None);
-        assert_eq!(of(&[&monitored]).describe().unwrap(), "by heartbeats; successors: n2");
+        assert_eq!(failover_of(&[]).describe(), None);
+        assert_eq!(failover_of(&[&monitored]).describe().unwrap(), "by heartbeats; successors: n2");
         let text = "in holdover, because a lease cannot be renewed; by the lease timer: blocked";
-        assert_eq!(of(&[&monitored, &blocked]).describe().unwrap(), text);
-        let document = NodeStatus { failover: Some(of(&[&monitored])), ..example() };
+        assert_eq!(failover_of(&[&monitored, &blocked]).describe().unwrap(), text);
+
+        let document = NodeStatus { failover: Some(failover_of(&[&monitored])), ..example() };
         let json = serde_json::to_string(&document).unwrap();
         assert!(json.contains(r#""failover":{"mode":"heartbeat","#), "{json}");
         assert_eq!(serde_json::from_str::<NodeStatus>(&json).unwrap(), document);

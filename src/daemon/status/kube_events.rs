@@ -47,14 +47,14 @@ impl EventRecorder {
     /// Sends new Events, and deferred ones that are due.
     pub(crate) fn record(&mut self, before: &Observation, after: &Observation) {
         let at = now();
-        let mut sendable = self.limiter.take_due(at);
+        let mut notices = self.limiter.take_due(at);
         for (topic, notice) in derive_notices(before, after, &self.node) {
-            sendable.extend(self.limiter.admit(at, topic, notice));
+            notices.extend(self.limiter.admit(at, topic, notice));
         }
 
         // An Event's name is a hash of its content, so without the time a recurrence would be rejected as a duplicate.
         let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
-        for notice in sendable {
+        for notice in notices {
             // Drop the Event if the queue is full. The change is also logged.
             let _ = self.queue.try_send(Notice { occasion, ..notice });
         }
@@ -132,19 +132,21 @@ const fn incident_reason(incident: Incident) -> &'static str {
 /// The leases that this node has acquired or lost. An involuntary loss is a warning.
 fn lease_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
     let mut notices = Vec::new();
-    let unknown = ElectionState::default();
+    // A lease that has just appeared is compared with one that has no known holder.
+    let initial_state = ElectionState::default();
     for (lease, election) in after.changed_elections(before) {
-        let before = before.elections.all.get(lease).unwrap_or(&unknown);
+        let before = before.elections.all.get(lease).unwrap_or(&initial_state);
         let is_warning = match (&before.leadership, &election.leadership) {
             (_, Leadership::Held { .. }) => false,
+            // This node lost the lease without a successor. That is expected only if it gave the lease up.
             (Leadership::Held { successor: None, .. }, Leadership::Follower { .. }) => !election.history.is_given_up,
             // Other nodes, including a handover successor, report their own transitions.
             (_, Leadership::Follower { .. }) => continue,
         };
         let Some(text) = leadership_message(before, election) else { continue };
         let (namespace, name) = lease.parts();
-        let about = Subject::lease(namespace, name, &election.history.uid);
-        let notice = Notice::normal(about, "LeaderElection", format!("{node}: {text}"));
+        let subject = Subject::lease(namespace, name, &election.history.uid);
+        let notice = Notice::normal(subject, "LeaderElection", format!("{node}: {text}"));
         notices.push((Topic::Lease(lease.clone()), Notice { is_warning, ..notice }));
     }
     notices
@@ -173,19 +175,22 @@ mod tests {
         };
         let follows = |holder: &str| Leadership::Follower { holder: Some(holder.to_owned()), standby_until: None };
         let held = |successor| Leadership::Held { until: at(9), term: 7, prepend: 0, successor };
-        let sent = |before, after| -> Vec<Notice> {
+        let notices = |before, after| -> Vec<Notice> {
             derive_notices(&observation(before), &observation(after), "n1")
                 .into_iter()
                 .map(|(_, notice)| notice)
                 .collect()
         };
-        assert_eq!(sent(follows("n2"), follows("n3")), []);
-        let about = || Subject::lease("kube-system", "lock", "u");
-        let became = Notice::normal(about(), "LeaderElection", "n1: became the leader, term 7".to_owned());
-        assert_eq!(sent(follows("n2"), held(None)), [became]);
-        let lost = Notice::warning(about(), "LeaderElection", "n1: lost the lease: n2 holds it".to_owned());
-        assert_eq!(sent(held(None), follows("n2")), [lost]);
-        assert_eq!(sent(held(Some("n2".to_owned())), follows("n2")), []);
+
+        // The nodes involved report a change between two others.
+        assert_eq!(notices(follows("n2"), follows("n3")), []);
+        let subject = || Subject::lease("kube-system", "lock", "u");
+        let became = Notice::normal(subject(), "LeaderElection", "n1: became the leader, term 7".to_owned());
+        assert_eq!(notices(follows("n2"), held(None)), [became]);
+        let lost = Notice::warning(subject(), "LeaderElection", "n1: lost the lease: n2 holds it".to_owned());
+        assert_eq!(notices(held(None), follows("n2")), [lost]);
+        // The successor reports a handover.
+        assert_eq!(notices(held(Some("n2".to_owned())), follows("n2")), []);
     }
 
     #[test]

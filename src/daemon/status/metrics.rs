@@ -45,8 +45,8 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     add_peers(&scrape, &status.peers);
 
     // Include the metrics that are recorded directly in the global registry.
-    let all = [scrape.0.gather(), prometheus::gather()].concat();
-    TextEncoder::new().encode_to_string(&all).unwrap_or_default()
+    let families = [scrape.0.gather(), prometheus::gather()].concat();
+    TextEncoder::new().encode_to_string(&families).unwrap_or_default()
 }
 
 /// The label values of one series, in the order of the label names, and its value.
@@ -58,7 +58,7 @@ pub(super) struct Scrape(Registry);
 impl Scrape {
     /// Adds a gauge with these label names.
     pub(super) fn gauge(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
-        let gauge = GaugeVec::new(Opts::new(name, help), labels).and_then(|gauge| {
+        let result = GaugeVec::new(Opts::new(name, help), labels).and_then(|gauge| {
             for (labels, value) in samples {
                 // kube-vip's label sets are not always unique, so keep the highest value.
                 let series = gauge.with_label_values(&labels);
@@ -66,18 +66,18 @@ impl Scrape {
             }
             self.0.register(Box::new(gauge))
         });
-        log_failure(name, gauge);
+        log_failure(name, result);
     }
 
     /// Adds a counter with these label names. Samples with the same label values are added up.
     pub(super) fn counter(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
-        let counter = CounterVec::new(Opts::new(name, help), labels).and_then(|counter| {
+        let result = CounterVec::new(Opts::new(name, help), labels).and_then(|counter| {
             for (labels, value) in samples {
                 counter.with_label_values(&labels).inc_by(value);
             }
             self.0.register(Box::new(counter))
         });
-        log_failure(name, counter);
+        log_failure(name, result);
     }
 
     /// Adds a counter without labels.
@@ -86,7 +86,7 @@ impl Scrape {
     }
 
     /// Adds a gauge without labels.
-    pub(super) fn scalar(&self, name: &str, help: &str, value: f64) {
+    pub(super) fn scalar_gauge(&self, name: &str, help: &str, value: f64) {
         self.gauge(name, help, &[], [(vec![], value)]);
     }
 }
@@ -151,25 +151,31 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_heartbeat_address_is_degraded_unless_heartbeats_are_off() {
-        let degraded = |leases, heartbeats| {
+        let degraded = |failover: &Failover| {
             let scrape = Scrape(Registry::new());
-            add_failover(&scrape, &Failover { leases, heartbeats, address: None, ..Failover::default() });
+            add_failover(&scrape, failover);
             let text = TextEncoder::new().encode_to_string(&scrape.0.gather()).unwrap();
             text.lines().find_map(|line| line.strip_prefix("vipcast_failover_degraded ")).unwrap().to_owned()
         };
-        assert_eq!([degraded(1, true), degraded(1, false), degraded(0, true)], ["1", "0", "0"]);
+        let leader = Failover { leases: 1, heartbeats: true, address: None, ..Failover::default() };
+        assert_eq!(degraded(&leader), "1");
+        assert_eq!(degraded(&Failover { heartbeats: false, ..leader.clone() }), "0");
+        assert_eq!(degraded(&Failover { leases: 0, ..leader }), "0");
     }
 
     /// Dashboards and alerts depend on the names and labels.
     #[test]
     fn the_example_as_metrics() {
         let text = render(&example());
+        // The values of the process metrics vary, so the golden file leaves them out.
         let (process, own): (Vec<&str>, _) = text.lines().partition(|line| line.contains("process_"));
         assert_eq!(own.join("\n") + "\n", include_str!("example.prom"));
-        let documents = include_str!("../../../docs/monitoring.md");
+
+        // Each metric has a row with its help text in the documentation.
+        let documentation = include_str!("../../../docs/monitoring.md");
         let rows = own.iter().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' '));
         let missing =
-            rows.map(|(name, help)| format!("| `{name}` | {help} |\n")).filter(|row| !documents.contains(row));
+            rows.map(|(name, help)| format!("| `{name}` | {help} |\n")).filter(|row| !documentation.contains(row));
         assert_eq!(missing.collect::<String>(), "", "in docs/monitoring.md");
         assert!(process.iter().any(|line| line.starts_with("process_resident_memory_bytes ")), "{process:#?}");
     }
@@ -179,8 +185,8 @@ mod tests {
         text.lines().filter_map(|line| line.strip_prefix("vipcast_virtual_ip_served")).map(str::to_owned).collect()
     }
 
-    fn service_vip(address: String, wanted: bool) -> Vip {
-        Vip { address, services: vec!["a/web".to_owned()], wanted, ..Vip::default() }
+    fn served_vip(address: String) -> Vip {
+        Vip { address, services: vec!["a/web".to_owned()], wanted: true, ..Vip::default() }
     }
 
     fn unserved_service(address: String) -> Service {
@@ -191,9 +197,10 @@ mod tests {
     #[test]
     fn an_address_that_is_not_served_has_a_zero() {
         let address = || "10.0.0.9".to_owned();
-        let serving = NodeStatus { vips: vec![service_vip(address(), true)], ..NodeStatus::default() };
+        let serving = NodeStatus { vips: vec![served_vip(address())], ..NodeStatus::default() };
         assert_eq!(served_series(&serving), [r#"{address="10.0.0.9"} 1"#]);
-        let follower = NodeStatus { vips: vec![service_vip(address(), false)], ..NodeStatus::default() };
+        let follower =
+            NodeStatus { vips: vec![Vip { wanted: false, ..served_vip(address()) }], ..NodeStatus::default() };
         assert_eq!(served_series(&follower), [r#"{address="10.0.0.9"} 0"#]);
         let without_endpoints = NodeStatus { services: vec![unserved_service(address())], ..NodeStatus::default() };
         assert_eq!(served_series(&without_endpoints), [r#"{address="10.0.0.9"} 0"#]);
@@ -206,11 +213,12 @@ mod tests {
 
     #[test]
     fn all_nodes_omit_the_same_addresses() {
+        // Two nodes serve alternate addresses, and there are more addresses than series.
         let addresses = |owner: usize| {
             let mut status = NodeStatus::default();
             for number in 0..MAX_SERIES + 100 {
                 if number % 2 == owner {
-                    status.vips.push(service_vip(number.to_string(), true));
+                    status.vips.push(served_vip(number.to_string()));
                 } else {
                     status.services.push(unserved_service(number.to_string()));
                 }

@@ -29,15 +29,15 @@ pub(super) fn add(scrape: &Scrape) {
 
     let open_fds = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let max_fds = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, from_u64);
-    scrape.scalar("process_open_fds", "Number of open file descriptors.", from_usize(open_fds));
-    scrape.scalar("process_max_fds", "Maximum number of open file descriptors.", max_fds);
+    scrape.scalar_gauge("process_open_fds", "Number of open file descriptors.", from_usize(open_fds));
+    scrape.scalar_gauge("process_max_fds", "Maximum number of open file descriptors.", max_fds);
 
-    scrape.scalar("process_virtual_memory_bytes", "Virtual memory size in bytes.", virtual_bytes);
-    scrape.scalar("process_resident_memory_bytes", "Resident memory size in bytes.", resident_pages * page_size);
-    scrape.scalar("process_threads", "Number of OS threads in the process.", threads);
+    scrape.scalar_gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.", virtual_bytes);
+    scrape.scalar_gauge("process_resident_memory_bytes", "Resident memory size in bytes.", resident_pages * page_size);
+    scrape.scalar_gauge("process_threads", "Number of OS threads in the process.", threads);
 
     let help = "Start time of the process since unix epoch in seconds.";
-    scrape.scalar("process_start_time_seconds", help, *BOOT_TIME + start_ticks / ticks_per_second);
+    scrape.scalar_gauge("process_start_time_seconds", help, *BOOT_TIME + start_ticks / ticks_per_second);
 }
 
 /// The fields of proc_pid_stat(5) that the metrics need. Times are in clock ticks.

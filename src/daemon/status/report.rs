@@ -22,25 +22,6 @@ use crate::daemon::status::timestamps::{Moment, Utc};
 use crate::ownership::election::{self, candidates};
 use crate::protocols::bgp::PeerKey;
 
-fn report_balancer(balancer: &Balancer) -> document::Balancer {
-    let servers = balancer.servers.all().iter().map(|server| report_backend(server)).collect();
-    document::Balancer { port: balancer.port, servers }
-}
-
-fn report_backend(server: &Backend) -> document::BalancerServer {
-    let [open, total, failures] = server.counts();
-    let ready = server.is_ready();
-    let reason = if ready { None } else { server.health().last_error.map(|error| error.text) };
-    document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
-}
-
-fn report_other_node(other_node: &election::OtherNode) -> document::OtherNode {
-    let election::OtherNode { node, condition, page } = other_node.clone();
-    let Condition { health, reason, .. } = condition;
-    let reason = if reason.is_empty() { None } else { Some(reason) };
-    document::OtherNode { node, state: candidates::encode_health(health).to_owned(), reason, page }
-}
-
 /// Reads both clocks. All times in one document refer to one such reading.
 pub(crate) fn moment() -> Moment {
     Moment { now: now(), wall: wall() }
@@ -62,6 +43,7 @@ pub(crate) struct Report<'a> {
 }
 
 impl Report<'_> {
+    /// Builds the whole document. The fields for failover and the optional features are left empty.
     pub(crate) fn document(&self) -> NodeStatus {
         let Self { snapshot, moment, .. } = self;
         let main_election = snapshot.elections.main();
@@ -103,14 +85,33 @@ impl Report<'_> {
     }
 }
 
+fn report_balancer(balancer: &Balancer) -> document::Balancer {
+    let servers = balancer.servers.all().iter().map(|server| report_backend(server)).collect();
+    document::Balancer { port: balancer.port, servers }
+}
+
+fn report_backend(server: &Backend) -> document::BalancerServer {
+    let [open, total, failures] = server.counts();
+    let ready = server.is_ready();
+    let reason = if ready { None } else { server.health().last_error.map(|error| error.text) };
+    document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
+}
+
+fn report_other_node(other_node: &election::OtherNode) -> document::OtherNode {
+    let election::OtherNode { node, condition, page } = other_node.clone();
+    let Condition { health, reason, .. } = condition;
+    let reason = if reason.is_empty() { None } else { Some(reason) };
+    document::OtherNode { node, state: candidates::encode_health(health).to_owned(), reason, page }
+}
+
 fn report_configuration(reload: &ReloadStatus, moment: &Moment) -> document::Configuration {
-    let refused = reload.rejected.as_ref();
+    let rejected_config = reload.rejected.as_ref().map(|rejection| document::RejectedConfig {
+        since: Since::new(rejection.since, moment),
+        mistakes: rejection.errors.clone(),
+    });
     document::Configuration {
         since: Since::new(reload.since, moment),
-        refused: refused.map(|rejection| document::RejectedConfig {
-            since: Since::new(rejection.since, moment),
-            mistakes: rejection.errors.clone(),
-        }),
+        refused: rejected_config,
         needs_restart: reload.needs_restart.clone(),
     }
 }

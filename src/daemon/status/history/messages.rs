@@ -44,9 +44,10 @@ pub(super) fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind,
 }
 
 fn push_lease_events(events: &mut Vec<(EventKind, String)>, before: &Observation, after: &Observation) {
-    let unknown = ElectionState::default();
+    // A lease that has just appeared is compared with one that has no known holder.
+    let initial_state = ElectionState::default();
     for (lease, election) in after.changed_elections(before) {
-        let previous = before.elections.all.get(lease).unwrap_or(&unknown);
+        let previous = before.elections.all.get(lease).unwrap_or(&initial_state);
         let messages = [handover_message(previous, election), leadership_message(previous, election)];
 
         // Events of the main lease omit its name.
@@ -70,6 +71,7 @@ pub(crate) fn address_problems(before: &Observation, after: &Observation) -> Vec
     problems
 }
 
+/// Describes the start or the end of a drain. A further cause for the same drain is no event.
 fn drain_message(before: &DrainState, after: &DrainState) -> Option<String> {
     let text = match (before.is_wanted(), after.is_wanted()) {
         (false, true) if after.manual.is_some() => "drained manually",
@@ -80,6 +82,7 @@ fn drain_message(before: &DrainState, after: &DrainState) -> Option<String> {
     Some(text.to_owned())
 }
 
+/// Describes a change of the health state. A new reason for the same state is no event.
 pub(crate) fn health_message(before: &Condition, after: &Condition) -> Option<String> {
     if before.health == after.health {
         return None;
@@ -121,8 +124,8 @@ pub(crate) fn leadership_message(before: &ElectionState, after: &ElectionState) 
     match (&before.leadership, &after.leadership) {
         (Leadership::Held { term: former, .. }, Leadership::Held { term, .. }) if former == term => None,
         (_, Leadership::Held { term, .. }) => {
-            let offered = taken_from.as_ref().map(|from| format!(": handover from {from}")).unwrap_or_default();
-            Some(format!("became the leader, term {term}{offered}"))
+            let handover = taken_from.as_ref().map(|from| format!(": handover from {from}")).unwrap_or_default();
+            Some(format!("became the leader, term {term}{handover}"))
         }
         (Leadership::Held { .. }, Leadership::Follower { holder, .. }) => {
             let reason = match (lost, holder) {
@@ -180,6 +183,7 @@ impl SessionMessages {
     }
 }
 
+/// Adds the events of one peer: first those of its session, and then those of its routes.
 fn push_peer_events(
     events: &mut Vec<(EventKind, String)>,
     key: &PeerKey,
@@ -249,7 +253,8 @@ mod tests {
         ObjectName::new("kube-system", "lock")
     }
 
-    fn elected(leadership: Leadership, history: History) -> Observation {
+    /// A node whose only election is that for the main lease.
+    fn with_election(leadership: Leadership, history: History) -> Observation {
         let all = [(lease(), ElectionState { leadership, history, ..ElectionState::default() })].into();
         Observation { elections: Elections { is_enabled: true, main: Some(lease()), all }, ..Observation::default() }
     }
@@ -263,20 +268,23 @@ mod tests {
     }
 
     fn follower(holder: Option<&str>) -> Observation {
-        elected(follows(holder), History::default())
+        with_election(follows(holder), History::default())
     }
 
-    fn session(count: u64, down: Option<&str>, routes: &[u8]) -> PeerStatus {
+    /// A session that has come up `established_count` times, and last went down for `down_reason`. It is established if
+    /// it has routes, which are given by the last byte of their VIP.
+    fn session(established_count: u64, down_reason: Option<&str>, routes: &[u8]) -> PeerStatus {
+        // Each new session has a later time, so that its messages differ from those of the previous one.
+        let since = at(established_count);
         let mut status = PeerStatus::unknown(at(0), false);
         status.state = if routes.is_empty() { StateName::Idle } else { StateName::Established };
-        status.established_count = count;
-        status.last_down = down.map(|text| StatusMessage { at: at(count), text: text.to_owned() });
-        let route = |last: &u8| (vip(*last).network(), Advertised { since: at(count), term: None });
-        status.announced = routes.iter().map(route).collect();
+        status.established_count = established_count;
+        status.last_down = down_reason.map(|text| StatusMessage { at: since, text: text.to_owned() });
+        status.announced = routes.iter().map(|last| (vip(*last).network(), Advertised { since, term: None })).collect();
         status
     }
 
-    fn with(session: PeerStatus) -> Observation {
+    fn with_peer(session: PeerStatus) -> Observation {
         Observation { peers: Arc::new([(key(), session)].into()), ..Observation::default() }
     }
 
@@ -286,7 +294,7 @@ mod tests {
 
     #[test]
     fn takeover_events_are_in_order() {
-        let mut after = elected(holds(7, None), History::default());
+        let mut after = with_election(holds(7, None), History::default());
         after.announcer.bound = [vip(1)].into();
         after.peers = Arc::new([(key(), session(1, None, &[1]))].into());
         assert_eq!(
@@ -303,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_change_of_holder_is_an_event() {
-        let held = |term| elected(holds(term, None), History::default());
+        let held = |term| with_election(holds(term, None), History::default());
         assert_eq!(messages(&held(7), &held(9)), ["became the leader, term 9"]);
         assert_eq!(messages(&held(7), &follower(Some("n2"))), ["lost the lease: n2 holds it"]);
         assert_eq!(messages(&held(7), &follower(None)), ["lost the lease: no known leader"]);
@@ -324,29 +332,39 @@ mod tests {
 
     #[test]
     fn a_renewal_among_thousands_of_leases_is_one_change() {
+        const ACQUIRED: u32 = 7;
+        const UNCHANGED: u32 = 8;
+        const REMOVED: u32 = 9;
+
         let name = |number: u32| ObjectName::new("default", &number.to_string());
         let mut before = Observation::default();
         before.elections.all = (0..5000).map(|number| (name(number), ElectionState::default())).collect();
         let mut after = before.clone();
-        after.elections.all.insert(name(7), ElectionState { leadership: holds(8, None), ..ElectionState::default() });
-        after.elections.all.remove(&name(9));
+        after
+            .elections
+            .all
+            .insert(name(ACQUIRED), ElectionState { leadership: holds(8, None), ..ElectionState::default() });
+        after.elections.all.remove(&name(REMOVED));
         assert_eq!(after.changed_elections(&before).count(), 1);
 
-        let leadership_since = [(name(8), at(1)), (name(9), at(1))].into();
+        let leadership_since = [(name(UNCHANGED), at(1)), (name(REMOVED), at(1))].into();
         let mut log = EventLog { events: Events::default(), leadership_since, health_since: at(0) };
         log.update(at(5), &before, &after, Vec::new());
-        assert_eq!(log.leadership_since, [(name(7), at(5)), (name(8), at(1))].into());
+        assert_eq!(log.leadership_since, [(name(ACQUIRED), at(5)), (name(UNCHANGED), at(1))].into());
     }
 
     #[test]
     fn each_handover_step_is_an_event() {
         let n2 = || Some("n2".to_owned());
         let observations = [
-            elected(follows(Some("n3")), History::default()),
-            elected(holds(7, None), History { taken_from: Some("n3".to_owned()), ..History::default() }),
-            elected(holds(7, None), History { offered_to: n2(), ..History::default() }),
-            elected(holds(7, Some("n2")), History::default()),
-            elected(follows(Some("n2")), History { lost: Some("n2 has taken over".to_owned()), ..History::default() }),
+            with_election(follows(Some("n3")), History::default()),
+            with_election(holds(7, None), History { taken_from: Some("n3".to_owned()), ..History::default() }),
+            with_election(holds(7, None), History { offered_to: n2(), ..History::default() }),
+            with_election(holds(7, Some("n2")), History::default()),
+            with_election(
+                follows(Some("n2")),
+                History { lost: Some("n2 has taken over".to_owned()), ..History::default() },
+            ),
         ];
         let events: Vec<String> = observations.windows(2).flat_map(|pair| messages(&pair[0], &pair[1])).collect();
         let expected = [
@@ -362,14 +380,17 @@ mod tests {
     fn a_lost_session_implies_its_withdrawals() {
         let up = session(1, None, &[1]);
         let down = session(1, Some("reset"), &[]);
-        assert_eq!(messages(&with(up.clone()), &with(down)), ["the session with 10.77.0.1:179 went down: reset"]);
+        assert_eq!(
+            messages(&with_peer(up.clone()), &with_peer(down)),
+            ["the session with 10.77.0.1:179 went down: reset"]
+        );
         // The session went down and came up between two observations.
         assert_eq!(
-            messages(&with(up.clone()), &with(session(2, Some("reset"), &[1]))),
+            messages(&with_peer(up.clone()), &with_peer(session(2, Some("reset"), &[1]))),
             ["the session with 10.77.0.1:179 went down: reset", "the session with 10.77.0.1:179 came up"]
         );
         let withdrawn = session(1, None, &[]);
-        assert_eq!(messages(&with(up), &with(withdrawn)), ["withdrew 192.0.2.1/32 from 10.77.0.1:179"]);
+        assert_eq!(messages(&with_peer(up), &with_peer(withdrawn)), ["withdrew 192.0.2.1/32 from 10.77.0.1:179"]);
     }
 
     #[test]
@@ -404,15 +425,16 @@ mod tests {
 
     #[test]
     fn a_drain_is_reported_once() {
-        let observation = |by_hand, cordoned| Observation {
-            drains: DrainState { manual: by_hand, cordoned, since: Some(at(0)), is_effective: false },
-            ..Observation::default()
-        };
-        let none = observation(None, false);
-        let manual = observation(Some(ManualDrain { persistent: false }), false);
-        assert_eq!(messages(&none, &manual), ["drained manually"]);
-        assert_eq!(messages(&manual, &observation(Some(ManualDrain { persistent: true }), true)), Vec::<String>::new());
-        assert_eq!(messages(&none, &observation(None, true)), ["drained because the node is cordoned"]);
-        assert_eq!(messages(&manual, &none), ["undrained"]);
+        let observation = |drains| Observation { drains, ..Observation::default() };
+        let idle = || DrainState { manual: None, cordoned: false, since: Some(at(0)), is_effective: false };
+        let undrained = observation(idle());
+        let manual = observation(DrainState { manual: Some(ManualDrain { persistent: false }), ..idle() });
+        let cordoned = observation(DrainState { cordoned: true, ..idle() });
+        let both = observation(DrainState { manual: Some(ManualDrain { persistent: true }), cordoned: true, ..idle() });
+
+        assert_eq!(messages(&undrained, &manual), ["drained manually"]);
+        assert_eq!(messages(&manual, &both), Vec::<String>::new());
+        assert_eq!(messages(&undrained, &cordoned), ["drained because the node is cordoned"]);
+        assert_eq!(messages(&manual, &undrained), ["undrained"]);
     }
 }

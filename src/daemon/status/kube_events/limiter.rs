@@ -101,14 +101,22 @@ mod tests {
     fn flapping_is_rate_limited() {
         let notice = |n: u64| Notice::normal(Subject::node("n1"), "Fit", n.to_string());
         let mut limiter = RateLimiter::default();
+
+        // Of nine notices in seconds 0 to 8, only the first `BURST` are sent at once.
         let sent = (0..9).filter_map(|n| limiter.admit(at(n), Topic::Health, notice(n))).collect::<Vec<_>>();
         assert_eq!(sent, (0..5).map(notice).collect::<Vec<_>>());
+
+        // The last one follows after `QUIET_PERIOD`.
         assert_eq!(limiter.take_due(at(37)), []);
         let deferred = |n, count| Notice { text: format!("{n} ({count} similar events in ten minutes)"), ..notice(n) };
         assert_eq!(limiter.take_due(at(38)), [deferred(8, 9)]);
+
+        // The end of the window, at second 600, cuts the quiet period short.
         assert_eq!(limiter.admit(at(590), Topic::Health, notice(9)), None);
         assert_eq!(limiter.take_due(at(599)), []);
         assert_eq!(limiter.take_due(at(600)), [deferred(9, 10)]);
+
+        // The next window allows a new burst, and leaves no state behind when it ends.
         assert_eq!(limiter.admit(at(601), Topic::Health, notice(10)), Some(notice(10)));
         assert_eq!(limiter.take_due(at(1201)), []);
         assert!(limiter.windows.is_empty() && limiter.ends.is_empty() && limiter.deferred.is_empty());

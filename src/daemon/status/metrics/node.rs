@@ -18,12 +18,16 @@ pub(super) fn add_node(scrape: &Scrape, status: &NodeStatus) {
 
     let state = (vec![health.state.clone()], INFO);
     scrape.gauge("vipcast_node_state", "1 for the node's current health state.", &["state"], [state]);
-    scrape.scalar("vipcast_node_drained", "Whether this node is drained or draining.", from_bool(drain.drained));
+    scrape.scalar_gauge("vipcast_node_drained", "Whether this node is drained or draining.", from_bool(drain.drained));
 
     let reload_failed = from_bool(configuration.refused.is_some());
-    scrape.scalar("vipcast_configuration_refused", "Whether the last configuration reload failed.", reload_failed);
+    scrape.scalar_gauge(
+        "vipcast_configuration_refused",
+        "Whether the last configuration reload failed.",
+        reload_failed,
+    );
     let refused = services.iter().filter(|service| !service.refused.is_empty()).count();
-    scrape.scalar(
+    scrape.scalar_gauge(
         "vipcast_services_refused",
         "Number of Services with a rejected address or setting.",
         from_usize(refused),

@@ -23,8 +23,8 @@ pub(super) fn add_vips(scrape: &Scrape, vips: &[Vip]) {
     let help = "Seconds for which this node has announced the VIP to a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
 
-    let desired = vips_with_series.iter().filter(|vip| vip.wanted);
-    let incomplete = desired.map(|vip| (vec![vip.address.clone()], from_bool(vip.is_incomplete())));
+    let desired_vips = vips_with_series.iter().filter(|vip| vip.wanted);
+    let incomplete = desired_vips.map(|vip| (vec![vip.address.clone()], from_bool(vip.is_incomplete())));
     let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
 
@@ -46,10 +46,12 @@ pub(super) fn add_served(scrape: &Scrape, status: &NodeStatus) {
     let mut samples = Vec::new();
     // Whether this node serves each Service address. The map has the same order on all nodes.
     let mut service_addresses = BTreeMap::new();
+    // `status.services` lists what this node does not serve. An entry in `status.vips` takes precedence below.
     for address in status.services.iter().flat_map(|service| &service.addresses) {
         service_addresses.insert(address, false);
     }
     for vip in &status.vips {
+        // Control-plane VIPs come first, so that the limit on series omits Service addresses first.
         if vip.services.is_empty() {
             samples.push((vec![vip.address.clone()], from_bool(vip.is_served())));
         } else {
@@ -66,9 +68,10 @@ pub(super) fn add_served(scrape: &Scrape, status: &NodeStatus) {
     scrape.gauge("vipcast_virtual_ip_served", help, &["address"], samples);
 
     let help = "Number of Services that no node serves in full.";
-    scrape.scalar("vipcast_services_down", help, from_usize(status.services_down.len()));
+    scrape.scalar_gauge("vipcast_services_down", help, from_usize(status.services_down.len()));
 }
 
+/// Counts the served Services by namespace, as kube-vip does. A Service with several VIPs counts once.
 pub(super) fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
     let services: BTreeSet<&String> = vips.iter().filter(|vip| vip.wanted).flat_map(|vip| &vip.services).collect();
     let mut by_namespace = BTreeMap::<String, f64>::new();

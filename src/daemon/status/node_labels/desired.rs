@@ -77,6 +77,7 @@ impl DesiredLabels {
         let earlier = std::mem::replace(&mut self.verdicts, verdicts.clone());
         let mut changed = BTreeSet::new();
         for Change { key: service, old, new } in verdicts.changes_since(&earlier) {
+            // Warn only when the Service first appears.
             if old.is_none() && label_name(service).is_none() {
                 tracing::warn!(
                     %service,
@@ -147,7 +148,7 @@ mod tests {
     use crate::base::vip::{Interface, Nodes};
 
     /// The labels of an instance that sees all inputs at once.
-    fn wanted(bound: &Set<Vip>, vips: &[IpAddr], verdicts: &Verdicts) -> Labels {
+    fn fresh_labels(bound: &Set<Vip>, vips: &[IpAddr], verdicts: &Verdicts) -> Labels {
         let mut desired = DesiredLabels::default();
         desired.update(bound, Arc::new(vips.to_vec()), verdicts);
         desired.labels
@@ -164,14 +165,19 @@ mod tests {
 
     #[test]
     fn incremental_labels_equal_fresh_ones() {
+        /// Few Services and addresses, so that they often overlap.
+        const POOL_SIZE: u16 = 8;
+
         let mut random = StdRng::seed_from_u64(1);
         let mut desired = DesiredLabels::default();
         let mut bound = Set::new();
         let mut vips = Arc::new(Vec::new());
         let mut verdicts = Map::new();
         for step in 0..2000 {
-            let number = random.random_range(0..8);
-            let addresses = (0..random.random_range(0..3)).map(|_| address(random.random_range(0..8))).collect();
+            let number = random.random_range(0..POOL_SIZE);
+            let addresses =
+                (0..random.random_range(0..3)).map(|_| address(random.random_range(0..POOL_SIZE))).collect();
+            // Replace the control-plane VIPs, delete or change a Service, or bind or unbind an address.
             match random.random_range(0..6) {
                 0 => vips = Arc::new(addresses),
                 1 => drop(verdicts.remove(&ObjectName::new("default", &number.to_string()))),
@@ -180,10 +186,10 @@ mod tests {
                     bound.put(Vip::new(address(number)), random.random());
                 }
             }
-            // The channels skip values.
+            // A receiver of a channel may miss values, so some updates cover several changes.
             if random.random() {
                 desired.update(&bound, vips.clone(), &verdicts);
-                assert_eq!(desired.labels, wanted(&bound, &vips, &verdicts), "step {step}");
+                assert_eq!(desired.labels, fresh_labels(&bound, &vips, &verdicts), "step {step}");
             }
         }
     }
@@ -197,6 +203,7 @@ mod tests {
         }
         let mut bound: Set<Vip> = (0..3000).map(|number| Vip::new(address(number))).collect();
         let mut desired = DesiredLabels::default();
+        // The first update evaluates every Service and the label of the control plane.
         assert_eq!(desired.update(&bound, vips.clone(), &verdicts), 3001);
         assert_eq!(desired.update(&bound, vips.clone(), &verdicts), 0);
         bound.remove(&Vip::new(address(7)));
@@ -232,7 +239,7 @@ mod tests {
             [service("web", None), service("elsewhere", Some("it has no ready endpoint")), service(&long, None)];
         let services: Verdicts =
             services.into_iter().map(|verdict| (verdict.name.clone(), Arc::new(verdict))).collect();
-        let labels = |bound: Set<Vip>| wanted(&bound, &[], &services);
+        let labels = |bound: Set<Vip>| fresh_labels(&bound, &[], &services);
         let expected = [("service-provided.kube-vip.io/web.default".to_owned(), "10.0.0.9".to_owned())];
         assert_eq!(labels([Vip::new([10, 0, 0, 9].into())].into()), Labels::from(expected));
         assert_eq!(labels(Set::new()), Labels::new());
@@ -242,17 +249,19 @@ mod tests {
     fn a_label_has_as_many_addresses_as_are_legal() {
         let labels = |vips: &[&str], bound: &[&str]| -> Vec<(String, String)> {
             let parsed = |texts: &[&str]| -> Vec<IpAddr> { texts.iter().map(|text| text.parse().unwrap()).collect() };
-            wanted(&parsed(bound).into_iter().map(Vip::new).collect(), &parsed(vips), &Map::new()).into_iter().collect()
+            fresh_labels(&parsed(bound).into_iter().map(Vip::new).collect(), &parsed(vips), &Map::new())
+                .into_iter()
+                .collect()
         };
-        let one = |value: &str| vec![("kube-vip.io/has-ip".to_owned(), value.to_owned())];
+        let has_ip = |value: &str| vec![("kube-vip.io/has-ip".to_owned(), value.to_owned())];
         assert_eq!(labels(&["10.0.0.1"], &[]), []);
-        assert_eq!(labels(&["10.0.0.1", "10.0.0.2"], &["10.0.0.2"]), one("10.0.0.2"));
+        assert_eq!(labels(&["10.0.0.1", "10.0.0.2"], &["10.0.0.2"]), has_ip("10.0.0.2"));
         let v4 = "10.0.0.1";
         let v6 = "fd00::1";
-        let more = "fd00::2";
-        let all = "10.0.0.1_fd000000000000000000000000000001";
-        assert_eq!(labels(&[v4, v6], &[v4, v6]), one(all));
+        let second_v6 = "fd00::2";
+        let both = "10.0.0.1_fd000000000000000000000000000001";
+        assert_eq!(labels(&[v4, v6], &[v4, v6]), has_ip(both));
         // The third does not fit.
-        assert_eq!(labels(&[v4, v6, more], &[v4, v6, more]), one(all));
+        assert_eq!(labels(&[v4, v6, second_v6], &[v4, v6, second_v6]), has_ip(both));
     }
 }

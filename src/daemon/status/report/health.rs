@@ -28,18 +28,21 @@ impl Report<'_> {
 
     /// The value of [`document::HealthReport::state`].
     fn state_name(&self) -> String {
-        // Not ready, because restarting another member now could break the quorum.
+        // Without Kubernetes or etcd, the nodes vote among themselves as *members*. One that does not vote yet is not
+        // ready, because restarting another member now could break the quorum.
         if self.snapshot.is_not_voting {
             return health_state::WAITING.to_owned();
         }
 
         let checks = &self.snapshot.health;
-        // A node on which no API server has run since startup is a worker.
+        // The API server check has never passed and its connection is refused, so this node is taken for a worker.
         let is_worker = !checks.was_good && checks.last_error.as_ref().is_some_and(|error| error.is_refused);
         let serves_services = self.snapshot.for_services.health == NodeHealth::Healthy;
 
         let state = match (self.snapshot.condition.health, checks.state) {
+            // Without a health check, the node is only assumed to be healthy.
             (NodeHealth::Healthy, HealthState::Off) => health_state::UNCHECKED,
+            // A worker always fails the API server check, which must not make it unready.
             (NodeHealth::Unhealthy, _) if is_worker && serves_services => health_state::SERVICES_ONLY,
             (health, _) => candidates::encode_health(health),
         };
@@ -65,6 +68,7 @@ impl Report<'_> {
         reasons
     }
 
+    /// A drain is done once it is in effect, no VIP is bound, and every peer has received the withdrawals.
     pub(super) fn drain(&self) -> document::Drain {
         let drains = &self.snapshot.drains;
         let is_withdrawn = self.snapshot.peers.values().all(|peer| peer.outstanding.is_empty());

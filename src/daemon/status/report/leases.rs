@@ -9,6 +9,10 @@ use crate::ownership::election::groups::ElectionState;
 use crate::ownership::election::history::{History, ObservedHolder};
 
 impl Report<'_> {
+    /// Describes the election for `lease`.
+    ///
+    /// A lease still names its holder after that node has failed. A holder that has stopped renewing is *stale*, and is
+    /// reported as the previous holder of a vacant lease.
     pub(super) fn leadership(&self, lease: &ObjectName, election: &ElectionState) -> document::Leadership {
         let ElectionState { leadership, history, candidates, .. } = election;
         let now = self.moment.now;
@@ -16,6 +20,7 @@ impl Report<'_> {
 
         let standby_until = self.standby_until(lease);
         let holder = self.holder(election);
+        // A follower has a deadline only as a standby.
         let (term, until) = match leadership {
             Leadership::Held { until, term, .. } => (Some(*term), Some(*until)),
             Leadership::Follower { .. } => (None, standby_until),
@@ -27,11 +32,10 @@ impl Report<'_> {
             Some(renewal) if is_holder_stale => renewal.at,
             Some(_) | None => self.log.leadership_since.get(lease).copied().unwrap_or(self.started),
         };
-        let renewed = match &history.renewed {
+        let last_renewal = match &history.renewed {
             Some(renewal) if role == Role::Holder => Some(Since::new(renewal.at, &self.moment)),
             Some(_) | None => None,
         };
-        // A holder that has stopped renewing counts as the previous one.
         let last_holder = if is_holder_stale { &history.holder } else { &history.former };
         let other_candidates =
             candidates.iter().map(|candidate| &candidate.node).filter(|node| Some(*node) != holder.as_ref());
@@ -46,7 +50,7 @@ impl Report<'_> {
             since: Since::new(since, &self.moment),
             last_holder: last_holder.as_ref().map(to_last_holder),
             handover: describe_handover(leadership, history),
-            renewed,
+            renewed: last_renewal,
             changes: history.changes,
             handovers: history.handovers,
         }
@@ -76,6 +80,7 @@ impl Report<'_> {
     /// Until when this node advertises standby routes for the lease, if it does.
     fn standby_until(&self, lease: &ObjectName) -> Option<Instant> {
         let grant = self.snapshot.facts.grant(&Nodes::Holder(lease.clone()));
+        // Only the leader's grant has a term.
         let Grant::Advertise { until, term: None, .. } = grant else { return None };
         // A standby whose grant has expired announces nothing.
         until.end().filter(|until| self.moment.now < *until)

@@ -26,17 +26,21 @@ const NO_HOLDER: &str = "the lease has no known holder";
 
 impl Report<'_> {
     /// Why the VIP itself is not fully announced. `None` if it is.
+    ///
+    /// `claim` is the request for the VIP by the control plane or a Service. `desired` is what this node should do with
+    /// it, and is `None` without an active grant.
     pub(super) fn why_unannounced(
         &self,
         vip: Vip,
         desired: Option<&DesiredVip>,
         claim: Option<&Claim>,
     ) -> Option<String> {
-        let bound = self.snapshot.announcer.bound.contains(&vip);
+        let is_bound = self.snapshot.announcer.bound.contains(&vip);
         match (desired, claim) {
             (Some(DesiredVip::Bind { .. }), _) => Some(BOOTSTRAP.to_owned()),
-            (Some(desired), _) if desired.is_bound() && !bound => Some(self.why_unbound(vip)),
+            (Some(desired), _) if desired.is_bound() && !is_bound => Some(self.why_unbound(vip)),
             (Some(DesiredVip::Announce(announcement)), _) => self.why_incomplete(vip, announcement),
+            // Without a claim, the VIP is listed only because it is still bound.
             (None, None) if self.snapshot.facts.is_incomplete => {
                 Some("left by a previous vipcast process; waiting for the Service list".to_owned())
             }
@@ -58,6 +62,7 @@ impl Report<'_> {
             Leadership::Follower { holder, .. } => holder.as_deref(),
             Leadership::Held { .. } => None,
         });
+        // If another node holds the lease, its name is the more useful reason.
         if snapshot.drains.is_wanted() && holder.is_none() {
             return "this node is drained".to_owned();
         }
@@ -65,20 +70,26 @@ impl Report<'_> {
         let is_holder_stale = election.is_some_and(|election| election.is_old(self.moment.now));
         let health = snapshot.condition.health;
         let reason = &snapshot.condition.reason;
+        // What a withdrawal does with bound addresses reveals its cause: `Foreign` means that another local process
+        // holds the lease, `Keep` that no other owner is known, and `Remove` covers the rest.
         match (snapshot.facts.grant(&claim.nodes), holder) {
+            // The lease still names a holder that has stopped renewing it.
             (Grant::Withdraw(Leftovers::Remove), Some(_)) if is_holder_stale => NO_HOLDER.to_owned(),
             (Grant::Withdraw(Leftovers::Foreign), _) => {
                 "another process on this node holds the lease under this node's name".to_owned()
             }
             (Grant::Withdraw(Leftovers::Remove), Some(holder)) => format!("{holder} holds the lease"),
+            // Anycast: every healthy node announces the VIP.
             (Grant::Withdraw(Leftovers::Remove), None)
                 if claim.nodes == Nodes::Healthy && health == NodeHealth::Unhealthy =>
             {
                 format!("this node is unhealthy: {reason}")
             }
             (Grant::Withdraw(Leftovers::Remove), None) => "this node is shutting down".to_owned(),
+            // Without an election, the grant depends only on this node's health.
             (Grant::Withdraw(Leftovers::Keep), _) if claim.nodes.lease().is_none() => reason.clone(),
             (Grant::Withdraw(Leftovers::Keep), _) => NO_HOLDER.to_owned(),
+            // A grant without a deadline cannot have expired. Of the others, only the leader's has a term.
             (Grant::Advertise { until: Until::Forever, .. }, _) => "announcement pending".to_owned(),
             (Grant::Advertise { term: Some(_), .. }, _) => "the lease was not renewed in time".to_owned(),
             (Grant::Advertise { term: None, .. }, _) => "the leader has not renewed the lease in time".to_owned(),
@@ -106,10 +117,12 @@ impl Report<'_> {
     fn why_incomplete(&self, vip: Vip, announcement: &Announcement) -> Option<String> {
         let Announcement { term, attributes, via, .. } = announcement;
         let warning = self.snapshot.announcer.backend.warnings.get(&vip).cloned();
+        // ARP and NDP have no sessions to check.
         if *via == Via::Lan {
             return warning;
         }
 
+        // Elastic IPs replace BGP.
         if let Some(elastic_ips) = &self.snapshot.elastic_ips {
             return why_elastic_ip_unassigned(elastic_ips, vip, *term);
         }
@@ -157,7 +170,7 @@ impl Report<'_> {
             return Some("the BGPAdvertisements select none of this node's peers".to_owned());
         }
 
-        // A dual-stack cluster usually has a session for each family.
+        // A dual-stack cluster usually has a session for each family, so one that lacks this family is no problem.
         if is_advertised {
             missing.retain(|route| route.peer.unsendable.get(&route.prefix) != Some(&Unsendable::FamilyNotNegotiated));
         }

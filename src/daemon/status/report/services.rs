@@ -1,16 +1,19 @@
 //! The Services of the status document: those that this node does not serve, and those that no node does.
+//!
+//! Both derive from the controller's decision about each Service, its [`ServiceVerdict`]. A *refusal* in it is the
+//! message about one rejected address or setting.
 
 use super::Report;
 use crate::controller::ServiceVerdict;
 use crate::daemon::status::document;
 
 impl Report<'_> {
-    /// The Services that are not served or have rejected settings.
+    /// The Services that this node does not serve or that have rejected settings, the oldest first.
     pub(super) fn services(&self) -> Vec<document::Service> {
         let mut services = Vec::new();
         for verdict in self.snapshot.services.by_age() {
             if verdict.unserved_reason.is_some() || !verdict.refusals.is_empty() {
-                services.push(service(verdict));
+                services.push(report_service(verdict));
             }
         }
         services
@@ -25,8 +28,9 @@ impl Report<'_> {
     /// Whether no node serves the Service in full, as far as this node can tell.
     fn is_down(&self, verdict: &ServiceVerdict) -> bool {
         // A Service that only waits for its address, or is being deleted, has no refusal.
-        let is_refused = verdict.addresses.is_empty() && !verdict.refusals.is_empty();
+        let has_no_valid_address = verdict.addresses.is_empty() && !verdict.refusals.is_empty();
 
+        // The BGP attributes are missing if their annotation is invalid.
         let has_invalid_options = verdict.request.attributes.is_none() && !verdict.refusals.is_empty();
         let is_unannounced = self.snapshot.unannounced.contains(&verdict.name);
         // Other nodes may serve what this one does not, so only reasons that apply to all nodes count.
@@ -39,11 +43,11 @@ impl Report<'_> {
         // no owner.
         let has_no_owner = !verdict.served.is_empty() && is_placed_without_owner;
 
-        is_refused || is_unserved || has_no_owner
+        has_no_valid_address || is_unserved || has_no_owner
     }
 }
 
-fn service(verdict: &ServiceVerdict) -> document::Service {
+fn report_service(verdict: &ServiceVerdict) -> document::Service {
     document::Service {
         name: verdict.name.to_string(),
         addresses: verdict.addresses.iter().map(ToString::to_string).collect(),

@@ -9,8 +9,8 @@ use crate::daemon::status::failover::Failover;
 use crate::daemon::status::features::{self, CONTINUATION};
 
 pub(super) fn add_header(text: &mut Text, status: &NodeStatus) {
-    let up = age(&status.started);
-    text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
+    let uptime = age(&status.started);
+    text.line("", &format!("vipcast {} on {}, up {uptime}, {}", status.vipcast, status.node, status.time));
 
     add_leases(text, status);
     add_health(text, &status.health);
@@ -69,13 +69,13 @@ fn lease_line(leadership: &Leadership, node: &str) -> String {
 /// Describes who holds a lease, and for how long.
 pub(crate) fn describe_lease(leadership: &Leadership, node: &str) -> String {
     let Leadership { role, holder, term, seconds_left, since, .. } = leadership;
-    let left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
+    let time_left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
     let term = term.map(|term| format!(", term {term}")).unwrap_or_default();
     let holder = holder.as_deref().unwrap_or("no known node");
     let message = match role {
-        Role::Holder => format!("held by this node, {node}{term}{left}"),
+        Role::Holder => format!("held by this node, {node}{term}{time_left}"),
         Role::Follower => format!("held by {holder}"),
-        Role::Standby => format!("held by {holder}; this node is its standby{left}"),
+        Role::Standby => format!("held by {holder}; this node is its standby{time_left}"),
         Role::Twin => format!("held by another process with this node's name, {node}: stop one of them"),
     };
     format!("{message}, for {}", age(since))
@@ -109,25 +109,28 @@ pub(crate) fn describe_drain(drain: &Drain) -> String {
     };
     let persistence = if drain.persistent { ", persistent" } else { "" };
     let since = drain.since.as_ref().map(|since| format!(" for {}", age(since))).unwrap_or_default();
-    let done = if drain.done { "complete" } else { "in progress" };
-    format!("{cause}{since}{persistence}; {done}")
+    let progress = if drain.done { "complete" } else { "in progress" };
+    format!("{cause}{since}{persistence}; {progress}")
 }
 
 /// Reports a failed reload or a required restart, if any.
 fn add_configuration(text: &mut Text, configuration: &Configuration) {
-    let Configuration { since, refused, needs_restart } = configuration;
+    let Configuration { since, refused: rejection, needs_restart } = configuration;
     // Only the first line has the label.
-    let mut name = "config";
-    if let Some(refused) = refused {
-        let loaded = age(since);
-        let failed = age(&refused.since);
-        text.field(name, &format!("reload failed {failed} ago; keeping the configuration loaded {loaded} ago"));
-        for error in &refused.mistakes {
+    let mut label = "config";
+    if let Some(rejection) = rejection {
+        let config_age = age(since);
+        let failure_age = age(&rejection.since);
+        text.field(
+            label,
+            &format!("reload failed {failure_age} ago; keeping the configuration loaded {config_age} ago"),
+        );
+        for error in &rejection.mistakes {
             text.field(CONTINUATION, error);
         }
-        name = CONTINUATION;
+        label = CONTINUATION;
     }
     if !needs_restart.is_empty() {
-        text.field(name, &format!("a restart is needed for {}", needs_restart.join(", ")));
+        text.field(label, &format!("a restart is needed for {}", needs_restart.join(", ")));
     }
 }

@@ -4,6 +4,12 @@ use crate::base::text::escape;
 
 /// The column at which lines wrap.
 pub(super) const WIDTH: usize = 100;
+/// The width of the label column of [`Text::field`].
+const LABEL_WIDTH: usize = 8;
+/// The spacing between the columns of a table.
+const COLUMN_GAP: &str = "  ";
+/// The units of durations, which stay on the same line as their number.
+const UNITS: [&str; 5] = ["ms", "s", "min", "h", "d"];
 
 /// Builds terminal output from tables and wrapped lines. Cells and values are escaped.
 #[derive(Default)]
@@ -30,15 +36,14 @@ impl Text {
 
         for row in &table {
             let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-            let line = cells.collect::<Vec<_>>().join("  ");
-            self.0.push_str(line.trim_end());
-            self.0.push('\n');
+            let line = cells.collect::<Vec<_>>().join(COLUMN_GAP);
+            self.push_line(&line);
         }
     }
 
-    /// Adds a value with a label of at most eight characters.
+    /// Adds a value with a label of at most [`LABEL_WIDTH`] characters.
     pub(crate) fn field(&mut self, name: &str, value: &str) {
-        self.wrap_hanging(&format!("{name:8}"), value);
+        self.wrap_hanging(&format!("{name:LABEL_WIDTH$}"), value);
     }
 
     /// Adds wrapped text, indenting continuation lines by two more spaces.
@@ -63,9 +68,10 @@ impl Text {
         let mut line = first.to_owned();
         let mut has_text = false;
         for word in split_words(&escape(sentence)) {
-            if has_text && line.chars().count() + 1 + word.chars().count() > WIDTH {
-                self.0.push_str(line.trim_end());
-                self.0.push('\n');
+            let width_with_word = line.chars().count() + " ".len() + word.chars().count();
+            // A word that is longer than a line is not split.
+            if has_text && width_with_word > WIDTH {
+                self.push_line(&line);
                 continuation.clone_into(&mut line);
                 has_text = false;
             }
@@ -75,6 +81,10 @@ impl Text {
             line.push_str(&word);
             has_text = true;
         }
+        self.push_line(&line);
+    }
+
+    fn push_line(&mut self, line: &str) {
         self.0.push_str(line.trim_end());
         self.0.push('\n');
     }
@@ -84,7 +94,8 @@ impl Text {
 fn split_words(sentence: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in sentence.split(' ') {
-        let is_unit = matches!(word.trim_end_matches(|c: char| !c.is_alphanumeric()), "ms" | "s" | "min" | "h" | "d");
+        let without_punctuation = word.trim_end_matches(|c: char| !c.is_alphanumeric());
+        let is_unit = UNITS.contains(&without_punctuation);
         match words.last_mut() {
             Some(number) if is_unit => *number += &format!(" {word}"),
             Some(_) | None => words.push(word.to_owned()),
