@@ -90,6 +90,7 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     let mut signals = Signals::new()?;
     let reload_signal = SignalStream::to_reload()?;
     let mut tasks = Tasks::default();
+    // This starts first, so that the liveness probe succeeds while the node waits for its configuration.
     if let Some(port) = config.health_port {
         tasks.spawn("/healthz", http::serve(wildcard(port), "--healthCheckPort", Arc::new(Alive)));
     }
@@ -97,13 +98,14 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
     tasks.spawn("Node watch", node_watch);
 
+    let startup = async {
+        let (config, reported) = wait_for_providers(config, &loader, vips.subscribe(), &nodes, &mut tasks).await;
+        let inputs = ReloadInputs { loader, reported, reload_signal };
+        start_components(config, inputs, vips, &nodes, &mut tasks).await
+    };
     // Providers may never respond, so a signal must be able to interrupt startup.
     let mut daemon = tokio::select! {
-        started = async {
-            let (config, reported) = wait_for_providers(config, &loader, vips.subscribe(), &nodes, &mut tasks).await;
-            let inputs = ReloadInputs { loader, reported, reload_signal };
-            start_components(config, inputs, vips, &nodes, &mut tasks).await
-        } => started?,
+        started = startup => started?,
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_before_start", "shutting down before startup completed");
             systemd::stopping();
@@ -150,7 +152,8 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
 }
 
 /// Waits for providers to complete the initial configuration, and returns it with a channel of their updates. Meanwhile
-/// the control socket reports what is missing.
+/// the control socket reports what is missing. Providers supply settings at run time, such as Node annotations and the
+/// addresses of VIP host names.
 async fn wait_for_providers(
     config: Config,
     loader: &ConfigLoader,
@@ -159,7 +162,8 @@ async fn wait_for_providers(
     tasks: &mut Tasks,
 ) -> (Config, publish::Receiver<Reported>) {
     let (providers, mut reported) = provider::watch(&config, vips, nodes);
-    if !config.is_learned() {
+    let needs_providers = config.is_learned();
+    if !needs_providers {
         return (config, reported);
     }
     tasks.spawn("configuration providers", providers);

@@ -86,6 +86,7 @@ pub(crate) struct Reloader {
     loader: Arc<ConfigLoader>,
     /// `None` without a configuration file, and while a blocking task reads it.
     file: Option<WatchedFile>,
+    /// The data of the configuration providers, such as Node annotations and DNS, and their errors.
     reported: publish::Receiver<Reported>,
     reload_signal: SignalStream,
     /// The configuration that is in effect.
@@ -158,6 +159,7 @@ impl Reloader {
                     }
                     Trigger::Provider
                 }
+                // No reload: a removed VIP may have been unbound, and is then a valid source address again.
                 Ok(()) = self.targets.announcer.changed(), if !self.removed_vips.is_empty() => {
                     self.release_removed_vips().await;
                     continue;
@@ -202,29 +204,31 @@ impl Reloader {
 
     /// Loads the configuration on a blocking thread, and applies or rejects it.
     async fn load_and_apply(&mut self, cause: Trigger) {
-        let reported = self.reported.get_and_update();
-        let learned = reported.learned.clone();
+        let provider_data = self.reported.get_and_update();
+        let runtime_inputs = provider_data.learned.clone();
         let loader = self.loader.clone();
         let mut file = self.file.take();
         let task = tokio::task::spawn_blocking(move || {
-            // Record the content first, so that a concurrent write is detected as a change.
+            // SIGHUP does not wait for the poll, which must not reload the same content again. Record the content
+            // before loading it, so that a concurrent write is detected as a change.
             if cause == Trigger::Sighup
                 && let Some(file) = &mut file
             {
                 file.mark_loaded();
             }
-            (file, loader.load(&learned))
+            (file, loader.load(&runtime_inputs))
         });
         let Ok((file, result)) = task.await else {
             return self.reject(cause, vec!["the configuration reader failed; please report this bug".to_owned()]);
         };
         self.file = file;
 
-        let provider_errors = reported.errors();
+        let provider_errors = provider_data.errors();
         match result {
-            Ok(checked) if checked.config.is_complete(&reported.learned) => {
+            Ok(checked) if checked.config.is_complete(&provider_data.learned) => {
                 self.apply(cause, checked, provider_errors).await
             }
+            // Data is missing, and none of the running providers will supply it.
             Ok(checked) if !checked.config.has_same_providers(&self.running) => {
                 self.reject(cause, vec![PROVIDERS_CHANGED.to_owned()])
             }

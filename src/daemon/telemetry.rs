@@ -36,18 +36,24 @@ pub fn init(config: LogConfig) {
         LogFormat::Text => fmt::layer().with_writer(writer).with_ansi(false).boxed(),
         LogFormat::Json => fmt::layer().json().flatten_event(true).with_writer(writer).boxed(),
     };
-    let (filter, level) = reload::Layer::new(filter_for(config.level));
-    if registry().with(layer.with_filter(filter)).try_init().is_ok() {
-        let _ = FILTER_HANDLE.set(level);
+    let (filter, handle) = reload::Layer::new(filter_for(config.level));
+    let subscriber = registry().with(layer.with_filter(filter));
+    let result = subscriber.try_init();
+    if result.is_ok() {
+        let _ = FILTER_HANDLE.set(handle);
     }
 }
 
 /// Moves the writing of logs to a thread of its own. From then on, [`flush`] must be called before the process exits.
 pub(crate) fn write_in_background() -> io::Result<()> {
-    if FILTER_HANDLE.get().is_none() || QUEUE.get().is_some() {
+    // If another subscriber was installed before `init`, nothing would write to the queue.
+    let has_own_subscriber = FILTER_HANDLE.get().is_some();
+    let is_started = QUEUE.get().is_some();
+    if !has_own_subscriber || is_started {
         return Ok(());
     }
-    let _ = QUEUE.set(Queue::start(QUEUE_BYTES, io::stderr(), log_dropped_lines)?);
+    let queue = Queue::start(QUEUE_BYTES, io::stderr(), log_dropped_lines)?;
+    let _ = QUEUE.set(queue);
     // The default hook writes to stderr directly: it would lose the queued lines, or hang instead of aborting.
     std::panic::set_hook(Box::new(log_panic));
     Ok(())
@@ -146,21 +152,39 @@ fn filter_for(level: LogLevel) -> Targets {
 
 #[cfg(test)]
 mod tests {
-    use tracing_subscriber::filter::LevelFilter as Level;
+    use tracing::Level;
 
     use super::*;
 
+    /// The levels at which `target` logs if `configured` is the log level.
+    fn enabled_levels(target: &str, configured: LogLevel) -> Vec<Level> {
+        let filter = filter_for(configured);
+        let levels = [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+        levels.into_iter().filter(|level| filter.would_enable(target, level)).collect()
+    }
+
+    #[test]
+    fn vipcast_logs_from_the_configured_level() {
+        let target = "vipcast::bgp::peer";
+        assert_eq!(enabled_levels(target, LogLevel::Debug), [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR]);
+        assert_eq!(enabled_levels(target, LogLevel::Info), [Level::INFO, Level::WARN, Level::ERROR]);
+        assert_eq!(enabled_levels(target, LogLevel::Warn), [Level::WARN, Level::ERROR]);
+        assert_eq!(enabled_levels(target, LogLevel::Error), [Level::ERROR]);
+    }
+
     #[test]
     fn libraries_never_log_below_warn() {
-        let all = [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
-        let enabled = |target: &str, level: LogLevel| {
-            let filter = filter_for(level);
-            all.map(|event| event.into_level().is_some_and(|event| filter.would_enable(target, &event)))
-        };
-        let levels = [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
-        let from = |first: usize| [0, 1, 2, 3].map(|n| n >= first);
-        assert_eq!(levels.map(|level| enabled("vipcast::bgp::peer", level)), [from(0), from(1), from(2), from(3)]);
-        assert_eq!(levels.map(|level| enabled("hyper_util::client", level)), [from(2), from(2), from(2), from(3)]);
-        assert_eq!(levels.map(|level| enabled("kube_client::client", level)), [from(4); 4]);
+        let target = "hyper_util::client";
+        for configured in [LogLevel::Debug, LogLevel::Info, LogLevel::Warn] {
+            assert_eq!(enabled_levels(target, configured), [Level::WARN, Level::ERROR]);
+        }
+        assert_eq!(enabled_levels(target, LogLevel::Error), [Level::ERROR]);
+    }
+
+    #[test]
+    fn the_kubernetes_client_never_logs() {
+        for configured in [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error] {
+            assert_eq!(enabled_levels("kube_client::client", configured), Vec::<Level>::new());
+        }
     }
 }

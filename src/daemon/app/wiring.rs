@@ -63,21 +63,22 @@ pub(super) async fn start_components(
     tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), speaker.clone()));
 
     // The inputs of ownership: the addresses of Services, this node's health and drain state, and the lease store.
-    let mut services = controller::task::start(tasks, &config, api, nodes, channels.for_controller(&facts), &interface);
+    let mut controller =
+        controller::task::start(tasks, &config, api, nodes, channels.for_controller(&facts), &interface);
     let return_path = start_return_path(tasks, &config, &channels, &interface);
-    let conditions = monitor::watch(tasks, &config, services.listed(), channels.for_health(), &interface);
+    let conditions = monitor::watch(tasks, &config, controller.listed(), channels.for_health(), &interface);
     tasks.spawn("draining", drain::run(drain_control.drains(), speaker.clone(), drained));
     let (store, member) = store::open(tasks, &config, api, &channels.vips, is_clean)?;
     cordon::watch(tasks, &config, api, nodes, drain_control.drains());
-    let labels_removed = node_labels::watch(tasks, &config, api, channels.for_labels(services.desired.clone()));
+    let labels_removed = node_labels::watch(tasks, &config, api, channels.for_labels(controller.desired.clone()));
 
     // Ownership decides which addresses this node serves.
-    let store = store.map(|store| services.with_owners(&config, store));
-    let leases = services.leases.clone();
+    let store = store.map(|store| controller.with_owners(&config, store));
+    let leases = controller.leases.clone();
     let elections =
         ElectionsHandle::start(tasks, &config, &facts, store, leases, &conditions, channels.for_elections());
-    let placement =
-        services.placement.take().map(|setup| setup.start(tasks, conditions.for_services.clone(), &elections));
+    let placement_setup = controller.placement.take();
+    let placement = placement_setup.map(|setup| setup.start(tasks, conditions.for_services.clone(), &elections));
 
     // Hooks, load balancers and the status only observe the components above.
     let hooks = hooks::start(tasks, &config, facts.subscribe(), announcer.clone());
@@ -89,7 +90,7 @@ pub(super) async fn start_components(
         drains: drain_control.drains().subscribe(),
         reload: targets.status.subscribe(),
     };
-    let sources = channels.for_status(services, &elections, conditions, others);
+    let sources = channels.for_status(controller, &elections, conditions, others);
     serve_status(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
 
     let graceful_restart = GracefulRestart::of(&config);
@@ -143,7 +144,7 @@ fn serve_status(
     let (log_tx, log) = history::channel();
     tasks.spawn("event history", history::record_events(sources.clone(), log_tx, recorder));
 
-    let source = Arc::new(RunningNode {
+    let node = Arc::new(RunningNode {
         started: now(),
         sources,
         log,
@@ -152,6 +153,6 @@ fn serve_status(
         netlink_failures,
         config: config.clone(),
     });
-    let endpoints = serve_endpoints(config, source);
+    let endpoints = serve_endpoints(config, node);
     tasks.spawn("status endpoints", endpoints);
 }

@@ -16,8 +16,8 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Resolves the configured backends and tracks DNS changes.
 pub(super) fn static_backends(servers: Vec<String>) -> publish::Receiver<Vec<String>> {
-    let parsed = servers.iter().filter_map(|server| split_host_port(server));
-    let hosts = parsed.map(|(host, _)| host.to_owned()).collect();
+    let hosts_and_ports = servers.iter().filter_map(|server| split_host_port(server));
+    let hosts = hosts_and_ports.map(|(host, _)| host.to_owned()).collect();
 
     let directory = Directory::default();
     let (backends, backends_rx) = publish::channel(servers.clone());
@@ -32,7 +32,7 @@ pub(super) fn static_backends(servers: Vec<String>) -> publish::Receiver<Vec<Str
     backends_rx
 }
 
-/// The addresses of a `HOST:PORT` backend.
+/// The addresses of a `HOST:PORT` backend, according to the DNS answers in `directory`.
 fn resolve(directory: &Directory, server: &str) -> Vec<String> {
     let (host, port) = split_host_port(server).unwrap_or_default();
     let mut addresses: BTreeSet<IpAddr> = directory.of(host).into_iter().collect();
@@ -47,7 +47,8 @@ fn resolve(directory: &Directory, server: &str) -> Vec<String> {
     addresses.into_iter().map(|address| SocketAddr::new(address, port).to_string()).collect()
 }
 
-/// Tracks the addresses of the cluster's API servers.
+/// Tracks the addresses of the cluster's API servers. A list that has not changed for [`DISCOVERY_INTERVAL`] is
+/// refreshed.
 pub(super) fn watch_api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
     let (servers, servers_rx) = publish::channel(api.servers());
     tokio::spawn(async move {

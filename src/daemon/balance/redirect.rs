@@ -30,21 +30,22 @@ pub(super) async fn sync_redirects(
     mut vips: Vips,
     mut announcer: publish::Receiver<AnnouncerState>,
 ) {
+    // The nftables table, which the first change creates.
     let mut firewall = None;
     let mut bound_vips = BoundVips::default();
     // The VIPs that the installed rules cover.
-    let mut redirected = Set::new();
+    let mut redirected_vips = Set::new();
     let mut log_throttle = LogThrottle::default();
     loop {
         let bound = bound_vips.update(vips.get_and_update(), &announcer.get_and_update().bound);
         let mut needs_retry = false;
-        if bound != redirected {
+        if bound != redirected_vips {
             let addresses: BTreeSet<IpAddr> = bound.iter().copied().collect();
             let (table, result) =
                 Firewall::change(firewall, move |table| table.redirect(&addresses, port, internal_port)).await;
             firewall = table;
             match result {
-                Ok(()) => redirected = bound,
+                Ok(()) => redirected_vips = bound,
                 Err(error) => {
                     needs_retry = true;
                     log_redirect_failure(&mut log_throttle, &error);
@@ -126,12 +127,12 @@ mod tests {
     fn only_bound_vips_of_the_control_plane_are_redirected() {
         let [first, second, service] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
         let configured = Arc::new(vec![first, second]);
-        let mut own = BoundVips::default();
+        let mut tracker = BoundVips::default();
         let mut bound = Set::from([Vip::new(first), Vip::new(service)]);
-        assert_eq!(own.update(configured.clone(), &bound), [first].into());
+        assert_eq!(tracker.update(configured.clone(), &bound), [first].into());
         bound.insert(Vip::new(second));
         bound.remove(&Vip::new(first));
-        assert_eq!(own.update(configured, &bound), [second].into());
-        assert_eq!(own.update(Arc::new(vec![first, service]), &bound), [service].into());
+        assert_eq!(tracker.update(configured, &bound), [second].into());
+        assert_eq!(tracker.update(Arc::new(vec![first, service]), &bound), [service].into());
     }
 }

@@ -29,6 +29,8 @@ const EVENTS_PER_POLL: usize = 64;
 const POLLS_PER_YIELD: usize = 4;
 /// Set in the epoll token of a backend's socket. The other bits are the key of its pair.
 const SERVER_BIT: u64 = 1;
+/// The distance between the keys of consecutive pairs, which leaves [`SERVER_BIT`] clear.
+const KEY_STEP: u64 = 2;
 /// How often to check for stalled connections.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// A connection to an unresponsive backend is reset after this long without data from it.
@@ -200,6 +202,7 @@ impl Pair {
         if flags.contains(EventFlags::IN) {
             this.relay_to(other, role, buffers)?;
         } else if flags.contains(EventFlags::ERR) {
+            // A client whose connection has failed cannot receive the rest of the response.
             if role == Role::Client {
                 return Err(ErrorKind::ConnectionReset.into());
             }
@@ -235,8 +238,8 @@ impl Pair {
 
     /// Whether the client is waiting for an unresponsive backend, or is not reading the response of a closed one.
     fn is_stalled(&self) -> bool {
-        let is_waiting = self.server.pending.is_none() && self.server.mode != ReadMode::Eof;
-        if is_waiting && !self.backend.is_responsive() && now() >= self.last_response + STALL_TIMEOUT {
+        let awaits_response = self.server.pending.is_none() && self.server.mode != ReadMode::Eof;
+        if awaits_response && !self.backend.is_responsive() && now() >= self.last_response + STALL_TIMEOUT {
             return true;
         }
         self.server.write_failed && now() >= self.last_response + DRAIN_TIMEOUT
@@ -267,7 +270,7 @@ impl Pairs {
 
     fn add(&mut self, mut pair: Pair, epoll: &OwnedFd) {
         let key = self.next_key;
-        self.next_key += 2;
+        self.next_key += KEY_STEP;
         match pair.update_interest(key, epoll) {
             Ok(()) => {
                 self.by_key.insert(key, pair);
@@ -296,7 +299,8 @@ impl Pairs {
         for event in self.events.drain(..) {
             let token = event.data.u64();
             let key = token & !SERVER_BIT;
-            let role = if token == key { Role::Client } else { Role::Server };
+            let role = if token & SERVER_BIT == 0 { Role::Client } else { Role::Server };
+            // An earlier event of this batch may have removed the pair.
             let Some(pair) = self.by_key.get_mut(&key) else { continue };
 
             let result = pair.handle_event(role, event.flags, &mut self.buffers);

@@ -15,6 +15,9 @@ use crate::integrations::kube::Vips;
 use crate::integrations::kube::context::Kubernetes;
 use crate::settings::{BalancerConfig, Config};
 
+/// Makes the kernel pick a free port.
+const EPHEMERAL_PORT: u16 = 0;
+
 /// A running load balancer, for status and metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct Balancer {
@@ -86,7 +89,7 @@ async fn listen_and_serve(
     errors: publish::Sender<Option<String>>,
 ) -> io::Result<()> {
     let is_redirected = vips.is_some();
-    let address = wildcard(if is_redirected { 0 } else { port });
+    let address = wildcard(if is_redirected { EPHEMERAL_PORT } else { port });
     // The status shows the error of the last attempt.
     let bind = move |address: SocketAddr| {
         let result = balance::listen(address);
@@ -104,5 +107,6 @@ async fn listen_and_serve(
         let _table = filter_by_original_port(port, internal_port).await;
         sync_redirects(port, internal_port, vips, announcer).await;
     }
+    // The relay threads do the work from here on. Returning would count as a task failure.
     std::future::pending().await
 }

@@ -44,7 +44,7 @@ pub enum Error {
     /// Any other I/O error.
     #[error("request to {} failed: {}", .0.display(), .1)]
     Io(PathBuf, io::Error),
-    /// The response is invalid.
+    /// The response is invalid, for the given reason.
     #[error(
         "invalid response from {}: {}; check that the daemon is version {}, like this client",
         .0.display(),
@@ -55,7 +55,7 @@ pub enum Error {
     /// The daemon rejected the request.
     #[error("failed to {0}")]
     Refused(String),
-    /// The drain timed out.
+    /// The drain timed out. Holds the timeout, and what the drain was still waiting for.
     #[error("drain timed out after {} s: {}; the drain continues, see vipcast status", .0.as_secs(), .1)]
     NotDrained(Duration, String),
 }
@@ -63,16 +63,24 @@ pub enum Error {
 /// Sends a request and reads the response.
 pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> {
     let response = exchange(path, request).map_err(|error| classify_io_error(path, error))?;
-    let invalid = |reason: String| Error::Answer(path.to_owned(), reason);
-    match serde_json::from_slice(&response) {
-        Ok(Response::Status(status)) if status.version == VERSION => Ok(*status),
-        Ok(Response::Status(status)) => {
-            Err(invalid(format!("protocol version {}, expected {VERSION}", status.version)))
-        }
-        Ok(Response::Error(reason)) => Err(Error::Refused(reason)),
-        Err(_) if response.is_empty() => Err(invalid("empty response".to_owned())),
-        Err(error) => Err(invalid(error.to_string())),
+    if response.is_empty() {
+        return Err(invalid_response(path, "empty response".to_owned()));
     }
+
+    let response: Response =
+        serde_json::from_slice(&response).map_err(|error| invalid_response(path, error.to_string()))?;
+    let status = match response {
+        Response::Status(status) => *status,
+        Response::Error(reason) => return Err(Error::Refused(reason)),
+    };
+    if status.version != VERSION {
+        return Err(invalid_response(path, format!("protocol version {}, expected {VERSION}", status.version)));
+    }
+    Ok(status)
+}
+
+fn invalid_response(path: &Path, reason: String) -> Error {
+    Error::Answer(path.to_owned(), reason)
 }
 
 /// Requests a drain and waits until nothing is announced or bound. A zero `timeout` skips the wait.
@@ -105,6 +113,7 @@ fn drain_blocker(status: &NodeStatus) -> String {
     }
     match status.vips.iter().find(|vip| vip.bound) {
         Some(vip) => format!("{} is still bound", vip.address),
+        // Nothing is announced or bound, so the drain would be complete if it were still in effect.
         None => "the drain was cancelled".to_owned(),
     }
 }

@@ -36,17 +36,18 @@ pub(crate) fn serve_endpoints<N: Controllable>(
     let path = config.control_socket.clone();
     let pages = Arc::new(PageCache::new(node.clone()));
     async move {
-        let pages = async {
+        let http_server = async {
             if let Some(address) = address {
                 web::serve(address, "--prometheusHTTPServer", pages).await;
             }
         };
-        let socket = async {
+        let control_server = async {
             if let Some(path) = path {
                 ControlServer::new(path, node.clone()).run().await;
             }
         };
-        tokio::join!(pages, socket, print_on_sigusr1(node.clone()));
+        tokio::join!(http_server, control_server, print_on_sigusr1(node.clone()));
+        // Reached only if both servers are disabled and the signal handler could not be installed.
         std::future::pending().await
     }
 }
@@ -103,7 +104,10 @@ impl<N: Controllable> PageCache<N> {
 
 impl<N: Controllable> Pages for PageCache<N> {
     fn page(&self, path: &str) -> Option<Page> {
-        let Some((path, render)) = PAGES.iter().find(|(known, _)| *known == path) else { return Alive.page(path) };
+        let Some((path, render)) = PAGES.iter().find(|(page_path, _)| *page_path == path) else {
+            // The liveness endpoints do not depend on the status.
+            return Alive.page(path);
+        };
         // Rendering thousands of addresses is slow and must not stall other tasks.
         Some(tokio::task::block_in_place(|| self.cached_or_render(path, *render)))
     }
@@ -122,7 +126,7 @@ fn render_json(node: &dyn Controllable) -> Page {
     Page::new("application/json", escape_json(&document))
 }
 
-/// As `vipcast status --ready`.
+/// Responds with 200 or 503, by the same rule as `vipcast status --ready`.
 fn render_readiness(node: &dyn Controllable) -> Page {
     match node.unready_reason() {
         None => Page::new(TEXT, "OK\n"),

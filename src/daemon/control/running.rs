@@ -54,8 +54,10 @@ impl Controllable for RunningNode {
 
     /// The kubelet probes every few seconds, so this visits no VIP or Service.
     fn unready_reason(&self) -> Option<String> {
-        let health = self.report(&self.sources.snapshot(), moment(), |report| report.health());
-        NodeStatus { node: self.config.node_name.clone(), health, ..NodeStatus::default() }.unready_reason()
+        let snapshot = self.sources.snapshot();
+        let health = self.report(&snapshot, moment(), |report| report.health());
+        let status = NodeStatus { node: self.config.node_name.clone(), health, ..NodeStatus::default() };
+        status.unready_reason()
     }
 
     fn drain(&self, persistent: bool) -> Result<(), CommandError> {
@@ -84,13 +86,14 @@ impl RunningNode {
         })
     }
 
+    /// How the leases of this node fail over. `None` without an election.
     fn failover(&self, snapshot: &Snapshot) -> Option<Failover> {
         if !snapshot.elections.is_enabled {
             return None;
         }
         let evidence = self.sources.evidence.get();
-        let heartbeats = self.config.heartbeat_interval.is_some();
-        Some(Failover::new(&snapshot.failover, &evidence, heartbeats))
+        let has_heartbeats = self.config.heartbeat_interval.is_some();
+        Some(Failover::new(&snapshot.failover, &evidence, has_heartbeats))
     }
 
     /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.

@@ -113,8 +113,11 @@ impl ProcessGroup {
     /// Also returns the combined standard output and error.
     fn spawn(mut command: Command) -> io::Result<(Self, PipeReader)> {
         let (reader, writer) = io::pipe()?;
+        // Non-blocking, because the runtime polls the pipe.
         rustix::io::ioctl_fionbio(&reader, true)?;
-        command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
+        command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
+        // Group 0 starts a new group, whose ID is the PID of the command.
+        command.process_group(0);
         Ok((Self(command.spawn()?), reader))
     }
 
@@ -143,9 +146,14 @@ mod tests {
     use crate::daemon::hooks::Event;
     use crate::daemon::hooks::schedule::tests::call;
 
+    /// The last byte of the VIP, 192.0.2.1.
+    const VIP: u8 = 1;
+    const TERM: u64 = 7;
+
+    /// Runs `script` as a gain hook, with `argument` as `$1`. A shell would expand the node's name.
     async fn shell(script: &str, argument: &str) -> Result<(), Failure> {
         let args = serde_json::json!(["/bin/sh", "-c", script, "hook", argument]).to_string();
-        run(&Program::parse(&args).unwrap(), &call(Event::Gain, 1, 7), "n $1").await
+        run(&Program::parse(&args).unwrap(), &call(Event::Gain, VIP, TERM), "n $1").await
     }
 
     #[tokio::test]
@@ -154,6 +162,7 @@ mod tests {
             shell("printenv VIPCAST_\"VIP\" VIPCAST_\"TERM\"; echo \"$1\" >&2; exit 3", "{{node}}; {{event}}");
         let expected = Failure { reason: "exit status: 3".to_owned(), output: "192.0.2.1\n7\nn $1; gain".to_owned() };
         assert_eq!(failure.await, Err(expected));
+        // More output than a pipe holds must not block the command.
         assert_eq!(shell("head -c 300000 /dev/zero", "").await, Ok(()));
     }
 
@@ -163,10 +172,16 @@ mod tests {
         assert_eq!(failure.output, "bad --token=***");
     }
 
+    /// Whether the process exists and is not a zombie.
+    fn is_running(pid: &str) -> bool {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+        stat.is_ok_and(|stat| !stat.contains(") Z"))
+    }
+
     #[tokio::test]
     async fn cancelling_kills_the_command_and_its_children() {
         let file = std::env::temp_dir().join(format!("vipcast-hook-{}", std::process::id()));
-        let pids = async {
+        let read_pids = async {
             loop {
                 match std::fs::read_to_string(&file) {
                     Ok(text) if text.ends_with('\n') => break text,
@@ -176,12 +191,11 @@ mod tests {
         };
         let pids = tokio::select! {
             result = shell("sleep 600 & echo $$ $! >$1; wait", file.to_str().unwrap()) => panic!("{result:?}"),
-            pids = pids => pids,
+            pids = read_pids => pids,
         };
         std::fs::remove_file(&file).unwrap();
         let (leader, child) = pids.trim().split_once(' ').unwrap();
-        // The child is reaped by init, if at all.
-        let is_running = |pid| std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|it| !it.contains(") Z"));
+        // vipcast reaps the leader. The child is reaped by init, if at all, so it may remain a zombie.
         let gone = async {
             while Path::new(&format!("/proc/{leader}")).exists() || is_running(child) {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -201,7 +215,7 @@ mod tests {
             (script.to_str().unwrap(), "so use a static binary or your own image"),
         ];
         for (path, remedy) in cases {
-            let failure = run(&Program::parse(path).unwrap(), &call(Event::Gain, 1, 7), "n1").await.unwrap_err();
+            let failure = run(&Program::parse(path).unwrap(), &call(Event::Gain, VIP, TERM), "n1").await.unwrap_err();
             assert!(failure.reason.contains(path) && failure.reason.ends_with(remedy), "{failure:?}");
         }
         std::fs::remove_file(&script).unwrap();

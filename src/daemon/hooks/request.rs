@@ -15,7 +15,9 @@ use crate::base::files;
 use crate::integrations::http::{Client, percent_decode};
 use crate::settings::hooks::{Hooks, HttpCall};
 
+/// The size limit of `--hookHeadersFile`.
 const MAX_HEADERS_BYTES: u64 = 64 << 10;
+/// Some editors start a UTF-8 file with this character.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// What is percent-encoded in a placeholder's value. Addresses stay as they are.
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b':').remove(b'-').remove(b'_');
@@ -186,31 +188,46 @@ mod tests {
     use crate::daemon::hooks::schedule::tests::{call, hooks};
     use crate::settings::hooks::{Template, Url};
 
+    /// The last byte of the VIP, 192.0.2.1.
+    const VIP: u8 = 1;
+    const TERM: u64 = 7;
+
     fn http(method: &'static str, url: &str, body: Option<&str>) -> HttpCall {
         HttpCall { method, url: Url::parse(url).unwrap(), body: body.map(|text| Template::parse(text).unwrap()) }
     }
 
+    /// The request of a loss hook as text, with the headers in `lines`. The node's name needs escaping.
+    fn request_text(http: &HttpCall, lines: &str) -> String {
+        let headers = parse_headers(lines).unwrap();
+        let request = build_request(http, headers, &call(Event::Loss, VIP, TERM), "n/\"1").unwrap();
+
+        let mut text = vec![format!("{} {}", request.method(), request.uri())];
+        for (name, value) in request.headers() {
+            text.push(format!("{name}: {}", value.to_str().unwrap()));
+        }
+        text.push(String::from_utf8_lossy(request.body()).into_owned());
+        text.join("\n")
+    }
+
     #[test]
     fn values_are_escaped_for_the_url_and_for_json() {
-        let build = |http: HttpCall, lines: &str| {
-            let request =
-                build_request(&http, parse_headers(lines).unwrap(), &call(Event::Loss, 1, 7), "n/\"1").unwrap();
-            let headers = request.headers().iter().map(|(name, it)| format!("{name}: {}\n", it.to_str().unwrap()));
-            let body = String::from_utf8_lossy(request.body());
-            format!("{} {}\n{}{body}", request.method(), request.uri(), headers.collect::<String>())
-        };
         assert_eq!(
-            build(http("DELETE", "https://me:p%40ss@c/{{vip}}?n={{node}}", None), "A: b"),
+            request_text(&http("DELETE", "https://me:p%40ss@c/{{vip}}?n={{node}}", None), "A: b"),
             "DELETE /192.0.2.1?n=n%2F%221\na: b\nauthorization: Basic bWU6cEBzcw==\n"
         );
         assert_eq!(
-            build(http("PUT", "https://c", Some(r#"{"n":"{{node}}"}"#)), "Content-Type: text/plain"),
+            request_text(&http("PUT", "https://c", Some(r#"{"n":"{{node}}"}"#)), "Content-Type: text/plain"),
             "PUT /\ncontent-type: text/plain\n{\"n\":\"n/\\\"1\"}"
         );
-        let default =
-            build_request(&http("POST", "https://c", None), HeaderMap::new(), &call(Event::Gain, 1, 7), "n1").unwrap();
-        let expected = json!({"event": "gain", "vip": "192.0.2.1", "node": "n1", "term": 7, "services": []});
-        assert_eq!(serde_json::from_slice::<Value>(default.body()).unwrap(), expected);
+    }
+
+    #[test]
+    fn the_default_body_describes_the_event() {
+        let request =
+            build_request(&http("POST", "https://c", None), HeaderMap::new(), &call(Event::Gain, VIP, TERM), "n1")
+                .unwrap();
+        let expected = json!({"event": "gain", "vip": "192.0.2.1", "node": "n1", "term": TERM, "services": []});
+        assert_eq!(serde_json::from_slice::<Value>(request.body()).unwrap(), expected);
     }
 
     #[test]
@@ -235,8 +252,9 @@ mod tests {
                 stream.write_all(response.as_bytes()).await.unwrap();
             };
             let hooks = hooks();
-            let call = call(Event::Gain, 1, 7);
-            tokio::join!(send(&hooks, &http, &call, "n1"), serve).0
+            let call = call(Event::Gain, VIP, TERM);
+            let (result, ()) = tokio::join!(send(&hooks, &http, &call, "n1"), serve);
+            result
         };
         assert_eq!(attempt("201 Created").await, Ok(()));
         let moved = "HTTP 302 Found; use the URL that it redirects to".to_owned();

@@ -84,17 +84,26 @@ mod tests {
         symlink("..data/vipcast.yaml", dir.join("vipcast.yaml")).unwrap();
         let mut file = WatchedFile::new(dir.join("vipcast.yaml"));
         assert_eq!([file.poll_change(), file.poll_change()], [false, false]);
+
+        // New content is reported once, at the second read.
         mount("..2", "b");
         assert_eq!([file.poll_change(), file.poll_change(), file.poll_change()], [false, true, false]);
+
+        // A new file with the same content is no change.
         mount("..3", "b");
         assert_eq!([file.poll_change(), file.poll_change()], [false, false]);
-        // Written in two steps.
+
+        // Content that is seen only once, as in the middle of a write, is ignored.
         mount("..4", "");
         assert!(!file.poll_change());
         mount("..5", "b");
         assert_eq!([file.poll_change(), file.poll_change()], [false, false]);
+
+        // A missing file is a change, so that the reload reports it.
         fs::remove_file(dir.join("..data")).unwrap();
         assert_eq!([file.poll_change(), file.poll_change(), file.poll_change()], [false, true, false]);
+
+        // Content that SIGHUP has loaded is not reported again.
         mount("..6", "c");
         file.mark_loaded();
         assert_eq!([file.poll_change(), file.poll_change()], [false, false]);

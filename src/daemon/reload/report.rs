@@ -14,7 +14,8 @@ impl Reloader {
     /// Reports new errors and keeps the running configuration.
     pub(super) fn reject(&self, cause: Trigger, errors: Vec<String>) {
         let mut status = self.status();
-        if status.rejected.as_ref().is_some_and(|rejected| rejected.errors == errors) {
+        let is_repeated = status.rejected.as_ref().is_some_and(|rejection| rejection.errors == errors);
+        if is_repeated {
             // Retries stay quiet, but an operator who sends SIGHUP expects a response.
             if cause == Trigger::Sighup {
                 tracing::error!(
@@ -35,12 +36,12 @@ impl Reloader {
             "reload failed; keeping the previous configuration"
         );
 
-        let first = errors.first().cloned().unwrap_or_default();
+        let first_error = errors.first().cloned().unwrap_or_default();
         let more = match errors.len() {
             0 | 1 => String::new(),
             count => format!(" (and {} more)", count - 1),
         };
-        status.record_event(format!("reload failed: {first}{more}"));
+        status.record_event(format!("reload failed: {first_error}{more}"));
         status.rejected = Some(Rejection { since: now(), errors });
         self.targets.status.set(status);
     }
@@ -72,6 +73,7 @@ impl Reloader {
         } else if cause == Trigger::Sighup && needs_restart.is_empty() {
             tracing::info!(%cause, event = "reload_unchanged", "configuration reloaded without changes");
         }
+        // Every later reload finds the same options again, so only a different list is reported.
         if !needs_restart.is_empty() && needs_restart != status.needs_restart {
             let text = format!("a restart is needed for {}", needs_restart.join(", "));
             tracing::warn!(%cause, event = "reload_needs_restart", "configuration partly applied; {text}");
@@ -85,6 +87,7 @@ impl Reloader {
         self.targets.status.set(status);
     }
 
+    /// Logs the warnings that the previous configuration did not have.
     pub(super) fn log_new_warnings(&mut self, cause: Trigger, warnings: Vec<Finding>) {
         // The initial warnings were logged at startup.
         if cause != Trigger::Start {

@@ -73,7 +73,7 @@ enum Incomplete {
 fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incomplete> {
     let mut errors = reported.errors();
     match loader.load(&reported.learned) {
-        // A host name may resolve to no usable VIP.
+        // The VIPs are given as host names, and none has resolved to a usable address yet.
         Ok(Checked { config, .. }) if config.names.is_some() && config.vips.is_empty() => {}
         Ok(checked) if checked.config.is_complete(&reported.learned) => return Ok(checked),
         // The configuration is valid so far, but some provider has not supplied its data.
@@ -141,26 +141,29 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_configuration_comes_from_one_read() {
         let loader = readable_once("200");
-        let config =
-            wait_for_config(&loader, &mut publish::channel(Reported::default()).1, &publish::Sender::default()).await;
+        let (_, mut reported) = publish::channel(Reported::default());
+        let config = wait_for_config(&loader, &mut reported, &publish::Sender::default()).await;
         assert_eq!(config.priority.value, 200);
     }
 
     #[test]
     fn a_reload_reads_once_and_a_changed_priority_needs_a_restart() {
         let load = |priority| readable_once(priority).load(&RuntimeInputs::default()).unwrap().config;
-        let (_, changed) = load("100").apply_reload(load("200"));
-        assert!(matches!(&changed[..], [subject] if subject.contains("--nodePriority")), "{changed:?}");
+        let (_, needs_restart) = load("100").apply_reload(load("200"));
+        assert!(matches!(&needs_restart[..], [subject] if subject.contains("--nodePriority")), "{needs_restart:?}");
     }
 
     #[test]
     fn repeated_messages_are_throttled_more_than_new_ones() {
-        let mut line = WaitLogThrottle::default();
-        let mut should_log = |seconds, text| line.should_log(Instant::from_boot(Duration::from_secs(seconds)), text);
+        let mut throttle = WaitLogThrottle::default();
+        let mut should_log =
+            |seconds, text| throttle.should_log(Instant::from_boot(Duration::from_secs(seconds)), text);
         assert!(should_log(100, "a"));
         assert!(!should_log(101, "a"));
+        // A different text waits for `MIN_LOG_INTERVAL`.
         assert!(!should_log(104, "b"));
         assert!(should_log(105, "b"));
+        // The same text waits for `LOG_INTERVAL`.
         assert!(!should_log(164, "b"));
         assert!(should_log(165, "b"));
     }

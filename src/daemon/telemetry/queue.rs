@@ -126,13 +126,15 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(30);
+    const CAPACITY: usize = 4096;
 
     #[test]
     fn a_full_pipe_drops_whole_lines_and_reports_them() {
         const LINES: u64 = 50_000;
         let (reader, writer) = io::pipe().unwrap();
         let (report, reports) = sync_channel(LINES as usize);
-        let queue = Queue::start(4096, writer, move |count| report.send(count).unwrap()).unwrap();
+        let queue = Queue::start(CAPACITY, writer, move |count| report.send(count).unwrap()).unwrap();
+        // Nothing reads yet, and lines of 100 bytes soon fill both the pipe and the queue.
         for number in 0..LINES {
             queue.push(&format!("{number:099}"));
         }
@@ -150,8 +152,9 @@ mod tests {
     #[test]
     fn lines_for_a_closed_pipe_are_counted_but_not_reported() {
         let (report, reports) = sync_channel(1);
+        // An output without capacity fails every write.
         let closed = io::Cursor::new([0; 0]);
-        let queue = Queue::start(4096, closed, move |count| report.send(count).unwrap()).unwrap();
+        let queue = Queue::start(CAPACITY, closed, move |count| report.send(count).unwrap()).unwrap();
         queue.push("one");
         queue.push("two");
         queue.flush(TIMEOUT);
