@@ -4,9 +4,13 @@ mod bgp;
 mod eip;
 mod faults;
 
+use anyhow::Result;
+
 use super::{Run, Scenario};
-use crate::parts::metal::{Metal, PROJECT, TOKEN};
+use crate::lab::VIP;
+use crate::parts::metal::{Metal, PROJECT, TOKEN, state};
 use crate::parts::vipcast::VipcastSpec;
+use crate::site::Site;
 
 /// Scenarios against the mock Equinix Metal API.
 pub(super) const METAL: &[Scenario] = &[
@@ -33,16 +37,22 @@ pub(super) const METAL: &[Scenario] = &[
     },
 ];
 
-/// A token that the API does not know.
-const WRONG_TOKEN: &str = "battery-staple-token";
-
-/// The prefix length of the IP reservation that contains the VIP.
-const RESERVATION_LENGTH: u8 = 32;
+/// Starts the mock API for a project with only the nodes as devices. It has reserved the VIP, and these other blocks,
+/// each a network with its prefix length.
+fn start_api_with_elastic_ip(site: &mut Site, other_blocks: &[(&str, u8)]) -> Result<Metal> {
+    let vip = VIP.to_string();
+    let mut blocks = vec![(vip.as_str(), 32)];
+    blocks.extend_from_slice(other_blocks);
+    let other_devices = 0;
+    Metal::start(site, &state(other_devices, &blocks))
+}
 
 /// Replaces the BGP flags of `spec` with those for discovery through the Metal API.
 fn with_metal_api(spec: VipcastSpec, metal: &Metal) -> VipcastSpec {
-    let spec = ["localAS", "bgpRouterID"].into_iter().fold(spec.without_peers(), VipcastSpec::without);
-    spec.switch("metal")
+    spec.without_peers()
+        .without("localAS")
+        .without("bgpRouterID")
+        .switch("metal")
         .flag("metalAPI", metal.url())
         .flag("metalCA", metal.ca.display())
         .flag("metalProjectID", PROJECT)

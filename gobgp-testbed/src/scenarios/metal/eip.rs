@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{RESERVATION_LENGTH, with_metal_api};
+use super::{start_api_with_elastic_ip, with_metal_api};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{VIP, node_address};
-use crate::parts::metal::{Effect, Fault, Metal, TOKEN, state};
+use crate::lab::node_address;
+use crate::parts::metal::{Effect, Fault, Metal, TOKEN};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{LO, VIP_ADDRESS, expect_not_logged, print_timing};
@@ -29,10 +29,8 @@ const OBSERVATION: Duration = Duration::from_secs(5);
 const NO_CONTENT: u16 = 204;
 const NOT_FOUND: u16 = 404;
 
-/// Starts the mock API with a reservation for the VIP and an unrelated one.
-fn start_api(cluster: &mut Cluster) -> Result<Metal> {
-    Metal::start(&mut cluster.site, &state(0, &[(&VIP.to_string(), RESERVATION_LENGTH), ("147.75.2.0", 30)]))
-}
+/// A second reservation of the project, so that vipcast has to select the one that contains the VIP.
+const UNRELATED_BLOCK: (&str, u8) = ("147.75.2.0", 30);
 
 /// Starts vipcast as an old manifest would: BGP off, and ARP on although it has no effect here.
 fn start(cluster: &mut Cluster, metal: &Metal, number: u8) -> Result<Rc<Process>> {
@@ -73,7 +71,7 @@ fn deletion(id: &str, status: u16) -> String {
 
 /// The assignment moves with a handover, and the last node removes it when it exits.
 pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
-    let metal = start_api(cluster)?;
+    let metal = start_api_with_elastic_ip(&mut cluster.site, &[UNRELATED_BLOCK])?;
     let started = clock::now();
     let n1 = start(cluster, &metal, 1)?;
     wait_assigned(cluster, &metal, 1, TIMEOUT)?;
@@ -87,10 +85,10 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_holder("n1", Duration::ZERO)?;
 
     // On a graceful shutdown, the successor has the address before the former leader exits.
-    let terminated = clock::now();
+    let terminated_at = clock::now();
     n1.term()?;
     let n2_assignment = wait_assigned(cluster, &metal, 2, TIMEOUT)?;
-    print_timing("from SIGTERM to the assignment at the successor", clock::since(terminated));
+    print_timing("from SIGTERM to the assignment at the successor", clock::since(terminated_at));
     let status = n1.wait_exit(TIMEOUT)?;
     ensure!(status.success(), "vipcast ended with {status}");
     cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
@@ -99,7 +97,7 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     let n1_mutations = mutations(&metal, 1);
     ensure!(n1_mutations.len() == 1, "n1 made a change after handing over: {n1_mutations:?}");
 
-    // The last node removes its own assignment.
+    // The last node removes its own assignment, and releases the Lease, which leaves its holder empty.
     n2.terminate(TIMEOUT)?;
     let assignee = metal.holder(VIP_ADDRESS)?;
     ensure!(assignee.is_none(), "the address is still assigned to n{assignee:?}");
@@ -125,15 +123,15 @@ fn expect_bound_before_assigned(vipcast: &Process) -> Result<()> {
 
 /// Neither a late request nor a resumed process of a former leader takes the address from the current one.
 pub(super) fn stale_leaders(cluster: &mut Cluster) -> Result<()> {
-    let metal = start_api(cluster)?;
+    let metal = start_api_with_elastic_ip(&mut cluster.site, &[UNRELATED_BLOCK])?;
     let n2 = expect_late_deletion_harmless(cluster, &metal)?;
 
     // A frozen leader must not reclaim the address when it resumes after a takeover.
     n2.freeze()?;
-    let frozen = clock::now();
+    let frozen_at = clock::now();
     let n1 = start(cluster, &metal, 1)?;
     let assignment = wait_assigned(cluster, &metal, 1, TIMEOUT)?;
-    print_timing("freeze to assignment at a newly started node", clock::since(frozen));
+    print_timing("freeze to assignment at a newly started node", clock::since(frozen_at));
 
     let before_thaw = mutations(&metal, 2);
     n2.thaw()?;
@@ -143,11 +141,11 @@ pub(super) fn stale_leaders(cluster: &mut Cluster) -> Result<()> {
     ensure!(after_thaw == before_thaw, "the former leader made a change: {after_thaw:?}");
 
     // n1 still holds the lease, so it restores an assignment that was removed externally.
-    let removed = clock::now();
+    let removed_at = clock::now();
     let (status, _) = metal.request("DELETE", &format!("/ips/{assignment}"), None)?;
     ensure!(status == NO_CONTENT, "failed to delete the assignment: status {status}");
     wait_assigned(cluster, &metal, 1, RECHECK_BOUND)?;
-    print_timing("external removal to reassignment", clock::since(removed));
+    print_timing("external removal to reassignment", clock::since(removed_at));
     n1.alive()
 }
 
@@ -160,7 +158,7 @@ fn expect_late_deletion_harmless(cluster: &mut Cluster, metal: &Metal) -> Result
     let delayed_delete = Fault { from: Some(node_address(1)), ..Fault::always("DELETE", Effect::Delay(DELETE_DELAY)) };
     metal.set_faults(&[delayed_delete])?;
     n1.term()?;
-    let terminated = clock::now();
+    let terminated_at = clock::now();
     n1.wait_exit(TIMEOUT)?;
     n1.wait_log(&event("shutdown_elastic_ip_timeout"), TIMEOUT)?;
     expect_assigned(metal, 1, &n1_assignment)?;
@@ -168,7 +166,7 @@ fn expect_late_deletion_harmless(cluster: &mut Cluster, metal: &Metal) -> Result
     // n2 replaces the assignment.
     let n2 = start(cluster, metal, 2)?;
     let n2_assignment = wait_assigned(cluster, metal, 2, TIMEOUT)?;
-    print_timing("lease release to reassignment (approximate)", clock::since(terminated));
+    print_timing("lease release to reassignment (approximate)", clock::since(terminated_at));
     let n2_mutations = mutations(metal, 2);
     ensure!(
         n2_mutations.first() == Some(&deletion(&n1_assignment, NO_CONTENT)),

@@ -5,20 +5,25 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::{RESERVATION_LENGTH, WRONG_TOKEN, with_metal_api};
+use super::{start_api_with_elastic_ip, with_metal_api};
 use crate::events::{event, field};
 use crate::lab::VIP;
-use crate::parts::metal::{Effect, Fault, Metal, PROJECT, TOKEN, device, state};
+use crate::parts::metal::{Effect, Fault, Metal, PROJECT, TOKEN, device};
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::expect::expect_not_logged;
 use crate::site::Site;
 use crate::wait;
 
+/// A token that the API does not know.
+const WRONG_TOKEN: &str = "battery-staple-token";
+
 /// The request timeout plus a margin.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
 /// A response time beyond the request timeout of 10 s.
 const SLOW_RESPONSE: Duration = Duration::from_secs(12);
-/// Most of the 3 s in `Retry-After`. The rest allows for the time until the scenario sees the error.
+/// The `Retry-After` header of a rate-limited response, in seconds.
+const RETRY_AFTER: u64 = 3;
+/// Most of [`RETRY_AFTER`]. The rest allows for the time until the scenario sees the error.
 const RETRY_AFTER_OBSERVATION: Duration = Duration::from_millis(2500);
 
 /// Placeholders in an expected message, for the project ID and for any number.
@@ -122,7 +127,8 @@ const INTERRUPTIONS: &[Interruption] = &[
     },
 ];
 
-/// Uses Elastic IP mode, which queries the API at startup and so needs no Kubernetes cluster.
+/// Uses Elastic IP mode, which queries the API at startup and so needs no Kubernetes cluster. The election
+/// is on, but its kubeconfig does not exist, so the node never leads.
 fn spec(site: &Site, metal: &Metal) -> VipcastSpec {
     with_metal_api(site.spec(1, &[]), metal)
         .without("bgp")
@@ -134,7 +140,7 @@ fn spec(site: &Site, metal: &Metal) -> VipcastSpec {
 
 /// Starts a new vipcast for each cause, and checks the first error that it logs.
 pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
-    let metal = Metal::start(site, &state(0, &[(&VIP.to_string(), RESERVATION_LENGTH)]))?;
+    let metal = start_api_with_elastic_ip(site, &[])?;
 
     // Run this first, because it would count a delayed request from another case as a retry.
     expect_retry_after_honored(site, &metal)?;
@@ -146,33 +152,33 @@ pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
     }
 
     // Without the mock's CA, the error suggests both possible remedies.
-    let output = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
+    let message = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
     let expected =
         "(behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in --metalAPI)";
-    ensure!(output.ends_with(expected), "unexpected error without the CA: {output:?}");
+    ensure!(message.ends_with(expected), "unexpected error without the CA: {message:?}");
     Ok(())
 }
 
 fn expect_error(site: &mut Site, metal: &Metal, case: &Case) -> Result<()> {
     let mut expected = with_project_id(case.message);
-    let mut output = first_error(site, metal, case.fault.as_slice(), case.configure)?;
+    let mut message = first_error(site, metal, case.fault.as_slice(), case.configure)?;
 
     // Ignore the response's length and the position of the syntax error.
     if case.message.contains(NUMBER_PLACEHOLDER) {
-        output = without_numbers(&output);
+        message = without_numbers(&message);
         expected = without_numbers(&expected);
     }
-    ensure!(output == expected, "got\n{output:?}\ninstead of\n{expected:?}");
+    ensure!(message == expected, "got\n{message:?}\ninstead of\n{expected:?}");
     Ok(())
 }
 
 fn expect_interruption(site: &mut Site, metal: &Metal, interruption: &Interruption) -> Result<()> {
     let expected = with_project_id(interruption.prefix);
     let fault = Fault::always(LIST_DEVICES, interruption.effect);
-    let output = first_error(site, metal, &[fault], |spec| spec)?;
+    let message = first_error(site, metal, &[fault], |spec| spec)?;
 
-    println!("    interrupted response: {}", output.trim_start_matches("failed to list the devices of project "));
-    ensure!(output.starts_with(&expected) && output.len() > expected.len(), "got {output:?}");
+    println!("    interrupted response: {}", message.trim_start_matches("failed to list the devices of project "));
+    ensure!(message.starts_with(&expected) && message.len() > expected.len(), "got {message:?}");
     Ok(())
 }
 
@@ -206,12 +212,13 @@ fn without_numbers(text: &str) -> String {
     masked.chars().filter(|c| !c.is_ascii_digit() && *c != NUMBER_PLACEHOLDER).collect()
 }
 
-/// After a 429 with `Retry-After: 3`, vipcast sends no request during that time and then recovers.
+/// After a 429 with `Retry-After`, vipcast sends no request during that time and then recovers.
 fn expect_retry_after_honored(site: &mut Site, metal: &Metal) -> Result<()> {
-    metal.set_faults(&[Fault { times: Some(1), ..Fault::always(LIST_DEVICES, Effect::RateLimit(3)) }])?;
+    metal.set_faults(&[Fault { times: Some(1), ..Fault::always(LIST_DEVICES, Effect::RateLimit(RETRY_AFTER)) }])?;
     let earlier_requests = metal.requests().len();
     let vipcast = site.vipcast(1, &spec(site, metal))?;
-    vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), ERROR_TIMEOUT)?;
+    vipcast
+        .wait_log(&event("elastic_ip_failed").mentions("429").mentions(format!("{RETRY_AFTER} s")), ERROR_TIMEOUT)?;
 
     let mark = vipcast.log().mark();
     wait::holds("no request before Retry-After", RETRY_AFTER_OBSERVATION, || {

@@ -1,6 +1,10 @@
 //! Records how MetalLB responds to a seeded sequence of edits, and expects the same responses from vipcast.
+//!
+//! After each edit, a [`Snapshot`] captures the assigned addresses, the ARP answers and the routes. MetalLB does not
+//! report when it has processed an edit, so the [`Recorder`] follows each with a change whose effect it can wait for.
 
 mod edits;
+mod objects;
 mod snapshot;
 
 use std::collections::BTreeSet;
@@ -10,8 +14,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use self::edits::{Edit, Generator, Intent, NAMESPACES, Write};
-use self::snapshot::{Snapshot, Vantage};
+use self::objects::{endpoint_slice, service_from_pool};
+use self::snapshot::{Observers, Snapshot};
 use crate::cluster::Cluster;
+use crate::lab::node_numbers;
 use crate::parts::api::{Api, object_path};
 use crate::parts::metallb::{self, Crds, Installation};
 use crate::scenarios::TIMEOUT;
@@ -28,15 +34,21 @@ const MARKER_NETWORK: &str = "10.91";
 /// How long addresses that must stay are watched after an edit.
 const OBSERVATION: Duration = Duration::from_millis(700);
 
-/// An edit, and what vipcast must make of it.
+/// The edits of one seed, in order.
+struct Recording {
+    seed: u64,
+    steps: Vec<Step>,
+}
+
+/// An edit, and the result that it must have with vipcast.
 struct Step {
     edit: Edit,
     expected: Expected,
 }
 
-/// What vipcast must make of an edit.
+/// The result that an edit must have with vipcast.
 enum Expected {
-    /// What MetalLB made of it.
+    /// The state in which MetalLB settled.
     Same(Snapshot),
     /// A deliberate difference: MetalLB renumbered or cleared a live Service, but these addresses must stay.
     Unchanged(Snapshot),
@@ -45,51 +57,54 @@ enum Expected {
 /// Compares the two programs, and removes the generated objects even if that fails.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut installation = Installation::new(cluster, Crds::Metallb)?;
-    let vantage = Vantage::start(cluster)?;
-    let outcome = compare(cluster, &mut installation, &vantage);
+    let observers = Observers::start(cluster)?;
+    let outcome = compare(cluster, &mut installation, &observers);
     outcome.and(delete_generated_objects(&installation.api))
 }
 
 /// Records each seed against MetalLB, then replays the recordings against vipcast. The two never run at the same time.
-fn compare(cluster: &mut Cluster, installation: &mut Installation, vantage: &Vantage) -> Result<()> {
+fn compare(cluster: &mut Cluster, installation: &mut Installation, observers: &Observers) -> Result<()> {
     let api = installation.api.clone();
     let seeds = paths::seeds().unwrap_or_else(|| DEFAULT_SEEDS.to_owned());
 
     let mut recordings = Vec::new();
-    let programs = (installation.start_controller()?, installation.start_speakers(cluster)?);
-    let mut recorder = Recorder { api: &api, vantage, markers: 0 };
+    let controller = installation.start_controller()?;
+    let speakers = installation.start_speakers(cluster)?;
+    let mut recorder = Recorder { api: &api, observers, marker_version: 0 };
     for seed in seeds.split(',') {
         let seed = seed.parse().with_context(|| format!("TESTBED_SEEDS={seeds} must be comma-separated numbers"))?;
         let steps = recorder.record(seed).with_context(|| format!("MetalLB, seed {seed}"))?;
-        recordings.push((seed, steps));
+        recordings.push(Recording { seed, steps });
     }
-    drop(programs);
+    drop(controller);
+    drop(speakers);
     delete_generated_objects(&api)?;
 
-    for number in 1..=3 {
+    for number in node_numbers() {
         let spec = installation.spec(cluster, number)?;
         cluster.site.vipcast(number, &spec)?;
     }
-    for (seed, steps) in recordings {
+    for Recording { seed, steps } in recordings {
         for (index, step) in steps.iter().enumerate() {
             println!("    vipcast, seed {seed}, step {index}: {}", step.edit.summary);
-            replay(&api, vantage, step).with_context(|| format!("seed {seed}, step {index}: {}", step.edit.summary))?;
+            replay(&api, observers, step)
+                .with_context(|| format!("seed {seed}, step {index}: {}", step.edit.summary))?;
         }
     }
     Ok(())
 }
 
 /// Performs a recorded edit, and checks the result against the recording.
-fn replay(api: &Api, vantage: &Vantage, step: &Step) -> Result<()> {
+fn replay(api: &Api, observers: &Observers, step: &Step) -> Result<()> {
     perform_edit(api, &step.edit)?;
     match &step.expected {
         // Twice in a row, because the state may equal the expected one before vipcast has reacted.
         Expected::Same(expected) => wait::until("MetalLB's result", TIMEOUT, || {
-            vantage.snapshot()?.expect_equivalent(expected)?;
-            vantage.snapshot()?.expect_equivalent(expected)
+            observers.snapshot()?.expect_equivalent(expected)?;
+            observers.snapshot()?.expect_equivalent(expected)
         }),
         Expected::Unchanged(before) => wait::holds("the addresses", OBSERVATION, || {
-            let renumbered = vantage.snapshot()?.renumbered_since(before);
+            let renumbered = observers.snapshot()?.renumbered_since(before);
             ensure!(renumbered.is_empty(), "vipcast renumbered {renumbered:?}");
             Ok(())
         }),
@@ -120,9 +135,9 @@ fn delete_generated_objects(api: &Api) -> Result<()> {
 /// Runs edits against MetalLB.
 struct Recorder<'a> {
     api: &'a Api,
-    vantage: &'a Vantage,
+    observers: &'a Observers,
     /// How often the marker has been rewritten. The count gives it a new address and community each time.
-    markers: u16,
+    marker_version: u16,
 }
 
 impl Recorder<'_> {
@@ -162,36 +177,36 @@ impl Recorder<'_> {
         perform_edit(self.api, edit)?;
         self.advertise_new_marker(&generator.included_nodes())?;
 
-        let mut latest = self.vantage.snapshot()?;
-        let settled = wait::until("MetalLB to settle", TIMEOUT, || {
-            let snapshot = self.vantage.snapshot()?;
-            let before = std::mem::replace(&mut latest, snapshot);
-            ensure!(before == latest, "it changed from {before} to {latest}");
+        let mut latest = self.observers.snapshot()?;
+        let state = wait::until("MetalLB to settle", TIMEOUT, || {
+            let snapshot = self.observers.snapshot()?;
+            let previous = std::mem::replace(&mut latest, snapshot);
+            ensure!(previous == latest, "it changed from {previous} to {latest}");
             latest.expect_single_owners()?;
-            Ok(before)
+            Ok(previous)
         })?;
-        println!("      {settled}");
-        Ok(settled)
+        println!("      {state}");
+        Ok(state)
     }
 
     /// Gives the marker a new address and community, and waits for its routes from `nodes`. By then, the controller and
     /// the speakers have read everything that was written before.
     fn advertise_new_marker(&mut self, nodes: &[u8]) -> Result<()> {
-        self.markers += 1;
-        let [high, low] = self.markers.to_be_bytes();
+        self.marker_version += 1;
+        let [high, low] = self.marker_version.to_be_bytes();
         let prefix = format!("{MARKER_NETWORK}.{high}.{low}/32");
-        let community = format!("1:{}", self.markers);
+        let community = format!("1:{}", self.marker_version);
         let advertisement = json!({"ipAddressPools": [MARKER], "communities": [community]});
         let objects: [Value; 4] = [
             metallb::object("IPAddressPool", MARKER, json!({"addresses": [prefix], "autoAssign": false})),
             metallb::object("BGPAdvertisement", MARKER, advertisement),
-            edits::service_from_pool(MARKER, MARKER),
-            edits::endpoint_slice("default", MARKER, &[1]),
+            service_from_pool(MARKER, MARKER),
+            endpoint_slice("default", MARKER, &[1]),
         ];
         objects.iter().try_for_each(|object| self.api.apply(object))?;
 
         wait::until("MetalLB to advertise the marker", TIMEOUT * 2, || {
-            let paths = self.vantage.external.paths(&prefix)?;
+            let paths = self.observers.external.paths(&prefix)?;
             let marker_paths = paths.iter().filter(|path| path.communities.contains(&community));
             ensure!(marker_paths.count() == nodes.len(), "the router has {paths:?}");
             Ok(())
@@ -202,11 +217,12 @@ impl Recorder<'_> {
 /// The live Services that MetalLB has renumbered or cleared, but whose addresses vipcast keeps; see docs/metallb.md.
 fn kept_by_vipcast(edit: &Edit, before: &Snapshot, after: &Snapshot) -> BTreeSet<String> {
     let mut renumbered = after.renumbered_since(before);
-    // vipcast keeps an address that its pool no longer admits, and one whose Service requests another that it cannot
-    // get.
     match edit.intent {
+        // vipcast keeps an address that its pool no longer admits.
         Intent::Admission => {}
+        // It also keeps the old address of a Service whose new request cannot be met.
         Intent::Request => renumbered.retain(|service| after.pending().contains(service)),
+        // Any other renumbering must happen with vipcast too.
         Intent::Other => renumbered.clear(),
     }
     renumbered

@@ -33,13 +33,18 @@ use crate::scenarios::expect::{
 use crate::scenarios::monitoring::expect_metrics;
 use crate::{clock, wait};
 
-/// The addresses of the pool `lan`.
-const WEB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
-const CONFLICTING: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
+/// The nodes in the rack of the near leaf, and the only node in that of the far leaf.
+const NEAR_NODES: &[u8] = &[1, 2];
+const FAR_NODE: u8 = 3;
+const ALL_NODES: &[u8] = &[1, 2, 3];
+
+/// The addresses of the pool `lan`: that of the Service `web`, and one that another host uses at first.
+const WEB_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
+const CONFLICT_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
 /// The first addresses of the pool `routed`.
-const ROUTED: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
-const ROUTED_SECOND: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 2);
-const ROUTED_THIRD: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 3);
+const ROUTED_IP: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
+const SECOND_ROUTED_IP: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 2);
+const THIRD_ROUTED_IP: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 3);
 
 /// The TCP-MD5 password of the far leaf.
 const PASSWORD: &str = "rack-three-secret";
@@ -90,6 +95,7 @@ struct Fixture {
     /// The router of n3's rack.
     far_leaf: Rc<Router>,
     spine: Rc<Router>,
+    /// A client on the LAN.
     neighbor: Host,
     /// Sends ARP requests to find out which node answers for an address.
     observer: Observer,
@@ -140,7 +146,7 @@ impl Fixture {
     fn start(cluster: &mut Cluster) -> Result<Self> {
         let conf = RouterConfig { hold: HOLD_TIME, ..RouterConfig::new(RouterKind::Bird) };
         let far_node =
-            Neighbor { asn: FAR_NODE_AS, password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(3)) };
+            Neighbor { asn: FAR_NODE_AS, password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(FAR_NODE)) };
         let far_conf = RouterConfig { asn: FAR_LEAF_AS, neighbors: vec![far_node], ..conf.clone() };
         let installation = Installation::new(cluster, Crds::Vipcast)?;
 
@@ -160,18 +166,18 @@ impl Fixture {
             installation,
         };
         fixture.start_vipcast(cluster)?;
-        wait_address(&fixture.web, WEB)?;
-        wait_address(&fixture.routed, ROUTED)?;
+        wait_address(&fixture.web, WEB_IP)?;
+        wait_address(&fixture.routed, ROUTED_IP)?;
         Ok(fixture)
     }
 
     /// Starts vipcast on all nodes, in place of any earlier processes.
     fn start_vipcast(&mut self, cluster: &mut Cluster) -> Result<()> {
         self.vipcasts.clear();
-        for number in 1..=3 {
+        for &number in ALL_NODES {
             let mut spec = self.installation.spec(cluster, number)?;
-            // Only n1 and n2 serve the control-plane VIP.
-            if number != 3 {
+            // The flags configure the same peer as the BGPPeer `near-leaf`, so the two must share a session.
+            if NEAR_NODES.contains(&number) {
                 spec = spec
                     .switch("controlplane")
                     .switch("leaderElection")
@@ -188,11 +194,11 @@ impl Fixture {
 
     /// Fails unless each router has `routed` from its nodes, and one node answers ARP for `web`.
     fn expect_served(&self) -> Result<()> {
-        expect_routes(&self.near_leaf, ROUTED, &[1, 2])?;
-        expect_routes(&self.far_leaf, ROUTED, &[3])?;
-        expect_routes(&self.spine, ROUTED, &[1, 2, 3])?;
-        let owners = l2_owners(&self.observer, WEB)?;
-        ensure!(owners.len() == 1, "{owners:?} answer ARP for {WEB}");
+        expect_routes(&self.near_leaf, ROUTED_IP, NEAR_NODES)?;
+        expect_routes(&self.far_leaf, ROUTED_IP, &[FAR_NODE])?;
+        expect_routes(&self.spine, ROUTED_IP, ALL_NODES)?;
+        let owners = l2_owners(&self.observer, WEB_IP)?;
+        ensure!(owners.len() == 1, "{owners:?} answer ARP for {WEB_IP}");
         Ok(())
     }
 
@@ -202,48 +208,52 @@ impl Fixture {
 
     /// Each rack peers with its own router. The control-plane VIP and the Service share the session with the near one.
     fn check_rack_peers(&self) -> Result<()> {
-        wait_routes(&self.near_leaf, ROUTED, &[1, 2])?;
-        ensure!(!self.far_leaf.session(node_address(3))?.established, "the session is up with a wrong password");
+        // The far leaf's session comes up only once the Secret has the right password.
+        wait_routes(&self.near_leaf, ROUTED_IP, NEAR_NODES)?;
+        ensure!(!self.far_leaf.session(node_address(FAR_NODE))?.established, "the session is up with a wrong password");
         self.installation.api.apply(&secret(PASSWORD))?;
         self.wait_served()?;
-        let path = self.far_leaf.wait_best(&format!("{ROUTED}/32"), node_address(3), TIMEOUT)?;
+        let path = self.far_leaf.wait_best(&format!("{ROUTED_IP}/32"), node_address(FAR_NODE), TIMEOUT)?;
         ensure!(path.as_path == [FAR_NODE_AS], "the path is {path:?}");
 
         wait::until("the control-plane VIP", TIMEOUT, || {
             self.near_leaf.best(&format!("{VIP}/32"))?.context("no route")
         })?;
-        expect_routes(&self.near_leaf, WEB, &[])?;
-        ensure!(l2_owners(&self.observer, ROUTED)?.is_empty(), "a node answers ARP for an address of a BGP pool");
+
+        // Each pool is announced only in the way that its advertisement names.
+        expect_routes(&self.near_leaf, WEB_IP, &[])?;
+        ensure!(l2_owners(&self.observer, ROUTED_IP)?.is_empty(), "a node answers ARP for an address of a BGP pool");
         Ok(())
     }
 
     /// Identifies each node's session with its leaf.
     fn leaf_sessions(&self) -> Result<Vec<String>> {
-        let sessions = [(&self.near_leaf, 1), (&self.near_leaf, 2), (&self.far_leaf, 3)];
+        let sessions = [(&self.near_leaf, 1), (&self.near_leaf, 2), (&self.far_leaf, FAR_NODE)];
         sessions.iter().map(|(router, number)| session_socket(router, *number)).collect()
     }
 
     /// Neither another peer nor a Service resets a session. A session that a label restores gets its routes again.
     fn check_peer_edits(&self) -> Result<()> {
-        let leaves = self.leaf_sessions()?;
-        let spine = session_socket(&self.spine, 1)?;
+        let leaf_sessions = self.leaf_sessions()?;
+        let spine_session = session_socket(&self.spine, 1)?;
 
         // A new hold time resets the sessions with the spine alone.
         self.installation.api.apply(&spine_peer("30s"))?;
         wait::until("a new session with the spine", TIMEOUT, || {
-            ensure!(session_socket(&self.spine, 1)? != spine, "the old one is up");
+            ensure!(session_socket(&self.spine, 1)? != spine_session, "the old one is up");
             self.expect_served()
         })?;
 
+        // A Service comes and goes over the existing sessions.
         let service = create_in_pool(&self.installation, "brief", "routed")?;
-        wait_routes(&self.near_leaf, ROUTED_SECOND, &[1, 2])?;
+        wait_routes(&self.near_leaf, SECOND_ROUTED_IP, NEAR_NODES)?;
         service.delete()?;
-        wait_routes(&self.near_leaf, ROUTED_SECOND, &[])?;
-        ensure!(self.leaf_sessions()? == leaves, "{leaves:?} became {:?}", self.leaf_sessions()?);
+        wait_routes(&self.near_leaf, SECOND_ROUTED_IP, &[])?;
+        ensure!(self.leaf_sessions()? == leaf_sessions, "{leaf_sessions:?} became {:?}", self.leaf_sessions()?);
 
         // Outside its rack, n3 no longer peers with the far leaf.
         self.set_rack_of_n3("none")?;
-        wait_routes(&self.far_leaf, ROUTED, &[])?;
+        wait_routes(&self.far_leaf, ROUTED_IP, &[])?;
         self.set_rack_of_n3("r3")?;
         self.wait_served()
     }
@@ -254,24 +264,30 @@ impl Fixture {
 
     /// No node answers for an address while another host uses it.
     fn check_address_conflict(&self) -> Result<()> {
-        let other_host = NetworkChange::address(&self.neighbor, &format!("{CONFLICTING}/24"), Net::Data.device())?;
-        let request = [("metallb.universe.tf/loadBalancerIPs", &*CONFLICTING.to_string())];
+        let other_host = NetworkChange::address(&self.neighbor, &format!("{CONFLICT_IP}/24"), Net::Data.device())?;
+        let address = CONFLICT_IP.to_string();
+        let request = [("metallb.universe.tf/loadBalancerIPs", address.as_str())];
         let service = create_service(&self.installation, "taken", &request, HTTP_PORT)?;
-        wait_warning(|| service.events(), &CONFLICTING.to_string())?;
-        ensure!(l2_owners(&self.observer, CONFLICTING)?.is_empty(), "a node answers for another host's address");
+        wait_warning(|| service.events(), &address)?;
+        ensure!(l2_owners(&self.observer, CONFLICT_IP)?.is_empty(), "a node answers for another host's address");
+
         drop(other_host);
-        wait_l2_owner(&self.observer, CONFLICTING).map(drop)
+        wait_l2_owner(&self.observer, CONFLICT_IP).map(drop)
     }
 
     /// The API servers listen on all addresses of their nodes, but must not be reachable at those of Services.
     fn check_hidden_listeners(&self, cluster: &Cluster) -> Result<()> {
-        let owner = wait_l2_owner(&self.observer, WEB)?;
+        let owner = wait_l2_owner(&self.observer, WEB_IP)?;
+        // The port must be open at the node's own address, or the other two checks would prove nothing.
         wait::until("the node's own address to connect", TIMEOUT, || {
             ensure!(reaches_api(&self.neighbor, node_address(owner))?, "no connection");
             Ok(())
         })?;
-        ensure!(!reaches_api(&self.neighbor, WEB.into())?, "the API server is reachable at {WEB}");
-        ensure!(!reaches_api(&cluster.site.lab.client, ROUTED.into())?, "the API server is reachable at {ROUTED}");
+        ensure!(!reaches_api(&self.neighbor, WEB_IP.into())?, "the API server is reachable at {WEB_IP}");
+        ensure!(
+            !reaches_api(&cluster.site.lab.client, ROUTED_IP.into())?,
+            "the API server is reachable at {ROUTED_IP}"
+        );
         Ok(())
     }
 
@@ -290,7 +306,7 @@ impl Fixture {
     }
 
     fn wait_l2_status(&self) -> Result<()> {
-        let node = format!("n{}", wait_l2_owner(&self.observer, WEB)?);
+        let node = format!("n{}", wait_l2_owner(&self.observer, WEB_IP)?);
         let interfaces = json!([{"name": Net::Data.device()}]);
         let status =
             json!({"node": node, "serviceName": "web", "serviceNamespace": "default", "interfaces": interfaces});
@@ -319,7 +335,7 @@ impl Fixture {
     /// A shared address has one owner, and stays up while either Service has an endpoint.
     fn check_shared_address(&self) -> Result<()> {
         let mail = create_service(&self.installation, "mail", &[(POOL_ANNOTATION, "lan"), SHARING_KEY], SMTP_PORT)?;
-        wait_address(&mail, WEB)?;
+        wait_address(&mail, WEB_IP)?;
 
         // One of the two Services loses its endpoint.
         mail.set_endpoints(MAIN_SLICE, &[])?;
@@ -344,9 +360,9 @@ impl Fixture {
         api.apply(&object("BGPAdvertisement", "routed", tagged))?;
 
         let service = create_in_pool(&self.installation, "later", "routed")?;
-        wait_address(&service, ROUTED_SECOND)?;
+        wait_address(&service, SECOND_ROUTED_IP)?;
         wait::until("the new community", TIMEOUT, || {
-            let path = self.far_leaf.best(&format!("{ROUTED_SECOND}/32"))?.context("no route")?;
+            let path = self.far_leaf.best(&format!("{SECOND_ROUTED_IP}/32"))?.context("no route")?;
             ensure!(path.communities.contains("65000:9"), "the path is {path:?}");
             Ok(())
         })?;
@@ -357,20 +373,20 @@ impl Fixture {
 
     /// Another node answers ARP within a second after the owner is cut off from all networks.
     fn check_failover(&self, cluster: &mut Cluster) -> Result<()> {
-        let owner = wait_l2_owner(&self.observer, WEB)?;
-        let responders = Responders::watch(&mut cluster.site, vec![WEB])?;
+        let owner = wait_l2_owner(&self.observer, WEB_IP)?;
+        let responders = Responders::watch(&mut cluster.site, vec![WEB_IP])?;
         let from = clock::now();
         cluster.site.lab.cut_all(&[cluster.site.node(owner)?.clone()], &[Net::Data, Net::Management])?;
         let outcome = wait::until("another node to answer", TIMEOUT, || {
-            let is_taken_over =
-                responders.since(from)?.iter().flat_map(|sample| &sample.nodes).any(|node| *node != owner);
+            let samples = responders.since(from)?;
+            let is_taken_over = samples.iter().flat_map(|sample| &sample.nodes).any(|node| *node != owner);
             ensure!(is_taken_over, "none does");
             Ok(())
         });
         cluster.site.lab.heal_all()?;
         outcome?;
 
-        let outage = longest(&responders.since(from)?, WEB, |sample| sample.nodes.is_empty());
+        let outage = longest(&responders.since(from)?, WEB_IP, |sample| sample.nodes.is_empty());
         drop(responders);
         print_timing("L2 failover", outage);
         timing!(outage < FAILOVER_BOUND, "the failover took {outage:?}");
@@ -380,23 +396,27 @@ impl Fixture {
 
     /// The Services stay announced while no node reaches an API server.
     fn check_api_outage(&self, cluster: &Cluster) -> Result<()> {
-        let chain = format!("chain input {{ type filter hook input priority 0; tcp dport {} drop; }}", apiserver::PORT);
-        let nodes = &cluster.site.lab.nodes;
-        // After the partition, a node's sessions and API server need some time to recover.
+        // After the partition of `check_failover`, a node's sessions and API server need some time to recover.
         wait::until("all nodes to recover", TIMEOUT * 2, || {
             wait::holds("the Services", AFTER_PARTITION, || self.expect_served())
         })?;
-        let outage = nodes.iter().map(|node| NetworkChange::table(node, &chain)).collect::<Result<Vec<_>>>()?;
+
+        let drop_api_traffic = format!("tcp dport {} drop", apiserver::PORT);
+        let mut firewalls = Vec::new();
+        for node in &cluster.site.lab.nodes {
+            firewalls.push(NetworkChange::input_filter(node, &drop_api_traffic)?);
+        }
         wait::holds("the Services without the API", API_OUTAGE, || self.expect_served())?;
-        drop(outage);
+        drop(firewalls);
         wait::holds("the Services after the outage", AFTER_API_OUTAGE, || self.expect_served())
     }
 
     /// After a restart, a waiting Service does not take an address that another has.
     fn restart_with_pending_service(&mut self, cluster: &mut Cluster) -> Result<()> {
-        // The pool is exhausted, because the Service of `check_address_conflict` has its second address.
-        let pending = create_in_pool(&self.installation, "a-pending", "lan")?;
-        wait_warning(|| pending.events(), "lan")?;
+        // The pool is exhausted, because the Service of `check_address_conflict` has its second address. The new
+        // name sorts first, so an allocation in the order of names would favor it.
+        let pending_service = create_in_pool(&self.installation, "a-pending", "lan")?;
+        wait_warning(|| pending_service.events(), "lan")?;
         for vipcast in &self.vipcasts {
             vipcast.terminate(TIMEOUT)?;
         }
@@ -405,34 +425,38 @@ impl Fixture {
             vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
         }
         self.wait_served()?;
-        pending.wait_status(&[], Duration::ZERO)?;
-        pending.delete()?;
+        pending_service.wait_status(&[], Duration::ZERO)?;
+        pending_service.delete()?;
         self.expect_addresses()
     }
 
     /// Fails unless both Services still have their first addresses.
     fn expect_addresses(&self) -> Result<()> {
-        self.web.wait_status(&[&WEB.to_string()], Duration::ZERO)?;
-        self.routed.wait_status(&[&ROUTED.to_string()], Duration::ZERO)
+        self.web.wait_status(&[&WEB_IP.to_string()], Duration::ZERO)?;
+        self.routed.wait_status(&[&ROUTED_IP.to_string()], Duration::ZERO)
     }
 
     /// Deleting pools or the CRDs renumbers nothing, and a new pool does not hand out a kept address.
     fn check_deletions(&self) -> Result<()> {
         let api = &self.installation.api;
+        // Only the name of a pool matters for its path.
         for name in ["lan", "routed"] {
             api.delete(&object_path(&pool(name, ""))?)?;
         }
         wait::holds("the Services without pools", AFTER_POOL_DELETION, || self.expect_served())?;
+
+        // A new pool covers the address that `routed` keeps, and must skip it.
         api.apply(&pool("renamed", "10.90.0.1-10.90.0.9"))?;
         let service = create_service(&self.installation, "newcomer", &[], HTTP_PORT)?;
-        wait_address(&service, ROUTED_SECOND)?;
+        wait_address(&service, SECOND_ROUTED_IP)?;
 
+        // Deleting the CRDs deletes all objects. After a new installation, the first two addresses are still taken.
         self.installation.delete_crds()?;
         wait::holds("the addresses without CRDs", AFTER_CRD_DELETION, || self.expect_addresses())?;
         self.installation.install_crds(Crds::Vipcast)?;
         configuration().iter().try_for_each(|object| api.apply(object))?;
         let service = create_in_pool(&self.installation, "last", "routed")?;
-        wait_address(&service, ROUTED_THIRD)?;
+        wait_address(&service, THIRD_ROUTED_IP)?;
         self.wait_served()?;
         self.expect_addresses()
     }

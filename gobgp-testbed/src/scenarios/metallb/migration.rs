@@ -16,26 +16,42 @@ use self::traffic::{BGP_CLUSTER, Program, Traffic};
 use super::{session_socket, wait_routes};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::NODE_AS;
+use crate::lab::{NODE_AS, node_numbers};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::metallb::{self, Installation};
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::{BgpPath, Router, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::start_multipath_bird;
 use crate::scenarios::manifests::account;
 use crate::wait;
 
 /// The API paths of the DaemonSet that the guide creates, and of MetalLB's peers.
 const DAEMON_SET: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-vip-ds";
 const PEERS: &str = "/apis/metallb.io/v1beta2/namespaces/metallb-system/bgppeers";
+/// Removes MetalLB's admission webhook.
 const DELETE_WEBHOOK: &str =
     "kubectl delete --ignore-not-found validatingwebhookconfiguration metallb-webhook-configuration";
 
+/// Text by which [`Guide::run`] finds each command block of the guide.
+mod step {
+    pub(super) const STOP_CONTROLLER: &str = "--replicas 0";
+    pub(super) const INSTALL_VIPCAST: &str = "manifest daemonset";
+    pub(super) const L2_TO_VIPCAST: &str = "l2advertisements vipcast";
+    pub(super) const BGP_TO_VIPCAST: &str = "\"$NODE\" vipcast";
+    pub(super) const UNINSTALL_METALLB: &str = "uninstall";
+    pub(super) const RESTORE_SELECTORS: &str = "nodes --all vipcast.io/handover-";
+
+    pub(super) const REINSTALL_METALLB: &str = "-f metallb-values.yaml";
+    pub(super) const L2_TO_METALLB: &str = "l2advertisements back";
+    pub(super) const BGP_TO_METALLB: &str = "\"$NODE\" back";
+    pub(super) const UNINSTALL_VIPCAST: &str = "delete daemonset";
+    pub(super) const RESTORE_CONTROLLER: &str = "--replicas 1";
+}
+
 /// Runs the migration and its rollback, and cleans up even if they fail.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let router = cluster
-        .site
-        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
+    let router = start_multipath_bird(&mut cluster.site)?;
     let installation = Installation::without_crds(cluster)?;
     let mut migration = Migration { guide: Guide::new(cluster)?, installation, router };
     let outcome = migration.migrate_and_roll_back(cluster);
@@ -76,15 +92,17 @@ impl Migration {
     /// Installs the chart. Nothing serves its webhook, which is the state after the controller has stopped.
     fn install(&self) -> Result<()> {
         // The webhook is deleted so that the objects can be created. The final upgrade brings it back.
-        let native = "--set frrk8s.enabled=false --set speaker.frr.enabled=false";
-        self.guide
-            .shell(&format!("helm -n metallb-system install metallb metallb/metallb {native}; {DELETE_WEBHOOK}"))?;
+        let native_backend = "--set frrk8s.enabled=false --set speaker.frr.enabled=false";
+        self.guide.shell(&format!(
+            "helm -n metallb-system install metallb metallb/metallb {native_backend}; {DELETE_WEBHOOK}"
+        ))?;
         self.installation.wait_crds_served()?;
 
-        let racks = json!([{"matchExpressions": [{"key": "rack", "operator": "Exists"}]}]);
+        // The peer gets a selector of its own, which the guide must restore.
+        let nodes_in_racks = json!([{"matchExpressions": [{"key": "rack", "operator": "Exists"}]}]);
         let peer = json!({
             "myASN": NODE_AS, "peerASN": RouterKind::Bird.asn(), "peerAddress": RouterKind::Bird.address(),
-            "nodeSelectors": racks,
+            "nodeSelectors": nodes_in_racks,
         });
         let objects = [
             metallb::object("IPAddressPool", "lan", json!({"addresses": ["10.77.0.100-10.77.0.109"]})),
@@ -107,28 +125,27 @@ impl Migration {
         Ok(Metallb { controller, speakers })
     }
 
-    /// Follows the guide from MetalLB to vipcast, and returns vipcast's processes. Each `guide.run` selects a command
-    /// block by a fragment of its text.
+    /// Follows the guide from MetalLB to vipcast, and returns vipcast's processes.
     fn migrate(&mut self, cluster: &Cluster, metallb: Metallb, traffic: &Traffic) -> Result<Vec<Process>> {
         let vipcasts = traffic.measure("starting vipcast", || {
             println!("{}", self.guide.run_check()?);
-            self.guide.run("--replicas 0")?;
+            self.guide.run(step::STOP_CONTROLLER)?;
             metallb.controller.kill();
-            self.guide.run("manifest daemonset")?;
+            self.guide.run(step::INSTALL_VIPCAST)?;
             self.start_vipcast(cluster)
         })?;
 
         traffic.measure("L2 to vipcast", || {
-            self.guide.run("l2advertisements vipcast")?;
+            self.guide.run(step::L2_TO_VIPCAST)?;
             traffic.wait_served_by(cluster, Program::Vipcast)
         })?;
-        traffic.measure("BGP to vipcast", || self.hand_over_sessions("\"$NODE\" vipcast"))?;
+        traffic.measure("BGP to vipcast", || self.hand_over_sessions(step::BGP_TO_VIPCAST))?;
 
         let sessions = self.session_sockets()?;
         traffic.measure("removing MetalLB", || {
-            self.guide.run("uninstall")?;
+            self.guide.run(step::UNINSTALL_METALLB)?;
             metallb.speakers.iter().try_for_each(|speaker| speaker.terminate(TIMEOUT))?;
-            self.guide.run("nodes --all vipcast.io/handover-")
+            self.guide.run(step::RESTORE_SELECTORS)
         })?;
         ensure!(self.session_sockets()? == sessions, "restoring the selectors reset a session");
         Ok(vipcasts)
@@ -137,23 +154,23 @@ impl Migration {
     /// Follows the guide back, and returns MetalLB's processes.
     fn roll_back(&mut self, cluster: &Cluster, vipcasts: &[Process], traffic: &Traffic) -> Result<Metallb> {
         let speakers = traffic.measure("starting MetalLB", || {
-            self.guide.run("-f metallb-values.yaml")?;
+            self.guide.run(step::REINSTALL_METALLB)?;
             let Metallb { controller, speakers } = self.start_metallb(cluster)?;
-            self.guide.run("--replicas 0")?;
+            self.guide.run(step::STOP_CONTROLLER)?;
             controller.kill();
             Ok(speakers)
         })?;
 
         traffic.measure("L2 to MetalLB", || {
-            self.guide.run("l2advertisements back")?;
+            self.guide.run(step::L2_TO_METALLB)?;
             traffic.wait_served_by(cluster, Program::Metallb)
         })?;
-        traffic.measure("BGP to MetalLB", || self.hand_over_sessions("\"$NODE\" back"))?;
+        traffic.measure("BGP to MetalLB", || self.hand_over_sessions(step::BGP_TO_METALLB))?;
 
         traffic.measure("removing vipcast", || {
-            self.guide.run("delete daemonset")?;
+            self.guide.run(step::UNINSTALL_VIPCAST)?;
             vipcasts.iter().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))?;
-            self.guide.run("--replicas 1")?;
+            self.guide.run(step::RESTORE_CONTROLLER)?;
             let controller = self.installation.start_controller()?;
             controller.log().wait_line(controller.start_offset(), &["ServiceReconciler", "end reconcile"], TIMEOUT)?;
             Ok(Metallb { controller, speakers })
@@ -168,7 +185,7 @@ impl Migration {
         let name = name_field.and_then(Value::as_str).context("the DaemonSet has no service account")?;
 
         let mut vipcasts = Vec::new();
-        for number in 1..=3 {
+        for number in node_numbers() {
             let kubelet = Kubelet::new(cluster.site.node(number)?)?.account(account(cluster, name, number)?);
             vipcasts.push(kubelet.start(&daemon_set)?);
         }
@@ -178,11 +195,11 @@ impl Migration {
         Ok(vipcasts)
     }
 
-    /// Runs the step with this text for each node, and waits for the node's new session.
-    fn hand_over_sessions(&mut self, step: &str) -> Result<()> {
-        for number in 1..=3 {
+    /// Runs one [`step`] for each node, and waits for the node's new session.
+    fn hand_over_sessions(&mut self, step_text: &str) -> Result<()> {
+        for number in node_numbers() {
             let before = session_socket(&self.router, number)?;
-            self.guide.run_for_node(step, number)?;
+            self.guide.run_for_node(step_text, number)?;
             wait::until(&format!("a new session with n{number}"), TIMEOUT, || {
                 ensure!(session_socket(&self.router, number)? != before, "the old one is up");
                 Ok(())
@@ -197,16 +214,14 @@ impl Migration {
     /// program.
     fn expect_equal_paths(&self, address: Ipv4Addr) -> Result<()> {
         let paths = self.router.paths(&format!("{address}/32"))?;
-        let mut metrics: Vec<_> =
-            paths.iter().map(|path| (&path.as_path, path.origin, path.med, path.local_pref)).collect();
-        metrics.dedup();
-        ensure!(metrics.len() == 1, "the paths differ: {paths:?}");
+        let are_equal = paths.iter().zip(paths.iter().skip(1)).all(|(path, next)| have_equal_metrics(path, next));
+        ensure!(!paths.is_empty() && are_equal, "the paths differ: {paths:?}");
         Ok(())
     }
 
     /// Identifies each node's session with the router.
     fn session_sockets(&self) -> Result<Vec<String>> {
-        (1..=3).map(|number| session_socket(&self.router, number)).collect()
+        node_numbers().map(|number| session_socket(&self.router, number)).collect()
     }
 
     /// The node selectors of the objects that the guide edits.
@@ -226,4 +241,12 @@ impl Migration {
         self.installation.api.delete(DAEMON_SET)?;
         self.installation.api.grant_kube_vip_role()
     }
+}
+
+/// Compares the attributes by which a router selects its best paths.
+fn have_equal_metrics(left: &BgpPath, right: &BgpPath) -> bool {
+    left.as_path == right.as_path
+        && left.origin == right.origin
+        && left.med == right.med
+        && left.local_pref == right.local_pref
 }

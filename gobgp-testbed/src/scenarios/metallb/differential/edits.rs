@@ -9,7 +9,8 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use crate::lab::{NODE_AS, Net};
+use super::objects::{Request, ServiceSpec, endpoint_slice, node};
+use crate::lab::{NODE_AS, Net, node_numbers};
 use crate::parts::metallb::object;
 use crate::parts::router::RouterKind;
 use crate::random::Random;
@@ -32,7 +33,6 @@ const UNPOOLED_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 9, 9);
 /// The aggregation lengths of a host route and of a whole pool.
 const HOST_LENGTH: u8 = 32;
 const POOL_LENGTH: u8 = 30;
-const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// The generated address pools.
 #[derive(Clone, Copy)]
@@ -84,6 +84,7 @@ pub(super) enum Intent {
     Admission,
     /// A Service requests another address or pool.
     Request,
+    /// Neither the pools' rules nor a request changes.
     Other,
 }
 
@@ -119,114 +120,36 @@ fn join_fields(object: &Value, pointers: &[&str]) -> String {
     values.join(" ").replace('"', "")
 }
 
-/// How a Service asks for its address.
-#[derive(Clone, Copy, Default)]
-enum Request {
-    #[default]
-    Any,
-    Pool(&'static str),
-    /// In the annotation `loadBalancerIPs`.
-    Annotation(Ipv4Addr),
-    /// In `spec.loadBalancerIP`.
-    SpecField(Ipv4Addr),
+/// The object that changes while a Service is selected for editing.
+#[derive(Clone, Copy)]
+enum EditTarget {
+    Pool,
+    Endpoints,
+    Service,
 }
 
-/// The properties of a generated Service that edits can vary.
-#[derive(Clone, Default)]
-struct ServiceSpec {
-    name: String,
-    namespace: &'static str,
-    /// A label that pools and advertisements select. Every generated Service has it.
-    tier: &'static str,
-    /// MetalLB's current or former prefix.
-    annotation_prefix: &'static str,
-    family_policy: &'static str,
-    request: Request,
-    sharing_key: Option<&'static str>,
-    port: u16,
-    /// Whether `externalTrafficPolicy` is `Local`.
-    is_local: bool,
-    /// Whether the type is `ClusterIP` instead of `LoadBalancer`.
-    is_cluster_ip: bool,
+/// The property of a Service that an edit changes.
+#[derive(Clone, Copy)]
+enum ServiceProperty {
+    Tier,
+    Port,
+    Type,
+    Request,
 }
 
-impl ServiceSpec {
-    fn annotation_key(&self, name: &str) -> String {
-        format!("{}/{name}", self.annotation_prefix)
-    }
-
-    fn object(&self) -> Value {
-        let mut annotations = BTreeMap::new();
-        let mut spec = BTreeMap::from([
-            ("ports", json!([{"port": self.port, "protocol": "TCP"}])),
-            ("selector", json!({"app": self.name})),
-            ("ipFamilyPolicy", json!(self.family_policy)),
-        ]);
-
-        if let Some(key) = self.sharing_key {
-            annotations.insert(self.annotation_key("allow-shared-ip"), key.to_owned());
-        }
-        match self.request {
-            Request::Any => {}
-            Request::Pool(pool) => {
-                annotations.insert(self.annotation_key("address-pool"), pool.to_owned());
-            }
-            Request::Annotation(address) => {
-                annotations.insert(self.annotation_key("loadBalancerIPs"), address.to_string());
-            }
-            Request::SpecField(address) => {
-                spec.insert("loadBalancerIP", json!(address));
-            }
-        }
-        if !self.is_cluster_ip {
-            spec.insert("type", json!("LoadBalancer"));
-            spec.insert("externalTrafficPolicy", json!(if self.is_local { "Local" } else { "Cluster" }));
-        }
-
-        let labels = json!({"tier": self.tier});
-        let metadata =
-            json!({"name": self.name, "namespace": self.namespace, "labels": labels, "annotations": annotations});
-        json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
-    }
-}
-
-/// A Service in the namespace `default` that requests this pool.
-pub(super) fn service_from_pool(name: &str, pool: &'static str) -> Value {
-    let service = ServiceSpec {
-        name: name.to_owned(),
-        namespace: "default",
-        annotation_prefix: "metallb.io",
-        family_policy: "SingleStack",
-        request: Request::Pool(pool),
-        port: 80,
-        ..ServiceSpec::default()
-    };
-    service.object()
-}
-
-/// A Service's EndpointSlice, with a ready endpoint on each of these nodes.
-pub(super) fn endpoint_slice(namespace: &str, service: &str, nodes: &[u8]) -> Value {
-    let endpoint = |node| json!({"addresses": [format!("10.244.{node}.1")], "nodeName": format!("n{node}")});
-    let endpoints: Vec<Value> = nodes.iter().map(endpoint).collect();
-    let labels = json!({"kubernetes.io/service-name": service, "tier": ""});
-    json!({
-        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
-        "metadata": {"name": service, "namespace": namespace, "labels": labels}, "endpoints": endpoints,
-    })
-}
-
-/// A Node in this rack. `excluded` is the node, if any, that is excluded from load balancers.
-fn node(number: u8, rack: u8, excluded: Option<u8>) -> Value {
-    let mut labels = BTreeMap::from([("rack", format!("r{rack}"))]);
-    if excluded == Some(number) {
-        labels.insert(EXCLUDE_LABEL, String::new());
-    }
-    json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}"), "labels": labels}})
+/// An edit that affects announcements, but no allocation.
+#[derive(Clone, Copy)]
+enum AnnouncementEdit {
+    DeleteAdvertisements,
+    ReplaceAdvertisements,
+    ReplacePeer,
+    ReplaceCommunity,
+    RelabelNodes,
 }
 
 /// The source of one sequence of edits. The order of its random choices determines what a seed means.
 ///
-/// The odds are arbitrary weights. In a `match` on `below(n)`, the last arm takes all remaining values.
+/// The odds are arbitrary weights. An item that a `pick` lists several times is that much more likely.
 pub(super) struct Generator {
     random: Random,
     seed: u64,
@@ -245,7 +168,7 @@ impl Generator {
 
     /// The nodes that are not excluded from load balancers.
     pub(super) fn included_nodes(&self) -> Vec<u8> {
-        (1..=3).filter(|number| self.excluded != Some(*number)).collect()
+        node_numbers().filter(|number| self.excluded != Some(*number)).collect()
     }
 
     /// The first edit of a sequence, which creates the whole configuration.
@@ -259,7 +182,8 @@ impl Generator {
             self.internal_peer(),
             self.community(),
         ];
-        objects.extend((1..=3).map(|number| node(number, number, None)));
+        // At first, each node has its own rack.
+        objects.extend(node_numbers().map(|number| node(number, number, None)));
         for pool in Pool::ALL {
             objects.push(self.pool(pool));
             objects.extend(self.advertisements(pool));
@@ -293,10 +217,12 @@ impl Generator {
         if has_pending || self.one_in(8) {
             return Edit::delete(Intent::Other, vec![service.object()]);
         }
-        let edit = match self.random.below(5) {
-            0 => self.edit_pool(),
-            1 | 2 => self.edit_endpoints(&mut service),
-            _ => self.edit_service(&mut service),
+        let targets =
+            [EditTarget::Pool, EditTarget::Endpoints, EditTarget::Endpoints, EditTarget::Service, EditTarget::Service];
+        let edit = match self.random.pick(targets) {
+            EditTarget::Pool => self.edit_pool(),
+            EditTarget::Endpoints => self.edit_endpoints(&mut service),
+            EditTarget::Service => self.edit_service(&mut service),
         };
         self.services.push(service);
         edit
@@ -325,6 +251,7 @@ impl Generator {
             port: self.random.pick(PORTS),
             ..ServiceSpec::default()
         };
+        // Services that share an address with policy Local would need equal endpoints.
         service.is_local = service.sharing_key.is_none() && self.one_in(2);
         if self.one_in(5) {
             service.family_policy = self.random.pick(["PreferDualStack", "RequireDualStack"]);
@@ -352,20 +279,22 @@ impl Generator {
 
     /// Changes one of the label, the port, the type and the requested address.
     fn edit_service(&mut self, service: &mut ServiceSpec) -> Edit {
-        let intent = match self.random.below(7) {
-            0 => {
+        use ServiceProperty::{Port, Request, Tier, Type};
+
+        let intent = match self.random.pick([Tier, Port, Type, Request, Request, Request, Request]) {
+            Tier => {
                 service.tier = if service.tier == "gold" { "plain" } else { "gold" };
                 Intent::Admission
             }
-            1 => {
+            Port => {
                 service.port = self.random.pick(PORTS);
                 Intent::Other
             }
-            2 => {
+            Type => {
                 service.is_cluster_ip = !service.is_cluster_ip;
                 Intent::Other
             }
-            _ => {
+            Request => {
                 service.request = self.request();
                 Intent::Request
             }
@@ -375,8 +304,8 @@ impl Generator {
 
     /// Moves the endpoints, and may change the traffic policy.
     fn edit_endpoints(&mut self, service: &mut ServiceSpec) -> Edit {
-        let nodes: Vec<u8> = (1..=3).filter(|_| self.one_in(2)).collect();
-        // Services that share an address with policy Local would need equal endpoints.
+        let nodes: Vec<u8> = node_numbers().filter(|_| self.one_in(2)).collect();
+        // As in `create_service`, a Service that may share its address keeps policy Cluster.
         service.is_local = service.sharing_key.is_none() && !self.one_in(3);
         Edit::apply(Intent::Other, vec![endpoint_slice(service.namespace, &service.name, &nodes), service.object()])
     }
@@ -392,7 +321,8 @@ impl Generator {
         }
     }
 
-    /// A random variant of this pool.
+    /// A random variant of this pool. The priorities of `both` and `routed` never tie, which would leave the choice to
+    /// chance.
     fn pool(&mut self, kind: Pool) -> Value {
         let spec = match kind {
             Pool::Lan => {
@@ -432,13 +362,28 @@ impl Generator {
 
     /// Changes how addresses are announced, but not how they are allocated.
     fn edit_announcements(&mut self) -> Edit {
+        use AnnouncementEdit::{
+            DeleteAdvertisements, RelabelNodes, ReplaceAdvertisements, ReplaceCommunity, ReplacePeer,
+        };
+
         let pool = self.random.pick(Pool::ALL);
-        let objects = match self.random.below(9) {
-            0 => return Edit::delete(Intent::Other, self.advertisements(pool)),
-            1 => vec![self.internal_peer()],
-            2 => vec![self.community()],
-            3 | 4 => self.relabel_nodes(),
-            _ => self.advertisements(pool),
+        let edits = [
+            DeleteAdvertisements,
+            ReplacePeer,
+            ReplaceCommunity,
+            RelabelNodes,
+            RelabelNodes,
+            ReplaceAdvertisements,
+            ReplaceAdvertisements,
+            ReplaceAdvertisements,
+            ReplaceAdvertisements,
+        ];
+        let objects = match self.random.pick(edits) {
+            DeleteAdvertisements => return Edit::delete(Intent::Other, self.advertisements(pool)),
+            ReplacePeer => vec![self.internal_peer()],
+            ReplaceCommunity => vec![self.community()],
+            RelabelNodes => self.relabel_nodes(),
+            ReplaceAdvertisements => self.advertisements(pool),
         };
         Edit::apply(Intent::Other, objects)
     }
@@ -447,7 +392,7 @@ impl Generator {
     fn relabel_nodes(&mut self) -> Vec<Value> {
         self.excluded = self.random.pick([None, None, Some(1), Some(2), Some(3)]);
         let mut nodes = Vec::new();
-        for number in 1..=3 {
+        for number in node_numbers() {
             let rack = self.random.pick([1, 2, 3]);
             nodes.push(node(number, rack, self.excluded));
         }
@@ -457,12 +402,11 @@ impl Generator {
     /// Selects one rack, all but one, two, or all nodes.
     fn node_selectors(&mut self) -> Value {
         let rack = self.random.pick(["r1", "r2", "r3"]);
-        match self.random.below(5) {
-            0 => json!([{"matchLabels": {"rack": rack}}]),
-            1 => json!([{"matchExpressions": [{"key": "rack", "operator": "NotIn", "values": [rack]}]}]),
-            2 => json!([{"matchLabels": {"rack": "r1"}}, {"matchLabels": {"rack": "r3"}}]),
-            _ => json!([]),
-        }
+        let one_rack = json!([{"matchLabels": {"rack": rack}}]);
+        let other_racks = json!([{"matchExpressions": [{"key": "rack", "operator": "NotIn", "values": [rack]}]}]);
+        let two_racks = json!([{"matchLabels": {"rack": "r1"}}, {"matchLabels": {"rack": "r3"}}]);
+        let all_nodes = json!([]);
+        self.random.pick([&one_rack, &other_racks, &two_racks, &all_nodes, &all_nodes]).clone()
     }
 
     /// The iBGP peer, for a random selection of nodes.

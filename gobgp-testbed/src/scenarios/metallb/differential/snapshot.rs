@@ -19,10 +19,11 @@ use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
 use crate::parts::{bird, metallb};
 use crate::scenarios::metallb::{HOLD_TIME, arp_observer};
 
+/// The usual `LOCAL_PREF` of a route whose advertisement sets none.
 const DEFAULT_LOCAL_PREF: u32 = 100;
 
-/// The places from which the load balancer is observed.
-pub(super) struct Vantage {
+/// The API client, the LAN host and the two routers through which the load balancer is observed.
+pub(super) struct Observers {
     api: Api,
     observer: Observer,
     /// The eBGP router, with which all nodes peer.
@@ -31,7 +32,7 @@ pub(super) struct Vantage {
     internal: Rc<Router>,
 }
 
-impl Vantage {
+impl Observers {
     pub(super) fn start(cluster: &mut Cluster) -> Result<Self> {
         let conf = RouterConfig { no_kernel_routes: true, hold: HOLD_TIME, ..RouterConfig::new(RouterKind::Bird) };
         let external = cluster.site.router(RouterKind::Bird, conf.clone())?;
@@ -44,6 +45,7 @@ impl Vantage {
     /// Reads the Services, the pools, the ARP answers and the routes, without those of the marker.
     pub(super) fn snapshot(&self) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
+        // Only generated Services have the label `tier`.
         for service in self.api.list("/api/v1/services?labelSelector=tier")? {
             if service.text_at("/spec/type") == "LoadBalancer" {
                 snapshot.services.insert(service.text_at("/metadata/name").to_owned(), Assignment::of(&service));
@@ -149,8 +151,8 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// The Services that have no address.
     pub(super) fn pending(&self) -> BTreeSet<String> {
-        let pending = self.services.iter().filter(|(_, assignment)| assignment.addresses.is_empty());
-        pending.map(|(name, _)| name.clone()).collect()
+        let services = self.services.iter().filter(|(_, assignment)| assignment.addresses.is_empty());
+        services.map(|(name, _)| name.clone()).collect()
     }
 
     /// The Services that have lost an address.
@@ -187,6 +189,12 @@ impl Snapshot {
         let answers_same_addresses = self.owners.keys().eq(metallb.owners.keys());
         ensure!(answers_same_addresses, "vipcast answers {:?}\nMetalLB answers {:?}", self.owners, metallb.owners);
         self.expect_single_owners()?;
+        self.expect_eligible_owners(metallb)
+    }
+
+    /// Fails if a node answers ARP for an address that MetalLB would not give it. MetalLB reveals the eligible nodes
+    /// only for the [`MIRRORED`] addresses, where they are the next hops of the routes.
+    fn expect_eligible_owners(&self, metallb: &Self) -> Result<()> {
         for (address, nodes) in self.owners.iter().filter(|(address, _)| MIRRORED.contains(*address)) {
             let is_eligible = nodes.iter().all(|node| metallb.has_route(*address, *node));
             ensure!(is_eligible, "{nodes:?} answers for {address}, but is not eligible with MetalLB");

@@ -27,6 +27,10 @@ pub(super) const BGP_CLUSTER: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
 const BGP_LOCAL: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 2);
 const L2_ADDRESSES: [Ipv4Addr; 2] = [L2_CLUSTER, L2_LOCAL];
 
+/// The node of the only backend. The backend identifies itself to clients by the node's name.
+const BACKEND_NODE: u8 = 2;
+const BACKEND_NAME: &str = "n2";
+
 /// A Service to create, and the address that MetalLB allocates to it.
 struct PlannedService {
     pool: &'static str,
@@ -65,13 +69,21 @@ struct Flow {
     probe: TcpProbe,
 }
 
-/// Creates a Service with this pool and traffic policy, whose backend is on n2.
+impl Flow {
+    /// Fails unless the Service's status still has its address.
+    fn expect_address(&self) -> Result<()> {
+        self.service.wait_status(&[&self.address.to_string()], Duration::ZERO)
+    }
+}
+
+/// Creates a Service with this pool and traffic policy, and its backend.
 fn create_service(cluster: &Cluster, pool: &str, policy: &str) -> Result<Service> {
     let ports = json!([{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}]);
     let spec = json!({"externalTrafficPolicy": policy, "ports": ports});
     let name = format!("{pool}-{}", policy.to_lowercase());
     let service = Service::create(&cluster.api(1)?, &name, &[("metallb.io/address-pool", pool)], &spec)?;
-    service.set_backends(MAIN_SLICE, tcp_traffic::PORT, |_| management_address(2).to_string(), &[ready_on("n2")])?;
+    let backend = management_address(BACKEND_NODE);
+    service.set_backends(MAIN_SLICE, tcp_traffic::PORT, |_| backend.to_string(), &[ready_on(BACKEND_NAME)])?;
     Ok(service)
 }
 
@@ -89,17 +101,17 @@ fn wait_no_dual_ownership(responders: &Responders) -> Result<()> {
 pub(super) struct Traffic {
     flows: Vec<Flow>,
     responders: Responders,
-    /// kube-proxy on each node, and the only backend, on n2.
-    _programs: Vec<Process>,
+    /// kube-proxy on each node, and the backend.
+    _processes: Vec<Process>,
 }
 
 impl Traffic {
     /// Returns when MetalLB serves all Services.
     pub(super) fn start(cluster: &mut Cluster, router: &Router) -> Result<Self> {
-        let mut programs = vec![tcp_traffic::serve(cluster.site.node(2)?, "n2")?];
+        let mut processes = vec![tcp_traffic::serve(cluster.site.node(BACKEND_NODE)?, BACKEND_NAME)?];
         for number in 1..=3 {
             let address = management_address(number);
-            programs.push(kubeproxy::start(cluster.site.node(number)?, address, &cluster.admin_kubeconfig(number)?)?);
+            processes.push(kubeproxy::start(cluster.site.node(number)?, address, &cluster.admin_kubeconfig(number)?)?);
         }
 
         let neighbor = neighbor_host(&mut cluster.site)?;
@@ -114,11 +126,11 @@ impl Traffic {
 
         wait_routes(router, BGP_CLUSTER, &[1, 2, 3])?;
         for flow in &flows {
-            flow.probe.wait_server("n2", clock::now(), TIMEOUT)?;
+            flow.probe.wait_server(BACKEND_NAME, clock::now(), TIMEOUT)?;
         }
         let responders = Responders::watch(&mut cluster.site, L2_ADDRESSES.to_vec())?;
         wait_no_dual_ownership(&responders)?;
-        Ok(Self { flows, responders, _programs: programs })
+        Ok(Self { flows, responders, _processes: processes })
     }
 
     /// Waits until `program` serves the L2 addresses. vipcast binds them on a node, and MetalLB does not.
@@ -151,31 +163,32 @@ impl Traffic {
         let from = clock::now();
         // Run the step, and wait until all Services answer again.
         let result = action().with_context(|| name.to_owned())?;
-        wait::holds("the Services' addresses", OBSERVATION, || {
-            self.flows
-                .iter()
-                .try_for_each(|flow| flow.service.wait_status(&[&flow.address.to_string()], Duration::ZERO))
-        })?;
+        wait::holds("the Services' addresses", OBSERVATION, || self.flows.iter().try_for_each(Flow::expect_address))?;
         wait::until("ARP replies", TIMEOUT, || self.expect_answered())?;
         for flow in &self.flows {
-            flow.probe.wait_server("n2", clock::now(), TIMEOUT)?;
+            flow.probe.wait_server(BACKEND_NAME, clock::now(), TIMEOUT)?;
         }
 
-        // Evaluate what the clients observed in the meantime.
+        self.expect_undisturbed(name, from)?;
+        Ok(result)
+    }
+
+    /// Fails if, since the step `name` began at `from`, an L2 address had two owners or a Service a long outage.
+    fn expect_undisturbed(&self, name: &str, from: Duration) -> Result<()> {
         let to = clock::now();
         let samples = self.responders.since(from)?;
         let dual_owned_sample = samples.iter().find(|sample| sample.nodes.len() > 1);
         ensure!(dual_owned_sample.is_none(), "{name}: two L2 owners: {dual_owned_sample:?}");
         for Flow { service, address, probe } in &self.flows {
-            let (_, outage) = probe.failures_and_outage(from, to)?;
+            let (_failures, outage) = probe.failures_and_outage(from, to)?;
             print_timing(&format!("{name}: {} without connections", service.name), outage);
             timing!(outage <= MAX_OUTAGE, "{name}: {} was down for {outage:?}", service.name);
             if L2_ADDRESSES.contains(address) {
-                let silence = longest(&samples, *address, |sample| sample.nodes.is_empty());
-                print_timing(&format!("{name}: {} without ARP replies", service.name), silence);
-                timing!(silence <= MAX_OUTAGE, "{name}: no ARP reply for {} in {silence:?}", service.name);
+                let arp_outage = longest(&samples, *address, |sample| sample.nodes.is_empty());
+                print_timing(&format!("{name}: {} without ARP replies", service.name), arp_outage);
+                timing!(arp_outage <= MAX_OUTAGE, "{name}: no ARP reply for {} in {arp_outage:?}", service.name);
             }
         }
-        Ok(result)
+        Ok(())
     }
 }
