@@ -1,4 +1,7 @@
 //! Scenarios 58: rolling migration from kube-vip to vipcast, and rollback.
+//!
+//! Both programs compete for the same Lease, each with its default timers. The descriptions give these in seconds, as
+//! lease duration / renew deadline / retry period.
 
 mod leftovers;
 
@@ -13,7 +16,7 @@ use super::expect::{hosts_with, neighbor_host, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::{Net, VIP, node_address};
+use crate::lab::{Net, VIP, node_address, node_numbers};
 use crate::lan::{self, AddressMonitor};
 use crate::outcome::timing;
 use crate::parts::kubevip;
@@ -54,6 +57,7 @@ pub(super) const MIGRATION: &[Scenario] = &[
 const MAX_OUTAGE: Duration = Duration::from_secs(6);
 /// Total dual ownership over six moves. Each handover between vipcast nodes overlaps briefly.
 const MAX_OVERLAP: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts kube-vip on a node with the given environment.
 fn start_kube_vip(cluster: &Cluster, number: u8, environment: kubevip::Environment) -> Result<Rc<Process>> {
@@ -128,24 +132,24 @@ fn rolling_arp(cluster: &mut Cluster) -> Result<()> {
     let start = clock::now();
     migrate_and_roll_back(cluster, &neighbor, lan::vip(), Mode::Arp)?;
 
-    let dual_owned = monitor.dual_owned(start)?;
-    print_timing("dual ownership", dual_owned);
-    ensure!(dual_owned < MAX_OVERLAP, "dual ownership for {dual_owned:?}");
+    let overlap = monitor.dual_owned(start)?;
+    print_timing("dual ownership", overlap);
+    ensure!(overlap < MAX_OVERLAP, "dual ownership for {overlap:?}");
     Ok(())
 }
 
 /// Replaces kube-vip with vipcast node by node, then rolls back, while `client` pings the VIP.
 fn migrate_and_roll_back(cluster: &mut Cluster, client: &Host, vip: IpAddr, mode: Mode<'_>) -> Result<()> {
     let mut processes = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         processes.push(mode.start(cluster, number, Program::KubeVip)?);
     }
     wait_settled(cluster, mode)?;
 
-    let probe = Probe::start(client, vip, Duration::from_millis(10))?;
+    let probe = Probe::start(client, vip, PING_INTERVAL)?;
     for (direction, program) in [("migration", Program::Vipcast), ("rollback", Program::KubeVip)] {
         let mut longest_outage = Duration::ZERO;
-        for (process, number) in processes.iter_mut().zip(1..) {
+        for (process, number) in processes.iter_mut().zip(node_numbers()) {
             let started = clock::now();
             process.terminate(TIMEOUT)?;
             *process = mode.start(cluster, number, program)?;

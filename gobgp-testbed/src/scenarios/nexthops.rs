@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::expect::{NetworkChange, PREFIX6, SessionWatch, external, wait_paths};
-use super::{BGP_PORT, Run, Scenario, TIMEOUT};
+use super::expect::{NetworkChange, PREFIX6, SessionWatch, external, peer_name, wait_paths};
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
@@ -56,7 +56,12 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
 ];
 
 /// Another address of node 1 on the data network.
-const SECONDARY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
+const SECONDARY_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
+/// The address that replaces node 1's IPv6 address in [`renumbered`].
+const NEW_IPV6: &str = "fd77::111";
+/// A floating address of another program, such as keepalived.
+const FLOATING_IPV6: &str = "fd77::99/128";
+const PING_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Both VIPs, with all four routers as peers over IPv4.
 fn dual_stack_spec(site: &Site, number: u8) -> VipcastSpec {
@@ -128,23 +133,23 @@ fn per_peer(site: &mut Site) -> Result<()> {
 fn mpbgp(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let device = Net::Data.device();
-    let _secondary = NetworkChange::address(&node, &format!("{SECONDARY}/24"), device)?;
+    let _secondary = NetworkChange::address(&node, &format!("{SECONDARY_IP}/24"), device)?;
 
-    let neighbors = vec![Neighbor::new(node_address(1)), Neighbor::new(SECONDARY.into())];
+    let neighbors = vec![Neighbor::new(node_address(1)), Neighbor::new(SECONDARY_IP.into())];
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
         routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
-    let fixed = dual_stack_spec(site, 1).env("mpbgp_nexthop", "fixed").env("mpbgp_ipv6", node_address6(2));
-    let by_address = dual_stack_spec(site, 1).env("mpbgp_nexthop", "auto_sourceip").flag("sourceIP", SECONDARY);
-    let by_interface = dual_stack_spec(site, 1).env("mpbgp_nexthop", "auto_sourceif").flag("sourceIF", device);
+    let fixed_spec = dual_stack_spec(site, 1).env("mpbgp_nexthop", "fixed").env("mpbgp_ipv6", node_address6(2));
+    let source_ip_spec = dual_stack_spec(site, 1).env("mpbgp_nexthop", "auto_sourceip").flag("sourceIP", SECONDARY_IP);
+    let source_interface_spec = dual_stack_spec(site, 1).env("mpbgp_nexthop", "auto_sourceif").flag("sourceIF", device);
 
     let n1_hops = NextHops::of_node(1);
     let cases = [
-        (fixed, NextHops { ipv6: node_address6(2), ..n1_hops }),
-        (by_address, NextHops { ipv4: SECONDARY.into(), ..n1_hops }),
-        (by_interface, n1_hops),
+        (fixed_spec, NextHops { ipv6: node_address6(2), ..n1_hops }),
+        (source_ip_spec, NextHops { ipv4: SECONDARY_IP.into(), ..n1_hops }),
+        (source_interface_spec, n1_hops),
     ];
     for (spec, next_hops) in cases {
         let vipcast = site.vipcast(1, &spec)?;
@@ -161,8 +166,8 @@ fn renumbered(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let device = Net::Data.device();
 
-    // Add a /128 as keepalived would. The kernel lists the newest address first.
-    let _floating = NetworkChange::address(&node, "fd77::99/128", device)?;
+    // The kernel lists the newest address first, but this one must not become the next hop.
+    let _floating = NetworkChange::address(&node, FLOATING_IPV6, device)?;
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
         routers.push(site.router(kind, RouterConfig::new(kind))?);
@@ -175,12 +180,12 @@ fn renumbered(site: &mut Site) -> Result<()> {
 
     // Replace the node's IPv6 address.
     let old_address = format!("{}/64 dev {device}", node_address6(1));
-    let new_address = format!("fd77::111/64 dev {device}");
+    let new_address = format!("{NEW_IPV6}/64 dev {device}");
     let new_address_added =
         NetworkChange::ip(&node, &format!("address add {new_address} nodad"), &format!("address del {new_address}"))?;
     let old_address_removed =
         NetworkChange::ip(&node, &format!("address del {old_address}"), &format!("address add {old_address} nodad"))?;
-    wait_next_hops(&routers, "fd77::111".parse()?)?;
+    wait_next_hops(&routers, NEW_IPV6.parse()?)?;
 
     // Change it back.
     drop(old_address_removed);
@@ -205,6 +210,7 @@ fn one_family(site: &mut Site) -> Result<()> {
     let frr = start_router_with_families(site, RouterKind::Frr, &[Family::V4])?;
     let openbgpd = start_router_with_families(site, RouterKind::Openbgpd, &[Family::V6])?;
 
+    // vipcast limits the first two sessions, and the routers limit the other two.
     let options = [
         peer_option(&gobgpd, "families=ipv4"),
         peer_option(&bird, "families=ipv6"),
@@ -220,19 +226,19 @@ fn one_family(site: &mut Site) -> Result<()> {
     expect_only_family(&vipcast, &openbgpd, Family::V6)
 }
 
-/// The router has the VIP of the `carried` family, and vipcast logs why it lacks the other.
-fn expect_only_family(vipcast: &Process, router: &Router, carried: Family) -> Result<()> {
-    let (advertised, missing) = match carried {
+/// The router has the VIP of this family, and vipcast logs why it lacks the other.
+fn expect_only_family(vipcast: &Process, router: &Router, family: Family) -> Result<()> {
+    let (expected_path, missing_prefix) = match family {
         Family::V4 => (path_via(PREFIX, node_address(1)), PREFIX6),
         Family::V6 => (path_via(PREFIX6, node_address6(1)), PREFIX),
     };
     router.wait_established(node_address(1), TIMEOUT)?;
-    wait_paths(router, &advertised.prefix, std::slice::from_ref(&advertised))?;
+    wait_paths(router, &expected_path.prefix, std::slice::from_ref(&expected_path))?;
 
-    let peer = format!("{}:{BGP_PORT}", router.kind().address());
-    let pattern = event("route_not_advertised").field("peer", peer).field("prefix", missing);
+    let peer = peer_name(router.kind().address());
+    let pattern = event("route_not_advertised").field("peer", peer).field("prefix", missing_prefix);
     vipcast.wait_log(&pattern.field_has("reason", "address family"), TIMEOUT)?;
-    let paths = router.paths(missing)?;
+    let paths = router.paths(missing_prefix)?;
     ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());
     Ok(())
 }
@@ -291,15 +297,20 @@ fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
         NextHops { ipv4: next_hop, ipv6: node_address6(1) }.wait_at(router)?;
 
         if router.kind().forwards() {
-            wait_kernel_route(router, site.node(1)?)?;
-            site.lab.client_via(router.kind().number())?;
-            let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(10))?;
-            probe.wait_reply(1, clock::now(), TIMEOUT)?;
+            expect_traffic_forwarded(site, router)?;
         }
     }
 
     vipcast.terminate(TIMEOUT)?;
     routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, TIMEOUT))
+}
+
+/// The client reaches the IPv4 VIP through this router.
+fn expect_traffic_forwarded(site: &Site, router: &Router) -> Result<()> {
+    wait_kernel_route(router, site.node(1)?)?;
+    site.lab.client_via(router.kind().number())?;
+    let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
+    probe.wait_reply(1, clock::now(), TIMEOUT).map(drop)
 }
 
 /// Waits until the router's kernel forwards the IPv4 VIP to an IPv6 address of the node. FRR prefers the link-local

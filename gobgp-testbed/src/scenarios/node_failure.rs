@@ -3,19 +3,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
-use super::pair::{self, Pair, Takeover};
-use super::preflight::EXIT_ERRORS;
-use super::{Run, Scenario, TIMEOUT};
+use super::outage_estimates::{expect_outage_within, predicted_outage, read_predictions};
+use super::pair::{self, Pair};
+use super::{Run, Scenario};
+use crate::clock;
 use crate::cluster::Cluster;
-use crate::host::Host;
 use crate::lab::{Cut, Net};
-use crate::outcome::timing;
-use crate::parts::outages::{self, Outages};
 use crate::parts::router::RouterKind;
-use crate::parts::vipcast::VipcastSpec;
-use crate::{clock, wait};
 
 pub(super) const NODE_FAILURE: &[Scenario] = &[
     Scenario {
@@ -36,19 +32,18 @@ const ROUTERS: [RouterKind; 3] = [RouterKind::Gobgpd, RouterKind::Bird, RouterKi
 
 /// The row for both failures in the outage table of `vipcast check`.
 const NODE_FAILURE_ROW: &str = "node isolated or powered off";
-/// The stale route outlives the takeover, and routers detect a rebooted node within one keepalive interval of 4 s.
-const HOLD: u16 = 12;
+/// The BGP hold time in seconds. The failed node's route stays that long, and so outlives the takeover. Routers detect
+/// a rebooted node within one keepalive interval of 4 s.
+const HOLD_TIME: u16 = 12;
 /// Time for an API server to start on a loaded machine.
-const API_START: Duration = Duration::from_secs(60);
-/// Margin added to predicted outages for a loaded machine.
-pub(super) const NOISE: Duration = Duration::from_millis(700);
+const API_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// n1 loses power, and later boots with a new API server process and a new vipcast.
 fn power_loss(cluster: &mut Cluster) -> Result<()> {
-    let mut pair = Pair::start(cluster, &ROUTERS, HOLD)?;
-    let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD)?;
+    let mut pair = Pair::start(cluster, &ROUTERS, HOLD_TIME)?;
+    let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD_TIME)?;
     let node = cluster.site.node(1)?.clone();
-    let predicted = predicted_outage(&outages(&node, &spec)?, NODE_FAILURE_ROW)?;
+    let outage_bound = predicted_outage(&read_predictions(&node, &spec)?, NODE_FAILURE_ROW)?;
 
     let failed_at = clock::now();
 
@@ -58,14 +53,14 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
     pair.n1.kill();
     cluster.server(1)?.kill();
     let takeover = pair.wait_takeover(cluster)?;
-    expect_outage_within("power lost", &pair, failed_at, &takeover, predicted)?;
+    expect_outage_within("power lost", &pair, failed_at, &takeover, outage_bound)?;
     pair.wait_tables(&[pair.stale_route(), takeover.route()])?;
 
     // The node boots again.
     cluster.site.lab.power_on(&node, 1)?;
     let server = cluster.server(1)?;
     server.restart()?;
-    server.wait_ready(API_START)?;
+    server.wait_ready(API_START_TIMEOUT)?;
     pair.n1 = cluster.site.vipcast(1, &spec)?;
     pair.expect_settled(cluster, &takeover)
 }
@@ -73,11 +68,12 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
 /// n1 is paused like a virtual machine: its processes stop and its links drop all frames. It resumes with its old
 /// state.
 fn node_frozen(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &ROUTERS, HOLD)?;
-    let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD)?;
+    let pair = Pair::start(cluster, &ROUTERS, HOLD_TIME)?;
+    let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD_TIME)?;
     let node = cluster.site.node(1)?.clone();
-    let predicted = predicted_outage(&outages(&node, &spec)?, NODE_FAILURE_ROW)?;
-    let frozen = clock::now();
+    let outage_bound = predicted_outage(&read_predictions(&node, &spec)?, NODE_FAILURE_ROW)?;
+
+    let frozen_at = clock::now();
     pair.n1.freeze()?;
     cluster.server(1)?.process()?.freeze()?;
     for net in [Net::Data, Net::Management] {
@@ -85,47 +81,12 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
     }
 
     let takeover = pair.wait_takeover(cluster)?;
-    expect_outage_within("node frozen", &pair, frozen, &takeover, predicted)?;
+    expect_outage_within("node frozen", &pair, frozen_at, &takeover, outage_bound)?;
     pair.wait_tables(&[pair.stale_route(), takeover.route()])?;
 
+    // The node resumes.
     cluster.site.lab.heal_all()?;
     cluster.server(1)?.process()?.thaw()?;
     pair.n1.thaw()?;
     pair.expect_settled(cluster, &takeover)
-}
-
-/// Returns all outage predictions of `vipcast check` for `spec`.
-pub(super) fn outages(node: &Host, spec: &VipcastSpec) -> Result<Outages> {
-    let process = spec.clone().check().switch("offline").start_as("check", node)?;
-    let status = process.wait_exit(TIMEOUT)?;
-    let output = process.output();
-    ensure!(status.code() != Some(EXIT_ERRORS), "vipcast check ended with {status}:\n{output}");
-    outages::parse(&output)
-}
-
-/// Returns the predicted outage for one kind of failure.
-pub(super) fn predicted_outage(outages: &Outages, failure: &str) -> Result<Duration> {
-    let predicted = outages.get(failure).with_context(|| format!("no {failure:?} in {outages:?}"))?;
-    predicted.with_context(|| format!("{failure:?} is unbounded"))
-}
-
-/// Checks the outage since `from` against the prediction.
-pub(super) fn expect_outage_within(
-    failure: &str,
-    pair: &Pair,
-    from: Duration,
-    takeover: &Takeover,
-    predicted: Duration,
-) -> Result<()> {
-    // Keep measuring after the move, so that later losses count too.
-    wait::until("answers after the move", TIMEOUT, || {
-        let last_reply = pair.probe.replies()?.last().map(|reply| reply.received);
-        let measure_until = takeover.first_reply + Duration::from_millis(500);
-        ensure!(last_reply.is_some_and(|at| at > measure_until), "the last reply was at {last_reply:?}");
-        Ok(())
-    })?;
-    let outage = pair.probe.longest_gap(from, clock::now())?;
-    println!("    figure: {failure}: outage {} ms, predicted {} ms", outage.as_millis(), predicted.as_millis());
-    timing!(outage <= predicted + NOISE, "{failure}: outage {outage:?}, predicted {predicted:?}");
-    Ok(())
 }

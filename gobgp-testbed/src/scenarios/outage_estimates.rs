@@ -1,17 +1,21 @@
 //! Scenario 48: compares the predictions of `vipcast check` with measured outages.
 
-use anyhow::{Result, ensure};
+use std::time::Duration;
 
-use super::node_failure::{expect_outage_within, outages, predicted_outage};
-use super::pair::{self, Pair};
+use anyhow::{Context, Result, ensure};
+
+use super::pair::{self, Pair, Takeover};
 use super::preflight::{EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS};
 use super::{Run, Scenario, TIMEOUT};
-use crate::clock;
 use crate::cluster::Cluster;
+use crate::host::Host;
 use crate::lab::{Cut, Net, VIP};
+use crate::outcome::timing;
+use crate::parts::outages::{self, Outages};
 use crate::parts::router::RouterKind;
 use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
+use crate::{clock, wait};
 
 pub(super) const OUTAGE_ESTIMATES: &[Scenario] = &[
     Scenario {
@@ -28,7 +32,11 @@ pub(super) const OUTAGE_ESTIMATES: &[Scenario] = &[
 ];
 
 /// The BGP hold time in seconds.
-const HOLD: u16 = 12;
+const HOLD_TIME: u16 = 12;
+/// Added to a predicted outage, for a loaded machine.
+const LOAD_MARGIN: Duration = Duration::from_millis(700);
+/// The measurement continues this long after the successor's first reply, so that later losses count too.
+const MEASUREMENT_TAIL: Duration = Duration::from_millis(500);
 
 /// A command line and the expected result of `vipcast check`.
 struct Case {
@@ -107,25 +115,61 @@ fn valid_spec() -> VipcastSpec {
 
 /// Partitions a leader from the API, then kills the leader of a fresh pair. Neither outage may exceed its prediction.
 fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &[RouterKind::Bird], HOLD)?;
+    let pair = Pair::start(cluster, &[RouterKind::Bird], HOLD_TIME)?;
     let node = cluster.site.node(1)?.clone();
-    let outages = outages(&node, &pair::node_spec(cluster, 1, &pair.routers, HOLD)?)?;
+    let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD_TIME)?;
+    let outages = read_predictions(&node, &spec)?;
 
     // The leader loses the API.
     let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let takeover = pair.wait_takeover(cluster)?;
-    let predicted = predicted_outage(&outages, "API unreachable from the leader")?;
-    expect_outage_within("API lost", &pair, cut_at, &takeover, predicted)?;
+    let prediction = predicted_outage(&outages, "API unreachable from the leader")?;
+    expect_outage_within("API lost", &pair, cut_at, &takeover, prediction)?;
 
     // The leader is killed.
     drop(pair);
     cluster.reset()?;
-    let pair = Pair::start(cluster, &[RouterKind::Bird], HOLD)?;
-    let killed = clock::now();
+    let pair = Pair::start(cluster, &[RouterKind::Bird], HOLD_TIME)?;
+    let killed_at = clock::now();
     pair.n1.kill();
     let takeover = pair.wait_takeover(cluster)?;
-    let predicted = predicted_outage(&outages, "vipcast killed")?;
-    expect_outage_within("killed", &pair, killed, &takeover, predicted)?;
+    let prediction = predicted_outage(&outages, "vipcast killed")?;
+    expect_outage_within("killed", &pair, killed_at, &takeover, prediction)?;
     pair.expect_no_failback(&takeover)
+}
+
+/// Returns all outage predictions of `vipcast check` for `spec`.
+pub(super) fn read_predictions(node: &Host, spec: &VipcastSpec) -> Result<Outages> {
+    let process = spec.clone().check().switch("offline").start_as("check", node)?;
+    let status = process.wait_exit(TIMEOUT)?;
+    let output = process.output();
+    ensure!(status.code() != Some(EXIT_ERRORS), "vipcast check ended with {status}:\n{output}");
+    outages::parse(&output)
+}
+
+/// Returns the predicted outage for one kind of failure.
+pub(super) fn predicted_outage(outages: &Outages, failure: &str) -> Result<Duration> {
+    let prediction = outages.get(failure).with_context(|| format!("no {failure:?} in {outages:?}"))?;
+    prediction.with_context(|| format!("{failure:?} is unbounded"))
+}
+
+/// Checks the outage since `from` against the prediction.
+pub(super) fn expect_outage_within(
+    failure: &str,
+    pair: &Pair,
+    from: Duration,
+    takeover: &Takeover,
+    prediction: Duration,
+) -> Result<()> {
+    wait::until("answers after the move", TIMEOUT, || {
+        let last_reply = pair.probe.replies()?.last().map(|reply| reply.received);
+        let measure_until = takeover.first_reply + MEASUREMENT_TAIL;
+        ensure!(last_reply.is_some_and(|at| at > measure_until), "the last reply was at {last_reply:?}");
+        Ok(())
+    })?;
+    let outage = pair.probe.longest_gap(from, clock::now())?;
+    println!("    figure: {failure}: outage {} ms, predicted {} ms", outage.as_millis(), prediction.as_millis());
+    timing!(outage <= prediction + LOAD_MARGIN, "{failure}: outage {outage:?}, predicted {prediction:?}");
+    Ok(())
 }

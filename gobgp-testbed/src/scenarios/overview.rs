@@ -1,22 +1,19 @@
 //! Scenario 91: `vipcast status --cluster` on a workstation, as a kubectl plugin with the generated permissions.
 
-use std::fs;
-use std::io::{BufRead as _, BufReader};
-use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::symlink;
-use std::path::PathBuf;
-use std::process::Output;
+mod workstation;
 
-use anyhow::{Context, Result, ensure};
+use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
+
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
+use self::workstation::{Workstation, api_server};
 use super::expect::{MAIN_SLICE, NetworkChange, STATUS_PORT, management_address, print_timing};
 use super::services::pool::{POOL, make_pool};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::host::{Host, capture};
-use crate::lab::VIP;
-use crate::parts::apiserver;
+use crate::lab::{VIP, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::{clock, paths, wait};
@@ -34,80 +31,16 @@ const SERVICE_ACCOUNTS: &str = "/api/v1/namespaces/kube-system/serviceaccounts";
 /// The address of a Service that has no endpoints and is therefore down.
 const UNSERVED_IP: &str = "10.90.2.1";
 
-/// The API server in the workstation's kubeconfig.
-fn api_server() -> SocketAddr {
-    (management_address(1), apiserver::PORT).into()
-}
-
-/// A host with kubectl, the plugin and a kubeconfig.
-struct Workstation {
-    host: Host,
-    /// The directory in which kubectl finds the plugin.
-    plugins: PathBuf,
-    /// The viewer's kubeconfig.
-    kubeconfig: PathBuf,
-    /// An administrator's kubeconfig.
-    admin: PathBuf,
-}
-
-impl Workstation {
-    fn new(cluster: &Cluster) -> Result<Self> {
-        let host = cluster.site.lab.ops.clone();
-        let plugins = host.file("plugins");
-        let kubeconfig = host.file("viewer.conf");
-        fs::create_dir_all(&plugins)?;
-        // An earlier run on this worker may have left the link.
-        let _ = fs::remove_file(plugins.join("kubectl-vipcast"));
-        symlink(paths::vipcast()?, plugins.join("kubectl-vipcast"))?;
-
-        let user = cluster.pki.client("viewer", Some("vipcast-viewer"))?;
-        cluster.pki.kubeconfig(&kubeconfig, &format!("https://{}", api_server()), &user)?;
-        Ok(Self { host, plugins, kubeconfig, admin: cluster.admin_kubeconfig(1)? })
-    }
-
-    /// Runs `kubectl vipcast`.
-    fn run(&self, args: &[&str]) -> Result<Output> {
-        let mut command = self.host.command(paths::cached("kubectl")?);
-        command.env("PATH", format!("{}:{}", self.plugins.display(), paths::SYSTEM_PATH));
-        Ok(command.env("KUBECONFIG", &self.kubeconfig).arg("vipcast").args(args).output()?)
-    }
-
-    /// Applies or deletes the output of `vipcast manifest viewer` as an administrator.
-    fn kubectl_viewer_manifest(&self, verb: &str, flags: &[&str]) -> Result<()> {
-        let file = self.host.file("viewer.yaml");
-        let args = [&["manifest", "viewer"], flags].concat();
-        let manifest = self.host.exec(paths::vipcast()?, &args)?;
-        fs::write(&file, manifest)?;
-
-        let mut command = self.host.command(paths::cached("kubectl")?);
-        command.env("KUBECONFIG", &self.admin).arg("--cache-dir").arg(self.host.file("cache"));
-        capture(command.args([verb, "-f"]).arg(&file)).map(drop)
-    }
-
-    /// Waits until the JSON document has these values at these JSON pointers, and returns it.
-    fn wait_overview(&self, args: &[&str], expected: &[(&str, Value)]) -> Result<Value> {
-        wait::until(&format!("the overview to have {expected:?}"), TIMEOUT, || {
-            let output = self.run(&[&["-o", "json", "--timeout", "2"], args].concat())?;
-            let document: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
-            ensure!(
-                expected.iter().all(|(pointer, value)| document.pointer(pointer) == Some(value)),
-                "the document is {document:#}"
-            );
-            Ok(document)
-        })
-    }
-}
-
-/// Three nodes serve the control-plane VIP, a Service from a pool, and a Service without endpoints.
-fn run(cluster: &mut Cluster) -> Result<()> {
+/// Starts three nodes, with n1 as the leader. They serve the control-plane VIP, a Service from a pool, and a Service
+/// without endpoints.
+fn start_nodes(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let api = cluster.api(1)?;
-    let workstation = Workstation::new(cluster)?;
     api.grant_events()?;
     make_pool(&api)?;
     Service::create(&api, "web", &[], &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     Service::at(&api, "empty", UNSERVED_IP)?;
-    for number in 1..=3 {
+    for number in node_numbers() {
         let spec = cluster
             .spec(number, &[&bird])?
             .switch("services")
@@ -118,16 +51,24 @@ fn run(cluster: &mut Cluster) -> Result<()> {
         cluster.site.vipcast(number, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
     }
+    Ok(())
+}
+
+/// Queries the cluster without and with the viewer's permissions, and cleans up even if that fails.
+fn run(cluster: &mut Cluster) -> Result<()> {
+    let api = cluster.api(1)?;
+    let workstation = Workstation::new(cluster)?;
+    start_nodes(cluster)?;
 
     // Without permissions, the error says how to get them.
-    let denied = workstation.run(&[])?;
-    let is_explained = String::from_utf8_lossy(&denied.stderr).contains("forbidden; `vipcast manifest viewer");
-    ensure!(denied.status.code() == Some(1) && is_explained, "without permissions: {denied:?}");
+    let output = workstation.run(&[])?;
+    let is_explained = String::from_utf8_lossy(&output.stderr).contains("forbidden; `vipcast manifest viewer");
+    ensure!(output.status.code() == Some(1) && is_explained, "without permissions: {output:?}");
 
     workstation.kubectl_viewer_manifest("apply", &["--proxy"])?;
     let result = expect_direct_access(&workstation).and_then(|()| expect_proxy_fallback(cluster, &workstation));
 
-    // A reset of the cluster keeps these objects.
+    // A reset of the cluster would keep these objects for later scenarios.
     workstation.kubectl_viewer_manifest("delete", &[])?;
     api.delete(&format!("{POOL}/kubevip"))?;
     api.delete(&format!("{PODS}/kube-vip-n1?gracePeriodSeconds=0"))?;
@@ -162,6 +103,7 @@ fn expect_overview(workstation: &Workstation) -> Result<()> {
         "standby": ["n2", "n3"],
         "reasons": [],
     });
+    // The VIPs are the control plane's, that of `web` and that of `empty`, in this order. n3 stands for all nodes.
     let expected = [
         ("/vips/0", control_plane_vip),
         ("/vips/1/services", json!(["default/web"])),
@@ -198,10 +140,10 @@ fn expect_not_ready(workstation: &Workstation) -> Result<()> {
 /// Without the API, the plugin suggests `--node`, and discovers the other nodes through that seed node.
 fn expect_discovery_without_api(workstation: &Workstation) -> Result<()> {
     // Nothing listens on port 1.
-    let without_api = workstation.run(&["--server", &format!("https://{}:1", management_address(1))])?;
+    let output = workstation.run(&["--server", &format!("https://{}:1", management_address(1))])?;
     ensure!(
-        String::from_utf8_lossy(&without_api.stderr).contains("or --node NODE without the API"),
-        "the error does not suggest --node: {without_api:?}"
+        String::from_utf8_lossy(&output.stderr).contains("or --node NODE without the API"),
+        "the error does not suggest --node: {output:?}"
     );
     let seed = management_address(2).to_string();
     let expected = [("/vips/0/owners", json!(["n1"])), ("/nodes/2/reachable", json!(true))];
@@ -248,10 +190,10 @@ fn expect_proxy_fallback(cluster: &Cluster, workstation: &Workstation) -> Result
     let api = cluster.api(1)?;
     let address = management_address(1);
     let rule = format!("ip daddr {address} tcp dport {STATUS_PORT} drop");
-    let _filter = NetworkChange::table(
-        &workstation.host,
-        &format!("chain output {{ type filter hook output priority 0; {rule}; }}"),
-    )?;
+    let chain = format!("chain output {{ type filter hook output priority 0; {rule}; }}");
+    let _firewall = NetworkChange::table(&workstation.host, &chain)?;
+
+    // n1 and its VIP are the first in their lists. The Lease still names the owner, but the VIP's state is unknown.
     let expected = [
         ("/leases/0/holder", json!("n1")),
         ("/nodes/0/reachable", json!(false)),

@@ -20,6 +20,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// An arbitrary MED, which every router must report.
 const MED: u32 = 7;
+/// The `LOCAL_PREF` that routers assign to an eBGP route.
+const DEFAULT_LOCAL_PREF: u32 = 100;
+const PING_INTERVAL: Duration = Duration::from_millis(2);
+/// A gap between replies of this length shows that the partition has taken effect.
+const MIN_OUTAGE: Duration = Duration::from_millis(100);
 
 /// Advertises both VIPs from gobgpd on n1, checks the routers and the client, and withdraws them again.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -37,9 +42,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let speaker = cluster.site.router_on(&node, RouterKind::Gobgpd, conf)?;
     speaker.originate(PREFIX, node_address(1), MED)?;
     speaker.originate(PREFIX6, node_address6(1), MED)?;
+
+    // Every router reports the routes with their attributes.
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), CONNECT_TIMEOUT)?;
-        let local_pref = if router.kind().shows_local_pref() { Some(100) } else { None };
+        let local_pref = if router.kind().shows_local_pref() { Some(DEFAULT_LOCAL_PREF) } else { None };
         let expected = BgpPath { local_pref, ..external(node_address(1), Some(MED)) };
         let paths = router.paths(PREFIX)?;
         ensure!(paths == [expected], "{} has {paths:?}", router.kind());
@@ -68,21 +75,22 @@ fn expect_client_connectivity(cluster: &Cluster) -> Result<()> {
         ensure!(responder == 1, "n{responder} answered");
     }
 
-    let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
+    let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
     cluster.site.lab.cut(node, Net::Data, Cut::Both)?;
-    let cut = clock::now();
-    wait::until("a 100 ms outage", TIMEOUT, || {
-        let outage = probe.longest_gap(cut, clock::now())?;
-        ensure!(outage > Duration::from_millis(100), "the outage lasted {outage:?}");
+    let cut_at = clock::now();
+    wait::until("an outage", TIMEOUT, || {
+        let outage = probe.longest_gap(cut_at, clock::now())?;
+        ensure!(outage > MIN_OUTAGE, "the outage lasted {outage:?}");
         Ok(())
     })?;
 
     cluster.site.lab.heal(node, Net::Data, Cut::Both)?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
 
-    let probe6 = Probe::start(&cluster.site.lab.client, IpAddr::V6(VIP6), Duration::from_millis(2))?;
+    // The IPv6 VIP answers too.
+    let probe6 = Probe::start(&cluster.site.lab.client, IpAddr::V6(VIP6), PING_INTERVAL)?;
     wait_first_reply(&probe6)?;
     Ok(())
 }

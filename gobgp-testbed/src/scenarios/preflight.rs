@@ -11,9 +11,9 @@ use anyhow::{Context, Result, ensure};
 pub(super) use findings::{EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS, Finding, Verdict, inspect};
 
 use self::findings::{Findings, inspect_unprivileged};
-use super::expect::management_address;
+use super::expect::{management_address, peer_name};
 use super::services::pool::{POOL, make_pool};
-use super::{BGP_PORT, Run, Scenario};
+use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{NODE_AS, node_address, node_ipv4};
@@ -53,6 +53,8 @@ pub(super) const PREFLIGHT: &[Scenario] = &[
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 /// A BGP password that no router has.
 const PASSWORD: &str = "secret";
+/// A VIP inside the subnet of the data network, where hosts would not use the BGP route.
+const VIP_IN_SUBNET: &str = "10.77.0.200";
 
 fn expect_exit_code(findings: &Findings, expected: i32) -> Result<()> {
     ensure!(findings.exit_code == expected, "expected exit code {expected}: {findings:#?}");
@@ -148,42 +150,46 @@ fn expect_finding(findings: &Findings, check: &str, verdict: Verdict, text: &str
 }
 
 /// The finding for a control-plane node whose account has no permissions.
-const NO_ELECTION: &str = "cannot get/list/watch/create/update leases in kube-system: leader election fails; cannot \
-     list endpointslices in default: other API servers are not discovered";
+const MISSING_ELECTION_PERMISSIONS: &str = "cannot get/list/watch/create/update leases in kube-system: \
+     leader election fails; cannot list endpointslices in default: other API servers are not discovered";
 
 /// An account without permissions, a VIP in a local subnet and three unusable peers each get their own finding.
 fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    // No role is bound to this user.
     let user = cluster.pki.client("nobody", None)?;
-    let file = cluster.site.node(1)?.file("nobody.conf");
-    cluster.pki.kubeconfig(&file, &format!("https://{}:{}", management_address(1), apiserver::PORT), &user)?;
+    let kubeconfig = cluster.site.node(1)?.file("nobody.conf");
+    cluster.pki.kubeconfig(&kubeconfig, &format!("https://{}:{}", management_address(1), apiserver::PORT), &user)?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
 
     let spec = cluster
         .spec(1, &[])?
         .flag("controlSocket", socket.display())
-        .flag("k8sConfigPath", file.display())
-        .flag("address", "10.77.0.200")
-        // A closed port, a router without the password, and a router that needs multihop.
+        .flag("k8sConfigPath", kubeconfig.display())
+        .flag("address", VIP_IN_SUBNET)
+        // A peer is `address:AS:password:multihop:port`. Nothing listens on this port.
         .peer_text("10.77.0.1:65001:::1179".to_owned())
+        // The router has no password, and drops signed segments.
         .peer_text(format!("{}:65001:{PASSWORD}:false", gobgpd.kind().address()))
+        // This address lies behind a router.
         .peer_text("10.80.0.2:65001".to_owned());
 
     let findings = inspect(cluster.site.node(1)?, &spec)?;
     expect_exit_code(&findings, EXIT_ERRORS)?;
-    let in_subnet = "is in a directly connected subnet, where hosts resolve it by ARP or NDP";
-    expect_finding(&findings, "VIP 10.77.0.200", Verdict::Warning, in_subnet)?;
-    expect_finding(&findings, "permissions", Verdict::Wrong, NO_ELECTION)?;
+    let subnet_warning = "is in a directly connected subnet, where hosts resolve it by ARP or NDP";
+    expect_finding(&findings, &format!("VIP {VIP_IN_SUBNET}"), Verdict::Warning, subnet_warning)?;
+    expect_finding(&findings, "permissions", Verdict::Wrong, MISSING_ELECTION_PERMISSIONS)?;
     expect_finding(&findings, "peer 10.77.0.1:1179", Verdict::Wrong, "connection refused")?;
     expect_finding(&findings, "peer 10.77.0.1:179", Verdict::Wrong, "connection timed out after 3 s")?;
-    let too_far = "is not directly connected, and multihop is off (TTL 1)";
-    expect_finding(&findings, "peer 10.80.0.2:179", Verdict::Wrong, too_far)?;
+    let multihop_error = "is not directly connected, and multihop is off (TTL 1)";
+    expect_finding(&findings, "peer 10.80.0.2:179", Verdict::Wrong, multihop_error)?;
 
     let peer = gobgpd.kind();
-    check_services_without_permissions(cluster, spec.clone().without_peers().plain_peer(peer.address(), peer.asn()))?;
+    let with_valid_peer = spec.clone().without_peers().plain_peer(peer.address(), peer.asn());
+    check_services_without_permissions(cluster, with_valid_peer)?;
 
     expect_remedies(cluster.site.node(1)?, spec)?;
-    let _ = fs::remove_file(file);
+    let _ = fs::remove_file(kubeconfig);
     Ok(())
 }
 
@@ -205,8 +211,8 @@ fn check_services_without_permissions(cluster: &Cluster, spec: VipcastSpec) -> R
     let missing_permissions = format!(
         "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no \
          annotations and no pool or DHCP addresses; cannot list/watch endpointslices: only externalTrafficPolicy \
-         Cluster works; cannot update services/status: external IPs stay pending; {NO_ELECTION}; cannot list/watch \
-         nodes: Service addresses are not checked against the addresses of other nodes"
+         Cluster works; cannot update services/status: external IPs stay pending; {MISSING_ELECTION_PERMISSIONS}; \
+         cannot list/watch nodes: Service addresses are not checked against the addresses of other nodes"
     );
     expect_finding(&findings, "permissions", Verdict::Wrong, &missing_permissions)?;
     expect_finding(&findings, "pool kube-system/kubevip", Verdict::Wrong, "the account cannot read the ConfigMap")
@@ -222,19 +228,19 @@ fn routers(site: &mut Site) -> Result<()> {
     let findings = inspect_with_all_routers(site, 1, RouterKind::asn)?;
     for kind in RouterKind::ALL {
         let text = format!("is reachable from {}, and is in AS {}", node_address(1), kind.asn());
-        expect_finding(&findings, &peer_check(kind), Verdict::Good, &text)?;
+        expect_finding(&findings, &peer_check_name(kind), Verdict::Good, &text)?;
     }
 
     let findings = inspect_with_all_routers(site, 2, wrong_asn)?;
     for kind in RouterKind::ALL {
         let text = format!("is in AS {}, not {}", kind.asn(), wrong_asn(kind));
-        expect_finding(&findings, &peer_check(kind), Verdict::Wrong, &text)?;
+        expect_finding(&findings, &peer_check_name(kind), Verdict::Wrong, &text)?;
     }
 
     let findings = inspect_with_all_routers(site, 3, RouterKind::asn)?;
     for kind in RouterKind::ALL {
         let text = "accepted the connection and closed it immediately";
-        expect_finding(&findings, &peer_check(kind), Verdict::Wrong, text)?;
+        expect_finding(&findings, &peer_check_name(kind), Verdict::Wrong, text)?;
     }
     Ok(())
 }
@@ -253,8 +259,8 @@ fn inspect_with_all_routers(site: &Site, number: u8, peer_asn: fn(RouterKind) ->
 }
 
 /// The name of the check that probes a router.
-fn peer_check(kind: RouterKind) -> String {
-    format!("peer {}:{BGP_PORT}", kind.address())
+fn peer_check_name(kind: RouterKind) -> String {
+    format!("peer {}", peer_name(kind.address()))
 }
 
 /// gobgpd on the node has a session with the router. A probe from the same address could disturb it, so `check` sends
@@ -269,14 +275,14 @@ fn other_speaker(cluster: &mut Cluster) -> Result<()> {
         neighbors: vec![neighbor],
         ..RouterConfig::new(RouterKind::Gobgpd)
     };
-    let other = cluster.site.router_on(&node, RouterKind::Gobgpd, conf)?;
+    let other_speaker = cluster.site.router_on(&node, RouterKind::Gobgpd, conf)?;
     bird.wait_established(node_address(1), CONNECT_TIMEOUT)?;
 
     let findings = inspect(cluster.site.node(1)?, &cluster.spec(1, &[&bird])?)?;
-    let check = peer_check(RouterKind::Bird);
+    let check = peer_check_name(RouterKind::Bird);
     expect_finding(&findings, &check, Verdict::Wrong, "already has a session with gobgpd on this host; not probed")?;
     expect_exit_code(&findings, EXIT_ERRORS)?;
     ensure!(bird.session(node_address(1))?.established, "the session was disturbed");
-    drop(other);
+    drop(other_speaker);
     Ok(())
 }

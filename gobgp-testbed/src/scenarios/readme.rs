@@ -16,7 +16,7 @@ use super::manifests::{CONFLICT, CREATED, collection, documents, kubelet, make_a
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
-use crate::lab::node_address;
+use crate::lab::{node_address, node_numbers};
 use crate::parts::api::Api;
 use crate::parts::readme::repository_file;
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -48,29 +48,35 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
 
     // No controller manager runs here to create the default service account, which the API server requires.
     make_account(&api, "default")?;
-    let mut pods = Vec::new();
-    for args in readme_manifest_commands()? {
-        let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        let (yaml, output) = run(&cluster.site.lab.ops, &args)?;
-
-        // The only expected output is the note about what a DaemonSet would replace.
-        let is_expected = output.lines().all(|line| line.starts_with("vipcast: note: if a DaemonSet already serves"));
-        ensure!(is_expected, "got {output}");
-        let objects = dry_run(&api, &yaml).with_context(|| format!("README's {args:?}"))?;
-        if args.contains(&"pod") && args.contains(&"--bgp") {
-            pods.extend(objects);
-        }
-    }
-
-    dry_run(&api, &k3s_manifest(&cluster.site.lab.ops)?).context("docs/examples/k3s.sh")?;
-    let pod = pods.first().context("README.md has no command that prints a static pod for BGP")?;
+    let bgp_pods = validate_readme_manifests(&api, &cluster.site.lab.ops)?;
+    let k3s_yaml = k3s_manifest(&cluster.site.lab.ops)?;
+    dry_run(&api, &k3s_yaml).context("docs/examples/k3s.sh")?;
+    let pod = bgp_pods.first().context("README.md has no command that prints a static pod for BGP")?;
 
     // The README's addresses are those of the lab.
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let _pods = (1..=3).map(|number| kubelet(cluster, number)?.start(pod)).collect::<Result<Vec<_>>>()?;
+    let _pods: Vec<_> = node_numbers().map(|number| kubelet(cluster, number)?.start(pod)).collect::<Result<_>>()?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     cluster.site.node(leader)?.expect_bound(LO, VIP_ADDRESS)
+}
+
+/// Runs each `vipcast manifest` command of the README and validates its output. Returns the static pods for BGP.
+fn validate_readme_manifests(api: &Api, host: &Host) -> Result<Vec<Value>> {
+    let mut bgp_pods = Vec::new();
+    for args in readme_manifest_commands()? {
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        let (yaml, stderr) = run(host, &args)?;
+
+        // The only expected message is the note about what a DaemonSet would replace.
+        let is_expected = stderr.lines().all(|line| line.starts_with("vipcast: note: if a DaemonSet already serves"));
+        ensure!(is_expected, "got {stderr}");
+        let objects = dry_run(api, &yaml).with_context(|| format!("README's {args:?}"))?;
+        if args.contains(&"pod") && args.contains(&"--bgp") {
+            bgp_pods.extend(objects);
+        }
+    }
+    Ok(bgp_pods)
 }
 
 /// Validates a manifest with a server-side dry run and returns its documents.
@@ -79,7 +85,7 @@ fn dry_run(api: &Api, yaml: &str) -> Result<Vec<Value>> {
     for document in &documents {
         let (code, response) = api.request("POST", &format!("{}?dryRun=All", collection(document)?), Some(document))?;
 
-        // kube-vip's role already exists.
+        // A conflict is no error, because kube-vip's role already exists.
         ensure!(matches!(code, CREATED | CONFLICT), "the API server answered {code}: {response}");
     }
 

@@ -56,12 +56,13 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-/// [`FAST`] in the syntax of the configuration file.
-const WITH_BFD: &str = ", bfd: {receiveMilliseconds: 50, transmitMilliseconds: 50}";
+/// The peer option for BFD with the timers of [`FAST`].
+const WITH_BFD: &str = "bfd: {receiveMilliseconds: 50, transmitMilliseconds: 50}";
 
 /// The routers that receive the changed attributes.
 const ROUTERS: [RouterKind; 3] = [RouterKind::Frr, RouterKind::Bird, RouterKind::Gobgpd];
 
+/// The initial VIP, whose route is [`PREFIX`], and one that reloads add.
 const FIRST_VIP: &str = "10.88.0.40";
 const SECOND_VIP: &str = "10.88.0.41";
 const SECOND_PREFIX: &str = "10.88.0.41/32";
@@ -94,12 +95,12 @@ fn attributes(site: &mut Site) -> Result<()> {
     for kind in ROUTERS {
         routers.push(site.router(kind, RouterConfig::new(kind))?);
     }
-    let node = Node::start(site, &config_with(", communities: [\"65000:1\"]"))?;
+    let node = Node::start(site, &config_with("communities: [\"65000:1\"]"))?;
     wait_route(&routers, path_with(&["65000:1"], None))?;
 
     let before = session_markers(&routers)?;
     let watches = ROUTERS.map(|kind| node.watch(kind));
-    let with_attributes = config_with(", communities: [\"65000:2\", \"65000:3\"], med: 7, description: leaf");
+    let with_attributes = config_with("communities: [\"65000:2\", \"65000:3\"], med: 7, description: leaf");
     timed(
         "file change to updated route on three routers",
         || node.config.write(&with_attributes),
@@ -118,8 +119,9 @@ fn attributes(site: &mut Site) -> Result<()> {
     let after = session_markers(&routers)?;
     ensure!(after == before, "{after:?} instead of {before:?}");
     watches.iter().try_for_each(SessionWatch::expect_unchanged)?;
-    for number in 0..ROUTERS.len() {
-        ensure!(node.status_field(&format!("/peers/{number}/times_up"))? == json!(1), "the session was re-established");
+    for index in 0..ROUTERS.len() {
+        let times_up = node.status_field(&format!("/peers/{index}/times_up"))?;
+        ensure!(times_up == json!(1), "the session was re-established");
     }
     Ok(())
 }

@@ -1,32 +1,32 @@
 //! `--symmetricReturnPath` on a node whose VIPs are on a second network with strict `rp_filter`.
 //!
+//! The option marks the connections that arrive on that network, and routes their replies back through its gateway.
+//!
 //! ```text
 //! remote ── wan0 ── gateway ── lan1 ── n1 ── data0 ── the default router
 //!                                      └──── pod0 ─── pod
 //! ```
 
+mod kernel;
 mod network;
+mod targets;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
 
-use self::network::{Fixture, LAN, OTHER_POD_NET, POD_NET, REMOTE_NET, VIP_NET, addresses};
-use super::expect::{NetworkChange, print_timing};
+use self::kernel::{expect_removed_state_restored, expect_restoration_rate_limited, kernel_state};
+use self::network::{END_HOST, Fixture, LAN, REMOTE_NET, ROUTER_HOST, VIP_NET, addresses};
+use self::targets::{Target, create_services, responding_server, wait_servers};
+use super::expect::NetworkChange;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::Net;
-use crate::parts::api::Api;
-use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::parts::tcp_traffic;
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::{clock, wait};
+use crate::wait;
 
 pub(super) const RETURN_PATH: Scenario = Scenario {
     name: "80-services-return-path",
@@ -35,21 +35,16 @@ pub(super) const RETURN_PATH: Scenario = Scenario {
     run: Run::Cluster(return_path),
 };
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The routing protocol number with which vipcast marks its rules and routes.
-const PROTOCOL: u8 = 118;
 /// A `--fwmarkMask` other than the default.
 const OTHER_MASK: &str = "0x7e";
 /// How `ip rule` prints the first interface's mark with the default mask.
 const DEFAULT_MARK: &str = "fwmark 0x1002/0x100e";
-
-/// A VIP of each family, and the name of the server that must answer there.
-#[derive(Clone, Copy)]
-struct Target {
-    vips: [IpAddr; 2],
-    server: &'static str,
-}
+/// The mark of a release without `--fwmarkMask`.
+const LEGACY_MARK: &str = "0x40";
+/// The host number of the control-plane VIPs on the second network.
+const CONTROL_PLANE_HOST: u8 = 40;
+/// The metric of the default routes through the gateway. It is high, so that n1's own default routes stay preferred.
+const GATEWAY_METRIC: u32 = 2000;
 
 /// Builds the network, calls [`run`], and restores the sysctls even if that fails.
 fn return_path(cluster: &mut Cluster) -> Result<()> {
@@ -65,7 +60,7 @@ fn return_path(cluster: &mut Cluster) -> Result<()> {
 /// It reaches the VIPs only if n1 replies through the gateway, although its default route leads elsewhere.
 fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     let Fixture { node, gateway, remote, .. } = fixture;
-    let vips = addresses(VIP_NET, 40);
+    let vips = addresses(VIP_NET, CONTROL_PLANE_HOST);
     let [ipv4, ipv6] = vips;
     let control_plane_vips = Target { vips, server: "host" };
     let services = create_services(cluster)?;
@@ -80,9 +75,9 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     let services_process = services_spec(&control_plane).start_as("services", node)?;
 
     // vipcast warns about the missing gateway on the second network until it has a default route.
-    for (address, family) in addresses(VIP_NET, 1).into_iter().zip(["IPv4", "IPv6"]) {
+    for (address, family) in addresses(VIP_NET, ROUTER_HOST).into_iter().zip(["IPv4", "IPv6"]) {
         vipcast.wait_log(&event("return_path_no_gateway").field("interface", LAN).field("family", family), TIMEOUT)?;
-        node.ip(&format!("route add default via {address} dev {LAN} metric 2000"))?;
+        node.ip(&format!("route add default via {address} dev {LAN} metric {GATEWAY_METRIC}"))?;
     }
 
     wait_servers(remote, &[control_plane_vips])?;
@@ -133,9 +128,9 @@ fn expect_unreachable_without_option(
 /// other marks, as after an upgrade, and must replace them.
 fn restart_over_other_marks(fixture: &Fixture, spec: &VipcastSpec, target: Target) -> Result<Process> {
     let Fixture { node, remote, .. } = fixture;
-    let other_marks = spec.clone().env("vip_fwmark_mask", OTHER_MASK).start(node)?;
+    let predecessor = spec.clone().env("vip_fwmark_mask", OTHER_MASK).start(node)?;
     wait_servers(remote, &[target])?;
-    other_marks.kill();
+    predecessor.kill();
 
     let vipcast = spec.start(node)?;
     wait::until("the rules with the other marks to be replaced", TIMEOUT, || {
@@ -151,7 +146,7 @@ fn restart_over_other_marks(fixture: &Fixture, spec: &VipcastSpec, target: Targe
 
 /// The marks of KubeSpan, wg-quick and Cilium's IPsec do not select a route of vipcast.
 fn expect_foreign_marks_ignored(node: &Host) -> Result<()> {
-    for destination in addresses(REMOTE_NET, 2) {
+    for destination in addresses(REMOTE_NET, END_HOST) {
         for mark in ["0x20", "0x40", "0xca6c", "0x1e00"] {
             let route = node.ip(&format!("route get {destination} mark {mark}"))?;
             ensure!(!route.contains(LAN), "the mark {mark} selects {route}");
@@ -160,160 +155,27 @@ fn expect_foreign_marks_ignored(node: &Host) -> Result<()> {
     Ok(())
 }
 
-/// The server can send first on a connection that has the mark of a release without `--fwmarkMask`.
+/// The server can send first on a connection that still has [`LEGACY_MARK`], as after an upgrade.
 fn expect_legacy_connection_adopted(fixture: &Fixture, vip: IpAddr) -> Result<()> {
     let Fixture { node, remote, .. } = fixture;
     let listener = node.in_namespace(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
     let port = listener.local_addr()?.port();
 
     // The handshake's last packet overwrites the mark.
-    let rule = format!("tcp dport {port} tcp flags ack ct mark set 0x40");
-    let legacy = NetworkChange::table(node, &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    let rule = format!("tcp dport {port} tcp flags ack ct mark set {LEGACY_MARK}");
+    let marking_rule = NetworkChange::input_filter(node, &rule)?;
     let mut client = remote.in_namespace(|| Ok(TcpStream::connect_timeout(&SocketAddr::new(vip, port), TIMEOUT)?))?;
     let (mut server, _) = listener.accept()?;
-    drop(legacy);
+    drop(marking_rule);
 
     server.write_all(b"x")?;
     client.set_read_timeout(Some(TIMEOUT))?;
     client.read_exact(&mut [0]).context("the server's data did not arrive")
 }
 
-/// Removes the rules and routes as systemd-networkd does. They return long before the periodic check.
-fn expect_removed_state_restored(node: &Host) -> Result<()> {
-    let expected = kernel_state(node)?;
-    let removals = [
-        format!("-4 rule flush protocol {PROTOCOL}"),
-        format!("-6 rule flush protocol {PROTOCOL}"),
-        // The table with the route through the gateway.
-        "-4 route flush table 1180".to_owned(),
-    ];
-    for removal in &removals {
-        let removed_at = clock::now();
-        node.ip(removal)?;
-        wait_state(node, &expected)?;
-        print_timing(&format!("restored after ip {removal}"), clock::since(removed_at));
-    }
-    Ok(())
-}
-
-/// A program that removes a rule whenever it appears gets it back only once a second, after a burst.
-fn expect_restoration_rate_limited(node: &Host, vipcast: &Process) -> Result<()> {
-    /// How often vipcast restores its state without delay.
-    const BURST: u64 = 8;
-    /// Deletes one of vipcast's policy rules, and fails if it has not been restored.
-    const DELETE_RULE: &str = "-4 rule delete priority 1182";
-
-    let expected = kernel_state(node)?;
-    let started = clock::now();
-    let mut removals = 0;
-
-    // In both phases, each poll plays the other program and deletes the rule.
-    wait::until("vipcast to report the contest", TIMEOUT, || {
-        if node.ip(DELETE_RULE).is_ok() {
-            removals += 1;
-        }
-        vipcast.wait_log(&event("kernel_state_contested"), Duration::ZERO)
-    })?;
-    wait::holds("the restorations to be rate limited", Duration::from_secs(2), || {
-        if node.ip(DELETE_RULE).is_ok() {
-            removals += 1;
-        }
-        // The first removal needs no restoration.
-        let limit = 1 + BURST + clock::since(started).as_secs();
-        ensure!(removals <= limit, "the rule was removed {removals} times");
-        Ok(())
-    })?;
-    wait_state(node, &expected)
-}
-
-/// Waits briefly until [`kernel_state`] is `expected` again.
-fn wait_state(node: &Host, expected: &str) -> Result<()> {
-    wait::promptly("the kernel state to return", Duration::from_secs(2), || {
-        let actual = kernel_state(node)?;
-        ensure!(actual == expected, "expected\n{expected}\nfound\n{actual}");
-        Ok(())
-    })
-}
-
 /// Derives the flags of the Services' process from those of the control plane's.
 fn services_spec(control_plane: &VipcastSpec) -> VipcastSpec {
     let spec = control_plane.clone().without("address").without("controlplane").switch("services");
+    // The control plane's process has the default port.
     spec.flag("prometheusHTTPServer", "127.0.0.1:2113")
-}
-
-/// Creates one Service for each kind of destination of kube-proxy's DNAT.
-fn create_services(cluster: &Cluster) -> Result<Vec<Target>> {
-    let api = cluster.api(1)?;
-    let behind_default = [Net::Client.v4(2).into(), Net::Client.v6(2).into()];
-    Ok(vec![
-        // A pod on n1, without and with masquerading.
-        create_service(&api, 41, "pod", "Local", addresses(POD_NET, 2))?,
-        create_service(&api, 42, "pod", "Cluster", addresses(POD_NET, 2))?,
-        // A host-network listener on n1.
-        create_service(&api, 43, "host", "Local", addresses(VIP_NET, 2))?,
-        // Another node's pod, behind the gateway through which the request came.
-        create_service(&api, 44, "hairpin", "Cluster", addresses(OTHER_POD_NET, 1))?,
-        // A backend behind the default router.
-        create_service(&api, 45, "default", "Cluster", behind_default)?,
-    ])
-}
-
-/// Creates a dual-stack Service at this host number of the second network, with this `externalTrafficPolicy`.
-fn create_service(api: &Api, number: u8, server: &'static str, policy: &str, backends: [IpAddr; 2]) -> Result<Target> {
-    let vips = addresses(VIP_NET, number);
-    let [ipv4, ipv6] = vips;
-    let spec = json!({
-        "ipFamilyPolicy": "RequireDualStack",
-        "ipFamilies": ["IPv4", "IPv6"],
-        "externalTrafficPolicy": policy,
-        "ports": [{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}],
-    });
-
-    let name = format!("{server}-{number}");
-    let service = Service::create(api, &name, &[(ADDRESSES, &format!("{ipv4},{ipv6}"))], &spec)?;
-    for (slice, backend) in ["four", "six"].into_iter().zip(backends) {
-        service.set_backends(slice, tcp_traffic::PORT, |_| backend.to_string(), &[ready_on("n1")])?;
-    }
-    Ok(Target { vips, server })
-}
-
-/// The name of the server that answers at `vip`.
-fn responding_server(client: &Host, vip: IpAddr) -> Result<String> {
-    client.in_namespace(|| {
-        let mut stream = TcpStream::connect_timeout(&SocketAddr::new(vip, tcp_traffic::PORT), CONNECT_TIMEOUT)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-
-        // This byte tells the server to send its name and close.
-        stream.write_all(b"o")?;
-        let mut name = String::new();
-        stream.read_to_string(&mut name)?;
-        Ok(name.trim().to_owned())
-    })
-}
-
-fn wait_servers(client: &Host, targets: &[Target]) -> Result<()> {
-    for &Target { vips, server } in targets {
-        for vip in vips {
-            wait::until(&format!("{} to reach {server} at {vip}", client.name()), TIMEOUT, || {
-                let name = responding_server(client, vip)?;
-                ensure!(name == server, "{name} answered");
-                Ok(())
-            })?;
-        }
-    }
-    Ok(())
-}
-
-/// Everything that the option may change: vipcast's nftables tables, the policy rules, its default routes and one
-/// sysctl.
-fn kernel_state(node: &Host) -> Result<String> {
-    let tables = node.exec("nft", &["list", "tables"])?;
-    let mut state: Vec<String> = tables.lines().filter(|line| line.contains("vipcast")).map(str::to_owned).collect();
-    for version in ["-4", "-6"] {
-        state.push(node.ip(&format!("{version} rule show"))?);
-        state.push(node.ip(&format!("{version} route show table all proto {PROTOCOL} default"))?);
-    }
-
-    state.push(node.exec("sysctl", &["-n", &format!("net.ipv4.conf.{LAN}.src_valid_mark")])?);
-    Ok(state.concat())
 }

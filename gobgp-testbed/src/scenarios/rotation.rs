@@ -1,4 +1,7 @@
 //! Scenarios 34 and 35: TCP-MD5 password rotation, including the procedure that avoids an outage.
+//!
+//! vipcast reads the password from a mounted file. An established session keeps its password, so a change of the file
+//! stays pending until the next connection.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -6,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::expect::{MountedFile, SessionWatch, expect_not_logged, print_timing};
-use super::{BGP_PORT, TIMEOUT};
+use super::TIMEOUT;
+use super::expect::{MountedFile, SessionWatch, expect_not_logged, peer_name, print_timing};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
@@ -17,11 +20,11 @@ use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 // The passwords in the order of their use.
-const FIRST: &str = "first-word";
-const SECOND: &str = "second-word";
-const THIRD: &str = "third-word";
-const FOURTH: &str = "fourth-word";
-const PASSWORDS: [&str; 4] = [FIRST, SECOND, THIRD, FOURTH];
+const FIRST_PASSWORD: &str = "first-word";
+const SECOND_PASSWORD: &str = "second-word";
+const THIRD_PASSWORD: &str = "third-word";
+const FOURTH_PASSWORD: &str = "fourth-word";
+const PASSWORDS: [&str; 4] = [FIRST_PASSWORD, SECOND_PASSWORD, THIRD_PASSWORD, FOURTH_PASSWORD];
 
 /// Bound for reconnecting: one connect timeout plus the longest retry delay.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(40);
@@ -42,10 +45,10 @@ struct Peering {
 impl Peering {
     fn start(site: &mut Site, number: u8, kind: RouterKind) -> Result<Self> {
         let node = node_address(number);
-        let neighbors = vec![Neighbor { password: Some(FIRST.to_owned()), ..Neighbor::new(node) }];
+        let neighbors = vec![Neighbor { password: Some(FIRST_PASSWORD.to_owned()), ..Neighbor::new(node) }];
         let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
-        let secret = mount_password(site.node(number)?, FIRST)?;
+        let secret = mount_password(site.node(number)?, FIRST_PASSWORD)?;
         let spec = site.spec(number, &[]).flag("peerAddress", kind.address()).flag("peerAS", kind.asn());
         let vipcast = site.vipcast(number, &spec.flag("peerPassFile", secret.path().display()))?;
         router.wait_best(PREFIX, node, TIMEOUT)?;
@@ -83,20 +86,20 @@ impl Reconnect<'_> {
 /// Applies `action` to every peering, waits for each to have a new session and its route, and prints the time taken.
 fn expect_reconnect(label: &str, peerings: &[Peering], action: impl Fn(&Peering) -> Result<()>) -> Result<()> {
     let watches: Vec<SessionWatch<'_>> = peerings.iter().map(Peering::watch).collect();
-    let mut pending = Vec::new();
+    let mut reconnects = Vec::new();
     for (peering, watch) in peerings.iter().zip(&watches) {
         let started = clock::now();
         action(peering)?;
-        pending.push(Reconnect { peering, watch, started });
+        reconnects.push(Reconnect { peering, watch, started });
     }
 
     // Each poll removes the peerings that have recovered, so that each gets its own time.
     wait::until(&format!("new sessions after: {label}"), RECONNECT_TIMEOUT, || {
-        for Reconnect { peering, started, .. } in pending.extract_if(.., |reconnect| reconnect.is_complete()) {
+        for Reconnect { peering, started, .. } in reconnects.extract_if(.., |reconnect| reconnect.is_complete()) {
             print_timing(&format!("{label} to the route back in {}", peering.router.kind()), clock::since(started));
         }
 
-        let kinds: Vec<RouterKind> = pending.iter().map(|reconnect| reconnect.peering.router.kind()).collect();
+        let kinds: Vec<RouterKind> = reconnects.iter().map(|reconnect| reconnect.peering.router.kind()).collect();
         ensure!(kinds.is_empty(), "still waiting for {kinds:?}");
         Ok(())
     })
@@ -110,8 +113,8 @@ pub(super) fn each_order(site: &mut Site) -> Result<()> {
     }
 
     expect_reconnect("file and router changed at once", &peerings, |peering| {
-        peering.secret.write(SECOND)?;
-        peering.set_router_password(SECOND)
+        peering.secret.write(SECOND_PASSWORD)?;
+        peering.set_router_password(SECOND_PASSWORD)
     })?;
 
     // OpenBGPD keeps its session when its password changes, and refuses a peer for 30 s after two closed sessions.
@@ -129,7 +132,7 @@ fn rotate_file_first(peerings: &[Peering]) -> Result<()> {
 
     // Include the trailing newline that `echo` would write.
     for peering in peerings {
-        peering.secret.write(format!("{THIRD}\n"))?;
+        peering.secret.write(format!("{THIRD_PASSWORD}\n"))?;
     }
 
     for ((peering, watch), mark) in peerings.iter().zip(&watches).zip(marks) {
@@ -139,25 +142,27 @@ fn rotate_file_first(peerings: &[Peering]) -> Result<()> {
         peering.expect_route()?;
     }
 
-    expect_reconnect("file changed long before, router changed", peerings, |peering| peering.set_router_password(THIRD))
+    expect_reconnect("file changed long before, router changed", peerings, |peering| {
+        peering.set_router_password(THIRD_PASSWORD)
+    })
 }
 
 /// The router closes the session, and attempts with the old password time out until the file changes.
 fn rotate_router_first(peerings: &[Peering]) -> Result<()> {
     let watched_peerings: Vec<_> = peerings.iter().map(|peering| (peering, peering.watch())).collect();
     for peering in peerings {
-        peering.set_router_password(FOURTH)?;
+        peering.set_router_password(FOURTH_PASSWORD)?;
     }
 
     for (peering, watch) in watched_peerings {
         wait::until("an attempt with the former password to fail", TIMEOUT, || {
-            let failed = watch.changes().into_iter().find(|line| line.contains("to=Idle") && line.contains("MD5"));
-            failed.context("no attempt has failed").map(drop)
+            let failure = watch.changes().into_iter().find(|line| line.contains("to=Idle") && line.contains("MD5"));
+            failure.context("no attempt has failed").map(drop)
         })?;
         peering.router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
 
-    expect_reconnect("router changed before, file changed", peerings, |peering| peering.secret.write(FOURTH))
+    expect_reconnect("router changed before, file changed", peerings, |peering| peering.secret.write(FOURTH_PASSWORD))
 }
 
 /// Invalid content is reported and ignored. Restoring the current password does not reset the session.
@@ -167,17 +172,17 @@ fn expect_invalid_content_ignored(peerings: &[Peering]) -> Result<()> {
     let watch = peering.watch();
     let mark = peering.vipcast.log().mark();
     // TCP-MD5 keys have at most 80 bytes.
-    let too_long = [b'x'; 81];
+    let oversized_key = [b'x'; 81];
     // Each content, and a part of the reason that must be logged for it.
     let cases: [(&[u8], &str); 4] =
-        [(b"\n", "empty"), (b"fourth\0word", "NUL"), (&too_long, "81 bytes"), (b"\xff", "UTF-8")];
+        [(b"\n", "empty"), (b"fourth\0word", "NUL"), (&oversized_key, "81 bytes"), (b"\xff", "UTF-8")];
     for (content, reason) in cases {
         peering.secret.write(content)?;
         peering.vipcast.wait_log_since(mark, &event("password_file_invalid").field_has("reason", reason), TIMEOUT)?;
     }
 
     let restored_mark = peering.vipcast.log().mark();
-    peering.secret.write(FOURTH)?;
+    peering.secret.write(FOURTH_PASSWORD)?;
     peering.vipcast.wait_log_since(restored_mark, &event("password_file_changed"), TIMEOUT)?;
     watch.expect_unchanged()?;
     peering.expect_route()
@@ -187,13 +192,13 @@ fn expect_invalid_content_ignored(peerings: &[Peering]) -> Result<()> {
 pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     const KINDS: [RouterKind; 2] = [RouterKind::Bird, RouterKind::Frr];
     let node = node_address(1);
-    let neighbors = vec![Neighbor { password: Some(FIRST.to_owned()), ..Neighbor::new(node) }];
+    let neighbors = vec![Neighbor { password: Some(FIRST_PASSWORD.to_owned()), ..Neighbor::new(node) }];
     let mut routers = Vec::new();
     for kind in KINDS {
         routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
-    let secret = mount_password(site.node(1)?, FIRST)?;
+    let secret = mount_password(site.node(1)?, FIRST_PASSWORD)?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let spec = site.spec(1, &peers).flag("bgpPeerOptions", format!("*;password-file={}", secret.path().display()));
     let vipcast = site.vipcast(1, &spec)?;
@@ -204,10 +209,10 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     // The file changes first. Both sessions continue with the old password.
     let watches: Vec<SessionWatch<'_>> = KINDS.map(|kind| SessionWatch::new(&vipcast, kind.address())).into();
     let mark = vipcast.log().mark();
-    secret.write(SECOND)?;
+    secret.write(SECOND_PASSWORD)?;
     for kind in KINDS {
-        let pending = event("password_pending").field("peer", format!("{}:{BGP_PORT}", kind.address()));
-        vipcast.wait_log_since(mark, &pending, TIMEOUT)?;
+        let pending_event = event("password_pending").field("peer", peer_name(kind.address()));
+        vipcast.wait_log_since(mark, &pending_event, TIMEOUT)?;
     }
 
     watches.iter().try_for_each(SessionWatch::expect_unchanged)?;
@@ -224,9 +229,10 @@ fn rotate_router(router: &Router, watch: &SessionWatch<'_>, all_routers: &[Rc<Ro
     let kind = router.kind();
     let start = clock::now();
     let mut lost_at = None;
-    router.set_password(node_address(1), SECOND)?;
+    router.set_password(node_address(1), SECOND_PASSWORD)?;
 
     wait::until(&format!("{kind} to re-establish the session"), TIMEOUT, || {
+        // An outage of the VIP is final, so it ends the wait.
         let routes_present: Vec<bool> = all_routers.iter().map(|other| has_route(other)).collect::<Result<_>>()?;
         if !routes_present.contains(&true) {
             return Err(wait::Fatal("no router has a route".to_owned()).into());
@@ -241,6 +247,7 @@ fn rotate_router(router: &Router, watch: &SessionWatch<'_>, all_routers: &[Rc<Ro
     })?;
 
     print_timing(&format!("new password at {kind} to its route by the new session"), clock::since(start));
+    // A short loss of the route may fall between two polls.
     if let Some(lost_at) = lost_at {
         print_timing(&format!("of that, {kind} had no route for"), clock::since(lost_at));
     }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use super::expect::wait_equal;
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
-use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
@@ -54,23 +54,30 @@ fn run_control_command(site: &Site, daemon: &Process, socket: &Path, command: &s
     site.node(1)?.exec("nsenter", &["--mount", "--target", &pid, &vipcast, command, "--controlSocket", &socket])
 }
 
+/// Waits until the router has the route of node 1, and no other.
+fn wait_advertised(router: &Router) -> Result<()> {
+    wait_equal(router, &[1])
+}
+
 /// Nothing reads the log, so every write to it would block.
 fn full_pipe(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let path = site.node(1)?.file("full.fifo");
     let socket = site.node(1)?.file("full.sock");
 
-    // Fill a named pipe, and keep it open without reading.
+    // Fill a named pipe, and keep it open without reading. A write fails once the pipe is full.
     rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0)?;
     let mut pipe = File::from(rustix::fs::open(&path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty())?);
     while pipe.write(&[b'x'; 4096]).is_ok() {}
 
     let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
-    let vipcast = start_after(site, &format!("exec >{0} 2>&1; rm {0}", path.display()), &spec)?;
-    wait_equal(&bird, &[1])?;
+    // The shell redirects its output to the pipe, and removes the name, which is no longer needed.
+    let redirection = format!("exec >{0} 2>&1; rm {0}", path.display());
+    let vipcast = start_after(site, &redirection, &spec)?;
+    wait_advertised(&bird)?;
     wait::until("the control socket", TIMEOUT, || run_control_command(site, &vipcast, &socket, "status"))?;
 
-    // SIGUSR1 prints the status on stdout.
+    // SIGUSR1 prints the status on stdout. The blocked write must delay neither the drain nor the exit.
     vipcast.signal(Signal::USR1)?;
     run_control_command(site, &vipcast, &socket, "drain")?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -86,13 +93,13 @@ fn read_only(site: &mut Site) -> Result<()> {
     for socket in [directory.join("missing/vipcast.sock"), directory.join("vipcast.sock")] {
         let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
         let vipcast = start_after(site, &prelude, &spec)?;
-        wait_equal(&bird, &[1])?;
+        wait_advertised(&bird)?;
         wait::until("the control socket", TIMEOUT, || run_control_command(site, &vipcast, &socket, "status"))?;
 
         run_control_command(site, &vipcast, &socket, "drain")?;
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
         run_control_command(site, &vipcast, &socket, "undrain")?;
-        wait_equal(&bird, &[1])?;
+        wait_advertised(&bird)?;
         vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
@@ -113,7 +120,9 @@ fn failed_start(site: &mut Site) -> Result<()> {
     fs::remove_file(&path)?;
     ensure!(status.code() == Some(1), "expected exit code 1, found {status}");
     vipcast.wait_log(&event("fatal").mentions("/nonexistent"), TIMEOUT)?;
-    let received = systemd.recv(&mut [0; 64]).map_err(|error| error.kind());
-    ensure!(received == Err(ErrorKind::WouldBlock), "systemd was notified: {received:?}");
+
+    // No datagram may be waiting.
+    let notification = systemd.recv(&mut [0; 64]).map_err(|error| error.kind());
+    ensure!(notification == Err(ErrorKind::WouldBlock), "systemd was notified: {notification:?}");
     Ok(())
 }

@@ -1,4 +1,7 @@
 //! Scenarios 72: routing table mode, with a local BIRD or FRR advertising the routes.
+//!
+//! With `--table`, vipcast opens no BGP session. It keeps a route to the VIP in a kernel table while the node is
+//! healthy, and a routing daemon on the node advertises that table.
 
 mod daemons;
 
@@ -8,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use self::daemons::{Daemon, start_bird, start_frr};
+use self::daemons::{StartDaemon, start_bird, start_frr};
 use super::control::{Control, MASKED};
 use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
@@ -43,7 +46,7 @@ pub(super) const TABLES: &[Scenario] = &[
 ];
 
 /// kube-vip's default table.
-const TABLE: &str = "table 198";
+const TABLE: u32 = 198;
 
 /// The routing protocol number of kube-vip's routes.
 const KUBE_VIP_PROTOCOL: u8 = 248;
@@ -54,6 +57,10 @@ const KUBE_VIP_SERVICE_ROUTE: &str = "10.90.0.1";
 const FOREIGN_ROUTE: &str = "10.90.0.2";
 /// Time for three failed health checks.
 const UNHEALTHY_BOUND: Duration = Duration::from_secs(10);
+/// The bound for a route that another program has removed to return.
+const RESTORE_BOUND: Duration = Duration::from_secs(2);
+/// The host number of the IPv6 VIP, on the data network.
+const IPV6_VIP_HOST: u8 = 75;
 
 // The options of the scenario for local routes. None is a default.
 const CUSTOM_TABLE: u32 = 99;
@@ -62,19 +69,19 @@ const CUSTOM_PROTOCOL: u8 = 200;
 const RTN_LOCAL: u8 = 2;
 
 /// Runs the scenario with two unrelated routes in the table, and empties the table afterwards.
-fn with_unrelated_routes(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
+fn with_unrelated_routes(cluster: &mut Cluster, start_daemon: StartDaemon) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
-    node.ip(&format!("route add {KUBE_VIP_SERVICE_ROUTE}/32 dev lo {TABLE} proto {KUBE_VIP_PROTOCOL}"))?;
-    node.ip(&format!("route add {FOREIGN_ROUTE}/32 dev lo {TABLE} proto {FOREIGN_PROTOCOL}"))?;
-    let outcome = expect_daemon_follows_table(cluster, &node, daemon);
-    let flush_result = node.ip(&format!("route flush {TABLE}"));
+    node.ip(&format!("route add {KUBE_VIP_SERVICE_ROUTE}/32 dev lo table {TABLE} proto {KUBE_VIP_PROTOCOL}"))?;
+    node.ip(&format!("route add {FOREIGN_ROUTE}/32 dev lo table {TABLE} proto {FOREIGN_PROTOCOL}"))?;
+    let outcome = expect_daemon_follows_table(cluster, &node, start_daemon);
+    let flush_result = node.ip(&format!("route flush table {TABLE}"));
     outcome.and(flush_result.map(drop))
 }
 
 /// The daemon advertises the VIP for as long as vipcast keeps its route in the table.
-fn expect_daemon_follows_table(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
+fn expect_daemon_follows_table(cluster: &mut Cluster, node: &Host, start_daemon: StartDaemon) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let _daemons = daemon(node)?;
+    let _daemons = start_daemon(node)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
 
     let spec = cluster.spec(1, &[])?.without("bgp").switch("table");
@@ -87,9 +94,9 @@ fn expect_daemon_follows_table(cluster: &mut Cluster, node: &Host, daemon: Daemo
 
     // A periodic check could restore the route once by chance, but not twice.
     for _ in 0..2 {
-        node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
-        wait::promptly("the removed route to return", Duration::from_secs(2), || {
-            ensure!(!node.ip(&format!("route show {VIP}/32 {TABLE}"))?.is_empty(), "the route is missing");
+        node.ip(&format!("route del {VIP}/32 table {TABLE}"))?;
+        wait::promptly("the removed route to return", RESTORE_BOUND, || {
+            ensure!(!node.ip(&format!("route show {VIP}/32 table {TABLE}"))?.is_empty(), "the route is missing");
             Ok(())
         })?;
     }
@@ -116,23 +123,23 @@ fn expect_cleanup_after_kill(
     wait_table(node, &[&VIP.to_string(), KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
 
     // Replace the route with one as kube-vip creates it, which has another scope.
-    node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
-    node.ip(&format!("route add {VIP}/32 dev lo {TABLE} proto {KUBE_VIP_PROTOCOL} scope global"))?;
+    node.ip(&format!("route del {VIP}/32 table {TABLE}"))?;
+    node.ip(&format!("route add {VIP}/32 dev lo table {TABLE} proto {KUBE_VIP_PROTOCOL} scope global"))?;
 
     // Nothing listens on this port.
     let failing_check = spec.clone().flag("controlPlaneHealthCheckAddress", "http://127.0.0.1:9/");
-    let unhealthy = cluster.site.vipcast(1, &failing_check)?;
+    let unhealthy_vipcast = cluster.site.vipcast(1, &failing_check)?;
     wait_withdrawn(gobgpd)?;
     wait_table(node, &[KUBE_VIP_SERVICE_ROUTE, FOREIGN_ROUTE])?;
-    unhealthy.term()?;
-    unhealthy.wait_exit(TIMEOUT)?;
+    unhealthy_vipcast.term()?;
+    unhealthy_vipcast.wait_exit(TIMEOUT)?;
 
     // `--cleanRoutingTable` also removes kube-vip's Service route, but not that of another protocol.
-    let cleaning = cluster.site.vipcast(1, &spec.clone().switch("cleanRoutingTable"))?;
+    let cleaning_vipcast = cluster.site.vipcast(1, &spec.clone().switch("cleanRoutingTable"))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     wait_table(node, &[&VIP.to_string(), FOREIGN_ROUTE])?;
-    cleaning.term()?;
-    cleaning.wait_exit(TIMEOUT)?;
+    cleaning_vipcast.term()?;
+    cleaning_vipcast.wait_exit(TIMEOUT)?;
     wait_table(node, &[FOREIGN_ROUTE])
 }
 
@@ -144,7 +151,7 @@ fn wait_withdrawn(router: &Router) -> Result<()> {
 /// Uses another table, route type and protocol. No routing daemon runs.
 fn local_routes(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
-    let ipv6 = IpAddr::V6(Net::Data.v6(75));
+    let ipv6 = IpAddr::V6(Net::Data.v6(IPV6_VIP_HOST));
     let spec = cluster.spec(1, &[])?.without("bgp").switch("table").flag("address", format!("{VIP},{ipv6}"));
     let spec = spec.flag("tableID", CUSTOM_TABLE).flag("tableType", RTN_LOCAL).flag("routingProtocol", CUSTOM_PROTOCOL);
 
@@ -153,9 +160,11 @@ fn local_routes(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_local_routes(&node, &vips)?;
+
+    // The status names the table in place of a peer.
     for index in 0..vips.len() {
-        let announced = json!([{"peer": format!("table {CUSTOM_TABLE}"), "since": MASKED}]);
-        control.wait(started, &format!("/vips/{index}/announced_to"), &announced)?;
+        let targets = json!([{"peer": format!("table {CUSTOM_TABLE}"), "since": MASKED}]);
+        control.wait(started, &format!("/vips/{index}/announced_to"), &targets)?;
     }
 
     control.drain()?;
@@ -167,6 +176,7 @@ fn local_routes(cluster: &mut Cluster) -> Result<()> {
     wait_local_routes(&node, &[])
 }
 
+/// Waits until the custom table has local routes to exactly these addresses.
 fn wait_local_routes(node: &Host, expected: &[IpAddr]) -> Result<()> {
     wait::until(&format!("the local routes to be {expected:?}"), TIMEOUT, || {
         let filter = format!("table {CUSTOM_TABLE} type local proto {CUSTOM_PROTOCOL}");
@@ -181,7 +191,7 @@ fn wait_local_routes(node: &Host, expected: &[IpAddr]) -> Result<()> {
 /// Waits until the table has exactly these destinations, in any order.
 fn wait_table(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until("the routes of the table", TIMEOUT, || {
-        let output = node.ip(&format!("-4 route show {TABLE}"))?;
+        let output = node.ip(&format!("-4 route show table {TABLE}"))?;
         let destinations = output.lines().filter_map(|line| line.split(' ').next());
         let mut actual: Vec<Ipv4Addr> = destinations.filter_map(|address| address.parse().ok()).collect();
         let mut expected: Vec<Ipv4Addr> = expected.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;

@@ -20,8 +20,9 @@ use crate::{clock, wait};
 const CABLE: &str = "cable0";
 /// Added to the number of a router's kind to give its host number in the client's network.
 const ROUTER_HOST_BASE: u8 = 30;
-/// Hold time 3, so that a dead router is noticed soon.
-const HOLD: u16 = 3;
+/// A short hold time in seconds, so that a dead router is noticed soon.
+const HOLD_TIME: u16 = 3;
+const PING_INTERVAL: Duration = Duration::from_millis(50);
 /// The reason that is logged while the interface is missing.
 const INTERFACE_MISSING: &str = "interface cable0 does not exist; waiting for it";
 
@@ -33,7 +34,10 @@ pub(super) fn interface(site: &mut Site) -> Result<()> {
 /// vipcast starts before its interface exists, finds the router on it, and finds its replacement too.
 fn discover_and_replace_router(site: &mut Site, kind: RouterKind) -> Result<()> {
     let spec = site.spec(1, &[]).peer_text(format!("unnumbered:{CABLE}"));
-    let spec = spec.flag("bgpHoldTimer", HOLD).flag("bgpKeepAliveInterval", 1).flag("address", format!("{VIP},{VIP6}"));
+    let spec = spec
+        .flag("bgpHoldTimer", HOLD_TIME)
+        .flag("bgpKeepAliveInterval", HOLD_TIME / 3)
+        .flag("address", format!("{VIP},{VIP6}"));
     let vipcast = site.vipcast(1, &spec)?;
     let session = SessionWatch::on_interface(&vipcast, CABLE);
     let reason = session.wait_failure()?;
@@ -52,6 +56,7 @@ fn discover_and_replace_router(site: &mut Site, kind: RouterKind) -> Result<()> 
     print_timing(&format!("{kind} start to both routes and pings"), clock::since(started));
 
     replace_router(site, &router, &node, node_ip)?;
+    // Once for the first router, and once for its replacement.
     let discoveries = vipcast.logged(&event("router_discovered")).len();
     ensure!(discoveries == 2, "a router was found {discoveries} times");
 
@@ -70,10 +75,9 @@ fn replace_router(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) 
     let host = router.host();
     let old_address = link_local(host, CABLE)?;
     host.ip(&format!("link set {CABLE} down"))?;
-    let _blackhole = NetworkChange::table(
-        host,
-        &format!("chain output {{ type filter hook output priority 0; ip6 saddr {old_address} drop; }}"),
-    )?;
+    // The kernel would otherwise close the killed router's connection once the link is up again.
+    let chain = format!("chain output {{ type filter hook output priority 0; ip6 saddr {old_address} drop; }}");
+    let _blackhole = NetworkChange::table(host, &chain)?;
     router.kill();
 
     // The link-local address derives from the MAC address.
@@ -97,7 +101,7 @@ fn replace_router(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) 
 fn start_router(site: &mut Site, kind: RouterKind, host: &Host, node: Ipv6Addr) -> Result<Rc<Router>> {
     let neighbor =
         Neighbor { extended_next_hop: true, interface: Some(CABLE.to_owned()), ..Neighbor::new(IpAddr::V6(node)) };
-    site.router_on(host, kind, RouterConfig { neighbors: vec![neighbor], hold: HOLD, ..RouterConfig::new(kind) })
+    site.router_on(host, kind, RouterConfig { neighbors: vec![neighbor], hold: HOLD_TIME, ..RouterConfig::new(kind) })
 }
 
 /// Checks the router's RIB, its kernel routes through the node's link-local address, and the client's connectivity.
@@ -106,6 +110,8 @@ fn expect_routes(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) -
     let path6 = BgpPath { prefix: PREFIX6.to_owned(), ..path4.clone() };
     wait_paths(router, PREFIX, &[path4])?;
     wait_paths(router, PREFIX6, &[path6])?;
+
+    // `ip` names the family of a next hop if it differs from that of the route.
     for (vip, via) in [(IpAddr::V4(VIP), "via inet6"), (IpAddr::V6(VIP6), "via")] {
         let expected = format!("{via} {node_ip} dev {CABLE} ");
         wait::until(&format!("{}'s kernel to send {vip} to {node_ip}", router.kind()), TIMEOUT, || {
@@ -115,13 +121,19 @@ fn expect_routes(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) -
         })?;
     }
 
-    // Add return routes to the client's network through the router's link-local address.
+    expect_client_reaches_vips(site, router, node)
+}
+
+/// Routes the client's network through the router's link-local address, and pings both VIPs from there.
+fn expect_client_reaches_vips(site: &Site, router: &Router, node: &Host) -> Result<()> {
     let router_ip = link_local(router.host(), CABLE)?;
-    node.ip(&format!("route replace 10.79.0.0/24 via inet6 {router_ip} dev {CABLE}"))?;
-    node.ip(&format!("-6 route replace fd79::/64 via {router_ip} dev {CABLE}"))?;
+    let client_net4 = Net::Client.v4(0);
+    let client_net6 = Net::Client.v6(0);
+    node.ip(&format!("route replace {client_net4}/24 via inet6 {router_ip} dev {CABLE}"))?;
+    node.ip(&format!("-6 route replace {client_net6}/64 via {router_ip} dev {CABLE}"))?;
     for vip in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
-        let ping = Probe::start(&site.lab.client, vip, Duration::from_millis(50))?;
-        wait_first_reply(&ping).with_context(|| format!("{vip} does not answer the client"))?;
+        let probe = Probe::start(&site.lab.client, vip, PING_INTERVAL)?;
+        wait_first_reply(&probe).with_context(|| format!("{vip} does not answer the client"))?;
     }
     Ok(())
 }

@@ -1,8 +1,10 @@
 //! Scenarios 43: etcd and member elections with BGP, without Kubernetes.
 
+mod diagnosis;
+mod etcd_migration;
 mod lease_failures;
-mod lease_stores;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -11,7 +13,7 @@ use super::control::Control;
 use super::expect::{management_address, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
-use crate::lab::node_address;
+use crate::lab::{node_address, node_numbers};
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::healthz::{Healthz, Response};
@@ -31,14 +33,21 @@ pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
         description: "member election on three nodes: an unhealthy or drained leader hands over",
         run: Run::Site(member_election_bgp),
     },
-    lease_stores::MIGRATION,
+    etcd_migration::MIGRATION,
     lease_failures::FAILURES,
 ];
 
+/// This many of the three etcd members form a quorum.
+const ETCD_QUORUM: usize = 2;
+/// How long the route must stay after etcd has recovered.
+const OBSERVATION: Duration = Duration::from_secs(2);
+
 /// Returns the node that the router's best path leads to.
 fn advertising_node(router: &Router) -> Result<u8> {
-    let best = router.best(PREFIX)?.context("no node advertises")?.next_hop;
-    (1..=3).find(|number| node_address(*number) == best).with_context(|| format!("unknown next hop {best}"))
+    let next_hop = router.best(PREFIX)?.context("no node advertises")?.next_hop;
+    node_numbers()
+        .find(|number| node_address(*number) == next_hop)
+        .with_context(|| format!("unknown next hop {next_hop}"))
 }
 
 /// Three nodes elect a leader in etcd. It hands over on SIGTERM, its successor is killed, and etcd then loses its
@@ -46,25 +55,28 @@ fn advertising_node(router: &Router) -> Result<u8> {
 fn etcd_election_bgp(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
 
-    let member_hosts = site.lab.nodes.iter().cloned().zip((1..=3).map(management_address)).collect();
+    // Each node also runs an etcd member.
+    let member_hosts = site.lab.nodes.iter().cloned().zip(node_numbers().map(management_address)).collect();
     let pki = Pki::create(&site.lab.run.dir().join("etcd-pki"))?;
     let etcd = Etcd::start_with_tls(member_hosts, &pki)?;
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
 
     let mut nodes = Vec::new();
-    for number in 1..=3 {
+    for number in node_numbers() {
         let spec = site.spec(number, &[&gobgpd]).etcd_election(&etcd);
         nodes.push(site.vipcast(number, &spec)?);
+        // n1 leads before the others start.
         gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     }
 
     let [n1, n2, n3] = &nodes[..] else { bail!("expected three nodes") };
     n1.wait_log(&event("candidates_changed").field_has("nodes", "n2").field_has("nodes", "n3"), TIMEOUT)?;
 
-    let stopped = clock::now();
+    // n1 knows both candidates by now, so it hands over before it exits.
+    let stopped_at = clock::now();
     n1.terminate(TIMEOUT)?;
     n1.wait_log(&event("handover_complete"), Duration::ZERO)?;
-    print_timing("handover and exit", clock::since(stopped));
+    print_timing("handover and exit", clock::since(stopped_at));
 
     // Either node may have succeeded n1.
     let (leader, survivor) = match advertising_node(&gobgpd)? {
@@ -72,10 +84,10 @@ fn etcd_election_bgp(site: &mut Site) -> Result<()> {
         3 => (n3, 2),
         _ => bail!("n1 still advertises"),
     };
-    let killed = clock::now();
+    let killed_at = clock::now();
     leader.kill();
     gobgpd.wait_best(PREFIX, node_address(survivor), TIMEOUT)?;
-    print_timing("leader killed to takeover", clock::since(killed));
+    print_timing("leader killed to takeover", clock::since(killed_at));
 
     expect_recovery_from_quorum_loss(&etcd, &gobgpd, survivor)?;
     etcd.remove()
@@ -83,19 +95,19 @@ fn etcd_election_bgp(site: &mut Site) -> Result<()> {
 
 /// The leader withdraws while two of the three etcd members are frozen, and advertises again afterwards.
 fn expect_recovery_from_quorum_loss(etcd: &Etcd, gobgpd: &Router, leader: u8) -> Result<()> {
-    for member in etcd.members.iter().take(2) {
+    for member in etcd.members.iter().take(ETCD_QUORUM) {
         member.freeze()?;
     }
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
 
-    for member in etcd.members.iter().take(2) {
+    for member in etcd.members.iter().take(ETCD_QUORUM) {
         member.thaw()?;
     }
 
     // etcd's own leader election may take longer than the lease.
     etcd.wait_healthy(TIMEOUT * 2)?;
     gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
-    wait::holds("the route to stay", Duration::from_secs(2), || {
+    wait::holds("the route to stay", OBSERVATION, || {
         gobgpd.wait_best(PREFIX, node_address(leader), Duration::ZERO).map(drop)
     })
 }
@@ -103,8 +115,8 @@ fn expect_recovery_from_quorum_loss(etcd: &Etcd, gobgpd: &Router, leader: u8) ->
 /// The VIP moves from an unhealthy leader to a second node, and from there to the third when the second is drained.
 fn member_election_bgp(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let mut nodes = Vec::new();
-    for number in 1..=3 {
+    let mut nodes = BTreeMap::new();
+    for number in node_numbers() {
         let health = Healthz::start(site.node(number)?, Response::Healthy)?;
         let spec = site
             .spec(number, &[&gobgpd])
@@ -112,11 +124,12 @@ fn member_election_bgp(site: &mut Site) -> Result<()> {
             .flag("controlPlaneHealthCheckAddress", Healthz::url())
             .flag("controlPlaneHealthCheckPeriodSeconds", 1)
             .flag("controlPlaneHealthCheckTimeoutSeconds", 1);
-        nodes.push((health, site.vipcast(number, &spec)?));
+        let vipcast = site.vipcast(number, &spec)?;
+        nodes.insert(number, (health, vipcast));
     }
 
     let first_leader = wait::until("a node to announce", TIMEOUT, || advertising_node(&gobgpd))?;
-    let (health, vipcast) = nodes.get(usize::from(first_leader) - 1).context("no such node")?;
+    let (health, vipcast) = nodes.get(&first_leader).context("no such node")?;
     health.set(Response::Unhealthy)?;
     vipcast.wait_log(&event("handover_complete"), TIMEOUT)?;
 
@@ -125,6 +138,6 @@ fn member_election_bgp(site: &mut Site) -> Result<()> {
 
     // The first node is still unhealthy, so the third takes over.
     let third_leader =
-        (1..=3).find(|number| ![first_leader, second_leader].contains(number)).context("no third node")?;
+        node_numbers().find(|number| ![first_leader, second_leader].contains(number)).context("no third node")?;
     gobgpd.wait_best(PREFIX, node_address(third_leader), TIMEOUT).map(drop)
 }

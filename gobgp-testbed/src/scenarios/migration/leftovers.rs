@@ -5,24 +5,22 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::{start_kube_vip, start_vipcast_arp};
+use super::{PING_INTERVAL, start_kube_vip, start_vipcast_arp};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_address, node_host_number};
 use crate::outcome::timing;
 use crate::parts::kubevip;
 use crate::parts::probe::Probe;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{neighbor_host, print_timing};
-use crate::scenarios::neighbors::vip_status;
+use crate::scenarios::neighbors::{lan_mac, vip_status};
 use crate::{clock, lan, wait};
 
-// The MAC addresses by which vipcast names the nodes. The last byte is the host number.
-const N1_MAC: &str = "02:00:00:00:4d:0b";
-const N3_MAC: &str = "02:00:00:00:4d:0d";
-
+/// The longest gap between replies while vipcast rebinds an address that is already on its node.
+const MAX_REBIND_GAP: Duration = Duration::from_millis(500);
 /// The host number of a client that joins the LAN during the conflict.
 const NEWCOMER: u8 = 71;
 
@@ -34,7 +32,7 @@ fn start_kube_vip_arp(cluster: &Cluster, number: u8) -> Result<Rc<Process>> {
 }
 
 fn ping_vip(client: &Host) -> Result<Probe> {
-    Probe::start(client, lan::vip(), Duration::from_millis(10))
+    Probe::start(client, lan::vip(), PING_INTERVAL)
 }
 
 /// kube-vip's address has no lifetime, so it stays on n3 when kube-vip is killed. vipcast on n2 takes over anyway,
@@ -51,23 +49,25 @@ pub(super) fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
     neighbor.wait_reply(3, Duration::ZERO, TIMEOUT)?;
 
     kube_vip.kill();
-    let killed = clock::now();
-    let moved_at = neighbor.wait_reply(2, killed, TIMEOUT)?;
-    print_timing("kube-vip exit to first reply from vipcast", moved_at - killed);
+    let killed_at = clock::now();
+    let moved_at = neighbor.wait_reply(2, killed_at, TIMEOUT)?;
+    print_timing("kube-vip exit to first reply from vipcast", moved_at - killed_at);
 
     // n2 reports n3's MAC address.
-    let conflict = format!(
-        "address conflict: {N3_MAC} (10.77.0.13) answers for the VIP (an unknown host, or a node where kube-vip \
+    let n3_mac = lan_mac(node_host_number(3));
+    let n3_ip = node_address(3);
+    let conflict_reason = format!(
+        "address conflict: {n3_mac} ({n3_ip}) answers for the VIP (an unknown host, or a node where kube-vip \
          crashed); remove the address from that host"
     );
     wait::until("the status to name the other machine", TIMEOUT, || {
         let why_not = vip_status(&n2, "why_not")?;
-        ensure!(why_not == conflict, "the reason is {why_not}");
+        ensure!(why_not == conflict_reason, "the reason is {why_not}");
         Ok(())
     })?;
-    vipcast.wait_log(&event("address_conflict").mentions(N3_MAC), TIMEOUT)?;
+    vipcast.wait_log(&event("address_conflict").mentions(&n3_mac), TIMEOUT)?;
 
-    // Both nodes answer the ARP request of a host that has no cached entry.
+    // Both nodes answer the ARP request of a host that has no cached entry. n2 must win that host too.
     let newcomer = ping_vip(&cluster.site.host("newcomer", NEWCOMER)?)?;
     let newcomer_reply = newcomer.wait_reply(2, Duration::ZERO, TIMEOUT)?;
 
@@ -87,10 +87,11 @@ fn expect_running_kube_vip_identified(cluster: &Cluster, leader: &Host) -> Resul
     let mut environment = kubevip::arp_environment(cluster, 1)?;
     environment.push(("vip_leasename", "another-lock".to_owned()));
     let _kube_vip = start_kube_vip(cluster, 1, environment)?;
+    let n1_mac = lan_mac(node_host_number(1));
     wait::until("the status to name a live kube-vip", TIMEOUT, || {
         let why_not = vip_status(leader, "why_not")?;
         let text = why_not.as_str().unwrap_or_default();
-        ensure!(text.contains(N1_MAC) && text.contains("appears to run kube-vip"), "the reason is {why_not}");
+        ensure!(text.contains(&n1_mac) && text.contains("appears to run kube-vip"), "the reason is {why_not}");
         Ok(())
     })
 }
@@ -102,7 +103,7 @@ pub(super) fn leftover_on_same_node(cluster: &mut Cluster) -> Result<()> {
     neighbor.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
     kube_vip.kill();
-    let killed = clock::now();
+    let killed_at = clock::now();
     start_vipcast_arp(cluster, 1)?;
     let node = cluster.site.node(1)?;
     wait::until("the address to have a lifetime", TIMEOUT, || {
@@ -114,8 +115,8 @@ pub(super) fn leftover_on_same_node(cluster: &mut Cluster) -> Result<()> {
     })?;
 
     neighbor.wait_reply(1, clock::now(), TIMEOUT)?;
-    let outage = neighbor.longest_gap(killed, clock::now())?;
+    let outage = neighbor.longest_gap(killed_at, clock::now())?;
     print_timing("longest outage", outage);
-    timing!(outage < Duration::from_millis(500), "the outage lasted {outage:?}");
+    timing!(outage < MAX_REBIND_GAP, "the outage lasted {outage:?}");
     Ok(())
 }

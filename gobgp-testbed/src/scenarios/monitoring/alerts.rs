@@ -14,6 +14,7 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::wait;
 
+/// A configuration file with a log level that does not exist.
 const INVALID_CONFIG: &str = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nlog: {level: loud}\n";
 
 /// The alerts whose faults other scenarios cause and check with `wait_alert`.
@@ -30,6 +31,10 @@ const TESTED_ELSEWHERE: [&str; 6] = [
 
 /// `VipcastSessionFlaps` fires when a session has come up more than three times.
 const FLAPS: u32 = 4;
+/// How long a healthy cluster is watched for false alerts.
+const OBSERVATION: Duration = Duration::from_secs(3);
+/// The VIP of the node without leader election. It differs from the others' VIP, whose alert is already firing.
+const SECOND_VIP: &str = "10.88.0.41";
 
 /// Waits for alerts, and remembers which rules that has tested.
 struct AlertCoverage<'a> {
@@ -45,8 +50,9 @@ impl AlertCoverage<'_> {
 
     /// Fails if docs/alerts.yaml has a rule that no scenario tests.
     fn expect_complete(&self) -> Result<()> {
-        let defined: BTreeSet<&str> = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-        ensure!(self.tested == defined, "some alert rules are untested; tested: {:?}", self.tested);
+        let rule_names: BTreeSet<&str> =
+            RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+        ensure!(self.tested == rule_names, "some alert rules are untested; tested: {:?}", self.tested);
         Ok(())
     }
 }
@@ -55,7 +61,7 @@ impl AlertCoverage<'_> {
 pub(super) fn alerts(cluster: &mut Cluster) -> Result<()> {
     let Fixture { prometheus, bird, vipcasts, .. } = Fixture::new(cluster)?;
     wait::until("the start-up alerts to resolve", TIMEOUT, || expect_no_alerts(&prometheus))?;
-    wait::holds("no alert on a healthy cluster", Duration::from_secs(3), || expect_no_alerts(&prometheus))?;
+    wait::holds("no alert on a healthy cluster", OBSERVATION, || expect_no_alerts(&prometheus))?;
     let mut coverage = AlertCoverage { prometheus: &prometheus, tested: TESTED_ELSEWHERE.into() };
 
     // The only router fails.
@@ -104,11 +110,10 @@ fn expect_no_alerts(prometheus: &Prometheus) -> Result<()> {
 /// Without leader election, the alert must fire although no lease metric shows the outage.
 fn expect_alert_without_election(cluster: &mut Cluster, prometheus: &Prometheus, bird: &Router) -> Result<()> {
     let spec = cluster.spec(3, &[bird])?.without("leaderElection").switch("leaderElection=false");
-    // A new address separates this alert from the one that is already firing.
-    cluster.site.vipcast(3, &spec.flag("address", "10.88.0.41"))?;
-    let alert = r#"ALERTS{alertname="VipcastVirtualIPDown",alertstate="firing",address="10.88.0.41"}"#;
+    cluster.site.vipcast(3, &spec.flag("address", SECOND_VIP))?;
+    let alert = format!(r#"ALERTS{{alertname="VipcastVirtualIPDown",alertstate="firing",address="{SECOND_VIP}"}}"#);
     wait::until("the alert for an address without election", TIMEOUT, || {
-        ensure!(!prometheus.query(alert)?.is_empty(), "the alert is not firing");
+        ensure!(!prometheus.query(&alert)?.is_empty(), "the alert is not firing");
         Ok(())
     })
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::expect_metrics;
 use crate::cluster::Cluster;
-use crate::lab::node_address;
+use crate::lab::{VIP, node_address};
 use crate::parts::api::{Api, LEASE_EVENTS, NODES};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::EVENTS;
@@ -24,14 +24,14 @@ const EXPECTED_METRICS: &[&str] = &[
     r#"vipcast_virtual_ip_served{address="10.88.0.40"} 1"#,
 ];
 
-// The Events on the Node n2.
+// The Events on the Node n2, each as its type, reason and message.
 const HEALTHY: &str = "Normal Fit: this node is healthy";
 const SESSION_UP: &str = "Normal SessionUp: the session with 10.77.0.1:179 came up";
 const SESSION_DOWN: &str =
     "Warning SessionDown: the session with 10.77.0.1:179 went down: the peer closed the connection";
 const DEGRADED: &str =
     "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";
-/// All Events on n2 once its session is back, in the order of [`wait_events`].
+/// All Events on n2 once its session is back, sorted as text. It has become healthy twice, with each session.
 const AFTER_ROUTER_RESTART: &[&str] = &[HEALTHY, HEALTHY, SESSION_UP, SESSION_UP, SESSION_DOWN, DEGRADED];
 
 /// Checks what `kubectl describe` and `kubectl get nodes --selector` would show.
@@ -54,8 +54,8 @@ pub(super) fn describe(cluster: &mut Cluster) -> Result<()> {
     cluster.site.vipcast(2, &cluster.spec(2, &[&gobgpd])?.switch("enableNodeLabeling"))?;
 
     // Only the leader has the label, and other labels stay.
-    wait_labels(&api, "n1", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
-    wait_labels(&api, "n2", json!({"role": "x"}))?;
+    wait_labels(&api, "n1", leader_labels())?;
+    wait_labels(&api, "n2", follower_labels())?;
 
     let became_leader = "Normal LeaderElection: n1: became the leader, term *";
     wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader])?;
@@ -63,13 +63,22 @@ pub(super) fn describe(cluster: &mut Cluster) -> Result<()> {
 
     // The label and the Events follow a handover.
     n1.terminate(TIMEOUT)?;
-    wait_labels(&api, "n1", json!({"role": "x"}))?;
-    wait_labels(&api, "n2", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
+    wait_labels(&api, "n1", follower_labels())?;
+    wait_labels(&api, "n2", leader_labels())?;
 
     let took_over = "Normal LeaderElection: n2: became the leader, term *: handover from n1";
     wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader, took_over])?;
     wait_events(&api, EVENTS, "Node", "n2", AFTER_ROUTER_RESTART)?;
     expect_metrics(cluster.site.node(2)?, EXPECTED_METRICS)
+}
+
+/// The labels of the leader's Node. `role` stands for a label that vipcast does not own.
+fn leader_labels() -> Value {
+    json!({"kube-vip.io/has-ip": VIP, "role": "x"})
+}
+
+fn follower_labels() -> Value {
+    json!({"role": "x"})
 }
 
 /// Waits until a Node has exactly these labels.

@@ -14,38 +14,45 @@ use crate::{paths, wait};
 /// The width of a typical phone, in CSS pixels.
 const PHONE_WIDTH: u32 = 390;
 
+// The nodes by their role. `Fixture` makes n1 the leader.
+const LEADER: u8 = 1;
+const FOLLOWER: u8 = 2;
+const DRAINED_NODE: u8 = 3;
+
 /// The dashboard has data, and the status pages describe a leader, a follower and a drained node.
 pub(super) fn pages(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::new(cluster)?;
     expect_dashboard_data(&fixture)?;
 
-    expect_page(&fixture, 1, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
-    expect_page(&fixture, 2, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
+    expect_page(&fixture, LEADER, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
+    expect_page(&fixture, FOLLOWER, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
     expect_layout(&fixture)?;
 
-    // A drained node is still ready. The status port offers no way to drain.
-    Control::of(cluster.site.node(3)?).drain()?;
-    expect_page(&fixture, 3, "/", "<h1>n3</h1><p>drained</p>")?;
-    expect_page(&fixture, 3, "/readyz", "OK\n 200")?;
-    expect_page(&fixture, 1, "/status", "\"holder\": \"n1\"")?;
-    expect_page(&fixture, 1, "/readyz", "OK\n 200")?;
-    expect_page(&fixture, 1, "/healthz", "OK\n 200")?;
-    expect_page(&fixture, 1, "/drain", "\n 404")?;
+    // A drained node is still ready.
+    Control::of(cluster.site.node(DRAINED_NODE)?).drain()?;
+    expect_page(&fixture, DRAINED_NODE, "/", "<h1>n3</h1><p>drained</p>")?;
+    expect_page(&fixture, DRAINED_NODE, "/readyz", "OK\n 200")?;
+
+    // The leader serves the other pages. The status port offers no way to drain.
+    expect_page(&fixture, LEADER, "/status", "\"holder\": \"n1\"")?;
+    expect_page(&fixture, LEADER, "/readyz", "OK\n 200")?;
+    expect_page(&fixture, LEADER, "/healthz", "OK\n 200")?;
+    expect_page(&fixture, LEADER, "/drain", "\n 404")?;
 
     // SIGUSR1 prints the status.
-    let holder = fixture.vipcasts.first().context("no vipcast")?;
-    holder.signal(Signal::USR1)?;
-    holder.log().wait_line(
-        holder.start_offset(),
+    let leader = fixture.vipcasts.first().context("no vipcast")?;
+    leader.signal(Signal::USR1)?;
+    leader.log().wait_line(
+        leader.start_offset(),
         &["lease   kube-system/plndr-cp-lock: held by this node, n1"],
         TIMEOUT,
     )?;
 
     // A node whose API server is down is not ready.
-    cluster.server(2)?.kill();
-    wait::until("the second node to be unready", TIMEOUT * 2, || {
-        expect_page(&fixture, 2, "/readyz", "n2 is not ready (state: unhealthy)")?;
-        expect_page(&fixture, 2, "/readyz", "\n 503")
+    cluster.server(FOLLOWER)?.kill();
+    wait::until("the follower to be unready", TIMEOUT * 2, || {
+        expect_page(&fixture, FOLLOWER, "/readyz", "n2 is not ready (state: unhealthy)")?;
+        expect_page(&fixture, FOLLOWER, "/readyz", "\n 503")
     })
 }
 
@@ -82,12 +89,12 @@ fn link_to_n1(html: &str) -> Option<&str> {
 
 /// Checks in a browser that the pages fit a phone's width and that n2's page links to n1's.
 fn expect_layout(fixture: &Fixture) -> Result<()> {
-    for number in [1, 2] {
+    for number in [LEADER, FOLLOWER] {
         let width = browser::width(&fixture.monitor, &fixture.page(number, "/")?, PHONE_WIDTH)?;
         ensure!(width == PHONE_WIDTH, "n{number}'s page is {width} pixels wide on a phone of {PHONE_WIDTH}");
     }
 
-    let page = fixture.page(2, "/")?;
+    let page = fixture.page(FOLLOWER, "/")?;
     let link = link_to_n1(&page).context("n2's page has no link to n1's")?;
     let linked_page = fixture.monitor.exec("curl", &["--silent", "--show-error", link])?;
     ensure!(linked_page.contains("<h1>n1</h1>"), "{link} leads to {linked_page}");

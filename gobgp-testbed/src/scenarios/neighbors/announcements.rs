@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::{PING_INTERVAL, dual_stack_vips, find_check, vip_status};
+use super::check::find_check;
+use super::{PING_INTERVAL, dual_stack_vips, vip_status};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -29,6 +30,9 @@ const MIN_ANNOUNCEMENTS: usize = 6;
 /// How the MAC addresses of all hosts in the lab start.
 const LAB_MAC_PREFIX: &str = "02:00:";
 
+/// The host number of both VIPs of [`single_node`].
+const VIP_HOST: u8 = 75;
+
 // Values of the sysctl `arp_ignore`.
 const ARP_REPLY_ALWAYS: u8 = 0;
 const ARP_REPLY_WITHIN_SUBNET: u8 = 2;
@@ -39,9 +43,10 @@ pub(super) fn single_node(site: &mut Site) -> Result<()> {
     let net = Net::Management;
     let node = site.node(1)?.clone();
     let neighbor = site.lab.ops.clone();
-    let ipv4 = IpAddr::V4(net.v4(75));
-    let ipv6 = IpAddr::V6(net.v6(75));
+    let ipv4 = IpAddr::V4(net.v4(VIP_HOST));
+    let ipv6 = IpAddr::V6(net.v6(VIP_HOST));
     let conflict = NetworkChange::address(&neighbor, &format!("{ipv4}/24"), net.device())?;
+
     let spec =
         VipcastSpec::start_command().switch("arp").switch("singleNode").flag("address", format!("{ipv4},{ipv6}"));
     expect_fix_suggested(&node, net.device(), &spec)?;
@@ -50,7 +55,7 @@ pub(super) fn single_node(site: &mut Site) -> Result<()> {
     // The conflict blocks only the IPv4 VIP. The log names the other host by its MAC address.
     vipcast.wait_log(&event("address_change_failed").vip(ipv4).field_has("reason", LAB_MAC_PREFIX), TIMEOUT)?;
     node.expect_unbound(net.device(), ipv4)?;
-    wait::until("the other address", TIMEOUT, || node.expect_bound(net.device(), ipv6))?;
+    wait::until("the IPv6 VIP", TIMEOUT, || node.expect_bound(net.device(), ipv6))?;
 
     // Once the conflict ends, the node announces both VIPs. ICMPv6 type 136 is a neighbor advertisement.
     let capture = Capture::with_filter(&neighbor, net, &format!("arp host {ipv4} or (icmp6 and ip6[40] == 136)"))?;
@@ -59,8 +64,9 @@ pub(super) fn single_node(site: &mut Site) -> Result<()> {
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
     wait_periodic_announcements(&neighbor, &capture, ipv4, ipv6)?;
-
     expect_reannounced(site, net, &capture, ipv4)?;
+
+    // Both VIPs are unbound on exit.
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     [ipv4, ipv6].iter().try_for_each(|address| node.expect_unbound(net.device(), *address))
@@ -120,11 +126,11 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
 /// check` fixes it.
 fn expect_fix_suggested(node: &Host, device: &str, spec: &VipcastSpec) -> Result<()> {
     set_arp_ignore(node, device, ARP_REPLY_WITHIN_SUBNET)?;
-    let finding = check_arp(node, spec)?;
+    let finding = arp_finding(node, spec)?;
     let command = finding.get("command").and_then(Value::as_str).with_context(|| format!("no command in {finding}"))?;
 
     node.exec("sh", &["-c", command])?;
-    let finding_after_fix = check_arp(node, spec)?;
+    let finding_after_fix = arp_finding(node, spec)?;
     set_arp_ignore(node, device, ARP_REPLY_ALWAYS)?;
     ensure!(finding_after_fix.get("verdict") == Some(&json!("good")), "{finding}, then {finding_after_fix}");
     Ok(())
@@ -137,7 +143,7 @@ fn set_arp_ignore(node: &Host, device: &str, value: u8) -> Result<()> {
 }
 
 /// What `vipcast check` reports about ARP.
-fn check_arp(node: &Host, spec: &VipcastSpec) -> Result<Value> {
+fn arp_finding(node: &Host, spec: &VipcastSpec) -> Result<Value> {
     let mut command = node.command(paths::vipcast()?);
     command.args(spec.clone().check().switch("json").args());
     find_check(command, |name| name.starts_with("ARP on") || name.starts_with("arp_ignore of"))

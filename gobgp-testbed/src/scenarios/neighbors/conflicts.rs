@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{dual_stack_vips, find_conflict_check, start_nodes, vip_status};
+use super::check::find_conflict_check;
+use super::{dual_stack_vips, lan_mac, start_nodes, vip_status};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -22,21 +23,29 @@ use crate::{clock, paths, wait};
 const REFUSAL_OBSERVATION: Duration = Duration::from_secs(13);
 /// The period after a takeover in which a conflicting host could be a former leader whose address is about to expire.
 const FORMER_LEADER_EXPIRY: Duration = Duration::from_secs(6);
+/// How long a conflicting host may divert the traffic before the leader has defended the VIP.
+const MAX_DIVERSION: Duration = Duration::from_secs(1);
+/// An address on the LAN that no host has.
+const UNUSED_ADDRESS: &str = "10.77.0.99";
+/// [`start_nodes`] makes this node the first leader.
+const FIRST_LEADER: u8 = 1;
 
 /// A host on the LAN that vipcast does not know, and that uses a VIP as its own address.
 struct ConflictingHost {
     name: &'static str,
     host_number: u8,
-    /// How vipcast names the host. The last byte is the host number.
-    mac: &'static str,
 }
 
 /// Has the VIP before any node starts.
-const EXISTING_HOST: ConflictingHost = ConflictingHost { name: "existing", host_number: 72, mac: "02:00:00:00:4d:48" };
+const EXISTING_HOST: ConflictingHost = ConflictingHost { name: "existing", host_number: 72 };
 /// Takes the VIP while a node serves it.
-const LATE_HOST: ConflictingHost = ConflictingHost { name: "latecomer", host_number: 73, mac: "02:00:00:00:4d:49" };
+const LATE_HOST: ConflictingHost = ConflictingHost { name: "latecomer", host_number: 73 };
 
 impl ConflictingHost {
+    fn mac(&self) -> String {
+        lan_mac(self.host_number)
+    }
+
     /// Adds the VIP to the host until the returned guard is dropped.
     fn claim(&self, cluster: &mut Cluster, vip: IpAddr) -> Result<(Host, NetworkChange)> {
         let host = cluster.site.host(self.name, self.host_number)?;
@@ -60,11 +69,11 @@ pub(super) fn unknown_host(cluster: &mut Cluster) -> Result<()> {
     ensure!(finding.get("verdict") == Some(&json!("warning")), "expected a warning: {finding}");
 
     let mut lan = start_nodes(cluster, Vec::new())?;
-    expect_vip_refused(&mut lan, 1)?;
+    expect_vip_refused(&mut lan, FIRST_LEADER)?;
 
     // The next leader must not mistake the unknown host for a former leader either.
-    lan.speaker(1)?.kill();
-    let next_leader = lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)?;
+    lan.speaker(FIRST_LEADER)?.kill();
+    let next_leader = lan.cluster().wait_holder_other_than(FIRST_LEADER, TIMEOUT * 2)?;
     expect_vip_refused(&mut lan, next_leader)?;
 
     drop(address);
@@ -75,7 +84,7 @@ pub(super) fn unknown_host(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits until `leader` reports the conflicting host, then checks that no node binds the VIP.
 fn expect_vip_refused(lan: &mut Lan<'_>, leader: u8) -> Result<()> {
-    let conflict = event("address_change_failed").field_has("reason", EXISTING_HOST.mac);
+    let conflict = event("address_change_failed").field_has("reason", EXISTING_HOST.mac());
     lan.speaker(leader)?.wait_log(&conflict, TIMEOUT)?;
     wait::holds("the VIP to stay unbound", REFUSAL_OBSERVATION, || {
         let nodes = &lan.cluster().site.lab.nodes;
@@ -92,11 +101,12 @@ pub(super) fn take_address(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Another host claims a VIP that the leader serves. The leader reports it and wins the neighbors back.
+/// Another host claims a VIP that the leader serves. The leader reports it and restores its neighbors' ARP caches.
 pub(super) fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     cluster.api(1)?.grant_events()?;
     let mut lan = start_nodes(cluster, vec![("address", dual_stack_vips())])?;
 
+    // From here on, the leader cannot take another host for its predecessor.
     let holder = lan.settle(FORMER_LEADER_EXPIRY)?;
     let node = lan.cluster().site.node(holder)?.clone();
     let probe = lan.start_probe(lan::vip())?;
@@ -106,8 +116,8 @@ pub(super) fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     let (host, address) = LATE_HOST.claim(lan.cluster(), lan::vip())?;
 
     // The ping fails, but its ARP request claims the VIP for this host.
-    let _ = host.exec("ping", &["-c", "1", "-W", "1", "-I", &lan::vip().to_string(), "10.77.0.99"]);
-    let conflict_reason = format!("address conflict: {}", LATE_HOST.mac);
+    let _ = host.exec("ping", &["-c", "1", "-W", "1", "-I", &lan::vip().to_string(), UNUSED_ADDRESS]);
+    let conflict_reason = format!("address conflict: {}", LATE_HOST.mac());
     wait::until("the status to name the other machine", TIMEOUT, || {
         let why_not = vip_status(&node, "why_not")?;
         ensure!(why_not.as_str().is_some_and(|reason| reason.starts_with(&conflict_reason)), "the reason is {why_not}");
@@ -122,7 +132,7 @@ pub(super) fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     let outage = probe.longest_gap(from, clock::now())?;
     print_timing("longest LAN outage", outage);
     let replies = probe.replies_by_node(from)?;
-    timing!(outage < Duration::from_secs(1), "replies came from {replies:?}");
+    timing!(outage < MAX_DIVERSION, "replies came from {replies:?}");
 
     // An IPv6 conflict is reported too.
     let (_host, _address) = LATE_HOST.claim(lan.cluster(), vip6())?;

@@ -15,7 +15,16 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{management_address, neighbor_host, print_timing};
 use crate::{clock, lan, paths, wait};
 
+/// The bridge that takes over n1's uplink.
 const BRIDGE: &str = "br-lan";
+/// The prefix length of the data network.
+const LAN_PREFIX_LENGTH: u8 = 24;
+/// Longer than the lease of 5 s, which bounds the lifetime of a bound VIP.
+const RENEWAL_OBSERVATION: Duration = Duration::from_secs(6);
+/// The longest gap between replies while nothing fails.
+const MAX_GAP: Duration = Duration::from_millis(200);
+/// The time for an emulated machine to boot and run [`BOND_SCRIPT`].
+const MACHINE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The leader's LAN interface is deleted and created again. The VIP must come back without a restart.
 pub(super) fn interface_recreated(cluster: &mut Cluster) -> Result<()> {
@@ -47,8 +56,8 @@ pub(super) fn bridge(cluster: &mut Cluster) -> Result<()> {
     node.ip(&format!("link add {BRIDGE} type bridge"))?;
     node.ip(&format!("link set {uplink} master {BRIDGE}"))?;
     node.ip(&format!("link set {BRIDGE} up"))?;
-    node.ip(&format!("address del {node_ip}/24 dev {uplink}"))?;
-    node.ip(&format!("address add {node_ip}/24 dev {BRIDGE}"))?;
+    node.ip(&format!("address del {node_ip}/{LAN_PREFIX_LENGTH} dev {uplink}"))?;
+    node.ip(&format!("address add {node_ip}/{LAN_PREFIX_LENGTH} dev {BRIDGE}"))?;
 
     let outcome = serve_on_bridge(cluster, &node);
     node.ip(&format!("link del {BRIDGE}"))?;
@@ -59,29 +68,29 @@ pub(super) fn bridge(cluster: &mut Cluster) -> Result<()> {
 /// A VIP with the LAN's prefix length stays up, and does not displace the node's address as the primary one.
 fn serve_on_bridge(cluster: &mut Cluster, node: &Host) -> Result<()> {
     let neighbor = neighbor_host(&mut cluster.site)?;
-    let spec = cluster.lan_spec(1, BRIDGE)?.flag("address", lan::vip()).flag("vipSubnet", 24);
+    let spec = cluster.lan_spec(1, BRIDGE)?.flag("address", lan::vip()).flag("vipSubnet", LAN_PREFIX_LENGTH);
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let probe = Probe::start(&neighbor, lan::vip(), PING_INTERVAL)?;
 
     // An address left by an earlier scenario may still answer, so check the bridge first.
     wait::until("the address on the bridge", TIMEOUT, || {
         let output = node.ip(&format!("-4 address show dev {BRIDGE}"))?;
-        ensure!(output.contains(&format!("{}/24", lan::vip())), "the output is {output}");
+        ensure!(output.contains(&format!("{}/{LAN_PREFIX_LENGTH}", lan::vip())), "the output is {output}");
         Ok(())
     })?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
 
     // Without a competitor, the address must survive several lifetime renewals.
     let from = clock::now();
-    wait::holds("the VIP to answer", Duration::from_secs(6), || probe.wait_reply(1, clock::now(), TIMEOUT).map(drop))?;
+    wait::holds("the VIP to answer", RENEWAL_OBSERVATION, || probe.wait_reply(1, clock::now(), TIMEOUT).map(drop))?;
     let outage = probe.longest_gap(from, clock::now())?;
-    timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
 
     // Remove and restore the node's address, as a DHCP client may. It must be primary again and outlive the VIP.
     let node_ip = node_ipv4(1);
-    node.ip(&format!("address del {node_ip}/24 dev {BRIDGE}"))?;
+    node.ip(&format!("address del {node_ip}/{LAN_PREFIX_LENGTH} dev {BRIDGE}"))?;
     wait::until("the VIP to remain without the node's address", TIMEOUT, || node.expect_bound(BRIDGE, lan::vip()))?;
-    node.ip(&format!("address add {node_ip}/24 dev {BRIDGE}"))?;
+    node.ip(&format!("address add {node_ip}/{LAN_PREFIX_LENGTH} dev {BRIDGE}"))?;
     let primary = node.ip(&format!("-4 address show dev {BRIDGE} primary to {node_ip}"))?;
     ensure!(primary.contains(&node_ip.to_string()), "the node's address is not primary: {primary}");
 
@@ -93,55 +102,63 @@ fn serve_on_bridge(cluster: &mut Cluster, node: &Host) -> Result<()> {
 /// Builds a VLAN on a bridge that holds a pod and a bond of two links to a switch, and pings the VIP from that VLAN.
 /// It then takes down the active link, and then both. The pod keeps the bridge's carrier up, so vipcast has to check
 /// the bond.
-const BOND_SCRIPT: &str = "\
-set -e
-vip_answers() { ip netns exec lan ping -qc 1 -W 1 192.168.50.75 >/dev/null; }
-ip link set lo up
-ip link set eth0 up
-ip address add 10.0.2.15/24 dev eth0
-ip route add default via 10.0.2.2
-ip netns add lan
-ip -n lan link add switch type bridge
-ip link add bond1 type bond mode active-backup miimon 100
-for link in 1 2; do
-    ip link add port$link type veth peer name switch$link netns lan
-    ip -n lan link set switch$link master switch up
-    ip link set port$link master bond1
-done
-ip -n lan link set switch up
-ip -n lan link add link switch name vlan type vlan id 100
-ip -n lan address add 192.168.50.1/24 dev vlan
-ip -n lan link set vlan up
-ip link set bond1 up
-ip link add br1 type bridge
-ip link add port3 type veth peer name pod
-ip link set bond1 master br1
-ip link set port3 master br1 up
-ip link set pod up
-ip link set br1 up
-ip link add link br1 name br1.100 type vlan id 100
-ip address add 192.168.50.11/24 dev br1.100
-ip link set br1.100 up
-export control_socket=/run/vipcast.sock
-$PROGRAM $ARGS &
-vipcast=$!
-until vip_answers; do :; done
-echo \"seen: $(ip -o -4 address show to 192.168.50.75 | awk '{ print $2, $4 }')\"
-active=$(cat /sys/class/net/bond1/bonding/active_slave)
-ip -n lan link set switch${active#port} down
-until [ \"$(cat /sys/class/net/bond1/bonding/active_slave)\" != $active ]; do sleep 0.1; done
-until vip_answers; do :; done
-echo 'seen: it answers by the other link'
-for link in 1 2; do ip -n lan link set switch$link down; done
-until $PROGRAM status --json | grep -q 'no carrier on bond1 of br1'; do sleep 0.1; done
-echo 'seen: no link is left'
-for link in 1 2; do ip -n lan link set switch$link up; done
-until vip_answers; do :; done
-kill $vipcast
-wait $vipcast
-echo \"seen: vipcast ended with $?\"
-vip_answers || echo 'seen: nobody answers'
-";
+const BOND_SCRIPT: &str = concat!(
+    // The client is in the namespace `lan`.
+    "set -e\n",
+    "vip_answers() { ip netns exec lan ping -qc 1 -W 1 192.168.50.75 >/dev/null; }\n",
+    // The machine's own uplink, through which it reaches the API server.
+    "ip link set lo up\n",
+    "ip link set eth0 up\n",
+    "ip address add 10.0.2.15/24 dev eth0\n",
+    "ip route add default via 10.0.2.2\n",
+    // A switch, with two links to an active-backup bond. The client is on its VLAN 100.
+    "ip netns add lan\n",
+    "ip -n lan link add switch type bridge\n",
+    "ip link add bond1 type bond mode active-backup miimon 100\n",
+    "for link in 1 2; do\n",
+    "    ip link add port$link type veth peer name switch$link netns lan\n",
+    "    ip -n lan link set switch$link master switch up\n",
+    "    ip link set port$link master bond1\n",
+    "done\n",
+    "ip -n lan link set switch up\n",
+    "ip -n lan link add link switch name vlan type vlan id 100\n",
+    "ip -n lan address add 192.168.50.1/24 dev vlan\n",
+    "ip -n lan link set vlan up\n",
+    "ip link set bond1 up\n",
+    // The bond and a pod share a bridge, which carries the VLAN interface.
+    "ip link add br1 type bridge\n",
+    "ip link add port3 type veth peer name pod\n",
+    "ip link set bond1 master br1\n",
+    "ip link set port3 master br1 up\n",
+    "ip link set pod up\n",
+    "ip link set br1 up\n",
+    "ip link add link br1 name br1.100 type vlan id 100\n",
+    "ip address add 192.168.50.11/24 dev br1.100\n",
+    "ip link set br1.100 up\n",
+    // vipcast binds the VIP on the VLAN.
+    "export control_socket=/run/vipcast.sock\n",
+    "$PROGRAM $ARGS &\n",
+    "vipcast=$!\n",
+    "until vip_answers; do :; done\n",
+    "echo \"seen: $(ip -o -4 address show to 192.168.50.75 | awk '{ print $2, $4 }')\"\n",
+    // The active link fails.
+    "active=$(cat /sys/class/net/bond1/bonding/active_slave)\n",
+    "ip -n lan link set switch${active#port} down\n",
+    "until [ \"$(cat /sys/class/net/bond1/bonding/active_slave)\" != $active ]; do sleep 0.1; done\n",
+    "until vip_answers; do :; done\n",
+    "echo 'seen: it answers by the other link'\n",
+    // Both links fail, and return.
+    "for link in 1 2; do ip -n lan link set switch$link down; done\n",
+    "until $PROGRAM status --json | grep -q 'no carrier on bond1 of br1'; do sleep 0.1; done\n",
+    "echo 'seen: no link is left'\n",
+    "for link in 1 2; do ip -n lan link set switch$link up; done\n",
+    "until vip_answers; do :; done\n",
+    // vipcast exits, and unbinds the VIP.
+    "kill $vipcast\n",
+    "wait $vipcast\n",
+    "echo \"seen: vipcast ended with $?\"\n",
+    "vip_answers || echo 'seen: nobody answers'\n",
+);
 
 /// Runs [`BOND_SCRIPT`] in a virtual machine, and compares what it reports in lines that start with `seen:`.
 pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
@@ -157,7 +174,7 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
     let args = spec.args().join(" ");
     let script = BOND_SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &program);
     let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(Duration::from_secs(120))?;
+    machine.wait_exit(MACHINE_TIMEOUT)?;
 
     let expected = [
         "br1.100 192.168.50.75/32",

@@ -17,6 +17,9 @@ use crate::scenarios::expect::{VIP_ADDRESS, neighbor_host};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// Twice the two seconds after which a failing announcement marks the node unhealthy.
+const OBSERVATION: Duration = Duration::from_secs(4);
+
 /// n1 as the leader and n2 as a follower, both with ARP and BGP.
 pub(in crate::scenarios) struct ArpAndBgp {
     pub(in crate::scenarios) gobgpd: Rc<Router>,
@@ -36,6 +39,7 @@ impl ArpAndBgp {
         for number in 1..=2 {
             let spec = arp_and_bgp_spec(cluster, number, &gobgpd)?;
             vipcasts.push(cluster.site.vipcast(number, &spec)?);
+            // n1 takes the Lease before n2 starts.
             cluster.wait_holder("n1", TIMEOUT)?;
         }
 
@@ -52,6 +56,8 @@ fn arp_and_bgp_spec(cluster: &Cluster, number: u8, router: &Router) -> Result<Vi
 /// The ARP replies and the route follow the lease from n1 to n2.
 pub(super) fn same_leader(cluster: &mut Cluster) -> Result<()> {
     let ArpAndBgp { gobgpd, vipcasts, probe } = ArpAndBgp::start(cluster)?;
+
+    // Each node leads in turn, and then shuts down.
     for (number, vipcast) in (1..).zip(&vipcasts) {
         cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
         gobgpd.wait_best(PREFIX, node_address(number), TIMEOUT)?;
@@ -63,15 +69,15 @@ pub(super) fn same_leader(cluster: &mut Cluster) -> Result<()> {
     expect_served_without_arp(cluster, &gobgpd, &probe)
 }
 
-/// n1 cannot send ARP. It keeps the route and the address while alone, and hands over once n2 is healthy.
+/// n1 cannot send ARP without `CAP_NET_RAW`. It keeps the route and the address while alone, and hands over once
+/// n2 is healthy.
 fn expect_served_without_arp(cluster: &mut Cluster, gobgpd: &Router, probe: &Probe) -> Result<()> {
     let n1_spec = arp_and_bgp_spec(cluster, 1, gobgpd)?.drop_capability("net_raw");
     let n2_spec = arp_and_bgp_spec(cluster, 2, gobgpd)?;
     cluster.site.vipcast(1, &n1_spec)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
-    // A failing announcement marks the node unhealthy after two seconds.
-    wait::holds("n1 to keep the route and the address", Duration::from_secs(4), || {
+    wait::holds("n1 to keep the route and the address", OBSERVATION, || {
         gobgpd.wait_best(PREFIX, node_address(1), Duration::ZERO)?;
         cluster.site.node(1)?.expect_bound(Net::Data.device(), VIP_ADDRESS)
     })?;

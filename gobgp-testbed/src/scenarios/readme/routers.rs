@@ -10,9 +10,9 @@ use crate::events::event;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::readme::repository_file;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
-use crate::scenarios::expect::PREFIX6;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{PREFIX6, peer_name};
 use crate::scenarios::manifests::{first_document, kubelet, run};
-use crate::scenarios::{BGP_PORT, TIMEOUT};
 use crate::site::{PREFIX, Site};
 
 const PAGE: &str = "docs/routers.md";
@@ -26,15 +26,15 @@ const ROUTERS: [(&str, RouterKind); 4] = [
 ];
 /// The AS of every router in docs/routers.md.
 const ROUTERS_AS: u32 = 65001;
-/// Addresses that the documented filters must reject, each with its prefix.
-const FOREIGN_VIPS: [(&str, &str); 2] = [("10.99.0.1", "10.99.0.1/32"), ("fd99::1", "fd99::1/128")];
+/// Addresses that the documented filters must reject.
+const FOREIGN_IPV4: &str = "10.99.0.1";
+const FOREIGN_IPV6: &str = "fd99::1";
 
 /// Starts each router with its documented configuration. It must accept both VIPs and filter out other addresses.
 pub(super) fn configurations(site: &mut Site) -> Result<()> {
     let text = repository_file(PAGE)?;
     let mut routers = Vec::new();
-    let [(foreign4, _), (foreign6, _)] = FOREIGN_VIPS;
-    let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{foreign4},{foreign6}"));
+    let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{FOREIGN_IPV4},{FOREIGN_IPV6}"));
     for (title, kind) in ROUTERS {
         let block = first_block(&text, title).with_context(|| format!("{PAGE} has no configuration for {title}"))?;
         routers.push(site.router(kind, RouterConfig { text: Some(block.to_owned()), ..RouterConfig::new(kind) })?);
@@ -47,10 +47,10 @@ pub(super) fn configurations(site: &mut Site) -> Result<()> {
         router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
 
         // vipcast advertises the foreign addresses too, so only the filter keeps them out.
-        for (_, route) in FOREIGN_VIPS {
-            let peer = format!("{}:{BGP_PORT}", router.kind().address());
-            vipcast.wait_log(&event("route_advertised").field("peer", peer).field("prefix", route), TIMEOUT)?;
-            let paths = router.paths(route)?;
+        for prefix in [format!("{FOREIGN_IPV4}/32"), format!("{FOREIGN_IPV6}/128")] {
+            let peer = peer_name(router.kind().address());
+            vipcast.wait_log(&event("route_advertised").field("peer", peer).field("prefix", &prefix), TIMEOUT)?;
+            let paths = router.paths(&prefix)?;
             ensure!(paths.is_empty(), "{} accepted {paths:?}", router.kind());
         }
     }
@@ -64,24 +64,26 @@ const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 pub(super) fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     // The guide adds the address with `ip`, and then generates a manifest.
     let shell_blocks = blocks(PAGE, "Calico, Cilium", "sh")?;
-    let documented = shell_blocks.first().context("the section has no commands")?;
-    let commands = documented.replace("ens192", Net::Data.device());
+    let block = shell_blocks.first().context("the section has no commands")?;
+    let commands = block.replace("ens192", Net::Data.device());
     let (add_address, manifest) = commands.split_once("\nvipcast ").context("the section has no vipcast command")?;
     let node = cluster.site.node(1)?.clone();
 
     // The lab runs as root, so a shell function stands in for `sudo`.
     node.exec("sh", &["-euc", &format!("sudo() {{ \"$@\"; }}; {add_address}")])?;
 
+    // The router accepts both of the node's addresses.
     let mut conf = RouterConfig::new(RouterKind::Gobgpd);
     conf.neighbors.push(Neighbor::new(SOURCE_ADDRESS.into()));
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, conf)?;
 
     // BIRD on the node stands in for Calico.
-    let router = Neighbor { asn: RouterKind::Gobgpd.asn(), dial: true, ..Neighbor::new(RouterKind::Gobgpd.address()) };
+    let upstream =
+        Neighbor { asn: RouterKind::Gobgpd.asn(), dial: true, ..Neighbor::new(RouterKind::Gobgpd.address()) };
     let conf = RouterConfig {
         asn: NODE_AS,
         router_id: node_ipv4(1),
-        neighbors: vec![router],
+        neighbors: vec![upstream],
         no_kernel_routes: true,
         ..RouterConfig::new(RouterKind::Bird)
     };
@@ -90,10 +92,12 @@ pub(super) fn beside_calico(cluster: &mut Cluster) -> Result<()> {
 
     // The documented pod advertises from the second address, and BIRD's session stays up.
     let args = leading_arguments(manifest);
-    let (yaml, _) = run(&node, &args.iter().map(String::as_str).collect::<Vec<_>>())?;
+    let (yaml, _stderr) = run(&node, &args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let pod = first_document(&yaml)?;
     let _pod = kubelet(cluster, 1)?.start(&pod)?;
     gobgpd.wait_best(PREFIX, SOURCE_ADDRESS.into(), TIMEOUT)?;
     ensure!(calico.session(RouterKind::Gobgpd.address())?.established, "the other program has lost its session");
+
+    // Later scenarios reuse the node.
     node.ip(&format!("address del {SOURCE_ADDRESS}/24 dev {}", Net::Data.device())).map(drop)
 }

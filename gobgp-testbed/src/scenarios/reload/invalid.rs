@@ -49,7 +49,9 @@ fn sighup_and_wait(node: &Node, event_name: &'static str) -> Result<()> {
 /// The log and the status report an invalid file, and each error names it.
 fn expect_errors_reported(node: &Node) -> Result<()> {
     let mark = node.vipcast.log().mark();
-    node.config.write(config_file(&["10.88.0.300"], &[(RouterKind::Bird, ", med: many")]))?;
+    // Both the address and the MED are invalid.
+    node.config.write(config_file(&["10.88.0.300"], &[(RouterKind::Bird, "med: many")]))?;
+    // The log line must have a count of the errors, whatever its value.
     node.vipcast.wait_log_since(mark, &event("reload_failed").field_has("count", ""), TIMEOUT)?;
 
     let errors_field = node.status_field("/configuration/refused/mistakes")?;
@@ -61,6 +63,7 @@ fn expect_errors_reported(node: &Node) -> Result<()> {
         ensure!(text.contains("vipcast.yaml"), "{text:?} does not name the file");
     }
 
+    // SIGHUP reads the file again, and the text status reports the failure too.
     sighup_and_wait(node, "reload_still_invalid")?;
     let status = node.control.run(&["status"])?.out;
     ensure!(status.contains("reload failed") && status.contains("keeping the configuration"), "the status is {status}");
@@ -77,7 +80,7 @@ fn expect_report_cleared(node: &Node) -> Result<()> {
 /// Reloadable settings apply immediately, whether or not another change in the file needs a restart.
 fn expect_reloadable_settings_applied(node: &Node, bird: &Router) -> Result<()> {
     // The flag `--interface` takes precedence over the file, so the interface does not change.
-    let with_community = config_file(&[FIRST_VIP], &[(RouterKind::Bird, ", communities: [\"65000:9\"]")]);
+    let with_community = config_file(&[FIRST_VIP], &[(RouterKind::Bird, "communities: [\"65000:9\"]")]);
     node.config.write(format!("{with_community}interface: dummy7\n"))?;
     wait_paths(bird, PREFIX, &[path_with(&["65000:9"], None)])?;
     node.wait_status_field("/configuration/needs_restart", &json!([]))?;
@@ -100,7 +103,7 @@ fn expect_retry_after_conflict(node: &Node, host: &Host, bird: &Router) -> Resul
     wait_fully_applied(node)
 }
 
-/// This process does not watch its Node's labels, so adding a selector needs a restart.
+/// This process started without a selector and does not watch its Node's labels, so adding one needs a restart.
 fn expect_new_selector_refused(node: &Node) -> Result<()> {
     let mark = node.vipcast.log().mark();
     let label_override = "overrides: [{nodeSelector: {rack: a}, bgp: {localAS: 65001}}]\n";

@@ -26,8 +26,8 @@ pub(super) fn repeated_reloads(site: &mut Site) -> Result<()> {
     let with_both_peers = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, NO_OPTIONS)]);
     let configs = [
         config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD)]),
-        config_file(&[FIRST_VIP, SECOND_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, ", connect: passive")]),
-        config_file(&[FIRST_VIP], &[(RouterKind::Frr, ", med: 5"), (RouterKind::Bird, ", bfd: {}")]),
+        config_file(&[FIRST_VIP, SECOND_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, "connect: passive")]),
+        config_file(&[FIRST_VIP], &[(RouterKind::Frr, "med: 5"), (RouterKind::Bird, "bfd: {}")]),
         // Each round ends with the initial file, so that the resources are comparable.
         with_both_peers.clone(),
     ];

@@ -22,13 +22,17 @@ pub(super) const NODE: u8 = 1;
 /// A peer with only an address and an AS.
 pub(super) const NO_OPTIONS: &str = "";
 
-/// Renders a configuration file. Each peer comes with extra YAML fields to append after its AS.
+/// Renders a configuration file. Each peer comes with its options as comma-separated YAML fields.
 pub(super) fn config_file(vips: &[&str], peers: &[(RouterKind, &str)]) -> String {
-    let peer = |(kind, extra): &(RouterKind, &str)| {
-        format!("    - {{address: {}, as: {}{extra}}}\n", kind.address(), kind.asn())
-    };
-    let peers: String = peers.iter().map(peer).collect();
-    format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{}]\nbgp:\n  peers:\n{peers}", vips.join(", "))
+    let vips = vips.join(", ");
+    let peers: String = peers.iter().map(|(kind, options)| peer_entry(*kind, options)).collect();
+    format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{vips}]\nbgp:\n  peers:\n{peers}")
+}
+
+/// One line of the list `bgp.peers`.
+fn peer_entry(kind: RouterKind, options: &str) -> String {
+    let separator = if options.is_empty() { "" } else { ", " };
+    format!("    - {{address: {}, as: {}{separator}{options}}}\n", kind.address(), kind.asn())
 }
 
 /// Mounts the configuration file as from a ConfigMap.

@@ -1,16 +1,14 @@
 //! A reload that changes one peer leaves the others alone.
 
-use std::slice;
-
 use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::node::{NO_OPTIONS, NODE, Node, config_file};
-use super::{FIRST_VIP, WITH_BFD, session_markers, start_frr_with_bfd};
+use super::{FIRST_VIP, WITH_BFD, start_frr_with_bfd};
 use crate::lab::node_address;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::scenarios::expect::timed;
-use crate::scenarios::{BGP_PORT, TIMEOUT};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{peer_name, timed};
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
@@ -24,13 +22,14 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let node = Node::start(site, &config_file(&[FIRST_VIP], &[FRR]))?;
     wait_advertised(&frr)?;
 
-    let frr_peer = format!("{}:{BGP_PORT}", RouterKind::Frr.address());
+    let frr_peer = peer_name(RouterKind::Frr.address());
     wait::until("BFD with FRR to be Up", TIMEOUT, || {
         ensure!(node.peer_status(&frr_peer)?.pointer("/bfd/state") == Some(&json!("Up")), "BFD is not Up");
         Ok(())
     })?;
 
-    let markers_before = session_markers(slice::from_ref(&frr))?;
+    // Neither the router, the status nor the log may show a change of FRR's session.
+    let marker_before = frr.session_marker(node_address(NODE))?;
     let status_before = node.peer_status(&frr_peer)?;
     let watch = node.watch(RouterKind::Frr);
 
@@ -40,7 +39,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 
     let status_after = node.peer_status(&frr_peer)?;
     ensure!(status_after == status_before, "{status_after:#} instead of {status_before:#}");
-    ensure!(session_markers(slice::from_ref(&frr))? == markers_before, "FRR's session was re-established");
+    ensure!(frr.session_marker(node_address(NODE))? == marker_before, "FRR's session was re-established");
     watch.expect_unchanged()
 }
 
@@ -56,7 +55,7 @@ fn add_bird(node: &Node, bird: &Router) -> Result<()> {
 /// Address families are negotiated in the OPEN, so changing them needs a new session.
 fn change_families(node: &Node, bird: &Router) -> Result<()> {
     let watch = node.watch(RouterKind::Bird);
-    let content = config_file(&[FIRST_VIP], &[FRR, (RouterKind::Bird, ", families: [ipv4]")]);
+    let content = config_file(&[FIRST_VIP], &[FRR, (RouterKind::Bird, "families: [ipv4]")]);
     timed(
         "a changed peer to its new session",
         || node.write_and_sighup(&content),

@@ -20,6 +20,16 @@ use crate::{clock, wait};
 
 const PEERS: [(RouterKind, &str); 2] = [(RouterKind::Frr, NO_OPTIONS), (RouterKind::Bird, NO_OPTIONS)];
 
+const PING_INTERVAL: Duration = Duration::from_millis(2);
+/// Longer than the lifetime of an ARP address that is not renewed.
+const PAST_LIFETIME: Duration = Duration::from_secs(6);
+/// The host numbers of the VIPs in ARP mode, on the data network.
+const KEPT_VIP_HOST: u8 = 75;
+const OLD_VIP_HOST: u8 = 76;
+const NEW_VIP_HOST: u8 = 77;
+/// The host number of the first of their three clients.
+const FIRST_CLIENT_HOST: u8 = 70;
+
 /// A VIP is added and another removed, without a session reset.
 pub(super) fn bgp_mode(site: &mut Site) -> Result<()> {
     let address = node_address(NODE);
@@ -40,6 +50,7 @@ pub(super) fn bgp_mode(site: &mut Site) -> Result<()> {
         || routers.iter().try_for_each(|router| router.wait_best(SECOND_PREFIX, address, TIMEOUT).map(drop)),
     )?;
 
+    // The first VIP is removed, and the second must stay bound and advertised.
     let mark = node.vipcast.log().mark();
     timed(
         "VIP removed to withdrawal",
@@ -48,8 +59,8 @@ pub(super) fn bgp_mode(site: &mut Site) -> Result<()> {
     )?;
     node.vipcast.wait_log_since(mark, &event("address_unbound").vip(FIRST_VIP), TIMEOUT)?;
     let host = site.node(NODE)?;
-    let bound: Vec<IpAddr> = host.addresses(LO)?.into_iter().filter(|address| !address.is_loopback()).collect();
-    ensure!(bound == [SECOND_VIP.parse::<IpAddr>()?], "{bound:?} are bound");
+    let bound_vips: Vec<IpAddr> = host.addresses(LO)?.into_iter().filter(|address| !address.is_loopback()).collect();
+    ensure!(bound_vips == [SECOND_VIP.parse::<IpAddr>()?], "{bound_vips:?} are bound");
 
     expect_withdrawn_before_unbound(&node.vipcast.log().since(mark))?;
     for router in &routers {
@@ -73,8 +84,8 @@ fn expect_own_address_refused(node: &Node) -> Result<()> {
     let node_ip = node_address(NODE).to_string();
     node.config.write(config_file(&[SECOND_VIP, &node_ip], &PEERS))?;
     wait::until("the node's own address to be refused", TIMEOUT, || {
-        let refused = node.status_field("/configuration/refused")?;
-        ensure!(refused.to_string().contains(&node_ip), "the status refuses {refused}");
+        let refusal = node.status_field("/configuration/refused")?;
+        ensure!(refusal.to_string().contains(&node_ip), "the status refuses {refusal}");
         Ok(())
     })
 }
@@ -86,9 +97,9 @@ fn vips_file([first, second]: [IpAddr; 2]) -> String {
 
 /// One of two VIPs is replaced in ARP mode. The other loses no ping.
 pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
-    let kept_vip = IpAddr::V4(Net::Data.v4(75));
-    let old_vip = IpAddr::V4(Net::Data.v4(76));
-    let new_vip = IpAddr::V4(Net::Data.v4(77));
+    let kept_vip = IpAddr::V4(Net::Data.v4(KEPT_VIP_HOST));
+    let old_vip = IpAddr::V4(Net::Data.v4(OLD_VIP_HOST));
+    let new_vip = IpAddr::V4(Net::Data.v4(NEW_VIP_HOST));
     let node = cluster.site.node(NODE)?.clone();
     let device = Net::Data.device();
     let config = mount_config(&node, &vips_file([kept_vip, old_vip]))?;
@@ -96,26 +107,24 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     let vipcast = cluster.site.vipcast(NODE, &spec.flag("config-file", config.path().display()))?;
 
     // Each VIP is pinged from its own host.
-    let interval = Duration::from_millis(2);
-    let kept = Probe::start(&cluster.site.host("a", 70)?, kept_vip, interval)?;
-    let old = Probe::start(&cluster.site.host("b", 71)?, old_vip, interval)?;
-    let new = Probe::start(&cluster.site.host("c", 72)?, new_vip, interval)?;
-    for probe in [&kept, &old] {
+    let kept_probe = Probe::start(&cluster.site.host("a", FIRST_CLIENT_HOST)?, kept_vip, PING_INTERVAL)?;
+    let old_probe = Probe::start(&cluster.site.host("b", FIRST_CLIENT_HOST + 1)?, old_vip, PING_INTERVAL)?;
+    let new_probe = Probe::start(&cluster.site.host("c", FIRST_CLIENT_HOST + 2)?, new_vip, PING_INTERVAL)?;
+    for probe in [&kept_probe, &old_probe] {
         probe.wait_reply(NODE, Duration::ZERO, TIMEOUT)?;
     }
 
     let from = clock::now();
     config.write(vips_file([kept_vip, new_vip]))?;
     vipcast.signal(Signal::HUP)?;
-    let first_reply = new.wait_reply(NODE, from, TIMEOUT)?;
+    let first_reply = new_probe.wait_reply(NODE, from, TIMEOUT)?;
     print_timing("VIP added to first reply", first_reply - from);
     wait::until("the old VIP to be unbound", TIMEOUT, || node.expect_unbound(device, old_vip))?;
 
-    // Observe for longer than the lifetime of an address that is not renewed.
-    wait::holds("both VIPs to stay bound", Duration::from_secs(6), || {
+    wait::holds("both VIPs to stay bound", PAST_LIFETIME, || {
         [kept_vip, new_vip].into_iter().try_for_each(|vip| node.expect_bound(device, vip))
     })?;
-    let lost = [kept.lost(from)?, new.lost(first_reply)?];
-    ensure!(lost == [0, 0], "{lost:?} pings were lost");
+    let lost_pings = [kept_probe.lost(from)?, new_probe.lost(first_reply)?];
+    ensure!(lost_pings == [0, 0], "{lost_pings:?} pings were lost");
     Ok(())
 }

@@ -16,12 +16,17 @@ use crate::scenarios::expect::{SessionWatch, external, fence, print_timing, time
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// The number of graceful shutdowns: two for each node.
+const ROUNDS: u32 = 4;
+/// The bound for BIRD to accept a peer again. Its error wait would last at least 60 s.
+const PASSIVE_BOUND: Duration = Duration::from_secs(10);
+
 /// The running vipcast processes by node number.
 type Vipcasts = BTreeMap<u8, Rc<Process>>;
 
 /// The other one of n1 and n2.
 fn other_node(node: u8) -> u8 {
-    3 - node
+    if node == 1 { 2 } else { 1 }
 }
 
 fn vipcast_on(vipcasts: &Vipcasts, node: u8) -> Result<&Process> {
@@ -30,9 +35,8 @@ fn vipcast_on(vipcasts: &Vipcasts, node: u8) -> Result<&Process> {
 
 /// No graceful operation triggers BIRD's default `error wait time` of at least 60 s.
 pub(in crate::scenarios) fn bird_error_wait(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster
-        .site
-        .router(RouterKind::Bird, RouterConfig { default_error_wait: true, ..RouterConfig::new(RouterKind::Bird) })?;
+    let config = RouterConfig { default_error_wait: true, ..RouterConfig::new(RouterKind::Bird) };
+    let bird = cluster.site.router(RouterKind::Bird, config)?;
     let n1_spec = cluster.spec(1, &[&bird])?;
     let n2_spec = cluster.spec(2, &[&bird])?;
 
@@ -43,7 +47,7 @@ pub(in crate::scenarios) fn bird_error_wait(cluster: &mut Cluster) -> Result<()>
     }
 
     // The nodes take turns: the leader shuts down, and its next process must be accepted at once.
-    for round in 1..=4 {
+    for round in 1..=ROUNDS {
         let holder = cluster.wait_leader(TIMEOUT)?;
         shut_down_gracefully(cluster, &bird, holder, &vipcasts)?;
         let spec = if holder == 1 { &n1_spec } else { &n2_spec };
@@ -72,13 +76,13 @@ pub(in crate::scenarios) fn bird_error_wait(cluster: &mut Cluster) -> Result<()>
 
 /// The leader hands over and closes its session with a Cease. The other node's session is unaffected.
 fn shut_down_gracefully(cluster: &Cluster, bird: &Router, holder: u8, vipcasts: &Vipcasts) -> Result<()> {
-    let leaving = vipcast_on(vipcasts, holder)?;
-    let other = vipcast_on(vipcasts, other_node(holder))?;
+    let successor = other_node(holder);
     bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
-    let session = SessionWatch::new(other, bird.kind().address());
-    leaving.terminate(TIMEOUT)?;
-    bird.wait_best(PREFIX, node_address(other_node(holder)), TIMEOUT)?;
-    cluster.wait_holder(&format!("n{}", other_node(holder)), Duration::ZERO)?;
+    let session = SessionWatch::new(vipcast_on(vipcasts, successor)?, bird.kind().address());
+
+    vipcast_on(vipcasts, holder)?.terminate(TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(successor), TIMEOUT)?;
+    cluster.wait_holder(&format!("n{successor}"), Duration::ZERO)?;
     session.expect_unchanged()?;
     expect_no_error_wait(bird, holder)
 }
@@ -90,16 +94,20 @@ fn partition_leader_from_api(cluster: &Cluster, bird: &Router, vipcasts: &Vipcas
     bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
     let node = cluster.site.node(holder)?;
     let successor_address = node_address(other_node(holder));
+
     cluster.site.lab.cut(node, Net::Management, Cut::Both)?;
     bird.wait_best(PREFIX, successor_address, TIMEOUT)?;
     cluster.site.lab.heal(node, Net::Management, Cut::Both)?;
-    wait_paths(bird, PREFIX, &[external(successor_address, Some(fence(cluster)?.med))])?;
+
+    // The former leader has withdrawn its route, and only that of the current term remains.
+    let med = fence(cluster)?.med;
+    wait_paths(bird, PREFIX, &[external(successor_address, Some(med))])?;
     session.expect_unchanged().context("losing the Lease reset the session")
 }
 
 /// Checks that BIRD is ready to accept the node again instead of waiting out an error timer.
 fn expect_no_error_wait(bird: &Router, node: u8) -> Result<()> {
-    wait::until("BIRD to wait for the peer again", Duration::from_secs(10), || {
+    wait::until("BIRD to wait for the peer again", PASSIVE_BOUND, || {
         let session = bird.session(node_address(node))?;
         let expected = Session {
             peer: node_address(node),

@@ -14,14 +14,22 @@ use crate::scenarios::expect::{NetworkChange, management_address, register_node}
 
 /// n1's interface on the second network.
 pub(super) const LAN: &str = "lan1";
-/// The numbers of the networks: see [`addresses`]. The VIPs are on this one, between the gateway and n1.
+
+// The numbers of the networks, for `addresses`.
+/// The second network, between the gateway and n1. The VIPs are on it.
 pub(super) const VIP_NET: u8 = 81;
+/// Between the gateway and the remote client.
 pub(super) const REMOTE_NET: u8 = 82;
+/// Between n1 and its pod.
 pub(super) const POD_NET: u8 = 83;
 /// The pods of another node, which n1 reaches through the gateway.
 pub(super) const OTHER_POD_NET: u8 = 84;
 
-/// `10.NET.0.HOST` and `fd00:NET::HOST`. On each network, host 1 is the router of host 2.
+/// The host numbers of the two ends of each network: a router, and the host behind it.
+pub(super) const ROUTER_HOST: u8 = 1;
+pub(super) const END_HOST: u8 = 2;
+
+/// `10.NET.0.HOST` and `fd00:NET::HOST`.
 pub(super) fn addresses(net: u8, host: u8) -> [IpAddr; 2] {
     [Ipv4Addr::new(10, net, 0, host).into(), Ipv6Addr::new(0xfd00, net.into(), 0, 0, 0, 0, 0, host.into()).into()]
 }
@@ -49,26 +57,25 @@ impl Fixture {
         connect(lab, &gateway, &remote, "wan0", REMOTE_NET)?;
         connect(lab, &node, &pod, "pod0", POD_NET)?;
 
-        // n1 outlives the scenario, so its new links must be deleted. They are already up, so the first command does
-        // nothing.
-        let delete_on_drop =
-            |device| NetworkChange::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
-        let links = [delete_on_drop(LAN)?, delete_on_drop("pod0")?];
+        // n1 outlives the scenario, so its new links must be deleted.
+        let links = [delete_on_drop(&node, LAN)?, delete_on_drop(&node, "pod0")?];
         for (host, net) in [(&remote, REMOTE_NET), (&pod, POD_NET)] {
-            for via in &addresses(net, 1) {
+            for via in &addresses(net, ROUTER_HOST) {
                 host.ip(&format!("route add default via {via}"))?;
             }
         }
 
         // The gateway also stands for another node whose pods are routed over the second network.
-        for (backend, via) in addresses(OTHER_POD_NET, 1).into_iter().zip(addresses(VIP_NET, 1)) {
+        for (backend, via) in addresses(OTHER_POD_NET, ROUTER_HOST).into_iter().zip(addresses(VIP_NET, ROUTER_HOST)) {
             gateway.ip(&format!("address add {backend} dev lo"))?;
             node.ip(&format!("route add {backend} via {via}"))?;
         }
 
-        let servers = [(&node, "host"), (&pod, "pod"), (&gateway, "hairpin"), (&default_router, "default")];
-        let mut processes =
-            servers.into_iter().map(|(host, name)| tcp_traffic::serve(host, name)).collect::<Result<Vec<_>>>()?;
+        // Each server answers with a name that shows which backend a connection has reached.
+        let mut processes = Vec::new();
+        for (host, name) in [(&node, "host"), (&pod, "pod"), (&gateway, "hairpin"), (&default_router, "default")] {
+            processes.push(tcp_traffic::serve(host, name)?);
+        }
 
         let address = management_address(1);
         register_node(&cluster.api(1)?, "n1", address.into())?;
@@ -77,10 +84,15 @@ impl Fixture {
     }
 }
 
+/// Returns a guard that deletes the device. It is already up, so the guard's first command does nothing.
+fn delete_on_drop(host: &Host, device: &str) -> Result<NetworkChange> {
+    NetworkChange::ip(host, &format!("link set {device} up"), &format!("link del {device}"))
+}
+
 /// Cables a host to its router on network `net`, with strict `rp_filter` at both ends.
 fn connect(lab: &Lab, router: &Host, host: &Host, device: &str, net: u8) -> Result<()> {
     lab.cable(router, host, device)?;
-    for (end, number) in [(router, 1), (host, 2)] {
+    for (end, number) in [(router, ROUTER_HOST), (host, END_HOST)] {
         let [ipv4, ipv6] = addresses(net, number);
         end.ip(&format!("address add {ipv4}/24 dev {device}"))?;
         end.ip(&format!("address add {ipv6}/64 dev {device} nodad"))?;

@@ -31,20 +31,28 @@ impl Attempt {
 
 /// Selects the lines of a scenario's output that explain its failure.
 pub(super) fn cause(outcome: Outcome, output: &str) -> Vec<String> {
+    let lines = output.lines().map(str::trim);
+    let mut quote: Vec<&str> = match outcome {
+        Outcome::Passed | Outcome::Skipped => Vec::new(),
+        Outcome::TimingFailed => lines.filter(|line| line.starts_with(TIMING_PREFIX)).collect(),
+        Outcome::Failed | Outcome::SetupFailed => error_lines(output),
+    };
+
+    // Omit the middle of a long quote.
+    let tail_start = tail_start(&quote);
+    if tail_start > QUOTED_LINES {
+        quote.splice(QUOTED_LINES..tail_start, ["[...]"]);
+    }
+    quote.into_iter().map(str::to_owned).collect()
+}
+
+/// The error that the worker printed last. A worker that crashed printed none, and its output ends with the panic.
+fn error_lines(output: &str) -> Vec<&str> {
+    if let Some((_, error)) = output.rsplit_once(ERROR_PREFIX) {
+        return error.lines().collect();
+    }
     let mut lines: Vec<&str> = output.lines().map(str::trim).collect();
-    match (outcome, output.rsplit_once(ERROR_PREFIX)) {
-        (Outcome::Passed | Outcome::Skipped, _) => lines.clear(),
-        (Outcome::TimingFailed, _) => lines.retain(|line| line.starts_with(TIMING_PREFIX)),
-        (Outcome::Failed | Outcome::SetupFailed, Some((_, error))) => lines = error.lines().collect(),
-        // The worker crashed, so the output ends with its panic message.
-        (Outcome::Failed | Outcome::SetupFailed, None) => lines = lines.split_off(tail_start(&lines)),
-    }
-
-    if tail_start(&lines) > QUOTED_LINES {
-        lines.splice(QUOTED_LINES..tail_start(&lines), ["[...]"]);
-    }
-
-    lines.into_iter().map(str::to_owned).collect()
+    lines.split_off(tail_start(&lines))
 }
 
 /// The index of the first line that is quoted from the end.
@@ -64,8 +72,9 @@ pub(super) struct Report {
 impl Report {
     /// Completes a run by calling `retry` once, with the scenarios that failed in set-up or only missed a timing bound.
     pub(super) fn with_retries(first: Vec<Attempt>, retry: impl FnOnce(&[&'static str]) -> Vec<Attempt>) -> Self {
-        let retryable = first.iter().filter(|attempt| attempt.outcome.may_retry());
-        let retries = retry(&retryable.map(|attempt| attempt.name).collect::<Vec<_>>());
+        let failures = first.iter().filter(|attempt| attempt.outcome.may_retry());
+        let names: Vec<&'static str> = failures.map(|attempt| attempt.name).collect();
+        let retries = retry(&names);
         Self { first, retries }
     }
 
@@ -80,7 +89,8 @@ impl Report {
         for attempt in &self.first {
             outcomes.entry(attempt.name).or_default().push(attempt.outcome);
         }
-        if outcomes.len() == self.first.len() {
+        let has_repetitions = outcomes.len() < self.first.len();
+        if !has_repetitions {
             return Ok(());
         }
         for (name, outcomes) in outcomes {
@@ -98,7 +108,7 @@ impl Report {
     pub(super) fn results(&self) -> impl Iterator<Item = &Attempt> {
         self.first.iter().map(|first| match self.retry_of(first) {
             Some(retry) if retry.outcome != Outcome::Skipped => retry,
-            _ => first,
+            Some(_) | None => first,
         })
     }
 
@@ -154,6 +164,7 @@ mod tests {
     use super::*;
     use crate::outcome::Outcome::{Failed, Passed, SetupFailed, Skipped, TimingFailed};
 
+    /// A report on the scenarios `a`, `b` and so on with these first outcomes, whose retries all end in `on_retry`.
     fn run(first: &[Outcome], on_retry: Outcome) -> Report {
         let attempt = |name, outcome, dir| Attempt {
             name,

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::lease_stores::{LEASE_CHECK, expect_check, wait_reason};
+use super::diagnosis::{LEASE_CHECK, expect_check, wait_reason};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::Net;
@@ -21,6 +21,7 @@ pub(super) const FAILURES: Scenario = Scenario {
     description: "`status` and `check` report a hanging admission webhook; `status` reports an expired certificate",
     run: Run::Cluster(lease_failures),
 };
+
 const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
 /// n2 has an expired client certificate, and an admission webhook then blocks the renewals of n1.
@@ -35,7 +36,8 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
     // n2's status reports that the API rejects its certificate.
     let kubeconfig = cluster.site.node(2)?.file("expired.conf");
     let server = format!("https://{}:{}", management_address(2), apiserver::PORT);
-    cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.expired_client("expired")?)?;
+    let expired_user = cluster.pki.expired_client("expired")?;
+    cluster.pki.kubeconfig(&kubeconfig, &server, &expired_user)?;
     let expired_spec = cluster.lan_spec(2, Net::Data.device())?.flag("k8sConfigPath", kubeconfig.display());
     cluster.site.vipcast(2, &expired_spec)?;
     wait_reason(cluster.site.node(2)?, started, &[LEASE_CHECK, "last get failed", "401"])?;
@@ -51,7 +53,7 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
     drop(listener);
     report_result?;
 
-    // Without the webhook, n1 recovers.
+    // Without the webhook, n1 recovers: its status no longer has a reason for being unhealthy.
     Control::of(&node).wait(started, "/fitness/reason", &Value::Null)?;
     expect_check(&node, &spec, LEASE_CHECK, Verdict::Good, "n1")
 }

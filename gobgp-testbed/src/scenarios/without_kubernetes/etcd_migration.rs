@@ -1,12 +1,15 @@
 //! Migrates an election in etcd from kube-vip to vipcast and back.
+//!
+//! The two programs store their elections under different keys. They exclude each other because vipcast follows
+//! kube-vip's election, and holds a key in it while it leads.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::diagnosis::{LEASE_CHECK, expect_check, wait_reason};
 use crate::events::event;
-use crate::host::Host;
 use crate::lab::Net;
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
@@ -15,7 +18,7 @@ use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::{hosts_with, management_address, print_timing};
-use crate::scenarios::preflight::{Verdict, inspect};
+use crate::scenarios::preflight::Verdict;
 use crate::scenarios::{Run, Scenario, TIMEOUT};
 use crate::site::Site;
 use crate::{clock, lan, paths, wait};
@@ -26,8 +29,8 @@ pub(super) const MIGRATION: Scenario = Scenario {
     run: Run::Site(etcd_migration),
 };
 
-/// The name of the lease in the output of `check` and `status`.
-pub(super) const LEASE_CHECK: &str = "lease kube-system/plndr-cp-lock";
+/// The node on which etcd runs.
+const ETCD_NODE: u8 = 3;
 /// The key that a leading vipcast holds under kube-vip's election prefix, so that kube-vip keeps waiting.
 const GUARD_KEY: &str = "kube-system-plndr-cp-lock/vipcast.kube-system";
 /// Longer than the 5 s lease, after which either program would take the VIP.
@@ -37,7 +40,8 @@ const PAST_EXPIRY: Duration = Duration::from_secs(7);
 fn etcd_migration(site: &mut Site) -> Result<()> {
     let started = clock::now();
     let pki = Pki::create(&site.lab.run.dir().join("etcd-auth-pki"))?;
-    let etcd = Etcd::start_with_auth((site.node(3)?.clone(), management_address(3)), &pki).context(SetupFailed)?;
+    let etcd_member = (site.node(ETCD_NODE)?.clone(), management_address(ETCD_NODE));
+    let etcd = Etcd::start_with_auth(etcd_member, &pki).context(SetupFailed)?;
     expect_http_ports_diagnosed(site, &etcd, started)?;
 
     // At first the client may write only kube-vip's keys, and `check` reports that vipcast needs more.
@@ -64,6 +68,7 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     let waiting_kube_vip = start_kube_vip(site, 3, &etcd)?;
     waiting_kube_vip.log().wait_line(waiting_kube_vip.start_offset(), &["New leader", "n2"], TIMEOUT)?;
     let n1 = site.vipcast(1, &spec(1, &etcd))?;
+    // n2 hands over only to a node that it knows as a healthy candidate.
     Control::of(site.node(2)?).wait(started, "/leadership/fit_others", &json!(["n1"]))?;
 
     n2.term()?;
@@ -91,10 +96,11 @@ fn grant_prefix(etcd: &Etcd, pki: &Pki, prefix: &str) -> Result<()> {
     etcd.ctl_as_root(pki, &format!("role grant-permission client --prefix readwrite {prefix}")).map(drop)
 }
 
-/// The log, `status` and `check` name the cause and the remedy, with and without TLS.
+/// `--etcdEndpoints` names a port of etcd that serves only HTTP, with and without TLS. The log, `status` and `check`
+/// name the cause and the remedy.
 fn expect_http_ports_diagnosed(site: &mut Site, etcd: &Etcd, started: Duration) -> Result<()> {
     let text = "--listen-client-http-urls port, or a proxy), but the election requires gRPC; set --etcdEndpoints";
-    for url in Etcd::http_only_endpoints(management_address(3)) {
+    for url in Etcd::http_only_endpoints(management_address(ETCD_NODE)) {
         let spec = spec(2, etcd).flag("etcdEndpoints", url);
         expect_check(site.node(2)?, &spec, "etcd", Verdict::Wrong, text)?;
         let vipcast = site.vipcast(2, &spec)?;
@@ -139,31 +145,6 @@ fn expect_stable_owner(site: &Site, number: u8) -> Result<()> {
     wait::holds(&format!("n{number} to remain the only owner"), PAST_EXPIRY, || {
         let owners = owners(site)?;
         ensure!(owners == [number], "the owners are {owners:?}");
-        Ok(())
-    })
-}
-
-/// Fails unless the check `name` of `vipcast check` has this verdict, and a text that contains `fragment`.
-pub(super) fn expect_check(
-    node: &Host,
-    spec: &VipcastSpec,
-    name: &str,
-    verdict: Verdict,
-    fragment: &str,
-) -> Result<()> {
-    let findings = inspect(node, spec)?.checks;
-    let is_expected =
-        findings.get(name).is_some_and(|finding| finding.verdict == verdict && finding.text.contains(fragment));
-    ensure!(is_expected, "expected {name} to be {verdict:?} with {fragment:?}: {findings:#?}");
-    Ok(())
-}
-
-/// Waits until the reason for the health in the status contains all `fragments`.
-pub(super) fn wait_reason(node: &Host, started: Duration, fragments: &[&str]) -> Result<()> {
-    wait::until(&format!("the status of {} to report {fragments:?}", node.name()), TIMEOUT * 2, || {
-        let status = Control::of(node).status(started)?;
-        let reason = status.pointer("/fitness/reason").and_then(Value::as_str).unwrap_or_default();
-        ensure!(fragments.iter().all(|fragment| reason.contains(fragment)), "the reason is {reason:?}");
         Ok(())
     })
 }
