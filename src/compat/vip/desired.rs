@@ -35,10 +35,11 @@ impl Facts {
         Mandate::from_internal(&self.without_claims().grant(&nodes.to_internal()))
     }
 
-    /// Replaces all claims of these owners, keeping the control plane's first. Returns whether anything changed.
+    /// Replaces all claims of these owners, keeping the control plane's first. `owners` selects them. Returns whether
+    /// anything changed.
     pub fn replace(&mut self, owners: fn(&Owner) -> bool, claims: Vec<Claim>) -> bool {
-        let current = self.claims.iter().filter(|claim| owners(&claim.owner));
-        if current.eq(&claims) {
+        let current_claims = self.claims.iter().filter(|claim| owners(&claim.owner));
+        if current_claims.eq(&claims) {
             return false;
         }
         self.claims.retain(|claim| !owners(&claim.owner));
