@@ -33,7 +33,9 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
     }))?;
 
     let [server_ipv4, _] = server();
-    let script = format!("while :; do /busybox nc -w 1 {server_ipv4} {PORT} </dev/null; /busybox usleep 20000; done");
+    // A connection that is closing when its source changes gets no more replies, and `nc -w` limits only the connect.
+    let connect = format!("/busybox timeout 1 /busybox nc {server_ipv4} {PORT} </dev/null");
+    let script = format!("while :; do {connect}; /busybox usleep 20000; done");
     let container = json!({
         "name": "mail", "image": BUSYBOX, "args": ["sh", "-c", script],
         "readinessProbe": {"tcpSocket": {"port": MAIL_PORT}},

@@ -46,7 +46,7 @@ attach() {
     ip -n $1 route add default via 169.254.1.1 dev eth0 onlink
     ip netns exec $1 busybox nc -ll -p 80 -e echo $1 &
 }
-visit() { ip netns exec pod busybox nc -w 3 $1 80 </dev/null 2>/dev/null || echo nobody; }
+visit() { ip netns exec pod timeout 10 busybox nc -w 3 $1 80 </dev/null 2>/dev/null || echo nobody; }
 report() { echo "seen: $1: $(visit $INNER) $(visit $OUTER) $(visit 192.0.2.6)"; }
 ip link set lo up
 ip link set eth0 up
