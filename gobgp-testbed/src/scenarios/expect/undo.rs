@@ -7,7 +7,7 @@ use crate::host::Host;
 /// A change to a host's network that is reverted on drop. Hosts outlive a scenario, so even one that fails must leave
 /// them as it found them.
 pub(in crate::scenarios) struct NetworkChange {
-    /// Reverts the change. It is an `Option` only so that `drop` can take it.
+    /// Reverts the change. It is an `Option` so that it runs only once.
     undo: Option<Box<dyn FnOnce() -> Result<()>>>,
 }
 
@@ -36,12 +36,20 @@ impl NetworkChange {
         let host = host.clone();
         Ok(Self { undo: Some(Box::new(move || host.nft("delete table inet scenario"))) })
     }
+
+    /// Reverts the change now. Unlike a drop, this reports a failure to the caller.
+    pub(in crate::scenarios) fn revert(mut self) -> Result<()> {
+        self.run_undo()
+    }
+
+    fn run_undo(&mut self) -> Result<()> {
+        self.undo.take().map_or(Ok(()), |undo| undo())
+    }
 }
 
 impl Drop for NetworkChange {
     fn drop(&mut self) {
-        let Some(undo) = self.undo.take() else { return };
-        if let Err(error) = undo() {
+        if let Err(error) = self.run_undo() {
             println!("    cleanup failed: {error:#}");
         }
     }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{annotate, start_multipath_router};
+use super::annotate;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::json::Lookup as _;
@@ -15,7 +15,7 @@ use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::router::{Router, RouterKind};
 use crate::parts::service::{Service, not_ready_on, ready_on};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, counted_packets, policy_local};
+use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, counted_packets, policy_local, start_multipath_router};
 use crate::wait;
 
 /// The Service's address, which is the only one in the pool.
@@ -30,7 +30,7 @@ const QUARTER_OF_FLOWS: RangeInclusive<u64> = 400..=600;
 
 /// The weights, and the flows with them, follow the numbers of ready pods until the annotation is removed.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let frr = start_multipath_router(cluster, RouterKind::Frr)?;
+    let frr = start_multipath_router(&mut cluster.site, RouterKind::Frr)?;
     // There is only one client, so ECMP must hash on ports as well as addresses.
     frr.host().sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
     cluster.site.lab.client_via(RouterKind::Frr.number())?;
@@ -90,7 +90,7 @@ fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
     let rule = format!("ip daddr {ADDRESS} udp dport {SERVICE_PORT} counter name seen drop");
     let chains = format!("counter seen {{ }}; chain count {{ type filter hook prerouting priority 0; {rule}; }}");
     let [n1, n2] = nodes;
-    let _counters = [NetworkChange::table(n1, &chains)?, NetworkChange::table(n2, &chains)?];
+    let counters = [NetworkChange::table(n1, &chains)?, NetworkChange::table(n2, &chains)?];
 
     // The neighbour queue would overflow if the client had yet to resolve its router.
     client.exec("ping", &["-qc", "1", &RouterKind::Frr.address().to_string()])?;
@@ -102,9 +102,11 @@ fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
         Ok(())
     })?;
 
-    wait::until("every flow to arrive", TIMEOUT, || {
+    let counts = wait::until("every flow to arrive", TIMEOUT, || {
         let counts = [counted_packets(n1, "scenario", "seen")?, counted_packets(n2, "scenario", "seen")?];
         ensure!(counts.iter().sum::<u64>() == FLOWS, "the nodes have received {counts:?}");
         Ok(counts)
-    })
+    })?;
+    counters.into_iter().try_for_each(NetworkChange::revert)?;
+    Ok(counts)
 }

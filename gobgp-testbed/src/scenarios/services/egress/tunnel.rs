@@ -57,7 +57,7 @@ pub(super) fn expect_only_nodes_may_forward(
         ensure!(sources.is_empty(), "the server received packets from {sources:?}");
         Ok(())
     })?;
-    drop(secondary_binding);
+    secondary_binding.revert()?;
 
     // A legitimate sender gets through, so the packets above were not dropped for being malformed.
     let [vip4, _] = fixture.vips;
