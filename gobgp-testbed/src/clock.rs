@@ -52,6 +52,11 @@ pub fn from_text(text: &str) -> Result<Duration> {
     parse(text).map(from_wall)
 }
 
+/// A duration in fractional milliseconds.
+pub(crate) fn as_millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

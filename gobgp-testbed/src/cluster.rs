@@ -2,7 +2,7 @@
 //!
 //! All API servers share one etcd, so a request that may go to any of them goes to n1's.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::{Lab, Net, VIP, node_host_number, node_numbers};
+use crate::lab::{Lab, Net, VIP, management_address, node_numbers};
 use crate::parts::api::{Api, LEASE_EVENTS, LEASES, Lease, NODES, VIPCAST_USER};
 use crate::parts::apiserver::{self, ApiServer};
 use crate::parts::client_go::Timing;
@@ -19,7 +19,7 @@ use crate::parts::etcd::{self, Etcd};
 use crate::parts::pki::{KeyPairFiles, Pki};
 use crate::parts::router::Router;
 use crate::parts::service::{EVENTS, SERVICES, SLICES};
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
 use crate::site::{Site, step};
 use crate::wait;
 
@@ -121,6 +121,13 @@ impl Cluster {
         server.with_context(|| format!("no API server on n{number}"))
     }
 
+    /// Kills every API server. The reset before the next scenario starts them again, with empty watch caches.
+    pub(crate) fn kill_servers(&mut self) {
+        for server in &mut self.servers {
+            server.kill();
+        }
+    }
+
     /// An administrator's client for a node's API server.
     ///
     /// # Errors
@@ -209,7 +216,7 @@ impl Cluster {
     /// # Errors
     /// If there is no such node.
     pub fn spec(&self, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
-        let mut spec = self.site.spec(number, routers).without("leaderElection=false").switch("leaderElection");
+        let mut spec = self.site.spec(number, routers).without(NO_ELECTION_SWITCH).switch("leaderElection");
         // A site's flags turn the health check off. It stays off only on a fourth node, which has no API server.
         if number <= SERVERS {
             spec = spec.without("controlPlaneHealthCheckAddress");
@@ -354,11 +361,6 @@ impl Cluster {
         };
         lease + &self.site.report()
     }
-}
-
-/// The address of a node on the management network, which its API server and its etcd member use.
-fn management_address(number: u8) -> Ipv4Addr {
-    Net::Management.v4(node_host_number(number))
 }
 
 fn server_url(number: u8) -> String {

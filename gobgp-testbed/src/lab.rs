@@ -31,7 +31,7 @@ use crate::run::Run;
 use addresses::{MAX_NODES, NODE_NETS, NODES, default_ttl};
 
 pub use addresses::{Net, next_node, node_address, node_address6, node_by_ttl, node_host_number, node_ipv4};
-pub(crate) use addresses::{node_by_host_number, node_numbers};
+pub(crate) use addresses::{management_address, node_by_host_number, node_numbers};
 pub use faults::Cut;
 pub use wiring::{Uplink, Wiring};
 
@@ -42,7 +42,7 @@ pub const VIP6: Ipv6Addr = Ipv6Addr::new(0xfd88, 0, 0, 0, 0, 0, 0, 0x40);
 /// The nodes' AS number.
 pub const NODE_AS: u32 = 65000;
 /// The host number of `ops` on the management network.
-const OPS_HOST: u8 = 2;
+pub(crate) const OPS_HOST: u8 = 2;
 /// The host number of the client on the client network.
 pub(crate) const CLIENT_HOST: u8 = 10;
 /// The host number of BIRD, the default gateway of the nodes and the client.
@@ -50,7 +50,7 @@ const GATEWAY: u8 = 2;
 /// The host number of the router between the data network and the far network.
 pub(crate) const MIDDLE: u8 = 9;
 /// The host number of the host behind that router.
-const FAR_HOST: u8 = 1;
+pub(crate) const FAR_HOST: u8 = 1;
 
 /// The hosts and links of a run.
 #[derive(Debug)]

@@ -18,6 +18,7 @@ pub mod fabric;
 pub mod fixtures;
 pub mod heartbeats;
 pub mod host;
+mod http_status;
 pub mod interop;
 mod json;
 pub mod lab;

@@ -14,7 +14,7 @@ use crate::host::{Host, capture};
 use crate::lab::{Lab, NODE_AS, Net, VIP, node_host_number, node_ipv4};
 use crate::parts::node::{self, Node};
 use crate::parts::router::{DEFAULT_HOLD, Router, RouterConfig, RouterKind};
-use crate::parts::vipcast::{self, VipcastSpec};
+use crate::parts::vipcast::{self, NO_ELECTION_SWITCH, VipcastSpec};
 use crate::process::Process;
 
 /// The VIP as routers see it.
@@ -72,7 +72,7 @@ impl Site {
             .switch("bgp")
             .switch("controlplane")
             // As in kube-vip, a Boolean flag is disabled only with "=".
-            .switch("leaderElection=false")
+            .switch(NO_ELECTION_SWITCH)
             .flag("controlPlaneHealthCheckAddress", "off")
             .flag("address", VIP)
             .flag("interface", "lo")

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::statistics::{as_millis, median_and_worst};
+use super::statistics::median_and_worst;
 use crate::clock;
+use crate::clock::as_millis;
 use crate::events::{event, log_time};
 use crate::lab::{Cut, Net};
 use crate::parts::bfd::Bfd;

@@ -22,7 +22,7 @@ use crate::cluster::Cluster;
 use crate::heartbeats::{MAX_SUCCESSORS, Role, wait_ready};
 use crate::lab::{node_address, node_address6};
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
-use crate::parts::pods::{Pod, set_ready_endpoints};
+use crate::parts::pods::{IPV4_SLICE, Pod, set_ready_endpoints};
 use crate::parts::service::{Service, not_ready_on, ready_on};
 use crate::parts::source_server::{self, PORT};
 use crate::process::Process;
@@ -35,8 +35,6 @@ const MEGABITS_PER_MEBIBYTE: f64 = 8.388_608;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(10);
 /// The last part of each pod's addresses.
 const POD_HOST: u8 = 5;
-/// The suffix of the IPv4 EndpointSlice that [`set_ready_endpoints`] writes.
-const IPV4_SLICE: &str = "v4";
 /// The node that owns the address, except after its power loss.
 const OWNER_NODE: u8 = 2;
 /// The node that takes the address over.

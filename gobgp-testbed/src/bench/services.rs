@@ -23,7 +23,7 @@ use crate::lab::{node_address, node_numbers};
 use crate::parts::api::Api;
 use crate::parts::router::Router;
 use crate::parts::service::{Service, ready_on};
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -175,7 +175,7 @@ fn services_spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Res
         .without("controlplane")
         .without("address")
         .without("controlPlaneHealthCheckAddress")
-        .without("leaderElection=false")
+        .without(NO_ELECTION_SWITCH)
         .switch("services")
         .flag("k8sConfigPath", cluster.kubeconfig(number)?.display());
     if advertisers == Advertisers::Elected {

@@ -162,8 +162,8 @@ impl Fixture {
 
 /// The time at which the session was established: both ends had sent their first KEEPALIVE after `from`.
 fn find_established_time(events: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
-    let mut keepalives = events.to_vec();
-    keepalives.retain(|event| event.at >= from && event.kind == EventKind::Keepalive);
+    let keepalives: Vec<_> =
+        events.iter().filter(|event| event.at >= from && event.kind == EventKind::Keepalive).collect();
     let first_sent = keepalives.iter().find(|event| event.from == node);
     let first_received = keepalives.iter().find(|event| event.from != node);
     let (Some(first_sent), Some(first_received)) = (first_sent, first_received) else {

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use crate::clock::as_millis;
+
 /// The statistics of one series of samples. `best` is the smallest value and `worst` the largest.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Summary {
@@ -26,11 +28,6 @@ impl Summary {
 pub(super) fn median_and_worst(mut times: Vec<Duration>) -> Option<(Duration, Duration)> {
     times.sort_unstable();
     Some((*times.get(times.len() / 2)?, *times.last()?))
-}
-
-/// A duration in fractional milliseconds.
-pub(super) fn as_millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1000.0
 }
 
 /// The milliseconds between two values of [`crate::clock::now`], saturating at zero.

@@ -145,6 +145,11 @@ pub fn node_address6(number: u8) -> IpAddr {
     IpAddr::V6(Net::Data.v6(node_host_number(number)))
 }
 
+/// A node's address on the management network, which its API server and its etcd member use.
+pub(crate) fn management_address(number: u8) -> Ipv4Addr {
+    Net::Management.v4(node_host_number(number))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

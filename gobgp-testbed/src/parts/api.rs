@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::https::HttpsClient;
 use super::pki::KeyPairFiles;
 use crate::host::Host;
+use crate::http_status::{ACCEPTED, CONFLICT, CREATED, INTERNAL_SERVER_ERROR, NOT_FOUND, OK};
 use crate::json::Lookup as _;
 use crate::wait::{self, Fatal};
 
@@ -32,14 +33,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The user in vipcast's client certificate.
 pub const VIPCAST_USER: &str = "vipcast";
-
-pub(super) const OK: u16 = 200;
-pub(super) const CREATED: u16 = 201;
-const ACCEPTED: u16 = 202;
-const NOT_FOUND: u16 = 404;
-/// The HTTP status for creating an object that exists.
-pub(super) const CONFLICT: u16 = 409;
-const INTERNAL_SERVER_ERROR: u16 = 500;
 
 /// A client for one API server and user.
 #[derive(Debug, Clone)]

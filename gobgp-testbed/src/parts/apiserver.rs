@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::api::OK;
 use super::https::HttpsClient;
 use super::pki::{KeyPairFiles, Pki};
 use crate::host::Host;
+use crate::http_status::OK;
 use crate::paths;
 use crate::process::Process;
 use crate::wait;

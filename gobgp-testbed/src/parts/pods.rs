@@ -16,6 +16,9 @@ use crate::lab::{node_address, node_address6, node_ipv4, node_numbers};
 use crate::paths;
 use crate::process::Process;
 
+/// The name of the EndpointSlice with the pods' IPv4 addresses.
+pub(crate) const IPV4_SLICE: &str = "v4";
+
 /// The bridge to which a node's pods are connected.
 pub(super) const BRIDGE: &str = "cni0";
 /// Where Debian installs the CNI plugins.
@@ -194,7 +197,12 @@ fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], endpoint_on: fn(&s
 
     let ipv4: Vec<IpAddr> = pods.iter().map(|pod| pod.ipv4()).collect();
     let ipv6: Vec<IpAddr> = pods.iter().map(|pod| pod.ipv6()).collect();
-    service.set_backends("v4", port, |index| address_at(&ipv4, index, Ipv4Addr::UNSPECIFIED.into()), &endpoints)?;
+    service.set_backends(
+        IPV4_SLICE,
+        port,
+        |index| address_at(&ipv4, index, Ipv4Addr::UNSPECIFIED.into()),
+        &endpoints,
+    )?;
     service.set_backends("v6", port, |index| address_at(&ipv6, index, Ipv6Addr::UNSPECIFIED.into()), &endpoints)
 }
 

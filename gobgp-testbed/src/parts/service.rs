@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::api::{Api, CONFLICT, CREATED, OK};
+use super::api::Api;
+use crate::http_status::{CONFLICT, CREATED, OK};
 use crate::json::Lookup as _;
 use crate::wait;
 

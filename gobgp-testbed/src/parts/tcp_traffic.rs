@@ -28,13 +28,13 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 // The first byte that a client sends is its *selector*. It selects what the server does after it has sent its name.
 /// The server closes the connection.
-const CLOSE: u8 = b'o';
+pub(crate) const CLOSE: u8 = b'o';
 /// The server keeps the connection open, and sends nothing more.
 const IDLE: u8 = b's';
 /// The server keeps sending its name.
 const STREAM: u8 = b't';
 /// The server sends back everything that it receives.
-const ECHO: u8 = b'e';
+pub(crate) const ECHO: u8 = b'e';
 
 /// Starts a server that identifies itself as `name`. Like an API server, it listens on all of the host's addresses.
 ///

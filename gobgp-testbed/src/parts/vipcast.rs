@@ -9,17 +9,17 @@ use anyhow::Result;
 use super::client_go::Timing;
 use super::etcd::{ClientCredentials, Etcd};
 use crate::host::Host;
-use crate::lab::{Net, node_host_number, node_numbers};
+use crate::lab::{management_address, node_numbers};
 use crate::process::Process;
 use crate::{heartbeats, paths};
 
 /// The default port of the metrics endpoint.
 pub(crate) const METRICS_PORT: u16 = 2112;
 /// The port on which the nodes of a member election listen.
-const MEMBER_PORT: u16 = 10000;
+pub(crate) const MEMBER_PORT: u16 = 10000;
 /// The switch that [`crate::site::Site::spec`] sets. Its value is part of its name, so `leaderElection` does not replace
 /// it.
-const NO_ELECTION_SWITCH: &str = "leaderElection=false";
+pub(crate) const NO_ELECTION_SWITCH: &str = "leaderElection=false";
 
 /// The `multihop` setting of a BGP peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,8 +228,8 @@ impl VipcastSpec {
 }
 
 /// A node as a member of the member election, in the form `name:address:port`.
-fn member_peer(number: u8) -> String {
-    format!("n{number}:{}:{MEMBER_PORT}", Net::Management.v4(node_host_number(number)))
+pub(crate) fn member_peer(number: u8) -> String {
+    format!("n{number}:{}:{MEMBER_PORT}", management_address(number))
 }
 
 /// The control socket of the vipcast of this name on a host.

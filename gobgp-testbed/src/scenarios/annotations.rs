@@ -20,7 +20,7 @@ use crate::events::{event, field};
 use crate::lab::{NODE_AS, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::api::NODES;
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -122,7 +122,7 @@ fn spec(cluster: &Cluster) -> Result<VipcastSpec> {
 
 /// Like [`spec`], with leader election off.
 fn anycast_spec(cluster: &Cluster) -> Result<VipcastSpec> {
-    Ok(spec(cluster)?.without("leaderElection").switch("leaderElection=false"))
+    Ok(spec(cluster)?.without("leaderElection").switch(NO_ELECTION_SWITCH))
 }
 
 /// The error that vipcast reports for a missing annotation.

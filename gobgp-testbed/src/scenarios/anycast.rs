@@ -8,11 +8,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::TIMEOUT;
-use super::expect::{SessionWatch, timed, wait_equal};
+use super::expect::{SessionWatch, start_multipath_router, timed, wait_equal};
 use crate::cluster::Cluster;
 use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, node_address};
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::{Router, RouterKind};
 use crate::wait;
 
 const ALL_NODES: [u8; 3] = [1, 2, 3];
@@ -68,7 +68,7 @@ fn wait_responders_via_each(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
 pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
     for kind in RouterKind::ALL {
-        routers.push(cluster.site.router(kind, RouterConfig { multipath: true, ..RouterConfig::new(kind) })?);
+        routers.push(start_multipath_router(&mut cluster.site, kind)?);
     }
     for kind in [RouterKind::Bird, RouterKind::Frr] {
         // There is only one client, so ECMP must hash on ports as well as addresses.

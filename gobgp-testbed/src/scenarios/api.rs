@@ -22,11 +22,11 @@ pub(super) use outage::{dropped, etcd_frozen, frozen, refused};
 pub(super) use quorum::quorum;
 pub(super) use slow::{slow, slow_from_the_start};
 
-use super::expect::{management_address, wait_only_route};
+use super::expect::wait_only_route;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{VIP, next_node, node_address, node_numbers};
+use crate::lab::{VIP, management_address, next_node, node_address, node_numbers};
 use crate::parts::api::Lease;
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -214,13 +214,6 @@ fn expect_same_leader(lease: Option<Lease>, before: &Lease) -> Result<()> {
     let lease = lease.context("there is no Lease")?;
     ensure!(lease.holder() == LEADER_NAME && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
     Ok(())
-}
-
-/// Kills every API server. The reset before the next scenario starts them again, with empty watch caches.
-fn kill_all_servers(cluster: &mut Cluster) {
-    for server in &mut cluster.servers {
-        server.kill();
-    }
 }
 
 fn node_index(number: u8) -> Result<usize> {

@@ -7,7 +7,7 @@ mod lease;
 mod socket;
 mod status;
 
-pub(super) use client::{Control, MASKED};
+pub(super) use client::{BOOT, Control, MASKED};
 pub(super) use expected::{anycast, peer, take_events, vip, with};
 
 use super::{Run, Scenario};

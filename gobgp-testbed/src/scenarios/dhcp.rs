@@ -7,13 +7,13 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::expect::start_multipath_bird;
+use super::expect::{host_prefix, start_multipath_router};
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_address6, node_numbers};
 use crate::nodes::Nodes;
 use crate::parts::dhcp::{Kind as Program, Server};
-use crate::parts::router::Router;
+use crate::parts::router::{Router, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::Site;
@@ -60,11 +60,6 @@ const KEA6_STARTED: &str = "DHCP6_STARTED";
 const KEA4_DECLINED: &str = "DHCP4_DECLINE_LEASE ";
 const KEA6_DECLINED: &str = "DHCP6_DECLINE_LEASE ";
 
-/// The host route for an address of either family.
-fn host_prefix(address: IpAddr) -> String {
-    format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
-}
-
 /// Runs an address change with each server implementation, then a simultaneous start.
 fn ddns(site: &mut Site) -> Result<()> {
     let host = site.host("dhcp", SERVER_HOST)?;
@@ -76,7 +71,7 @@ fn ddns(site: &mut Site) -> Result<()> {
 
 /// Two nodes advertise the same leased addresses, and both follow when a new server assigns another one.
 fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> {
-    let bird = start_multipath_bird(site)?;
+    let bird = start_multipath_router(site, RouterKind::Bird)?;
     let server = Server::start(program, host, FIRST_POOL)?;
 
     let mut vipcasts = Vec::new();

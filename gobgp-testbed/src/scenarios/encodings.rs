@@ -15,7 +15,7 @@ use super::decoders::{decode, expect_well_formed};
 use super::unnumbered::link_local;
 use super::{BGP_PORT, Run, Scenario, TIMEOUT};
 use crate::host::Host;
-use crate::lab::{Net, VIP6, node_address, node_address6};
+use crate::lab::{FAR_HOST, Net, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::capture::Capture;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
@@ -42,8 +42,6 @@ const COMMUNITY_COUNT: u16 = 767;
 const LOCAL_PREF: u32 = 200;
 /// The host number of the unnumbered BIRD on the client network.
 const CABLED_HOST: u8 = 39;
-/// The host number of the multihop BIRD on the far network. See `Lab::far_host`.
-const FAR_HOST: u8 = 1;
 /// The hop limit of the multihop BIRD, which is two hops away.
 const MULTIHOP_TTL: u8 = 3;
 /// The BFD state Up (RFC 5880 §4.1).

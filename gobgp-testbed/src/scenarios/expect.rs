@@ -14,11 +14,13 @@ mod volume;
 pub(super) use figures::{print_timing, timed};
 pub(super) use log::{DEBUG_LEVEL, SessionWatch, expect_not_logged};
 pub(super) use network::{
-    LO, NEIGHBOR, STATUS_PORT, VIP_ADDRESS, counted_packets, hosts_with, management_address, neighbor_host, peer_name,
-    wait_first_reply,
+    LO, NEIGHBOR, STATUS_PORT, VIP_ADDRESS, counted_packets, hosts_with, neighbor_host, peer_name, wait_first_reply,
 };
 pub(super) use objects::{MAIN_SLICE, dual_stack, policy_local, register_node, wait_warning};
-pub(super) use routers::{Peering, start_md5_router, start_multipath_bird};
-pub(super) use routes::{Fence, GRACEFUL_SHUTDOWN, PREFIX6, external, fence, wait_equal, wait_only_route, wait_paths};
+pub(super) use routers::{Peering, start_md5_router, start_multipath_router};
+pub(super) use routes::{
+    DEFAULT_LOCAL_PREF, Fence, GRACEFUL_SHUTDOWN, PREFIX6, external, fence, host_prefix, wait_equal, wait_only_route,
+    wait_paths,
+};
 pub(super) use undo::NetworkChange;
 pub(super) use volume::MountedFile;

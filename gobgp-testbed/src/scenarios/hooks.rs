@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::control::Control;
+use super::control::{BOOT, Control};
 use super::expect::{DEBUG_LEVEL, STATUS_PORT, neighbor_host, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
@@ -43,8 +43,6 @@ const RESERVATION_LENGTH: u8 = 32;
 const SERVICE_UNAVAILABLE: u16 = 503;
 /// The provider's project has no devices besides the nodes.
 const OTHER_DEVICES: usize = 0;
-/// As the start time for [`Control::wait`], it accepts timestamps of any age in the status.
-const BOOT: Duration = Duration::ZERO;
 /// The status field with the other healthy candidates, in the order of preference.
 const CANDIDATES: &str = "/leadership/fit_others";
 

@@ -5,11 +5,10 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::expect::management_address;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{VIP, node_address};
+use crate::lab::{VIP, management_address, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::kubelet::Kubelet;

@@ -9,12 +9,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::control::Control;
-use super::expect::management_address;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::json::Lookup as _;
-use crate::lab::{next_node, node_address, node_numbers};
+use crate::lab::{management_address, next_node, node_address, node_numbers};
 use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::SERVICE_ADDRESS;

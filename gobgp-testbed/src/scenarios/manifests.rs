@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::expect::management_address;
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::lab::management_address;
 use crate::parts::api::Api;
 use crate::parts::kubelet::{Account, Kubelet};
 use crate::paths;
@@ -55,12 +55,6 @@ pub(super) const MANIFESTS: &[Scenario] = &[
         run: Run::Cluster(rbac::permissions),
     },
 ];
-
-// HTTP status codes.
-const OK: u16 = 200;
-pub(super) const CREATED: u16 = 201;
-pub(super) const CONFLICT: u16 = 409;
-const UNPROCESSABLE: u16 = 422;
 
 /// A file or directory below tests/golden.
 fn golden(path: &str) -> PathBuf {

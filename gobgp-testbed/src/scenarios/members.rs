@@ -18,6 +18,7 @@ use crate::host::Host;
 use crate::lab::Net;
 use crate::lan::vip;
 use crate::parts::probe::Probe;
+use crate::parts::vipcast::MEMBER_PORT;
 use crate::wait;
 
 pub(super) const MEMBERS: &[Scenario] = &[
@@ -51,8 +52,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Dual ownership during a handover: 30 ms plus scheduling delays.
 const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(300);
 
-/// The port on which the members vote.
-const MEMBER_PORT: u16 = 10000;
 /// The member that is configured with `startAsLeader`.
 const PREFERRED: u8 = 2;
 

@@ -9,11 +9,11 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use self::workstation::{Workstation, api_server};
-use super::expect::{MAIN_SLICE, NetworkChange, STATUS_PORT, management_address, print_timing};
+use super::expect::{MAIN_SLICE, NetworkChange, STATUS_PORT, print_timing};
 use super::services::pool::{POOL, make_pool};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::lab::{VIP, node_numbers};
+use crate::lab::{VIP, management_address, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::{clock, paths, wait};

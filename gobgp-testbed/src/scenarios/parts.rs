@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{PREFIX6, external, wait_first_reply};
+use super::expect::{DEFAULT_LOCAL_PREF, PREFIX6, external, wait_first_reply};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::probe::Probe;
@@ -20,8 +20,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// An arbitrary MED, which every router must report.
 const MED: u32 = 7;
-/// The `LOCAL_PREF` that routers assign to an eBGP route.
-const DEFAULT_LOCAL_PREF: u32 = 100;
 const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// A gap between replies of this length shows that the partition has taken effect.
 const MIN_OUTAGE: Duration = Duration::from_millis(100);

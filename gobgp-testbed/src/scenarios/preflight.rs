@@ -11,12 +11,12 @@ use anyhow::{Context, Result, ensure};
 pub(super) use findings::{EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS, Finding, Verdict, inspect};
 
 use self::findings::{Findings, inspect_unprivileged};
-use super::expect::{management_address, peer_name};
+use super::expect::peer_name;
 use super::services::pool::{POOL, make_pool};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::{NODE_AS, node_address, node_ipv4};
+use crate::lab::{NODE_AS, management_address, node_address, node_ipv4};
 use crate::parts::apiserver;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;

@@ -12,10 +12,11 @@ pub(super) use markdown::blocks;
 
 use self::markdown::leading_arguments;
 use super::expect::{LO, VIP_ADDRESS};
-use super::manifests::{CONFLICT, CREATED, collection, documents, kubelet, make_account, run};
+use super::manifests::{collection, documents, kubelet, make_account, run};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
+use crate::http_status::{CONFLICT, CREATED};
 use crate::lab::{node_address, node_numbers};
 use crate::parts::api::Api;
 use crate::parts::readme::repository_file;

@@ -34,15 +34,15 @@ use std::rc::Rc;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::expect::{MAIN_SLICE, management_address};
+use super::expect::MAIN_SLICE;
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
-use crate::lab::Net;
+use crate::lab::{Net, management_address};
 use crate::parts::api::{Api, NODES};
 use crate::parts::kubeproxy;
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::Router;
 use crate::parts::service::{ADDRESSES, SERVICES as DEFAULT_SERVICES, Service, ready_on};
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
 use crate::process::Process;
 
 /// Scenarios for Services of type LoadBalancer.
@@ -274,17 +274,6 @@ fn lan_address(host: u8) -> IpAddr {
     IpAddr::V4(Net::Data.v4(host))
 }
 
-/// The host route for an address of either family.
-fn host_prefix(address: &str) -> String {
-    let is_ipv6 = address.contains(':');
-    if is_ipv6 { format!("{address}/128") } else { format!("{address}/32") }
-}
-
-/// Starts a router that uses the routes of all nodes at once (ECMP).
-fn start_multipath_router(cluster: &mut Cluster, kind: RouterKind) -> Result<Rc<Router>> {
-    cluster.site.router(kind, RouterConfig { multipath: true, ..RouterConfig::new(kind) })
-}
-
 /// Configures a node that serves only Services, with the given routers as peers.
 pub(super) fn spec(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
     let spec = cluster
@@ -294,7 +283,7 @@ pub(super) fn spec(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result
         .without("address")
         .switch("services")
         .without("controlPlaneHealthCheckAddress")
-        .without("leaderElection=false")
+        .without(NO_ELECTION_SWITCH)
         .flag("k8sConfigPath", cluster.kubeconfig(number)?.display());
     Ok(spec)
 }
@@ -365,7 +354,7 @@ fn create_nodes(api: &Api) -> Result<()> {
 }
 
 /// Starts kube-proxy on a node whose Node object exists. The scenario must end with [`stop_forwarding`].
-fn start_kube_proxy(cluster: &Cluster, number: u8) -> Result<Process> {
+pub(super) fn start_kube_proxy(cluster: &Cluster, number: u8) -> Result<Process> {
     kubeproxy::start(cluster.site.node(number)?, management_address(number), &cluster.admin_kubeconfig(number)?)
 }
 

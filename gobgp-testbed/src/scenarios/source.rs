@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
-use super::expect::{LO, PREFIX6, counted_packets, management_address};
+use super::expect::{LO, PREFIX6, counted_packets};
 use super::{BGP_PORT, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
+use crate::lab::{Net, VIP, VIP6, management_address, node_address, node_address6};
 use crate::parts::apiserver;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;

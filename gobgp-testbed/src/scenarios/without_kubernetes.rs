@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use super::control::Control;
-use super::expect::{management_address, print_timing};
+use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
-use crate::lab::{node_address, node_numbers};
+use crate::lab::{management_address, node_address, node_numbers};
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::healthz::{Healthz, Response};

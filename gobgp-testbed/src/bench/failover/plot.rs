@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::case::Case;
 use super::samples::{Sample, distinct, summary};
-use crate::bench::statistics::as_millis;
+use crate::clock::as_millis;
 
 /// The start of the axis. Shorter outages are drawn there too.
 const SHORTEST_MS: f64 = 1.0;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::case::Case;
-use crate::bench::statistics::as_millis;
+use crate::clock::as_millis;
 
 /// The impact of one failure on the client behind one router.
 #[derive(Debug, Clone, PartialEq)]

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::options::Subject;
-use crate::bench::statistics::{as_millis, median_and_worst};
+use crate::bench::statistics::median_and_worst;
+use crate::clock::as_millis;
 use crate::lan::{Failure, Impact, Speaker};
 
 pub(super) const INTRODUCTION: &str = "\

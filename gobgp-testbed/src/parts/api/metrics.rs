@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use anyhow::{Result, ensure};
 
-use super::{Api, OK};
+use super::Api;
+use crate::http_status::OK;
 
 impl Api {
     /// The number of requests that this server has handled, including its own loopback requests but not readiness

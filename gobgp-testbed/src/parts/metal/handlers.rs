@@ -6,19 +6,13 @@ use serde_json::{Value, json};
 
 use super::state::State;
 use super::{BASE_PATH, TOKEN};
+use crate::http_status::{CREATED, NO_CONTENT, NOT_FOUND, OK, UNAUTHORIZED, UNPROCESSABLE_CONTENT};
 use crate::json::Lookup as _;
 
 /// The page size limit. It is smaller than a test project, so that clients must paginate.
 const MAX_PAGE_SIZE: usize = 25;
 /// The page size if the request names none.
 const DEFAULT_PAGE_SIZE: usize = 10;
-
-const OK: u16 = 200;
-const CREATED: u16 = 201;
-const NO_CONTENT: u16 = 204;
-const UNAUTHORIZED: u16 = 401;
-const NOT_FOUND: u16 = 404;
-const UNPROCESSABLE_CONTENT: u16 = 422;
 
 /// An HTTP request to the API.
 pub(super) struct Request {

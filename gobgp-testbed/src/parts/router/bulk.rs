@@ -12,7 +12,7 @@ use crate::parts::bird::{self, FLOOD_PROTOCOL};
 use crate::parts::{gobgpd, mrt};
 
 impl Router {
-    /// Advertises all prefixes of [`RouterConfig::flood`] at once. BIRD only.
+    /// Advertises all prefixes of [`super::RouterConfig::flood`] at once. BIRD only.
     ///
     /// # Errors
     /// If the router is not BIRD or rejects the command.

@@ -15,7 +15,7 @@ pub const NOTIFICATION: u8 = 3;
 /// The message type of ROUTE-REFRESH (RFC 2918).
 pub const ROUTE_REFRESH: u8 = 5;
 
-const MARKER: [u8; 16] = [0xff; 16];
+pub(crate) const MARKER: [u8; 16] = [0xff; 16];
 /// The length of the marker, the length field and the type (RFC 4271 §4.1).
 const HEADER_LEN: usize = 19;
 const MAX_MESSAGE_LEN: usize = 4096;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
-use super::{FOLLOWER, Fixture, LEADER, LEADER_NAME, PING_INTERVAL, fixture, kill_all_servers};
+use super::{FOLLOWER, Fixture, LEADER, LEADER_NAME, PING_INTERVAL, fixture};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -155,7 +155,7 @@ fn expect_recovery_from_restore(
     });
 
     // The watch caches are now ahead of etcd, so the next scenario needs fresh API servers.
-    kill_all_servers(cluster);
+    cluster.kill_servers();
     outcome
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{API_START, FOLLOWER, Fixture, LEADER, PING_INTERVAL, fixture, kill_all_servers};
+use super::{API_START, FOLLOWER, Fixture, LEADER, PING_INTERVAL, fixture};
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::events::event;
 use crate::lab::{Cut, Net};
@@ -40,7 +40,7 @@ struct Outage {
 pub(in crate::scenarios) fn refused(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| {
-            kill_all_servers(cluster);
+            cluster.kill_servers();
             Ok(())
         },
         heal: |cluster| cluster.server(FOLLOWER)?.restart(),

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use super::API_START;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, node_address, node_numbers};
+use crate::lab::{Net, management_address, node_address, node_numbers};
 use crate::parts::api::LEASES;
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -18,7 +18,7 @@ use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, hosts_with, management_address};
+use crate::scenarios::expect::{MAIN_SLICE, hosts_with};
 use crate::wait;
 
 /// The node whose API server is the only one.

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::kill_all_servers;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Cut, Net, node_address};
+use crate::lab::{Cut, Net, management_address, node_address};
 use crate::outcome::timing;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::apiserver::PORT;
@@ -16,7 +15,7 @@ use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::scenarios::expect::{MAIN_SLICE, management_address, print_timing};
+use crate::scenarios::expect::{MAIN_SLICE, print_timing};
 use crate::scenarios::{TIMEOUT, services};
 use crate::{clock, wait};
 
@@ -106,7 +105,7 @@ pub(in crate::scenarios) fn watch_restored(cluster: &mut Cluster) -> Result<()> 
     let outcome = restore_etcd_under_watch(cluster);
 
     // The next scenario needs fresh caches.
-    kill_all_servers(cluster);
+    cluster.kill_servers();
     outcome
 }
 

@@ -18,7 +18,7 @@ use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::healthz::{self, Healthz, Response};
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::tcp_traffic::{PORT, serve};
+use crate::parts::tcp_traffic::{CLOSE, ECHO, PORT, serve};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -51,11 +51,6 @@ const CONNECTIONS: u8 = 20;
 const BULK_VALUES: u32 = 4 << 20;
 /// A minimal HTTP request.
 const REQUEST: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
-
-/// As a client's first byte, tells a backend to send its name and echo the rest.
-const ECHO: u8 = b'e';
-/// As a client's first byte, tells a backend to send its name and close.
-const CLOSE: u8 = b'o';
 
 /// The owner of the VIP runs three load balancers: TCP on the VIP to two backends, HTTP to a web server that hangs at
 /// first, and one without a reachable backend.

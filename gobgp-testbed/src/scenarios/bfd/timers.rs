@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::{FAST, NODE, direct_peer, multihop_peer, wire};
 use crate::events::event;
-use crate::lab::{MIDDLE, Net, node_address, node_address6};
+use crate::lab::{FAR_HOST, MIDDLE, Net, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
@@ -123,8 +123,7 @@ fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
 
 /// Multihop BFD to FRR and BIRD, both two hops away, uses port 4784 and its own minimum TTL.
 pub(in crate::scenarios) fn multihop(site: &mut Site) -> Result<()> {
-    /// The host numbers on the far network. The first is that of the lab's far host.
-    const FRR_HOST: u8 = 1;
+    /// BIRD's host number on the far network. FRR runs on the lab's far host.
     const BIRD_HOST: u8 = 2;
     /// The hop limit of the routers, which leaves room for the middle router.
     const MAX_HOPS: u8 = 3;
@@ -135,7 +134,7 @@ pub(in crate::scenarios) fn multihop(site: &mut Site) -> Result<()> {
     let node = node_address(NODE);
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
-    for (number, host, kind) in [(FRR_HOST, &frr_host, RouterKind::Frr), (BIRD_HOST, &bird_host, RouterKind::Bird)] {
+    for (number, host, kind) in [(FAR_HOST, &frr_host, RouterKind::Frr), (BIRD_HOST, &bird_host, RouterKind::Bird)] {
         let peer = IpAddr::from(Net::Far.v4(number));
         let neighbors =
             vec![Neighbor { bfd: Some(FAST), multihop: Some(MAX_HOPS), source: Some(peer), ..Neighbor::new(node) }];

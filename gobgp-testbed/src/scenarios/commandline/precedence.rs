@@ -9,9 +9,10 @@ use super::NODE;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{NODE_AS, VIP, node_address};
-use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::router::RouterKind;
+use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{DEBUG_LEVEL, start_md5_router};
 use crate::site::PREFIX;
 use crate::{paths, wait};
 
@@ -20,8 +21,6 @@ const ENV_PASSWORD: &str = "Sesame-in-a-variable";
 const FILE_PASSWORD: &str = "Sesame-in-a-file";
 /// The value of `--localAS`, which its variable overrides.
 const OVERRIDDEN_AS: u32 = 64999;
-/// The value of `--log` for the debug level.
-const DEBUG_LEVEL: i8 = -4;
 /// The width that the help must fit into.
 const MAX_COLUMNS: usize = 100;
 
@@ -30,11 +29,7 @@ const MAX_COLUMNS: usize = 100;
 pub(in crate::scenarios) fn precedence_and_secrets(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
     for (kind, password) in [(RouterKind::Gobgpd, ENV_PASSWORD), (RouterKind::Bird, FILE_PASSWORD)] {
-        let mut conf = RouterConfig::new(kind);
-        for neighbor in &mut conf.neighbors {
-            neighbor.password = Some(password.to_owned());
-        }
-        routers.push(cluster.site.router(kind, conf)?);
+        routers.push(start_md5_router(&mut cluster.site, kind, password)?);
     }
 
     let node = cluster.site.node(NODE)?.clone();
@@ -66,7 +61,7 @@ fn conflicting_spec(cluster: &Cluster, node: &Host) -> Result<VipcastSpec> {
         // Three flags, each followed by the variable that overrides it. The peer in the variable is gobgpd.
         .flag("localAS", OVERRIDDEN_AS)
         .env("bgp_as", NODE_AS)
-        .switch("leaderElection=false")
+        .switch(NO_ELECTION_SWITCH)
         .env("vip_leaderelection", "true")
         .flag("bgppeers", "10.77.0.99:65099:Sesame-in-a-flag")
         .env("bgp_peers", format!("10.77.0.1:65001:{ENV_PASSWORD}"))

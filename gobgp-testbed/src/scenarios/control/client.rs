@@ -18,7 +18,7 @@ use crate::{clock, paths, wait};
 /// How far a timestamp may appear to precede the start time that it is checked against.
 const AGE_MARGIN: Duration = Duration::from_secs(1);
 /// A start time against which no timestamp is too old, because the clock counts from boot.
-const BOOT: Duration = Duration::ZERO;
+pub(in crate::scenarios) const BOOT: Duration = Duration::ZERO;
 
 /// A node's control socket.
 pub(in crate::scenarios) struct Control {

@@ -16,6 +16,7 @@ use crate::json::Lookup as _;
 use crate::lab::{VIP, node_address};
 use crate::parts::api::NODES;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::NO_ELECTION_SWITCH;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
 use crate::site::PREFIX;
@@ -168,7 +169,7 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let spec =
-        cluster.spec(NODE, &[&bird])?.switch("drainOnCordon").without("leaderElection").switch("leaderElection=false");
+        cluster.spec(NODE, &[&bird])?.switch("drainOnCordon").without("leaderElection").switch(NO_ELECTION_SWITCH);
     let vipcast = cluster.site.vipcast(NODE, &spec)?;
     let control = Control::of(cluster.site.node(NODE)?);
     let path = external(node_address(NODE), None);

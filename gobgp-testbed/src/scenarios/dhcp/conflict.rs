@@ -12,9 +12,9 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::dhcp::{Server, wait_link_local};
-use crate::parts::router::Router;
+use crate::parts::router::{Router, RouterKind};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::start_multipath_bird;
+use crate::scenarios::expect::start_multipath_router;
 use crate::site::Site;
 use crate::wait;
 
@@ -33,7 +33,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let host = site.host("dhcp", SERVER_HOST)?;
     site.host("occupant", OCCUPANT)?;
     let occupied_addresses: [IpAddr; 2] = [Net::Data.v4(OCCUPANT).into(), Net::Data.v6(OCCUPANT).into()];
-    let bird = start_multipath_bird(site)?;
+    let bird = start_multipath_router(site, RouterKind::Bird)?;
     let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
     wait_logged(&server, &[KEA4_STARTED, KEA6_STARTED])?;
 

@@ -1,13 +1,13 @@
 //! Well-known addresses of the lab, and what hosts on its networks observe.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
 
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::{Net, VIP, node_host_number};
+use crate::lab::{Net, VIP};
 use crate::parts::probe::{Probe, Reply};
 use crate::scenarios::{BGP_PORT, TIMEOUT};
 use crate::site::Site;
@@ -26,11 +26,6 @@ pub(in crate::scenarios) const STATUS_PORT: u16 = 2112;
 /// The name by which vipcast's log and status refer to the BGP peer at `address`.
 pub(in crate::scenarios) fn peer_name(address: IpAddr) -> String {
     SocketAddr::new(address, BGP_PORT).to_string()
-}
-
-/// A node's address on the management network, where its API server listens.
-pub(in crate::scenarios) fn management_address(node: u8) -> Ipv4Addr {
-    Net::Management.v4(node_host_number(node))
 }
 
 /// A host on the nodes' LAN that does not run vipcast. It is the usual client in ARP mode.

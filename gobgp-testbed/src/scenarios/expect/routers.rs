@@ -25,9 +25,9 @@ impl Peering {
     }
 }
 
-/// Starts BIRD with ECMP, so that it uses the routes of all nodes at once.
-pub(in crate::scenarios) fn start_multipath_bird(site: &mut Site) -> Result<Rc<Router>> {
-    site.router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })
+/// Starts a router that uses the routes of all nodes at once (ECMP).
+pub(in crate::scenarios) fn start_multipath_router(site: &mut Site, kind: RouterKind) -> Result<Rc<Router>> {
+    site.router(kind, RouterConfig { multipath: true, ..RouterConfig::new(kind) })
 }
 
 /// Starts a router that requires this TCP-MD5 password from every node.

@@ -1,6 +1,7 @@
 //! Assertions on the routes that a router has for the VIP.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
@@ -17,7 +18,7 @@ pub(in crate::scenarios) const PREFIX6: &str = "fd88::40/128";
 /// The community for routes that are about to be withdrawn (RFC 8326).
 pub(in crate::scenarios) const GRACEFUL_SHUTDOWN: &str = "65535:0";
 /// The `LOCAL_PREF` that routers give to a route that arrives without one.
-const DEFAULT_LOCAL_PREF: u32 = 100;
+pub(in crate::scenarios) const DEFAULT_LOCAL_PREF: u32 = 100;
 
 /// The metrics by which a leader's route beats the stale route of its predecessor (docs/design/bgp.md). With each lease
 /// term the MED decreases and the `LOCAL_PREF` increases.
@@ -107,4 +108,11 @@ fn expect_same_paths(kind: RouterKind, mut paths: Vec<BgpPath>, expected: &[BgpP
     paths.sort_by_key(|path| path.next_hop);
     ensure!(paths == expected, "{kind} has {paths:?} instead of {expected:?}");
     Ok(())
+}
+
+/// The host route for an address of either family.
+pub(in crate::scenarios) fn host_prefix(address: impl Display) -> String {
+    let address = address.to_string();
+    let is_ipv6 = address.contains(':');
+    if is_ipv6 { format!("{address}/128") } else { format!("{address}/32") }
 }

@@ -19,6 +19,7 @@ use crate::host::Host;
 use crate::lab::{Net, VIP, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::tcp_traffic;
+use crate::parts::tcp_traffic::ECHO;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 
@@ -30,8 +31,6 @@ const BLACKOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(800);
 /// TCP backs off for 6.3 s in a [`BLACKOUT`], which together with a keepalive interval exceeds a hold time of 9 s.
 const HOLD_TIME: u16 = 30;
-/// The first byte of a connection that selects the TCP server's echo service.
-const ECHO_SERVICE: &[u8] = b"e";
 
 /// How the router's daemon ends.
 #[derive(Debug, Clone, Copy)]
@@ -209,7 +208,7 @@ impl EchoConnection {
         let mut stream = client.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
 
-        stream.write_all(ECHO_SERVICE)?;
+        stream.write_all(&[ECHO])?;
         let mut echo = Self { stream: BufReader::new(stream) };
 
         // The server first sends its node's name, which is not needed here.

@@ -55,9 +55,7 @@ fn restart_router(bird: &Router, owner: u8) -> Result<()> {
 
 /// Kills all API servers, and starts them again after [`API_OUTAGE`].
 fn restart_api_servers(cluster: &mut Cluster) -> Result<()> {
-    for server in &mut cluster.servers {
-        server.kill();
-    }
+    cluster.kill_servers();
     sleep(API_OUTAGE);
     for server in &mut cluster.servers {
         server.restart()?;

@@ -10,7 +10,7 @@ use super::status::wait_failover_field;
 use crate::cluster::Cluster;
 use crate::heartbeats::{MAX_SUCCESSORS, Role};
 use crate::host::Host;
-use crate::lab::{Cut, Net, node_address6, node_numbers};
+use crate::lab::{Cut, Net, OPS_HOST, node_address6, node_numbers};
 use crate::lan;
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
@@ -19,8 +19,6 @@ use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 
-/// The host number of `ops` on the management network, where etcd runs.
-const OPS_HOST: u8 = 2;
 /// The data link keeps its carrier, and drops all frames in both directions.
 const SILENT_LINK: Fault = Fault::SilentLink(Cut::Both);
 

@@ -15,7 +15,7 @@ use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{
-    GRACEFUL_SHUTDOWN, LO, SessionWatch, VIP_ADDRESS, external, fence, print_timing, wait_paths,
+    DEFAULT_LOCAL_PREF, GRACEFUL_SHUTDOWN, LO, SessionWatch, VIP_ADDRESS, external, fence, print_timing, wait_paths,
 };
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -34,8 +34,6 @@ const OBSERVATION: Duration = Duration::from_secs(6);
 const MAX_GAP: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_millis(2);
 const SHUTDOWN_TEXT: &str = "bye";
-/// The `LOCAL_PREF` of a route that is not draining.
-const DEFAULT_LOCAL_PREF: u32 = 100;
 
 /// Returns `path` with the graceful-shutdown community.
 fn with_graceful_shutdown(path: BgpPath) -> BgpPath {

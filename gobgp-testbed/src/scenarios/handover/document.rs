@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::traffic::{Reconnect, as_millis};
+use super::traffic::Reconnect;
 use crate::bench::report;
+use crate::clock::as_millis;
 
 const INTRODUCTION: &str = "\
 # Planned handover

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use crate::clock::as_millis;
 use crate::lab::{Lab, VIP, VIP6};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
@@ -229,10 +230,6 @@ impl Impact {
 /// text. The pattern omits the first letter of "unreachable", whose case varies.
 pub(super) fn is_unreachable(attempt: &TcpAttempt) -> bool {
     attempt.server.as_ref().is_err_and(|error| error.contains("nreachable"))
-}
-
-pub(super) fn as_millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1000.0
 }
 
 impl fmt::Display for Impact {

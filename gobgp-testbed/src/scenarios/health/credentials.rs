@@ -10,9 +10,9 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::apiserver::PORT;
-use crate::parts::router::Router;
+use crate::parts::router::{Router, RouterKind};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{start_multipath_bird, wait_equal};
+use crate::scenarios::expect::{start_multipath_router, wait_equal};
 use crate::site::PREFIX;
 use crate::wait;
 
@@ -36,7 +36,7 @@ enum Autoupdate {
 /// n1's API server rejects anonymous requests with 401, and n2's with 403. Both nodes serve with the kubeconfig's
 /// credentials. With only a CA, neither does, and the log gives the reason.
 pub(super) fn with_credentials(cluster: &mut Cluster) -> Result<()> {
-    let bird = start_multipath_bird(&mut cluster.site)?;
+    let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
 
     // Without the binding, anonymous requests get 403. The restart of n1's server must not restore it.
     let authenticated_users =

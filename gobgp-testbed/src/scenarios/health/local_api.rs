@@ -6,9 +6,10 @@ use super::spec_with_default_check;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::parts::apiserver::PORT;
+use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{
-    LO, NetworkChange, SessionWatch, VIP_ADDRESS, counted_packets, print_timing, start_multipath_bird, timed,
+    LO, NetworkChange, SessionWatch, VIP_ADDRESS, counted_packets, print_timing, start_multipath_router, timed,
     wait_equal,
 };
 use crate::{clock, wait};
@@ -22,7 +23,7 @@ const OBSERVED_CHECKS: u64 = 4;
 
 /// n1's API server is killed and restarted, and n2's is frozen and thawed. The BGP sessions stay up.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = start_multipath_bird(&mut cluster.site)?;
+    let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let mut vipcasts = Vec::new();
     for number in BOTH_NODES {
         let spec = spec_with_default_check(cluster, number, &[&bird])?;

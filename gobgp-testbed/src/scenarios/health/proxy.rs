@@ -8,13 +8,12 @@ use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{VIP, node_address};
+use crate::lab::{VIP, management_address, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::management_address;
 use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::PREFIX;
 use crate::{clock, paths, wait};

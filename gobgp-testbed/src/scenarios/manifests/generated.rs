@@ -162,9 +162,7 @@ fn stop_leader(cluster: &Cluster, leader: u8, process: &Process) -> Result<()> {
 
 /// Without an API server, the readiness probe fails and the liveness probe still succeeds.
 fn expect_unready_without_api(cluster: &mut Cluster, pods: &[Pod]) -> Result<()> {
-    for server in &mut cluster.servers {
-        server.kill();
-    }
+    cluster.kill_servers();
 
     // The former leader has exited.
     let running_pods = pods.iter().filter(|pod| pod.process.alive().is_ok());

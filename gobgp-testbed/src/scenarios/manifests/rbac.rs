@@ -5,9 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{CONFLICT, CREATED, OK, account, collection, documents, first_document, name, run};
+use super::{account, collection, documents, first_document, name, run};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::http_status::{CONFLICT, CREATED, OK};
 use crate::lab::{node_address, node_numbers};
 use crate::parts::api::{Api, NODES};
 use crate::parts::kubelet::Kubelet;

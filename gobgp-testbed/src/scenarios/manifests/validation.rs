@@ -5,10 +5,9 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{
-    CONFLICT, CREATED, OK, UNPROCESSABLE, chart, collection, documents, first_document, golden, make_account, name,
-};
+use super::{chart, collection, documents, first_document, golden, make_account, name};
 use crate::cluster::Cluster;
+use crate::http_status::{CONFLICT, CREATED, OK, UNPROCESSABLE_CONTENT};
 use crate::parts::api::Api;
 use crate::paths;
 
@@ -43,7 +42,7 @@ pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
 
     // A DaemonSet's selector is immutable, and vipcast keeps that of current kube-vip versions.
     expect_replacement(&api, "1.2.3-daemonset", OK)?;
-    expect_replacement(&api, "0.3.7-daemonset", UNPROCESSABLE)
+    expect_replacement(&api, "0.3.7-daemonset", UNPROCESSABLE_CONTENT)
 }
 
 /// The API server accepts everything that kustomize and Helm render.

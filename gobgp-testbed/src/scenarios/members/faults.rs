@@ -11,7 +11,7 @@ use super::{
     MAX_HANDOVER_OVERLAP, PING_INTERVAL, PREFERRED, SECRET, config_file, wait_no_owner, wait_other_responder,
     wait_ready,
 };
-use crate::lab::{Cut, Net, next_node, node_numbers};
+use crate::lab::{Cut, Net, management_address, next_node, node_numbers};
 use crate::lan::{AddressMonitor, vip};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
@@ -19,7 +19,7 @@ use crate::parts::tcp_traffic::{PORT, TcpProbe, serve};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NEIGHBOR, management_address, neighbor_host, print_timing};
+use crate::scenarios::expect::{NEIGHBOR, neighbor_host, print_timing};
 use crate::site::Site;
 use crate::{clock, wait};
 

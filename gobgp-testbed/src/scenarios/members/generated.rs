@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 
-use super::{MEMBER_PORT, PING_INTERVAL, PREFERRED, SECRET, wait_other_responder};
+use super::{PING_INTERVAL, PREFERRED, SECRET, wait_other_responder};
 use crate::clock;
 use crate::events::event;
 use crate::host::Host;
@@ -12,9 +12,10 @@ use crate::lab::{Net, node_numbers};
 use crate::lan::vip;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
+use crate::parts::vipcast::member_peer;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NEIGHBOR, management_address, neighbor_host};
+use crate::scenarios::expect::{NEIGHBOR, neighbor_host};
 use crate::scenarios::manifests::{first_document, run};
 use crate::site::Site;
 
@@ -71,11 +72,6 @@ fn member_args(number: u8) -> String {
         remote_peers.join(","),
         number == PREFERRED,
     )
-}
-
-/// A member in the form `name:address:port`.
-fn member_peer(number: u8) -> String {
-    format!("n{number}:{}:{MEMBER_PORT}", management_address(number))
 }
 
 /// Runs vipcast with space-separated arguments, and returns its standard output.

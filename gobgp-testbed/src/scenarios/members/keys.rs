@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::{MEMBER_PORT, SECRET};
 use crate::host::Host;
+use crate::lab::management_address;
 use crate::parts::vipcast::VipcastSpec;
-use crate::scenarios::expect::management_address;
 use crate::scenarios::preflight::{Finding, Verdict, inspect};
 use crate::site::Site;
 

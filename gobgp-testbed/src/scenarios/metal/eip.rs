@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use super::{start_api_with_elastic_ip, with_metal_api};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::http_status::{NO_CONTENT, NOT_FOUND};
 use crate::lab::node_address;
 use crate::parts::metal::{Effect, Fault, Metal, TOKEN};
 use crate::process::Process;
@@ -24,10 +25,6 @@ const RECHECK_BOUND: Duration = Duration::from_secs(40);
 const DELETE_DELAY: Duration = Duration::from_secs(12);
 /// How long a resumed former leader is watched.
 const OBSERVATION: Duration = Duration::from_secs(5);
-
-// The API's status codes for a DELETE.
-const NO_CONTENT: u16 = 204;
-const NOT_FOUND: u16 = 404;
 
 /// A second reservation of the project, so that vipcast has to select the one that contains the VIP.
 const UNRELATED_BLOCK: (&str, u8) = ("147.75.2.0", 30);

@@ -9,7 +9,7 @@ use super::{start_api_with_elastic_ip, with_metal_api};
 use crate::events::{event, field};
 use crate::lab::VIP;
 use crate::parts::metal::{Effect, Fault, Metal, PROJECT, TOKEN, device};
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
 use crate::scenarios::expect::expect_not_logged;
 use crate::site::Site;
 use crate::wait;
@@ -132,7 +132,7 @@ const INTERRUPTIONS: &[Interruption] = &[
 fn spec(site: &Site, metal: &Metal) -> VipcastSpec {
     with_metal_api(site.spec(1, &[]), metal)
         .without("bgp")
-        .without("leaderElection=false")
+        .without(NO_ELECTION_SWITCH)
         .switch("leaderElection")
         .flag("k8sConfigPath", "/nowhere/admin.conf")
         .env("bgp_enable", "false")

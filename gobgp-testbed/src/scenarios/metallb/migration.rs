@@ -22,7 +22,7 @@ use crate::parts::metallb::{self, Installation};
 use crate::parts::router::{BgpPath, Router, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::start_multipath_bird;
+use crate::scenarios::expect::start_multipath_router;
 use crate::scenarios::manifests::account;
 use crate::wait;
 
@@ -51,7 +51,7 @@ mod step {
 
 /// Runs the migration and its rollback, and cleans up even if they fail.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let router = start_multipath_bird(&mut cluster.site)?;
+    let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let installation = Installation::without_crds(cluster)?;
     let mut migration = Migration { guide: Guide::new(cluster)?, installation, router };
     let outcome = migration.migrate_and_roll_back(cluster);

@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::parts::prometheus::{Prometheus, RULES};
 use crate::parts::router::Router;
+use crate::parts::vipcast::NO_ELECTION_SWITCH;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::wait;
@@ -90,9 +91,7 @@ pub(super) fn alerts(cluster: &mut Cluster) -> Result<()> {
     coverage.wait_firing("VipcastNoSuccessor")?;
 
     // The whole API fails, and then n3's vipcast.
-    for server in &mut cluster.servers {
-        server.kill();
-    }
+    cluster.kill_servers();
     coverage.wait_firing("VipcastNoHolder")?;
     vipcasts.last().context("no vipcast")?.kill();
     coverage.wait_firing("VipcastGone")?;
@@ -109,7 +108,7 @@ fn expect_no_alerts(prometheus: &Prometheus) -> Result<()> {
 
 /// Without leader election, the alert must fire although no lease metric shows the outage.
 fn expect_alert_without_election(cluster: &mut Cluster, prometheus: &Prometheus, bird: &Router) -> Result<()> {
-    let spec = cluster.spec(3, &[bird])?.without("leaderElection").switch("leaderElection=false");
+    let spec = cluster.spec(3, &[bird])?.without("leaderElection").switch(NO_ELECTION_SWITCH);
     cluster.site.vipcast(3, &spec.flag("address", SECOND_VIP))?;
     let alert = format!(r#"ALERTS{{alertname="VipcastVirtualIPDown",alertstate="firing",address="{SECOND_VIP}"}}"#);
     wait::until("the alert for an address without election", TIMEOUT, || {

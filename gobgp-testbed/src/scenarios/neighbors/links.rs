@@ -7,12 +7,12 @@ use anyhow::{Context, Result, ensure};
 use super::{PING_INTERVAL, start_nodes};
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::{Net, node_ipv4};
+use crate::lab::{Net, management_address, node_ipv4};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::{apiserver, machine};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{management_address, neighbor_host, print_timing};
+use crate::scenarios::expect::{neighbor_host, print_timing};
 use crate::{clock, lan, paths, wait};
 
 /// The bridge that takes over n1's uplink.

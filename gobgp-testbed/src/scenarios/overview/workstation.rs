@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
+use crate::lab::management_address;
 use crate::parts::apiserver;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::management_address;
 use crate::{paths, wait};
 
 /// The API server in the workstation's kubeconfig.

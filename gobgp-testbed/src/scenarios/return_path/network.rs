@@ -6,11 +6,12 @@ use anyhow::Result;
 
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::Lab;
+use crate::lab::{Lab, management_address};
 use crate::parts::router::RouterKind;
-use crate::parts::{kubeproxy, tcp_traffic};
+use crate::parts::tcp_traffic;
 use crate::process::Process;
-use crate::scenarios::expect::{NetworkChange, management_address, register_node};
+use crate::scenarios::expect::{NetworkChange, register_node};
+use crate::scenarios::services::start_kube_proxy;
 
 /// n1's interface on the second network.
 pub(super) const LAN: &str = "lan1";
@@ -79,7 +80,7 @@ impl Fixture {
 
         let address = management_address(1);
         register_node(&cluster.api(1)?, "n1", address.into())?;
-        processes.push(kubeproxy::start(&node, address, &cluster.admin_kubeconfig(1)?)?);
+        processes.push(start_kube_proxy(cluster, 1)?);
         Ok(Self { _processes: processes, _links: links, node, gateway, remote, _pod: pod })
     }
 }

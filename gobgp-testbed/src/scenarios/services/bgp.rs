@@ -7,18 +7,18 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::{status_document, wait_nodes};
-use super::{
-    OTHER_IP, WEB_IP, host_prefix, start_bgp_nodes, start_kube_proxy, start_multipath_router, stop_forwarding,
-};
+use super::{OTHER_IP, WEB_IP, start_bgp_nodes, start_kube_proxy, stop_forwarding};
 use crate::cluster::Cluster;
-use crate::lab::VIP;
+use crate::lab::{VIP, management_address};
 use crate::parts::api::Api;
 use crate::parts::apiserver;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, not_ready_on, ready_on, terminating_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, VIP_ADDRESS, management_address, policy_local, register_node, timed};
+use crate::scenarios::expect::{
+    MAIN_SLICE, VIP_ADDRESS, host_prefix, policy_local, register_node, start_multipath_router, timed,
+};
 use crate::wait;
 
 /// How long a route must stay to show that it is not being withdrawn.
@@ -121,7 +121,7 @@ fn start_proxies(cluster: &Cluster, api: &Api) -> Result<Vec<Process>> {
 /// Routes outlive an outage of all API servers, and a node that restarts during it advertises again afterwards.
 pub(super) fn api_outage(cluster: &mut Cluster) -> Result<()> {
     // gobgpd would distort the time of a restart, because it refuses a peer for 5 s after a lost session.
-    let bird = start_multipath_router(cluster, RouterKind::Bird)?;
+    let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let api = cluster.api(1)?;
     let services = [Service::at(&api, "web-1", WEB_IP)?, Service::at(&api, "web-2", OTHER_IP)?];
     for service in &services {
@@ -132,9 +132,7 @@ pub(super) fn api_outage(cluster: &mut Cluster) -> Result<()> {
     wait_all_routes(&bird)?;
 
     // Running nodes keep their routes without the API.
-    for server in &mut cluster.servers {
-        server.kill();
-    }
+    cluster.kill_servers();
 
     wait::holds("all routes to stay", API_OUTAGE, || {
         for address in [WEB_IP, OTHER_IP] {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::wait_nodes;
-use super::{IPV6_SLICE, OTHER_IP, SPARE_IP, WEB_IP, annotate, host_prefix, spec, start_multipath_router};
+use super::{IPV6_SLICE, OTHER_IP, SPARE_IP, WEB_IP, annotate, spec};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::NODE_AS;
@@ -15,7 +15,7 @@ use crate::parts::prometheus::wait_alert;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, SessionWatch, dual_stack, timed};
+use crate::scenarios::expect::{MAIN_SLICE, SessionWatch, dual_stack, host_prefix, start_multipath_router, timed};
 use crate::scenarios::monitoring::expect_metrics;
 use crate::wait;
 
@@ -61,8 +61,8 @@ impl<'a> Routers<'a> {
 /// `pending` never has an address.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
-    let bird = start_multipath_router(cluster, RouterKind::Bird)?;
-    let frr = start_multipath_router(cluster, RouterKind::Frr)?;
+    let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let frr = start_multipath_router(&mut cluster.site, RouterKind::Frr)?;
     let routers = Routers { gobgpd: &gobgpd, bird: &bird, frr: &frr };
     // n1's API server is killed below.
     let api = cluster.api(2)?;

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::observe::{owners, wait_bound_on, wait_host, wait_nodes};
 use super::{
-    CONTROL_PLANE_HOST, OTHER_IP, SELECTOR, WEB_HOST, WEB_IP, create_nodes, host_prefix, lan_address, lan_spec,
-    ready_service, spec, start_kube_proxy, start_multipath_router, stop_forwarding,
+    CONTROL_PLANE_HOST, OTHER_IP, SELECTOR, WEB_HOST, WEB_IP, create_nodes, lan_address, lan_spec, ready_service, spec,
+    start_kube_proxy, stop_forwarding,
 };
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -16,7 +16,7 @@ use crate::outcome::timing;
 use crate::parts::api::{Api, NODES};
 use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
+use crate::scenarios::expect::{host_prefix, print_timing, start_multipath_router};
 use crate::{clock, wait};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -91,7 +91,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
 
 /// Without an election, an unhealthy node withdraws only while a healthier one advertises.
 pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
-    let bird = start_multipath_router(cluster, RouterKind::Bird)?;
+    let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let api = cluster.api(1)?;
     create_nodes(&api)?;
     let web = ready_service(&api, "web", WEB_IP.parse()?, &[])?;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::observe::{status_document, wait_nodes};
-use super::{WEB_IP, host_prefix, spec, start_multipath_router};
+use super::{WEB_IP, spec};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -18,7 +18,9 @@ use crate::parts::router::{Router, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, SessionWatch, VIP_ADDRESS, print_timing, wait_first_reply};
+use crate::scenarios::expect::{
+    MAIN_SLICE, SessionWatch, VIP_ADDRESS, host_prefix, print_timing, start_multipath_router, wait_first_reply,
+};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -32,7 +34,7 @@ const WORKER: u8 = 3;
 
 /// Restarts and kills nodes while a client pings a Service whose address all three have bound.
 pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
-    let bird = start_multipath_router(cluster, RouterKind::Bird)?;
+    let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let address = VIP_ADDRESS;
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", &address.to_string())?;
@@ -81,7 +83,7 @@ fn start_node_with_bound_addresses(cluster: &mut Cluster, router: &Router, numbe
 /// Only the leader advertises the control-plane VIP. All nodes, including a worker, advertise the Service regardless of
 /// that lease.
 pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
-    let bird = start_multipath_router(cluster, RouterKind::Bird)?;
+    let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", WEB_IP)?;
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;

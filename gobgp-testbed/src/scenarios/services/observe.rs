@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
-use super::host_prefix;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{node_address, node_address6};
@@ -13,7 +12,7 @@ use crate::parts::router::Router;
 use crate::parts::service::Service;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::hosts_with;
+use crate::scenarios::expect::{host_prefix, hosts_with};
 use crate::wait;
 
 /// The output of `vipcast status --json` on a node.

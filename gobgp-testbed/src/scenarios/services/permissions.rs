@@ -8,13 +8,14 @@ use super::{ENDPOINTS, OTHER_IP, WEB_IP, spec};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::json::Lookup as _;
+use crate::lab::management_address;
 use crate::parts::api::{Api, NODES};
 use crate::parts::apiserver;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, SLICES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, management_address, policy_local, print_timing};
+use crate::scenarios::expect::{MAIN_SLICE, policy_local, print_timing};
 use crate::{clock, paths, wait};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::{ENDPOINTS, KUBE_SYSTEM_SERVICES, host_prefix, spec};
+use super::{ENDPOINTS, KUBE_SYSTEM_SERVICES, spec};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::api::Api;
@@ -15,7 +15,7 @@ use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{LO, MAIN_SLICE};
+use crate::scenarios::expect::{LO, MAIN_SLICE, host_prefix};
 use crate::wait;
 
 // The Services, by the last number of their address.
@@ -107,7 +107,7 @@ impl Case {
             Ok(())
         })?;
 
-        if let Some(path) = bird.best(&host_prefix(&service_ip(PLAIN)))? {
+        if let Some(path) = bird.best(&host_prefix(service_ip(PLAIN)))? {
             ensure!(path.local_pref == Some(LOCAL_PREF), "with {option} the first Service has {path:?}");
         }
         Ok(vipcast)
@@ -118,7 +118,7 @@ impl Case {
 fn advertised_services(bird: &Router) -> Result<Vec<u8>> {
     let mut advertised = Vec::new();
     for number in PLAIN..=OTHER_NAMESPACE {
-        if !bird.paths(&host_prefix(&service_ip(number)))?.is_empty() {
+        if !bird.paths(&host_prefix(service_ip(number)))?.is_empty() {
             advertised.push(number);
         }
     }

@@ -10,14 +10,14 @@ use serde_json::json;
 
 use super::diagnosis::{LEASE_CHECK, expect_check, wait_reason};
 use crate::events::event;
-use crate::lab::Net;
+use crate::lab::{Net, management_address};
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::pki::Pki;
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::{hosts_with, management_address, print_timing};
+use crate::scenarios::expect::{hosts_with, print_timing};
 use crate::scenarios::preflight::Verdict;
 use crate::scenarios::{Run, Scenario, TIMEOUT};
 use crate::site::Site;

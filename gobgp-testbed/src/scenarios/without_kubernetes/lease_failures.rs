@@ -8,11 +8,10 @@ use serde_json::{Value, json};
 use super::diagnosis::{LEASE_CHECK, expect_check, wait_reason};
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::lab::Net;
+use crate::lab::{Net, management_address};
 use crate::parts::api::Api;
 use crate::parts::apiserver;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::management_address;
 use crate::scenarios::preflight::Verdict;
 use crate::scenarios::{Run, Scenario, TIMEOUT};
 

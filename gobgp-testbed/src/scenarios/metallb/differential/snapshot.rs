@@ -17,10 +17,8 @@ use crate::parts::api::Api;
 use crate::parts::arp::Observer;
 use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
 use crate::parts::{bird, metallb};
+use crate::scenarios::expect::DEFAULT_LOCAL_PREF;
 use crate::scenarios::metallb::{HOLD_TIME, arp_observer};
-
-/// The usual `LOCAL_PREF` of a route whose advertisement sets none.
-const DEFAULT_LOCAL_PREF: u32 = 100;
 
 /// The API client, the LAN host and the two routers through which the load balancer is observed.
 pub(super) struct Observers {

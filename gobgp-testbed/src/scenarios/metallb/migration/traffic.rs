@@ -7,17 +7,17 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::lab::Net;
+use crate::lab::{Net, management_address};
 use crate::outcome::timing;
-use crate::parts::kubeproxy;
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::Router;
 use crate::parts::service::{Service, ready_on};
 use crate::parts::tcp_traffic::{self, TcpProbe};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, management_address, neighbor_host, print_timing};
+use crate::scenarios::expect::{MAIN_SLICE, neighbor_host, print_timing};
 use crate::scenarios::metallb::wait_routes;
+use crate::scenarios::services::start_kube_proxy;
 use crate::{clock, wait};
 
 /// The Services' addresses, by how they are announced and by their `externalTrafficPolicy`.
@@ -110,8 +110,7 @@ impl Traffic {
     pub(super) fn start(cluster: &mut Cluster, router: &Router) -> Result<Self> {
         let mut processes = vec![tcp_traffic::serve(cluster.site.node(BACKEND_NODE)?, BACKEND_NAME)?];
         for number in 1..=3 {
-            let address = management_address(number);
-            processes.push(kubeproxy::start(cluster.site.node(number)?, address, &cluster.admin_kubeconfig(number)?)?);
+            processes.push(start_kube_proxy(cluster, number)?);
         }
 
         let neighbor = neighbor_host(&mut cluster.site)?;
