@@ -58,11 +58,10 @@ impl ServiceCache {
     /// Whether the status has other addresses than these, or is wrong about the `vipcast.io/Assigned` condition.
     fn status_differs_from(&self, request: &ServiceRequest, addresses: &[IpAddr]) -> bool {
         // Other nodes may accept an address that this one refuses, and would write it back. It is not compared.
-        let mut local_refusals = request.addresses.clone();
-        local_refusals.retain(|address| !addresses.contains(address) && self.is_reserved_locally(*address));
-        let mut ingress = request.ingress.clone();
-        ingress.retain(|address| !local_refusals.contains(address));
-        if ingress != addresses {
+        let refused_addresses = request.addresses.iter().filter(|address| !addresses.contains(address));
+        let local_refusals: Vec<_> = refused_addresses.filter(|address| self.is_reserved_locally(**address)).collect();
+        let compared_ingress = request.ingress.iter().filter(|address| !local_refusals.contains(address));
+        if !compared_ingress.eq(addresses) {
             return true;
         }
 

@@ -211,9 +211,11 @@ pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
 
 /// The IP address in a line of `/proc/net/arp`, if the entry has this MAC address.
 fn arp_cache_address(line: &str, mac: &str) -> Option<Ipv4Addr> {
-    let columns: Vec<&str> = line.split_whitespace().collect();
-    let [address, _hardware_type, _flags, entry_mac, ..] = columns.as_slice() else { return None };
-    if *entry_mac == mac { address.parse().ok() } else { None }
+    // The columns begin with the IP address, the hardware type, the flags and the MAC address.
+    let mut columns = line.split_whitespace();
+    let address = columns.next()?;
+    let entry_mac = columns.nth(2)?;
+    if entry_mac == mac { address.parse().ok() } else { None }
 }
 
 /// Interprets an ARP packet as its sender's claim to the sender address.
