@@ -120,7 +120,7 @@ pub(super) fn host_route(address: IpAddr) -> RouteMessage {
 }
 
 /// The ID of a route's table. The header has room only for IDs up to 255, so the attribute takes precedence.
-fn table_of(route: &RouteMessage) -> u32 {
+pub(super) fn table_of(route: &RouteMessage) -> u32 {
     let attribute = route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Table(id) => Some(*id),
         _ => None,

@@ -52,10 +52,10 @@ impl Resolved {
         // In its own task, a slow lookup still fills the resolver's cache for the next attempt.
         let host = url.host().to_owned();
         let lookup = tokio::spawn(async move { dns::lookup(&host).await });
-        let Ok(Ok(records)) = timeout(LOOKUP_TIMEOUT, lookup).await else {
+        let Ok(Ok(Ok(records))) = timeout(LOOKUP_TIMEOUT, lookup).await else {
             return Self { url: url.clone(), addresses: Vec::new() };
         };
-        Self { url: url.clone(), addresses: records.into_iter().flatten().collect() }
+        Self { url: url.clone(), addresses: records.into_iter().collect() }
     }
 }
 

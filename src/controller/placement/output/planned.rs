@@ -71,7 +71,7 @@ impl RenderPass<'_> {
             return Role::Idle;
         }
         // The address is being released, so no route may remain.
-        if entry.destination().is_none() {
+        if entry.is_releasing() {
             return Role::Idle;
         }
         // The plan names this node, but the duty has not begun.

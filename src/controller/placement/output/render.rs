@@ -76,7 +76,7 @@ impl RenderPass<'_> {
     /// The node that the plan names for an address, unless the address is being released.
     pub(super) fn address_owner(&self, address: IpAddr) -> Option<Node> {
         let entry = self.entry(address)?;
-        let is_owned = matches!(self.context.mode, RenderMode::Plan { .. }) && entry.destination().is_some();
+        let is_owned = matches!(self.context.mode, RenderMode::Plan { .. }) && !entry.is_releasing();
         if is_owned { Some(entry.owner.clone()) } else { None }
     }
 

@@ -13,6 +13,7 @@ use super::defaults::{DefaultRoute, next_hops};
 use super::{IpVersion, Network, Slot, SyncPass};
 use crate::host::net::StepError;
 use crate::host::net::mark::PROTOCOL;
+use crate::host::net::routes::table_of;
 
 /// The default route that a network's table should have.
 struct DesiredRoute<'a> {
@@ -91,10 +92,7 @@ fn parse_own_route(version: IpVersion, payload: &[u8]) -> Option<(Slot, RouteMes
     if u8::from(route.header.protocol) != PROTOCOL || route.header.address_family != version.family() {
         return None;
     }
-    let table = route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Table(id) => Some(*id),
-        _ => None,
-    })?;
+    let table = table_of(&route);
     Some((Slot::of_table(table)?, route))
 }
 

@@ -1,7 +1,7 @@
 //! Derives the listen addresses and their TCP-MD5 keys from the configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use secrecy::SecretString;
 
@@ -57,10 +57,7 @@ const fn ip_version(peer: &PeerSettings) -> IpVersion {
 
 /// The listen addresses for these peers: their source addresses if all have one, otherwise the wildcard address.
 fn listen_ips(peers: &[&PeerSettings], version: IpVersion) -> BTreeSet<IpAddr> {
-    let wildcard = match version {
-        IpVersion::V4 => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-        IpVersion::V6 => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-    };
+    let wildcard = version.unspecified();
     let mut sources = BTreeSet::new();
     for peer in peers {
         match peer.source {
