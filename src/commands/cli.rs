@@ -21,7 +21,7 @@ use crate::commands::preflight::PreflightReport;
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
-use crate::settings::{Checked, ConfigErrors, Finding, RuntimeInputs, describe_outages, schema};
+use crate::settings::{Checked, Config, ConfigErrors, Finding, RuntimeInputs, describe_outages, schema};
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
 use control::{Caller, ControlRequest, Outcome};
@@ -50,7 +50,7 @@ pub fn main() -> ExitCode {
 }
 
 fn run_control(request: &ControlRequest) -> ExitCode {
-    let caller = Caller { variable: socket_variable(), is_in_image: is_in_image() };
+    let caller = Caller { socket_variable: socket_variable(), is_in_image: is_in_image() };
     let Outcome { text, notes, errors } = match control::send(request, &caller) {
         Ok(outcome) => outcome,
         Err(error) => return fail(error),
@@ -62,6 +62,7 @@ fn run_control(request: &ControlRequest) -> ExitCode {
     if errors.is_empty() { code } else { ExitCode::FAILURE }
 }
 
+/// Whether this process runs in vipcast's container rather than on the host.
 fn is_in_image() -> bool {
     std::env::args_os().next().is_some_and(|program| processes::is_in_image(&program))
 }
@@ -98,8 +99,10 @@ fn version() -> String {
 
 /// Generates a manifest. Only YAML goes to stdout; messages go to stderr.
 fn print_manifest(request: &ManifestRequest, flags: Flags) -> ExitCode {
-    match environment().and_then(|variables| manifest::generate(request, flags, variables, &file::read)) {
+    let result = environment().and_then(|variables| manifest::generate(request, flags, variables, &file::read));
+    match result {
         Ok(Manifest { yaml, notes }) => {
+            // A note may have several lines of commands, which `report` would escape.
             for note in notes {
                 let _ = writeln!(stderr(), "vipcast: {note}");
             }
@@ -114,6 +117,7 @@ fn print_manifest(request: &ManifestRequest, flags: Flags) -> ExitCode {
     }
 }
 
+/// Validates the configuration, starts logging, and runs the daemon until it shuts down.
 fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
     let invocation = Invocation::new(args)?;
     let Checked { config, warnings, notes } = invocation.read(&RuntimeInputs::default())?;
@@ -129,6 +133,7 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
         tracing::debug!(option = subject, event = "config_note", "{text}");
     }
 
+    // Each reload builds the configuration again from the same flags and variables.
     let file = invocation.raw.file_path().map(Path::to_path_buf);
     let loader = ConfigLoader::new(move |inputs| invocation.read(inputs));
     let code = app::run(config, loader.with_file(file));
@@ -150,32 +155,38 @@ fn args_to_check(args: DaemonArgs) -> DaemonArgs {
 /// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.
 fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
     let checked = Invocation::new(args).and_then(|invocation| invocation.read_for_check(flags.offline));
-    let mut outages = String::new();
-    let report = match checked {
-        Ok(Checked { config, warnings, notes }) => {
-            let mut report =
-                PreflightReport::from_findings(&warnings, &notes).with_priority_and_hooks(&config, flags.offline);
-            if !flags.offline {
-                report = report.run_checks(&config);
-            }
-            // The estimates follow from the mode flags, which say nothing about MetalLB's objects.
-            if config.metallb_namespace.is_none() || !config.vips.is_empty() {
-                outages = format!("\n{}", describe_outages(&config));
-            }
-            report
-        }
-        Err(errors) if flags.json => PreflightReport::from_errors(&errors),
+    let (results, outages) = match checked {
+        Ok(checked) => (preflight_results(&checked, flags), outage_section(&checked.config)),
+        // A script that reads JSON gets a document even for an invalid configuration.
+        Err(errors) if flags.json => (PreflightReport::from_errors(&errors), String::new()),
         Err(errors) => return report_errors(&errors),
     };
 
     let text = if flags.json {
-        report.json()
+        results.json()
     } else if flags.fix_hints {
-        report.table() + &outages + &report.hints()
+        results.table() + &outages + &results.hints()
     } else {
-        report.table() + &outages
+        results.table() + &outages
     };
-    if print(&text) == ExitCode::SUCCESS { ExitCode::from(report.exit_code()) } else { ExitCode::FAILURE }
+    if print(&text) != ExitCode::SUCCESS {
+        return ExitCode::FAILURE;
+    }
+    ExitCode::from(results.exit_code())
+}
+
+/// The findings of the validation and, unless `--offline` is set, those of the host, router and API checks.
+fn preflight_results(Checked { config, warnings, notes }: &Checked, flags: CheckFlags) -> PreflightReport {
+    let results = PreflightReport::from_findings(warnings, notes).with_priority_and_hooks(config, flags.offline);
+    if flags.offline { results } else { results.run_checks(config) }
+}
+
+/// The outage estimates. They follow from the mode flags, so there are none if MetalLB's objects define every address.
+fn outage_section(config: &Config) -> String {
+    if config.metallb_namespace.is_some() && config.vips.is_empty() {
+        return String::new();
+    }
+    format!("\n{}", describe_outages(config))
 }
 
 fn report_errors(errors: &ConfigErrors) -> ExitCode {
@@ -183,6 +194,7 @@ fn report_errors(errors: &ConfigErrors) -> ExitCode {
     ExitCode::FAILURE
 }
 
+/// One line per configuration error, and a summary.
 fn error_report(ConfigErrors(errors): &ConfigErrors) -> String {
     let mut text: String = errors.iter().map(|error| format!("vipcast: {error}\n")).collect();
     let count = if errors.len() == 1 { "1 error".to_owned() } else { format!("{} errors", errors.len()) };

@@ -51,7 +51,9 @@ pub(crate) struct Query {
 /// Where the list of nodes comes from.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Source {
+    /// The Leases and pods in `namespace` of the cluster that a kubeconfig selects.
     Api { selection: Selection, namespace: String },
+    /// The addresses in `--node`.
     Nodes(Vec<Address>),
 }
 
@@ -93,8 +95,8 @@ impl ClusterReader {
     pub(crate) async fn connect(Query { source, timeout }: Query) -> Result<Self, Error> {
         let target = match source {
             Source::Api { selection, namespace } => {
-                let (client, server) =
-                    selection.connect().await.map_err(api::Error::transport).map_err(Error::Connect)?;
+                let connection = selection.connect().await.map_err(api::Error::transport);
+                let (client, server) = connection.map_err(Error::Connect)?;
                 Target::Api { api: Api { client, server, timeout }, namespace }
             }
             Source::Nodes(addresses) => Target::Nodes(addresses),
@@ -125,7 +127,7 @@ async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Err
         api.list::<Pod>(&pods_path),
         api.list::<Service>("/api/v1/services")
     );
-    // Either list is enough to find the nodes.
+    // Either the Leases or the pods are enough to find the nodes, so only the failure of both is fatal.
     let leases = match leases {
         Err(source) if pods.is_err() => {
             return Err(Error::List { namespace: namespace.to_owned(), server: api.server.clone(), source });

@@ -24,6 +24,9 @@ use serde::Serialize;
 
 use crate::settings::{Config, ConfigErrors, Finding};
 
+/// As many as the daemon has.
+const WORKER_THREADS: usize = 2;
+
 /// The outcome of a check. The variants have released names, and are ordered by severity, so that the maximum of
 /// several verdicts is the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -113,6 +116,7 @@ impl PreflightReport {
     pub(crate) fn from_findings(warnings: &[Finding], notes: &[Finding]) -> Self {
         let mut checks: Vec<Check> =
             warnings.iter().map(|warning| check_from_finding(Verdict::Warning, warning)).collect();
+        // Warnings replace the line that calls the configuration valid.
         if checks.is_empty() {
             checks.push(Check::pass("configuration", "valid"));
         }
@@ -123,7 +127,7 @@ impl PreflightReport {
     /// Runs all checks that apply to `config`.
     pub(crate) fn run_checks(self, config: &Config) -> Self {
         let Self { mut checks } = self;
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build();
         match runtime {
             Ok(runtime) => {
                 checks.extend(runtime.block_on(run_all_checks(config)));
@@ -177,16 +181,18 @@ async fn run_all_checks(config: &Config) -> Vec<Check> {
 mod tests {
     use super::*;
 
+    fn exit_code_of(verdicts: &[Verdict]) -> u8 {
+        let checks = verdicts.iter().map(|&verdict| Check::new("subject", verdict, "finding")).collect();
+        PreflightReport { checks }.exit_code()
+    }
+
     #[test]
     fn the_worst_verdict_decides_the_exit_code() {
-        let exit_code = |verdicts: &[Verdict]| {
-            let check = |verdict: &Verdict| Check::new("it", *verdict, "so");
-            PreflightReport { checks: verdicts.iter().map(check).collect() }.exit_code()
-        };
         use Verdict::{Good, Unknown, Warning, Wrong};
-        assert_eq!(
-            [&[][..], &[Good], &[Good, Unknown], &[Warning, Good], &[Warning, Wrong, Unknown]].map(exit_code),
-            [0, 0, 2, 2, 1]
-        );
+        assert_eq!(exit_code_of(&[]), 0);
+        assert_eq!(exit_code_of(&[Good]), 0);
+        assert_eq!(exit_code_of(&[Good, Unknown]), 2);
+        assert_eq!(exit_code_of(&[Warning, Good]), 2);
+        assert_eq!(exit_code_of(&[Warning, Wrong, Unknown]), 1);
     }
 }

@@ -37,14 +37,20 @@ pub(super) fn merge(raw: &RawConfig, inputs: &RuntimeInputs) -> Result<RawConfig
         ConfigErrors(vec![Finding { subject: raw.name(&CONFIG_FILE), text }])
     })?;
     let file = File::parse(&path.to_string_lossy(), &text)?;
-    // The node name selects the file's per-node overrides.
-    let name = match raw.get(&NODE_NAME).text {
+    let node = node_name(raw, &file);
+    let file_options = file.options_for(&node, inputs.node_labels.as_ref());
+    Ok(raw.clone().with_file(file_options))
+}
+
+/// The name that selects the file's per-node overrides: that of a flag or variable, of the file, or of the host.
+fn node_name(raw: &RawConfig, file: &File) -> String {
+    let configured_name = match raw.get(&NODE_NAME).text {
         "" => file.node_name(),
         name => Some(name),
     };
-    let name = name.map(str::to_owned).or_else(host_name);
-    let node = name.unwrap_or_default().to_lowercase();
-    Ok(raw.clone().with_file(file.options_for(&node, inputs.node_labels.as_ref())))
+    let name = configured_name.map(str::to_owned).or_else(host_name);
+    // The names of Nodes are in lower case.
+    name.unwrap_or_default().to_lowercase()
 }
 
 /// Reads a text file.

@@ -24,6 +24,7 @@ impl Invocation {
         if let Some(warning) = warning {
             raw.warn(warning);
         }
+        // In kube-vip's `start`, the configuration file takes precedence over flags.
         if command == Command::Start {
             raw = raw.with_file_first();
         }
@@ -66,7 +67,7 @@ pub(super) fn environment() -> Result<Vec<(String, String)>, ConfigErrors> {
     variables(environment)
 }
 
-/// Selects the known variables and likely misspellings of them.
+/// Selects the known variables, and likely misspellings of them so that validation can warn about those.
 pub(super) fn variables(
     environment: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<(String, String)>, ConfigErrors> {
@@ -78,10 +79,13 @@ pub(super) fn variables(
         if !is_known && intended_variable(name).is_none() {
             continue;
         }
+
+        // The options that the help omits have no effect.
+        let has_effect = named(name).is_some_and(Spec::is_shown);
         match value.into_string() {
             Ok(value) => variables.push((name.to_owned(), value)),
             // The value of an option that has no effect must not prevent startup.
-            Err(value) if !named(name).is_some_and(Spec::is_shown) => {
+            Err(value) if !has_effect => {
                 variables.push((name.to_owned(), value.to_string_lossy().into_owned()));
             }
             Err(_) => errors.push(Finding { subject: name.to_owned(), text: "the value is not UTF-8".to_owned() }),

@@ -2,6 +2,9 @@
 //!
 //! Only flags, variables and the configuration file are read. The host is not inspected, because the pod runs
 //! elsewhere.
+//!
+//! For a Pod or a DaemonSet, [`options`] collects the inputs, [`requirements`] validates them and derives what the pod
+//! needs, [`container`] builds the pod spec, and [`objects`] wraps it. [`rbac`] generates the service account.
 
 mod command;
 mod config_file;
@@ -64,7 +67,7 @@ pub struct ManifestRequest {
     pub password_in_manifest: bool,
     /// `--image`.
     pub image: Option<String>,
-    /// `kubeadm join --config` was given.
+    /// Whether `kubeadm join --config` was given. It is accepted for compatibility, and causes only a note.
     pub config: bool,
 }
 
@@ -93,6 +96,7 @@ pub(super) fn generate(
             Ok(Manifest { yaml: yaml::document(&sample::manifest(request)), notes: Vec::new() })
         }
         ManifestKind::Rbac { role, rolebinding } => {
+            // `--role` includes RoleBindings, so it takes precedence.
             let scope = if role {
                 Scope::Roles
             } else if rolebinding {
@@ -100,10 +104,12 @@ pub(super) fn generate(
             } else {
                 Scope::Cluster
             };
-            Ok(rbac::manifest(&Options::new(request, flags, variables).with_file(read), scope))
+            let options = Options::new(request, flags, variables).with_file(read);
+            Ok(rbac::manifest(&options, scope))
         }
         ManifestKind::Pod | ManifestKind::DaemonSet => {
-            generate_workload(&Options::for_workload(request, flags, variables, read)?)
+            let options = Options::for_workload(request, flags, variables, read)?;
+            generate_workload(&options)
         }
     }
 }

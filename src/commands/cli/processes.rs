@@ -24,18 +24,19 @@ pub(super) fn is_in_image(program: &OsStr) -> bool {
 /// The control sockets of the node's other processes. There are none for a socket outside the default directory, whose
 /// neighbours may belong to anything.
 pub(super) fn other_sockets(own: &Path) -> Vec<PathBuf> {
-    let standard = [CONTROL_SOCKET.default, SERVICES_SOCKET].map(PathBuf::from);
     if own.parent() != Path::new(CONTROL_SOCKET.default).parent() {
         return Vec::new();
     }
-    sockets_beside(own, &standard)
+    let default_sockets = [CONTROL_SOCKET.default, SERVICES_SOCKET].map(PathBuf::from);
+    sockets_beside(own, &default_sockets)
 }
 
-/// The other sockets in the directory of `own`, and those of `standard` that have moved to their fallback location.
-fn sockets_beside(own: &Path, standard: &[PathBuf]) -> Vec<PathBuf> {
+/// The other sockets in the directory of `own`, and those of `default_sockets` that exist. A daemon that cannot use
+/// that directory puts its socket in a fallback location, which [`location::find`] knows.
+fn sockets_beside(own: &Path, default_sockets: &[PathBuf]) -> Vec<PathBuf> {
     let mut sockets: BTreeSet<PathBuf> = own.parent().into_iter().flat_map(entries).collect();
     sockets.retain(|path| path.extension().is_some_and(|extension| extension == "sock"));
-    sockets.extend(standard.iter().filter(|path| location::find(path).exists()).cloned());
+    sockets.extend(default_sockets.iter().filter(|path| location::find(path).exists()).cloned());
     sockets.remove(own);
     sockets.into_iter().collect()
 }
@@ -47,8 +48,9 @@ pub(super) fn daemon_in_container(proc: &Path) -> Option<DaemonArgs> {
     let own_namespace = fs::read_link(proc.join("self/ns/mnt")).ok()?;
     let processes = entries(proc).filter(|process| is_in_mount_namespace(process, &own_namespace));
     let mut daemons = processes.filter_map(|process| daemon_args(&process));
-    let only = daemons.next()?;
-    if daemons.next().is_some() { None } else { Some(only) }
+    let daemon = daemons.next()?;
+    let is_ambiguous = daemons.next().is_some();
+    if is_ambiguous { None } else { Some(daemon) }
 }
 
 fn is_in_mount_namespace(process: &Path, namespace: &Path) -> bool {
@@ -103,31 +105,36 @@ pub(super) mod tests {
             fs::write(dir.0.join(name), "").unwrap();
         }
         let own = dir.0.join("vipcast.sock");
-        let standard = [dir.0.join("services.sock"), dir.0.join("absent.sock")];
-        assert_eq!(sockets_beside(&own, &standard), [dir.0.join("more.sock"), dir.0.join("services.sock")]);
+        let default_sockets = [dir.0.join("services.sock"), dir.0.join("absent.sock")];
+        assert_eq!(sockets_beside(&own, &default_sockets), [dir.0.join("more.sock"), dir.0.join("services.sock")]);
         assert_eq!(other_sockets(&own), Vec::<PathBuf>::new());
     }
 
     #[test]
     fn the_daemon_of_this_container_is_found_among_other_processes() {
         let proc = Dir::new("proc");
-        let add = |pid: &str, namespace: &str, name: &str, line: &str| {
+        let add_process = |pid: &str, namespace: &str, name: &str, line: &str| {
             let process = proc.0.join(pid);
             fs::create_dir_all(process.join("ns")).unwrap();
             std::os::unix::fs::symlink(namespace, process.join("ns/mnt")).unwrap();
             fs::write(process.join("comm"), format!("{name}\n")).unwrap();
             fs::write(process.join("cmdline"), line.replace(' ', "\0") + "\0").unwrap();
         };
-        let found = || Some(daemon_in_container(&proc.0)?.flags.iter().map(|(spec, _)| spec.flag).collect::<Vec<_>>());
+        let daemon_flags =
+            || Some(daemon_in_container(&proc.0)?.flags.iter().map(|(spec, _)| spec.flag).collect::<Vec<_>>());
 
-        add("self", "mnt:[1]", "vipcast", "/vipcast check");
-        add("2", "mnt:[2]", "vipcast", "/kube-vip manager --services");
-        add("3", "mnt:[1]", "other", "/other manager --bgp");
-        assert_eq!(found(), None);
-        add("4", "mnt:[1]", "vipcast", "/kube-vip manager --arp");
-        assert_eq!(found(), Some(vec!["arp"]));
-        add("5", "mnt:[1]", "vipcast", "/kube-vip manager --table");
-        assert_eq!(found(), None);
+        // Neither `check` itself, a daemon in another container nor another program counts.
+        add_process("self", "mnt:[1]", "vipcast", "/vipcast check");
+        add_process("2", "mnt:[2]", "vipcast", "/kube-vip manager --services");
+        add_process("3", "mnt:[1]", "other", "/other manager --bgp");
+        assert_eq!(daemon_flags(), None);
+
+        add_process("4", "mnt:[1]", "vipcast", "/kube-vip manager --arp");
+        assert_eq!(daemon_flags(), Some(vec!["arp"]));
+
+        // With two daemons, there is no way to choose.
+        add_process("5", "mnt:[1]", "vipcast", "/kube-vip manager --table");
+        assert_eq!(daemon_flags(), None);
     }
 
     #[test]

@@ -287,7 +287,7 @@ fn a_missing_socket_is_reported_with_its_path() {
     let output = |socket: Option<&str>, variable: Option<&str>| {
         let what = Operation::Status { json: false, ready: false };
         let request = ControlRequest { socket: socket.map(Into::into), what };
-        let caller = Caller { variable: variable.map(str::to_owned), is_in_image: false };
+        let caller = Caller { socket_variable: variable.map(str::to_owned), is_in_image: false };
         control::send(&request, &caller).map_err(|error| error.to_string())
     };
     let absent = |path: &str| {

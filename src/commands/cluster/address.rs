@@ -18,12 +18,16 @@ pub(crate) struct Address {
 impl Address {
     /// Parses `HOST[:PORT]`.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let (host, port) = match text.trim_matches(['[', ']']) {
-            host if host.parse::<IpAddr>().is_ok() => (host, DEFAULT_PORT),
-            _ => split_host_port(text).unwrap_or((text, DEFAULT_PORT)),
+        // A bare IPv6 address contains colons, which must not be taken for the separator of a port.
+        let unbracketed = text.trim_matches(['[', ']']);
+        let (host, port) = if unbracketed.parse::<IpAddr>().is_ok() {
+            (unbracketed, DEFAULT_PORT)
+        } else {
+            split_host_port(text).unwrap_or((text, DEFAULT_PORT))
         };
-        let is_host = host.parse::<IpAddr>().is_ok() || is_dns_subdomain(&host.to_lowercase());
-        if port == 0 || !is_host {
+
+        let is_valid_host = host.parse::<IpAddr>().is_ok() || is_dns_subdomain(&host.to_lowercase());
+        if port == 0 || !is_valid_host {
             return Err("expected a value such as 10.0.0.1, cp1:2113 or [fd00::1]:2112");
         }
         Ok(Self { host: host.to_owned(), port })

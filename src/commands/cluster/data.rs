@@ -55,11 +55,12 @@ pub(super) fn statuses(responses: &[NodeResponse]) -> impl Iterator<Item = &Node
     responses.iter().filter_map(|response| response.status.as_ref().ok())
 }
 
-/// A Service, as the API server returns it.
+/// A Service, as the API server returns it. It stays untyped, because only a few fields are needed.
 #[derive(Debug, Deserialize)]
 pub(super) struct Service(Value);
 
 impl Service {
+    /// The string at a JSON pointer, in which `~1` stands for a slash within a key.
     fn text(&self, pointer: &str) -> Option<&str> {
         self.0.pointer(pointer)?.as_str()
     }
@@ -73,7 +74,6 @@ impl Service {
         ["/metadata/namespace", "/metadata/name"].map(|pointer| self.text(pointer).unwrap_or_default()).join("/")
     }
 
-    /// In a JSON pointer, `~1` stands for a slash within a key.
     fn address_annotation(&self) -> Option<&str> {
         self.text("/metadata/annotations/kube-vip.io~1loadbalancerIPs")
     }
@@ -85,17 +85,27 @@ impl Service {
         }
         match self.text("/spec/loadBalancerClass") {
             Some(class) => class.starts_with("kube-vip.io/"),
+            // Without a class, any load balancer may serve it, so only kube-vip's annotation shows that it is ours.
             None => self.address_annotation().is_some(),
         }
     }
 
     /// The addresses that it requests or has.
     pub(super) fn addresses(&self) -> BTreeSet<IpAddr> {
-        let requested = self.address_annotation().or(self.text("/spec/loadBalancerIP")).into_iter().flat_map(listed);
-        let ingress = self.0.pointer("/status/loadBalancer/ingress").and_then(Value::as_array).into_iter().flatten();
-        let assigned = ingress.filter_map(|entry| entry.get("ip")?.as_str());
-        let addresses = requested.chain(assigned).filter_map(|text| text.parse::<IpAddr>().ok());
+        let texts = self.requested_addresses().chain(self.ingress_addresses());
+        let addresses = texts.filter_map(|text| text.parse::<IpAddr>().ok());
         // The unspecified address is a request for DHCP.
         addresses.filter(|address| !address.is_unspecified()).collect()
+    }
+
+    /// The annotation takes precedence over the deprecated field of the spec.
+    fn requested_addresses(&self) -> impl Iterator<Item = &str> {
+        let list = self.address_annotation().or(self.text("/spec/loadBalancerIP"));
+        list.into_iter().flat_map(listed)
+    }
+
+    fn ingress_addresses(&self) -> impl Iterator<Item = &str> {
+        let ingress = self.0.pointer("/status/loadBalancer/ingress").and_then(Value::as_array);
+        ingress.into_iter().flatten().filter_map(|entry| entry.get("ip")?.as_str())
     }
 }

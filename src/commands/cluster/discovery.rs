@@ -26,6 +26,7 @@ pub(super) struct Instance {
     /// Where it serves its status, if that is known.
     pub(super) address: Option<Address>,
     pub(super) pod: Option<PodInfo>,
+    /// `None` if it has no candidate Lease.
     pub(super) report: Option<LeaseReport>,
 }
 
@@ -43,13 +44,16 @@ pub(super) struct PodInfo {
 /// What a process last wrote to its candidate Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LeaseReport {
+    /// The node's health.
     pub(super) state: String,
+    /// Why it is unhealthy. Empty otherwise.
     pub(super) reason: String,
     /// The time of the write, in Unix seconds on the process's clock.
     pub(super) renewed_at: i64,
 }
 
 impl Instance {
+    /// A process of which only the address is known.
     pub(super) fn at(address: Address) -> Self {
         Self { address: Some(address), ..Self::default() }
     }
@@ -64,7 +68,8 @@ impl Instance {
 
     /// The node name that the process reports. A pod alone does not show which name its vipcast uses.
     pub(super) fn reliable_name(&self) -> Option<&str> {
-        if self.pod.is_some() && self.report.is_none() { None } else { self.node.as_deref() }
+        let is_known_only_by_pod = self.pod.is_some() && self.report.is_none();
+        if is_known_only_by_pod { None } else { self.node.as_deref() }
     }
 
     /// The path of its status through the API server's proxy.
@@ -116,16 +121,17 @@ fn add_pod(instances: &mut Instances, pod: &Pod, namespace: &str) {
     let node = Some(node.to_owned());
 
     let Listener { host, port } = status_listener(instances, container, &node);
+    // A daemon that listens on all addresses can be reached at the pod's, which is that of the node.
     let host = host.or(pod.ip());
     let address = host.zip(port).map(|(host, port)| Address { host: host.to_owned(), port });
 
     let mut key = ProcessKey { node: node.clone(), port };
-    // With --nodeName, the Lease may name the node differently.
+    // With --nodeName, the Lease may name the node differently, so it is matched by its address instead.
     if !instances.contains_key(&key)
         && address.is_some()
-        && let Some((other, _)) = instances.iter().find(|(_, instance)| instance.address == address)
+        && let Some((lease_key, _)) = instances.iter().find(|(_, instance)| instance.address == address)
     {
-        key = other.clone();
+        key = lease_key.clone();
     }
 
     let instance = instances.entry(key).or_insert(Instance { node, address: address.clone(), ..Instance::default() });
@@ -151,9 +157,9 @@ fn status_listener<'a>(instances: &Instances, container: Container<'a>, node: &O
     let at_default_port = ProcessKey { node: node.clone(), port: Some(DEFAULT_PORT) };
     let may_have_other_port = container.option(&CONFIG_FILE).is_some() && !instances.contains_key(&at_default_port);
     if may_have_other_port
-        && let Some(unmatched) = instances.values().find(|instance| instance.node == *node && instance.pod.is_none())
+        && let Some(without_pod) = instances.values().find(|instance| instance.node == *node && instance.pod.is_none())
     {
-        return Listener { host: None, port: unmatched.port() };
+        return Listener { host: None, port: without_pod.port() };
     }
     Listener { host: None, port: Some(DEFAULT_PORT) }
 }
@@ -166,6 +172,7 @@ fn parse_listener(text: &str) -> Listener<'_> {
             let host = if is_specific { Some(host) } else { None };
             Listener { host, port: Some(port) }
         }
+        // The server is off, or only its own host can reach it.
         Some(_) | None => Listener { host: None, port: None },
     }
 }
@@ -177,6 +184,7 @@ fn is_loopback_host(host: &str) -> bool {
 /// The process that a candidate Lease describes. `None` for any other Lease.
 fn from_candidate_lease(lease: &Lease) -> Option<Instance> {
     let labels = lease.metadata.labels.as_ref()?;
+    // Only a candidate Lease has this label, which names its election.
     if !labels.contains_key(LEASE) {
         return None;
     }
@@ -204,10 +212,11 @@ pub(super) fn unqueried_candidates(responses: &[NodeResponse]) -> Vec<Instance> 
         responses.iter().filter_map(|response| response.instance.address.as_ref()).collect();
     let queried_nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
 
-    let others = statuses(responses).flat_map(|status| &status.other_nodes);
+    let mentioned_nodes = statuses(responses).flat_map(|status| &status.other_nodes);
     let mut candidates = Vec::new();
-    for other in others {
+    for other in mentioned_nodes {
         let address = other.page.as_deref().and_then(Address::from_page_url);
+        // A node may run two processes, so its name identifies one only if there is no address.
         let is_queried = match &address {
             Some(address) => queried_addresses.contains(address),
             None => queried_nodes.contains(other.node.as_str()),

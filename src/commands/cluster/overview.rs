@@ -104,6 +104,7 @@ pub(super) struct Node {
 }
 
 impl Node {
+    /// Only an old candidate Lease shows that an unreachable process has stopped.
     fn may_be_running(&self) -> bool {
         self.last_report.as_ref().is_none_or(|report| report.seconds_ago < STOPPED_SECONDS)
     }
@@ -150,15 +151,16 @@ impl Overview {
         let vips = vips::rows(cluster, &unreachable_names);
 
         let used_addresses = cluster.services.iter().flat_map(Service::addresses).collect();
-        let config_maps = cluster.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &used_addresses));
-        let pool_objects = cluster.pool_objects.iter().flat_map(pools::from_status);
+        let config_map_rows =
+            cluster.pools.iter().flat_map(|(name, data)| pools::config_map_usage(name, data, &used_addresses));
+        let pool_object_rows = cluster.pool_objects.iter().flat_map(pools::pool_object_usage);
         Self {
             version: VERSION,
             time: Utc(wall).to_string(),
             leases: elections(&cluster.leases, now),
             vips,
             nodes,
-            pools: config_maps.chain(pool_objects).collect(),
+            pools: config_map_rows.chain(pool_object_rows).collect(),
             warnings: cluster.warnings.clone(),
         }
     }
@@ -176,10 +178,13 @@ impl Overview {
     }
 }
 
-/// The main Leases of the elections that have candidates, and that of a cluster which still runs kube-vip.
+/// The election Leases among `leases`, which also has candidate Leases and those of other programs.
 fn elections(leases: &[Lease], now: i64) -> Vec<Election> {
+    // Each candidate Lease names its election in a label.
     let labels = leases.iter().filter_map(|lease| lease.metadata.labels.as_ref()?.get(LEASE));
-    let names: BTreeSet<&str> = labels.map(String::as_str).chain([LEASE_NAME.default]).collect();
+    let mut names: BTreeSet<&str> = labels.map(String::as_str).collect();
+    // kube-vip writes no candidate Leases, so its election is recognised by the default name.
+    names.insert(LEASE_NAME.default);
 
     let mut elections = Vec::new();
     for lease in leases {
@@ -189,11 +194,16 @@ fn elections(leases: &[Lease], now: i64) -> Vec<Election> {
             elections.push(Election {
                 name: name.clone(),
                 holder: spec.holder_identity.clone().filter(|holder| !holder.is_empty()),
-                renewed_seconds_ago: spec.renew_time.as_ref().map(|time| (now - time.0.as_second()).max(0)),
+                renewed_seconds_ago: spec.renew_time.as_ref().map(|time| seconds_since(time.0.as_second(), now)),
             });
         }
     }
     elections
+}
+
+/// The age of a timestamp in Unix seconds. It comes from another host's clock, and may therefore be in the future.
+fn seconds_since(timestamp: i64, now: i64) -> i64 {
+    (now - timestamp).max(0)
 }
 
 fn node_row(response: &NodeResponse, now: i64) -> Node {
@@ -233,7 +243,7 @@ fn unreachable_node(row: Node, instance: &Instance, error: &NodeError, now: i64)
     let last_report = instance.report.as_ref().map(|report| LastReport {
         state: report.state.clone(),
         reason: Some(report.reason.clone()).filter(|reason| !reason.is_empty()),
-        seconds_ago: (now - report.renewed_at).max(0),
+        seconds_ago: seconds_since(report.renewed_at, now),
     });
     Node { state: "unreachable".to_owned(), reason: Some(reason), last_report, ..row }
 }

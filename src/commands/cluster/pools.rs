@@ -63,11 +63,12 @@ impl Usage {
 }
 
 /// The usage of each pool in a ConfigMap's `data`.
-pub(super) fn usage(
+pub(super) fn config_map_usage(
     config_map: &str,
     data: &BTreeMap<String, String>,
     used_addresses: &BTreeSet<IpAddr>,
 ) -> Vec<Usage> {
+    // The allocator's own parser applies the ConfigMap's settings, such as `skip-end-ips-in-cidr`.
     let parser = Pool::new(data.clone());
     let mut rows = Vec::new();
     for (key, text) in data.iter().filter(|(key, _)| is_pool_key(key)) {
@@ -82,7 +83,7 @@ pub(super) fn usage(
 }
 
 /// The usage of an IPAddressPool, as the allocator has reported it.
-pub(super) fn from_status(pool: &Object) -> Vec<Usage> {
+pub(super) fn pool_object_usage(pool: &Object) -> Vec<Usage> {
     let mut rows = Vec::new();
     for Family { name: family, .. } in FAMILIES {
         let assigned = reported_count(pool, "assigned", family);
@@ -94,6 +95,7 @@ pub(super) fn from_status(pool: &Object) -> Vec<Usage> {
         }
     }
 
+    // The pool must still appear, although its families are unknown.
     if rows.is_empty() {
         let error = Some("no usage is reported; kubectl describe shows whether the pool is invalid".to_owned());
         rows.push(Usage { error, ..Usage::new(None, pool.name()) });
@@ -117,9 +119,22 @@ mod tests {
     use crate::controller::ServiceRequest;
     use crate::controller::ipam::pool::AddressUsers;
 
-    fn data(text: &str, skips_ends: bool) -> BTreeMap<String, String> {
+    /// A ConfigMap with one pool.
+    fn config_map(text: &str, skips_ends: bool) -> BTreeMap<String, String> {
         [("cidr-global".to_owned(), text.to_owned()), ("skip-end-ips-in-cidr".to_owned(), skips_ends.to_string())]
             .into()
+    }
+
+    /// Allocates addresses of both families until the pool is exhausted.
+    fn allocate_all(pool: &Pool) -> AddressUsers {
+        let mut used_addresses = AddressUsers::new();
+        for Family { is_v6, .. } in FAMILIES {
+            let request = ServiceRequest { families: vec![is_v6], ..ServiceRequest::default() };
+            while let Ok(grant) = pool.allocate("default", &request, &[], &used_addresses, |_| false) {
+                used_addresses.insert(grant.addresses[0], Vec::new());
+            }
+        }
+        used_addresses
     }
 
     #[test]
@@ -130,18 +145,12 @@ mod tests {
             "- 10.0.0.250-10.0.1.3 # spans two networks\r\n- 10.0.2.4/31\tfd00::/125",
             "fd00::fe-fd00::101 fd00::100/127 10.0.0.7/32",
         ];
-        for data in pools.into_iter().flat_map(|text| [data(text, false), data(text, true)]) {
-            let pool = Pool::new(data.clone());
-            let mut used_addresses = AddressUsers::new();
-            for wanted in
-                [false, true].map(|is_v6| ServiceRequest { families: vec![is_v6], ..ServiceRequest::default() })
-            {
-                while let Ok(grant) = pool.allocate("default", &wanted, &[], &used_addresses, |_| false) {
-                    used_addresses.insert(grant.addresses[0], Vec::new());
-                }
-            }
-            let others = ["10.0.1.0", "10.9.0.1", "fd09::1"].map(|text| text.parse().unwrap());
-            let rows = usage("a/b", &data, &used_addresses.keys().copied().chain(others).collect());
+        for data in pools.into_iter().flat_map(|text| [false, true].map(|skips_ends| config_map(text, skips_ends))) {
+            let used_addresses = allocate_all(&Pool::new(data.clone()));
+            // Addresses that a pool cannot allocate must not count as used.
+            let foreign_addresses = ["10.0.1.0", "10.9.0.1", "fd09::1"].map(|text| text.parse().unwrap());
+            let all_addresses = used_addresses.keys().copied().chain(foreign_addresses).collect();
+            let rows = config_map_usage("a/b", &data, &all_addresses);
             assert!(rows.iter().all(|row| row.size == row.used as u128), "{data:?}: {rows:?}");
             assert_eq!(rows.iter().map(|row| row.used).sum::<usize>(), used_addresses.len(), "{data:?}");
             assert!(used_addresses.len() > 4, "{data:?}");
@@ -152,14 +161,17 @@ mod tests {
     fn an_ip_address_pool_has_a_row_for_each_family_in_its_status() {
         let status = serde_json::json!({"assignedIPv4": 2, "availableIPv4": 6, "assignedIPv6": 0, "availableIPv6": 0});
         let pool = serde_json::from_value(serde_json::json!({"metadata": {"name": "lan"}, "status": status})).unwrap();
-        assert_eq!(from_status(&pool), [Usage { family: Some("IPv4"), size: 8, used: 2, ..Usage::new(None, "lan") }]);
-        assert!(from_status(&Object::default())[0].error.is_some());
+        assert_eq!(
+            pool_object_usage(&pool),
+            [Usage { family: Some("IPv4"), size: 8, used: 2, ..Usage::new(None, "lan") }]
+        );
+        assert!(pool_object_usage(&Object::default())[0].error.is_some());
     }
 
     #[test]
     fn pool_keys_are_case_insensitive() {
         let data = ["CIDR-global", "Range-Prod", "Strict"].map(|key| (key.to_owned(), "10.0.0.1/32".to_owned()));
-        let rows = usage("a/b", &data.into(), &BTreeSet::new());
+        let rows = config_map_usage("a/b", &data.into(), &BTreeSet::new());
         let keys: Vec<&str> = rows.iter().map(|row| row.key.as_str()).collect();
         assert_eq!(keys, ["CIDR-global", "Range-Prod"]);
     }
@@ -167,9 +179,10 @@ mod tests {
     #[test]
     fn huge_invalid_and_dhcp_pools() {
         let rows = |text| {
-            let rows = usage("a/b", &data(text, false), &BTreeSet::new());
+            let rows = config_map_usage("a/b", &config_map(text, false), &BTreeSet::new());
             rows.into_iter().map(|row| (row.family, row.size, row.error)).collect::<Vec<_>>()
         };
+        // Of every 256 IPv4 addresses, those that end in .0 and .255 are not allocated.
         assert_eq!(rows("::/0,0.0.0.0/0"), [(Some("IPv4"), 254 << 24, None), (Some("IPv6"), u128::MAX, None)]);
         assert_eq!(rows("0.0.0.0/32"), [(Some("DHCP"), 0, None)]);
         assert_eq!(

@@ -9,21 +9,23 @@ use crate::daemon::status::table::{Text, age};
 
 /// The number of names in a cell, and of reasons for a VIP. The JSON document has all of them.
 const MAX_SHOWN: usize = 3;
-/// Larger numbers are rounded.
+/// A larger number of free addresses, as in an IPv6 pool, is printed in scientific notation.
 const MAX_EXACT: u128 = 99_999_999;
-/// Shorter ages are printed as whole seconds, which is all the precision that is known.
-const ROUNDED_FROM_SECONDS: u32 = 10;
+/// Below this, [`age`] would print tenths of a second, but the ages here are known only in whole seconds.
+const MIN_FORMATTED_SECONDS: u32 = 10;
 
 /// The summary, followed by the tables of VIPs, nodes and pools.
 pub(crate) fn render(overview: &Overview) -> String {
     let Overview { time, leases, vips, nodes, pools, warnings, .. } = overview;
     let mut text = Text::default();
-    let up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
-    let reachable = nodes.iter().filter(|node| node.reachable).count();
-    text.line(
-        "",
-        &format!("{up} of {} VIPs up, {reachable} of {} instances reachable, {time}", vips.len(), nodes.len()),
+    let vips_up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
+    let nodes_reachable = nodes.iter().filter(|node| node.reachable).count();
+    let summary = format!(
+        "{vips_up} of {} VIPs up, {nodes_reachable} of {} instances reachable, {time}",
+        vips.len(),
+        nodes.len()
     );
+    text.line("", &summary);
     for lease in leases {
         text.field("lease", &describe_election(lease));
     }
@@ -48,9 +50,10 @@ pub(crate) fn render(overview: &Overview) -> String {
     text.0
 }
 
+/// Formats an age such as `3 s ago` or `2 min 5 s ago`.
 fn format_age(seconds: i64) -> String {
     match u32::try_from(seconds) {
-        Ok(seconds @ ROUNDED_FROM_SECONDS..) => {
+        Ok(seconds @ MIN_FORMATTED_SECONDS..) => {
             age(&Since { seconds_ago: seconds.into(), ..Since::default() }) + " ago"
         }
         Ok(_) | Err(_) => format!("{seconds} s ago"),
@@ -79,7 +82,8 @@ fn or_dash(value: Option<impl ToString>) -> String {
 }
 
 fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }: &Vip) -> Vec<String> {
-    let note = if *state == VipState::Unknown { " (unreachable)" } else { "" };
+    // For an unknown state, the owners are unreachable nodes that the others have named.
+    let owner_note = if *state == VipState::Unknown { " (unreachable)" } else { "" };
     let state = match state {
         VipState::Up => "up",
         VipState::Degraded => "DEGRADED",
@@ -95,7 +99,7 @@ fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }:
         format!("control plane, {}", format_names(services))
     };
 
-    let mut owner = if owners.is_empty() { "-".to_owned() } else { format_names(owners) + note };
+    let mut owner = if owners.is_empty() { "-".to_owned() } else { format_names(owners) + owner_note };
     if !standby.is_empty() {
         owner.push_str("; standby: ");
         owner.push_str(&format_names(standby));
@@ -103,6 +107,7 @@ fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }:
     vec![or_dash(*address), users, state.to_owned(), owner]
 }
 
+/// The lines below the table that explain why a VIP is not up.
 fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
     let name = address.map_or_else(|| format_names(services), |address| address.to_string());
     let mut remarks = Vec::new();
@@ -135,12 +140,13 @@ fn node_row(node: &Node) -> Vec<String> {
     ]
 }
 
+/// The lines below the table that explain why a node is unhealthy or unreachable, and which sessions are down.
 fn node_remarks(node: &Node) -> Vec<String> {
     let mut remarks = Vec::from_iter(node.reason.clone());
-    if let Some(last) = &node.last_report {
-        let state = state_label(&last.state);
-        let reason = detail_suffix(last.reason.as_deref());
-        remarks.push(format!("last reported {} in its Lease: {state}{reason}", format_age(last.seconds_ago)));
+    if let Some(report) = &node.last_report {
+        let state = state_label(&report.state);
+        let reason = detail_suffix(report.reason.as_deref());
+        remarks.push(format!("last reported {} in its Lease: {state}{reason}", format_age(report.seconds_ago)));
     }
     for peer in node.peers.iter().filter(|peer| !peer.is_established()) {
         let error = detail_suffix(peer.last_error.as_deref());

@@ -5,7 +5,8 @@ use serde_json::{Value, from_value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::nodes::{Attempt, NodeError, first_success};
+use super::nodes::NodeError;
+use super::nodes::fallback::{Attempt, first_success};
 use super::*;
 use crate::daemon::status::document::NodeStatus;
 

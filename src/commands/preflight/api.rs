@@ -23,7 +23,9 @@ pub(super) async fn run_checks(config: &Config) -> ApiChecks {
         LeaseStoreKind::Members(members) => checks.push(store::check_members(members).await),
     }
     let mut lease_state = LeaseState::Unknown;
-    if config.needs_kubernetes() || config.provider.is_some() || config.depends_on_labels {
+    // A provider and overrides that select by label both depend on this node's Node object.
+    let reads_node = config.provider.is_some() || config.depends_on_labels;
+    if config.needs_kubernetes() || reads_node {
         lease_state = check_kubernetes(config, &mut checks).await;
     }
     ApiChecks { checks, lease_state }
@@ -64,6 +66,7 @@ async fn check_leases(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Che
         lease_state = state;
     }
 
+    // The Services lease is checked too, unless the Services are spread across the nodes by leases of their own.
     if let Some(services) = &config.services
         && services.election != Election::Each
         && config.lease_store == LeaseStoreKind::Kubernetes
@@ -94,6 +97,7 @@ pub(super) fn vips(config: &Config) -> Vips {
     publish::constant(config.vip_addresses())
 }
 
+/// The first API server that reports itself as ready.
 async fn first_ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
     for endpoint in endpoints {
         if endpoint.is_ready(REQUEST_TIMEOUT).await {

@@ -19,9 +19,11 @@ pub(super) async fn run_check(config: &Config) -> Option<Check> {
     let result = tokio::time::timeout(health.timeout, prober.check()).await;
     let check = match result {
         Ok(Ok(())) => check_vip_port(config, &url).await,
+        // The probe itself is misconfigured, which no change in the server can fix.
         Ok(Err(ProbeError::Fault(reason))) => {
             Check::new(NAME, misconfiguration_verdict(config), format!("{url}: {reason}"))
         }
+        // A failure is only a warning, because the daemon keeps probing and the server may not have started yet.
         Ok(Err(ProbeError::Failed(reason) | ProbeError::Refused(reason))) => {
             Check::warning(NAME, format!("{url}: {reason}")).remedy(UNHEALTHY_UNTIL_OK)
         }
@@ -50,6 +52,7 @@ fn misconfiguration_verdict(config: &Config) -> Verdict {
 async fn check_vip_port(config: &Config, url: &str) -> Check {
     let reachability = match VipPort::new(config, vips(config)) {
         Some(vip_port) => vip_port.reachability().await,
+        // The configuration has no port to test.
         None => Reachability::Reachable,
     };
     match reachability {

@@ -14,6 +14,7 @@ use crate::settings::{Capability, Config};
 
 /// The first kernel version that supports address marks (IFA_PROTO).
 const ADDRESS_MARKS_SINCE: (u32, u32) = (5, 18);
+const ROOT_UID: u32 = 0;
 
 pub(super) fn run_checks(config: &Config) -> Vec<Check> {
     let status = read_proc_status();
@@ -34,6 +35,7 @@ pub(super) fn run_checks(config: &Config) -> Vec<Check> {
     checks
 }
 
+/// Warns if a daemon is running, because its addresses, ports and sessions appear in the other checks.
 fn check_control_socket(path: &Path) -> Check {
     let name = "control socket";
     if UnixStream::connect(location::find(path)).is_err() {
@@ -47,7 +49,7 @@ fn check_control_socket(path: &Path) -> Check {
 
 /// Whether the effective user is root.
 pub(super) fn is_root() -> bool {
-    effective_uid(&read_proc_status()) == Some(0)
+    effective_uid(&read_proc_status()) == Some(ROOT_UID)
 }
 
 fn read_proc_status() -> String {
@@ -67,6 +69,7 @@ fn check_capabilities(config: &Config, status: &str, is_root: bool) -> Check {
 
     let list: Vec<String> =
         missing.iter().map(|capability| format!("{} ({})", capability.name, capability.purpose)).collect();
+    // Another user's capabilities show nothing about those of the daemon, which runs as root.
     let verdict = if !is_root {
         Verdict::Unknown
     } else if missing.iter().any(|capability| capability.is_vital) {
@@ -110,6 +113,7 @@ fn check_kernel_version() -> Check {
     }
 }
 
+/// The major and minor version in a release such as `6.1.0-18-amd64`.
 fn parse_kernel_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(['.', '-']).map(str::parse);
     let major = numbers.next()?.ok()?;
@@ -118,27 +122,29 @@ fn parse_kernel_version(release: &str) -> Option<(u32, u32)> {
 }
 
 fn check_interface(name: &str) -> Check {
-    let check = format!("interface {name}");
+    let subject = format!("interface {name}");
+    // /sys does not list alternative names.
     let name = primary_name(name);
     let operstate = fs::read_to_string(format!("/sys/class/net/{name}/operstate"));
     match operstate.as_deref().map(str::trim) {
-        Ok(state @ ("up" | "unknown")) => Check::pass(check, format!("state {state}")),
-        Ok(state) => Check::warning(check, format!("state {state}"))
+        // Loopback and dummy interfaces report `unknown` while they work.
+        Ok(state @ ("up" | "unknown")) => Check::pass(subject, format!("state {state}")),
+        Ok(state) => Check::warning(subject, format!("state {state}"))
             .remedy("bring the interface up, or in BGP mode bind VIPs to lo")
             .command(format!("ip link set {name} up")),
-        Err(_) => Check::unknown(check, "failed to read the link state from /sys"),
+        Err(_) => Check::unknown(subject, "failed to read the link state from /sys"),
     }
 }
 
 /// A port in use is only a warning, because the process that this one replaces may hold it.
 fn check_balancer_port(port: u16) -> Check {
-    let check = format!("load balancer port {port}");
+    let subject = format!("load balancer port {port}");
     match listen_error(port) {
-        None => Check::pass(check, "is available"),
-        Some(error) if error.kind() == ErrorKind::AddrInUse => Check::warning(check, "is already in use").remedy(
+        None => Check::pass(subject, "is available"),
+        Some(error) if error.kind() == ErrorKind::AddrInUse => Check::warning(subject, "is already in use").remedy(
             format!("unless `ss -ltnp sport = :{port}` shows vipcast, free the port or change it in --loadBalancers"),
         ),
-        Some(error) => Check::unknown(check, format!("failed to listen: {error}")),
+        Some(error) => Check::unknown(subject, format!("failed to listen: {error}")),
     }
 }
 

@@ -90,6 +90,7 @@ fn check_sysctls(interface: &str) -> Vec<Check> {
         ));
     }
 
+    // Strict filtering drops a packet unless the route back to its sender uses the interface on which it arrived.
     if rp_filter == RP_FILTER_STRICT && !is_default_route_interface(interface) {
         let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
              interface (not with --symmetricReturnPath)";
@@ -132,6 +133,7 @@ fn sysctl_check(interface: &str, verdict: Verdict, finding: &str, values: &[(&st
 fn is_default_route_interface(interface: &str) -> bool {
     let table = fs::read_to_string("/proc/self/net/route").unwrap_or_default();
     let mut default_interfaces = Vec::new();
+    // The first line has the headings.
     for line in table.lines().skip(1) {
         let mut columns = line.split_whitespace();
         let Some(device) = columns.next() else { continue };
@@ -174,6 +176,7 @@ fn conflict_result(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState
             Check::fail(name, format!("address conflict: bound on this node, and {host} also answers for it"))
                 .remedy("remove the address from that host, unless a handover is in progress")
         }
+        // Without a leader, no node of the cluster should answer.
         [host] if lease == LeaseState::Vacant => {
             Check::warning(name, format!("{host} answers for it, and no node holds the lease"))
                 .remedy("choose another address, remove it from that host, or set --arpTakeAddress")
@@ -192,6 +195,7 @@ fn conflict_result(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState
 
 /// The hosts that answer for each address.
 async fn probe(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr, Vec<Mac>>, ProbeError> {
+    // The probes need the interface's index and MAC address.
     let (_watch, links) = LinkWatch::new().await.map_err(ProbeError::host)?;
     let links = links.get();
     let link = links.iter().find(|(_, link)| link.name == interface);

@@ -44,11 +44,30 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
         }
     };
 
-    // Translate the objects as the daemon on this node would, and report its problems.
+    let model = check_translation(config, namespace, &store, &inventory, &mut checks);
+
+    // Report what is valid, but would work differently than under MetalLB.
+    checks.extend(model_differences(&model, namespace));
+    checks.extend(object_differences(config, &store));
+    checks.extend(check_frr_extensions(namespace, endpoint).await);
+    if let Some(services) = &config.services {
+        checks.extend(check_service_addresses(services, &model, endpoint).await);
+    }
+    checks
+}
+
+/// Translates the objects as the daemon on this node would, and adds a summary and a check for each problem.
+fn check_translation(
+    config: &Config,
+    namespace: &str,
+    store: &Store,
+    inventory: &Inventory,
+    checks: &mut Vec<Check>,
+) -> Model {
     let local_labels = inventory.get(&config.node_name).map_or_else(Labels::new, |node| node.labels.clone());
-    let nodes =
-        NodeView { inventory: &inventory, local: &local_labels, honors_exclude_label: config.honors_exclude_label };
-    let translation = Translator::default().translate(&store, &nodes);
+    let nodes = NodeView { inventory, local: &local_labels, honors_exclude_label: config.honors_exclude_label };
+    let translation = Translator::default().translate(store, &nodes);
+
     let model = &translation.model;
     let summary = format!(
         "{} pools, {} L2 and {} BGP advertisements apply; {} peers select this node",
@@ -58,21 +77,19 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
         translation.peers.len()
     );
     checks.push(Check::pass(format!("objects in {namespace}"), summary));
+
     for problem in &translation.problems {
-        let verdict = if problem.effect == Effect::Partial { Verdict::Warning } else { Verdict::Wrong };
+        let verdict = match problem.effect {
+            // The object applies, apart from one field.
+            Effect::Partial => Verdict::Warning,
+            Effect::Rejected | Effect::Outdated => Verdict::Wrong,
+        };
         checks.push(Check::new(subject(problem.kind, &problem.name), verdict, problem.text.clone()));
     }
-
-    // Report what is valid, but would work differently than under MetalLB.
-    checks.extend(model_differences(model, namespace));
-    checks.extend(object_differences(config, &store));
-    checks.extend(check_frr_extensions(namespace, endpoint).await);
-    if let Some(services) = &config.services {
-        checks.extend(check_service_addresses(services, model, endpoint).await);
-    }
-    checks
+    translation.model
 }
 
+/// Node selectors need only the name and the labels of a Node.
 fn inventory_entry(object: &Object) -> (String, NodeInfo) {
     (object.name().to_lowercase(), NodeInfo { labels: object.labels().clone(), ..NodeInfo::default() })
 }
@@ -89,14 +106,15 @@ fn read_failure(resource: &str, error: &ReadError) -> Check {
 /// because the results for the others would mislead.
 async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Check>) -> Option<Store> {
     let mut store = Store::default();
-    let mut missing = Vec::new();
+    let mut missing_crds = Vec::new();
     for kind in Kind::CONFIGURATION.into_iter().chain([Kind::Secret, Kind::Namespace]) {
         let api = kind.api(endpoint.client.clone(), namespace);
         match list(endpoint, api.resource_url()).await {
             Ok(items) => {
                 let _ = store.apply(kind, WatchUpdate::All { version: String::new(), items });
             }
-            Err(ReadError::NotFound) => missing.push(kind.name()),
+            // A list is not found only if the CRD of its kind is not installed.
+            Err(ReadError::NotFound) => missing_crds.push(kind.name()),
             Err(error) => {
                 checks.push(read_failure(kind.plural(), &error));
                 if Kind::CONFIGURATION.contains(&kind) {
@@ -105,8 +123,8 @@ async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
             }
         }
     }
-    if !missing.is_empty() {
-        let check = Check::warning("CRDs", format!("the cluster lacks {}", missing.join(", ")));
+    if !missing_crds.is_empty() {
+        let check = Check::warning("CRDs", format!("the cluster lacks {}", missing_crds.join(", ")));
         checks.push(check.remedy("install the CRDs").command("vipcast manifest crds | kubectl apply -f -"));
     }
     Some(store)
@@ -133,8 +151,8 @@ fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
         checks.push(Check::warning("pools", format!("{namespace} has no valid IPAddressPool")).remedy(remedy));
     }
     for pool in &model.pools {
-        let admitted = pool.scope.as_ref().and_then(|scope| scope.namespaces.as_ref());
-        if admitted.is_some_and(|namespaces| namespaces.is_empty()) {
+        let admitted_namespaces = pool.scope.as_ref().and_then(|scope| scope.namespaces.as_ref());
+        if admitted_namespaces.is_some_and(|namespaces| namespaces.is_empty()) {
             let finding = "namespaceSelectors matches no namespace, so it admits no Service; MetalLB admits all";
             checks.push(Check::warning(subject(Kind::Pool, &pool.name), finding));
         }
@@ -194,6 +212,7 @@ async fn check_frr_extensions(namespace: &str, endpoint: &Endpoint) -> Vec<Check
             subjects.push(format!("FRRConfiguration {}", object.name()));
         }
     }
+    // MetalLB appends the content of this ConfigMap to FRR's configuration.
     let extras = get::<Value>(endpoint, &format!("/api/v1/namespaces/{namespace}/configmaps/bgpextras")).await;
     if extras.is_ok() {
         subjects.push("ConfigMap bgpextras".to_owned());
@@ -212,7 +231,9 @@ async fn check_service_addresses(config: &ServicesConfig, model: &Model, endpoin
 
     let mut checks = Vec::new();
     for service in services {
-        if !config.class.has(service.spec.get("loadBalancerClass").and_then(Value::as_str)) {
+        // A Service of another class belongs to another load balancer.
+        let class = service.spec.get("loadBalancerClass").and_then(Value::as_str);
+        if !config.class.has(class) {
             continue;
         }
         for address in ingress_addresses(&service.status) {

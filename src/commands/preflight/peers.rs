@@ -20,6 +20,7 @@ const IDLE_HOLD_TIME: Duration = Duration::from_secs(5);
 /// The pause between connection attempts during that time.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Checks the router ID, and probes all peers concurrently.
 pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
     if !config.bgp.is_on {
         return Vec::new();
@@ -54,6 +55,7 @@ impl PeerCheck {
 /// Whether this node can have a session with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reachability {
+    /// The peer answers, or already has a session that vipcast has or can take over.
     Usable,
     /// The peer does not answer or does not know this node, like the router of another rack.
     Unreachable,
@@ -76,6 +78,7 @@ fn downgrade_unreachable(peers: Vec<PeerCheck>) -> Vec<Check> {
     checks
 }
 
+/// Reports the configured router ID, or the one that the daemon would derive.
 async fn check_router_id(config: &Config) -> Check {
     let name = "router ID";
     if let Some(id) = config.bgp.router_id {
@@ -86,7 +89,8 @@ async fn check_router_id(config: &Config) -> Check {
         Ok(addresses) => addresses.all().await.unwrap_or_default(),
         Err(_) => Default::default(),
     };
-    match router_id(Identity::find(&peers, &local_addresses, &config.vip_addresses())) {
+    let identity = Identity::find(&peers, &local_addresses, &config.vip_addresses());
+    match router_id(identity) {
         Some(id) => Check::pass(name, format!("{id}, derived from the node's addresses")),
         None => Check::fail(name, "this host has neither an IPv4 nor a global IPv6 address")
             .remedy("set --bgpRouterID (bgp_routerid)"),
@@ -102,6 +106,7 @@ fn existing_session(subject: String, owner: &str) -> PeerCheck {
         owner => Check::fail(subject, format!("already has a session with {owner} on this host; not probed"))
             .remedy(format!("a router accepts one session per address, so vipcast would stay down: {CONFLICT_REMEDY}")),
     };
+    // vipcast replaces kube-vip, but cannot take over the session of any other speaker.
     let reachability = if check.verdict == Verdict::Wrong { Reachability::Other } else { Reachability::Usable };
     PeerCheck { check, reachability }
 }
@@ -117,8 +122,9 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) ->
     let outcome = loop {
         // This precedes every attempt, because a speaker may have connected during the pause.
         match connected_speaker(peer, speaker) {
-            Ok(Some(other)) => {
-                return existing_session(subject, other.process_name().as_deref().unwrap_or("another process"));
+            Ok(Some(local_speaker)) => {
+                let process = local_speaker.process_name();
+                return existing_session(subject, process.as_deref().unwrap_or("another process"));
             }
             Ok(None) => {}
             Err(error) => {
@@ -154,6 +160,7 @@ fn classify_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
     PeerCheck { check, reachability }
 }
 
+/// The finding and the remedy for each outcome of a connection attempt.
 fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, Error>) -> Check {
     match outcome {
         Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {

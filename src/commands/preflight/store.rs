@@ -34,7 +34,9 @@ pub(super) async fn check_members(config: &MembersConfig) -> Check {
         return Check::pass(name, format!("all {count} members are reachable"));
     }
 
-    let verdict = if failures.iter().all(|(_, error)| is_transient(error)) { Verdict::Warning } else { Verdict::Wrong };
+    // A member that may just not be running yet is only a warning.
+    let are_all_transient = failures.iter().all(|(_, error)| is_transient(error));
+    let verdict = if are_all_transient { Verdict::Warning } else { Verdict::Wrong };
     let messages: Vec<String> = failures.iter().map(|(member, error)| format!("{member}: {error}")).collect();
     let quorum = count / 2 + 1;
     Check::new(name, verdict, messages.join("; ")).remedy(format!(
@@ -66,7 +68,7 @@ pub(super) async fn check_etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) 
     };
 
     let results = store.probe(READ_TIMEOUT).await;
-    // An endpoint that can never work is reported even if another one does.
+    // An endpoint that serves only HTTP and no gRPC can never work, so it is reported even if another one does.
     let http_only = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only));
     if let Some((url, Err(error))) = http_only {
         let is_any_usable = results.iter().any(|(_, result)| result.is_ok());
@@ -109,20 +111,21 @@ pub(super) async fn check_lease(config: &LeaseConfig, node: &str, endpoint: &End
     let api = Api::<Lease>::namespaced(endpoint.client.clone(), &config.namespace);
     let mut state = LeaseState::Unknown;
     for _ in 0..DRY_RUN_ATTEMPTS {
-        let stored = match with_timeout(READ_TIMEOUT, api.get_opt(&config.name)).await {
-            Ok(stored) => stored,
+        let stored_lease = match with_timeout(READ_TIMEOUT, api.get_opt(&config.name)).await {
+            Ok(stored_lease) => stored_lease,
             Err(error) => {
                 let check = Check::unknown(lease_subject(config), format!("failed to read the lease: {error}"));
                 return (check, LeaseState::Unknown);
             }
         };
-        state = if holder_of(stored.as_ref()).is_empty() { LeaseState::Vacant } else { LeaseState::Held };
+        state = if holder_of(stored_lease.as_ref()).is_empty() { LeaseState::Vacant } else { LeaseState::Held };
 
-        let claim = claimed_by(node, config, stored.clone().unwrap_or_default());
+        let claim = claimed_by(node, config, stored_lease.clone().unwrap_or_default());
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         let write = kubernetes::write(endpoint.client.clone(), claim, dry_run);
         let check = match with_timeout(config.renew_deadline, write).await {
-            Ok(_) => check_holder(config, stored.as_ref()),
+            Ok(_) => check_holder(config, stored_lease.as_ref()),
+            // The leader has written the Lease since it was read.
             Err(CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists)) => continue,
             Err(error) => failed_dry_run(config, &error),
         };
@@ -141,6 +144,7 @@ fn claimed_by(node: &str, config: &LeaseConfig, mut lease: Lease) -> Lease {
 
 fn failed_dry_run(config: &LeaseConfig, error: &CallError) -> Check {
     let check = Check::fail(lease_subject(config), format!("dry-run write failed: {error}"));
+    // A missing Lease would have been created, so it is the namespace that was not found.
     if matches!(error, CallError::Answer(Rejection::NotFound(_))) {
         return check.remedy(format!("create the namespace {}", config.namespace));
     }
@@ -161,26 +165,30 @@ fn lease_subject(config: &LeaseConfig) -> String {
     format!("lease {}", config.lease())
 }
 
+/// Empty if the Lease is missing or has no holder.
 fn holder_of(lease: Option<&Lease>) -> &str {
     lease.and_then(|lease| lease.spec.as_ref()?.holder_identity.as_deref()).unwrap_or_default()
 }
 
 /// Reports the holder, and warns if its lease duration differs from this node's.
 fn check_holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
-    let stored = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
-    let configured = config.duration.as_secs();
+    let stored_seconds = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
+    let configured_seconds = config.duration.as_secs();
     let name = lease_subject(config);
 
     match holder_of(lease) {
         "" => Check::pass(name, "has no holder"),
-        holder if u64::try_from(stored) == Ok(configured) => Check::pass(name, format!("is held by {holder}")),
+        holder if u64::try_from(stored_seconds) == Ok(configured_seconds) => {
+            Check::pass(name, format!("is held by {holder}"))
+        }
         holder => {
             let finding = format!(
-                "is held by {holder} with a duration of {stored} s, but this node uses {configured} s; failover \
-                 waits for the longer one"
+                "is held by {holder} with a duration of {stored_seconds} s, but this node uses \
+                 {configured_seconds} s; failover waits for the longer one"
             );
             let remedy = format!(
-                "set --leaseDuration (vip_leaseduration) to {stored} on this node, or to {configured} on {holder}"
+                "set --leaseDuration (vip_leaseduration) to {stored_seconds} on this node, or to \
+                 {configured_seconds} on {holder}"
             );
             Check::warning(name, finding).remedy(remedy)
         }

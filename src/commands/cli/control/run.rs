@@ -21,6 +21,7 @@ use crate::settings::options::CONTROL_SOCKET;
 /// The result of a drain that leaves no process of the node serving.
 const NODE_IS_IDLE: &str = "nothing is announced or bound here";
 
+/// Why a command has no result.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::commands::cli) enum Error {
     #[error("the control socket is disabled (control_socket is off)")]
@@ -34,7 +35,7 @@ pub(in crate::commands::cli) enum Error {
         .own.display(),
         .other.display()
     )]
-    OnlyOther { own: PathBuf, other: PathBuf },
+    OnlyOtherProcess { own: PathBuf, other: PathBuf },
     #[error("failed to encode the status: {0}")]
     Encode(#[from] serde_json::Error),
 }
@@ -43,7 +44,7 @@ pub(in crate::commands::cli) enum Error {
 #[derive(Debug, Default)]
 pub(in crate::commands::cli) struct Caller {
     /// The value of `control_socket`. Like `--controlSocket`, it selects one process.
-    pub variable: Option<String>,
+    pub socket_variable: Option<String>,
     /// Whether it runs in vipcast's container rather than on the host.
     pub is_in_image: bool,
 }
@@ -73,8 +74,10 @@ impl Reply {
 
     /// A socket without a listener is worth a note, because its process has crashed and may come back.
     fn skip_note(&self) -> Option<String> {
-        let is_stale = matches!(self.result, Err(Error::Client(client::Error::Deserted(_))));
-        if is_stale { Some(format!("skipped {}: its process is not running", self.socket.display())) } else { None }
+        if !self.is_stale_socket() {
+            return None;
+        }
+        Some(format!("skipped {}: its process is not running", self.socket.display()))
     }
 
     /// A process that does not respond counts as serving, because nothing shows that it has stopped.
@@ -87,31 +90,40 @@ impl Reply {
 
     /// Whether a process listens on the socket, even if the request failed.
     const fn has_process(&self) -> bool {
-        !matches!(self.result, Err(Error::Client(client::Error::Absent(_) | client::Error::Deserted(_))))
+        let is_missing_socket = matches!(self.result, Err(Error::Client(client::Error::Absent(_))));
+        !is_missing_socket && !self.is_stale_socket()
+    }
+
+    /// Whether the socket file exists, but refuses connections.
+    const fn is_stale_socket(&self) -> bool {
+        matches!(self.result, Err(Error::Client(client::Error::Deserted(_))))
     }
 }
 
 /// Sends the request to the processes that it concerns.
 pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) -> Result<Outcome, Error> {
     // Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
-    let default = caller.variable.as_deref().unwrap_or(CONTROL_SOCKET.default);
+    let default = caller.socket_variable.as_deref().unwrap_or(CONTROL_SOCKET.default);
     let own = request.socket.clone().unwrap_or_else(|| default.into());
     if own.as_os_str() == SOCKET_OFF {
         return Err(Error::Disabled);
     }
+
+    let operation = &request.what;
     if concerns_whole_node(request, caller) {
         let others = other_sockets(&own);
-        return send_to_all(&request.what, own, others);
+        return send_to_all(operation, own, others);
     }
-    if matches!(request.what, Operation::Drain { .. }) {
-        return drain_selected_process(&request.what, &own, &other_sockets(&own));
+    // The result of a drain must state whether the node is idle, which also depends on the other processes.
+    if matches!(operation, Operation::Drain { .. }) {
+        return drain_selected_process(operation, &own, &other_sockets(&own));
     }
-    send_to_all(&request.what, own, Vec::new())
+    send_to_all(operation, own, Vec::new())
 }
 
 /// Whether the request goes to all processes of the node instead of the selected one.
 fn concerns_whole_node(request: &ControlRequest, caller: &Caller) -> bool {
-    let names_socket = request.socket.is_some() || caller.variable.is_some();
+    let names_socket = request.socket.is_some() || caller.socket_variable.is_some();
     // A pod's probes run `status`. They must neither pass nor fail because of another pod.
     let may_be_probe = caller.is_in_image && matches!(request.what, Operation::Status { .. });
     !names_socket && !may_be_probe
@@ -154,21 +166,22 @@ fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Res
         && !own.has_process()
         && let Some(other) = others.iter().find(|other| other.has_process())
     {
-        return Err(Error::OnlyOther { own: own.socket, other: other.socket.clone() });
+        return Err(Error::OnlyOtherProcess { own: own.socket, other: other.socket.clone() });
     }
 
     // With no other process, a missing one at `own` is an error instead of being skipped.
     if !others.iter().any(Reply::has_process) {
         let notes = others.iter().filter_map(Reply::skip_note).collect();
         let status = own.result?;
-        return Ok(Outcome { text: describe(operation, &status)?, notes, errors: Vec::new() });
+        return Ok(Outcome { text: format_result(operation, &status)?, notes, errors: Vec::new() });
     }
 
     let mut replies: Vec<Reply> = [own].into_iter().chain(others).collect();
     let mut outcome = Outcome { notes: replies.iter().filter_map(Reply::skip_note).collect(), ..Outcome::default() };
     replies.retain(Reply::has_process);
+    // The output of a single process is not labelled with its socket.
     match <[Reply; 1]>::try_from(replies) {
-        Ok([only]) => outcome.text = describe(operation, &only.result?)?,
+        Ok([only]) => outcome.text = format_result(operation, &only.result?)?,
         Err(several) => combine_replies(operation, several, &mut outcome)?,
     }
     Ok(outcome)
@@ -182,6 +195,7 @@ fn join(thread: JoinHandle<Reply>) -> Reply {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
+/// Runs `operation` on the process at `socket`, and returns that process's status afterwards.
 fn execute(operation: &Operation, socket: &Path) -> Result<NodeStatus, Error> {
     match operation {
         Operation::Status { ready, .. } => {
@@ -235,13 +249,14 @@ fn combine_replies(operation: &Operation, replies: Vec<Reply>, outcome: &mut Out
     }
 
     let is_table = matches!(operation, Operation::Status { .. });
+    // A process that failed to drain may still serve, so it takes success everywhere to call the node idle.
     let is_node_idle = outcome.errors.is_empty() && processes.iter().all(|process| process.status.drain.done);
     for Process { control_socket, status } in &processes {
         let socket = escape(control_socket);
         let text = if matches!(operation, Operation::Drain { .. }) && !is_node_idle {
             drain_message(status, "this process has stopped serving, but another may still serve")
         } else {
-            describe(operation, status)?
+            format_result(operation, status)?
         };
         let section = if is_table { format!("{socket}:\n{text}\n") } else { format!("{socket}: {text}") };
         outcome.text.push_str(&section);
@@ -250,7 +265,7 @@ fn combine_replies(operation: &Operation, replies: Vec<Reply>, outcome: &mut Out
 }
 
 /// The output for one process.
-fn describe(operation: &Operation, status: &NodeStatus) -> Result<String, Error> {
+fn format_result(operation: &Operation, status: &NodeStatus) -> Result<String, Error> {
     Ok(match operation {
         Operation::Status { json: true, .. } => format_json(status)?,
         Operation::Status { json: false, .. } => table::render(status),
@@ -273,6 +288,7 @@ fn drain_message(status: &NodeStatus, result: &str) -> String {
     format!("{} is draining{persistently}; see vipcast status for progress\n", status.node)
 }
 
+/// `undrain` cancels only a drain that was requested. One that a cordon causes remains.
 fn undrain_message(status: &NodeStatus) -> String {
     if status.drain.drained {
         return format!("{} stays drained, because the node is cordoned\n", status.node);

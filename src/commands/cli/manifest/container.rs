@@ -1,4 +1,7 @@
 //! The pod spec: one host-network container with only the capabilities and mounts that the configuration needs.
+//!
+//! `--image` may also name kube-vip. Resource requests, the priority class, the grace period and the hardening of the
+//! container suit vipcast, and are set only for its image.
 
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, HostAlias, NodeAffinity, NodeSelector, NodeSelectorRequirement,
@@ -7,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::options::Options;
+use super::rbac::SERVICE_ACCOUNT;
 use super::requirements::Requirements;
 use super::secrets::Secrets;
 use super::volumes::{self, ADMIN_CONF};
@@ -56,11 +60,15 @@ pub(super) fn pod(
     Ok(pod_spec(options, requirements, container, volumes))
 }
 
+/// The container's arguments. `flags` are the options that have no variable.
 fn arguments(options: &Options<'_>, flags: Vec<String>) -> Vec<String> {
     let mut arguments = vec!["manager".to_owned()];
     arguments.extend(flags);
-    if options.is_vipcast() && options.is_set_by_flag_or_variable(&KUBECONFIG) && options.raw.file_path().is_some() {
-        // The flag's file is mounted here, and must take precedence over a path in the configuration file.
+
+    // A kubeconfig that a flag names is mounted at the default path. That path must be passed explicitly if a
+    // configuration file could set another one.
+    let file_may_override = options.is_vipcast() && options.raw.file_path().is_some();
+    if file_may_override && options.is_set_by_flag_or_variable(&KUBECONFIG) {
         arguments.push(format!("--{}={ADMIN_CONF}", KUBECONFIG.flag));
     }
     arguments
@@ -75,7 +83,7 @@ fn pod_spec(options: &Options<'_>, requirements: &Requirements, container: Conta
         ..PodSpec::default()
     };
     if options.request.in_cluster {
-        spec.service_account_name = Some("kube-vip".to_owned());
+        spec.service_account_name = Some(SERVICE_ACCOUNT.to_owned());
     } else {
         spec.host_aliases = Some(vec![local_api_server()]);
     }
@@ -96,6 +104,7 @@ fn local_api_server() -> HostAlias {
     HostAlias { hostnames: Some(vec!["kubernetes".to_owned()]), ip: "127.0.0.1".to_owned() }
 }
 
+/// An empty list is omitted from the YAML.
 fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     if list.is_empty() { None } else { Some(list) }
 }
@@ -135,6 +144,7 @@ fn tolerations(options: &Options<'_>) -> Option<Vec<Toleration>> {
     None
 }
 
+/// Tolerates every taint with this effect.
 fn tolerate(effect: &str) -> Toleration {
     Toleration { effect: Some(effect.to_owned()), operator: Some("Exists".to_owned()), ..Toleration::default() }
 }

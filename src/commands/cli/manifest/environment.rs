@@ -121,7 +121,9 @@ pub(super) struct Environment {
 }
 
 impl Environment {
+    /// Adds an option as a variable if possible, and otherwise as a flag.
     fn add(&mut self, options: &Options<'_>, spec: &Spec, text: &str) {
+        // Go accepts several spellings of a boolean, such as `1` and `T`. The manifest has only `true` and `false`.
         let value = match go_bool(text) {
             Some(is_on) if spec.kind == Kind::Switch => is_on.to_string(),
             Some(_) | None => text.to_owned(),
@@ -144,6 +146,7 @@ pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
     let written_defaults = written_defaults(options);
 
     for spec in options_in_order() {
+        // One manifest serves all nodes, so the name cannot be a literal.
         if spec.is_one_of(&[&NODE_NAME]) {
             environment.variables.push(node_name());
             continue;
@@ -153,19 +156,35 @@ pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
             continue;
         }
 
-        let text = match secrets.substitution(spec) {
-            Some(Substitution::Replace(text)) => text.as_str(),
-            Some(Substitution::Omit) => continue,
-            None if options.is_set_by_flag_or_variable(spec) => options.raw.get(spec).text,
-            None if !spec.is_one_of(&written_defaults) => continue,
-            None if spec.is_one_of(&[&LB_METHOD]) => DEFAULT_LB_METHOD,
-            None => spec.default,
-        };
-        if !text.is_empty() {
+        if let Some(text) = written_value(options, secrets, spec, &written_defaults)
+            && !text.is_empty()
+        {
             environment.add(options, spec, text);
         }
     }
     environment
+}
+
+/// The value of an option in the manifest: the substitute for a secret, the explicit value, or one of the
+/// `written_defaults`. `None` if the option is omitted.
+fn written_value<'a>(
+    options: &'a Options<'_>,
+    secrets: &'a Secrets,
+    spec: &'static Spec,
+    written_defaults: &[&'static Spec],
+) -> Option<&'a str> {
+    match secrets.substitution(spec) {
+        Some(Substitution::Replace(text)) => return Some(text),
+        Some(Substitution::Omit) => return None,
+        None => {}
+    }
+    if options.is_set_by_flag_or_variable(spec) {
+        return Some(options.raw.get(spec).text);
+    }
+    if !spec.is_one_of(written_defaults) {
+        return None;
+    }
+    Some(if spec.is_one_of(&[&LB_METHOD]) { DEFAULT_LB_METHOD } else { spec.default })
 }
 
 /// All options, those of [`VARIABLE_ORDER`] first.
@@ -188,6 +207,7 @@ fn written_defaults(options: &Options<'_>) -> Vec<&'static Spec> {
     // kube-vip always writes these two.
     let mut specs = vec![&ARP, &PORT];
     for (feature, defaults) in FEATURE_DEFAULTS {
+        // A feature is enabled by a switch that is on, or by any value, such as the address of a peer.
         let is_enabled = options.first_value(feature).is_some_and(|text| go_bool(text) != Some(false));
         if is_enabled {
             specs.extend_from_slice(defaults);

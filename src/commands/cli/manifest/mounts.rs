@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     SecretVolumeSource, Volume, VolumeMount, VolumeProjection,
 };
 
-use super::secrets::NAME;
+use super::secrets::OBJECT_NAME;
 
 /// The file mode of mounted Secrets.
 const OWNER_READ_ONLY: i32 = 0o400;
@@ -91,7 +91,8 @@ impl Mounts {
     pub(super) fn add_config_map(&mut self, path: &str) {
         let mut volume = Volume { name: "configuration".to_owned(), ..Volume::default() };
         if let Some(SecretVolumeSource { secret_name, default_mode, .. }) = self.take_secret(path) {
-            let config_map = Some(ConfigMapProjection { name: NAME.to_owned(), ..ConfigMapProjection::default() });
+            let config_map =
+                Some(ConfigMapProjection { name: OBJECT_NAME.to_owned(), ..ConfigMapProjection::default() });
             // Optional, because the ConfigMap may hold these files instead.
             let secret = secret_name.map(|name| SecretProjection { name, optional: Some(true), items: None });
             let sources = vec![
@@ -101,7 +102,7 @@ impl Mounts {
             volume.projected = Some(ProjectedVolumeSource { default_mode, sources: Some(sources) });
         } else {
             volume.config_map =
-                Some(ConfigMapVolumeSource { name: NAME.to_owned(), ..ConfigMapVolumeSource::default() });
+                Some(ConfigMapVolumeSource { name: OBJECT_NAME.to_owned(), ..ConfigMapVolumeSource::default() });
         }
         self.add(volume, path);
     }

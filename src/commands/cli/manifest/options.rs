@@ -18,6 +18,8 @@ use crate::settings::{ConfigErrors, Origin, RawConfig, go_bool};
 
 /// The metrics address of a Services-only instance.
 const SERVICES_HTTP: &str = ":2113";
+/// The namespace of the generated objects, unless Services are watched in only one.
+const DEFAULT_NAMESPACE: &str = "kube-system";
 
 /// All options of one manifest.
 pub(super) struct Options<'a> {
@@ -71,6 +73,7 @@ impl<'a> Options<'a> {
         let mut options = Self::new(request, flags.clone(), variables.clone()).with_file(read);
         options.check_booleans()?;
 
+        // The implied flags depend on the given ones, so the options are collected a second time with both.
         let mut implied = options.implied_flags();
         implied.retain(|(spec, _)| !options.is_set_by_flag_or_variable(spec));
         if !implied.is_empty() {
@@ -99,6 +102,7 @@ impl<'a> Options<'a> {
 
     /// The flags that the pod needs in addition to the given ones.
     fn implied_flags(&self) -> Vec<(&'static Spec, &'static str)> {
+        // A control-plane instance runs with the defaults.
         if self.is_on(&CONTROL_PLANE) {
             return Vec::new();
         }
@@ -110,10 +114,11 @@ impl<'a> Options<'a> {
             // kube-vip 0.3 serves the control plane if no feature is enabled.
             return vec![(&CONTROL_PLANE, "true")];
         }
+
+        // A Services-only instance of vipcast must not collide with a control-plane instance on the same node.
         if !self.is_vipcast() {
             return Vec::new();
         }
-        // A Services-only instance must not collide with a control-plane instance on the same node.
         let defaults = [(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)];
         defaults.into_iter().filter(|(spec, _)| self.values(spec).is_empty()).collect()
     }
@@ -175,7 +180,9 @@ impl<'a> Options<'a> {
 
     /// The switch of an enabled kube-vip mode that vipcast does not support.
     pub fn unsupported_mode(&self) -> Option<&'static Spec> {
-        OPTIONS.iter().copied().find(|&spec| matches!(spec.class, Class::Turns(_)) && self.is_on(spec))
+        // This class marks the switches that turn on such a mode.
+        let mut unsupported_switches = OPTIONS.iter().copied().filter(|spec| matches!(spec.class, Class::Turns(_)));
+        unsupported_switches.find(|&spec| self.is_on(spec))
     }
 
     /// Whether the pods run vipcast in a mode that it supports, so that its validation and its RBAC rules apply.
@@ -205,6 +212,6 @@ impl<'a> Options<'a> {
     /// The namespace of the generated objects. As in kube-vip, it is the one that is watched for Services.
     pub fn namespace(&self) -> &str {
         // Never from the file: moving the pod would move its Lease.
-        if self.has_value(&SERVICES_NAMESPACE) { self.raw.get(&SERVICES_NAMESPACE).text } else { "kube-system" }
+        if self.has_value(&SERVICES_NAMESPACE) { self.raw.get(&SERVICES_NAMESPACE).text } else { DEFAULT_NAMESPACE }
     }
 }

@@ -7,6 +7,7 @@ use super::to_strings;
 use crate::commands::cli::processes::SOCKET_OFF;
 use crate::settings::options::CONTROL_SOCKET;
 
+/// Longer than the 5 s for which `status` waits for the daemon, so that a failed probe shows that command's error.
 const PROBE_TIMEOUT_SECONDS: i32 = 6;
 const READINESS_PERIOD_SECONDS: i32 = 5;
 const LIVENESS_PERIOD_SECONDS: i32 = 10;
@@ -46,9 +47,11 @@ pub(super) fn readiness(options: &Options<'_>) -> Option<Probe> {
 pub(super) fn status_command<'a>(options: &'a Options<'_>) -> Option<Vec<&'a str>> {
     let sockets = options.values_or_default(&CONTROL_SOCKET);
     let socket = *sockets.first()?;
+    // kube-vip has no control socket, and one probe must suit every node.
     if !options.is_vipcast() || sockets.len() > 1 || socket == SOCKET_OFF {
         return None;
     }
+
     let mut command = vec!["/vipcast", "status"];
     // `status` reads the environment but not the configuration file.
     if socket != options.raw.get(&CONTROL_SOCKET).text {

@@ -50,6 +50,7 @@ impl Requirements {
             requirements.capabilities.insert("NET_RAW");
         }
 
+        // vipcast's validation does not apply to kube-vip's image or to its other modes, which keep the values above.
         if options.has_unread_file() {
             requirements.assume_worst_case();
         } else if options.runs_supported_mode() {
@@ -58,6 +59,7 @@ impl Requirements {
         Ok(requirements)
     }
 
+    /// Provides for a configuration whose needs are unknown.
     fn assume_worst_case(&mut self) {
         self.capabilities.extend(ALL_CAPABILITIES);
         self.grace_seconds = (MAX_GRACEFUL_SHUTDOWN + SHUTDOWN_ALLOWANCE).as_secs();
@@ -71,6 +73,7 @@ impl Requirements {
             "the pod would fail to start: "
         };
 
+        // Each configuration that needs a kubeconfig sets this again.
         self.needs_kubeconfig = false;
         for raw in options.configurations() {
             match check(raw, Command::Manager, &HostFacts::elsewhere(raw)) {
@@ -79,6 +82,7 @@ impl Requirements {
                 Err(ConfigErrors(errors)) => {
                     // Only a valid configuration can show that it needs no kubeconfig.
                     self.needs_kubeconfig = true;
+                    // The file may be fixed on the node, and can then enable any feature without a new manifest.
                     if options.has_read_file() {
                         self.assume_worst_case();
                     }
@@ -115,6 +119,7 @@ impl Requirements {
     }
 }
 
+/// Whether the daemon contacts the Kubernetes API with this configuration.
 fn needs_kubeconfig(config: &Config) -> bool {
     let reads_node = config.depends_on_labels || config.provider.is_some();
     reads_node || config.lease_store == LeaseStoreKind::Kubernetes || config.needs_kubernetes()

@@ -1,7 +1,9 @@
-//! Keeps passwords and tokens out of manifests, and prints instructions for storing them in files or a Secret.
+//! Keeps passwords and tokens out of manifests: an option with a secret is replaced by one that names a file.
 //!
 //! A static pod cannot reference a Secret, so it mounts a host directory. A DaemonSet mounts a Secret at the same path.
-//! In both cases vipcast reads files and picks up changes to them.
+//! In both cases vipcast reads files and picks up changes to them. [`instructions`] explains how to create them.
+
+mod instructions;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,11 +20,9 @@ use crate::settings::options::{
 use crate::settings::{ConfigErrors, with_password_file, without_passwords};
 
 /// The directory of the secret files, on the node and in the container.
-pub(super) const DIRECTORY: &str = "/etc/kubernetes/vipcast";
-/// The temporary directory from which the operator creates the Secret.
-const STAGING_DIRECTORY: &str = "vipcast-secrets";
-/// The name of the Secret and its volume.
-pub(super) const NAME: &str = "vipcast";
+pub(super) const SECRET_DIRECTORY: &str = "/etc/kubernetes/vipcast";
+/// The name of the Secret, of its volume, and of the ConfigMap that holds the configuration file.
+pub(super) const OBJECT_NAME: &str = "vipcast";
 /// The Equinix Metal token file.
 const TOKEN_FILE: &str = "metal-token";
 /// The token file for kube-vip, in `--provider-config` format.
@@ -42,7 +42,7 @@ pub(super) enum Substitution {
 pub(super) struct Secrets {
     /// The changes to the options, by flag.
     substitutions: BTreeMap<&'static str, Substitution>,
-    /// The files that the operator must create in [`DIRECTORY`]: a description of the content, by file name.
+    /// The files that the operator must create in [`SECRET_DIRECTORY`]: a description of the content, by file name.
     pub files: BTreeMap<String, String>,
     /// The paths of the files that options already name, by file name. A DaemonSet mounts them from the same Secret.
     operator_files: BTreeMap<String, String>,
@@ -67,6 +67,7 @@ impl Secrets {
         if options.is_set_by_flag_or_variable(&BGP_PEERS) {
             secrets.extract_listed_passwords(options)?;
         }
+        // So far the only files are those of BGP passwords, which kube-vip cannot read.
         if !options.is_vipcast() && !secrets.files.is_empty() {
             let spec = if options.is_set_by_flag_or_variable(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
             let text = "kube-vip reads passwords only from its environment, which would expose them in the \
@@ -95,6 +96,7 @@ impl Secrets {
     /// # Errors
     /// If two files would have the same key.
     pub fn add_operator_files(&mut self, options: &Options<'_>) -> Result<(), ConfigErrors> {
+        // A static pod mounts them from the node.
         if options.request.what == ManifestKind::Pod {
             return Ok(());
         }
@@ -111,7 +113,7 @@ impl Secrets {
             let is_taken = previous.is_some_and(|previous| previous != file);
             if is_generated || is_taken {
                 let text = format!(
-                    "{file:?}: the Secret {NAME} stores password files by name, and two files are named {key:?}; \
+                    "{file:?}: the Secret {OBJECT_NAME} stores password files by name, and two files are named {key:?}; \
                      rename one"
                 );
                 return Err(option_error(&BGP_PEER_OPTIONS, text));
@@ -127,25 +129,29 @@ impl Secrets {
     /// Registers a password file for `peer`, and returns its path.
     fn add_password_file(&mut self, peer: &str) -> String {
         let file = format!("bgp-{}", file_name(peer));
-        let path = format!("{DIRECTORY}/{file}");
+        let path = format!("{SECRET_DIRECTORY}/{file}");
         self.files.insert(file, format!("the password of {peer}"));
         path
     }
 
+    /// Replaces `--peerPass` by a password file.
     fn extract_peer_password(&mut self, options: &Options<'_>) {
         let path = self.add_password_file(options.raw.get(&PEER_ADDRESS).text);
         self.substitutions.insert(PEER_PASS.flag, Substitution::Omit);
         self.substitutions.insert(PEER_PASS_FILE.flag, Substitution::Replace(path));
     }
 
+    /// Removes the passwords from `--bgppeers`, and gives each of those peers a password file in `--bgpPeerOptions`.
     fn extract_listed_passwords(&mut self, options: &Options<'_>) -> Result<(), ConfigErrors> {
         let text = options.raw.get(&BGP_PEERS).text;
         let redacted = without_passwords(text).map_err(|errors| option_error(&BGP_PEERS, errors.join("; ")))?;
-        if redacted.owners.is_empty() {
+        let peers_with_password = &redacted.owners;
+        if peers_with_password.is_empty() {
             return Ok(());
         }
+
         let mut peer_options = options.raw.get(&BGP_PEER_OPTIONS).text.to_owned();
-        for peer in &redacted.owners {
+        for peer in peers_with_password {
             let path = self.add_password_file(peer);
             peer_options = with_password_file(&peer_options, peer, &path);
         }
@@ -155,14 +161,9 @@ impl Secrets {
     }
 
     /// Moves the Equinix Metal token to a token file or, for kube-vip, a `--provider-config` file, unless that option
-    /// is already set. `PACKET_AUTH_TOKEN` may be meant for other programs and has the lowest precedence, so it must
-    /// not produce a file that overrides the operator's.
+    /// is already set.
     fn extract_metal_token(&mut self, options: &Options<'_>) {
-        let file_may_enable_metal = options.has_value(&METAL_KEY) && options.has_config_file();
-        let is_used = options.is_on(&METAL) || file_may_enable_metal;
-        let uses_fallback = options.has_value(&METAL_AUTH_TOKEN) && options.first_value(&PROVIDER_CONFIG).is_none();
-        let has_token = options.has_value(&METAL_KEY) || uses_fallback;
-        if !has_token || !is_used {
+        if !needs_metal_token_file(options) {
             return;
         }
         if options.is_vipcast() {
@@ -174,50 +175,26 @@ impl Secrets {
         }
     }
 
-    /// Points the option `spec` to a new file, unless the operator has set that option.
+    /// Points the option `spec` to a new file, unless the operator has set that option. `content` describes what to
+    /// write to the file.
     fn add_token_file(&mut self, options: &Options<'_>, spec: &'static Spec, file: &str, content: String) {
         if options.is_set_by_flag_or_variable(spec) {
             return;
         }
-        self.substitutions.insert(spec.flag, Substitution::Replace(format!("{DIRECTORY}/{file}")));
+        self.substitutions.insert(spec.flag, Substitution::Replace(format!("{SECRET_DIRECTORY}/{file}")));
         self.files.insert(file.to_owned(), content);
     }
+}
 
-    /// Instructions for creating the files or the Secret. They contain no secrets.
-    pub fn notes(&self, options: &Options<'_>) -> Vec<String> {
-        if self.files.is_empty() && self.operator_files.is_empty() {
-            return Vec::new();
-        }
-        // A static pod has no Secret, and so no operator files.
-        if options.request.what == ManifestKind::Pod {
-            let head =
-                "note: secrets are not in the manifest; write each to its file on every node before the pod starts:";
-            let commands = self.install_commands("sudo install", DIRECTORY);
-            return vec![format!("{head}\n{commands}")];
-        }
-
-        let create = format!("kubectl -n {} create secret generic {NAME}", options.namespace());
-        let operator_files: String = self.operator_files.values().map(|path| format!(" --from-file={path}")).collect();
-        if self.files.is_empty() {
-            let head = "note: password files are mounted from a Secret; create it before applying the manifest:";
-            return vec![format!("{head} {create}{operator_files}")];
-        }
-
-        let head = "note: secrets are not in the manifest; create a Secret before applying it:";
-        let commands = self.install_commands("install", STAGING_DIRECTORY);
-        let create = format!("{create} --from-file={STAGING_DIRECTORY}{operator_files} && rm -r {STAGING_DIRECTORY}");
-        vec![format!("{head}\n{commands}\n  {create}")]
+/// Whether a flag or a variable has an Equinix Metal token that the pod may use.
+fn needs_metal_token_file(options: &Options<'_>) -> bool {
+    if options.has_value(&METAL_KEY) {
+        // The configuration file may enable Equinix Metal too.
+        return options.is_on(&METAL) || options.has_config_file();
     }
-
-    /// The indented commands that create the files in `directory`. They read each secret from the terminal, which
-    /// keeps it out of the shell's history.
-    fn install_commands(&self, install: &str, directory: &str) -> String {
-        let mut lines = vec![format!("  {install} -d -m 0700 {directory}")];
-        for (file, content) in &self.files {
-            lines.push(format!("  {install} -m 0600 /dev/stdin {directory}/{file}    # type {content}, Enter, Ctrl-D"));
-        }
-        lines.join("\n")
-    }
+    // `PACKET_AUTH_TOKEN` may be meant for other programs and has the lowest precedence, so it must not produce a file
+    // that overrides the operator's.
+    options.is_on(&METAL) && options.has_value(&METAL_AUTH_TOKEN) && options.first_value(&PROVIDER_CONFIG).is_none()
 }
 
 /// A hook's URL is passed on as it is, so it must not contain a login.
@@ -235,6 +212,6 @@ fn reject_url_credentials(options: &Options<'_>) -> Result<(), ConfigErrors> {
 
 /// Converts a peer's name to a valid file name and Secret key.
 fn file_name(peer: &str) -> String {
-    let bare = peer.trim_start_matches("unnumbered:").replace(['[', ']'], "");
-    bare.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '-' | '_'), "-")
+    let host = peer.trim_start_matches("unnumbered:").replace(['[', ']'], "");
+    host.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '-' | '_'), "-")
 }

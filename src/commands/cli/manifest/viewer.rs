@@ -14,6 +14,8 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const CORE: &str = "";
 /// The default namespace of vipcast, and of the pool.
 const DEFAULT_NAMESPACE: &str = "kube-system";
+/// The pool ConfigMap of kube-vip-cloud-provider.
+const DEFAULT_POOL: &str = "kubevip";
 
 /// The flags.
 const USER: &str = "user";
@@ -34,7 +36,7 @@ pub(super) fn command() -> Clap {
         user.action(ArgAction::Append),
         group.action(ArgAction::Append),
         namespace.short('n').value_parser(parse_name).default_value(DEFAULT_NAMESPACE),
-        pool.value_parser(parse_name).default_value("kubevip"),
+        pool.value_parser(parse_name).default_value(DEFAULT_POOL),
         proxy.action(ArgAction::SetTrue),
     ])
 }
@@ -79,24 +81,41 @@ fn subject(kind: &str, name: &str) -> Value {
     json!({"apiGroup": RBAC, "kind": kind, "name": name})
 }
 
-/// A Role or a ClusterRole.
+/// A Role or a ClusterRole. Its binding has the same name.
 struct Role {
-    kind: &'static str,
-    metadata: Value,
+    name: String,
+    /// `None` for a ClusterRole.
+    namespace: Option<String>,
     rules: Vec<Value>,
 }
 
 impl Role {
+    const fn kind(&self) -> &'static str {
+        if self.namespace.is_some() { "Role" } else { "ClusterRole" }
+    }
+
+    fn metadata(&self) -> Value {
+        match &self.namespace {
+            Some(namespace) => json!({"name": self.name, "namespace": namespace}),
+            None => json!({"name": self.name}),
+        }
+    }
+
     fn object(&self) -> Value {
-        json!({"apiVersion": format!("{RBAC}/v1"), "kind": self.kind, "metadata": self.metadata, "rules": self.rules})
+        json!({
+            "apiVersion": format!("{RBAC}/v1"),
+            "kind": self.kind(),
+            "metadata": self.metadata(),
+            "rules": self.rules,
+        })
     }
 
     fn binding(&self, subjects: &[Value]) -> Value {
         json!({
             "apiVersion": format!("{RBAC}/v1"),
-            "kind": format!("{}Binding", self.kind),
-            "metadata": self.metadata,
-            "roleRef": {"apiGroup": RBAC, "kind": self.kind, "name": self.metadata.get("name")},
+            "kind": format!("{}Binding", self.kind()),
+            "metadata": self.metadata(),
+            "roleRef": {"apiGroup": RBAC, "kind": self.kind(), "name": self.name},
             "subjects": subjects,
         })
     }
@@ -105,17 +124,17 @@ impl Role {
 /// Services and IPAddressPools may be in any namespace.
 fn cluster_role() -> Role {
     let rules = vec![rule(CORE, "services", "list"), rule("metallb.io", "ipaddresspools", "list")];
-    Role { kind: "ClusterRole", metadata: json!({"name": OBJECT_NAME}), rules }
+    Role { name: OBJECT_NAME.to_owned(), namespace: None, rules }
 }
 
 /// The Leases and pods in vipcast's namespace reveal its processes.
 fn namespace_role(matches: &ArgMatches) -> Role {
     let mut rules = vec![rule("coordination.k8s.io", "leases", "list"), rule(CORE, "pods", "list")];
+    // This is optional, because it reaches every pod in the namespace and not only vipcast's.
     if matches.get_flag(PROXY) {
         rules.push(rule(CORE, "pods/proxy", "get"));
     }
-    let metadata = json!({"name": OBJECT_NAME, "namespace": value_of(matches, NAMESPACE)});
-    Role { kind: "Role", metadata, rules }
+    Role { name: OBJECT_NAME.to_owned(), namespace: Some(value_of(matches, NAMESPACE).to_owned()), rules }
 }
 
 /// The pool has a Role of its own, because it may be in another namespace.
@@ -123,8 +142,7 @@ fn pool_role(matches: &ArgMatches) -> Role {
     let pool = value_of(matches, POOL);
     let (namespace, name) = pool.split_once('/').unwrap_or((DEFAULT_NAMESPACE, pool));
     let rule = json!({"apiGroups": [CORE], "resourceNames": [name], "resources": ["configmaps"], "verbs": ["get"]});
-    let metadata = json!({"name": format!("{OBJECT_NAME}-pool"), "namespace": namespace});
-    Role { kind: "Role", metadata, rules: vec![rule] }
+    Role { name: format!("{OBJECT_NAME}-pool"), namespace: Some(namespace.to_owned()), rules: vec![rule] }
 }
 
 /// The value of a flag that has a default.
@@ -140,13 +158,19 @@ fn rule(group: &str, resource: &str, verb: &str) -> Value {
 mod tests {
     use super::*;
 
+    fn generate_with(flags: &[&str]) -> String {
+        generate(&command().get_matches_from([NAME].iter().chain(flags)))
+    }
+
     #[test]
     fn the_proxy_is_granted_only_on_request() {
-        let of = |args: &[&str]| generate(&command().get_matches_from([NAME].iter().chain(args)));
-        let plain = of(&[]);
-        let full = of(&["--proxy", "--user", "ann", "-n", "lb", "--servicesPool", "net/pool"]);
-        let parts = ["pods/proxy", "kind: User\n  name: ann", "namespace: lb", "namespace: net", "- pool"];
-        assert_eq!(parts.map(|part| (plain.contains(part), full.contains(part))), [(false, true); 5], "{full}");
-        assert!(plain.contains("kind: Group\n  name: vipcast-viewer") && !full.contains("kind: Group"), "{plain}");
+        let default_yaml = generate_with(&[]);
+        let custom_yaml = generate_with(&["--proxy", "--user", "ann", "-n", "lb", "--servicesPool", "net/pool"]);
+        for fragment in ["pods/proxy", "kind: User\n  name: ann", "namespace: lb", "namespace: net", "- pool"] {
+            assert!(!default_yaml.contains(fragment), "{fragment} in {default_yaml}");
+            assert!(custom_yaml.contains(fragment), "no {fragment} in {custom_yaml}");
+        }
+        assert!(default_yaml.contains("kind: Group\n  name: vipcast-viewer"), "{default_yaml}");
+        assert!(!custom_yaml.contains("kind: Group"), "{custom_yaml}");
     }
 }

@@ -11,7 +11,7 @@ use super::mounts::{HostPathType, Mounts};
 use super::options::Options;
 use super::probes::status_command;
 use super::requirements::Requirements;
-use super::secrets::{DIRECTORY, NAME, Secrets};
+use super::secrets::{OBJECT_NAME, SECRET_DIRECTORY, Secrets};
 use super::{ManifestKind, option_error};
 use crate::commands::cli::processes::SOCKET_OFF;
 use crate::settings::ConfigErrors;
@@ -38,6 +38,7 @@ pub(super) fn build(
     notes: &mut Vec<String>,
 ) -> Result<Mounts, ConfigErrors> {
     let mut mounts = Mounts::default();
+    // With `--inCluster`, the service account replaces the kubeconfig.
     if !options.request.in_cluster && requirements.needs_kubeconfig {
         mount_kubeconfig(options, &mut mounts);
     }
@@ -62,7 +63,7 @@ fn mount_kubeconfig(options: &Options<'_>, mounts: &mut Mounts) {
 /// Mounts passwords, tokens, certificates and keys.
 fn mount_credentials(options: &Options<'_>, secrets: &Secrets, mounts: &mut Mounts) {
     if !secrets.files.is_empty() {
-        mount_secret_directory(options, mounts, NAME, DIRECTORY);
+        mount_secret_directory(options, mounts, OBJECT_NAME, SECRET_DIRECTORY);
     }
     let secret_files = operator_secret_files(options);
     for (index, file) in secret_files.iter().enumerate() {
@@ -82,11 +83,16 @@ fn mount_credentials(options: &Options<'_>, secrets: &Secrets, mounts: &mut Moun
 
 /// Shares the socket's directory with the node, so that `vipcast status` and `drain` work there too.
 fn mount_control_socket(options: &Options<'_>, mounts: &mut Mounts) -> Result<(), ConfigErrors> {
+    // kube-vip has no control socket.
+    if !options.is_vipcast() {
+        return Ok(());
+    }
     for socket in options.values_or_default(&CONTROL_SOCKET) {
-        if !options.is_vipcast() || socket == SOCKET_OFF {
+        if socket == SOCKET_OFF {
             continue;
         }
         match Path::new(socket).parent().and_then(|parent| parent.to_str()) {
+            // The mount would replace the container's root directory.
             None | Some("/") => {
                 let text = "is in the root directory; expected a path in a directory of its own";
                 return Err(option_error(&CONTROL_SOCKET, text));
@@ -132,10 +138,11 @@ fn mount_secret_directory(options: &Options<'_>, mounts: &mut Mounts, volume: &s
     if options.request.what == ManifestKind::Pod {
         mounts.add_host_path(volume, directory, HostPathType::Directory, directory);
     } else {
-        mounts.add_secret(volume, NAME, directory);
+        mounts.add_secret(volume, OBJECT_NAME, directory);
     }
 }
 
+/// A DaemonSet shares this file with the cloud controller manager through its Secret. Otherwise it comes from the node.
 fn mount_provider_config(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
     let Some(path) = options.first_value(&PROVIDER_CONFIG) else { return };
     let is_static = options.request.what == ManifestKind::Pod;
@@ -152,6 +159,7 @@ fn mount_provider_config(options: &Options<'_>, mounts: &mut Mounts, notes: &mut
     }
 }
 
+/// Mounts the whole directory if possible, so that the daemon sees a replaced file and can reload it.
 fn mount_config_file(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
     let Some(path) = options.first_value(&CONFIG_FILE) else { return };
     let is_static = options.request.what == ManifestKind::Pod;
@@ -178,7 +186,7 @@ fn mount_config_file(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec
             let namespace = options.namespace();
             notes.push(format!(
                 "note: the configuration file is mounted from a ConfigMap: kubectl -n {namespace} create configmap \
-                 {NAME} --from-file={path}"
+                 {OBJECT_NAME} --from-file={path}"
             ));
         }
         // A single-file mount keeps the old content if the file is replaced.

@@ -62,15 +62,18 @@ mod tests {
             "x\ny",
             "x\ty",
             "?",
-            "10.0.0.1;med=1,10.0.0.2;med=2",
         ];
         for value in values {
             let text = document(&BTreeMap::from([("value", value)]));
-            let plain = format!("value: {value}\n");
-            let bare = ["10.0.0.1;med=1,10.0.0.2;med=2"].contains(&value);
-            assert_eq!(text == plain, bare, "{text}");
+            assert_ne!(text, format!("value: {value}\n"));
             assert_eq!(text.lines().count(), 1, "{text}");
         }
+    }
+
+    #[test]
+    fn an_option_list_is_not_quoted() {
+        let value = "10.0.0.1;med=1,10.0.0.2;med=2";
+        assert_eq!(document(&BTreeMap::from([("value", value)])), format!("value: {value}\n"));
     }
 
     #[test]

@@ -42,12 +42,18 @@ struct Reports<'a> {
     is_egress_blocked: bool,
     /// The nodes that advertise standby routes for it.
     standby: BTreeSet<String>,
-    /// The nodes, by what they report. Lower keys are more specific.
-    reasons: BTreeMap<(ReasonSource, String), BTreeSet<&'a str>>,
+    /// The nodes, by the reason that they report.
+    reasons: BTreeMap<ReportedReason, BTreeSet<&'a str>>,
 }
 
-/// The source of a reason. The variants are ordered from the most to the least specific, so that the first key of
-/// `Reports::reasons` has the most specific source.
+/// Why a VIP is not up, according to one source. Reasons sort by source, the most specific first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ReportedReason {
+    source: ReasonSource,
+    text: String,
+}
+
+/// The source of a reason. The variants are ordered from the most to the least specific.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ReasonSource {
     /// A node that is meant to announce the VIP.
@@ -65,11 +71,11 @@ enum RowKey {
     Service(String),
 }
 
-/// The rows of the VIP table, control-plane VIPs first. `unreachable` names the nodes that may serve VIPs unseen.
-pub(super) fn rows(cluster: &ClusterData, unreachable: &BTreeSet<&str>) -> Vec<Vip> {
+/// The rows of the VIP table, control-plane VIPs first. `unreachable_nodes` names the nodes that may serve VIPs unseen.
+pub(super) fn rows(cluster: &ClusterData, unreachable_nodes: &BTreeSet<&str>) -> Vec<Vip> {
     let mut rows = Vec::new();
     for (key, reports) in collect_reports(cluster) {
-        rows.push(reports.into_row(&key, unreachable));
+        rows.push(reports.into_row(&key, unreachable_nodes));
     }
     rows.sort_by_key(|vip| !vip.control_plane);
     rows
@@ -77,7 +83,7 @@ pub(super) fn rows(cluster: &ClusterData, unreachable: &BTreeSet<&str>) -> Vec<V
 
 /// The VIPs for which one process advertises only standby routes.
 pub(super) struct StandbyVips<'a> {
-    listed: BTreeSet<&'a String>,
+    addresses: BTreeSet<&'a String>,
     /// Older releases list no addresses. They report only a standby role, which applies to the control plane.
     covers_control_plane: bool,
 }
@@ -86,11 +92,11 @@ impl<'a> StandbyVips<'a> {
     pub(super) fn of(status: &'a NodeStatus) -> Self {
         let role = status.leadership.as_ref().map(|leadership| leadership.role);
         let covers_control_plane = status.standby.is_empty() && role == Some(Role::Standby);
-        Self { listed: status.standby.iter().collect(), covers_control_plane }
+        Self { addresses: status.standby.iter().collect(), covers_control_plane }
     }
 
     pub(super) fn contains(&self, vip: &document::Vip) -> bool {
-        self.listed.contains(&vip.address) || (self.covers_control_plane && is_control_plane(vip))
+        self.addresses.contains(&vip.address) || (self.covers_control_plane && is_control_plane(vip))
     }
 }
 
@@ -122,6 +128,7 @@ fn add_unreported_services(by_row: &mut BTreeMap<RowKey, Reports<'_>>, cluster: 
     }
 }
 
+/// Adds one node's view of each VIP that it knows.
 fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
     let standby_vips = StandbyVips::of(status);
     let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
@@ -162,12 +169,14 @@ fn leading_address(text: &str) -> Option<IpAddr> {
     text.split(' ').next()?.parse().ok()
 }
 
+/// Adds the reasons that one node reports for a Service as a whole to the rows of that Service.
 fn add_service_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
     for service in &status.services {
         let addresses = service.addresses.iter().filter_map(|text| text.parse().ok());
         let address_rows = row_keys(&service.name, addresses);
         let own_row = [RowKey::Service(service.name.clone())];
-        for text in service.why_not.iter().chain(&service.refused) {
+        let rejections = &service.refused;
+        for text in service.why_not.iter().chain(rejections) {
             // A sentence about a rejected address starts with that address. It goes into the Service's own row,
             // because the address may be another Service's.
             let subject = leading_address(text).map(RowKey::Address);
@@ -182,12 +191,13 @@ fn add_service_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &
     }
 }
 
+/// Marks the VIPs whose owner this node cannot reach through the egress tunnel.
 fn add_egress_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
     let egress = status.service_features.iter().flat_map(|features| &features.egress);
-    for blocked in egress.filter(|entry| entry.is_blocked()) {
-        let Some(Ok(address)) = blocked.address.as_deref().map(str::parse) else { continue };
+    for tunnel in egress.filter(|entry| entry.is_blocked()) {
+        let Some(Ok(address)) = tunnel.address.as_deref().map(str::parse) else { continue };
         let reports = by_row.entry(RowKey::Address(address)).or_default();
-        reports.services.insert(blocked.service.clone());
+        reports.services.insert(tunnel.service.clone());
         reports.is_egress_blocked = true;
         reports.add_reason(ReasonSource::Service, EGRESS_BLOCKED.to_owned(), &status.node);
     }
@@ -232,15 +242,15 @@ impl<'a> Reports<'a> {
     }
 
     fn add_reason(&mut self, source: ReasonSource, text: String, node: &'a str) {
-        self.reasons.entry((source, text)).or_default().insert(node);
+        self.reasons.entry(ReportedReason { source, text }).or_default().insert(node);
     }
 
-    fn into_row(self, key: &RowKey, unreachable: &BTreeSet<&str>) -> Vip {
+    fn into_row(self, key: &RowKey, unreachable_nodes: &BTreeSet<&str>) -> Vip {
         let address = if let RowKey::Address(address) = key { Some(*address) } else { None };
-        let state = self.state(address, unreachable);
+        let state = self.state(address, unreachable_nodes);
         let reasons = self.shown_reasons(state);
 
-        let owners = if state == VipState::Unknown { self.unreachable_owners(unreachable) } else { self.owners };
+        let owners = if state == VipState::Unknown { self.unreachable_owners(unreachable_nodes) } else { self.owners };
         Vip {
             address,
             control_plane: self.is_control_plane,
@@ -253,19 +263,20 @@ impl<'a> Reports<'a> {
     }
 
     /// The unreachable nodes that the others name as the owner.
-    fn unreachable_owners(&self, unreachable: &BTreeSet<&str>) -> BTreeSet<String> {
-        let named_owners = self.reasons.keys().filter_map(|(_, text)| named_owner(text));
-        named_owners.filter(|node| unreachable.contains(node)).map(str::to_owned).collect()
+    fn unreachable_owners(&self, unreachable_nodes: &BTreeSet<&str>) -> BTreeSet<String> {
+        let named_owners = self.reasons.keys().filter_map(|reason| named_owner(&reason.text));
+        named_owners.filter(|node| unreachable_nodes.contains(node)).map(str::to_owned).collect()
     }
 
-    fn state(&self, address: Option<IpAddr>, unreachable: &BTreeSet<&str>) -> VipState {
+    fn state(&self, address: Option<IpAddr>, unreachable_nodes: &BTreeSet<&str>) -> VipState {
+        // A node that is meant to announce the VIP has reported why it does not.
         let has_reachable_owner = self.most_specific_source() == Some(ReasonSource::Owner);
         if self.is_up && !self.is_egress_blocked {
             VipState::Up
         } else if !self.owners.is_empty() {
             // It is announced, but every owner has a problem, or egress is blocked.
             VipState::Degraded
-        } else if address.is_some() && !has_reachable_owner && !unreachable.is_empty() {
+        } else if address.is_some() && !has_reachable_owner && !unreachable_nodes.is_empty() {
             // No reachable node claims the VIP, so an unreachable one may be serving it.
             VipState::Unknown
         } else if !self.standby.is_empty() {
@@ -284,7 +295,7 @@ impl<'a> Reports<'a> {
 
         let most_specific = self.most_specific_source();
         let mut shown = Vec::new();
-        for ((source, text), nodes) in &self.reasons {
+        for (ReportedReason { source, text }, nodes) in &self.reasons {
             if state == VipState::Unknown || Some(*source) == most_specific {
                 let nodes = nodes.iter().copied().map(str::to_owned).collect();
                 shown.push(Reason { nodes, text: text.clone() });
@@ -300,7 +311,7 @@ impl<'a> Reports<'a> {
     }
 
     fn most_specific_source(&self) -> Option<ReasonSource> {
-        self.reasons.keys().next().map(|(source, _)| *source)
+        self.reasons.keys().next().map(|reason| reason.source)
     }
 }
 

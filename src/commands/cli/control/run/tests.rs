@@ -124,7 +124,7 @@ fn readiness_needs_the_own_process_and_all_others() {
     assert_eq!(send_to_all(&READY, process(&dir, "a.sock", "fit"), vec![unhealthy]).unwrap().errors, [expected]);
 
     let result = send_to_all(&READY, dir.0.join("absent.sock"), vec![process(&dir, "c.sock", "services-only")]);
-    assert!(matches!(result, Err(Error::OnlyOther { .. })), "{result:?}");
+    assert!(matches!(result, Err(Error::OnlyOtherProcess { .. })), "{result:?}");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_named_socket_and_a_probe_concern_one_process() {
     let request = |socket: Option<&str>, what| ControlRequest { socket: socket.map(Into::into), what };
     let host = Caller::default();
     let image = Caller { is_in_image: true, ..Caller::default() };
-    let variable = Caller { variable: Some("/s".to_owned()), ..Caller::default() };
+    let variable = Caller { socket_variable: Some("/s".to_owned()), ..Caller::default() };
     let scopes = |request| [&host, &image, &variable].map(|caller| concerns_whole_node(&request, caller));
 
     assert_eq!(scopes(request(None, DRAIN)), [true, true, false]);
