@@ -127,7 +127,7 @@ pub(crate) struct Translator {
 }
 
 impl Translator {
-    /// Translates all objects anew. A cluster has few, so nothing is updated incrementally.
+    /// Translates all objects on every call. A cluster has few, so nothing is updated incrementally.
     pub(crate) fn translate(&mut self, store: &Store, nodes: &NodeView<'_>) -> Translation {
         let mut pass = Pass { store, specs: std::mem::take(&mut self.specs), problems: BTreeSet::new() };
         let pools = self.translate_pools(&mut pass);

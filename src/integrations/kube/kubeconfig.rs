@@ -295,7 +295,7 @@ fn find_entry<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: 
 fn parse_documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
     let mut budget = Budget::default();
     budget.max_total_scalar_bytes = MAX_BYTES as usize;
-    // The size limit already bounds the expansion, so any number of aliases is accepted.
+    // The size limit already bounds the expansion, so the ratio of aliases to anchors needs no limit.
     budget.enforce_alias_anchor_ratio = false;
 
     let mut options = Options::default();

@@ -52,7 +52,7 @@ fn apply_lookup(name: &str, addresses: &mut NameAddresses, mode: DnsMode, record
             "VIP name {name} resolves to {record}, which cannot be a VIP; correct it in DNS or /etc/hosts"
         ));
     };
-    // A valid record is left out only if it is of the wrong family.
+    // No address remains only if all valid records are of the wrong family.
     if addresses.current.is_empty() {
         return Some(format!(
             "VIP name {name} resolves to {valid_record}, but --dnsMode (dns_mode) selects the other address family"

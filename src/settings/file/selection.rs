@@ -52,7 +52,7 @@ impl OverrideFilter<'_> {
         }
     }
 
-    /// Whether the choice of overrides depends on Node labels that are not known yet.
+    /// Whether this filter is for a node whose labels are not known yet.
     pub(super) const fn lacks_labels(self) -> bool {
         matches!(self, Self::ForNode(Selection { labels: None, .. }))
     }

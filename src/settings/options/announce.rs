@@ -1,8 +1,5 @@
 //! Options for ARP/NDP mode and routing-table mode.
 //!
-//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
-//! text. [`super::Declaration`] documents the setters that follow.
-//!
 //! Several file keys have a narrower range than their flags, which must accept the values of kube-vip manifests.
 
 use super::{Tolerated, options, reload};

@@ -1,7 +1,4 @@
 //! Load balancer options, including kube-vip's legacy ones.
-//!
-//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
-//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::{Tolerated, options, reload};
 

@@ -1,7 +1,4 @@
 //! BGP options.
-//!
-//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
-//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::Mode::Zebra;
 use super::{Tolerated, options, reload};

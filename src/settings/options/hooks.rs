@@ -1,7 +1,4 @@
 //! Options for the hooks that run when this node gains or loses a VIP.
-//!
-//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
-//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::declaration::Restart;
 use super::options;

@@ -1,7 +1,4 @@
 //! kube-vip options that have no effect, because the behaviour is either built in or unsupported.
-//!
-//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
-//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::Mode::WireGuard;
 use super::options;

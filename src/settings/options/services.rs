@@ -1,7 +1,4 @@
 //! Options for LoadBalancer Services.
-//!
-//! A row gives the flag, the environment variables, a placeholder for the value (except for a switch) and the help
-//! text. [`super::Declaration`] documents the setters that follow.
 
 use super::{options, reload};
 use crate::settings::file::ValueType;

@@ -230,8 +230,7 @@ fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Res
     let standard_name = server_name(SERVER_NAME)?;
     let accepted_names = [cluster.verified_name(), options.verified_name(), Some(standard_name.clone())];
     options.aliases = accepted_names.into_iter().flatten().collect();
-    // SNI selects the certificate. The kubeconfig's name applies only to its own server, so the others get the
-    // standard one.
+    // SNI selects the certificate. A discovered server is asked for the standard name, unless it is the kubeconfig's.
     if target.origin == Origin::Discovered && options.url.uri() != cluster.url.uri() {
         options.server_name = Some(standard_name);
     }

@@ -9,7 +9,8 @@ use crate::base::time::LogThrottle;
 use crate::ownership::paxos::message::wall_micros;
 use crate::settings::MemberConfig;
 
-/// Larger skew is logged. It affects the election only beyond a day, when the member's ballots are ignored.
+/// Larger skew is logged. It affects the election only beyond
+/// [`crate::ownership::paxos::member::MAX_CLOCK_LEAD_MICROS`], when the member's ballots are ignored.
 const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(5);
 
 /// What is known and has been logged about one member. Concurrent requests share it.
