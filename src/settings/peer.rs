@@ -15,6 +15,7 @@ use super::quoting::Quoting;
 use super::scalar::{decimal, go_bool, is_interface_name};
 use super::{Hops, PeerHost, PeerSettings, password_rules};
 pub(super) use crate::base::peer::BGP_PORT;
+use crate::wire::bgp::AS_TRANS;
 
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
 pub(super) const ANY_AS_WARNING: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
@@ -26,8 +27,6 @@ pub(super) const LEGACY_MPBGP_START: &str = "/mpbgp_";
 /// The peer AS that turns off the AS check.
 pub(super) const ANY_AS_NUMBER: &str = "0";
 
-/// The placeholder for a 4-octet AS number in a 2-octet field (RFC 6793 §9).
-const AS_TRANS: u32 = 23_456;
 const BRACKETS_HINT: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
 
 /// Why a field of a peer is invalid. Values are already quoted or hidden by [`Quoting`].
@@ -309,7 +308,9 @@ pub(super) fn is_ipv6_group(text: &str) -> bool {
 pub fn asn(text: &str) -> Result<u32, &'static str> {
     match decimal(text.trim_end()).map(u32::try_from) {
         Some(Ok(0)) => Err("is reserved (RFC 7607); expected 1 to 4294967295"),
-        Some(Ok(AS_TRANS)) => Err("is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give the real number"),
+        Some(Ok(number)) if number == u32::from(AS_TRANS) => {
+            Err("is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give the real number")
+        }
         Some(Ok(number)) => Ok(number),
         Some(Err(_)) | None => Err("is invalid; expected 1 to 4294967295, in plain decimal"),
     }

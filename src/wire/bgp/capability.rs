@@ -3,7 +3,7 @@
 use super::{Capability, Family, header};
 use crate::wire::reader::Reader;
 
-const MULTIPROTOCOL: u8 = 1;
+pub(crate) const MULTIPROTOCOL: u8 = 1;
 const ROUTE_REFRESH: u8 = 2;
 const EXTENDED_NEXT_HOP: u8 = 5;
 const FOUR_OCTET_AS: u8 = 65;

@@ -24,6 +24,7 @@ use std::net::Ipv4Addr;
 
 use ipnetwork::IpNetwork;
 
+pub(crate) use capability::MULTIPROTOCOL;
 pub use community::{Communities, Community, CommunityError};
 #[cfg(feature = "daemon")]
 pub(crate) use graceful_restart::RestartState;
@@ -31,6 +32,7 @@ pub use header::{HEADER_LEN, MAX_LEN, MessageType, frame_len, message_type};
 pub use inbox::Inbox;
 pub use next_hop::NextHop;
 pub use notification::{ErrorCode, error};
+pub(crate) use open::AS_TRANS;
 pub use pack::Packer;
 
 use crate::wire::reader::Reader;

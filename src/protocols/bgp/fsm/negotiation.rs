@@ -4,13 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Config, SEND_HOLD_WITHOUT_HOLD};
-use crate::wire::bgp::{Capability, Family, Notification, Open, Session, error};
+use crate::wire::bgp::{AS_TRANS, Capability, Family, MULTIPROTOCOL, Notification, Open, Session, error};
 
 /// KEEPALIVEs are never sent more often than this (RFC 4271 §4.4), jitter included.
 pub(super) const MIN_KEEPALIVE: Duration = Duration::from_secs(1);
-
-/// The Multiprotocol capability code, used to recognize the capability for unsupported families.
-const MULTIPROTOCOL: u8 = 1;
 
 /// The session parameters negotiated in the OPEN exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,11 +64,11 @@ impl Config {
     }
 
     fn validate_open(&self, open: &Open) -> Result<(), Notification> {
-        // RFC 4271 §6.2, RFC 6793: the AS number must be the configured one, AS 0 and a bare AS_TRANS never are.
+        // RFC 4271 §6.2: the AS number must be the configured one.
         let is_expected_as = match self.peer_as {
             Some(asn) => open.asn == asn,
-            // Without a configured AS, any external one is accepted.
-            None => open.asn != self.local_as,
+            // Without a configured AS, any external one is accepted. AS_TRANS is only a placeholder (RFC 6793 §9).
+            None => open.asn != self.local_as && open.asn != u32::from(AS_TRANS),
         };
         if !is_expected_as {
             return Err(Notification::plain(error::BAD_PEER_AS));

@@ -347,6 +347,10 @@ fn invalid_opens_are_rejected() {
     let ibgp = || Config { peer_as: Some(65001), ..config() };
     assert_eq!(refusal(config(), Open { asn: 65002, ..peer_open() }), Some((2, 2)));
     assert_eq!(refusal(config(), Open { asn: 23456, ..peer_open() }), Some((2, 2)));
+    let any_external = || Config { peer_as: None, ..config() };
+    assert_eq!(refusal(any_external(), Open { asn: 65002, ..peer_open() }), None);
+    assert_eq!(refusal(any_external(), Open { asn: 65001, ..peer_open() }), Some((2, 2)));
+    assert_eq!(refusal(any_external(), Open { asn: 23456, ..peer_open() }), Some((2, 2)));
     assert_eq!(refusal(config(), Open { id: Ipv4Addr::UNSPECIFIED, ..peer_open() }), Some((2, 3)));
     assert_eq!(refusal(ibgp(), Open { asn: 65001, id: OUR_ID, ..peer_open() }), Some((2, 3)));
     assert_eq!(refusal(ibgp(), Open { asn: 65001, ..peer_open() }), None);
