@@ -13,8 +13,6 @@ pub(crate) const NAME: &str = "go";
 pub(crate) struct GoCandidate {
     /// The last spec that it has seen, in whole seconds, and when it first saw it.
     observed: Option<(Spec, Ms)>,
-    /// When it sent its last write.
-    write_sent_at: Option<Ms>,
     /// When its leadership ends unless it is renewed. A time in the past means that it is a follower.
     pub leads_until: Ms,
 }
@@ -34,22 +32,17 @@ impl GoCandidate {
     ) -> Option<Request> {
         let Some(object) = object else {
             // client-go creates a missing Lease at once, even if it knew a holder.
-            self.write_sent_at = Some(now);
             return Some(Request::Create(Record { spec: next_spec(None, wall, duration), ..Record::default() }));
         };
         let unchanged_since = self.observe(now, &object.spec);
         let expires_at = unchanged_since + object.spec.duration().map_or(duration, millis);
 
         let holder = object.spec.holder();
-        // It steps down as soon as it reads a Lease that is not its own.
-        if holder != Some(NAME) {
-            self.leads_until = 0;
-        }
+        // Reading another holder only fails the renewal. A leader goes on until its deadline.
         let is_held_by_other = holder.is_some_and(|holder| holder != NAME);
         if is_held_by_other && now < expires_at {
             return None;
         }
-        self.write_sent_at = Some(now);
         Some(Request::Update(Record { spec: next_spec(Some(&object.spec), wall, duration), ..object.clone() }))
     }
 
@@ -66,11 +59,10 @@ impl GoCandidate {
     }
 
     /// Applies the response to a write that was stored as `record`.
-    pub(crate) fn handle_write(&mut self, now: Ms, record: &Record, renew_deadline: Ms) {
-        if let Some(sent) = self.write_sent_at {
-            self.observed = Some((truncate_to_seconds(record.spec.clone()), now));
-            self.leads_until = sent + renew_deadline;
-        }
+    pub(crate) fn handle_write(&mut self, now: Ms, record: &Record, retry_period: Ms, renew_deadline: Ms) {
+        self.observed = Some((truncate_to_seconds(record.spec.clone()), now));
+        // client-go sleeps for a retry period after the response. Only then does the deadline of the next renewal start.
+        self.leads_until = now + retry_period + renew_deadline;
     }
 }
 

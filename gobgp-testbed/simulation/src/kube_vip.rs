@@ -75,7 +75,7 @@ impl World {
                 }
             }
             Response::Written(Ok(record)) => {
-                candidate.handle_write(self.now, record, self.scenario.renew_deadline());
+                candidate.handle_write(self.now, record, self.scenario.retry_period(), self.scenario.renew_deadline());
                 // Without another renewal, it withdraws at its deadline.
                 if record.spec.holder() == Some(NAME) {
                     self.schedule_at(self.kube_vip.candidate.leads_until, Event::KubeVipDeadline);
