@@ -29,8 +29,10 @@ pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
     // Subdirectories are deleted below, so reject a mistyped path.
     ensure!(directory.join("README.md").exists(), "{} is not bgp-fixtures/", directory.display());
     let router_names = KINDS.map(|kind| kind.to_string());
-    let unknown_name = routers.iter().find(|name| !router_names.iter().any(|kind| kind == **name));
-    ensure!(unknown_name.is_none(), "unknown router {unknown_name:?}; expected one of {KINDS:?}");
+    for &name in routers {
+        let is_known = router_names.iter().any(|known_name| known_name == name);
+        ensure!(is_known, "unknown router {name:?}; expected one of {}", router_names.join(", "));
+    }
 
     let mut site = Site::build()?;
     for kind in KINDS {
@@ -47,14 +49,14 @@ fn refresh_router(site: &mut Site, kind: RouterKind, directory: &Path) -> Result
     println!("{kind} ...");
     let version = router_version(kind)?;
     let fixtures = sessions::record_all(site, kind)?;
+    let messages: Vec<&[u8]> = fixtures.iter().map(|fixture| fixture.bytes.as_slice()).collect();
+    let dissections = wireshark::read(site, &messages)?;
 
+    // The old fixtures are deleted only after all programs have succeeded.
     if directory.exists() {
         std::fs::remove_dir_all(directory)?;
     }
     std::fs::create_dir_all(directory)?;
-
-    let messages: Vec<&[u8]> = fixtures.iter().map(|fixture| fixture.bytes.as_slice()).collect();
-    let dissections = wireshark::read(site, &messages)?;
     for (fixture, dissection) in fixtures.iter().zip(&dissections) {
         std::fs::write(directory.join(format!("{}.txt", fixture.name)), fixture.render(&version, dissection))?;
     }
