@@ -51,7 +51,7 @@ pub use firewall::{Allowed, Firewall};
 pub(crate) use fwmark::MarkMask;
 pub(crate) use identity::source_towards;
 pub use identity::{Identity, router_id};
-pub(crate) use interface::{LOOPBACK_NAME, primary_name};
+pub(crate) use interface::{LOOPBACK, LOOPBACK_NAME, primary_name};
 pub(crate) use ip_version::IpVersion;
 pub use lan::Lan;
 pub use links::{Link, Links, without_carrier};

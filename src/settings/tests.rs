@@ -364,10 +364,10 @@ fn option_names_are_unique() {
 #[test]
 fn the_reference_pages_are_up_to_date() {
     let page = include_str!("../../docs/configuration.md");
-    assert_eq!(page, reference(), "write its tables anew: vipcast reference > docs/configuration.md");
+    assert_eq!(page, reference(), "regenerate its tables: vipcast reference > docs/configuration.md");
     assert!(page.contains(include_str!("../../docs/examples/config.yaml")), "the example is another one");
     let page = include_str!("../../docs/compatibility.md");
-    assert_eq!(page, compatibility(), "write its tables anew: vipcast reference compatibility > docs/compatibility.md");
+    assert_eq!(page, compatibility(), "regenerate its tables: vipcast reference compatibility > docs/compatibility.md");
 }
 
 proptest! {

@@ -12,11 +12,8 @@ use ipnetwork::IpNetwork;
 use super::vips::Vips;
 use crate::base::keyed::Set;
 use crate::host::net::return_path::{DefaultRoute, IpVersion, Network};
-use crate::host::net::{Link, Links};
+use crate::host::net::{LOOPBACK, Link, Links};
 use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
-
-/// The index of `lo` in every network namespace.
-const LOOPBACK: u32 = 1;
 
 /// A BGP peer, which is a gateway if it is directly connected.
 #[derive(Clone, Debug)]

@@ -56,7 +56,8 @@ impl Attributes {
         self.peers.as_ref().is_none_or(|peers| peers.contains(peer))
     }
 
-    /// Merges the communities. For other attributes, `self` takes precedence over `other`.
+    /// Merges the communities, and keeps the peers of `self`. For other attributes, `self` takes precedence over
+    /// `other`.
     #[must_use]
     pub fn over(&self, other: &Self) -> Self {
         Self {

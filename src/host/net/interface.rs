@@ -13,7 +13,7 @@ use super::{Error, dump, netlink};
 /// The name of the loopback interface.
 pub(crate) const LOOPBACK_NAME: &str = "lo";
 /// Its index in every network namespace.
-pub(super) const LOOPBACK: u32 = 1;
+pub(crate) const LOOPBACK: u32 = 1;
 
 /// The index and primary name of an interface.
 pub(super) struct Interface {

@@ -115,7 +115,7 @@ pub(super) fn parse_session_marker(output: &str, peer: IpAddr) -> Result<String>
 
 /// Shortens the time in a heading such as `peer0 BGP --- up 16:04:12.345 Established`.
 ///
-/// BIRD converts the time anew for each query, so its milliseconds vary even if the session is unchanged.
+/// BIRD converts the time again for each query, so its milliseconds vary even if the session is unchanged.
 fn truncate_time_to_tenths(heading: &str) -> Result<String> {
     let (up_to_seconds, rest) = heading.split_once('.').context("a heading without a time")?;
     let (fraction, state) = rest.split_once(' ').unwrap_or((rest, ""));

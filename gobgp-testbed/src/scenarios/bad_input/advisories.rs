@@ -13,7 +13,7 @@ use crate::parts::scripted::wire::{
 use crate::scenarios::conformance::codes::{
     AFI_IPV4, AFI_L2VPN, AFI_LINK_STATE, CAPABILITIES_PARAMETER, DYNAMIC_CAPABILITY, EXTENDED_FORMAT, GRACEFUL_RESTART,
     INVALID_IPV4_PREFIX, MULTIPROTOCOL, NO_HOLD_TIME, SAFI_EVPN, SAFI_FLOWSPEC, SAFI_LABELED, SAFI_LINK_STATE,
-    SOFTWARE_VERSION, VERSION,
+    SOFTWARE_VERSION, UNKNOWN_MESSAGE, VERSION,
 };
 use crate::scenarios::conformance::errors::{
     BAD_LENGTH, BAD_TYPE, ErrorCode, MALFORMED_LIST, OPTIONAL_ATTRIBUTE, UNEXPECTED_IN_OPEN_SENT, UNKNOWN_WELL_KNOWN,
@@ -32,8 +32,6 @@ use crate::site::Site;
 
 /// An attribute type that is not assigned.
 const UNASSIGNED: u8 = 99;
-/// The first message type after the known ones.
-const UNKNOWN_MESSAGE: u8 = 6;
 /// A length field that claims more octets than follow it.
 const EXCESSIVE_LENGTH: u8 = 200;
 

@@ -15,6 +15,8 @@ pub(in crate::scenarios) const MAX_LENGTH: usize = 4096;
 pub(in crate::scenarios) const VERSION: u8 = 4;
 /// The type code of a KEEPALIVE. `wire::KEEPALIVE` is the whole message.
 pub(in crate::scenarios) const KEEPALIVE_TYPE: u8 = 4;
+/// The first message type after the known ones, which are 1 to 5.
+pub(in crate::scenarios) const UNKNOWN_MESSAGE: u8 = 6;
 /// The placeholder in a two-octet field for a four-octet AS number (RFC 6793).
 pub(in crate::scenarios) const AS_TRANS: u16 = 23456;
 /// The hold time that turns KEEPALIVEs and the hold timer off (RFC 4271 §4.2).

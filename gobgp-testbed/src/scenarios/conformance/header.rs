@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::codes::{HEADER_LENGTH, KEEPALIVE_TYPE, MARKER_LENGTH, MAX_LENGTH, MIN_UPDATE_LENGTH};
+use super::codes::{HEADER_LENGTH, KEEPALIVE_TYPE, MARKER_LENGTH, MAX_LENGTH, MIN_UPDATE_LENGTH, UNKNOWN_MESSAGE};
 use super::errors::{BAD_LENGTH, BAD_TYPE, NOT_SYNCHRONIZED, SHUTDOWN};
 use super::speaker::ID;
 use super::update::{EXTENDED_LENGTH, OPTIONAL_TRANSITIVE, UNKNOWN_TYPE};
@@ -13,8 +13,6 @@ use crate::site::Site;
 /// Headers are checked in every state in which vipcast reads messages.
 const STATES: [SessionState; 3] = [SessionState::OpenSent, SessionState::OpenConfirm, SessionState::Established];
 
-/// The first message type after the known ones, which are 1 to 5.
-const UNKNOWN_MESSAGE: u8 = 6;
 /// The error code of a Cease (RFC 4271 §4.5).
 const CEASE: u8 = 6;
 

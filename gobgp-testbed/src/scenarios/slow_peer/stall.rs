@@ -14,6 +14,7 @@ use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
 use crate::parts::scripted::{Listener, Session};
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::conformance::codes::{AFI_IPV4, SAFI_UNICAST};
 use crate::scenarios::conformance::{AS, FIRST_PORT, SPEAKER_HOST, open_with, peer, read_routes};
 use crate::scenarios::expect::{LO, VIP_ADDRESS, print_timing};
 use crate::scenarios::isolation::expect_reset_by_session;
@@ -103,8 +104,6 @@ fn expect_timely_withdrawal(capture: &Capture, cut_at: Duration) -> Result<()> {
 /// Sends ROUTE-REFRESH requests without reading the responses until vipcast's send queue stalls. Returns the queue's
 /// length.
 fn fill_send_queue(node: &Host, session: &mut Session) -> Result<u64> {
-    const AFI_IPV4: u16 = 1;
-    const SAFI_UNICAST: u8 = 1;
     const REQUESTS_PER_WRITE: usize = 200;
     /// How long the queue's length must stay the same.
     const STALL_TIME: Duration = Duration::from_millis(300);

@@ -5,13 +5,13 @@ use std::ops::Range;
 use crate::parts::scripted::wire::{attribute, update};
 use crate::random::Random;
 use crate::scenarios::conformance::AS;
-use crate::scenarios::conformance::update::{AS_PATH, OPTIONAL, OPTIONAL_TRANSITIVE, WELL_KNOWN, next_hop, origin};
+use crate::scenarios::conformance::update::{
+    AS_PATH, AS_SEQUENCE, OPTIONAL, OPTIONAL_TRANSITIVE, WELL_KNOWN, next_hop, origin,
+};
 
 // Type codes of path attributes (RFC 4271 §4.3, RFC 1997).
 const MED: u8 = 4;
 const COMMUNITIES: u8 = 8;
-/// The type of an ordered segment of an AS path.
-const AS_SEQUENCE: u8 = 2;
 
 /// The ASes that paths lead through, with two and with four octets.
 const TRANSIT_ASES: [u32; 8] = [174, 1299, 2914, 3356, 6939, 131_072, 262_144, 393_216];

@@ -20,7 +20,7 @@ fn fits(text: &str) -> bool {
 #[test]
 fn the_published_schema_is_up_to_date() {
     let page = include_str!("../../../../docs/config.schema.json");
-    assert_eq!(page, schema(), "write it anew: vipcast schema > docs/config.schema.json");
+    assert_eq!(page, schema(), "regenerate it: vipcast schema > docs/config.schema.json");
 }
 
 #[test]
