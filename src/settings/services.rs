@@ -84,6 +84,16 @@ pub struct PoolName {
     pub name: String,
 }
 
+impl PoolName {
+    /// The default namespace, as in kube-vip-cloud-provider.
+    const DEFAULT_NAMESPACE: &str = "kube-system";
+
+    /// Splits `[NAMESPACE/]NAME` into the namespace and the name, without validating them.
+    pub(crate) fn split(text: &str) -> (&str, &str) {
+        text.split_once('/').unwrap_or((Self::DEFAULT_NAMESPACE, text))
+    }
+}
+
 /// Parses a Service's route attributes from an annotation in `--vipOptions` syntax.
 ///
 /// # Errors

@@ -15,8 +15,6 @@ use crate::settings::scalar::{OFF, is_dns_label, is_dns_subdomain};
 use crate::settings::services::{Class, Election, PoolName, ServicesConfig};
 use crate::settings::{HostFacts, LeaseConfig};
 
-/// The default namespace of the pool ConfigMap, as in kube-vip-cloud-provider.
-const DEFAULT_POOL_NAMESPACE: &str = "kube-system";
 /// The value of `--serviceInterface` that chooses the interface of each address by its subnet.
 const AUTO_INTERFACE: &str = "auto";
 
@@ -180,7 +178,7 @@ fn parse_pool_config_map(reader: &mut Reader<'_>) -> Validated<Option<PoolName>>
         return reader.reject(&SERVICES_POOL, message);
     }
 
-    let (namespace, name) = text.split_once('/').unwrap_or((DEFAULT_POOL_NAMESPACE, text));
+    let (namespace, name) = PoolName::split(text);
     if !is_dns_label(namespace) || !is_dns_subdomain(name) {
         let message = format!("{text:?} is not a valid ConfigMap name; expected a value such as kubevip");
         return reader.reject(&SERVICES_POOL, message);

@@ -4,7 +4,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use serde_json::{Value, json};
 
 use super::yaml;
-use crate::settings::is_dns_subdomain;
+use crate::settings::{PoolName, is_dns_subdomain};
 
 pub(in crate::commands::cli) const NAME: &str = "viewer";
 /// The name of every generated object, and of the default group.
@@ -12,7 +12,7 @@ const OBJECT_NAME: &str = "vipcast-viewer";
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// The API group of pods, Services and ConfigMaps.
 const CORE: &str = "";
-/// The default namespace of vipcast, and of the pool.
+/// The default namespace of vipcast.
 const DEFAULT_NAMESPACE: &str = "kube-system";
 /// The pool ConfigMap of kube-vip-cloud-provider.
 const DEFAULT_POOL: &str = "kubevip";
@@ -140,7 +140,7 @@ fn namespace_role(matches: &ArgMatches) -> Role {
 /// The pool has a Role of its own, because it may be in another namespace.
 fn pool_role(matches: &ArgMatches) -> Role {
     let pool = value_of(matches, POOL);
-    let (namespace, name) = pool.split_once('/').unwrap_or((DEFAULT_NAMESPACE, pool));
+    let (namespace, name) = PoolName::split(pool);
     let rule = json!({"apiGroups": [CORE], "resourceNames": [name], "resources": ["configmaps"], "verbs": ["get"]});
     Role { name: format!("{OBJECT_NAME}-pool"), namespace: Some(namespace.to_owned()), rules: vec![rule] }
 }

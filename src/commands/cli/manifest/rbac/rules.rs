@@ -4,14 +4,13 @@
 
 use crate::commands::cli::manifest::options::Options;
 use crate::controller::metallb::access::{self, Access};
+use crate::settings::PoolName;
 use crate::settings::options::{
     ENDPOINTS as ENABLE_ENDPOINTS, LEASE_NAME, NODE_LABELING as ENABLE_NODE_LABELING, SERVICES_NAMESPACE, SERVICES_POOL,
 };
 
 /// The namespace of the `kubernetes` Service.
 const DEFAULT_NAMESPACE: &str = "default";
-/// The namespace of a pool ConfigMap whose name has none, as in kube-vip-cloud-provider.
-const DEFAULT_POOL_NAMESPACE: &str = "kube-system";
 
 // The API groups.
 const CORE: &str = "";
@@ -134,14 +133,10 @@ fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
         }
     }
     for pool in options.values(&SERVICES_POOL) {
-        rules.push((pool_namespace(pool), POOL));
+        let (namespace, _name) = PoolName::split(pool);
+        rules.push((namespace, POOL));
     }
     rules
-}
-
-/// The namespace in `[NAMESPACE/]NAME`.
-fn pool_namespace(pool: &str) -> &str {
-    pool.split_once('/').map_or(DEFAULT_POOL_NAMESPACE, |(namespace, _)| namespace)
 }
 
 /// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pools.
