@@ -22,10 +22,8 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::daemon::app::WORKER_THREADS;
 use crate::settings::{Config, ConfigErrors, Finding};
-
-/// As many as the daemon has.
-const WORKER_THREADS: usize = 2;
 
 /// The outcome of a check. The variants have released names, and are ordered by severity, so that the maximum of
 /// several verdicts is the worst.

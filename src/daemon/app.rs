@@ -35,7 +35,7 @@ use crate::settings::Config;
 use wiring::start_components;
 
 /// With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the sessions.
-const WORKER_THREADS: usize = 2;
+pub(crate) const WORKER_THREADS: usize = 2;
 /// The time from readiness until the memory that startup needed is released.
 const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(3);
 

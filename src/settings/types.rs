@@ -143,10 +143,15 @@ impl Config {
         self.lease_in_kubernetes().is_some() || self.services.is_some() || discovers_api_servers || uses_node
     }
 
+    /// Whether this node's Node object is an input: for a provider, or for overrides that select by label.
+    pub(crate) const fn reads_node(&self) -> bool {
+        self.provider.is_some() || self.depends_on_labels
+    }
+
     /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
     #[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon starts providers"))]
     pub(crate) const fn is_learned(&self) -> bool {
-        self.provider.is_some() || self.depends_on_labels || self.names.is_some()
+        self.reads_node() || self.names.is_some()
     }
 
     /// Whether `other` depends on the same run-time data.

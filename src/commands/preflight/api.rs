@@ -23,9 +23,7 @@ pub(super) async fn run_checks(config: &Config) -> ApiChecks {
         LeaseStoreKind::Members(members) => checks.push(store::check_members(members).await),
     }
     let mut lease_state = LeaseState::Unknown;
-    // A provider and overrides that select by label both depend on this node's Node object.
-    let reads_node = config.provider.is_some() || config.depends_on_labels;
-    if config.needs_kubernetes() || reads_node {
+    if config.needs_kubernetes() || config.reads_node() {
         lease_state = check_kubernetes(config, &mut checks).await;
     }
     ApiChecks { checks, lease_state }

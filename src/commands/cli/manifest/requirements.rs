@@ -121,8 +121,7 @@ impl Requirements {
 
 /// Whether the daemon contacts the Kubernetes API with this configuration.
 fn needs_kubeconfig(config: &Config) -> bool {
-    let reads_node = config.depends_on_labels || config.provider.is_some();
-    reads_node || config.lease_store == LeaseStoreKind::Kubernetes || config.needs_kubernetes()
+    config.reads_node() || config.lease_store == LeaseStoreKind::Kubernetes || config.needs_kubernetes()
 }
 
 /// Whether an error prevents the manifest: the options select a mode, and no file on the node can change the result.
