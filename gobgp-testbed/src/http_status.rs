@@ -8,4 +8,6 @@ pub(crate) const UNAUTHORIZED: u16 = 401;
 pub(crate) const NOT_FOUND: u16 = 404;
 pub(crate) const CONFLICT: u16 = 409;
 pub(crate) const UNPROCESSABLE_CONTENT: u16 = 422;
+pub(crate) const TOO_MANY_REQUESTS: u16 = 429;
 pub(crate) const INTERNAL_SERVER_ERROR: u16 = 500;
+pub(crate) const SERVICE_UNAVAILABLE: u16 = 503;

@@ -17,6 +17,7 @@ use self::contest::{Contest, IDENTITY, STARTED_LEADING, wait_takeovers};
 use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::http_status::{CREATED, OK};
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::api::{LEASE, LEASES};
@@ -272,6 +273,6 @@ fn put_lease(cluster: &Cluster, spec: Value) -> Result<()> {
             api.request("PUT", LEASE, Some(&lease))?
         }
     };
-    ensure!(matches!(code, 200 | 201), "failed to write the Lease: {code} {body}");
+    ensure!(matches!(code, OK | CREATED), "failed to write the Lease: {code} {body}");
     Ok(())
 }

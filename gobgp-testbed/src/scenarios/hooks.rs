@@ -12,6 +12,7 @@ use super::expect::{DEBUG_LEVEL, STATUS_PORT, neighbor_host, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
+use crate::http_status::SERVICE_UNAVAILABLE;
 use crate::lab::Net;
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
@@ -39,8 +40,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(10);
 const HOOK_TIMEOUT: u8 = 3;
 /// The floating IP is a reservation of a single address.
 const RESERVATION_LENGTH: u8 = 32;
-/// The status with which the provider fails.
-const SERVICE_UNAVAILABLE: u16 = 503;
 /// The provider's project has no devices besides the nodes.
 const OTHER_DEVICES: usize = 0;
 /// The status field with the other healthy candidates, in the order of preference.

@@ -6,9 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
+use crate::http_status::TOO_MANY_REQUESTS;
 use crate::json::Lookup as _;
-
-const TOO_MANY_REQUESTS: u16 = 429;
 
 /// A fault to inject into matching requests.
 #[derive(Debug, Clone)]

@@ -86,8 +86,7 @@ pub(super) fn responding_server(client: &Host, vip: IpAddr) -> Result<String> {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::new(vip, tcp_traffic::PORT), CONNECT_TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
 
-        // This byte tells the server to send its name and close.
-        stream.write_all(b"o")?;
+        stream.write_all(&[tcp_traffic::CLOSE])?;
         let mut name = String::new();
         stream.read_to_string(&mut name)?;
         Ok(name.trim().to_owned())

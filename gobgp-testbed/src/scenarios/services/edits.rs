@@ -10,6 +10,7 @@ use super::pool::{POOL, POOL_NAME};
 use super::{KUBE_SYSTEM_SERVICES, SERVICES_LEASE, lan_address, lan_spec, write_foreign_status};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::http_status::OK;
 use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::api::Api;
@@ -35,7 +36,6 @@ const WEB_PORT: u16 = 80;
 /// Services may share an address only on different ports.
 const OTHER_PORT: u16 = 81;
 const HTTPS_PORT: u16 = 443;
-const HTTP_OK: u16 = 200;
 
 /// An address in the nodes' LAN, as it appears in a Service.
 fn lan_ip(host: u8) -> String {
@@ -111,7 +111,7 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     // Replacing the Service drops its annotation, but it keeps the address.
     let original_manifest = manifest(&json!({"name": "web"}), WEB_PORT);
     let (code, response) = api.request("PUT", &format!("{SERVICES}/web"), Some(&original_manifest))?;
-    ensure!(code == HTTP_OK, "PUT web: {code} {response}");
+    ensure!(code == OK, "PUT web: {code} {response}");
     wait_allocated(&web, &[&address])?;
 
     // The Service whose edit causes a port conflict is refused, although it is the older one.
