@@ -78,6 +78,11 @@ fn bind_failure<B: Binder>(error: B::Error) -> BindFailure {
     BindFailure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) }
 }
 
+/// Whether a job has failed only because the kernel, or this process, was too slow.
+pub(crate) fn is_kernel_timeout(failure: &BindFailure) -> bool {
+    failure.text == KernelTimeout(KERNEL_TIMEOUT).to_string()
+}
+
 /// The kernel did not answer in time. The text follows "failed to ".
 #[derive(Debug, thiserror::Error)]
 #[error("complete a netlink request: timed out after {} s", .0.as_secs())]

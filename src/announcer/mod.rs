@@ -32,6 +32,7 @@ pub(crate) use bgp::BgpBackend;
 pub use binder::Binder;
 pub(crate) use elastic_ip::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpSync};
 pub use elastic_ip::{ElasticIpStatus, ElasticIpStatuses};
+pub(crate) use job::is_kernel_timeout;
 pub use schedule::Steps;
 pub(crate) use schedule::{BoundAddresses, plan_directives, steps};
 pub(crate) use table::{RouteInstaller, TableBackend};

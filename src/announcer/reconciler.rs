@@ -90,6 +90,9 @@ pub(crate) struct Reconciler {
     added_in_term: BTreeMap<Vip, u64>,
     /// VIPs that a previous run left, or whose state is unknown. They are bound again before they are advertised.
     leftover: BTreeSet<Vip>,
+    /// VIPs that the kernel may have although they do not count as bound: their bind is running, or its result is
+    /// unknown.
+    unconfirmed: BTreeSet<Vip>,
     /// VIPs already checked for a binding from a previous run.
     checked: BTreeSet<Vip>,
     /// Service addresses whose claim ended before they were checked. They still get that check, because nothing else
@@ -135,6 +138,7 @@ impl Reconciler {
             added_in_term: BTreeMap::new(),
             checked: leftover.clone(),
             leftover,
+            unconfirmed: BTreeSet::new(),
             unclaimed_unchecked: BTreeSet::new(),
             missing: BTreeSet::new(),
             ever_bound: BTreeSet::new(),
@@ -170,6 +174,7 @@ impl Reconciler {
             let mut affected = std::mem::take(&mut self.dirty);
             self.update_desired(now, &mut affected);
             for &vip in &affected {
+                self.presume_bound(vip);
                 self.update_directives(vip);
             }
 
@@ -187,6 +192,14 @@ impl Reconciler {
             if self.dirty.is_empty() {
                 return evaluated;
             }
+        }
+    }
+
+    /// Treats an unconfirmed VIP as a leftover once it is no longer wanted, so that it is unbound.
+    fn presume_bound(&mut self, vip: Vip) {
+        if self.to_be_bound(&vip).is_none() && self.unconfirmed.remove(&vip) {
+            self.state.bound.insert(vip);
+            self.leftover.insert(vip);
         }
     }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 
@@ -16,10 +17,15 @@ use super::job::Job;
 use super::operation::FinishedJob;
 use super::reconciler::{BindPolicy, Reconciler};
 use crate::base::clock::{Timer, now};
-use crate::base::observed::AnnouncerState;
+use crate::base::keyed::Set;
+use crate::base::observed::{AnnouncerState, BackendStatus};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Vip};
+
+/// How long a shutdown waits for withdrawals before it unbinds the VIPs regardless. The process then exits, which
+/// closes its sessions.
+const FINAL_WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that reconciles VIPs with [`Facts`] and publishes their [`AnnouncerState`].
 #[derive(Debug)]
@@ -37,6 +43,8 @@ pub(crate) struct Announcer<B, M, R> {
     job: Option<Job>,
     /// A renewal of the shared lifetime that runs beside `job`, so that one slow job does not cost all addresses.
     anchor_job: Option<Job>,
+    /// When the shutdown stops waiting for withdrawals. `None` until the announcer has seen it begin.
+    withdraw_by: Option<Instant>,
 }
 
 impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
@@ -67,7 +75,17 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         let (state, state_rx) = publish::channel(reconciler.state().clone());
 
         let binder = Arc::new(binder);
-        let announcer = Self { reconciler, binder, facts, backend, removals, state, job: None, anchor_job: None };
+        let announcer = Self {
+            reconciler,
+            binder,
+            facts,
+            backend,
+            removals,
+            state,
+            job: None,
+            anchor_job: None,
+            withdraw_by: None,
+        };
         (announcer, state_rx)
     }
 
@@ -101,15 +119,29 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
 
     /// Updates the backends, and starts the next kernel job unless one is running. Returns the next deadline.
     fn advance(&mut self) -> Option<Instant> {
-        self.reconciler.set_facts(&self.facts.get_and_update());
+        let facts = self.facts.get_and_update();
+        self.reconciler.set_facts(&facts);
         let reconciled_at = now();
+        let begins_shutdown = facts.is_leaving && self.withdraw_by.is_none();
+        if begins_shutdown {
+            self.withdraw_by = Some(reconciled_at + FINAL_WITHDRAWAL_TIMEOUT);
+        }
+
+        let is_withdrawal_overdue = self.withdraw_by.is_some_and(|deadline| reconciled_at >= deadline);
         self.reconciler.reconcile(reconciled_at, |directives| {
             if let Some(directives) = directives {
                 self.backend.apply(directives);
             }
-            self.backend.status().unwrap_or_default()
+            let status = self.backend.status().unwrap_or_default();
+            if is_withdrawal_overdue { BackendStatus { outstanding: Set::new(), ..status } } else { status }
         });
-        self.state.set(self.reconciler.state().clone());
+        let state = self.reconciler.state().clone();
+        if begins_shutdown {
+            // The shutdown waits for this state, even if it equals the last one.
+            self.state.send(state);
+        } else {
+            self.state.set(state);
+        }
 
         // The backends may have taken a while, and lifetimes are counted from here.
         let at = now();
@@ -119,7 +151,8 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         if let Some(request) = self.reconciler.next_job(at, self.binder.max_probes()) {
             self.job = Some(Job::start(&self.binder, request));
         }
-        self.reconciler.deadline(reconciled_at)
+        let withdraw_by = if is_withdrawal_overdue { None } else { self.withdraw_by };
+        [self.reconciler.deadline(reconciled_at), withdraw_by].into_iter().flatten().min()
     }
 
     fn finish(&mut self, job: FinishedJob) {

@@ -283,6 +283,32 @@ async fn a_blocked_kernel_delays_neither_renewal_nor_withdrawal() {
 }
 
 #[tokio::test]
+async fn a_shutdown_unbinds_an_address_whose_bind_is_still_running() {
+    let mut harness = start(withdraw(Leftovers::Keep), BTreeSet::new(), false);
+    harness.kernel.answers.send(false);
+    harness.facts.send(holder(Duration::from_secs(60)));
+    harness.called("bind 192.0.2.1").await;
+
+    harness.facts.update(|facts| facts.is_leaving = true);
+    harness.bound(true).await;
+    harness.kernel.answers.send(true);
+    harness.bound(false).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1"]);
+}
+
+#[tokio::test]
+async fn a_shutdown_unbinds_an_address_whose_withdrawal_is_never_confirmed() {
+    let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), false);
+    harness.announced(true).await;
+    harness.status.send(BackendStatus { outstanding: [vip()].into(), ..BackendStatus::default() });
+
+    let began_at = now();
+    harness.facts.update(|facts| facts.is_leaving = true);
+    harness.bound(false).await;
+    assert!(now() >= began_at + Duration::from_secs(5));
+}
+
+#[tokio::test]
 async fn only_the_first_bind_in_a_new_cluster_is_probed() {
     let until = Until::At(now() + Duration::from_secs(60));
     let preference = Preference::default();

@@ -25,6 +25,11 @@ impl Reconciler {
         if facts.is_incomplete != self.facts.is_incomplete {
             self.dirty.extend(&self.leftover);
         }
+        // A shutdown gives up on a VIP that has a failure, so that must be the result of a new attempt.
+        if facts.is_leaving && !self.facts.is_leaving {
+            let failures = std::mem::take(&mut self.state.failures);
+            self.dirty.extend(failures.keys());
+        }
         self.facts = facts.clone();
     }
 

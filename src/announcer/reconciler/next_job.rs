@@ -295,11 +295,14 @@ impl Reconciler {
         }
     }
 
-    /// Builds the bind request and records its lifetime.
+    /// Builds the bind request, and records its lifetime and that the kernel may have the address.
     fn start_binding(&mut self, now: Instant, vip: Vip) -> Option<Binding> {
         let until = if self.is_permanent(&vip) { Until::Forever } else { self.bound_until(&vip)? };
         if self.expires(&vip) {
             self.lifetimes.record(vip, until, now);
+        }
+        if vip != ANCHOR && !self.state.bound.contains(&vip) {
+            self.unconfirmed.insert(vip);
         }
         let interface = match self.to_be_bound(&vip).map(DesiredVip::interface) {
             Some(Interface::Named(name)) => Some(name.clone()),

@@ -91,6 +91,7 @@ impl Reconciler {
     }
 
     fn record_success(&mut self, operation: Operation, vip: Vip, is_changed: bool) {
+        self.unconfirmed.remove(&vip);
         match operation {
             Operation::Bind | Operation::Share(_) | Operation::Renew => {
                 self.leftover.remove(&vip);
@@ -119,6 +120,7 @@ impl Reconciler {
         match error {
             JobError::Refused(failure) => {
                 self.lifetimes.forget(&vip);
+                self.unconfirmed.remove(&vip);
                 // An address that could not be removed is still bound.
                 if operation != Operation::Unbind {
                     self.state.bound.remove(&vip);
@@ -129,6 +131,10 @@ impl Reconciler {
             JobError::Unknown(failure) => {
                 if operation == Operation::Unbind {
                     self.leftover.insert(vip);
+                } else if !self.address_state(&vip).is_ours() {
+                    // The failure counts against this node only while the VIP is not bound.
+                    self.state.bound.remove(&vip);
+                    self.unconfirmed.insert(vip);
                 }
                 self.verification.request_all_by(now + RETRY_INTERVAL);
                 failure

@@ -408,3 +408,22 @@ fn a_failed_check_is_repeated_for_an_address_whose_service_is_gone() {
     let job = node.job.as_ref().unwrap();
     assert_eq!((job.operation, &job.vips), (Operation::Check, &vec![vip(1)]));
 }
+
+#[test]
+fn an_address_whose_bind_has_timed_out_is_unbound_with_its_claim() {
+    let mut node = Node::new(false, BTreeSet::new());
+    node.facts.services.insert(vip(1), [service(1, placed())].into());
+    node.renew_role();
+    node.reconcile();
+    node.start_job();
+    node.finish_job(|_| Err(JobError::Unknown(BindFailure::local("no answer"))));
+    node.reconcile();
+    assert_eq!(node.reconciler.state.bound, [].into());
+
+    node.facts.services.remove(&vip(1));
+    node.now = node.now + RETRY_INTERVAL;
+    node.reconcile();
+    node.start_job();
+    let job = node.job.as_ref().unwrap();
+    assert_eq!((job.operation, &job.vips), (Operation::Unbind, &vec![vip(1)]));
+}

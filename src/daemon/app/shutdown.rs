@@ -6,17 +6,17 @@
 //! 4. Release the remaining leases, so that the next owner need not wait for them to expire.
 //! 5. Wait for the [`Cleanup`] that no other node depends on.
 //!
-//! Every step has a timeout, so that one that hangs does not prevent the others. With BGP Graceful Restart the routes
+//! Every step but the third has a timeout, so that one that hangs does not prevent the others. Unbinding takes as long
+//! as the kernel needs, because an address without a lifetime would stay forever. With BGP Graceful Restart the routes
 //! and VIPs stay for the next process, and steps 3 and 5 are skipped.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
 use tokio::task::AbortHandle;
 
 use super::cleanup::Cleanup;
-use crate::announcer::{restart, return_path};
+use crate::announcer::{is_kernel_timeout, restart, return_path};
 use crate::base::clock::{now, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
@@ -37,10 +37,6 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long the speaker task may take to exit after its own deadline.
 const SPEAKER_EXIT_MARGIN: Duration = Duration::from_millis(500);
-/// The base timeout for unbinding the VIPs.
-const UNBIND_TIMEOUT: Duration = Duration::from_millis(500);
-/// The additional time per VIP, because the kernel scans all addresses on each removal.
-const UNBIND_TIMEOUT_PER_VIP: Duration = Duration::from_millis(2);
 /// The timeout for releasing the leases. An unreleased lease expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a leader to stop naming this node as its only successor, that is, as the only node that answers
@@ -116,8 +112,7 @@ impl Daemon {
         self.stop_placement().await;
 
         // Unbind before releasing, so that the next owner never shares an address with this node.
-        self.facts.update(|facts| facts.is_leaving = true);
-        self.wait_unbound().await;
+        unbind(&self.facts, &mut self.announcer).await;
 
         let release_placement = self.placement.as_mut().map(placement::ShutdownHandle::release);
         let release_leases = self.elections.release(now() + RELEASE_TIMEOUT);
@@ -168,29 +163,87 @@ impl Daemon {
             self.placement = None;
         }
     }
+}
 
-    /// Waits until this process's VIPs are unbound.
-    async fn wait_unbound(&mut self) {
-        // Addresses of another process on this node stay bound.
-        let facts = self.facts.get();
-        let foreign_claims = facts.claims().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
-        let foreign_vips: BTreeSet<Vip> = foreign_claims.map(|claim| claim.vip).collect();
+/// Makes the announcer unbind this process's VIPs, and waits until only those are left that it cannot remove.
+async fn unbind(facts: &publish::Sender<Facts>, announcer: &mut publish::Receiver<AnnouncerState>) {
+    // The state that the announcer publishes in response also lists the VIPs that it is still binding.
+    announcer.get_and_update();
+    facts.update(|facts| facts.is_leaving = true);
+    let mut is_running = announcer.changed().await.is_ok();
 
-        let bound_count = u32::try_from(self.announcer.get().bound.len()).unwrap_or(u32::MAX);
-        let deadline = now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * bound_count;
-        let unbound = self.announcer.wait_for(|state| state.bound.iter().all(|vip| foreign_vips.contains(vip)));
-        let result = timeout_at(deadline, unbound).await;
-        if result.is_some() {
-            return;
+    let mut facts = facts.subscribe();
+    while is_running && is_unbinding(&facts.get_and_update(), &announcer.get_and_update()) {
+        tokio::select! {
+            changed = announcer.changed() => is_running = changed.is_ok(),
+            Ok(()) = facts.changed() => {}
         }
+    }
 
-        let state = self.announcer.get();
-        let remaining = state.bound.iter().filter(|vip| !foreign_vips.contains(vip));
-        let addresses: Vec<String> = remaining.map(ToString::to_string).collect();
+    let facts = facts.get();
+    let state = announcer.get();
+    let remaining = state.bound.iter().filter(|vip| !is_foreign(&facts, **vip));
+    let addresses: Vec<String> = remaining.map(ToString::to_string).collect();
+    if !addresses.is_empty() {
         tracing::warn!(
             addresses = addresses.join(","),
             event = "shutdown_unbind_timeout",
-            "timed out removing VIPs; remove them with `ip address del`"
+            "failed to remove VIPs; remove them with `ip address del`"
         );
+    }
+}
+
+/// Whether the announcer has yet to remove a VIP. It repeats a request that has timed out, but a refusal is final.
+fn is_unbinding(facts: &Facts, state: &AnnouncerState) -> bool {
+    state.bound.iter().any(|vip| {
+        // An address of a previous run stays while its Service may not be listed yet.
+        let may_be_claimed = facts.is_incomplete && facts.claims_of(*vip).next().is_none();
+        let is_refused = state.failures.get(vip).is_some_and(|failure| !is_kernel_timeout(failure));
+        !is_foreign(facts, *vip) && !may_be_claimed && !is_refused
+    })
+}
+
+/// Whether the address stays bound for another process on this node.
+fn is_foreign(facts: &Facts, vip: Vip) -> bool {
+    facts.claims_of(vip).any(|claim| facts.leftovers(claim) == Leftovers::Foreign)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::base::observed::BindFailure;
+    use crate::base::vip::{Claim, Grant, Nodes};
+
+    fn vip(last: u8) -> Vip {
+        Vip::new([192, 0, 2, last].into())
+    }
+
+    #[tokio::test]
+    async fn shutdown_waits_for_each_address_that_the_announcer_can_remove() {
+        let [own, refused, foreign, unlisted] = [1, 2, 3, 4].map(vip);
+        let claims = [(own, Nodes::Healthy), (refused, Nodes::Healthy), (foreign, Nodes::All)];
+        let facts = publish::Sender::new(Facts {
+            control_plane: claims.map(|(vip, nodes)| Claim::new(vip, nodes)).to_vec().into(),
+            grants: [(Nodes::All, Grant::Withdraw(Leftovers::Foreign))].into(),
+            is_incomplete: true,
+            ..Facts::default()
+        });
+        let (state, mut announcer) = publish::channel(AnnouncerState::default());
+        let mut shutdown = std::pin::pin!(unbind(&facts, &mut announcer));
+        let mut is_done_after = |change: &dyn Fn(&mut AnnouncerState)| {
+            state.update(change);
+            shutdown.as_mut().now_or_never().is_some()
+        };
+
+        // Nothing is bound, but a bind may be running.
+        assert!(!is_done_after(&|_| ()));
+        assert!(facts.get().is_leaving);
+        assert!(!is_done_after(&|state| state.bound.extend([own, refused, foreign, unlisted])));
+        assert!(!is_done_after(&|state| state.failures = [(refused, BindFailure::local("unbind"))].into()));
+        let timeout = BindFailure::local("complete a netlink request: timed out after 10 s");
+        assert!(!is_done_after(&|state| _ = state.failures.insert(own, timeout.clone())));
+        assert!(is_done_after(&|state| _ = state.bound.remove(&own)));
     }
 }
