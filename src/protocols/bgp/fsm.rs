@@ -20,6 +20,7 @@
 mod expected;
 mod negotiation;
 mod peering;
+mod recovery;
 mod side;
 mod transition;
 
@@ -35,6 +36,7 @@ pub use negotiation::Negotiated;
 pub use peering::{Admission, Peering};
 pub use side::{BySide, Side};
 
+use self::recovery::Recovery;
 use crate::base::backoff::{Backoff, Jitter};
 use crate::base::time::Instant;
 use crate::wire::bgp::{Family, Message, Notification, Outgoing, Session};
@@ -49,13 +51,6 @@ pub const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
 /// The session uptime that resets the backoff. Resetting it earlier would cause a tight reconnect loop with a peer that
 /// closes the session right after Established.
 pub const STABLE_AFTER: Duration = Duration::from_secs(10);
-
-/// The delay between attempts to restore a lost session while the peer is unreachable or drops the connection without
-/// a NOTIFICATION, as a restarting router does. With the backoff, nodes would return up to 10 s after the router.
-const RECOVERY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How long after the loss of a session [`RECOVERY_INTERVAL`] applies. This covers the reboot of a switch.
-const RECOVERY_PERIOD: Duration = Duration::from_secs(600);
 
 /// The SendHoldTime (RFC 9687) if the hold time is zero. Otherwise the hold time is used, because a peer that has not
 /// read for that long has missed every KEEPALIVE.
@@ -321,8 +316,7 @@ pub struct Fsm {
     backoff: Backoff,
     /// A fixed pause between attempts, which replaces the backoff.
     connect_retry: Option<Duration>,
-    /// When the last established session with the peer was lost. This starts the [`RECOVERY_PERIOD`].
-    lost_at: Option<Instant>,
+    recovery: Recovery,
     jitter: Jitter,
     actions: VecDeque<Action>,
 }
@@ -340,7 +334,7 @@ impl Fsm {
             state,
             backoff: Backoff::default(),
             connect_retry: None,
-            lost_at: None,
+            recovery: Recovery::default(),
             jitter,
             actions: VecDeque::new(),
         }

@@ -235,8 +235,8 @@ impl Peering {
             self.machines[side.other()].reset_backoff();
         }
 
-        // The loss of an incoming session also starts the fast retries of the outgoing side.
-        self.machines.outgoing.lost_at = self.machines.outgoing.lost_at.max(self.machines.incoming.lost_at);
+        // The end of an incoming session also decides how often the outgoing side retries.
+        self.machines.outgoing.recovery.merge(self.machines.incoming.recovery);
 
         if was_suspended && !self.is_suspended(Side::Outgoing) {
             // Process a retry that became due while attempts were suspended.

@@ -5,9 +5,10 @@
 use std::mem;
 
 use super::negotiation::MIN_KEEPALIVE;
+use super::recovery::RECOVERY_INTERVAL;
 use super::{
-    Action, CONNECT_TIMEOUT, Close, Fsm, Input, Negotiated, OPEN_TIMEOUT, RECOVERY_INTERVAL, RECOVERY_PERIOD, Reason,
-    Reset, STABLE_AFTER, SessionState, Side, StateName, Timers,
+    Action, CONNECT_TIMEOUT, Close, Fsm, Input, Negotiated, OPEN_TIMEOUT, Reason, Reset, STABLE_AFTER, SessionState,
+    Side, StateName, Timers,
 };
 use crate::base::backoff;
 use crate::base::time::Instant;
@@ -364,7 +365,7 @@ impl Fsm {
 
     /// Enters Idle after a failure, and schedules the next attempt.
     fn retry_after_failure(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
-        let is_recovering = self.lost_at.is_some_and(|at| now - at < RECOVERY_PERIOD);
+        self.recovery.record_failure(now, from, &reason);
         let is_unreachable =
             from != StateName::Established && matches!(reason, Reason::Down(_) | Reason::ConnectTimeout);
 
@@ -372,15 +373,11 @@ impl Fsm {
         // it with a NOTIFICATION, gets the backoff.
         let delay = if let Some(pause) = self.connect_retry {
             self.jitter.of(pause)
-        } else if is_recovering && is_unreachable {
+        } else if is_unreachable && self.recovery.is_expected(now) {
             self.jitter.of(RECOVERY_INTERVAL)
         } else {
             self.backoff.delay(&mut self.jitter)
         };
-
-        if from == StateName::Established {
-            self.lost_at = Some(now);
-        }
         self.enter(from, SessionState::Idle { retry_at: Some(now + delay) }, reason)
     }
 

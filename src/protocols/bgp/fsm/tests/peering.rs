@@ -254,16 +254,16 @@ fn a_stable_session_of_one_side_resets_the_back_off_of_both() {
     peering.handle(now, Incoming, Input::Received(Message::Open(peer_open())));
     peering.handle(now, Incoming, Input::Received(Message::Keepalive));
     now = now + STABLE_AFTER;
-    peering.handle(now, Incoming, Input::Received(Message::Notification(peer_cease())));
-    assert_eq!(peering.side(Side::Outgoing).name(), StateName::Connect, "it was due long ago");
-    // A NOTIFICATION uses the backoff, and a closed connection the recovery interval.
-    for (failure, full) in
-        [(Input::Received(Message::Notification(peer_cease())), 250), (Input::Down("closed".into()), 500)]
-    {
+    // Only a peer that sends no Cease on either connection gets the recovery interval instead of the backoff.
+    let cease = Input::Received(Message::Notification(peer_cease()));
+    let closed = Input::Down("closed".into());
+    for (loss, failure, full) in [(&closed, &cease, 250), (&cease, &closed, 250), (&closed, &closed, 500)] {
         let mut peering = peering.clone();
+        peering.handle(now, Incoming, loss.clone());
+        assert_eq!(peering.side(Side::Outgoing).name(), StateName::Connect, "it was due long ago");
         let full = Duration::from_millis(full);
         peering.handle(now, Side::Outgoing, Input::Connected);
-        peering.handle(now, Side::Outgoing, failure);
+        peering.handle(now, Side::Outgoing, failure.clone());
         let SessionState::Idle { retry_at: Some(at) } = *peering.side(Side::Outgoing) else { panic!("not waiting") };
         assert!(at - now >= full * 3 / 4 && at - now <= full, "{:?}", at - now);
     }

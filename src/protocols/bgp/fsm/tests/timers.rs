@@ -184,6 +184,56 @@ fn a_peer_that_rejects_the_next_session_is_retried_with_the_back_off() {
     }
 }
 
+/// The number of attempts in the 20 s after this Cease has ended a session. The router then sends no other.
+fn attempts_after_cease(subcode: u8, accepts_connections: bool) -> usize {
+    let mut fsm = in_state(config(), Established);
+    fsm.handle(T0, Input::Received(Message::Notification(Notification::plain((6, subcode)))));
+    let mut attempts = 0;
+    while let Some(now) = fsm.next_deadline().filter(|at| *at < after(secs(20))) {
+        attempts += 1;
+        fsm.handle_timeout(now);
+        if accepts_connections {
+            fsm.handle(now, Input::Connected);
+        }
+        fsm.handle(now, Input::Down("reset".into()));
+    }
+    attempts
+}
+
+#[test]
+fn a_router_that_keeps_the_session_down_is_retried_with_the_back_off() {
+    for accepts_connections in [true, false] {
+        for subcode in [1, 2, 3, 5, 8, 9] {
+            assert_eq!(attempts_after_cease(subcode, accepts_connections), 6, "Cease 6/{subcode}");
+        }
+        // A reset, a configuration change, a collision and a BFD failure are transient.
+        for subcode in [4, 6, 7, 10] {
+            assert!(attempts_after_cease(subcode, accepts_connections) >= 40, "Cease 6/{subcode}");
+        }
+    }
+}
+
+#[test]
+fn a_rejection_is_forgotten_after_a_timeout_or_a_session() {
+    let reboot = |fsm: &mut Fsm, now| fsm.handle_timeout(now + CONNECT_TIMEOUT);
+    let session = |fsm: &mut Fsm, now| {
+        fsm.handle(now, Input::Connected);
+        fsm.handle(now, Input::Received(Message::Open(peer_open())));
+        fsm.handle(now, Input::Received(Message::Keepalive));
+        fsm.handle(now, Input::Down("closed".into()));
+    };
+    for event in [reboot, session] {
+        let mut fsm = in_state(config(), Established);
+        fsm.handle(T0, Input::Received(Message::Notification(peer_cease())));
+        let now = fsm.next_deadline().unwrap();
+        fsm.handle_timeout(now);
+        event(&mut fsm, now);
+        let retry_at = fsm.next_deadline().unwrap();
+        let longest = delays(&mut fsm, retry_at, 20).into_iter().max().unwrap();
+        assert!(longest <= Duration::from_millis(500), "{longest:?}");
+    }
+}
+
 /// Fails twice, comes up, stays up for `up`, and returns the delay after that.
 fn delay_after_a_session_of(up: Duration) -> Duration {
     let mut fsm = in_state(Config { hold_time: 0, ..config() }, Connect);
