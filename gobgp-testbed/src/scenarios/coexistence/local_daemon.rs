@@ -7,13 +7,15 @@ use anyhow::{Context, Result, ensure};
 use super::NODE;
 use crate::host::Host;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
-use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::path::Origin;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
 use crate::scenarios::preflight::{Finding, Verdict, inspect};
 use crate::scenarios::readme::blocks;
 use crate::site::{PREFIX, Site};
+use crate::wait;
 
 /// The daemon's AS in docs/routers.md.
 const DAEMON_AS: u32 = 65001;
@@ -31,10 +33,11 @@ const OVER_IPV4: Loopback =
 /// IPv6 has only one loopback address.
 const OVER_IPV6: Loopback = Loopback { peer: IpAddr::V6(Ipv6Addr::LOCALHOST), source: IpAddr::V6(Ipv6Addr::LOCALHOST) };
 
-/// BIRD with the documented configuration, over IPv4 and over IPv6. Each session carries both families.
+/// BIRD with the documented configuration, over IPv4 and over IPv6. Each session carries both families. BIRD has
+/// default routes from the router, and direct routes to the bound VIPs.
 pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     let config_blocks = blocks("docs/routers.md", "A routing daemon on the node", "bird")?;
-    let ipv4_session = config_blocks.first().context("docs/routers.md has no configuration for a local BIRD")?;
+    let example = config_blocks.first().context("docs/routers.md has no configuration for a local BIRD")?;
 
     // The router peers with the daemon, not with vipcast.
     let mut conf = RouterConfig::new(RouterKind::Frr);
@@ -46,14 +49,18 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     let node = site.node(NODE)?.clone();
 
     // The guide shows only IPv4, so derive a second session for IPv6.
-    let ipv6_session =
-        ipv4_session.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
-    let text = format!("{}{ipv4_session}{ipv6_session}", uplink_config());
-    site.router_on(&node, RouterKind::Bird, RouterConfig { text: Some(text), ..RouterConfig::new(RouterKind::Bird) })?;
+    let (_tables, ipv4_session) = example.split_once("protocol bgp vipcast").context("the example has no session")?;
+    let ipv6_session = ipv4_session.replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
+    let text = format!("{}{example}protocol bgp vipcast6{ipv6_session}", uplink_config());
+    let conf = RouterConfig { text: Some(text), ..RouterConfig::new(RouterKind::Bird) };
+    let daemon = site.router_on(&node, RouterKind::Bird, conf)?;
+    send_default_routes(&router, &daemon)?;
 
     for Loopback { peer, source } in [OVER_IPV4, OVER_IPV6] {
         let spec = site.spec(NODE, &[]).flag("address", format!("{VIP},{VIP6}"));
         let spec = spec.plain_peer(peer, DAEMON_AS).flag("sourceIP", source);
+        // BIRD never chooses this value by itself.
+        let spec = spec.flag("bgpOrigin", "egp");
 
         // Before vipcast starts, `check` connects to the daemon.
         let finding = peer_finding(&node, &spec)?;
@@ -61,8 +68,10 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
         ensure!(finding == Finding::new(Verdict::Good, text), "before the start, check reported {finding:?}");
 
         let vipcast = site.vipcast(NODE, &spec)?;
-        router.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
-        router.wait_best(PREFIX6, node_address6(NODE), TIMEOUT)?;
+        for (prefix, next_hop) in [(PREFIX, node_address(NODE)), (PREFIX6, node_address6(NODE))] {
+            let path = router.wait_best(prefix, next_hop, TIMEOUT)?;
+            ensure!(path.origin == Origin::Egp, "the daemon changed ORIGIN: {path:?}");
+        }
 
         // While the session is up, `check` leaves it alone.
         let finding = peer_finding(&node, &spec)?;
@@ -72,6 +81,19 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
         vipcast.terminate(TIMEOUT)?;
         router.wait_gone(PREFIX, None, TIMEOUT)?;
         router.wait_gone(PREFIX6, None, TIMEOUT)?;
+    }
+    Ok(())
+}
+
+/// Makes FRR advertise a default route of each family, through which the daemon could resolve a loopback next hop.
+fn send_default_routes(frr: &Router, daemon: &Router) -> Result<()> {
+    let instance = format!("router bgp {}", frr.asn());
+    let originate = format!("neighbor {} default-originate", node_address(NODE));
+    for (family, prefix) in [("address-family ipv4 unicast", "0.0.0.0/0"), ("address-family ipv6 unicast", "::/0")] {
+        frr.configure_bgpd(&["configure terminal", &instance, family, &originate])?;
+        wait::until("the daemon to have a default route", TIMEOUT, || {
+            daemon.best(prefix)?.with_context(|| format!("it has no {prefix}"))
+        })?;
     }
     Ok(())
 }
@@ -89,10 +111,10 @@ fn uplink_config() -> String {
     let node_ip = node_address(NODE);
     let router = RouterKind::Frr.address();
     let asn = RouterKind::Frr.asn();
-    let export = "import none; export where source = RTS_BGP;";
+    let policy = "import all; export where source = RTS_BGP;";
     format!(
-        "log stderr all;\nrouter id {node_ip};\nprotocol device {{}}\n\
+        "log stderr all;\nrouter id {node_ip};\nprotocol device {{}}\nprotocol direct {{ ipv4; ipv6; }}\n\
          protocol bgp uplink {{ local as {DAEMON_AS}; neighbor {router} as {asn}; connect delay time 1;\n\
-         ipv4 {{ {export} }}; ipv6 {{ {export} }}; }}\n"
+         ipv4 {{ {policy} }}; ipv6 {{ {policy} }}; }}\n"
     )
 }
