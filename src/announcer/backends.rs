@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::announcer::arp::ArpSettings;
 use crate::announcer::arp_backend::LanBackend;
 use crate::announcer::backend::Pair;
+use crate::announcer::bgp::Overrides;
 use crate::announcer::metal;
 use crate::announcer::reconciler::BindPolicy;
 use crate::announcer::{ArpBackend, Backend, BgpBackend, ElasticIpStatuses, TableBackend};
@@ -71,6 +72,7 @@ pub(crate) fn all(
     // MetalLB's objects can advertise an address by BGP or ARP even if the flags enable neither.
     let reads_metallb = config.metallb_namespace.is_some();
     let (bgp, routes) = BgpBackend::new(speaker.status());
+    let bgp = bgp.with_overrides(Overrides::of(config));
     let bgp = if config.bgp.is_on {
         Some(bgp)
     } else if reads_metallb {

@@ -4,6 +4,7 @@
 //! Services itself, and may aggregate several into one prefix ([`prefixes`]).
 
 mod delivery;
+mod overrides;
 mod prefixes;
 
 use std::collections::BTreeMap;
@@ -11,12 +12,13 @@ use std::collections::BTreeMap;
 use ipnetwork::IpNetwork;
 
 use self::delivery::Delivery;
+pub(super) use self::overrides::Overrides;
 use self::prefixes::Prefixes;
 use super::backend::{Backend, Directive, Directives};
 use crate::base::keyed::Map;
 use crate::base::observed::BackendStatus;
 use crate::base::publish;
-use crate::base::vip::Vip;
+use crate::base::vip::{Announcement, Vip};
 use crate::protocols::bgp::{PeerKey, PeerStatus, RouteSet};
 
 /// The announcer's handle to the BGP speaker.
@@ -24,6 +26,7 @@ use crate::protocols::bgp::{PeerKey, PeerStatus, RouteSet};
 pub(crate) struct BgpBackend {
     /// Whether the flags enable BGP. Otherwise only the claims that name their routes are advertised.
     is_enabled_by_flags: bool,
+    overrides: Overrides,
     /// The directives from which `routes` was derived.
     applied: Map<Vip, Directive>,
     /// The routes that BGPAdvertisements name.
@@ -41,6 +44,7 @@ impl BgpBackend {
         let (routes, routes_rx) = publish::channel(RouteSet::default());
         let backend = Self {
             is_enabled_by_flags: true,
+            overrides: Overrides::default(),
             applied: Map::new(),
             prefixes: Prefixes::default(),
             routes,
@@ -48,6 +52,10 @@ impl BgpBackend {
             delivery: Delivery::default(),
         };
         (backend, routes_rx)
+    }
+
+    pub(super) fn with_overrides(self, overrides: Overrides) -> Self {
+        Self { overrides, ..self }
     }
 
     /// Leaves the VIPs that follow the flags to the other backends.
@@ -59,12 +67,16 @@ impl BgpBackend {
     /// the term and the deadline of a leader.
     fn update_route(&self, route_set: &mut RouteSet, prefix: IpNetwork) {
         let vip = Vip::new(prefix.ip());
-        match self.applied.get(&vip) {
+        let mut route = match self.applied.get(&vip) {
             Some(Directive::Announce(announcement)) if vip.network() == prefix => {
-                route_set.put(prefix, Some(announcement))
+                Some(Announcement::clone(announcement))
             }
-            Some(_) | None => route_set.put(prefix, self.prefixes.get(prefix).as_ref()),
+            Some(_) | None => self.prefixes.get(prefix),
+        };
+        if let Some(route) = &mut route {
+            route.preference = self.overrides.apply(route.preference);
         }
+        route_set.put(prefix, route.as_ref());
     }
 }
 
@@ -109,7 +121,7 @@ mod tests {
     use super::*;
     use crate::base::peer::BGP_PORT;
     use crate::base::time::{Instant, Until};
-    use crate::base::vip::{Announcement, Claim, Nodes, Route, Via};
+    use crate::base::vip::{Claim, Nodes, Route, Via};
     use crate::protocols::bgp::adj_out::Unsendable;
     use crate::protocols::bgp::fsm::StateName;
     use crate::protocols::bgp::{Advertised, PeerHost};

@@ -16,7 +16,8 @@ mod peering;
 mod role;
 mod via;
 
-pub use attributes::{Attributes, PeerHost, Preference};
+pub use attributes::{Attributes, PeerHost};
+pub(crate) use attributes::{FenceAttributes, Preference};
 pub(crate) use claim::{Claim, Nodes};
 pub use claim::{Interface, Owner};
 pub(crate) use condition::{Condition, NodeHealth};

@@ -18,8 +18,6 @@ pub use self::{
     condition::{Condition, Fitness},
     desired::{Announcement, Facts, VipSet, Wish, desired, desired_of},
     lifetimes::Lifetimes,
-    mandate::{Mandate, Tenure},
+    mandate::{Mandate, Preference, Tenure},
 };
-pub use crate::base::vip::{
-    Attributes, Interface, Leftovers, ObjectName, Owner, PeerHost, Preference, Vip, WITHDRAW_LEAD,
-};
+pub use crate::base::vip::{Attributes, Interface, Leftovers, ObjectName, Owner, PeerHost, Vip, WITHDRAW_LEAD};

@@ -38,8 +38,10 @@ use crate::ownership::liveness::{
 use crate::settings::LeaseConfig;
 
 use absence::AbsenceTracker;
-pub(crate) use fence::FenceStep;
+pub(crate) use fence::{BACKUP_PREPEND, Fences, SPREAD_TIME};
 pub use fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
+#[cfg(feature = "daemon")]
+pub(crate) use fence::{STALE_ROUTE_LIFETIME, configured_standby_prepend, holdover_prepend};
 pub(crate) use handover::overlap_end;
 #[cfg(feature = "daemon")]
 pub(crate) use instance::is_same_host;

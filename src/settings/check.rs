@@ -51,8 +51,8 @@ pub(crate) use facts::HostFacts;
 use std::path::PathBuf;
 
 use super::options::{
-    ARP_BURST_RATE, AS_PATH_FENCE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
-    KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE_VIP, RETURN_PATH, SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
+    ARP_BURST_RATE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG, KUBERNETES_ADDRESS,
+    NODE_LABELING, PORT, PRESERVE_VIP, RETURN_PATH, SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
 };
 use super::{Config, ConfigErrors, Finding, MetalConfig, ProviderConfig, RawConfig};
 use reader::{Reader, Validated};
@@ -165,6 +165,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
 
     // Failover, and the optional features. Errors are reported in the order of these calls.
     let arp_burst_rate = reader.number(&ARP_BURST_RATE);
+    let bgp_origin = fences::parse_origin(reader);
     let graceful_restart = failover::parse_graceful_restart(reader);
     let kube_proxy_health = services::parse_kube_proxy_health(reader);
     let symmetric_return_path = reader.switch(&RETURN_PATH);
@@ -211,7 +212,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         log: log?,
         arp_burst_rate: arp_burst_rate?,
         graceful_restart: graceful_restart?,
-        detects_path_fence: reader.text(&AS_PATH_FENCE).is_none(),
+        bgp_origin: bgp_origin?,
         symmetric_return_path: symmetric_return_path?,
         selects_interface: services::selects_interface(reader),
         honors_exclude_label: honors_exclude_label?,

@@ -72,4 +72,4 @@ pub use crate::base::peer::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};
 pub use crate::base::vip::PeerHost;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

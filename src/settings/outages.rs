@@ -187,9 +187,7 @@ pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
          unhealthy\nleader first stays for 10 s.",
     );
     text.push_str(if has_routers {
-        " A router that peers with both nodes prefers the new leader's route by MED.\nIf the nodes or their \
-             routers are in different ASes (a leaf per rack), the AS-path fence turns on. With\n--bgpASPathFence \
-             off, the stale route then stays until its own router detects the failure.\n"
+        " A router that peers with both nodes prefers the new leader's route by MED.\n"
     } else {
         "\n"
     });

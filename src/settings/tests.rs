@@ -57,7 +57,7 @@ fn lines(findings: &[Finding]) -> Vec<String> {
     findings.iter().map(ToString::to_string).collect()
 }
 
-pub(super) fn config(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Config {
+pub(crate) fn config(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Config {
     checked(flags, variables, &facts()).unwrap().config
 }
 

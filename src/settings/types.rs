@@ -11,6 +11,7 @@ use super::scalar::host_port;
 use super::{EgressConfig, HealthConfig, MetalConfig, ProviderConfig, RuntimeInputs, ServicesConfig};
 use crate::base::peer::PeerSettings;
 use crate::base::vip::{Attributes, ObjectName, Vip};
+use crate::wire::bgp::Origin;
 
 /// The validated configuration of the daemon.
 #[derive(Clone, Debug)]
@@ -76,8 +77,8 @@ pub(crate) struct Config {
     pub(crate) arp_burst_rate: u32,
     /// The restart time of BGP Graceful Restart (RFC 4724), if it is enabled.
     pub(crate) graceful_restart: Option<Duration>,
-    /// Whether the AS-path fence turns on when it is needed. False if `--bgpASPathFence` is set, to a step or to `off`.
-    pub(crate) detects_path_fence: bool,
+    /// The ORIGIN of all routes, if the operator has pinned it. That turns the ORIGIN fence off.
+    pub(crate) bgp_origin: Option<Origin>,
     /// Whether replies leave through the network on which the request arrived.
     pub(crate) symmetric_return_path: bool,
     /// Whether Service addresses go on the interface that is attached to their subnet.

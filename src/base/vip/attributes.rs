@@ -5,32 +5,46 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::wire::bgp::Communities;
+use serde::{Deserialize, Serialize};
+
+use crate::wire::bgp::{Communities, Origin};
+
+/// The attributes that routers compare across ASes, unlike MED. They are ordered as routers do: the lower value wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct FenceAttributes {
+    /// The number of AS path prepends in addition to the configured ones.
+    pub(crate) prepend: u8,
+    pub(crate) origin: Origin,
+}
+
+impl FenceAttributes {
+    /// What kube-vip sends, and vipcast without a fence. No route is better.
+    pub(crate) const BEST: Self = Self { prepend: 0, origin: Origin::Igp };
+}
 
 /// The path attributes by which routers choose between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Preference {
+pub(crate) struct Preference {
     /// MULTI_EXIT_DISC (RFC 4271 §5.1.4): the lower wins. `None` sends none.
-    pub med: Option<u32>,
+    pub(crate) med: Option<u32>,
     /// LOCAL_PREF on iBGP sessions (RFC 4271 §5.1.5): the higher wins. `None` sends 100.
-    pub local_pref: Option<u32>,
-    /// The number of AS path prepends in addition to the configured ones, for routers that do not compare MED. eBGP
-    /// only.
-    pub prepend: u8,
+    pub(crate) local_pref: Option<u32>,
+    /// The number of AS path prepends in addition to the configured ones. eBGP only.
+    pub(crate) prepend: u8,
+    pub(crate) origin: Origin,
 }
 
 impl Preference {
     /// The attributes that make routers prefer the newest owner over a stale route: each term has a lower MED and, for
     /// iBGP, a higher LOCAL_PREF. Terms are roughly Unix seconds, which fit in 32 bits until 2106 and then saturate.
-    /// `prepend` comes from the AS-path fence.
-    pub(crate) fn of_term(term: u64, prepend: u8) -> Self {
+    pub(crate) fn of_term(term: u64, fence: FenceAttributes) -> Self {
         let term = u32::try_from(term).unwrap_or(u32::MAX);
-        Self { med: Some(u32::MAX - term), local_pref: Some(term), prepend }
+        Self { med: Some(u32::MAX - term), local_pref: Some(term), prepend: fence.prepend, origin: fence.origin }
     }
 
-    /// Attributes that lose to any owner's route on MED, LOCAL_PREF and AS path length.
+    /// Attributes that are no better than any owner's, and lose on MED and LOCAL_PREF.
     pub(crate) const fn worst(prepend: u8) -> Self {
-        Self { med: Some(u32::MAX), local_pref: Some(0), prepend }
+        Self { med: Some(u32::MAX), local_pref: Some(0), prepend, origin: Origin::Incomplete }
     }
 }
 

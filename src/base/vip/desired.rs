@@ -199,7 +199,7 @@ mod tests {
     use crate::base::vip::{Leftovers, Nodes, ObjectName};
 
     const TERM: u64 = 7;
-    const PREFERENCE: Preference = Preference { med: Some(1), local_pref: Some(2), prepend: 3 };
+    const PREFERENCE: Preference = Preference { med: Some(1), local_pref: Some(2), ..Preference::worst(3) };
 
     fn at(millis: u64) -> Instant {
         Instant::from_boot(Duration::from_millis(millis))

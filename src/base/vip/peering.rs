@@ -17,11 +17,11 @@ pub(crate) struct Peering {
 }
 
 impl Peering {
-    /// Whether only the AS path can make routers prefer one of the two nodes' routes.
+    /// Whether MED cannot make all routers prefer one of the two nodes' routes.
     ///
-    /// Routers compare MED within one neighboring AS, and do not pass it on to other ASes (RFC 4271 §5.1.4). The *path
-    /// fence* uses AS path prepends instead, so that the newer owner's route is the shorter one.
-    pub(crate) fn needs_path_fence(&self, other: &Self) -> bool {
+    /// Routers compare MED within one neighboring AS, and do not pass it on to other ASes (RFC 4271 §5.1.4).
+    /// They compare ORIGIN between any two routes with equally long paths.
+    pub(crate) fn needs_origin_fence(&self, other: &Self) -> bool {
         // The routes come from different neighboring ASes.
         if self.local_as != other.local_as {
             return true;
@@ -47,11 +47,11 @@ mod tests {
     #[test]
     fn the_fence_is_needed_unless_one_as_receives_both_routes_from_one_as() {
         let own = peering(65000, &[65101, 65102]);
-        assert!(!own.needs_path_fence(&own));
-        assert!(!own.needs_path_fence(&peering(65000, &[65102])));
-        assert!(!own.needs_path_fence(&peering(65000, &[])));
-        assert!(own.needs_path_fence(&peering(65000, &[65103])));
-        assert!(own.needs_path_fence(&peering(65001, &[])));
-        assert!(own.needs_path_fence(&Peering { has_local_router: true, ..own.clone() }));
+        assert!(!own.needs_origin_fence(&own));
+        assert!(!own.needs_origin_fence(&peering(65000, &[65102])));
+        assert!(!own.needs_origin_fence(&peering(65000, &[])));
+        assert!(own.needs_origin_fence(&peering(65000, &[65103])));
+        assert!(own.needs_origin_fence(&peering(65001, &[])));
+        assert!(own.needs_origin_fence(&Peering { has_local_router: true, ..own.clone() }));
     }
 }

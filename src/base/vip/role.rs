@@ -4,7 +4,7 @@
 //! its own, the *member Lease*. Addresses are grouped by this node's [`Role`], and each role has one [`RoleGrant`].
 //! So a renewal changes a few values, however many addresses the node serves.
 
-use super::{Grant, Preference, Tenure};
+use super::{FenceAttributes, Grant, Preference, Tenure};
 use crate::base::time::{Instant, Until};
 
 /// What this node does with a placed address.
@@ -36,8 +36,8 @@ pub(crate) struct Assignment {
     pub(crate) role: Role,
     /// The term in which this node serves the address. It is 0 in a [passive](Self::passive) assignment.
     pub(crate) term: u64,
-    /// The number of AS path prepends that makes this term's route beat earlier ones, where MED is not compared.
-    pub(crate) prepend: u8,
+    /// What makes this term's route beat earlier ones at routers that do not compare MED.
+    pub(crate) fence: FenceAttributes,
     /// Until when routers may have the route of a failed predecessor.
     pub(crate) stale_until: Option<Instant>,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Assignment {
 impl Assignment {
     /// The assignment of an address that this node does not serve.
     pub(crate) const fn passive(role: Role) -> Self {
-        Self { role, term: 0, prepend: 0, stale_until: None }
+        Self { role, term: 0, fence: FenceAttributes::BEST, stale_until: None }
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) enum Rank {
     Worst { prepend: u8 },
     /// Like `Worst`, except for an address whose failed predecessor may still have a route at the time `at`. That stale
     /// route would beat the worst preference. Such an address gets the preference of its term, which beats the stale
-    /// route and still loses to any later term.
+    /// route and still loses to any later term. All addresses keep their ORIGIN, which a successor beats too.
     WorstUnlessStale { prepend: u8, at: Instant },
 }
 
@@ -89,13 +89,18 @@ impl RoleGrant {
 impl Rank {
     /// The path attributes for one address.
     fn preference(self, assignment: &Assignment) -> Preference {
-        let term_preference = Preference::of_term(assignment.term, assignment.prepend);
+        let fence = assignment.fence;
+        let term_preference = Preference::of_term(assignment.term, fence);
         match self {
             Self::Term => term_preference,
             Self::WorstUnlessStale { at, .. } if assignment.stale_until.is_some_and(|until| at < until) => {
                 term_preference
             }
-            Self::Worst { prepend } | Self::WorstUnlessStale { prepend, .. } => Preference::worst(prepend),
+            // A coordinator with other settings may have planned a longer path, which must not get shorter.
+            Self::WorstUnlessStale { prepend, .. } => {
+                Preference { origin: fence.origin, ..Preference::worst(prepend.max(fence.prepend)) }
+            }
+            Self::Worst { prepend } => Preference::worst(prepend.max(fence.prepend)),
         }
     }
 }
@@ -105,6 +110,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::wire::bgp::Origin;
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))
@@ -113,14 +119,16 @@ mod tests {
     #[test]
     fn a_route_without_a_lease_keeps_its_preference_only_while_a_stale_one_may_exist() {
         let role = Role::Serve { tenure: Tenure::Settled, limit: None };
-        let assignment = Assignment { role, term: 7, prepend: 2, stale_until: Some(at(10)) };
-        let own = Preference::of_term(7, 2);
+        let fence = FenceAttributes { prepend: 2, origin: Origin::Egp };
+        let assignment = Assignment { role, term: 7, fence, stale_until: Some(at(10)) };
+        let own = Preference::of_term(7, fence);
         let worst = Preference::worst(9);
         for (rank, preference) in [
             (Rank::Term, own),
             (Rank::Worst { prepend: 9 }, worst),
             (Rank::WorstUnlessStale { prepend: 9, at: at(9) }, own),
-            (Rank::WorstUnlessStale { prepend: 9, at: at(10) }, worst),
+            (Rank::WorstUnlessStale { prepend: 9, at: at(10) }, Preference { origin: Origin::Egp, ..worst }),
+            (Rank::Worst { prepend: 0 }, Preference::worst(2)),
         ] {
             let tenure = Tenure::Settled;
             let grant = RoleGrant::Own { until: at(20), tenure, rank }.of(&assignment);

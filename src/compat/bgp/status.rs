@@ -8,6 +8,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
+use crate::base::keyed::Map;
 use crate::base::peer::PeerNames;
 use crate::base::time::Instant;
 use crate::compat::bfd;
@@ -107,6 +108,7 @@ impl Released for PeerStatus {
             negotiated: self.negotiated.clone(),
             outstanding: self.outstanding.iter().copied().collect(),
             announced: self.announced.iter().map(|(prefix, route)| (*prefix, *route)).collect(),
+            paths: Map::new(),
             unsendable: self.unsendable.iter().map(|(prefix, why)| (*prefix, *why)).collect(),
             established_count: self.established_count,
             bfd: self.bfd.to_internal(),

@@ -198,7 +198,7 @@ impl Released for Config {
             kubernetes_addr: String::new(),
             arp_burst_rate: ARP_BURST_RATE,
             graceful_restart: None,
-            detects_path_fence: true,
+            bgp_origin: None,
             symmetric_return_path: false,
             selects_interface: false,
             honors_exclude_label: false,

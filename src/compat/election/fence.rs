@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::record::{Notes, Record};
 use crate::base::time::Instant;
 use crate::ownership::election::fence;
-pub use crate::ownership::election::fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
+pub use crate::ownership::session::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
 
 /// A fencing event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -22,7 +22,7 @@ pub enum Notice {
         /// The time until the stale routes expire.
         clear_in: Duration,
     },
-    /// The previous holder is in another AS, which enables fencing automatically.
+    /// The previous holder is in another AS, which enables the ORIGIN fence.
     OtherAs {
         /// Its AS.
         theirs: u32,
@@ -56,8 +56,7 @@ impl Notice {
 pub struct Fence(pub(super) fence::Fence);
 
 impl Fence {
-    /// Creates the fence for a node in `asn`. Without a `step`, fencing is enabled only if the previous holder used it
-    /// or is in another AS.
+    /// Creates the fence for a node in `asn`. Without a `step`, nothing is prepended.
     #[must_use]
     pub fn new(asn: u32, step: Option<u8>) -> Self {
         Self(fence::Fence::new(asn, step))
@@ -76,13 +75,13 @@ impl Fence {
     /// The annotations for a claim.
     #[must_use]
     pub fn claim(&self, now: Instant) -> Notes {
-        self.0.claim_annotations(now)
+        self.0.claim(now).annotations
     }
 
     /// The annotations for a renewal. They record the shortest path that a router may still have.
     #[must_use]
     pub fn renewal(&self, now: Instant) -> Notes {
-        self.0.renewal_annotations(now)
+        self.0.renewal(now).annotations
     }
 
     /// Applies a confirmed write by this node in `term`.
@@ -104,6 +103,6 @@ impl Fence {
     /// The prepend count while this node leads.
     #[must_use]
     pub fn prepend(&self) -> u8 {
-        self.0.prepend()
+        self.0.attributes().prepend
     }
 }

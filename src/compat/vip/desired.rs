@@ -8,11 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Claim, Mandate, Nodes, Tenure};
+use super::{Claim, Mandate, Nodes, Preference, Tenure};
 use crate::base::time::{Instant, Until};
-use crate::base::vip::{
-    self, Attributes, Deadline, Deadlines, DesiredVip, Interface, Leftovers, Owner, Preference, Vip,
-};
+use crate::base::vip::{self, Attributes, Deadline, Deadlines, DesiredVip, Interface, Leftovers, Owner, Vip};
 use crate::compat::convert::Released;
 
 /// The inputs that determine which VIPs are bound and advertised.
@@ -179,7 +177,7 @@ impl Released for Announcement {
             until: internal.until(&Deadlines::default()),
             term: internal.term,
             tenure: Tenure::from_internal(internal.tenure),
-            preference: internal.preference,
+            preference: Preference::from_internal(internal.preference),
             interface: internal.interface.clone(),
             attributes: internal.attributes.clone(),
         }
@@ -190,7 +188,7 @@ impl Released for Announcement {
             deadline: Deadline::Fixed(self.until),
             term: self.term,
             tenure: self.tenure.to_internal(self.preference),
-            preference: self.preference,
+            preference: self.preference.to_internal(),
             interface: self.interface.clone(),
             attributes: self.attributes.clone(),
             via: vip::Via::Configured,

@@ -1,13 +1,37 @@
 //! What a node may do with the addresses of one lease.
 //!
-//! Preserves these parts of the released `vipcast::vip`. [`Mandate`] converts to the daemon's `Grant`, and [`Tenure`]
-//! to its type of that name.
+//! Preserves these parts of the released `vipcast::vip`. [`Mandate`] converts to the daemon's `Grant`, and the other
+//! types to those of the same name.
 //!
 //! The released names cannot change. To *speak* is to advertise, and to be *silent* is to withdraw.
 
 use crate::base::time::{Instant, Until};
-use crate::base::vip::{self, Grant, Leftovers, Preference};
+use crate::base::vip::{self, Grant, Leftovers};
 use crate::compat::convert::Released;
+use crate::wire::bgp::Origin;
+
+/// The path attributes by which routers choose between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Preference {
+    /// MULTI_EXIT_DISC (RFC 4271 §5.1.4): the lower wins. `None` sends none.
+    pub med: Option<u32>,
+    /// LOCAL_PREF on iBGP sessions (RFC 4271 §5.1.5): the higher wins. `None` sends 100.
+    pub local_pref: Option<u32>,
+    /// The number of AS path prepends in addition to the configured ones, for routers that do not compare MED. eBGP
+    /// only.
+    pub prepend: u8,
+}
+
+/// The released type has no ORIGIN, and stands for IGP.
+impl Preference {
+    pub(super) const fn from_internal(internal: vip::Preference) -> Self {
+        Self { med: internal.med, local_pref: internal.local_pref, prepend: internal.prepend }
+    }
+
+    pub(super) const fn to_internal(self) -> vip::Preference {
+        vip::Preference { med: self.med, local_pref: self.local_pref, prepend: self.prepend, origin: Origin::Igp }
+    }
+}
 
 /// What this node may do, according to an election or, without one, its health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +60,7 @@ impl Mandate {
     pub(in crate::compat) const fn from_grant(grant: Grant) -> Self {
         match grant {
             Grant::Advertise { until, term, tenure, preference } => {
+                let preference = Preference::from_internal(preference);
                 Self::Speak { until, term, tenure: Tenure::from_internal(tenure), preference }
             }
             Grant::Bind { until } => Self::Bind { until },
@@ -86,7 +111,7 @@ impl Tenure {
             Self::First => vip::Tenure::First,
             Self::Settled => vip::Tenure::Settled,
             // The worst MED is the same for any prepend count.
-            Self::Ending if preference.med == Preference::worst(0).med => vip::Tenure::Holdover,
+            Self::Ending if preference.med == vip::Preference::worst(0).med => vip::Tenure::Holdover,
             Self::Ending => vip::Tenure::Ending,
         }
     }
@@ -109,9 +134,12 @@ impl Released for Mandate {
 
     fn to_internal(&self) -> Grant {
         match *self {
-            Self::Speak { until, term, tenure, preference } => {
-                Grant::Advertise { until, term, tenure: tenure.to_internal(preference), preference }
-            }
+            Self::Speak { until, term, tenure, preference } => Grant::Advertise {
+                until,
+                term,
+                tenure: tenure.to_internal(preference),
+                preference: preference.to_internal(),
+            },
             Self::Bind { until } => Grant::Bind { until },
             Self::Silent(leftovers) => Grant::Withdraw(leftovers),
         }

@@ -190,6 +190,7 @@ impl Driver {
                 // Each step finds out what has changed in these.
                 Ok(()) = self.heartbeats.evidence.changed(), if uses_plan => false,
                 Ok(()) = reconciled.changed() => false,
+                Ok(()) = self.setup.is_synced.changed() => false,
                 Ok(()) = announcer.changed(), if uses_plan => false,
                 Ok(()) = peers.changed(), if uses_plan => false,
                 Ok(()) = self.elections.changed(), if uses_plan => false,
@@ -257,6 +258,7 @@ impl Driver {
     /// Applies the inputs that change often. Returns whether the profile or a lease's holder may have changed.
     fn read_changes(&mut self) -> bool {
         self.update_evidence();
+        self.placer.agent.set_synced(*self.setup.is_synced.get_and_update());
         let uses_plan = self.uses_plan();
         let Channels { reconciled, announcer, peers, .. } = &mut self.setup.channels;
         let affects_profile = self.placer.set_services(&reconciled.get_and_update());

@@ -14,7 +14,6 @@ use crate::controller::DesiredServices;
 use crate::controller::reconciled::Reconciled;
 use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
-use crate::ownership::election::fence::standby_prepend;
 use crate::ownership::election::groups::Leases;
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::liveness::{AnnounceMode, Liveness};
@@ -23,11 +22,13 @@ use crate::ownership::placement::Placements;
 use crate::ownership::placement::agent::AgentSettings;
 use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::records::Records;
-use crate::ownership::placement::report::Profile;
+use crate::ownership::placement::report::{OriginSource, Profile};
 use crate::ownership::placement::storage::StorageLimits;
-use crate::ownership::stale_routes::stale_bound;
+use crate::ownership::session::configured_standby_prepend;
+use crate::ownership::stale_routes::{stale_bound, watch_sync};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{BgpConfig, Config, Election, LeaseConfig, ServicesConfig};
+use crate::wire::bgp::Origin;
 
 /// The channels between placement and the rest of the Service controller.
 pub(crate) struct Channels {
@@ -50,6 +51,8 @@ pub(crate) struct PlacementSetup {
     /// The parts of the profile that never change.
     pub(super) static_profile: Profile,
     pub(super) peering: Receiver<Option<Peering>>,
+    /// Whether this node's routers have just the routes that it currently advertises.
+    pub(super) is_synced: Receiver<bool>,
     /// The number of BGP sessions whose hold timer is about to expire.
     pub(super) silent_sessions: Receiver<usize>,
     pub(super) honors_exclude_label: bool,
@@ -79,18 +82,13 @@ impl PlacementSetup {
         let uses_bgp = config.bgp.is_on && announce_mode != AnnounceMode::Arp;
         let bgp = if uses_bgp { Some(&config.bgp) } else { None };
 
-        // An unset step would be detected automatically. If detection is off, a step of 0 disables the fence.
-        let fence = match bgp.and_then(|bgp| bgp.as_path_fence) {
-            None if !config.detects_path_fence => Some(0),
-            step => step,
-        };
         let settings = AgentSettings {
             lease: lease.clone(),
             node: config.node_name.clone(),
             // Known once the elections have started.
             instance: String::new(),
             strategy: strategy(config, services),
-            fence,
+            fence: bgp.and_then(|bgp| bgp.as_path_fence),
             announce_mode,
             has_holdover: config.services_holdover,
             limits: StorageLimits::DEFAULT,
@@ -99,16 +97,20 @@ impl PlacementSetup {
         Self {
             settings,
             services: services.clone(),
-            static_profile: static_profile(services, announce_mode, bgp, interface),
+            static_profile: static_profile(services, announce_mode, bgp, config.bgp_origin, interface),
             peering: match bgp {
                 Some(_) => watch_peering(config, channels.peers.clone()),
                 None => publish::constant(None),
+            },
+            is_synced: match bgp {
+                Some(_) if config.places_services() => watch_sync(config, channels.peers.clone(), &channels.liveness),
+                Some(_) | None => publish::constant(false),
             },
             silent_sessions: watch_silent_sessions(channels.peers.clone()),
             honors_exclude_label: config.honors_exclude_label,
             proxy: config.kube_proxy_health,
             standby: match bgp {
-                Some(bgp) if bgp.standby => Some(standby_prepend(bgp.as_path_fence)),
+                Some(bgp) if bgp.standby => Some(configured_standby_prepend(bgp.as_path_fence)),
                 Some(_) | None => None,
             },
             records: Records::new(lease, services),
@@ -128,6 +130,7 @@ fn static_profile(
     services: &ServicesConfig,
     announce_mode: AnnounceMode,
     bgp: Option<&BgpConfig>,
+    pinned_origin: Option<Origin>,
     default_interface: &str,
 ) -> Profile {
     let mut profile = Profile::default();
@@ -140,6 +143,7 @@ fn static_profile(
     }
     if let Some(bgp) = bgp {
         profile.asn = Some(bgp.local_as);
+        profile.origin = Some(if pinned_origin.is_some() { OriginSource::Setting } else { OriginSource::Plan });
         // How long routers may keep the routes of this node after it has failed.
         profile.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
     }

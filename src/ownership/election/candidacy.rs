@@ -12,7 +12,7 @@ use std::io;
 
 use crate::base::publish;
 use crate::base::vip::{Condition, Peering};
-use crate::ownership::election::directory::Rivals;
+use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::{OtherCandidates, OtherNode};
 use crate::ownership::legacy::Census;
@@ -51,6 +51,8 @@ pub(crate) struct Candidacy {
     heartbeats: Client,
     /// This node's AS and those of its routers.
     peering: publish::Receiver<Option<Peering>>,
+    /// The withdrawals that this node's elections have confirmed.
+    withdrawn: publish::Receiver<WithdrawnTerms>,
     /// Publishes the other candidates' heartbeat addresses, sessions and priorities.
     rivals: publish::Sender<Rivals>,
 }
@@ -69,6 +71,7 @@ impl Candidacy {
             watches_others: publish::constant(true),
             heartbeats: Liveness::default().directory_client(),
             peering: publish::constant(None),
+            withdrawn: publish::constant(WithdrawnTerms::new()),
             rivals: publish::Sender::default(),
         }
     }
@@ -81,6 +84,11 @@ impl Candidacy {
     /// Publishes this node's AS numbers.
     pub(crate) fn with_peering(self, peering: publish::Receiver<Option<Peering>>) -> Self {
         Self { peering, ..self }
+    }
+
+    /// Publishes which of this node's routes the leaders no longer have to beat.
+    pub(crate) fn with_withdrawn(self, withdrawn: publish::Receiver<WithdrawnTerms>) -> Self {
+        Self { withdrawn, ..self }
     }
 
     /// Publishes this node's priority.

@@ -14,6 +14,9 @@ use crate::base::vip::{NodeHealth, Peering};
 use crate::ownership::liveness::{Contact, Interest};
 use crate::settings::Priority;
 
+/// For each lease that lists a stale route of a node: the term before which its routers have none of its routes.
+pub(crate) type WithdrawnTerms = BTreeMap<String, u64>;
+
 /// The contents of one candidate Lease.
 pub(crate) struct CandidateReport {
     pub(crate) record: CandidateRecord,
@@ -21,6 +24,7 @@ pub(crate) struct CandidateReport {
     pub(crate) contact: Option<Contact>,
     /// Its AS and those of its routers. `None` without BGP.
     pub(crate) peering: Option<Peering>,
+    pub(crate) withdrawn: WithdrawnTerms,
     pub(crate) priority: Priority,
 }
 
@@ -32,6 +36,7 @@ pub(crate) struct Rival {
     pub(crate) contact: Option<Contact>,
     /// Its AS and those of its routers. `None` without BGP.
     pub(crate) peering: Option<Peering>,
+    pub(crate) withdrawn: WithdrawnTerms,
     pub(crate) health: NodeHealth,
     /// The number of its BGP sessions.
     pub(crate) sessions: usize,
@@ -79,7 +84,7 @@ impl Directory {
     /// Records the candidate as a rival, and returns the rest of `report` for the table. `written_at` is `None` for a
     /// listed Lease, whose write was not observed.
     fn insert_rival(&mut self, report: CandidateReport, written_at: Option<Instant>) -> CandidateRecord {
-        let CandidateReport { record, contact, peering, priority } = report;
+        let CandidateReport { record, contact, peering, withdrawn, priority } = report;
         if record.candidate.node == self.own_node {
             return record;
         }
@@ -88,6 +93,7 @@ impl Directory {
             instance: record.candidate.instance.clone(),
             contact,
             peering,
+            withdrawn,
             health: record.health,
             sessions: record.established_sessions,
             priority,

@@ -16,7 +16,7 @@
 //! - A healthy leader offers the lease to a candidate with a higher priority that asks for fail-back.
 //! - An unhealthy leader that knows no other vipcast withdraws and releases the lease (`yielding`).
 //!
-//! Two different things are called a fence. The *AS-path fence* ([`Fence`], `fencing`) makes routers prefer a new
+//! Two different things are called a fence. The *route fence* ([`Fence`], `fencing`) makes routers prefer a new
 //! leader's routes. A leader is *fenced* (`protection`) while its successors may take over.
 //!
 //! Every input is processed in three steps: [`Elector::apply_elapsed_time`], the input itself (`responses`), and
@@ -147,7 +147,7 @@ pub(crate) struct Elector {
     offers: Offers,
     /// Set while this node keeps announcing after a successor has acquired the lease.
     overlap: Option<Overlap>,
-    /// Chooses the AS prepend count of this node's routes.
+    /// Chooses the ORIGIN and the AS prepend count of this node's routes.
     fence: Fence,
     /// What a follower knows about the leader, and what its claim waits for.
     failover: Failover,

@@ -1,115 +1,119 @@
-//! AS path fencing: chooses the prepend count so that routers prefer a new leader over a failed leader's stale route
-//! even if they do not compare MED, as between leaves or different ASes. Pure.
+//! Route fencing: chooses the ORIGIN and the prepend count so that routers prefer a new leader to a failed leader's
+//! stale route even if they do not compare MED, as between leaves or different ASes. Pure.
 //!
-//! Each leader advertises a path one *step* shorter than the shortest stale path that a router may still have. The
-//! default step is 3, because a route through another leaf and a spine is 2 ASes longer than a direct one. The first
-//! leader prepends [`MARGIN`] steps, and later leaders return to that length once all stale routes have expired. The
-//! record stores a lower bound on the path length from before a route is advertised until after it is gone, so the
-//! bound holds whenever a leader crashes.
+//! The leader sends the worst attributes that beat every route in the [`StaleSet`]. The record lists a route from
+//! before it is advertised until it is gone, so the set holds whenever a leader crashes. A route leaves the set:
 //!
-//! The caller supplies the *stale bound*: how long routers keep the routes of a failed node.
+//! - when its node confirms that the routers no longer have it, or otherwise
+//! - after the *stale bound*, which the caller supplies: how long routers keep the routes of a failed node.
+//!
+//! A node can confirm only while it is *synced*: its routers have just the routes that it currently advertises.
 
-use std::collections::BTreeMap;
+mod stale_set;
+
 use std::time::Duration;
 
+use self::stale_set::{Route, StaleSet, StoredRoutes, whole_seconds};
 use crate::base::time::Instant;
+use crate::base::vip::FenceAttributes;
+#[cfg(feature = "daemon")]
+use crate::base::vip::Grant;
 use crate::ownership::election::record::{FenceAnnotations, Record};
-use crate::ownership::session::FenceStep;
-pub use crate::ownership::session::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
+#[cfg(feature = "daemon")]
+use crate::ownership::session::standby_prepend;
+use crate::ownership::session::{Fences, SPREAD_TIME};
+use crate::wire::bgp::Origin;
 
-/// The stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
+/// The least stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
 const FOREIGN_STALE_BOUND: Duration = Duration::from_secs(60);
-
-/// The prepend count of a leader that does not fence. No path is shorter.
-const NO_PREPEND: u8 = 0;
 
 /// A fencing event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Notice {
-    /// The margin is exhausted: a stale route may have the shortest possible path, so routers may keep using it.
+    /// The margin is exhausted: a stale route may have the best possible attributes, so routers may keep using it.
     Exhausted {
         /// The time until the stale routes expire.
         clear_in: Duration,
     },
-    /// The previous holder is in another AS, which enables fencing automatically.
+    /// The previous holder is in another AS, which enables the ORIGIN fence.
     OtherAs {
         /// Its AS.
         theirs: u32,
         /// The local AS.
         ours: u32,
     },
-    /// All stale routes have expired, and the full margin is restored.
+    /// All stale routes are gone, and the full margin is restored.
     Restored,
 }
 
-/// One candidate's knowledge of the routes that routers may still have, and the prepend count that it derives for its
-/// own term.
+/// One candidate's knowledge of the routes that routers may still have, and the attributes that it derives for its own
+/// term.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Fence {
     /// The local AS. `None` disables the annotations.
     asn: Option<u32>,
-    /// The configured step. If `None`, fencing is enabled only when needed.
-    step: Option<u8>,
-    /// Whether the nodes' AS numbers call for fencing.
-    automatic: AutomaticFencing,
+    fences: Fences,
+    /// The ORIGIN that the operator has set, which keeps the ORIGIN fence off.
+    pinned_origin: Option<Origin>,
     /// How long routers keep this node's routes after it fails, if known.
     stale_bound: Option<Duration>,
-    /// For each observed prepend count, when the routes with that count expire.
-    stale_routes: BTreeMap<u8, Instant>,
-    /// The annotations of the last observed holder.
-    last_annotations: Option<FenceAnnotations>,
-    /// The term of the last record of another holder.
-    last_term: Option<u64>,
+    /// Since when this node has been synced.
+    synced_since: Option<Instant>,
+    /// It includes the current holder's route, which becomes stale if that holder fails.
+    routes: StaleSet,
+    /// The AS of the last observed holder.
+    last_asn: Option<u32>,
+    /// The highest term in any record so far.
+    highest_term: u64,
     /// This node's latest term. It still applies during a handover, after the successor's record arrives.
     own_term: Option<OwnTerm>,
 }
 
-/// The result of comparing this node's AS numbers with the other candidates'. It matters without a configured step.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon compares the nodes' ASes"))]
-enum AutomaticFencing {
-    /// No need has been found. Fencing is enabled only if the previous holder's record calls for it.
-    #[default]
-    Undecided,
-    /// Some router cannot compare this node's MED with that of another candidate.
-    Required,
-    /// The operator has turned fencing off.
-    Disabled,
-}
-
 /// The fencing state of a term in which this node leads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct OwnTerm {
-    term: u64,
-    /// The prepend count. `None` if fencing is off.
-    prepend: Option<u8>,
-    /// When earlier leaders' routes expire. `None` if the full margin already applies.
-    stale_until: Option<Instant>,
-    /// When the earlier leaders' routes expire, for a term that began without fencing. Fencing cannot start before,
-    /// because the longer path would lose to those routes.
-    unfenced_until: Instant,
+    route: Route,
+    /// When the route got its current attributes.
+    since: Instant,
+    /// Whether the term began with stale routes to beat, and some remain.
+    is_beating: bool,
 }
 
+/// What a write stores of the fence.
+#[derive(Debug, Default)]
+pub(crate) struct Stored {
+    /// The summary that older releases read.
+    pub(crate) annotations: FenceAnnotations,
+    routes: Option<StoredRoutes>,
+}
+
+impl Stored {
+    pub(crate) fn write(self, record: &mut Record) {
+        self.annotations.write(&mut record.annotations);
+        if let Some(routes) = self.routes {
+            routes.write(record);
+        }
+    }
+}
+
+// Settings, and what the node observes.
 impl Fence {
-    /// Creates the fence for a node in `asn`. Without a `step`, fencing is enabled only if the previous holder used it
-    /// or is in another AS.
+    /// Creates the fence for a node in `asn`. `step` enables the AS-path fence.
     pub(crate) fn new(asn: u32, step: Option<u8>) -> Self {
-        Self { asn: Some(asn), step, ..Self::default() }
+        Self { asn: Some(asn), fences: Fences { step, uses_origin: false }, ..Self::default() }
     }
 
-    /// Creates a fence that never prepends.
     #[cfg(feature = "daemon")]
-    pub(crate) fn off(asn: u32) -> Self {
-        Self { automatic: AutomaticFencing::Disabled, ..Self::new(asn, None) }
+    pub(crate) fn with_pinned_origin(self, pinned_origin: Option<Origin>) -> Self {
+        Self { pinned_origin, ..self }
     }
 
-    /// Turns fencing on for good, also in the current term, unless the operator has configured it.
-    /// Returns whether that is a change.
-    #[cfg(feature = "daemon")]
-    pub(crate) fn require(&mut self) -> bool {
-        let is_new = self.automatic == AutomaticFencing::Undecided && self.step.is_none();
+    /// Turns the ORIGIN fence on for good, also in the current term, unless the operator has pinned the ORIGIN. Returns
+    /// whether that is a change.
+    pub(crate) const fn require_origin(&mut self) -> bool {
+        let is_new = !self.fences.uses_origin && self.pinned_origin.is_none();
         if is_new {
-            self.automatic = AutomaticFencing::Required;
+            self.fences.uses_origin = true;
         }
         is_new
     }
@@ -119,187 +123,277 @@ impl Fence {
         self.stale_bound = Some(stale_bound);
     }
 
-    /// Applies another holder's record. Its routes may persist for its lease duration plus its stale bound.
+    /// Sets whether this node's routers have just the routes that it currently advertises.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn set_synced(&mut self, now: Instant, is_synced: bool) {
+        self.synced_since = if is_synced { self.synced_since.or(Some(now)) } else { None };
+    }
+
+    /// Applies another node's confirmation that its routers have none of its routes from before `term`.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn record_withdrawal(&mut self, now: Instant, node: &str, term: u64) {
+        self.routes.limit(now + SPREAD_TIME, |route| route.node == node && route.term < term);
+    }
+
+    /// The current term, if the set has an earlier route of `node`, which that node should confirm as withdrawn.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn awaited_withdrawal(&self, node: &str) -> Option<u64> {
+        let is_awaited = self.routes.iter().any(|(route, _)| route.node == node && route.term < self.highest_term);
+        is_awaited.then_some(self.highest_term)
+    }
+
+    pub(crate) const fn is_synced(&self) -> bool {
+        self.synced_since.is_some()
+    }
+
+    /// Applies another holder's record.
     pub(crate) fn observe(&mut self, now: Instant, record: &Record) {
         let annotations = valid_annotations(record);
+        let is_rolled_back = record.term().is_some_and(|term| term < self.highest_term);
+        self.highest_term = self.highest_term.max(record.term().unwrap_or_default());
+        self.last_asn = annotations.asn;
+        self.routes.remove_expired(now);
 
-        let was_unfenced = self.last_annotations.is_some_and(|last| last.prepend.is_none());
-        let is_same_term = self.last_term.is_some() && self.last_term == record.term();
-        if was_unfenced && is_same_term && annotations.prepend.is_some() {
-            // The holder has enabled fencing within its term, which has replaced its route without prepends.
-            self.stale_routes.remove(&NO_PREPEND);
-        }
-
-        let own_bound = self.stale_bound.unwrap_or_default();
-        let stale_bound = annotations.stale.unwrap_or_else(|| own_bound.max(FOREIGN_STALE_BOUND));
-        let lifetime = record.spec.duration().unwrap_or_default() + stale_bound;
-        self.record_stale_route(now, annotations.prepend.unwrap_or(NO_PREPEND), lifetime);
-        self.last_annotations = Some(annotations);
-        self.last_term = record.term();
-    }
-
-    /// The annotations for a claim.
-    pub(crate) fn claim_annotations(&self, now: Instant) -> FenceAnnotations {
-        let prepend = if self.is_enabled() { Some(self.claim_prepend(now)) } else { None };
-        self.annotations(now, prepend, self.stale_routes_expire_at(now))
-    }
-
-    /// The annotations for a renewal. They record the shortest path that a router may still have.
-    pub(crate) fn renewal_annotations(&self, now: Instant) -> FenceAnnotations {
-        let Some(own_term) = self.own_term else { return self.claim_annotations(now) };
-        // After the path has grown to the full margin, a router may still have the shorter one.
-        let prepend = match (own_term.prepend, self.shortest_prepend(now)) {
-            (Some(prepend), Some(shortest)) => Some(prepend.min(shortest)),
-            (prepend, _) => prepend,
+        let holder = self.holder_route(record, annotations);
+        let expires_at = now + record.spec.duration().unwrap_or_default();
+        let Some(stored) = StoredRoutes::of(record) else {
+            let until = expires_at + self.bound_of(&holder, annotations);
+            self.routes.insert(holder, until);
+            return;
         };
-        self.annotations(now, prepend, own_term.stale_until)
+        let holder_until = expires_at + Duration::from_secs(stored.bound_seconds.into());
+
+        // The holder has continued the set, and removed the routes that are gone. A restored record predates some.
+        if !is_rolled_back {
+            self.routes = StaleSet::default();
+        }
+        for entry in stored.stale {
+            // If the holder fails, it may never have replaced its previous route.
+            let is_holders = entry.route.is_same_term(&holder);
+            let until = if is_holders { holder_until } else { now + Duration::from_secs(entry.seconds.into()) };
+            self.routes.insert(entry.route, until);
+        }
+        if let Some(attributes) = stored.holder {
+            self.routes.insert(Route { attributes, ..holder }, holder_until);
+        }
     }
 
+    /// The route of the record's current or last holder, if that is kube-vip or a release without the ORIGIN fence.
+    fn holder_route(&self, record: &Record, annotations: FenceAnnotations) -> Route {
+        let node = record.spec.holder().or(record.author()).unwrap_or_default();
+        Route {
+            node: node.to_owned(),
+            term: record.term().unwrap_or(self.highest_term),
+            attributes: FenceAttributes { prepend: annotations.prepend.unwrap_or_default(), origin: Origin::Igp },
+        }
+    }
+
+    /// How long routers may keep that route. An older release records only the timers of its own sessions.
+    fn bound_of(&self, holder: &Route, annotations: FenceAnnotations) -> Duration {
+        // A foreign holder that has released the lease has shut down in order, and could never confirm that.
+        if holder.node.is_empty() {
+            return FOREIGN_STALE_BOUND;
+        }
+        annotations.stale.unwrap_or(FOREIGN_STALE_BOUND).max(self.stale_bound.unwrap_or_default())
+    }
+}
+
+// What this node writes.
+impl Fence {
+    /// What a claim stores.
+    pub(crate) fn claim(&self, now: Instant) -> Stored {
+        let attributes = self.beating(self.routes.at(now));
+        self.stored(now, Some(attributes), None)
+    }
+
+    /// What a renewal stores.
+    pub(crate) fn renewal(&self, now: Instant) -> Stored {
+        match &self.own_term {
+            Some(own_term) => self.stored(now, Some(own_term.route.attributes), Some(&own_term.route)),
+            None => self.claim(now),
+        }
+    }
+
+    /// What a release stores after the routers have confirmed the withdrawal.
+    pub(crate) fn clean_release(&self, now: Instant) -> Stored {
+        let Some(own_term) = &self.own_term else { return self.claim(now) };
+        let mut stored = self.renewal(now);
+        if let Some(routes) = &mut stored.routes {
+            routes.holder = None;
+            routes.stale.retain(|entry| entry.route.node != own_term.route.node);
+        }
+        stored
+    }
+
+    /// `own_route` is the entry of the set that `holder` describes.
+    fn stored(&self, now: Instant, holder: Option<FenceAttributes>, own_route: Option<&Route>) -> Stored {
+        let Some(asn) = self.asn else { return Stored::default() };
+        let stale_routes = || self.routes.at(now).filter(|(route, _)| Some(*route) != own_route);
+
+        // An older release knows neither the set nor the earlier leaders, so the summary covers their routes too.
+        let counts = stale_routes().map(|(route, _)| route.attributes).chain(holder).map(|route| route.prepend);
+        let prepend = self.fences.step.and(counts.min());
+        let earlier_routes = self.rivals(now, own_route).map(|(_, until)| until.saturating_since(now)).max();
+        let stale = self.stale_bound.map(|own_bound| {
+            let bound = own_bound.max(earlier_routes.unwrap_or_default());
+            Duration::from_secs(whole_seconds(bound).into())
+        });
+
+        Stored {
+            annotations: FenceAnnotations { asn: Some(asn), prepend, stale },
+            routes: Some(StoredRoutes::new(
+                now,
+                self.stale_bound.unwrap_or(FOREIGN_STALE_BOUND),
+                holder,
+                stale_routes(),
+            )),
+        }
+    }
+
+    /// The routes that `own_route` has to beat: all but those that it has replaced in its own term.
+    fn rivals<'a>(&'a self, now: Instant, own_route: Option<&'a Route>) -> impl Iterator<Item = (&'a Route, Instant)> {
+        self.routes.at(now).filter(move |(route, _)| own_route.is_none_or(|own| !own.is_same_term(route)))
+    }
+
+    fn beating<'a>(&self, routes: impl Iterator<Item = (&'a Route, Instant)>) -> FenceAttributes {
+        let attributes = self.fences.beating(routes.map(|(route, _)| route.attributes));
+        FenceAttributes { origin: self.pinned_origin.unwrap_or(attributes.origin), ..attributes }
+    }
+
+    fn at_rest(&self) -> FenceAttributes {
+        self.beating(std::iter::empty())
+    }
+}
+
+// This node's term.
+impl Fence {
     /// Applies a confirmed write by this node in `term`.
     pub(crate) fn confirm(&mut self, now: Instant, term: u64, record: &Record) -> Vec<Notice> {
         let mut notices = Vec::new();
-        if self.own_term.is_none_or(|own_term| own_term.term != term) {
-            notices = self.begin_term(now, term, record.fence_annotations().prepend);
+        if self.own_term.as_ref().is_none_or(|own_term| own_term.route.term != term) {
+            notices = self.begin_term(now, term, record);
         }
 
         // This node's own route becomes a stale one if it loses the lease, and a later claim must beat it.
         let lifetime = record.spec.duration().unwrap_or_default() + self.stale_bound.unwrap_or_default();
-        self.record_stale_route(now, self.prepend(), lifetime);
-        self.last_annotations = Some(record.fence_annotations());
+        if let Some(own_term) = &self.own_term {
+            self.routes.insert(own_term.route.clone(), now + lifetime);
+        }
+        self.last_asn = self.asn;
+        self.highest_term = self.highest_term.max(term);
         notices
     }
 
-    /// Starts a term whose claim has stored the prepend count `prepend`.
-    fn begin_term(&mut self, now: Instant, term: u64, prepend: Option<u8>) -> Vec<Notice> {
+    /// Starts a term with the attributes that its claim has stored.
+    fn begin_term(&mut self, now: Instant, term: u64, claim: &Record) -> Vec<Notice> {
+        let mut route = Route { term, ..self.holder_route(claim, claim.fence_annotations()) };
+        if let Some(attributes) = StoredRoutes::of(claim).and_then(|stored| stored.holder) {
+            route.attributes = attributes;
+        }
+
         let mut notices = Vec::new();
-        // Report if only the predecessor's AS has turned fencing on, because the fence was then off for this failover.
-        let is_undecided = self.step.is_none() && self.automatic == AutomaticFencing::Undecided;
-        if is_undecided && let Some((theirs, ours)) = self.other_as() {
+        // The nodes have not seen each other's AS numbers, so the fence was off for this failover.
+        if let (Some(theirs), Some(ours)) = (self.last_asn, self.asn)
+            && theirs != ours
+            && self.require_origin()
+        {
             notices.push(Notice::OtherAs { theirs, ours });
         }
-
-        // No path can beat a stale route without prepending.
-        let stale_until = self.stale_routes_expire_at(now);
-        let is_exhausted = prepend == Some(NO_PREPEND) && self.shortest_prepend(now) == Some(NO_PREPEND);
-        if is_exhausted && let Some(at) = stale_until {
-            notices.push(Notice::Exhausted { clear_in: at.saturating_since(now) });
+        if let Some(until) = self.unbeaten_until(now, route.attributes) {
+            notices.push(Notice::Exhausted { clear_in: until.saturating_since(now) });
         }
 
-        // A shortened path returns to the full margin when the stale routes have expired.
-        let is_shortened = prepend.is_some_and(|prepend| prepend < self.full_margin());
-        self.own_term = Some(OwnTerm {
-            term,
-            prepend,
-            stale_until: if is_shortened { stale_until } else { None },
-            unfenced_until: stale_until.unwrap_or(now),
-        });
+        let is_beating = route.attributes != self.at_rest();
+        self.own_term = Some(OwnTerm { route, since: now, is_beating });
         notices
     }
 
-    /// When a term that began without fencing gets the full margin.
-    fn enable_in_term_at(&self) -> Option<Instant> {
-        let own_term = self.own_term?;
-        let is_pending = self.automatic == AutomaticFencing::Required && own_term.prepend.is_none();
-        if is_pending { Some(own_term.unfenced_until) } else { None }
+    /// When the last route expires that a fence is on for, and that `attributes` do not beat.
+    fn unbeaten_until(&self, now: Instant, attributes: FenceAttributes) -> Option<Instant> {
+        if !self.fences.is_any_on() {
+            return None;
+        }
+        let unbeaten = self.routes.at(now).filter(|(route, _)| route.attributes <= attributes);
+        unbeaten.filter(|(route, _)| !self.has_later_origin(route)).map(|(_, until)| until).max()
     }
 
-    /// Enables fencing in a term that began without it, once the earlier leaders' routes have expired.
-    ///
-    /// This node's route without prepends is forgotten at once. If a router misses the update, no successor could beat
-    /// that route anyway.
-    pub(super) fn enable_in_term(&mut self, now: Instant) {
-        if self.enable_in_term_at().is_none_or(|at| now < at) {
-            return;
-        }
-        let full_margin = self.full_margin();
-        if let Some(own_term) = &mut self.own_term {
-            own_term.prepend = Some(full_margin);
-        }
-        self.stale_routes.remove(&NO_PREPEND);
+    /// Whether the route's leader has since sent it with a worse ORIGIN. That update has most likely arrived.
+    fn has_later_origin(&self, route: &Route) -> bool {
+        self.routes.iter().any(|(later, _)| {
+            later.is_same_term(route)
+                && later.attributes.prepend == route.attributes.prepend
+                && later.attributes.origin > route.attributes.origin
+        })
     }
 
-    /// Restores the full margin once all stale routes have expired.
+    /// Gives the leader's route the worst attributes that beat the remaining stale routes. Call it only while this node
+    /// holds the lease.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
-        let full_margin = self.full_margin();
-        let own_term = self.own_term.as_mut()?;
-        let stale_until = own_term.stale_until?;
-        if now < stale_until {
+        let own_route = self.own_term.as_ref()?.route.clone();
+        if let Some(at) = self.own_routes_replaced_at().filter(|at| now >= *at) {
+            self.routes.limit(at, |route| route.node == own_route.node && *route != own_route);
+        }
+        self.routes.remove_expired(now);
+
+        // A better route than the recorded one must not be sent, because a successor would not know that it has to beat it.
+        let needed = self.beating(self.rivals(now, Some(&own_route)));
+        let current = own_route.attributes;
+        let attributes =
+            FenceAttributes { prepend: current.prepend.max(needed.prepend), origin: current.origin.max(needed.origin) };
+        if attributes == current {
             return None;
         }
 
-        own_term.prepend = Some(full_margin);
-        own_term.stale_until = None;
-        Some(Notice::Restored)
-    }
-
-    /// When [`Self::handle_timeout`] or [`Self::enable_in_term`] has something to do.
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.own_term.and_then(|own_term| own_term.stale_until).or(self.enable_in_term_at())
-    }
-
-    /// The prepend count while this node leads.
-    pub(crate) fn prepend(&self) -> u8 {
-        self.own_term.and_then(|own_term| own_term.prepend).unwrap_or(NO_PREPEND)
-    }
-
-    /// The annotations for the count `prepend`, if earlier leaders' routes last until `stale_until`.
-    fn annotations(&self, now: Instant, prepend: Option<u8>, stale_until: Option<Instant>) -> FenceAnnotations {
-        let Some(asn) = self.asn else { return FenceAnnotations::default() };
-        // A successor may never have seen the earlier leaders, so the bound covers their routes too.
-        let earlier_routes = stale_until.map(|at| at.saturating_since(now)).unwrap_or_default();
-        let stale = self.stale_bound.map(|own_bound| whole_seconds(own_bound.max(earlier_routes)));
-        FenceAnnotations { asn: Some(asn), prepend, stale }
-    }
-
-    /// Whether fencing is configured, in use, or needed.
-    fn is_enabled(&self) -> bool {
-        let is_in_use = self.last_annotations.is_some_and(|last| last.prepend.is_some());
-        match self.automatic {
-            AutomaticFencing::Undecided => self.step.is_some() || is_in_use || self.other_as().is_some(),
-            AutomaticFencing::Required => true,
-            AutomaticFencing::Disabled => false,
+        let is_at_rest = attributes == self.at_rest();
+        let own_term = self.own_term.as_mut()?;
+        own_term.route.attributes = attributes;
+        own_term.since = now;
+        let is_restored = own_term.is_beating && is_at_rest;
+        if is_restored {
+            own_term.is_beating = false;
         }
+        is_restored.then_some(Notice::Restored)
     }
 
-    /// The last holder's AS and the local AS, if they differ.
-    fn other_as(&self) -> Option<(u32, u32)> {
-        let theirs = self.last_annotations?.asn?;
-        let ours = self.asn?;
-        (theirs != ours).then_some((theirs, ours))
+    /// When the leader's current route has replaced its earlier ones at all routers, if it has any and is synced.
+    fn own_routes_replaced_at(&self) -> Option<Instant> {
+        let OwnTerm { route: own_route, since, .. } = self.own_term.as_ref()?;
+        self.routes.iter().find(|(route, _)| route.node == own_route.node && *route != own_route)?;
+        Some(self.synced_since?.max(*since) + SPREAD_TIME)
     }
 
-    /// One step less than the shortest path that a router may still have.
-    fn claim_prepend(&self, now: Instant) -> u8 {
-        let Some(shortest) = self.shortest_prepend(now) else { return self.full_margin() };
-        self.step().shorten(shortest).min(self.full_margin())
+    /// When [`Self::handle_timeout`] may next change the route.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let own_route = &self.own_term.as_ref()?.route;
+        if own_route.attributes == self.at_rest() {
+            return None;
+        }
+        let rivals = self.routes.iter().filter(|(route, _)| !own_route.is_same_term(route));
+        rivals.map(|(_, until)| until).chain(self.own_routes_replaced_at()).min()
     }
 
-    fn step(&self) -> FenceStep {
-        FenceStep::new(self.step)
+    /// The attributes while this node leads.
+    pub(crate) fn attributes(&self) -> FenceAttributes {
+        self.own_term.as_ref().map_or(FenceAttributes::BEST, |own_term| own_term.route.attributes)
     }
 
-    /// The prepend count while routers have no stale route: [`MARGIN`] steps.
-    fn full_margin(&self) -> u8 {
-        self.step().full_prepend()
+    /// Completes the attributes of a grant: a leader's ORIGIN, or a standby path that is longer than the leader's.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn apply(&self, mut grant: Grant) -> Grant {
+        match &mut grant {
+            Grant::Advertise { term: Some(_), preference, .. } => preference.origin = self.attributes().origin,
+            // An older release may prepend although no step is configured.
+            Grant::Advertise { term: None, preference, .. } if self.is_any_route_prepended() => {
+                preference.prepend = standby_prepend(self.fences.step);
+            }
+            Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_) => {}
+        }
+        grant
     }
 
-    /// Records that routers may have a route with the prepend count `prepend` for at least `lifetime`.
-    fn record_stale_route(&mut self, now: Instant, prepend: u8, lifetime: Duration) {
-        self.stale_routes.retain(|_, until| *until > now);
-        let until = self.stale_routes.entry(prepend).or_insert(now);
-        *until = (*until).max(now + lifetime);
-    }
-
-    /// The lowest prepend count that a router may still have.
-    fn shortest_prepend(&self, now: Instant) -> Option<u8> {
-        // The map is ordered by the count.
-        let (prepend, _) = self.stale_routes.iter().find(|(_, until)| **until > now)?;
-        Some(*prepend)
-    }
-
-    /// When the last route of an earlier leader expires.
-    fn stale_routes_expire_at(&self, now: Instant) -> Option<Instant> {
-        self.stale_routes.values().copied().filter(|until| *until > now).max()
+    #[cfg(feature = "daemon")]
+    fn is_any_route_prepended(&self) -> bool {
+        self.routes.iter().any(|(route, _)| route.attributes.prepend > 0)
     }
 }
 
@@ -312,12 +406,6 @@ fn valid_annotations(record: &Record) -> FenceAnnotations {
     } else {
         FenceAnnotations::default()
     }
-}
-
-/// Rounds up to whole seconds, within the range of the annotation.
-fn whole_seconds(time: Duration) -> Duration {
-    let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
-    Duration::from_secs(seconds.min(u32::MAX.into()))
 }
 
 #[cfg(test)]

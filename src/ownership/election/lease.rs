@@ -37,6 +37,9 @@ pub(crate) use inputs::{ElectionInputs, FailoverInputs, Withdrawal};
 use requests::{Requests, Response};
 pub(crate) use shutdown::{Releaser, ShutdownCommand, ShutdownListener};
 
+/// The number of leases for which a candidate Lease confirms a withdrawal. It bounds the size of that Lease.
+const MAX_WITHDRAWN_TERMS: usize = 256;
+
 /// The outcome of an election so far. Its parts belong to one instant, so no reader pairs a new holder with an old
 /// role.
 pub(crate) struct Report {
@@ -131,7 +134,9 @@ impl LeaseElection {
             // The detector must know of a self-fencing before the grant changes, because that decides whether
             // unbinding resets connections.
             self.update_detector(at.now);
-            publish(self.build_report(at.now));
+            let report = self.build_report(at.now);
+            let is_unconfirmed = self.confirm_withdrawal(at.now, report.grant);
+            publish(report);
 
             let release_by = match *self.shutdown.command.get() {
                 ShutdownCommand::Release(deadline) => Some(deadline),
@@ -142,7 +147,7 @@ impl LeaseElection {
             }
 
             let deadline = [self.participant.next_deadline(at.now), release_by].into_iter().flatten().min();
-            let awaits_withdrawal = self.participant.elector().awaits_withdrawal();
+            let awaits_withdrawal = is_unconfirmed || self.participant.elector().awaits_withdrawal();
             // The order is fixed, so that the detector's evidence, which may fence the leader, is applied first.
             tokio::select! {
                 biased;
@@ -194,7 +199,7 @@ impl LeaseElection {
         let condition = self.inputs.condition.get_and_update();
         let others = self.inputs.others.get_and_update();
         let rivals = self.failover.rivals.get_and_update();
-        self.enable_fence_if_needed(&rivals);
+        self.update_fence(&rivals);
 
         let observation = Observation {
             condition: &condition,
@@ -210,14 +215,56 @@ impl LeaseElection {
         self.participant.observe(moment(), observation);
     }
 
-    /// Turns the AS path fence on, and logs that, if routers cannot compare this node's MED with a rival's.
-    fn enable_fence_if_needed(&mut self, rivals: &Rivals) {
+    /// Passes the withdrawals that the rivals confirm to the route fence. Turns the ORIGIN fence on, and logs that, if
+    /// routers cannot compare this node's MED with a rival's.
+    fn update_fence(&mut self, rivals: &Rivals) {
+        let is_synced = *self.failover.is_synced.get_and_update();
         let peering = self.failover.peering.get_and_update();
         let Some(own_peering) = &*peering else { return };
-        let incomparable_node = self.participant.require_fence(own_peering, rivals);
-        if let Some(node) = incomparable_node {
-            log::fence_enabled(&self.config.lease().to_string(), node);
+
+        let now = clock::now();
+        let lease = self.config.lease().to_string();
+        let fence = self.participant.elector_mut().fence_mut();
+        fence.set_synced(now, is_synced);
+        for (node, rival) in rivals {
+            if let Some(term) = rival.withdrawn.get(&lease) {
+                fence.record_withdrawal(now, node, *term);
+            }
         }
+
+        if let Some(node) = self.participant.require_fence(own_peering, rivals) {
+            log::fence_enabled(&lease, node);
+        }
+    }
+
+    /// Confirms in this node's candidate Lease that its route is gone, if the leader still has to beat it. Returns whether
+    /// the confirmation waits for the withdrawal.
+    fn confirm_withdrawal(&mut self, now: Instant, grant: Grant) -> bool {
+        let Some(term) = self.participant.elector().awaited_withdrawal() else {
+            // The next periodic write is early enough to drop a confirmation.
+            self.failover.withdrawn.update_if(|terms| {
+                terms.remove(&self.config.lease().to_string());
+                false
+            });
+            return false;
+        };
+
+        let is_withdrawn = match grant {
+            // A standby route has replaced the leader's.
+            Grant::Advertise { term: None, .. } => true,
+            // A handover still overlaps.
+            Grant::Advertise { .. } if grant.is_active(now) => false,
+            Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_) => self.inputs.withdrawal.is_complete(),
+        };
+        // A session that was reset also completes a withdrawal, so this is read afterwards.
+        if is_withdrawn && *self.failover.is_synced.get() {
+            let lease = self.config.lease().to_string();
+            self.failover.withdrawn.update_if(|terms| {
+                let has_room = terms.len() < MAX_WITHDRAWN_TERMS || terms.contains_key(&lease);
+                has_room && terms.insert(lease, term) != Some(term)
+            });
+        }
+        !is_withdrawn
     }
 
     fn apply_command(&mut self) {
@@ -229,7 +276,11 @@ impl LeaseElection {
                 self.update_inputs();
                 self.participant.elector_mut().hand_over(moment());
             }
-            ShutdownCommand::Release(_) => self.participant.elector_mut().release(moment()),
+            ShutdownCommand::Release(_) => {
+                // Closing the sessions may have left routes behind, which the release has to record.
+                self.update_inputs();
+                self.participant.elector_mut().release(moment());
+            }
         }
     }
 

@@ -116,12 +116,12 @@ impl Participant {
         self.access.record_read(sent, is_denied);
     }
 
-    /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate. Returns
+    /// Turns the ORIGIN fence on if routers could not compare this node's MED with that of some candidate. Returns
     /// that candidate's node if the fence was off.
     pub(crate) fn require_fence<'a>(&mut self, own_peering: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
         for (node, rival) in rivals {
-            if rival.peering.as_ref().is_some_and(|peering| own_peering.needs_path_fence(peering)) {
-                let was_off = self.elector.require_fence();
+            if rival.peering.as_ref().is_some_and(|peering| own_peering.needs_origin_fence(peering)) {
+                let was_off = self.elector.fence_mut().require_origin();
                 return if was_off { Some(node) } else { None };
             }
         }
@@ -254,6 +254,7 @@ impl Participant {
         let leadership = self.elector.leadership(now);
         let tenure = self.tenure();
         let lease_grant = self.rule.grant(now, &leadership, self.health, self.access).at(tenure);
+        let lease_grant = self.elector.fence().apply(lease_grant);
         // An address that no node has served yet is not worth keeping, and may belong to another host.
         if self.history.is_unserved() {
             return lease_grant;

@@ -30,6 +30,8 @@ pub const RESUMED: &str = "vipcast.io/resumed";
 
 /// The annotation with the holder's local AS number.
 pub const AS: &str = "vipcast.io/as";
+/// The annotation with the holder's route and the routes that may be stale, as JSON.
+pub(super) const ROUTES: &str = "vipcast.io/routes";
 /// The annotation with the lowest prepend count that a router may still have, if AS path fencing is on.
 pub const PREPEND: &str = "vipcast.io/prepend";
 /// The annotation with the number of seconds that routers may keep this or an earlier holder's routes after a failure.
@@ -161,7 +163,7 @@ impl Record {
     }
 
     /// The node of the last vipcast that wrote the record.
-    fn author(&self) -> Option<&str> {
+    pub(super) fn author(&self) -> Option<&str> {
         let (node, _) = self.instance()?.rsplit_once('/')?;
         Some(node)
     }

@@ -68,6 +68,8 @@ pub(crate) struct Agent {
     profile: Profile,
     /// The progress to publish, as of the last evaluation.
     progress: Progress,
+    /// Whether this node's routers have just the routes that it currently advertises.
+    is_synced: bool,
     /// Whether the process is shutting down, and has given up its epoch.
     is_released: bool,
 
@@ -137,6 +139,7 @@ impl Agent {
             is_dirty: true,
             evaluated_at: start,
             failures: RequestFailures::default(),
+            is_synced: false,
             is_released: false,
             is_coordinator: false,
             decision: Decision::default(),
@@ -230,6 +233,14 @@ impl Agent {
     pub(crate) fn invalidate_address(&mut self, address: IpAddr) {
         let needs_evaluation = self.progress_tracker.invalidate(address);
         if needs_evaluation {
+            self.is_dirty = true;
+        }
+    }
+
+    /// Sets whether this node's routers have just the routes that it currently advertises.
+    pub(crate) const fn set_synced(&mut self, is_synced: bool) {
+        if self.is_synced != is_synced {
+            self.is_synced = is_synced;
             self.is_dirty = true;
         }
     }
@@ -422,6 +433,7 @@ impl Agent {
         self.evaluate_failover(at.now, inputs, profile);
         self.progress.replaces = self.replaced().map(ToString::to_string).collect();
         self.progress.is_absent = self.is_absent();
+        self.progress.is_withdrawn = self.is_withdrawn();
         self.progress.follows_leases = self.ignored_revision();
 
         let decision = self.decide(at, inputs);
@@ -430,6 +442,15 @@ impl Agent {
         if !self.is_coordinator {
             self.clear_coordinator_state(was_coordinator);
         }
+    }
+
+    /// Whether routers have no route of this node to an address that it has lost or released.
+    fn is_withdrawn(&self) -> bool {
+        // A duty with a limit is winding down. At the limit, its withdrawal has arrived or the session is reset.
+        let is_changing = self.duties.deadline().is_some() || !self.progress.pending.is_empty();
+        // The last report of a process stays in its Lease, and must then cover all its addresses.
+        let may_leave_routes = self.profile.is_leaving() && !self.duties().is_empty();
+        self.is_synced && self.mode == PlacementMode::Placed && !is_changing && !may_leave_routes
     }
 
     /// Drops what only a coordinator keeps up to date, so that neither the status nor a later term sees it.

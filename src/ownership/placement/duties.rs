@@ -15,7 +15,7 @@ use super::report::Epoch;
 use super::schedule::Schedule;
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
-use crate::base::vip::Tenure;
+use crate::base::vip::{FenceAttributes, Tenure};
 use crate::ownership::session::overlap_end;
 
 /// How long a node that agreed to yield keeps serving if it never learns that its successor has started.
@@ -26,8 +26,8 @@ const HANDOVER_LIMIT: Duration = Duration::from_secs(10);
 pub(crate) struct Duty {
     /// The term of the assignment. It increases with each owner, so that routers prefer the newest route.
     pub(crate) term: u64,
-    /// The AS prepend count of the route.
-    pub(crate) prepend: u8,
+    /// The ORIGIN and the prepend count of the route.
+    pub(crate) fence: FenceAttributes,
     /// Whether the address is probed for conflicts first, defended, or yielded to a successor.
     pub(crate) tenure: Tenure,
     /// When the duty ends even if the node keeps renewing its Lease.
@@ -186,7 +186,7 @@ impl Duties {
         let entry = self.entries.get(&address);
         // An address that is offered to another node or released is no regular duty any more.
         if context.is_epoch_current
-            && let Some(Entry { owner, term, prepend, needs_probe, phase }) = entry
+            && let Some(Entry { owner, term, fence, needs_probe, phase }) = entry
             && **owner == *inputs.node
             && matches!(phase, Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. })
         {
@@ -196,7 +196,7 @@ impl Duties {
                 Some(duty) if duty.term == *term => duty.since,
                 Some(_) | None => now,
             };
-            return Some(Duty { term: *term, prepend: *prepend, tenure, limit: None, since });
+            return Some(Duty { term: *term, fence: *fence, tenure, limit: None, since });
         }
 
         let duty = previous_duty?.wind_down(now, entry, inputs.node, context.is_api_down)?;

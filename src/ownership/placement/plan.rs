@@ -15,7 +15,8 @@ use std::sync::Arc;
 
 use super::report::Epoch;
 use crate::base::keyed::Map;
-pub(super) use document::{Document, NodePositions};
+use crate::base::vip::FenceAttributes;
+pub(super) use document::{Document, Lines};
 
 /// How many IPv6 addresses fit in the 256 KiB of one Lease's annotations.
 pub(crate) const WHOLE_PLAN_ADDRESSES: usize = 2500;
@@ -78,8 +79,8 @@ pub(crate) struct Entry {
     pub(crate) owner: Node,
     /// Increases with each owner, so that routers prefer the newest route.
     pub(crate) term: u64,
-    /// The AS prepend count of the AS path fence.
-    pub(crate) prepend: u8,
+    /// The ORIGIN and the prepend count, which beat stale routes at routers that do not compare MED.
+    pub(crate) fence: FenceAttributes,
     /// Whether the owner must probe for an address conflict, because no node has announced the address yet.
     pub(crate) needs_probe: bool,
     pub(crate) phase: Phase,

@@ -7,7 +7,7 @@
 //!    tests compare every round with one that evaluates all addresses.
 //! 3. `round` advances the changes that owners have acknowledged.
 //! 4. `targets` and `spreading` choose a node for each address, and `steering` starts the changes that lead there.
-//! 5. `fence` maintains the AS path lengths.
+//! 5. `fence` gives each route the attributes that beat the stale ones.
 //!
 //! The entries of the new plan are kept in the `ledger`.
 
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use super::choice::Strategy;
 use super::demand::Demands;
-use super::fencing::Fence;
+use super::fencing::choose_fences;
 use super::grace::Grace;
 use super::plan::{Node, Plan};
 use super::report::{Attachment, MemberState};
@@ -42,6 +42,7 @@ use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::settings::LeaseConfig;
 use changes::Cache;
+use fence::StaleRoutes;
 use owners::OwnerStatus;
 use round::Round;
 
@@ -118,12 +119,10 @@ pub(crate) struct Planner {
     /// The name of this node.
     node: Node,
     strategy: Strategy,
-    /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
-    configured_fence: Option<u8>,
+    /// The step of the AS-path fence, if it is on.
+    fence_step: Option<u8>,
     /// With ARP, addresses are probed for conflicts before their first use, and successors take them in an outage.
     uses_arp: bool,
-    /// The term of the Services lease in the last round. `None` before the first.
-    last_term: Option<u64>,
     /// Since when no node has been eligible for a placed address.
     ineligible_since: BTreeMap<IpAddr, Instant>,
     /// Until when new entries may be served by kube-vip or an older vipcast.
@@ -145,13 +144,8 @@ pub(crate) struct Planner {
     /// The nodes that have served an address and have had their share of the recent ones.
     established_nodes: BTreeSet<Node>,
 
-    // The state of `fence`.
-    /// The addresses that this coordinator placed without the fence, and whose owners have not failed since.
-    unfenced_addresses: BTreeSet<IpAddr>,
-    /// Since when each address that is kept only for its prepend count has had no owner.
-    vacant_since: BTreeMap<IpAddr, Instant>,
-    /// When the routes of all previous owners have expired.
-    stale_routes_until: Option<Instant>,
+    /// The routes of previous owners that routers may still have.
+    stale_routes: StaleRoutes,
 
     /// What lets a round skip the addresses that no change affects.
     cache: Cache,
@@ -171,17 +165,14 @@ impl Planner {
             config,
             node: node.into(),
             strategy,
-            configured_fence: fence,
+            fence_step: fence,
             uses_arp,
             silent_since: BTreeMap::new(),
             uninformed_since: BTreeMap::new(),
             ineligible_since: BTreeMap::new(),
             spread_until: Schedule::default(),
             established_nodes: BTreeSet::new(),
-            unfenced_addresses: BTreeSet::new(),
-            last_term: None,
-            vacant_since: BTreeMap::new(),
-            stale_routes_until: None,
+            stale_routes: StaleRoutes::default(),
             legacy_owners_until: None,
             behind_barrier: BTreeSet::new(),
             missing_member_until: None,
@@ -189,10 +180,15 @@ impl Planner {
         }
     }
 
-    /// Notes that kube-vip or an older vipcast was serving the addresses until `now`. Its routes are not prepended, so
-    /// for a while new entries are not either.
+    /// Notes that kube-vip or an older vipcast was serving the addresses until `now`. Its routes may be stale, also for
+    /// the entries that are added in the next seconds.
     pub(crate) fn note_legacy_owners(&mut self, now: Instant) {
         self.legacy_owners_until = Some(now + self.config.duration * LEGACY_OWNER_DURATIONS);
+        self.stale_routes = StaleRoutes::default();
+    }
+
+    fn may_have_legacy_owner(&self, now: Instant) -> bool {
+        self.legacy_owners_until.is_some_and(|until| now < until)
     }
 
     /// Notes that a node whose member Lease is gone may be following a lost plan. Its last renewal still entitles it.
@@ -213,17 +209,14 @@ impl Planner {
 
     /// Runs the steps that the module comment lists.
     fn run_round<'a>(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'a>) -> Round<'a> {
-        let mut round = Round::new(current, inputs, Fence::new(self.configured_fence, inputs.roster));
-        if self.last_term != Some(inputs.term) {
-            // Owners may have failed under another coordinator.
-            self.unfenced_addresses.clear();
-            self.last_term = Some(inputs.term);
-        }
+        let fences = choose_fences(inputs.at.now, self.fence_step, inputs.roster);
+        let mut round = Round::new(current, inputs, fences);
         // A node that was removed from the cluster joins as a new one.
         self.established_nodes.retain(|node| inputs.is_known(node));
 
         let mut changes = self.rebase(&round.stored);
         self.check_owners(&mut round);
+        changes.addresses.extend(self.follow_stale_routes(&round));
         self.compare_inputs(&mut round, &mut changes);
         for address in &changes.addresses {
             self.visit(&mut round, *address);
@@ -237,8 +230,7 @@ impl Planner {
         } else if !changes.is_empty() {
             self.place(&mut round);
         }
-        self.keep_vacant_entries(&mut round);
-        self.restore_fence(&mut round);
+        self.update_fences(&mut round);
         round
     }
 
@@ -253,20 +245,11 @@ impl Planner {
 
         let entry = match self.cache.ledger.entries().get(&address).cloned() {
             Some(entry) if round.status_of(&entry.owner) == OwnerStatus::Gone => {
-                // Routers may keep the failed owner's route.
-                self.unfenced_addresses.remove(&address);
                 round.orphans.insert(address, entry);
                 None
             }
-            Some(entry) => {
-                let entry = self.adjust_fence(round, address, entry);
-                round.advance(address, entry)
-            }
-            None => {
-                // The address has left the plan, so nothing is known about its routes any more.
-                self.unfenced_addresses.remove(&address);
-                None
-            }
+            Some(entry) => round.advance(address, entry),
+            None => None,
         };
         self.cache.ledger.put(address, entry);
     }

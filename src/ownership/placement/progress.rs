@@ -274,6 +274,7 @@ mod tests {
 
     use super::super::tests::address;
     use super::*;
+    use crate::base::vip::FenceAttributes;
 
     #[test]
     fn addresses_beyond_the_list_count_as_pending() {
@@ -309,7 +310,8 @@ mod tests {
         const REVISION: u64 = 5;
         let owned_address = address(7);
         let new_address = address(ADDRESSES);
-        let entry = |phase| Entry { owner: "n0".into(), term: 1, prepend: 0, needs_probe: false, phase };
+        let entry =
+            |phase| Entry { owner: "n0".into(), term: 1, fence: FenceAttributes::BEST, needs_probe: false, phase };
         let entries = (0..ADDRESSES).map(|number| (address(number), entry(Phase::Settled))).collect();
         let mut plan = Plan { revision: REVISION, entries, ..Plan::default() };
         let mut progress = Progress::default();

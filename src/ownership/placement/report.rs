@@ -93,7 +93,10 @@ pub(crate) struct Profile {
     /// The ASes on both sides of the BGP sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) peering: Option<Peering>,
-    /// How long routers may keep the node's routes after it fails.
+    /// What decides the ORIGIN of the node's routes. `None` without BGP, and for older releases, which send IGP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<OriginSource>,
+    /// How long the node's own routers may keep its routes after it fails.
     pub(crate) stale_seconds: u64,
     /// Whether the process can follow a sharded plan.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -132,6 +135,15 @@ impl Profile {
         }
         self.link(&self.interface).into_iter().collect()
     }
+}
+
+/// What decides the ORIGIN of a node's routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum OriginSource {
+    Plan,
+    /// The operator has pinned it.
+    Setting,
 }
 
 /// A reason to prefer other nodes, from least to most severe. None of them stops the last node from serving.
@@ -216,6 +228,9 @@ pub(crate) struct Progress {
     /// Whether the node has stopped serving, and waits to learn if a successor has taken its addresses.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_absent: bool,
+    /// Whether the node's routers have no route to an address that the plan has taken from it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_withdrawn: bool,
     /// Addresses that, as of `applied`, are not yet announced or not yet withdrawn.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) pending: BTreeSet<IpAddr>,

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod failover;
+mod fences;
 mod incremental;
 mod recovery;
 pub(super) mod shards;
@@ -20,7 +21,7 @@ use super::hints::{Hints, Selector};
 use super::plan::WHOLE_PLAN_ADDRESSES;
 use super::planner::SPREAD_WINDOW;
 use super::report::Impairment;
-use crate::base::vip::{Interface, ObjectName, Peering};
+use crate::base::vip::{Interface, ObjectName};
 use crate::integrations::kube::inventory::NodeInfo;
 use cluster::{Cluster, subnet};
 
@@ -304,81 +305,6 @@ fn nothing_moves_after_an_api_outage() {
     }
     cluster.run(SETTLE);
     assert_eq!(owners(&cluster), before);
-}
-
-#[test]
-fn the_as_path_is_shorter_after_a_takeover_and_is_restored_later() {
-    let mut cluster = running(2, Strategy::Pack, vec![demand(0)]);
-    let route = |cluster: &Cluster| {
-        let entry = &cluster.plan.as_ref().unwrap().value.entries[&address(0)];
-        (entry.prepend, entry.term)
-    };
-    let (first, term) = route(&cluster);
-    cluster.nodes[1].profile.stale_seconds = 18;
-    cluster.kill(0);
-    cluster.run(FAILOVER + SECOND * 20);
-    assert!((first, route(&cluster).0) == (12, 9) && route(&cluster).1 > term, "{:?}", route(&cluster));
-    cluster.run(FAILOVER);
-    assert_eq!(route(&cluster).0, 12);
-}
-
-fn prepend(cluster: &Cluster) -> Option<u8> {
-    cluster.plan.as_ref().unwrap().value.entries.get(&address(0)).map(|entry| entry.prepend)
-}
-
-#[test]
-fn the_fence_is_on_from_the_first_failover_if_the_nodes_or_their_routers_are_in_different_ases() {
-    // The setting, the second node's AS and its router's, and the prepend counts before and after the failover.
-    let cases = [
-        (None, 65000, 65101, [0, 0]),
-        (None, 65001, 65101, [12, 9]),
-        (None, 65000, 65102, [12, 9]),
-        (Some(0), 65001, 65102, [0, 0]),
-        (Some(2), 65000, 65101, [8, 6]),
-    ];
-    for (fence, local_as, router_as, expected) in cases {
-        let mut cluster = Cluster::new(2, Strategy::Pack, vec![demand(0)]);
-        cluster.fence = fence;
-        for (index, (local_as, router_as)) in [(65000, 65101), (local_as, router_as)].into_iter().enumerate() {
-            let profile = &mut cluster.nodes[index].profile;
-            profile.peering = Some(Peering { local_as, router_as: [router_as].into(), ..Peering::default() });
-            profile.stale_seconds = 60;
-            cluster.start(index, false);
-            cluster.run(SETTLE);
-        }
-        let before = prepend(&cluster);
-        cluster.kill(0);
-        cluster.run(FAILOVER);
-        assert_eq!(owners(&cluster), [Some(1)]);
-        assert_eq!([before, prepend(&cluster)], expected.map(Some), "{fence:?} {local_as} {router_as}");
-    }
-}
-
-#[test]
-fn an_address_keeps_its_fence_while_no_node_can_serve_it() {
-    let mut cluster = running(4, Strategy::Pack, vec![on(&[0], demand(0))]);
-    cluster.nodes.iter_mut().for_each(|node| node.profile.stale_seconds = 30);
-    cluster.run(SETTLE);
-    cluster.kill(0);
-    cluster.run(FAILOVER + SETTLE);
-    // The coordinator changes again, so only the plan can carry the fence.
-    cluster.kill(1);
-    cluster.run(FAILOVER);
-    cluster.demands = vec![on(&[2], demand(0))];
-    cluster.run(SETTLE);
-    assert_eq!((owners(&cluster), prepend(&cluster)), (vec![Some(2)], Some(9)));
-
-    // The Service loses its endpoints while routers may still have the first owner's route.
-    cluster.demands.clear();
-    cluster.run(SETTLE);
-    assert!(cluster.owners(address(0)).is_empty());
-    cluster.demands = vec![on(&[3], demand(0))];
-    cluster.run(SETTLE);
-    assert_eq!((owners(&cluster), prepend(&cluster)), (vec![Some(3)], Some(6)));
-
-    cluster.demands.clear();
-    cluster.run(SECOND * 30 + FAILOVER + SETTLE);
-    assert_eq!(prepend(&cluster), None);
 }
 
 #[test]

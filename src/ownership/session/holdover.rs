@@ -48,10 +48,10 @@ impl Session {
     }
 
     /// What the leader of an election may announce in holdover. `None` if it is not in holdover.
-    pub(crate) fn holdover_grant(&self, now: Instant, tenure: Tenure, term: u64, prepend: u8) -> Option<Grant> {
+    pub(crate) fn holdover_grant(&self, now: Instant, tenure: Tenure, term: u64) -> Option<Grant> {
         // An election holds over only with ARP alone, so there are no routes to rank.
         let announcement = Announcement { tenure, holdover_prepend: 0, limit: None };
-        let assignment = Assignment { role: Role::Serve { tenure, limit: None }, term, prepend, stale_until: None };
+        let assignment = Assignment { term, ..Assignment::passive(Role::Serve { tenure, limit: None }) };
         let grant = self.holdover_role_grant(now, &announcement)?;
         Some(grant.of(&assignment))
     }

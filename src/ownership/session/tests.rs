@@ -1,6 +1,7 @@
 use super::*;
 use crate::base::time::Until;
-use crate::base::vip::{Assignment, Grant, Preference, Role};
+use crate::base::vip::{Assignment, FenceAttributes, Grant, Preference, Role};
+use crate::wire::bgp::Origin;
 
 fn at(millis: u64) -> Instant {
     Instant::from_boot(Duration::from_millis(millis))
@@ -72,7 +73,8 @@ fn holdover_needs_the_policy_and_a_way_to_rule_out_a_successor() {
 #[test]
 fn unleased_owner_has_the_worst_preference_unless_a_stale_route_would_win() {
     let role = Role::Serve { tenure: Tenure::Settled, limit: None };
-    let old = Assignment { role, term: 7, prepend: 3, stale_until: None };
+    let fence = FenceAttributes { prepend: 3, origin: Origin::Incomplete };
+    let old = Assignment { role, term: 7, fence, stale_until: None };
     let recent = Assignment { stale_until: Some(at(9000)), ..old };
     let grant = |mode, assignment| {
         let grant = stalled(mode, HoldoverPolicy::AnyMode, true).role_grant(at(4000), &ANNOUNCEMENT);
@@ -83,7 +85,7 @@ fn unleased_owner_has_the_worst_preference_unless_a_stale_route_would_win() {
 
     assert_eq!(grant(AnnounceMode::Arp, &recent), expected(Tenure::Holdover, Preference::worst(15)));
     assert_eq!(grant(AnnounceMode::Bgp, &old), expected(Tenure::Settled, Preference::worst(15)));
-    assert_eq!(grant(AnnounceMode::Bgp, &recent), expected(Tenure::Settled, Preference::of_term(7, 3)));
+    assert_eq!(grant(AnnounceMode::Bgp, &recent), expected(Tenure::Settled, Preference::of_term(7, fence)));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use ipnetwork::IpNetwork;
 
 use self::deadline_counts::DeadlineCounts;
 use self::desired::{DesiredRoute, DesiredRoutes, Policy};
-use self::path::Path;
+pub(crate) use self::path::Path;
 pub use self::path::{Profile, Unsendable};
 use super::RouteSet;
 use super::next_hops::NextHops;
@@ -134,6 +134,7 @@ pub(crate) struct AdjOut {
     // the changes without visiting the other routes.
     outstanding: Set<IpNetwork>,
     announced: Map<IpNetwork, Advertised>,
+    paths: Map<IpNetwork, Arc<Path>>,
     unsendable: Map<IpNetwork, Unsendable>,
 }
 
@@ -159,6 +160,7 @@ impl AdjOut {
             acknowledged: 0,
             outstanding: Set::new(),
             announced: Map::new(),
+            paths: Map::new(),
             unsendable: Map::new(),
         }
     }
@@ -419,28 +421,33 @@ impl AdjOut {
         &self.announced
     }
 
+    /// The attributes that were last sent for each prefix of [`Self::announced`].
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) const fn paths(&self) -> &Map<IpNetwork, Arc<Path>> {
+        &self.paths
+    }
+
     /// The desired routes that cannot be advertised to this peer, with the reasons.
     pub(crate) const fn unsendable(&self) -> &Map<IpNetwork, Unsendable> {
         &self.unsendable
     }
 
-    /// Brings `outstanding` and `announced` up to date for one prefix.
+    /// Brings `outstanding`, `announced` and `paths` up to date for one prefix.
     fn update_status(&mut self, prefix: IpNetwork) {
         let sent = self.sent.get(&prefix);
         let is_queued = self.to_announce.contains(&prefix);
         let is_outstanding = sent.is_some() || is_queued || self.withdrawn.contains_key(&prefix);
         self.outstanding.put(prefix, is_outstanding);
 
-        let advertised = match sent {
-            Some(sent) if !self.to_withdraw.contains(&prefix) => {
-                // A term counts once the peer has acknowledged its advertisement and no newer one is pending.
-                let is_delivered = sent.offset.is_some_and(|offset| offset <= self.acknowledged);
-                let term = if is_delivered && !is_queued { sent.term } else { None };
-                Some(Advertised { since: sent.since, term })
-            }
-            Some(_) | None => None,
-        };
+        let current = if self.to_withdraw.contains(&prefix) { None } else { sent };
+        let advertised = current.map(|sent| {
+            // A term counts once the peer has acknowledged its advertisement and no newer one is pending.
+            let is_delivered = sent.offset.is_some_and(|offset| offset <= self.acknowledged);
+            let term = if is_delivered && !is_queued { sent.term } else { None };
+            Advertised { since: sent.since, term }
+        });
         self.announced.put(prefix, advertised);
+        self.paths.put(prefix, current.map(|sent| sent.path.clone()));
     }
 }
 

@@ -1,14 +1,16 @@
-//! Validates AS-path fencing and standby routes, which both shorten a failover with BGP.
+//! Validates the route fences and standby routes, which shorten a failover with BGP.
 //!
 //! A failed leader cannot withdraw its route, so each leader advertises a better route than its predecessor. This is
-//! called fencing. It uses MED and LOCAL_PREF, and with `--bgpASPathFence` also a shorter AS path. With `--bgpStandby`,
-//! followers advertise routes that are worse than any leader's, so that routers can switch before the next election.
+//! called fencing. It uses MED, LOCAL_PREF and ORIGIN, and with `--bgpASPathFence` also a shorter AS path. With
+//! `--bgpStandby`, followers advertise routes that are worse than any leader's, so that routers can switch before the
+//! next election.
 
 use super::reader::{Invalid, Reader, Validated};
-use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, MAX_FENCE_STEP, STANDBY};
+use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, MAX_FENCE_STEP, ORIGIN, STANDBY};
 use crate::settings::outages::router_detection;
 use crate::settings::scalar::{OFF, decimal};
 use crate::settings::{Attributes, Config, PeerSettings};
+use crate::wire::bgp::Origin;
 
 /// The AS-path fence's step. `None` if the option is `off` or unset.
 pub(super) fn parse_as_path_step(reader: &mut Reader<'_>) -> Validated<Option<u8>> {
@@ -22,6 +24,18 @@ pub(super) fn parse_as_path_step(reader: &mut Reader<'_>) -> Validated<Option<u8
 
     let expected = format!("expected off, or the number of prepends removed at each takeover, 1 to {MAX_FENCE_STEP}");
     reader.reject(&AS_PATH_FENCE, format!("{text:?} is not a valid AS-path fence step; {expected}"))
+}
+
+/// The pinned ORIGIN. `None` leaves it to the fence. Routers display these names in upper case, so any case is valid.
+pub(super) fn parse_origin(reader: &mut Reader<'_>) -> Validated<Option<Origin>> {
+    let text = reader.required_text(&ORIGIN)?;
+    match text.to_ascii_lowercase().as_str() {
+        "auto" => Ok(None),
+        "igp" => Ok(Some(Origin::Igp)),
+        "egp" => Ok(Some(Origin::Egp)),
+        "incomplete" => Ok(Some(Origin::Incomplete)),
+        _ => reader.reject(&ORIGIN, format!("{text:?} is not an ORIGIN; expected auto, igp, egp or incomplete")),
+    }
 }
 
 /// Warns if fencing or standby routes would be partly or wholly ineffective.

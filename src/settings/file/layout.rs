@@ -114,6 +114,7 @@ static BGP_OPTIONS: KeyGroup = KeyGroup::Options {
         "standby",
         "gracefulRestartSeconds",
         "asPathFence",
+        "origin",
     ],
 };
 

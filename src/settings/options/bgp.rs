@@ -241,15 +241,26 @@ options! { BGP_ROWS:
             "bgpASPathFence",
             &["bgp_as_path_fence"],
             "STEP",
-            "shorten the AS path by this many prepends at each takeover, for routers that do not compare MED: 1 to 10, \
-             or off; if unset, 3 when the nodes or their routers are in different ASes",
+            "prepend the local AS four times this often, and this many times less after a takeover, so that a failed \
+             node's own rack fails over at once too: 1 to 10, or off; nothing is prepended if unset",
         )
         .extension()
         .file_key("bgp.asPathFence")
         .file_type(ValueType::number_or_off(1, MAX_FENCE_STEP))
-        .restart_if(|old, new| {
-            old.bgp.as_path_fence != new.bgp.as_path_fence || old.detects_path_fence != new.detects_path_fence
-        });
+        .restart_if(|old, new| old.bgp.as_path_fence != new.bgp.as_path_fence);
+
+        ORIGIN = value(
+            "bgpOrigin",
+            &["bgp_origin"],
+            "ORIGIN",
+            "ORIGIN of all routes: igp, egp or incomplete; auto sends igp, unless routers cannot compare the nodes' MED, \
+             and then uses it to beat stale routes",
+        )
+        .default("auto")
+        .extension()
+        .file_key("bgp.origin")
+        .file_type(ValueType::Keyword(&["auto", "igp", "egp", "incomplete"]))
+        .restart_if(|old, new| old.bgp_origin != new.bgp_origin);
     }
 
     KubeVip {

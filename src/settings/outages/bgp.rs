@@ -65,6 +65,43 @@ pub(super) fn with_election(config: &Config, lease: &LeaseConfig) -> Vec<OutageE
     ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers: routers(config) }.outages()
 }
 
+/// What a failure that leaves a stale route costs in a fabric, where routers cannot compare MED. `None` without peers.
+#[cfg(feature = "daemon")]
+pub(super) fn describe_racks(config: &Config) -> Option<String> {
+    let slowest = routers(config).into_iter().max_by_key(|router| router.detection.time)?;
+    let has_local_daemon = config.bgp.peers.iter().any(|peer| peer.host.is_loopback());
+    let wait = match slowest.stale_route_time() {
+        _ if has_local_daemon => "for the hold timer between the node's routing daemon and its leaf".to_owned(),
+        Outage::AtMost(time) => format!("up to {} ({})", seconds(time), slowest.detection.mechanism),
+        Outage::Unbounded => "indefinitely".to_owned(),
+    };
+    let has_bfd = !has_local_daemon && config.bgp.peers.iter().all(|peer| peer.bfd.is_some());
+    let remedies = if has_bfd { "--bgpASPathFence 3" } else { "BFD or --bgpASPathFence 3" };
+
+    let has_ibgp = config.bgp.peers.iter().any(|peer| config.bgp.is_ibgp(peer));
+    let is_pinned = config.bgp_origin.is_some();
+    let outcome = match config.bgp.as_path_fence {
+        Some(_) if !has_ibgp || !(is_pinned || config.bgp.standby) => {
+            "the AS-path fence makes these figures\nhold in every rack, if the routers accept its long paths."
+                .to_owned()
+        }
+        _ if is_pinned => {
+            format!(
+                "the pinned ORIGIN leaves stale routes\nin use: all clients wait {wait}. Unset --bgpOrigin, or use BFD."
+            )
+        }
+        Some(_) => format!(
+            "these figures hold behind the spine and\nin other racks. With iBGP and standby routes, the failed node's own \
+             rack waits {wait}."
+        ),
+        None => format!(
+            "ORIGIN makes these figures hold behind\nthe spine and in other racks. The failed node's own rack waits \
+             {wait};\n{remedies} shortens that."
+        ),
+    };
+    Some(format!("With an AS per rack, or a routing daemon on the node, {outcome}\n"))
+}
+
 /// The estimates if every node advertises.
 pub(super) fn without_election(config: &Config) -> Vec<OutageEstimate> {
     match routers(config).iter().max_by_key(|router| router.detection.time) {

@@ -3,7 +3,7 @@
 //! In an early takeover, a successor replaces a leader whose heartbeats have stopped. In holdover, an owner keeps its
 //! VIPs although it cannot renew its lease.
 
-use super::bgp::is_fenced;
+use super::bgp::{describe_racks, is_fenced};
 use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease};
 use super::{outage_table, outages, seconds};
 use crate::settings::{Config, Election};
@@ -34,7 +34,8 @@ pub(crate) fn describe_outages(config: &Config) -> String {
     let table = outage_table(&estimates, has_routers);
     let heartbeats = heartbeat_note(config);
     let unfenced_peer = unfenced_peer_note(config).unwrap_or_default();
-    format!("{table}{heartbeats}{unfenced_peer}\n{}\n", store_outage_note(config))
+    let racks = describe_racks(config).unwrap_or_default();
+    format!("{table}{racks}{heartbeats}{unfenced_peer}\n{}\n", store_outage_note(config))
 }
 
 /// Lowers the estimate if early takeover is faster than the lease timer.
@@ -116,6 +117,33 @@ const fn describe_holdover(is_kept: bool) -> &'static str {
 mod tests {
     use super::*;
     use crate::settings::tests::config;
+
+    #[test]
+    fn the_failed_nodes_own_rack_gets_its_own_figure_and_the_remedies() {
+        let racks = |more: &[(&str, &str)]| {
+            let peer = [("leaderElection", "true"), ("bgpHoldTimer", "9"), ("bgppeers", "10.0.0.1:65001")];
+            let flags: std::collections::BTreeMap<_, _> = peer.iter().chain(more).copied().collect();
+            let flags: Vec<_> = flags.into_iter().collect();
+            describe_racks(&config(&flags, &[])).unwrap().replace('\n', " ")
+        };
+        let cases = [
+            (
+                &[][..],
+                "own rack waits up to 18.1 s (twice the hold time of 9 s); BFD or --bgpASPathFence 3 shortens that. ",
+            ),
+            (&[("bgpASPathFence", "off")], "BFD or --bgpASPathFence 3 shortens that. "),
+            (&[("bgpPeerOptions", "*;bfd")], "; --bgpASPathFence 3 shortens that. "),
+            (&[("bgpASPathFence", "3")], "hold in every rack, if the routers accept its long paths. "),
+            (&[("bgpOrigin", "igp")], "Unset --bgpOrigin, or use BFD. "),
+            (
+                &[("bgppeers", "127.0.0.1:65001")],
+                "routing daemon and its leaf; BFD or --bgpASPathFence 3 shortens that. ",
+            ),
+        ];
+        for (flags, end) in cases {
+            assert!(racks(flags).ends_with(end), "{flags:?}: {}", racks(flags));
+        }
+    }
 
     #[test]
     fn only_holdover_with_routes_depends_on_the_heartbeat_port() {

@@ -148,8 +148,6 @@ silent uplink failure, API reachable    unbounded  c
 
 These estimates assume a single failure and another healthy node. After repeated moves, an unhealthy
 leader first stays for 10 s. A router that peers with both nodes prefers the new leader's route by MED.
-If the nodes or their routers are in different ASes (a leaf per rack), the AS-path fence turns on. With
---bgpASPathFence off, the stale route then stays until its own router detects the failure.
 ";
     assert_eq!(outage_table(&rows, true), expected);
     assert!(outage_table(&rows, false).ends_with("\nleader first stays for 10 s.\n"));

@@ -21,6 +21,19 @@ fn the_fence_is_off_or_has_a_step() {
 }
 
 #[test]
+fn the_origin_is_automatic_or_pinned() {
+    use crate::wire::bgp::Origin::{Egp, Igp, Incomplete};
+    let origin = |text| config(&[("bgpOrigin", text)], &[]).bgp_origin;
+    assert_eq!(config(&[], &[]).bgp_origin, None);
+    assert_eq!(["auto", "igp", "EGP", "Incomplete"].map(origin), [None, Some(Igp), Some(Egp), Some(Incomplete)]);
+    for text in ["0", "?", "off", "igp,egp"] {
+        let expected =
+            format!("--bgpOrigin (bgp_origin): {text:?} is not an ORIGIN; expected auto, igp, egp or incomplete");
+        assert_eq!(errors(&[("bgpOrigin", text)], &[]), [expected]);
+    }
+}
+
+#[test]
 fn fence_and_standby_need_an_election() {
     let expected = [STANDBY, FENCE].map(|option| {
         format!(

@@ -10,7 +10,7 @@ use super::{Caller, Context, Identity, Output};
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
 use crate::ownership::election::candidates::{CandidateRecord, PERIOD, PERIOD_JITTER};
-use crate::ownership::election::directory::{CandidateReport, Directory};
+use crate::ownership::election::directory::{CandidateReport, Directory, WithdrawnTerms};
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::election::{Candidate, OtherCandidates};
 use crate::ownership::liveness::Contact;
@@ -150,5 +150,6 @@ fn candidate_report(lease: &Lease) -> CandidateReport {
         renewed: Some(content.renewed),
         version: lease.version.clone(),
     };
-    CandidateReport { record, contact: content.contact.clone(), peering: None, priority: Priority::default() }
+    let contact = content.contact.clone();
+    CandidateReport { record, contact, peering: None, withdrawn: WithdrawnTerms::new(), priority: Priority::default() }
 }

@@ -16,6 +16,7 @@ mod multiprotocol;
 mod next_hop;
 mod notification;
 mod open;
+mod origin;
 mod pack;
 mod prefix;
 mod update;
@@ -33,6 +34,7 @@ pub use inbox::Inbox;
 pub use next_hop::NextHop;
 pub use notification::{ErrorCode, error};
 pub(crate) use open::AS_TRANS;
+pub(crate) use origin::Origin;
 pub use pack::Packer;
 
 use crate::wire::reader::Reader;
@@ -275,7 +277,7 @@ fn decode_route_refresh(body: &[u8]) -> Option<Family> {
 pub fn encode(message: &Outgoing, session: &Session) -> Vec<u8> {
     let body = match message {
         Outgoing::Open(open) => open::encode(open),
-        Outgoing::Update(update) => update::encode(update, session),
+        Outgoing::Update(update) => update::encode(update, Origin::Igp, session),
         Outgoing::Notification(notification) => notification::encode(notification),
         Outgoing::Keepalive => Vec::new(),
         Outgoing::RouteRefresh(family) => {

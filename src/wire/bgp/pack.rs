@@ -3,7 +3,7 @@
 use ipnetwork::IpNetwork;
 
 use super::header::{self, MAX_LEN};
-use super::{Family, MessageType, Route, Session, Update, prefix, update};
+use super::{Family, MessageType, Origin, Route, Session, Update, prefix, update};
 
 /// Packs updates into messages. Only consecutive updates are combined, so their order is preserved.
 #[derive(Debug)]
@@ -21,6 +21,7 @@ pub struct Packer<'a> {
 struct PartialMessage {
     /// The update that started the message. Later ones contribute only their prefix.
     first: Update,
+    origin: Origin,
     /// The encoding of `first` on its own.
     first_encoded: Vec<u8>,
     /// All prefixes, including that of `first`.
@@ -36,9 +37,15 @@ impl<'a> Packer<'a> {
         Self { session, bytes: Vec::new(), partial: None, messages: 0 }
     }
 
-    /// Appends an update.
+    /// Appends an update. An advertisement gets the ORIGIN IGP.
     pub fn push(&mut self, update: Update) {
+        self.push_with_origin(update, Origin::Igp);
+    }
+
+    /// Appends an update. `origin` applies to an advertisement.
+    pub(crate) fn push_with_origin(&mut self, update: Update, origin: Origin) {
         if let (Some(prefix), Some(partial)) = (prefix_of(&update), &mut self.partial)
+            && partial.origin == origin
             && partial.can_append(&update, prefix)
         {
             partial.len += prefix::len(prefix);
@@ -48,11 +55,12 @@ impl<'a> Packer<'a> {
 
         self.flush_partial();
         self.messages += 1;
-        let first_encoded = header::frame(MessageType::Update, &update::encode(&update, self.session));
+        let first_encoded = header::frame(MessageType::Update, &update::encode(&update, origin, self.session));
         match prefix_of(&update) {
             Some(prefix) => {
                 let len = first_encoded.len();
-                self.partial = Some(PartialMessage { first: update, first_encoded, prefixes: vec![prefix], len });
+                self.partial =
+                    Some(PartialMessage { first: update, origin, first_encoded, prefixes: vec![prefix], len });
             }
             None => self.bytes.extend(first_encoded),
         }
@@ -84,11 +92,12 @@ impl<'a> Packer<'a> {
     }
 
     fn flush_partial(&mut self) {
-        let Some(PartialMessage { first, first_encoded, prefixes, .. }) = self.partial.take() else { return };
+        let Some(PartialMessage { first, origin, first_encoded, prefixes, .. }) = self.partial.take() else { return };
         if prefixes.len() == 1 {
             return self.bytes.extend(first_encoded);
         }
-        self.bytes.extend(header::frame(MessageType::Update, &update::encode_all(&first, &prefixes, self.session)));
+        let body = update::encode_all(&first, origin, &prefixes, self.session);
+        self.bytes.extend(header::frame(MessageType::Update, &body));
     }
 }
 

@@ -58,7 +58,7 @@ impl Driver {
 
     /// The grant for standby routes. They last as long as those of the Services lease would.
     fn standby_grant(&self) -> Option<Grant> {
-        let prepend = self.setup.standby?;
+        let prepend = self.placer.agent.standby_prepend(now(), self.setup.standby?);
         if self.condition.get().health != NodeHealth::Healthy {
             return None;
         }

@@ -7,6 +7,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::base::time::Instant;
+use crate::base::vip::FenceAttributes;
 use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
 use crate::controller::request::ADDRESSES;
 use crate::controller::{Readiness, ServiceCache};
@@ -98,12 +99,18 @@ impl Inputs {
 
 fn entry(owner: &str, value: u8) -> Entry {
     let phase = if value == 2 { Phase::Releasing { since: 1 } } else { Phase::Settled };
-    Entry { owner: owner.into(), term: value.into(), prepend: 0, needs_probe: value == 3, phase }
+    Entry { owner: owner.into(), term: value.into(), fence: FenceAttributes::BEST, needs_probe: value == 3, phase }
 }
 
 fn duty(value: u8) -> Duty {
     let tenure = if value == 2 { Tenure::Ending } else { Tenure::Settled };
-    Duty { term: value.into(), prepend: 0, tenure, limit: None, since: Instant::from_boot(Duration::ZERO) }
+    Duty {
+        term: value.into(),
+        fence: FenceAttributes::BEST,
+        tenure,
+        limit: None,
+        since: Instant::from_boot(Duration::ZERO),
+    }
 }
 
 proptest! {

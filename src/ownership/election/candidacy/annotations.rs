@@ -14,6 +14,8 @@ use crate::settings::Priority;
 pub(super) const HEARTBEAT: &str = "vipcast.io/heartbeat";
 /// The annotation with the candidate's instance ID and peering, as JSON. It is absent without BGP.
 pub(super) const PEERING: &str = "vipcast.io/peering";
+/// The annotation with the candidate's instance ID and confirmed withdrawals, as JSON. It is absent if there are none.
+pub(super) const WITHDRAWN: &str = "vipcast.io/withdrawn";
 /// The annotation with a [`StoredPriority`]. It is absent for the default priority without fail-back.
 pub(super) const PRIORITY: &str = "vipcast.io/priority";
 

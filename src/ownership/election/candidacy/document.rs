@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
 
 use super::Candidacy;
-use super::annotations::{HEARTBEAT, PEERING, PRIORITY, StoredPriority, decode_for, encode_for};
+use super::annotations::{HEARTBEAT, PEERING, PRIORITY, StoredPriority, WITHDRAWN, decode_for, encode_for};
 use crate::base::vip::Condition;
 use crate::ownership::election::candidates::{
     self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, REASON, SESSIONS,
@@ -38,6 +38,7 @@ impl Candidacy {
 
         let contact = decode_for(&instance, annotations.get(HEARTBEAT));
         let peering = decode_for(&instance, annotations.get(PEERING));
+        let withdrawn = decode_for(&instance, annotations.get(WITHDRAWN)).unwrap_or_default();
         let priority = annotations.get(PRIORITY).and_then(|text| StoredPriority::decode(&instance, text));
         let record = CandidateRecord {
             candidate: Candidate { node, instance },
@@ -48,7 +49,7 @@ impl Candidacy {
             renewed: spec.renew_time.map(|time| MicroTime(time.0.as_microsecond())),
             version: Version(lease.metadata.resource_version.unwrap_or_default()),
         };
-        Some(CandidateReport { record, contact, peering, priority: priority.unwrap_or_default() })
+        Some(CandidateReport { record, contact, peering, withdrawn, priority: priority.unwrap_or_default() })
     }
 
     /// Builds the candidate Lease for `condition`, keeping foreign metadata from `stored`.
@@ -88,8 +89,16 @@ impl Candidacy {
 
         let contact = encode_for(&self.instance, self.contact().as_ref());
         let peering = encode_for(&self.instance, (*self.peering.get()).as_ref());
+        let terms = self.withdrawn.get();
+        let withdrawn = if terms.is_empty() { None } else { encode_for(&self.instance, Some(&*terms)) };
         let priority = StoredPriority::encode(&self.instance, self.priority);
-        let optional = [(PAGE, self.page.clone()), (HEARTBEAT, contact), (PEERING, peering), (PRIORITY, priority)];
+        let optional = [
+            (PAGE, self.page.clone()),
+            (HEARTBEAT, contact),
+            (PEERING, peering),
+            (WITHDRAWN, withdrawn),
+            (PRIORITY, priority),
+        ];
         for (key, value) in optional {
             match value {
                 Some(value) => annotations.insert(key.to_owned(), value),

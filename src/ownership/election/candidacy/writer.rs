@@ -26,7 +26,7 @@ impl Writer {
         Self { store, stored: None, rejection: None }
     }
 
-    /// Writes this node's candidate Lease periodically, and when its health, peering or heartbeat contact changes.
+    /// Writes this node's candidate Lease periodically, and when its content changes.
     pub(super) async fn run(
         mut self,
         candidacy: &Candidacy,
@@ -35,9 +35,11 @@ impl Writer {
         let mut timer = Timer::new()?;
         let mut evidence = candidacy.heartbeats.liveness.evidence.clone();
         let mut peering = candidacy.peering.clone();
+        let mut withdrawn = candidacy.withdrawn.clone();
         loop {
-            // This only marks the value as seen. `Candidacy::build_lease` reads it.
+            // This only marks the values as seen. `Candidacy::build_lease` reads them.
             peering.get_and_update();
+            withdrawn.get_and_update();
             let condition = conditions.get_and_update();
             let contact = candidacy.contact();
             let is_written = self.write(candidacy, &condition).await;
@@ -50,6 +52,7 @@ impl Writer {
             tokio::select! {
                 Ok(()) = conditions.changed() => {}
                 Ok(()) = peering.changed() => {}
+                Ok(()) = withdrawn.changed() => {}
                 true = contact_changed => {}
                 () = timer.until(Some(next_write_at)) => {}
             }

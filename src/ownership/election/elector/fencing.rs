@@ -1,13 +1,13 @@
-//! Connects the elector to the AS-path [`Fence`], which makes routers prefer a new leader's routes to stale ones.
+//! Connects the elector to the route [`Fence`], which makes routers prefer a new leader's routes to stale ones.
 //!
-//! Each claim and renewal stores the fence's state in the record, so that a successor knows which path it must beat.
+//! Each write stores the fence's state in the record, so that a successor knows which routes it must beat.
 
 use std::time::Duration;
 
 use super::Elector;
 use super::types::{Event, WriteKind};
 use crate::base::time::Instant;
-use crate::ownership::election::fence::{Fence, Notice};
+use crate::ownership::election::fence::Fence;
 use crate::ownership::election::record::Record;
 
 impl Elector {
@@ -21,21 +21,34 @@ impl Elector {
         self.fence.set_stale_bound(stale_bound);
     }
 
-    /// Turns the fence on, unless the operator has configured it. Returns whether that is a change.
     #[cfg(feature = "daemon")]
-    pub(crate) fn require_fence(&mut self) -> bool {
-        self.fence.require()
+    pub(crate) const fn fence(&self) -> &Fence {
+        &self.fence
+    }
+
+    /// For the caller to update before the next input.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn fence_mut(&mut self) -> &mut Fence {
+        &mut self.fence
+    }
+
+    /// The current term, if its leader still has to beat an earlier route of this node.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn awaited_withdrawal(&self) -> Option<u64> {
+        if self.is_holder() { None } else { self.fence.awaited_withdrawal(&self.author.identity) }
     }
 
     /// Adds fencing annotations that are valid both before and after the write.
     pub(super) fn annotate_fence(&self, now: Instant, record: &mut Record, kind: &WriteKind) {
-        let annotations = match kind {
-            WriteKind::Claim { .. } => self.fence.claim_annotations(now),
-            WriteKind::Renewal { .. } => self.fence.renewal_annotations(now),
-            // A release keeps them for the next holder.
-            WriteKind::Release => return,
+        let stored = match kind {
+            WriteKind::Claim { .. } => self.fence.claim(now),
+            // A shutdown closes the sessions first. The node stays synced only if it had withdrawn its routes by then.
+            WriteKind::Release if self.shutdown.has_withdrawn() && self.fence.is_synced() => {
+                self.fence.clean_release(now)
+            }
+            WriteKind::Renewal { .. } | WriteKind::Release => self.fence.renewal(now),
         };
-        annotations.write(&mut record.annotations);
+        stored.write(record);
     }
 
     /// Updates the fence after a confirmed write.
@@ -45,16 +58,16 @@ impl Elector {
         }
     }
 
-    /// Applies the passage of time to the fence, which lengthens this node's path once all stale routes have expired.
+    /// Applies the passage of time to the fence, which restores its margin as stale routes disappear.
     pub(super) fn update_fence(&mut self, now: Instant) {
-        if self.is_holder() {
-            self.fence.enable_in_term(now);
+        if !self.is_holder() {
+            return;
         }
-
-        // The margin is restored after a term has ended too, but only a leader's route changes.
-        let notice = self.fence.handle_timeout(now);
-        if notice == Some(Notice::Restored) && self.is_leader {
-            self.report(Event::Fence(Notice::Restored));
+        // A holder whose entitlement has lapsed has no route to report on.
+        if let Some(notice) = self.fence.handle_timeout(now)
+            && self.is_leader
+        {
+            self.report(Event::Fence(notice));
         }
     }
 

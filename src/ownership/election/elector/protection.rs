@@ -27,7 +27,7 @@ impl Elector {
         }
 
         let tenure = if self.is_ending() { Tenure::Ending } else { Tenure::Settled };
-        self.session.holdover_grant(now, tenure, holding.term, self.fence.prepend())
+        self.session.holdover_grant(now, tenure, holding.term)
     }
 
     /// How the lease is protected, for the status. `None` unless the last known record is this process's.

@@ -132,7 +132,7 @@ pub(crate) enum Event {
         /// The successor. `None` if no candidate accepted or the lease was not held.
         to: Option<String>,
     },
-    /// An AS path fencing event.
+    /// A route fencing event.
     Fence(Notice),
     /// This node is no longer the leader.
     Lost(Loss),

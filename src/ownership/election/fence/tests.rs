@@ -1,7 +1,13 @@
 //! Candidates that observe each other's records. Each test chooses the next leader.
+//!
+//! These records have only the annotations that older releases write, and no node confirms a withdrawal.
+
+#[cfg(feature = "daemon")]
+mod stale_routes;
 
 use super::*;
 use crate::ownership::election::record::{INSTANCE, MicroTime, Spec};
+use crate::ownership::session::{LONGEST_STEP, standby_prepend};
 
 const AS: u32 = 65000;
 /// Hold time 9 s.
@@ -47,9 +53,9 @@ impl Nodes {
 
     /// A node claims the lease, and all others observe it. Returns its prepend count and its notices.
     fn take(&mut self, seconds: u64, node: usize, term: u64) -> (u8, Vec<Notice>) {
-        let annotated = self.0[node].claim_annotations(at(seconds));
+        let annotated = self.0[node].claim(at(seconds)).annotations;
         let notices = self.write(seconds, node, term, annotated);
-        (self.0[node].prepend(), notices)
+        (self.0[node].attributes().prepend, notices)
     }
 
     /// Renews once per second until the given time, and returns the last recorded state.
@@ -57,7 +63,7 @@ impl Nodes {
         let mut stored = FenceAnnotations::default();
         for second in seconds {
             self.0[node].handle_timeout(at(second));
-            stored = self.0[node].renewal_annotations(at(second));
+            stored = self.0[node].renewal(at(second)).annotations;
             self.write(second, node, term, stored);
         }
         stored
@@ -93,11 +99,11 @@ fn four_quick_takeovers_shorten_the_path_and_the_fifth_cannot() {
 #[test]
 fn claim_records_its_path_before_it_is_announced() {
     let mut nodes = Nodes::new([Some(3); 2]);
-    assert_eq!(nodes.0[0].claim_annotations(at(0)), annotations(Some(12), 18));
+    assert_eq!(nodes.0[0].claim(at(0)).annotations, annotations(Some(12), 18));
     nodes.take(0, 0, 1);
-    assert_eq!(nodes.0[1].claim_annotations(at(5)), annotations(Some(9), 18));
+    assert_eq!(nodes.0[1].claim(at(5)).annotations, annotations(Some(9), 18));
     // Nothing is announced before the claim is confirmed.
-    assert_eq!(nodes.0[1].prepend(), 0);
+    assert_eq!(nodes.0[1].attributes().prepend, 0);
 }
 
 #[test]
@@ -105,8 +111,8 @@ fn margin_is_full_after_the_stale_bound_of_a_failed_holder() {
     let mut nodes = Nodes::new([Some(3); 2]);
     nodes.take(0, 0, 1);
     // Its lease ends at 5, and routers may have its route until 23.
-    assert_eq!(nodes.0[1].claim_annotations(at(22)).prepend, Some(9));
-    assert_eq!(nodes.0[1].claim_annotations(at(23)).prepend, Some(12));
+    assert_eq!(nodes.0[1].claim(at(22)).annotations.prepend, Some(9));
+    assert_eq!(nodes.0[1].claim(at(23)).annotations.prepend, Some(12));
 }
 
 #[test]
@@ -116,9 +122,12 @@ fn the_margin_is_restored_first_on_the_wire_and_later_in_the_record() {
     assert_eq!(nodes.take(5, 1, 2), (9, vec![]));
     assert_eq!(nodes.renew(6..=22, 1, 2), annotations(Some(9), 18));
     let holder = &mut nodes.0[1];
-    assert_eq!((holder.prepend(), holder.next_deadline(), holder.handle_timeout(at(22))), (9, Some(at(23)), None));
+    assert_eq!(
+        (holder.attributes().prepend, holder.next_deadline(), holder.handle_timeout(at(22))),
+        (9, Some(at(23)), None)
+    );
     assert_eq!(holder.handle_timeout(at(23)), Some(Notice::Restored));
-    assert_eq!((holder.prepend(), holder.next_deadline(), holder.handle_timeout(at(24))), (12, None, None));
+    assert_eq!((holder.attributes().prepend, holder.next_deadline(), holder.handle_timeout(at(24))), (12, None, None));
     // The last renewal with 9 was at 22, so that route may exist until 22 + 5 + 18.
     assert_eq!(nodes.renew(23..=44, 1, 2), annotations(Some(9), 18));
     // A successor must allow for a route with 9 until the record has 12.
@@ -139,7 +148,7 @@ fn exhausted_margin_is_restored_after_the_stale_bound() {
     assert_eq!(nodes.take(25, 1, 5), (0, exhausted(18)));
     assert_eq!(nodes.0[1].handle_timeout(at(42)), None);
     assert_eq!(nodes.0[1].handle_timeout(at(43)), Some(Notice::Restored));
-    assert_eq!(nodes.0[1].prepend(), 12);
+    assert_eq!(nodes.0[1].attributes().prepend, 12);
 }
 
 #[test]
@@ -148,12 +157,12 @@ fn longest_stale_bound_of_earlier_holders_is_passed_on() {
     nodes.0[0].set_stale_bound(Duration::from_secs(180));
     nodes.take(0, 0, 1);
     nodes.take(10, 1, 2);
-    assert_eq!(nodes.0[1].renewal_annotations(at(20)), annotations(Some(9), 165));
+    assert_eq!(nodes.0[1].renewal(at(20)).annotations, annotations(Some(9), 165));
     // A process that starts now learns of the first holder only from the second one's annotation.
     let mut late = fence(AS, Some(3));
-    late.observe(at(20), &record("n1", 20, nodes.0[1].renewal_annotations(at(20))));
-    assert_eq!(late.claim_annotations(at(180)), annotations(Some(6), 18));
-    assert_eq!(late.claim_annotations(at(190)).prepend, Some(12));
+    late.observe(at(20), &record("n1", 20, nodes.0[1].renewal(at(20)).annotations));
+    assert_eq!(late.claim(at(180)).annotations, annotations(Some(6), 18));
+    assert_eq!(late.claim(at(190)).annotations.prepend, Some(12));
 }
 
 #[test]
@@ -165,29 +174,25 @@ fn kube_vip_holder_counts_as_the_shortest_path() {
     kube_vip.annotations.insert(INSTANCE.to_owned(), "n0/1".to_owned());
     nodes.0[1].observe(at(10), &kube_vip);
     assert_eq!(nodes.take(15, 1, 2), (0, exhausted(60)));
-    assert_eq!(nodes.0[1].renewal_annotations(at(15)), annotations(Some(0), 60));
+    assert_eq!(nodes.0[1].renewal(at(15)).annotations, annotations(Some(0), 60));
 }
 
 #[test]
 fn unfenced_holder_counts_as_the_shortest_path() {
     let mut nodes = Nodes::new([None, Some(3)]);
     assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
-    assert_eq!(nodes.0[0].renewal_annotations(at(0)), annotations(None, 18));
+    assert_eq!(nodes.0[0].renewal(at(0)).annotations, annotations(None, 18));
     assert_eq!(nodes.take(5, 1, 2), (0, exhausted(18)));
 }
 
 #[test]
-fn predecessor_in_another_as_enables_the_fence_for_good() {
-    let mut nodes = Nodes(vec![fence(65001, None), fence(AS, None), fence(AS, None)]);
+fn predecessor_in_another_as_enables_the_origin_fence_and_prepends_nothing() {
+    let mut nodes = Nodes(vec![fence(65001, None), fence(AS, None)]);
     assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
     let other = Notice::OtherAs { theirs: 65001, ours: AS };
     assert_eq!(nodes.take(5, 1, 2), (0, [vec![other], exhausted(18)].concat()));
-    nodes.renew(6..=50, 1, 2);
-    assert_eq!((nodes.0[1].prepend(), nodes.0[1].renewal_annotations(at(50))), (12, annotations(Some(12), 18)));
-    // The third is in the second one's AS, and the fourth's fence has to hold as well.
-    nodes.renew(51..=75, 1, 2);
-    assert_eq!(nodes.take(80, 2, 3), (9, vec![]));
-    assert_eq!(nodes.take(85, 0, 4), (6, vec![Notice::OtherAs { theirs: AS, ours: 65001 }]));
+    assert_eq!(nodes.renew(6..=50, 1, 2), annotations(None, 18));
+    assert_eq!(nodes.0[1].attributes(), FenceAttributes { prepend: 0, origin: Origin::Incomplete });
 }
 
 #[test]
@@ -214,63 +219,10 @@ fn released_lease_may_still_leave_a_stale_route() {
 #[test]
 fn unconfigured_fence_writes_no_annotations() {
     let mut fence = Fence::default();
-    assert_eq!(fence.claim_annotations(at(0)), FenceAnnotations::default());
+    assert_eq!(fence.claim(at(0)).annotations, FenceAnnotations::default());
     assert_eq!(fence.confirm(at(0), 1, &record("n1", 0, FenceAnnotations::default())), []);
     assert_eq!(
-        (fence.prepend(), fence.renewal_annotations(at(1)), fence.next_deadline()),
+        (fence.attributes().prepend, fence.renewal(at(1)).annotations, fence.next_deadline()),
         (0, FenceAnnotations::default(), None)
     );
-}
-
-/// Writes the renewal of `node` with its term, as the elector does.
-#[cfg(feature = "daemon")]
-fn renew_in_term(nodes: &mut Nodes, second: u64, node: usize, term: u64) {
-    let now = at(second);
-    nodes.0[node].enable_in_term(now);
-    let mut record =
-        record(&format!("n{node}"), i64::try_from(second).unwrap(), nodes.0[node].renewal_annotations(now));
-    record.annotations.insert(crate::ownership::election::record::TERM.to_owned(), term.to_string());
-    for (index, fence) in nodes.0.iter_mut().enumerate() {
-        if index == node {
-            fence.confirm(now, term, &record);
-        } else {
-            fence.observe(now, &record);
-        }
-    }
-}
-
-#[test]
-#[cfg(feature = "daemon")]
-fn fence_enabled_in_the_first_term_has_the_full_margin() {
-    let mut nodes = Nodes::new([None; 3]);
-    assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
-    renew_in_term(&mut nodes, 1, 0, 1);
-    assert!(nodes.0.iter_mut().all(Fence::require));
-    renew_in_term(&mut nodes, 2, 0, 1);
-    assert_eq!(nodes.0[0].prepend(), 12);
-    assert_eq!(nodes.take(3, 1, 2), (9, vec![]));
-    assert_eq!(nodes.take(4, 2, 3), (6, vec![]));
-}
-
-#[test]
-#[cfg(feature = "daemon")]
-fn a_path_is_not_lengthened_while_a_stale_short_one_may_exist() {
-    let mut nodes = Nodes::new([None; 2]);
-    nodes.take(0, 0, 1);
-    nodes.take(5, 1, 2);
-    assert!(nodes.0[1].require());
-    assert_eq!(nodes.0[1].next_deadline(), Some(at(23)));
-    renew_in_term(&mut nodes, 22, 1, 2);
-    assert_eq!(nodes.0[1].prepend(), 0);
-    renew_in_term(&mut nodes, 23, 1, 2);
-    assert_eq!((nodes.0[1].prepend(), nodes.0[1].next_deadline()), (12, None));
-}
-
-#[test]
-#[cfg(feature = "daemon")]
-fn a_fence_that_is_turned_off_stays_off() {
-    let mut nodes = Nodes(vec![fence(AS, Some(3)), Fence::off(AS + 1)]);
-    assert_eq!(nodes.take(0, 0, 1), (12, vec![]));
-    assert!(!nodes.0[1].require());
-    assert_eq!(nodes.take(5, 1, 2), (0, vec![]));
 }

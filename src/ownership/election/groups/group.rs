@@ -70,7 +70,8 @@ impl Group {
             condition_tx,
         ));
 
-        let candidacy = self.candidacy();
+        let withdrawn = publish::Sender::default();
+        let candidacy = self.candidacy().with_withdrawn(withdrawn.subscribe());
         let rivals = candidacy.rivals();
 
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
@@ -79,7 +80,7 @@ impl Group {
         let other_nodes = if is_main_group { node.outputs.other_nodes.clone() } else { publish::Sender::default() };
         tasks.spawn("candidate leases", candidacy.run(condition_rx, CandidateOutputs { others, all: other_nodes }));
 
-        tasks.spawn("elections", supervisor::supervise(self, others_rx, rivals, shutdown));
+        tasks.spawn("elections", supervisor::supervise(self, others_rx, rivals, withdrawn, shutdown));
         releaser
     }
 

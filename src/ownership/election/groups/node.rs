@@ -8,10 +8,11 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Peering};
 use crate::ownership::election::OtherNode;
-use crate::ownership::election::fence::{Fence, standby_prepend};
+use crate::ownership::election::fence::Fence;
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::liveness::{AnnounceMode, Liveness};
 use crate::ownership::peering::{watch_peering, watch_silent_sessions};
+use crate::ownership::session::configured_standby_prepend;
 use crate::ownership::stale_routes;
 use crate::ownership::status_page::status_page_url;
 use crate::settings::Config;
@@ -34,7 +35,7 @@ pub(super) struct NodeContext {
     /// This process's instance ID.
     pub(super) instance: String,
     pub(super) store: SharedStore,
-    /// The initial AS path fence, which each election copies.
+    /// The initial route fence, which each election copies.
     pub(super) fence: Fence,
     /// This node's AS and those of its routers. `None` without BGP.
     pub(super) peering: publish::Receiver<Option<Peering>>,
@@ -44,6 +45,8 @@ pub(super) struct NodeContext {
     pub(super) standby_prepend: Option<u8>,
     /// How long routers may keep this node's routes after it fails.
     pub(super) stale_bound: publish::Receiver<Duration>,
+    /// Whether this node's routers have just the routes that it currently advertises.
+    pub(super) is_synced: publish::Receiver<bool>,
     /// Which VIPs are bound and advertised.
     pub(super) announcer: publish::Receiver<AnnouncerState>,
     pub(super) outputs: Outputs,
@@ -64,22 +67,25 @@ impl NodeContext {
         inputs: Subscriptions,
     ) -> Self {
         // The configured hold time applies until a session has negotiated one.
-        let initial_bound = stale_routes::stale_bound(Some(config.bgp.hold_time));
+        let initial_bound = stale_routes::fence_bound(Some(config.bgp.hold_time));
         let (stale_bound_tx, stale_bound) = publish::channel(initial_bound);
         tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.peers.clone(), stale_bound_tx));
 
         let bgp = &config.bgp;
-        // Without a configured step, the fence still turns itself on when needed, unless that detection is disabled.
-        let is_fence_off = bgp.as_path_fence.is_none() && !config.detects_path_fence;
-        let fence = if is_fence_off { Fence::off(bgp.local_as) } else { Fence::new(bgp.local_as, bgp.as_path_fence) };
+        let fence = if bgp.is_on {
+            Fence::new(bgp.local_as, bgp.as_path_fence).with_pinned_origin(config.bgp_origin)
+        } else {
+            Fence::default()
+        };
         Self {
             name: config.node_name.clone(),
             instance: instance::for_control_plane(config),
             store,
             fence,
             peering: watch_peering(config, inputs.peers.clone()),
+            is_synced: stale_routes::watch_sync(config, inputs.peers.clone(), &inputs.liveness),
             silent_sessions: watch_silent_sessions(inputs.peers),
-            standby_prepend: if bgp.standby { Some(standby_prepend(bgp.as_path_fence)) } else { None },
+            standby_prepend: if bgp.standby { Some(configured_standby_prepend(bgp.as_path_fence)) } else { None },
             stale_bound,
             announcer: inputs.announcer,
             outputs,

@@ -16,18 +16,19 @@ use super::running::{RunningElection, run_election};
 use crate::base::publish;
 use crate::base::tasks::Error;
 use crate::base::vip::{Nodes, ObjectName};
-use crate::ownership::election::directory::Rivals;
+use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
 use crate::ownership::election::lease::{FailoverInputs, ShutdownListener};
 use crate::ownership::election::{ElectionInputs, LeaseElection, OtherCandidates, Releaser, ShutdownCommand};
 use crate::ownership::legacy::ServiceLease;
 use crate::settings::LeaseConfig;
 
 /// Returns the task that runs the group's elections until `shutdown` releases them. `others` and `rivals` describe the
-/// other candidates.
+/// other candidates, and `withdrawn` goes into this node's candidate Lease.
 pub(super) fn supervise(
     group: Group,
     others: publish::Receiver<OtherCandidates>,
     rivals: publish::Receiver<Rivals>,
+    withdrawn: publish::Sender<WithdrawnTerms>,
     shutdown: ShutdownListener,
 ) -> impl Future<Output = Result<(), Error>> + Send {
     // The first failure ends the task, so the channel needs no more room.
@@ -37,6 +38,7 @@ pub(super) fn supervise(
         group,
         others,
         rivals,
+        withdrawn,
         failure_tx,
         applied_leases: Leases::new(),
         running: BTreeMap::new(),
@@ -51,6 +53,7 @@ struct Supervisor {
     group: Group,
     others: publish::Receiver<OtherCandidates>,
     rivals: publish::Receiver<Rivals>,
+    withdrawn: publish::Sender<WithdrawnTerms>,
     /// Reports to each election whether its VIPs are bound and advertised.
     presence: PresenceNotifier,
     /// Where an election reports that it cannot run.
@@ -165,6 +168,8 @@ impl Supervisor {
             liveness: node.liveness.clone(),
             rivals: self.rivals.clone(),
             peering: node.peering.clone(),
+            is_synced: node.is_synced.clone(),
+            withdrawn: self.withdrawn.clone(),
             api_health: group.api_health.clone(),
         };
         let (election, releaser) =
@@ -186,6 +191,7 @@ impl Supervisor {
     fn remove_ended(&mut self, name: &ObjectName) {
         self.releasing.remove(name);
         self.presence.unsubscribe(name);
+        self.withdrawn.update_if(|terms| terms.remove(&name.to_string()).is_some());
         // If the lease is required again, it then counts as new.
         self.applied_leases.put(name.clone(), None);
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::base::publish;
 use crate::base::vip::{Condition, Peering};
 use crate::ownership::election::OtherCandidates;
-use crate::ownership::election::directory::Rivals;
+use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
 use crate::ownership::election::fence::Fence;
 use crate::ownership::health::Health;
 use crate::ownership::liveness::Liveness;
@@ -23,7 +23,7 @@ pub(crate) struct ElectionInputs {
     pub(crate) announced_term: publish::Receiver<Option<u64>>,
     /// How long routers may keep this node's routes after it fails.
     pub(crate) stale_bound: publish::Receiver<Duration>,
-    /// The initial state of the AS path fence.
+    /// The initial state of the route fence.
     pub(crate) fence: Fence,
 }
 
@@ -36,6 +36,10 @@ pub(crate) struct FailoverInputs {
     pub(crate) rivals: publish::Receiver<Rivals>,
     /// This node's AS and those of its routers. `None` without BGP.
     pub(crate) peering: publish::Receiver<Option<Peering>>,
+    /// Whether this node's routers have just the routes that it currently advertises.
+    pub(crate) is_synced: publish::Receiver<bool>,
+    /// Receives the withdrawals that this node confirms to the leaders.
+    pub(crate) withdrawn: publish::Sender<WithdrawnTerms>,
     /// The health check of the local API server, if the lease depends on it.
     pub(crate) api_health: Option<publish::Receiver<Health>>,
 }
@@ -46,6 +50,8 @@ impl Default for FailoverInputs {
             liveness: Liveness::default(),
             rivals: publish::constant(Rivals::default()),
             peering: publish::constant(None),
+            is_synced: publish::constant(false),
+            withdrawn: publish::Sender::default(),
             api_health: None,
         }
     }
@@ -58,6 +64,7 @@ impl FailoverInputs {
             Ok(()) = self.liveness.evidence.changed() => {}
             Ok(()) = self.rivals.changed() => {}
             Ok(()) = self.peering.changed() => {}
+            Ok(()) = self.is_synced.changed() => {}
             else => std::future::pending().await,
         }
     }

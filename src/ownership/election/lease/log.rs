@@ -73,7 +73,7 @@ pub(super) fn fence_enabled(lease: &str, node: &str) {
         lease,
         node,
         event = "path_fence_enabled",
-        "routers cannot compare MED between this node and another candidate; enabling the AS path fence"
+        "routers cannot compare MED between this node and another candidate; enabling the ORIGIN fence"
     );
 }
 
@@ -138,19 +138,19 @@ fn fence_notice(lease: &str, notice: Notice) {
             lease,
             seconds = clear_in.as_secs(),
             event = "path_fence_exhausted",
-            "AS path fence exhausted; routers may prefer a previous leader's stale route until it expires, after \
-             which the fence resets"
+            "route fence exhausted; routers may prefer a previous leader's stale route until they drop it. The fence \
+             resets when that node returns, or after this time"
         ),
         Notice::OtherAs { theirs, ours } => tracing::warn!(
             lease,
             theirs,
             ours,
             event = "predecessor_other_as",
-            "the previous leader is in another AS and routers do not compare MED across ASes; enabling the AS path \
+            "the previous leader is in another AS and routers do not compare MED across ASes; enabling the ORIGIN \
              fence. It was off for this failover, because the nodes had not seen each other's AS numbers"
         ),
         Notice::Restored => {
-            tracing::info!(lease, event = "path_fence_restored", "AS path fence reset")
+            tracing::info!(lease, event = "path_fence_restored", "no stale route remains; route fence reset")
         }
     }
 }

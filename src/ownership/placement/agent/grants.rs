@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use super::super::duties::Duty;
+use super::super::fencing::has_older_advertiser;
 use super::Agent;
 use crate::base::time::Instant;
 use crate::base::vip::{Assignment, Grant, Leftovers, Rank, Role, RoleGrant, Tenure};
 use crate::ownership::liveness::Extension;
-use crate::ownership::session::{Announcement, FenceStep};
+use crate::ownership::session::{Announcement, Fences, STALE_ROUTE_LIFETIME, holdover_prepend, standby_prepend};
 
 /// Announces nothing, but leaves an address bound that a previous process has left behind.
 const KEEP_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
@@ -20,12 +21,21 @@ const REMOVE_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers
 impl Agent {
     /// The role, term and route attributes of an address that this node serves under the plan.
     pub(crate) fn assignment(&self, duty: Duty) -> Assignment {
+        // A shortened path is beating a route that may be stale beyond this node's own routers.
+        let full_prepend = Fences { step: self.settings.fence, uses_origin: false }.at_rest().prepend;
+        let is_shortened = duty.fence.prepend < full_prepend;
+        let lifetime = if is_shortened { STALE_ROUTE_LIFETIME } else { Duration::ZERO };
         Assignment {
             role: Role::Serve { tenure: duty.tenure, limit: duty.limit },
             term: duty.term,
-            prepend: duty.prepend,
-            stale_until: Some(duty.since + Duration::from_secs(self.profile.stale_seconds)),
+            fence: duty.fence,
+            stale_until: Some(duty.since + lifetime.max(Duration::from_secs(self.profile.stale_seconds))),
         }
+    }
+
+    /// The prepend count of standby routes, which is `configured` unless an older release may prepend by itself.
+    pub(crate) fn standby_prepend(&self, now: Instant, configured: u8) -> u8 {
+        if has_older_advertiser(now, &self.roster) { standby_prepend(self.settings.fence) } else { configured }
     }
 
     /// The grant for all addresses with this role. `standby` is the grant for standby routes, if they apply.
@@ -47,7 +57,7 @@ impl Agent {
             return REMOVE_LEFTOVERS;
         }
 
-        let holdover_prepend = FenceStep::new(self.settings.fence).holdover(tenure);
+        let holdover_prepend = holdover_prepend(self.settings.fence, tenure);
         let announcement = Announcement { tenure, holdover_prepend, limit };
         self.membership.session().role_grant(now, &announcement).unwrap_or(KEEP_LEFTOVERS)
     }

@@ -13,6 +13,7 @@ use super::super::planner::{Decision, next_revision};
 use super::super::report::MemberState;
 use super::{Agent, AgentInputs, PlacementMode};
 use crate::base::time::Instant;
+use crate::base::vip::FenceAttributes;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::legacy::{Census, Holder};
 
@@ -200,7 +201,13 @@ impl Agent {
             plan.epochs.insert(owner.clone(), member.report.epoch);
             let needs_probe = self.settings.announce_mode.uses_arp() && demand.history == History::New;
             // Routers may still have a route of kube-vip or an older release, and a longer path would lose to it.
-            let entry = Entry { owner, term, prepend: 0, needs_probe, phase: Phase::Starting { since: revision } };
+            let entry = Entry {
+                owner,
+                term,
+                fence: FenceAttributes::BEST,
+                needs_probe,
+                phase: Phase::Starting { since: revision },
+            };
             // Of several demands for one address, the first takes precedence.
             plan.entries.entry(demand.address).or_insert(entry);
         }

@@ -31,7 +31,7 @@ pub(crate) struct AgentSettings {
     pub(crate) instance: String,
     /// `None` if there is no election, so that every eligible node advertises every address.
     pub(crate) strategy: Option<Strategy>,
-    /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
+    /// The step of the AS-path fence, if it is on.
     pub(crate) fence: Option<u8>,
     pub(crate) announce_mode: AnnounceMode,
     /// Whether owners keep serving while the API is down.

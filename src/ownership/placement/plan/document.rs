@@ -3,6 +3,8 @@
 //! The annotations of a Lease are limited to 256 KiB, so the lines are short, and refer to a node by its position in a
 //! list: `ADDRESS OWNER TERM PREPEND [probe] [PHASE REVISION [NODE]]`. For example, `192.0.2.1 0 17 3 offered 42 1` is
 //! an address that the first node owns in term 17, with 3 prepends, and that revision 42 offers to the second node.
+//!
+//! Older releases reject a line with more fields, so the ORIGINs are stored beside the lines, one character each.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,11 +13,59 @@ use serde::{Deserialize, Serialize};
 
 use super::super::report::Epoch;
 use super::{Entry, Node, Phase, Plan};
+use crate::base::vip::FenceAttributes;
+use crate::wire::bgp::Origin;
+
+/// The stored form of some entries.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Lines {
+    /// One line per entry.
+    addresses: Vec<String>,
+    /// The ORIGIN of each line as routers display it: `i`, `e` or `?`. It ends before the last run of `i`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    origins: String,
+}
+
+impl Lines {
+    /// The lines refer to a node by its position in `nodes`.
+    pub(crate) fn of<'a>(
+        entries: impl Iterator<Item = (&'a IpAddr, &'a Entry)>,
+        nodes: impl Iterator<Item = &'a Node>,
+    ) -> Self {
+        let positions = NodePositions(nodes.zip(0..).collect());
+        let mut addresses = Vec::new();
+        let mut origins = String::new();
+        for (address, entry) in entries {
+            addresses.push(entry.encode(*address, &positions));
+            origins.push(match entry.fence.origin {
+                Origin::Igp => 'i',
+                Origin::Egp => 'e',
+                Origin::Incomplete => '?',
+            });
+        }
+        origins.truncate(origins.trim_end_matches('i').len());
+        Self { addresses, origins }
+    }
+
+    /// `None` if any line is invalid.
+    pub(crate) fn decode<C: FromIterator<(IpAddr, Entry)>>(&self, nodes: &[Node]) -> Option<C> {
+        let mut origins = self.origins.chars();
+        let entries = self.addresses.iter().map(|line| {
+            let origin = match origins.next() {
+                Some('?') => Origin::Incomplete,
+                Some('e') => Origin::Egp,
+                Some(_) | None => Origin::Igp,
+            };
+            Entry::decode(line, origin, nodes)
+        });
+        entries.collect()
+    }
+}
 
 impl Entry {
     /// The line in the stored form. It refers to a node by its position.
-    pub(crate) fn encode(&self, address: IpAddr, positions: &NodePositions<'_>) -> String {
-        let Self { owner, term, prepend, needs_probe, phase } = self;
+    fn encode(&self, address: IpAddr, positions: &NodePositions<'_>) -> String {
+        let Self { owner, term, fence: FenceAttributes { prepend, .. }, needs_probe, phase } = self;
         let phase = match phase {
             Phase::Starting { since } => format!(" starting {since}"),
             Phase::Settled => String::new(),
@@ -28,7 +78,7 @@ impl Entry {
     }
 
     /// Parses a line of the stored form. It refers to a node by its position in `nodes`.
-    pub(crate) fn decode(line: &str, nodes: &[Node]) -> Option<(IpAddr, Self)> {
+    fn decode(line: &str, origin: Origin, nodes: &[Node]) -> Option<(IpAddr, Self)> {
         let fields: Vec<&str> = line.split(' ').collect();
         let [address, owner, term, prepend, rest @ ..] = fields.as_slice() else { return None };
         let after_probe = rest.strip_prefix(&["probe"]);
@@ -45,7 +95,7 @@ impl Entry {
             owner: node_at(nodes, owner)?,
             // A term has to fit in the MED.
             term: term.parse::<u32>().ok()?.into(),
-            prepend: prepend.parse().ok()?,
+            fence: FenceAttributes { prepend: prepend.parse().ok()?, origin },
             needs_probe: after_probe.is_some(),
             phase,
         };
@@ -54,13 +104,9 @@ impl Entry {
 }
 
 /// The position of each node in a stored list of nodes.
-pub(crate) struct NodePositions<'a>(BTreeMap<&'a Node, usize>);
+struct NodePositions<'a>(BTreeMap<&'a Node, usize>);
 
-impl<'a> NodePositions<'a> {
-    pub(crate) fn new(nodes: impl Iterator<Item = &'a Node>) -> Self {
-        Self(nodes.zip(0..).collect())
-    }
-
+impl NodePositions<'_> {
     /// An unlisted node gets a position beyond any list, so that readers reject the line rather than pick another node.
     fn of(&self, node: &Node) -> usize {
         self.0.get(node).copied().unwrap_or(usize::MAX)
@@ -83,13 +129,12 @@ pub(crate) struct Document {
     /// The nodes that the lines refer to, each with its epoch.
     nodes: Vec<(String, Epoch)>,
     stranded: Vec<String>,
-    /// One line per entry.
-    addresses: Vec<String>,
+    #[serde(flatten)]
+    lines: Lines,
 }
 
 impl Document {
     pub(crate) fn of(plan: &Plan) -> Self {
-        let positions = NodePositions::new(plan.epochs.keys());
         Self {
             revision: plan.revision,
             barrier: plan.barrier,
@@ -97,7 +142,7 @@ impl Document {
             large: plan.is_large,
             nodes: plan.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
             stranded: plan.stranded.iter().map(ToString::to_string).collect(),
-            addresses: plan.entries.iter().map(|(address, entry)| entry.encode(*address, &positions)).collect(),
+            lines: Lines::of(plan.entries.iter(), plan.epochs.keys()),
         }
     }
 
@@ -105,7 +150,7 @@ impl Document {
     pub(crate) fn into_plan(self) -> Option<Plan> {
         let nodes: Vec<(Node, Epoch)> = self.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
         let names: Vec<Node> = nodes.iter().map(|(name, _)| name.clone()).collect();
-        let entries = self.addresses.iter().map(|line| Entry::decode(line, &names)).collect::<Option<_>>()?;
+        let entries = self.lines.decode(&names)?;
 
         Some(Plan {
             revision: self.revision,

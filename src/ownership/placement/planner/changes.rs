@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Duration;
 
 use super::super::hints::Labels;
 use super::super::plan::{Node, Plan};
@@ -20,6 +19,7 @@ use super::{Planner, PlannerInputs, Round};
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
+use crate::ownership::session::Fences;
 
 /// What the planner has derived from earlier inputs. Without it, a round evaluates all addresses to the same effect.
 #[derive(Clone, Debug, Default)]
@@ -64,10 +64,7 @@ pub(super) struct Context {
     subnets: BTreeSet<Subnet>,
     /// Whether older releases cannot read the plan, and so get no addresses.
     is_oversized: bool,
-    /// The AS prepend count of a route while routers have no stale one.
-    full_prepend: u8,
-    /// How long routers may keep the route of a failed owner.
-    stale_route_lifetime: Duration,
+    fences: Fences,
     /// Whether a node serves addresses in place of their owner. That ends soon after an API outage.
     has_substitutes: bool,
 }
@@ -126,14 +123,13 @@ impl Planner {
     /// Records the other inputs of the round, and adds what their changes affect.
     pub(super) fn compare_inputs(&mut self, round: &mut Round<'_>, changes: &mut Changes) {
         let inputs = round.inputs;
-        let context = self.global_context(round);
+        let context = Self::global_context(round);
         let cache = &mut self.cache;
 
         // After a global change, every address is evaluated for which the planner has any state.
         if context.has_substitutes || cache.context.as_ref() != Some(&context) {
             changes.addresses.extend(cache.ledger.entries().keys().chain(inputs.demands.keys()));
-            changes.addresses.extend(self.ineligible_since.keys().chain(self.vacant_since.keys()));
-            changes.addresses.extend(&self.unfenced_addresses);
+            changes.addresses.extend(self.ineligible_since.keys().chain(self.stale_routes.addresses()));
         }
         cache.context = Some(context);
 
@@ -158,15 +154,14 @@ impl Planner {
         changes.addresses.extend(cache.wakeups.due(inputs.at.now));
     }
 
-    fn global_context(&self, round: &Round<'_>) -> Context {
+    fn global_context(round: &Round<'_>) -> Context {
         let inputs = round.inputs;
         let reports: Vec<_> = inputs.candidates().map(|(_, member)| &member.report).collect();
         Context {
             lowest_penalty: reports.iter().map(|report| report.profile.penalty()).min(),
             subnets: inputs.links().flat_map(|link| &link.subnets).copied().collect(),
             is_oversized: inputs.compatibility == Compatibility::Oversized,
-            full_prepend: round.fence.full_prepend,
-            stale_route_lifetime: self.stale_route_lifetime(inputs.roster),
+            fences: round.fences,
             has_substitutes: reports.iter().any(|report| !report.progress.replaces.is_empty()),
         }
     }

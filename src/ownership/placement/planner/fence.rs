@@ -1,113 +1,222 @@
-//! Maintains the *AS path fence*: the prepend count of each address, by which a new owner's route beats the stale route
-//! of a failed one.
+//! Gives each address the worst ORIGIN and AS path that beat the routes of its previous owners.
 //!
-//! An address normally has the full count. Each change of owner lowers it by one step, and it returns to the full count
-//! once routers have dropped the previous owners' routes. An address that gets no new owner stays in the plan until
-//! then, as a *vacant* entry. See "Ownership" in docs/design/placement.md.
+//! An owner's route counts as stale from when the plan takes the address away, or changes its attributes. It is gone
+//! once that member has reported its withdrawals as complete for one lease duration, or after the stale route lifetime.
+//!
+//! Only the coordinator knows these routes. The next one infers them from the attributes in the plan, and waits for all
+//! members. An address that gets no new owner therefore stays in the plan meanwhile, as a *vacant* entry.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::super::plan::{Entry, Phase};
-use super::super::roster::Roster;
+use super::super::plan::{Entry, Node, Phase};
+use super::super::report::MemberState;
+use super::super::roster::{Member, Roster};
 use super::{Planner, Round};
+use crate::base::time::Instant;
+use crate::base::vip::FenceAttributes;
+use crate::ownership::session::STALE_ROUTE_LIFETIME;
 
-/// Limits the stale route time that a member reports, so that adding the lease duration cannot overflow.
-const MAX_STALE_SECONDS: u32 = u32::MAX;
+/// The node that has advertised a stale route.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Advertiser {
+    Node(Node),
+    /// An owner from before this coordinator's term.
+    Unknown,
+}
 
-/// Whether the entry has a route with fewer prepends than `full_prepend`.
-const fn is_shortened(entry: &Entry, full_prepend: u8) -> bool {
-    entry.prepend < full_prepend && !entry.is_releasing()
+/// A route that routers may still have.
+#[derive(Clone, Debug)]
+struct StaleRoute {
+    advertiser: Advertiser,
+    attributes: FenceAttributes,
+    /// When it became stale.
+    since: Instant,
+}
+
+/// What the coordinator knows about the routes of previous owners.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StaleRoutes {
+    /// The term of the Services lease in which this was learned.
+    term: Option<u64>,
+    by_address: BTreeMap<IpAddr, Vec<StaleRoute>>,
+    /// Since when each advertiser has reported its withdrawals as complete.
+    withdrawn_since: BTreeMap<Advertiser, Instant>,
+    /// The nodes that may be the unknown advertiser, because they have not reported that in this term.
+    suspects: BTreeSet<Node>,
+}
+
+impl StaleRoutes {
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &IpAddr> {
+        self.by_address.keys()
+    }
+
+    fn insert(&mut self, now: Instant, address: IpAddr, advertiser: Advertiser, attributes: FenceAttributes) {
+        let routes = self.by_address.entry(address).or_default();
+        routes.retain(|route| route.advertiser != advertiser || route.attributes != attributes);
+        routes.push(StaleRoute { advertiser, attributes, since: now });
+    }
+
+    /// The attributes of the stale routes that `owner` has to beat. Its own route replaces its earlier ones.
+    fn rivals_of(&self, address: IpAddr, owner: &Node) -> impl Iterator<Item = FenceAttributes> {
+        let own = Advertiser::Node(owner.clone());
+        let routes = self.by_address.get(&address).into_iter().flatten();
+        routes.filter(move |route| route.advertiser != own).map(|route| route.attributes)
+    }
+
+    /// Applies the members' reports, and returns the addresses that a change affects.
+    fn follow(&mut self, now: Instant, roster: &Roster) -> Vec<IpAddr> {
+        let mut withdrawn = BTreeSet::new();
+        for (node, _) in roster.iter().filter(|(_, member)| has_withdrawn(now, member)) {
+            self.suspects.remove(node);
+            withdrawn.insert(Advertiser::Node(node.clone()));
+        }
+        if self.suspects.is_empty() {
+            withdrawn.insert(Advertiser::Unknown);
+        }
+        if withdrawn.iter().eq(self.withdrawn_since.keys()) {
+            return Vec::new();
+        }
+
+        let earlier = std::mem::take(&mut self.withdrawn_since);
+        for advertiser in withdrawn {
+            let since = earlier.get(&advertiser).copied().unwrap_or(now);
+            self.withdrawn_since.insert(advertiser, since);
+        }
+        let has_changed = |route: &StaleRoute| {
+            earlier.contains_key(&route.advertiser) != self.withdrawn_since.contains_key(&route.advertiser)
+        };
+        let affected = self.by_address.iter().filter(|(_, routes)| routes.iter().any(has_changed));
+        affected.map(|(address, _)| *address).collect()
+    }
+
+    /// Forgets the routes to `address` that are gone. Returns when the next one is.
+    fn expire(&mut self, now: Instant, address: IpAddr, timers: Timers) -> Option<Instant> {
+        let expiry = |route: &StaleRoute| {
+            let timeout = route.since + timers.lifetime;
+            match self.withdrawn_since.get(&route.advertiser) {
+                Some(since) => timeout.min(route.since.max(*since) + timers.hold_down),
+                None => timeout,
+            }
+        };
+        let routes = self.by_address.get_mut(&address)?;
+        routes.retain(|route| now < expiry(route));
+        let next_expiry = routes.iter().map(expiry).min();
+        if next_expiry.is_none() {
+            self.by_address.remove(&address);
+        }
+        next_expiry
+    }
+}
+
+/// When a stale route is gone.
+#[derive(Clone, Copy)]
+struct Timers {
+    /// How long it lasts if its advertiser reports nothing.
+    lifetime: Duration,
+    /// How long the advertiser's report must last. In that time the update spreads, or a failed member expires.
+    hold_down: Duration,
+}
+
+/// Whether the member reports its withdrawals as complete. A revocation leaves the last report of a failed member in
+/// its Lease, so only that of a process that has shut down counts afterwards.
+fn has_withdrawn(now: Instant, member: &Member) -> bool {
+    let report = &member.report;
+    let has_shut_down = report.state == MemberState::Revoked && report.profile.is_leaving();
+    report.progress.is_withdrawn && (member.is_alive(now) || has_shut_down)
 }
 
 impl Planner {
-    /// Applies a change of the fence at once if no stale route can profit from it. The fence often turns on just after
-    /// the first placement, when a node in another rack joins.
-    pub(super) fn adjust_fence(&mut self, round: &Round<'_>, address: IpAddr, entry: Entry) -> Entry {
-        let full_prepend = round.fence.full_prepend;
-
-        // An unfenced address has no stale route that a longer path could lose to. It stays in the set until the stored
-        // plan has its prepends, because this round's plan may never be stored.
-        if entry.prepend > 0 {
-            self.unfenced_addresses.remove(&address);
+    /// Applies the members' reports to the stale routes, and returns the addresses that need an evaluation.
+    pub(super) fn follow_stale_routes(&mut self, round: &Round<'_>) -> Vec<IpAddr> {
+        let inputs = round.inputs;
+        if self.stale_routes.term != Some(inputs.term) {
+            self.infer_stale_routes(round);
         }
-        let is_unfenced = self.unfenced_addresses.contains(&address);
-
-        // Only an explicit setting shortens existing routes. They keep their count if the automatic fence turns off.
-        let exceeds_configured = self.configured_fence.is_some() && entry.prepend > full_prepend;
-
-        if exceeds_configured || is_unfenced { Entry { prepend: full_prepend, ..entry } } else { entry }
+        self.stale_routes.follow(inputs.at.now, inputs.roster)
     }
 
-    /// Keeps an address without a new owner in the plan, as released, while routers may have a stale route to it. Its
-    /// next owner can then advertise a shorter path.
-    pub(super) fn keep_vacant_entries(&mut self, round: &mut Round<'_>) {
+    /// Starts a coordinator's term with the stale routes that the plan implies.
+    fn infer_stale_routes(&mut self, round: &Round<'_>) {
+        let inputs = round.inputs;
+        let now = inputs.at.now;
+        let mut stale = StaleRoutes { term: Some(inputs.term), ..StaleRoutes::default() };
+        stale.suspects.extend(inputs.roster.iter().map(|(node, _)| node.clone()));
+        if self.may_have_legacy_owner(now) {
+            // kube-vip has no member Lease.
+            stale.suspects.extend(inputs.inventory.keys().map(|node| Node::from(node.as_str())));
+        }
+
+        if round.fences.is_any_on() {
+            for (address, entry) in round.stored.entries.iter() {
+                if entry.fence != round.fences.at_rest() {
+                    stale.insert(now, *address, Advertiser::Unknown, round.fences.beaten_by(entry.fence));
+                }
+                if entry.is_releasing() {
+                    stale.insert(now, *address, Advertiser::Node(entry.owner.clone()), entry.fence);
+                }
+            }
+        }
+        self.stale_routes = stale;
+    }
+
+    /// Updates the stale routes and the attributes of the addresses that the round has evaluated.
+    pub(super) fn update_fences(&mut self, round: &mut Round<'_>) {
         let now = round.inputs.at.now;
-        let lifetime = self.stale_route_lifetime(round.inputs.roster);
-        for &address in &round.visited {
-            // The timer is reset unless the address turns out to be vacant still.
-            let vacant_since = self.vacant_since.remove(&address);
-            // Only an entry that has lost its owner can become vacant.
-            let Some(mut entry) = round.orphans.remove(&address) else { continue };
-            let is_fenced = round.fence.full_prepend > 0 || entry.prepend > 0;
-            let has_owner = self.cache.ledger.entries().contains_key(&address);
-            if !is_fenced || has_owner {
-                continue;
-            }
+        let profiles = || round.inputs.roster.iter().map(|(_, member)| &member.report.profile);
+        let has_routes = round.fences.is_any_on() || profiles().any(|profile| profile.asn.is_some());
+        // The limit keeps a member's report from overflowing a deadline.
+        let own_routers_seconds = profiles().map(|profile| profile.stale_seconds.min(u32::MAX.into())).max();
+        let lifetime = STALE_ROUTE_LIFETIME.max(Duration::from_secs(own_routers_seconds.unwrap_or_default()));
+        let timers = Timers { lifetime, hold_down: self.config.duration };
 
-            let since = vacant_since.unwrap_or(now);
-            self.vacant_since.insert(address, since);
-            let has_route_expired = self.poll_address_deadline(now, address, since + lifetime);
-            if has_route_expired {
-                continue;
+        for &address in &round.visited {
+            self.stale_routes.expire(now, address, timers);
+            if has_routes {
+                self.update_fence(round, address);
             }
-            // The entry of a failed owner still assigns the address to it, which a vacant one must not.
-            if !entry.is_releasing() {
-                entry.phase = Phase::Releasing { since: round.revision };
+            let Some(next_expiry) = self.stale_routes.expire(now, address, timers) else { continue };
+            self.schedule_evaluation(address, next_expiry);
+
+            let has_owner = self.cache.ledger.entries().contains_key(&address);
+            if let Some(orphan) = round.orphans.remove(&address)
+                && round.fences.is_any_on()
+                && !has_owner
+            {
+                // The entry of a failed owner still assigns the address to it, which a vacant one must not.
+                let phase =
+                    if orphan.is_releasing() { orphan.phase } else { Phase::Releasing { since: round.revision } };
+                self.cache.ledger.put_vacant(address, &Entry { phase, ..orphan });
             }
-            self.cache.ledger.put_vacant(address, &entry);
         }
     }
 
-    /// How long routers may keep the route of a failed owner.
-    pub(super) fn stale_route_lifetime(&self, roster: &Roster) -> Duration {
-        let longest_seconds = roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
-        let seconds = longest_seconds.unwrap_or_default().min(MAX_STALE_SECONDS.into());
-        self.config.duration + Duration::from_secs(seconds)
-    }
+    /// Records the route that the round makes stale, and sets the attributes of the address's next route.
+    fn update_fence(&mut self, round: &Round<'_>, address: IpAddr) {
+        let now = round.inputs.at.now;
+        let stored = round.stored.entries.get(&address);
+        let previous = stored.filter(|entry| !entry.is_releasing());
+        let next = self.cache.ledger.entries().get(&address).filter(|entry| !entry.is_releasing()).cloned();
 
-    /// Returns all routes to the full prepend count once routers have dropped those of previous owners.
-    pub(super) fn restore_fence(&mut self, round: &mut Round<'_>) {
-        let full_prepend = round.fence.full_prepend;
-        if !self.cache.ledger.has_short_route(full_prepend) {
-            self.stale_routes_until = None;
+        if stored.is_none() && next.is_some() && self.may_have_legacy_owner(now) {
+            self.stale_routes.insert(now, address, Advertiser::Unknown, FenceAttributes::BEST);
+        }
+        if let Some(previous) = previous
+            && next.as_ref().is_none_or(|next| next.owner != previous.owner)
+        {
+            self.stale_routes.insert(now, address, Advertiser::Node(previous.owner.clone()), previous.fence);
+        }
+
+        let Some(next) = next else { return };
+        let fence = round.fences.beating(self.stale_routes.rivals_of(address, &next.owner));
+        if fence == next.fence {
             return;
         }
-
-        let entries = self.cache.ledger.entries().clone();
-        let expires_at = match self.stale_routes_until {
-            Some(until) if !self.has_new_short_route(round) => until,
-            // Each new owner may leave another stale route.
-            Some(_) | None => round.inputs.at.now + self.stale_route_lifetime(round.inputs.roster),
-        };
-        self.stale_routes_until = Some(expires_at);
-
-        let have_routes_expired = round.poll_deadline(expires_at);
-        if have_routes_expired {
-            for (address, entry) in entries.iter().filter(|(_, entry)| is_shortened(entry, full_prepend)) {
-                self.cache.ledger.put(*address, Some(Entry { prepend: full_prepend, ..entry.clone() }));
-            }
+        // The owner may fail before it has replaced its route.
+        if previous.is_some_and(|previous| previous.owner == next.owner) {
+            self.stale_routes.insert(now, address, Advertiser::Node(next.owner.clone()), next.fence);
         }
-    }
-
-    /// Whether this round has given an address to a new owner, with less than the full prepend count.
-    fn has_new_short_route(&self, round: &Round<'_>) -> bool {
-        round.visited.iter().any(|address| {
-            let Some(entry) = self.cache.ledger.entries().get(address) else { return false };
-            if !is_shortened(entry, round.fence.full_prepend) {
-                return false;
-            }
-            round.stored.entries.get(address).is_none_or(|stored_entry| stored_entry.owner != entry.owner)
-        })
+        self.cache.ledger.put(address, Some(Entry { fence, ..next }));
     }
 }

@@ -1,7 +1,7 @@
 //! The entries of the plan that is being made, with the totals and indexes that spare a round of planning a scan.
 //!
 //! Every change of an entry subtracts the old one from the totals and adds the new one. A *vacant* entry is that of an
-//! address without an owner, which is kept only to remember its AS prepend count. It takes room in the plan, but is no
+//! address without an owner, which is kept only to remember that a route may be stale. It takes room in the plan, but is no
 //! change in progress.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,8 +85,6 @@ pub(super) struct Ledger {
     usage_by_node: BTreeMap<Node, NodeUsage>,
     /// The number of entries that are not settled, apart from vacant ones and those that no node has announced yet.
     moving_count: usize,
-    /// The number of addresses with each prepend count, apart from released ones.
-    prepends: BTreeMap<u8, usize>,
     sizes: Sizes,
 }
 
@@ -112,11 +110,6 @@ impl Ledger {
     /// Whether a change is in progress for any address that a node has already announced.
     pub(super) const fn has_moves(&self) -> bool {
         self.moving_count > 0
-    }
-
-    /// Whether a route has fewer prepends than `full_prepend`.
-    pub(super) fn has_short_route(&self, full_prepend: u8) -> bool {
-        self.prepends.range(..full_prepend).any(|(_, count)| *count > 0)
     }
 
     /// Replaces all entries, and returns the addresses that differ.
@@ -160,7 +153,6 @@ impl Ledger {
         self.sizes.tally(address, tally);
         if let Some(destination) = entry.destination() {
             tally.apply(&mut self.usage_mut(destination).load, 1);
-            tally.apply(self.prepends.entry(entry.prepend).or_default(), 1);
         }
 
         let owner = self.usage_mut(&entry.owner);

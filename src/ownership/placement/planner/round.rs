@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::super::fencing::Fence;
 use super::super::plan::{Entry, NO_BARRIER, Node, Phase, Plan};
 use super::super::roster::Member;
 use super::owners::OwnerStatus;
@@ -13,6 +12,7 @@ use super::{PlannerInputs, next_revision};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::ownership::election::record::LAST_TERM;
+use crate::ownership::session::Fences;
 
 /// The revision of a plan if no node has ever applied an earlier one.
 const FIRST_REVISION: u64 = 1;
@@ -24,14 +24,14 @@ pub(super) struct Round<'a> {
     pub(super) stored: Plan,
     /// The revision of the plan that it makes.
     pub(super) revision: u64,
-    /// The AS prepend counts that apply in this round.
-    pub(super) fence: Fence,
+    /// The fences that apply in this round.
+    pub(super) fences: Fences,
     /// The owners that are not known to be alive.
     pub(super) statuses: BTreeMap<Node, OwnerStatus>,
     /// The addresses that the round evaluates. All others keep their entry.
     pub(super) visited: BTreeSet<IpAddr>,
     /// The entries that have lost their owner: those of revoked owners, and released ones for which routers may still
-    /// have an earlier owner's route. The next owner continues their term and prepend count.
+    /// have an earlier owner's route. The next owner continues their term.
     pub(super) orphans: BTreeMap<IpAddr, Entry>,
     /// The Services that the round evaluates.
     pub(super) services: BTreeSet<ObjectName>,
@@ -46,7 +46,7 @@ pub(super) struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    pub(super) fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fence: Fence) -> Self {
+    pub(super) fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fences: Fences) -> Self {
         let revision = next_revision(current, inputs.roster);
         let stored = match current {
             Some(plan) => plan.clone(),
@@ -60,7 +60,7 @@ impl<'a> Round<'a> {
             barrier: stored.barrier,
             stored,
             revision,
-            fence,
+            fences,
             statuses: BTreeMap::new(),
             visited: BTreeSet::new(),
             orphans: BTreeMap::new(),
@@ -95,8 +95,8 @@ impl<'a> Round<'a> {
 
         let next_entry = match &entry.phase {
             Phase::Releasing { .. } if is_done => {
-                // If routers may have a stale route, the next owner must know the prepend count.
-                if entry.prepend < self.fence.full_prepend {
+                // If routers may have a stale route, the next coordinator must learn that from the plan.
+                if entry.fence != self.fences.at_rest() {
                     self.orphans.insert(address, entry);
                 }
                 return None;
@@ -147,11 +147,8 @@ impl<'a> Round<'a> {
         term.min(LAST_TERM)
     }
 
-    /// The entry that gives `previous`'s address to `owner`.
+    /// The entry that gives `previous`'s address to `owner`. `fence` sets its attributes at the end of the round.
     pub(super) fn reassign(&self, previous: &Entry, owner: Node, phase: Phase) -> Entry {
-        // A new owner needs a shorter AS path, because routers may still have its predecessor's route.
-        let prepend =
-            if owner == previous.owner { previous.prepend } else { self.fence.step.shorten(previous.prepend) };
-        Entry { owner, term: self.next_term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
+        Entry { owner, term: self.next_term(previous.term), phase, ..previous.clone() }
     }
 }

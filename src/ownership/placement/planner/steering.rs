@@ -108,14 +108,7 @@ impl Planner {
         let now = round.inputs.at.now;
         self.spread_until.put(address, Some(now + SPREAD_WINDOW));
 
-        // The routes of kube-vip or an older vipcast are not prepended, and a longer path would lose to them.
-        let may_have_legacy_owner = self.legacy_owners_until.is_some_and(|until| now < until);
-        let prepend = if may_have_legacy_owner { 0 } else { round.fence.full_prepend };
-        if !may_have_legacy_owner && prepend == 0 {
-            // The AS path fence is off. If it turns on, this route can grow at once, because no stale one competes.
-            self.unfenced_addresses.insert(address);
-        }
-
+        let may_have_legacy_owner = self.may_have_legacy_owner(now);
         // An address that may be in use by the cluster is not probed, because its previous owner would answer.
         let is_new = match demand.history {
             History::New => true,
@@ -126,7 +119,7 @@ impl Planner {
         Entry {
             owner: node,
             term: round.next_term(NO_PREVIOUS_TERM),
-            prepend,
+            fence: round.fences.at_rest(),
             needs_probe: self.uses_arp && is_new,
             phase,
         }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::plan::{Document, Entry, Node, NodePositions, Plan};
+use super::super::plan::{Document, Entry, Lines, Node, Plan};
 use super::Form;
 
 /// The number of shards. With the most addresses, one takes about 10 kB.
@@ -59,18 +59,17 @@ pub(crate) struct Shard {
 struct ShardDocument {
     revision: u64,
     nodes: Vec<String>,
-    addresses: Vec<String>,
+    #[serde(flatten)]
+    lines: Lines,
 }
 
 impl Shard {
     pub(super) fn encode(revision: u64, entries: &BTreeMap<IpAddr, &Entry>) -> String {
         let nodes: BTreeSet<&Node> = entries.values().flat_map(|entry| entry.nodes()).collect();
-        let positions = NodePositions::new(nodes.iter().copied());
-
         let document = ShardDocument {
             revision,
             nodes: nodes.iter().map(ToString::to_string).collect(),
-            addresses: entries.iter().map(|(address, entry)| entry.encode(*address, &positions)).collect(),
+            lines: Lines::of(entries.iter().map(|(address, entry)| (address, *entry)), nodes.iter().copied()),
         };
         serde_json::to_string(&document).unwrap_or_default()
     }
@@ -78,7 +77,7 @@ impl Shard {
     pub(crate) fn decode(text: &str) -> Option<Self> {
         let document: ShardDocument = serde_json::from_str(text).ok()?;
         let nodes: Vec<Node> = document.nodes.into_iter().map(Node::from).collect();
-        let entries = document.addresses.iter().map(|line| Entry::decode(line, &nodes)).collect::<Option<_>>()?;
+        let entries = document.lines.decode(&nodes)?;
         Some(Self { digest: Digest::of(text), revision: document.revision, entries })
     }
 }

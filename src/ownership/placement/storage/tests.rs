@@ -13,7 +13,9 @@ use super::super::report::{Epoch, Stored};
 use super::super::tests::address;
 use super::super::tests::shards::read_as_older_release;
 use super::{Form, Head, PlanStore, PlanWrite, SHARDS, Shard, StorageLimits, shard_of};
+use crate::base::vip::FenceAttributes;
 use crate::ownership::election::record::Version;
+use crate::wire::bgp::Origin;
 
 const MAX_ANNOTATION: usize = 255 * 1024;
 const TINY: StorageLimits = StorageLimits { max_whole_entries: 4, max_completed_changes: 2, budget: 600 };
@@ -87,8 +89,12 @@ impl Api {
     }
 }
 
+fn prepended(prepend: u8) -> FenceAttributes {
+    FenceAttributes { prepend, origin: Origin::Igp }
+}
+
 fn entry(owner: &str, phase: Phase) -> Entry {
-    Entry { owner: owner.into(), term: 1_790_000_000, prepend: 12, needs_probe: false, phase }
+    Entry { owner: owner.into(), term: 1_790_000_000, fence: prepended(12), needs_probe: false, phase }
 }
 
 /// An API with a plan that gives all addresses to `n1`.
@@ -114,9 +120,23 @@ const WHOLE: &str = concat!(
 fn the_stored_format_is_stable() {
     let head = Head::decode(WHOLE).unwrap();
     let phase = Phase::Moving { since: 7, from: "n1".into() };
-    let moving = Entry { owner: "n2".into(), term: 1_790_000_003, prepend: 9, needs_probe: false, phase };
+    let moving = Entry { owner: "n2".into(), term: 1_790_000_003, fence: prepended(9), needs_probe: false, phase };
     assert_eq!(head.plan.entries[&IpAddr::from([10, 0, 0, 4])], moving);
     assert_eq!(head.encode(), WHOLE);
+}
+
+#[test]
+fn origins_are_stored_beside_the_lines_that_older_releases_read() {
+    let text = WHOLE.replace("]}", r#"],"origins":"?ie"}"#);
+    let head = Head::decode(&text).unwrap();
+    let origins: Vec<Origin> = head.plan.entries.values().map(|entry| entry.fence.origin).collect();
+    assert_eq!(origins, [Origin::Incomplete, Origin::Igp, Origin::Egp, Origin::Igp, Origin::Igp]);
+    assert_eq!(head.encode(), text);
+
+    let shard = SHARD.replace("]}", r#"],"origins":"e"}"#);
+    let entries = Shard::decode(&shard).unwrap().entries;
+    assert_eq!(entries[&IpAddr::from([10, 0, 0, 1])].fence, FenceAttributes { prepend: 12, origin: Origin::Egp });
+    assert_eq!(Shard::encode(7, &entries.iter().map(|(address, entry)| (*address, entry)).collect()), shard);
 }
 
 #[test]

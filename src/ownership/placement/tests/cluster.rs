@@ -56,6 +56,8 @@ pub(super) struct Node {
     pub(super) usurps: bool,
     /// Whether the node runs a release that forms cells.
     pub(super) knows_cells: bool,
+    /// Whether its routers have just the routes that it advertises.
+    pub(super) is_synced: bool,
     /// Addresses that the node fails to bind.
     pub(super) broken: BTreeSet<IpAddr>,
     /// Whether the processes that start from now on are of a release that knows no shards.
@@ -115,7 +117,7 @@ pub(super) struct Cluster {
     pub(super) downtime: BTreeMap<IpAddr, Duration>,
     /// How long a request waits in the API.
     pub(super) latency: Duration,
-    /// The configured step of the AS path fence, for processes that start later.
+    /// The step of the AS-path fence, for processes that start later.
     pub(super) fence: Option<u8>,
     /// Whether agents evaluate all addresses each time.
     pub(super) is_exhaustive: bool,
@@ -154,6 +156,7 @@ impl Cluster {
             is_frozen: false,
             usurps: false,
             knows_cells: true,
+            is_synced: false,
             broken: BTreeSet::new(),
             starts_older: false,
             is_older: false,
@@ -428,6 +431,7 @@ impl Cluster {
     fn poll(&mut self, index: usize, agent: &mut Agent) {
         let at = self.moment();
         self.nodes[index].observe_addresses(at.now, agent);
+        agent.set_synced(self.nodes[index].is_synced);
         if self.is_exhaustive {
             agent.forget();
         }

@@ -87,7 +87,10 @@ fn a_new_owner_in_holdover_keeps_its_preference_until_the_stale_route_has_expire
     assert_eq!(cluster.prepends(address(0)), [9]);
     set_outage(&mut cluster, true, SECOND * 9);
     assert_eq!(cluster.prepends(address(0)), [9]);
-    cluster.run(SECOND * 10);
+    // Routers beyond the node's own can keep the route for much longer.
+    cluster.run(SECOND * 580);
+    assert_eq!(cluster.prepends(address(0)), [9]);
+    cluster.run(SECOND * 15);
     assert_eq!(cluster.prepends(address(0)), [15]);
 }
 

@@ -9,7 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::demand::{Demand, History};
 use super::super::hints::{Hints, Selector};
-use super::super::report::Impairment;
+use super::super::report::{Impairment, OriginSource};
 use super::cluster::{Cluster, STEP, subnet};
 use super::shards::TINY;
 use super::{Strategy, address, demand, inject_fault, on};
@@ -47,7 +47,7 @@ fn change_node(cluster: &mut Cluster, random: &mut StdRng) {
         3 => profile.links[0].has_carrier = false,
         4 => profile.links = vec![subnet("eth0", 0), subnet("eth1", 1)],
         5 => {
-            profile.stale_seconds = random.random_range(0..4);
+            node.is_synced = random.random();
             profile.peering = Some(Peering { local_as: random.random_range(1..3), ..Peering::default() });
         }
         6 => node.broken = (0..3).map(|_| address(random.random_range(0..SERVICES))).collect(),
@@ -90,6 +90,10 @@ fn cluster(seed: u64, is_exhaustive: bool) -> Cluster {
     let mut cluster = Cluster::new(NODES, strategy, (0..SERVICES / 2).map(demand).collect());
     cluster.is_exhaustive = is_exhaustive;
     cluster.fence = seed.is_multiple_of(2).then_some(3);
+    for node in &mut cluster.nodes {
+        node.is_synced = true;
+        node.profile.origin = Some(OriginSource::Plan);
+    }
     if seed % 4 == 1 {
         cluster.limits = TINY;
         cluster.nodes[3].starts_older = true;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
@@ -9,7 +10,7 @@ use ipnetwork::IpNetwork;
 use crate::base::peer::PeerName;
 use crate::base::vip::{self, Announcement, Attributes, PeerHost, Preference, Via};
 use crate::protocols::bgp::RouteSet;
-use crate::wire::bgp::{Communities, Community, Family, NextHop, Route};
+use crate::wire::bgp::{Communities, Community, Family, NextHop, Origin, Route};
 
 /// The default LOCAL_PREF, as on most routers.
 const DEFAULT_LOCAL_PREF: u32 = 100;
@@ -66,15 +67,25 @@ impl fmt::Display for Unsendable {
 
 /// Path attributes, which thousands of routes may share.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Path {
-    next_hop: NextHop,
-    as_path: Vec<u32>,
-    med: Option<u32>,
-    local_pref: Option<u32>,
-    communities: Communities,
+pub(crate) struct Path {
+    pub(crate) origin: Origin,
+    pub(crate) next_hop: NextHop,
+    pub(crate) as_path: Vec<u32>,
+    pub(crate) med: Option<u32>,
+    pub(crate) local_pref: Option<u32>,
+    pub(crate) communities: Communities,
+}
+
+/// `Communities` is a released type without this trait.
+impl Hash for Path {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.origin, self.next_hop, &self.as_path, self.med, self.local_pref).hash(state);
+        self.communities.iter().for_each(|community| community.hash(state));
+    }
 }
 
 impl Path {
+    /// The route without its ORIGIN, which that released type lacks.
     pub(super) fn to_route(&self, prefix: IpNetwork) -> Route {
         let Self { next_hop, med, local_pref, .. } = *self;
         let as_path = self.as_path.clone();
@@ -113,11 +124,12 @@ impl Profile {
 
         // The preference makes routers choose this route over an earlier leader's stale one. A configured MED or
         // LOCAL_PREF takes precedence over it.
-        let Preference { med, local_pref, prepend } = announcement.preference;
+        let Preference { med, local_pref, prepend, origin } = announcement.preference;
         // RFC 4271 §5.1.5: LOCAL_PREF is mandatory for internal peers and forbidden for external ones.
         let local_pref = attributes.local_pref.or(local_pref).unwrap_or(DEFAULT_LOCAL_PREF);
         let local_pref = if self.ibgp { Some(local_pref) } else { None };
         Ok(Path {
+            origin,
             next_hop,
             as_path: self.as_path(attributes.prepend.unwrap_or(0), prepend),
             med: attributes.med.or(med),

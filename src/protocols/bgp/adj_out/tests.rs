@@ -39,7 +39,7 @@ fn hop(address: &str) -> Option<NextHop> {
 }
 
 fn announcement(until: Until, med: u32) -> Announcement {
-    let preference = Preference { med: Some(med), local_pref: Some(7), prepend: 0 };
+    let preference = Preference { med: Some(med), local_pref: Some(7), ..Preference::default() };
     Announcement { term: Some(9), preference, ..Announcement::new(until) }
 }
 
@@ -188,7 +188,7 @@ fn a_route_for_other_peers_is_withdrawn_and_reported() {
 fn prepend_counts_are_added_for_ebgp_only() {
     let attributes = Attributes { prepend: Some(2), ..Attributes::default() };
     let wanted = |prepend| {
-        let preference = Preference { med: Some(5), local_pref: Some(7), prepend };
+        let preference = Preference { med: Some(5), local_pref: Some(7), prepend, ..Preference::default() };
         let announcement = Announcement { preference, ..Announcement::new(Until::Forever) };
         routes([A, B].map(|prefix| (prefix, announcement.clone())))
     };
@@ -278,7 +278,7 @@ fn a_later_expiry_needs_no_update_but_a_changed_metric_does() {
     assert_eq!((poll_all(&mut adj, T0), adj.expiry()), (vec![announce(A, "10.0.0.1", 4)], None));
     // LOCAL_PREF is not sent over eBGP, so changing it needs no UPDATE.
     let preferred = Announcement {
-        preference: Preference { med: Some(5), local_pref: Some(9), prepend: 0 },
+        preference: Preference { med: Some(5), local_pref: Some(9), ..Preference::default() },
         ..announcement(Until::Forever, 5)
     };
     adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 4)), (B, preferred)]));

@@ -44,8 +44,13 @@ impl Peer {
                 continue;
             }
 
-            log.record(&pending);
-            messages.push(pending.update);
+            let path = match &pending.update {
+                Update::Announce(route) => adj_out.paths().get(&route.prefix),
+                Update::Withdraw(_) | Update::EndOfRib(_) => None,
+            };
+            let origin = path.map(|path| path.origin).unwrap_or_default();
+            log.record(&pending, origin);
+            messages.push_with_origin(pending.update, origin);
         }
 
         let update_count = log.finish();
@@ -154,17 +159,20 @@ pub(super) fn report_routes(status_writer: &StatusWriter, links: &BySide<Link>) 
     let first = adj_outs.next();
     let mut outstanding = first.map(AdjOut::outstanding).cloned().unwrap_or_default();
     let mut announced = first.map(AdjOut::announced).cloned().unwrap_or_default();
+    let mut paths = first.map(AdjOut::paths).cloned().unwrap_or_default();
     let mut unsendable = first.map(AdjOut::unsendable).cloned().unwrap_or_default();
     // A second one exists only while the connection of the previous session is closing.
     for adj_out in adj_outs {
         outstanding.extend(adj_out.outstanding().iter().copied());
         announced.extend(adj_out.announced().clone());
+        paths.extend(adj_out.paths().clone());
         unsendable.extend(adj_out.unsendable().clone());
     }
 
     status_writer.update(|status| {
         status.outstanding = outstanding;
         status.announced = announced;
+        status.paths = paths;
         status.unsendable = unsendable;
     });
 }

@@ -5,7 +5,7 @@ use ipnetwork::IpNetwork;
 use crate::base::keyed::{Change, Map};
 use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
 use crate::protocols::bgp::settings::PeerSettings;
-use crate::wire::bgp::{Route, Update};
+use crate::wire::bgp::{Origin, Route, Update};
 
 /// The maximum number of routes logged individually per iteration. The rest are logged as a count.
 const MAX_LOGGED_ROUTES: usize = 50;
@@ -24,10 +24,10 @@ impl<'a> UpdateLog<'a> {
         Self { settings, updates: 0, unlogged_changes: 0 }
     }
 
-    pub(super) fn record(&mut self, update: &PendingUpdate) {
+    pub(super) fn record(&mut self, update: &PendingUpdate, origin: Origin) {
         self.updates += 1;
         if self.updates <= MAX_LOGGED_ROUTES {
-            log_update(self.settings, update);
+            log_update(self.settings, update, origin);
         } else if update.is_change() {
             self.unlogged_changes += 1;
         }
@@ -43,20 +43,22 @@ impl<'a> UpdateLog<'a> {
 }
 
 /// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
-fn log_update(settings: &PeerSettings, pending: &PendingUpdate) {
+fn log_update(settings: &PeerSettings, pending: &PendingUpdate, origin: Origin) {
     let peer = settings.key();
     let description = settings.description();
     match &pending.update {
         Update::Announce(Route { prefix, .. }) if pending.is_repeated => {
             tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route re-advertised");
         }
-        Update::Announce(Route { prefix, next_hop, med, communities, .. }) => {
+        Update::Announce(Route { prefix, next_hop, as_path, med, communities, .. }) => {
             let communities = if communities.is_empty() { None } else { Some(tracing::field::display(communities)) };
             tracing::info!(
                 %peer,
                 description,
                 %prefix,
                 %next_hop,
+                %origin,
+                as_path_length = as_path.len(),
                 med,
                 communities,
                 event = "route_advertised",

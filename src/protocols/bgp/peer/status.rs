@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
@@ -11,7 +12,7 @@ use crate::base::peer::PeerNames;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::protocols::bfd;
-use crate::protocols::bgp::adj_out::{Advertised, Unsendable};
+use crate::protocols::bgp::adj_out::{Advertised, Path, Unsendable};
 use crate::protocols::bgp::fsm::{Negotiated, StateName};
 use crate::protocols::bgp::settings::PeerKey;
 
@@ -41,6 +42,8 @@ pub(crate) struct PeerStatus {
     pub(crate) outstanding: Set<IpNetwork>,
     /// The routes advertised to the peer.
     pub(crate) announced: Map<IpNetwork, Advertised>,
+    /// The attributes that were last sent for each of those routes.
+    pub(crate) paths: Map<IpNetwork, Arc<Path>>,
     /// The desired routes that cannot be advertised to this peer, with the reasons.
     pub(crate) unsendable: Map<IpNetwork, Unsendable>,
     /// The number of transitions to Established.
@@ -82,6 +85,7 @@ impl PeerStatus {
             negotiated: None,
             outstanding: Set::new(),
             announced: Map::new(),
+            paths: Map::new(),
             unsendable: Map::new(),
             established_count: 0,
             bfd: None,

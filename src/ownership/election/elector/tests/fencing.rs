@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ownership::election::fence::{Fence, Notice};
-use crate::ownership::election::record::FenceAnnotations;
+use crate::ownership::election::record::{FenceAnnotations, ROUTES};
 
 /// Hold time 9 s.
 const BOUND: u64 = 18;
@@ -38,6 +38,11 @@ fn successor() -> Elector {
     assert_eq!(handle(&mut e, 100, read_response(1, Some(last))), [new]);
     let mut claim = with_fence(ours(10, EPOCH + 15, 15_100, 15_100, 4), 9, BOUND);
     claim.version = version(10);
+    let renew_time = claim.spec.renew_time.unwrap().0;
+    let stale = r#"{"node":"node-b","term":7,"prepend":12,"origin":"igp","seconds":18}"#;
+    let holder = r#"{"prepend":9,"origin":"igp"}"#;
+    let routes = format!(r#"{{"renewTime":{renew_time},"boundSeconds":18,"holder":{holder},"stale":[{stale}]}}"#);
+    claim.annotations.insert(ROUTES.to_owned(), routes);
     assert_eq!(timeout(&mut e, 15_100), [update(2, claim.clone())]);
     assert_eq!(e.leadership(ms(15_100)), follower("node-b", 15_100));
     let became = report(Event::BecameHolder { term: EPOCH + 15 });

@@ -4,6 +4,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
+use crate::base::vip::FenceAttributes;
 use crate::ownership::placement::tests::{address, demand};
 
 fn view(vacant: &[&str]) -> ClusterView {
@@ -17,7 +18,7 @@ fn view(vacant: &[&str]) -> ClusterView {
 }
 
 fn entry(owner: &str, phase: Phase) -> Entry {
-    Entry { owner: owner.into(), term: 1, prepend: 0, needs_probe: false, phase }
+    Entry { owner: owner.into(), term: 1, fence: FenceAttributes::BEST, needs_probe: false, phase }
 }
 
 fn owned_by_n1(count: usize) -> AddressInputs {

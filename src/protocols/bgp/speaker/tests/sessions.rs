@@ -29,6 +29,7 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
             negotiated: Some(negotiated),
             outstanding: [vip()].into(),
             announced: status.announced.clone(),
+            paths: status.paths.clone(),
             unsendable: Map::new(),
             established_count: 1,
             bfd: None,

@@ -1,0 +1,157 @@
+//! The ORIGIN and the AS path that the plan gives to an address.
+
+use super::super::report::{Impairment, OriginSource};
+use super::cluster::Cluster;
+use super::{FAILOVER, SECOND, SETTLE, Strategy, address, demand, on, owners};
+use crate::base::vip::Peering;
+use crate::ownership::session::STALE_ROUTE_LIFETIME;
+use crate::wire::bgp::Origin::{self, Egp, Igp, Incomplete};
+
+/// Starts one node for each pair of its own AS and its router's. The first owns the only address.
+fn start(step: Option<u8>, ases: &[(u32, u32)]) -> Cluster {
+    let mut cluster = Cluster::new(ases.len(), Strategy::Pack, vec![demand(0)]);
+    cluster.fence = step;
+    for (index, &(local_as, router_as)) in ases.iter().enumerate() {
+        let node = &mut cluster.nodes[index];
+        node.is_synced = true;
+        node.profile.asn = Some(local_as);
+        node.profile.origin = Some(OriginSource::Plan);
+        node.profile.peering = Some(Peering { local_as, router_as: [router_as].into(), ..Peering::default() });
+        node.profile.stale_seconds = 18;
+        cluster.start(index, false);
+        cluster.run(SETTLE);
+    }
+    cluster.run(FAILOVER);
+    cluster
+}
+
+/// Four nodes with an AS per rack.
+fn racks(step: Option<u8>) -> Cluster {
+    start(step, &[(65000, 65101), (65000, 65102), (65000, 65103), (65000, 65104)])
+}
+
+/// The prepend count and the ORIGIN in the stored plan.
+fn route(cluster: &Cluster) -> Option<(u8, Origin)> {
+    let entry = cluster.plan.as_ref().unwrap().value.entries.get(&address(0))?;
+    Some((entry.fence.prepend, entry.fence.origin))
+}
+
+/// Kills the owner, waits for its successor, and returns the failed node.
+fn fail_owner(cluster: &mut Cluster) -> usize {
+    let owner = owners(cluster)[0].unwrap();
+    cluster.kill(owner);
+    cluster.run(FAILOVER);
+    assert!(owners(cluster)[0].is_some_and(|successor| successor != owner));
+    owner
+}
+
+#[test]
+fn origin_fences_where_med_cannot_and_only_a_step_prepends() {
+    // The step, the second node's AS and its router's, and the routes before and after the failover.
+    let cases = [
+        (None, (65000, 65101), [(0, Igp), (0, Igp)]),
+        (None, (65001, 65101), [(0, Incomplete), (0, Egp)]),
+        (None, (65000, 65102), [(0, Incomplete), (0, Egp)]),
+        (Some(2), (65000, 65101), [(8, Igp), (6, Igp)]),
+        (Some(3), (65000, 65102), [(12, Incomplete), (9, Egp)]),
+    ];
+    for (step, second, expected) in cases {
+        let mut cluster = start(step, &[(65000, 65101), second]);
+        let before = route(&cluster);
+        fail_owner(&mut cluster);
+        assert_eq!([before, route(&cluster)], expected.map(Some), "{step:?} {second:?}");
+    }
+}
+
+#[test]
+fn a_stale_route_is_beaten_for_ten_minutes_also_by_the_next_coordinator() {
+    let mut cluster = racks(Some(3));
+    cluster.demands = vec![on(&[0, 3], demand(0))];
+    fail_owner(&mut cluster);
+    cluster.run(SECOND * 100);
+    // This is the coordinator.
+    cluster.kill(1);
+    cluster.run(STALE_ROUTE_LIFETIME - SECOND * 100);
+    assert_eq!((owners(&cluster), route(&cluster)), (vec![Some(3)], Some((9, Egp))));
+    cluster.run(SECOND * 100 + FAILOVER);
+    assert_eq!(route(&cluster), Some((12, Incomplete)));
+}
+
+#[test]
+fn owners_that_return_never_exhaust_the_margin() {
+    let mut cluster = racks(None);
+    for failure in 0..10 {
+        let failed = fail_owner(&mut cluster);
+        assert_eq!(route(&cluster), Some((0, Egp)), "failure {failure}");
+        cluster.start(failed, true);
+        cluster.run(FAILOVER * 2);
+        assert_eq!(route(&cluster), Some((0, Incomplete)), "failure {failure}");
+    }
+}
+
+#[test]
+fn a_node_that_returns_without_its_sessions_confirms_nothing() {
+    let mut cluster = racks(None);
+    let first = fail_owner(&mut cluster);
+    let second = fail_owner(&mut cluster);
+    assert_eq!(route(&cluster), Some((0, Igp)));
+    cluster.nodes[first].is_synced = false;
+    cluster.start(first, true);
+    cluster.start(second, true);
+    cluster.run(SECOND * 60);
+    assert_ne!(route(&cluster), Some((0, Incomplete)));
+    cluster.nodes[first].is_synced = true;
+    cluster.run(FAILOVER * 2);
+    assert_eq!(route(&cluster), Some((0, Incomplete)));
+}
+
+#[test]
+fn a_planned_move_is_fenced_until_the_withdrawal_is_confirmed() {
+    let mut cluster = racks(None);
+    cluster.nodes[0].profile.impairments.insert(Impairment::Drained);
+    cluster.run(SECOND * 3);
+    assert_eq!(route(&cluster), Some((0, Egp)));
+    cluster.run(FAILOVER);
+    assert_eq!(route(&cluster), Some((0, Incomplete)));
+}
+
+#[test]
+fn all_routes_are_igp_while_a_member_ignores_the_planned_origin() {
+    for origin in [None, Some(OriginSource::Setting)] {
+        let mut cluster = racks(None);
+        cluster.nodes[3].profile.origin = origin;
+        cluster.run(SETTLE);
+        assert_eq!(route(&cluster), Some((0, Igp)), "{origin:?}");
+        cluster.nodes[3].profile.origin = Some(OriginSource::Plan);
+        cluster.run(SETTLE);
+        assert_eq!(route(&cluster), Some((0, Incomplete)), "{origin:?}");
+    }
+}
+
+#[test]
+fn an_address_keeps_its_fence_while_no_node_can_serve_it() {
+    let mut cluster = racks(Some(3));
+    cluster.demands = vec![on(&[0], demand(0))];
+    cluster.run(SETTLE);
+    cluster.kill(0);
+    cluster.run(FAILOVER + SETTLE);
+    // The coordinator changes again, so only the plan can carry the fence.
+    cluster.kill(1);
+    cluster.run(FAILOVER);
+    cluster.demands = vec![on(&[2], demand(0))];
+    cluster.run(SETTLE);
+    assert_eq!((owners(&cluster), route(&cluster)), (vec![Some(2)], Some((9, Egp))));
+
+    // The Service loses its endpoints while routers may still have the first owner's route. The second owner confirms
+    // its withdrawal.
+    cluster.demands.clear();
+    cluster.run(SETTLE + FAILOVER);
+    assert!(cluster.owners(address(0)).is_empty());
+    cluster.demands = vec![on(&[3], demand(0))];
+    cluster.run(SETTLE);
+    assert_eq!((owners(&cluster), route(&cluster)), (vec![Some(3)], Some((9, Egp))));
+
+    cluster.demands.clear();
+    cluster.run(STALE_ROUTE_LIFETIME);
+    assert_eq!(route(&cluster), None);
+}
