@@ -18,6 +18,7 @@ pub(crate) mod page;
 mod process;
 #[cfg(feature = "daemon")]
 pub(crate) mod report;
+mod sent_attributes;
 pub(crate) mod service_features;
 #[cfg(feature = "daemon")]
 pub(crate) mod snapshot;

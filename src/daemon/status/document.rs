@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::events::EventKind;
 use super::failover::Failover;
 use super::features::{Hooks, Priority};
+use super::sent_attributes::SentAttributes;
 use super::service_features::ServiceFeatures;
 use super::timestamps::{Moment, Utc};
 use crate::base::time::Instant;
@@ -72,6 +73,9 @@ pub(crate) struct NodeStatus {
     pub(crate) drain: Drain,
     /// The BGP peers.
     pub(crate) peers: Vec<Peer>,
+    /// The attributes of the routes that the peers were sent. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sent_attributes: Vec<SentAttributes>,
     /// The last events, oldest first.
     pub(crate) events: Vec<Event>,
     /// The number of events since startup, by kind.

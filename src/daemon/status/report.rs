@@ -68,6 +68,7 @@ impl Report<'_> {
             health: self.health(),
             drain: self.drain(),
             peers: snapshot.peers.iter().map(|(key, peer)| self.peer(key, peer)).collect(),
+            sent_attributes: snapshot.peers.iter().flat_map(|(key, peer)| peers::sent_attributes(key, peer)).collect(),
             events: self.events(),
             event_counts: self.log.events.counts().clone(),
             netlink_failures: self.netlink_failures,

@@ -31,7 +31,7 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     }
     if !status.peers.is_empty() {
         text.blank();
-        add_peers(&mut text, &status.peers);
+        add_peers(&mut text, &status.peers, &status.sent_attributes);
     }
     text.blank();
     add_events(&mut text, &status.events);

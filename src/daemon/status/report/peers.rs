@@ -1,12 +1,13 @@
 //! The BGP and BFD sessions, for the status document.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::Report;
 use crate::daemon::status::document::{self, Since};
+use crate::daemon::status::sent_attributes::SentAttributes;
 use crate::daemon::status::timestamps::Moment;
 use crate::protocols::bfd;
-use crate::protocols::bgp::adj_out::Unsendable;
+use crate::protocols::bgp::adj_out::{Path, Unsendable};
 use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, StatusMessage};
 
 impl Report<'_> {
@@ -35,6 +36,29 @@ impl Report<'_> {
             notifications: counts_by_direction(&traffic.notifications, |(code, subcode)| format!("{code}/{subcode}")),
         }
     }
+}
+
+/// Groups the routes that a peer was sent by their attributes, in the order of each group's first prefix.
+pub(super) fn sent_attributes(key: &PeerKey, peer: &PeerStatus) -> Vec<SentAttributes> {
+    let mut groups: Vec<SentAttributes> = Vec::new();
+    let mut positions: HashMap<&Path, usize> = HashMap::new();
+    for (prefix, path) in peer.paths.iter() {
+        let position = *positions.entry(path).or_insert(groups.len());
+        match groups.get_mut(position) {
+            Some(group) => group.routes.push(prefix.to_string()),
+            None => groups.push(SentAttributes {
+                peer: key.to_string(),
+                routes: vec![prefix.to_string()],
+                origin: path.origin,
+                as_path: path.as_path.clone(),
+                next_hop: path.next_hop.address().to_string(),
+                med: path.med,
+                local_pref: path.local_pref,
+                communities: path.communities.iter().map(|community| community.to_string()).collect(),
+            }),
+        }
+    }
+    groups
 }
 
 /// Splits counters into sent and received ones. `name` turns a key into its name in the document.

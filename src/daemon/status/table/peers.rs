@@ -3,12 +3,28 @@
 use super::age;
 use super::text::Text;
 use crate::daemon::status::document::{Bfd, Peer, TimedMessage};
+use crate::daemon::status::sent_attributes::SentAttributes;
+
+/// The number of attribute sets that are listed for each peer.
+const MAX_ATTRIBUTE_SETS: usize = 5;
 
 /// Adds one row for each peer, followed by the remarks on all of them.
-pub(super) fn add_peers(text: &mut Text, peers: &[Peer]) {
+pub(super) fn add_peers(text: &mut Text, peers: &[Peer], sent: &[SentAttributes]) {
     text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], peers.iter().map(peer_row));
     for peer in peers {
+        add_sent_attributes(text, peer, sent);
         add_peer_remarks(text, peer);
+    }
+}
+
+fn add_sent_attributes(text: &mut Text, peer: &Peer, sent: &[SentAttributes]) {
+    let mut sets = sent.iter().filter(|set| set.peer == peer.peer);
+    for set in sets.by_ref().take(MAX_ATTRIBUTE_SETS) {
+        text.line("  ", &format!("{}: {}", peer.peer, set.describe()));
+    }
+    let hidden: usize = sets.map(|set| set.routes.len()).sum();
+    if hidden > 0 {
+        text.line("  ", &format!("{}: {hidden} more sent with other attributes; use --json for all", peer.peer));
     }
 }
 
