@@ -4,8 +4,8 @@
 
 readonly RUST_MIN=1.95 GO_MIN=1.26
 readonly CARGO_DENY=0.20.2 CARGO_FUZZ=0.13.2 CARGO_SBOM=0.10.0 METALLB=0.16.2
-# The releases that the upgrade scenarios start from: the last one without heartbeats, and the latest one.
-readonly PREVIOUS=baa83df LATEST=79f0222
+# The releases that the upgrade scenarios start from: the last one without heartbeats, and those with them.
+readonly PREVIOUS=baa83df LATER_RELEASES="79f0222 3aa90bb"
 
 # Each line has a Debian package and a file or command that it installs. Packages for the demo:
 readonly BASICS="

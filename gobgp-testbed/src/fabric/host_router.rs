@@ -28,8 +28,8 @@ pub(super) fn config(layout: &Layout, role: HostRouter, node: u8) -> String {
     let asn = layout.external_as(node);
     let node_address = layout.node_address(node);
     // BIRD's default delays before a connection attempt would take up to several minutes.
-    let timers =
-        format!("hold time {}; connect delay time 1; connect retry time 1; error wait time 1, 2;", layout.hold);
+    let hold_time = if layout.has_ordinary_policy { String::new() } else { format!("hold time {};", layout.hold) };
+    let timers = format!("{hold_time} connect delay time 1; connect retry time 1; error wait time 1, 2;");
     // The blackhole route only gives BGP a prefix to export.
     let mut text = format!(
         "log stderr all;\nrouter id {node_address};\nprotocol device {{ scan time 1; }}\n\

@@ -32,6 +32,8 @@ pub struct Layout {
     pub kind: RouterKind,
     /// The routers' hold time, in seconds.
     pub hold: u16,
+    /// Whether the routers have default timers instead, path filters and damping.
+    pub has_ordinary_policy: bool,
     /// BFD between the leaves and vipcast.
     pub bfd: Option<Bfd>,
     /// The rack of each node, from n1 on. There are three or four nodes.
@@ -71,6 +73,8 @@ pub enum NodeAs {
     Shared,
     /// Node `n` is in [`NODE_AS`] + 10 `n`.
     PerNode,
+    /// Each node is in the AS of its leaves, and peers with them by iBGP.
+    PerRack,
 }
 
 /// A BIRD on each node that advertises the node's pod network to its leaves, as Calico does.
@@ -149,6 +153,7 @@ impl Layout {
     pub const THREE_RACKS: Self = Self {
         kind: RouterKind::Bird,
         hold: DEFAULT_HOLD,
+        has_ordinary_policy: false,
         bfd: None,
         racks: &[1, 2, 3],
         attachment: Attachment::RackSubnet,
@@ -249,6 +254,7 @@ impl Layout {
         match self.node_as {
             NodeAs::Shared => NODE_AS,
             NodeAs::PerNode => NODE_AS + NODE_AS_STEP * u32::from(node),
+            NodeAs::PerRack => Leaf::first(self.rack_of(node)).asn(),
         }
     }
 

@@ -114,7 +114,8 @@ pub(super) fn attach_node(site: &mut Site, layout: &Layout, number: u8) -> Resul
 fn router_config(layout: &Layout, asn: u32, router_id: Ipv4Addr, neighbors: Vec<Neighbor>) -> RouterConfig {
     // RFC 4271 §10 suggests a third of the hold time.
     let keepalive = Some(MAX_KEEPALIVE.min(layout.hold / 3));
-    RouterConfig { asn, router_id, hold: layout.hold, keepalive, neighbors, ..RouterConfig::new(layout.kind) }
+    let Layout { hold, has_ordinary_policy, .. } = *layout;
+    RouterConfig { asn, router_id, hold, has_ordinary_policy, keepalive, neighbors, ..RouterConfig::new(layout.kind) }
 }
 
 /// A neighbor entry for another router, to which the nodes' routes are exported.

@@ -22,7 +22,7 @@ use crate::outcome::SetupFailed;
 use crate::process::{Log, Process};
 use crate::wait;
 
-pub(crate) use conf::{BGP_PORT, DEFAULT_HOLD};
+pub(crate) use conf::{BGP_PORT, DEFAULT_HOLD, MAX_PATH_LENGTH};
 pub use conf::{Family, RouterConfig};
 pub use kind::RouterKind;
 

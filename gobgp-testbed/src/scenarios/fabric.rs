@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use self::holders::{UNTIL_EXHAUSTED, WITHIN_MARGIN};
 use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::fabric::{Fabric, PathRank};
@@ -42,24 +41,24 @@ pub(super) const FABRIC: &[Scenario] = &[
     },
     Scenario {
         name: "45-path-fence-bird",
-        description: "four leaders are partitioned within one hold time: the fabric converges each time, and the fifth \
-             finds the fence exhausted",
-        run: Run::Cluster(|cluster| holders::successive_takeovers(cluster, RouterKind::Bird, UNTIL_EXHAUSTED)),
+        description: "two leaders are partitioned within one hold time: the fabric converges each time, and the long AS \
+             path returns with them",
+        run: Run::Cluster(|cluster| holders::successive_takeovers(cluster, RouterKind::Bird)),
     },
     Scenario {
         name: "45-path-fence-frr",
-        description: "the first two of those failovers, with FRR",
-        run: Run::Cluster(|cluster| holders::successive_takeovers(cluster, RouterKind::Frr, WITHIN_MARGIN)),
+        description: "as above, with FRR",
+        run: Run::Cluster(|cluster| holders::successive_takeovers(cluster, RouterKind::Frr)),
     },
     Scenario {
         name: "45-margin-restored",
-        description: "the long AS path is advertised again after one stale-route interval, and recorded in the Lease \
-             after two",
+        description: "the short AS path outlasts the hold time after a crash; a restart or a handover restores the long \
+             one, first on the wire and then in the Lease",
         run: Run::Cluster(holders::margin_restored),
     },
     Scenario {
         name: "45-other-as",
-        description: "with nodes in different ASes, a router leaves the dead node's route only with the AS-path fence",
+        description: "with nodes in different ASes, a router leaves the dead node's route only by ORIGIN or AS path",
         run: Run::Cluster(other_as::run),
     },
 ];

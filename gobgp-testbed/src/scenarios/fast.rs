@@ -10,6 +10,7 @@ mod no_failover;
 mod racks;
 mod setups;
 mod shared;
+mod stale_routes;
 mod status;
 mod steady;
 mod takeover;
@@ -78,8 +79,20 @@ pub(super) const FAST: &[Scenario] = &[
     },
     Scenario {
         name: "75-fabric-power-loss",
-        description: "three racks, or one AS per node: a power loss costs under 1 s from the first failover on",
+        description: "three racks with ordinary policies, iBGP in each rack, or one AS per node: a power loss costs \
+             under 1 s, five times in a row",
         run: Run::Cluster(racks::power_loss),
+    },
+    Scenario {
+        name: "75-fabric-stale-frr",
+        description: "FRR with path filters, damping and default timers: after a power loss, clients in every rack reach \
+             the VIP and a Service for two minutes",
+        run: Run::Cluster(stale_routes::behind_frr),
+    },
+    Scenario {
+        name: "75-fabric-stale-bird",
+        description: "a BIRD on each node, and leaves that keep its route for 240 s: traffic does not return to it",
+        run: Run::Cluster(stale_routes::behind_host_router),
     },
     Scenario {
         name: "75-fabric-leaf-down",
@@ -111,12 +124,12 @@ pub(super) const FAST: &[Scenario] = &[
         name: "75-fabric-upgrade",
         description: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping \
              to the VIP or to Services",
-        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Fence::Enabled)),
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, "79f0222", Fence::Enabled)),
     },
     Scenario {
         name: "75-fabric-upgrade-defaults",
-        description: "as above, with the README's flags: each step loses at most two pings while the routers converge",
-        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Fence::Default)),
+        description: "as above, from 3aa90bb with the README's flags: each step loses at most two pings",
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, "3aa90bb", Fence::Default)),
     },
     Scenario {
         name: "76-steady-router",

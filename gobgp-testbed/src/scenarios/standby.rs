@@ -60,8 +60,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(2);
 const OUTAGE_BOUND: Duration = Duration::from_secs(2);
 /// How long to watch for misrouted traffic after a move or a recovery.
 const OBSERVATION: Duration = Duration::from_secs(1);
-/// The node's AS, plus five fence steps of three prepends each.
-const STANDBY_PATH_LENGTH: usize = 16;
+/// The node's AS, and the six prepends of a standby route without the AS-path fence.
+const STANDBY_PATH_LENGTH: usize = 7;
 /// The least preferred MED.
 const STANDBY_MED: u32 = u32::MAX;
 

@@ -141,7 +141,7 @@ impl<'a> FailoverFixture<'a> {
     /// Starts a ping on every client and waits for the leader's replies.
     fn start_clients(&self, leader: u8) -> Result<Vec<Client>> {
         let mut clients = Vec::new();
-        for (router, host) in self.routers.clients(&self.cluster.site) {
+        for (router, host) in self.routers.clients(&self.cluster.site, leader) {
             let probe = Probe::start(&host, IpAddr::V4(VIP), PING_INTERVAL)?;
             clients.push(Client { router, probe });
         }

@@ -75,6 +75,9 @@ impl Options {
     /// The selected subjects. keepalived is not among them, because it is measured separately.
     pub(super) fn subjects(&self) -> Result<Vec<Subject>> {
         let mut subjects = Subject::vipcasts()?;
+        if self.topology == Topology::Fabric {
+            subjects.extend(subjects.first().map(Subject::with_path_fence));
+        }
         if let Some(extra_speaker) = &self.extra_speaker {
             subjects.push(extra_subject(extra_speaker)?);
         }
@@ -103,7 +106,7 @@ fn parse_case(name: &str) -> Result<Case> {
 fn extra_subject(path: &Path) -> Result<Subject> {
     let program = path.canonicalize().with_context(|| format!("failed to find {}", path.display()))?;
     let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    Ok(Subject { name, program, has_standby_routes: false, has_heartbeats: false })
+    Ok(Subject { name, program, has_standby_routes: false, path_fence: None, has_heartbeats: false })
 }
 
 fn cases_in(topology: Topology) -> Vec<Case> {

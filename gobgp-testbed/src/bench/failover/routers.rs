@@ -9,7 +9,7 @@ use super::subject::{HOLD, Subject};
 use crate::bench::TIMEOUT;
 use crate::fabric::{Fabric, Layout, Leaf};
 use crate::host::Host;
-use crate::lab::{Net, node_address, node_numbers};
+use crate::lab::{Net, next_node, node_address, node_numbers};
 use crate::parts::bfd::{Bfd, Session};
 use crate::parts::rib::Rib;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
@@ -78,14 +78,18 @@ impl Routers {
         Ok(Self::Lan { routers, rib, frr_client })
     }
 
-    /// The clients, each with the name of its column in the tables.
-    pub(super) fn clients(&self, site: &Site) -> Vec<(String, Host)> {
+    /// The clients, each with the name of its column in the tables. A leaf stands for the hosts in its rack.
+    pub(super) fn clients(&self, site: &Site, leader: u8) -> Vec<(String, Host)> {
         let client = site.lab.client.clone();
         match self {
             Self::Lan { frr_client, .. } => {
                 vec![(RouterKind::Bird.to_string(), client), (RouterKind::Frr.to_string(), frr_client.clone())]
             }
-            Self::Fabric(_) => vec![("fabric".to_owned(), client)],
+            Self::Fabric(fabric) => vec![
+                ("spine".to_owned(), client),
+                ("other rack".to_owned(), fabric.leaf_of(next_node(leader)).host().clone()),
+                ("own rack".to_owned(), fabric.leaf_of(leader).host().clone()),
+            ],
         }
     }
 

@@ -31,6 +31,8 @@ pub(super) struct Subject {
     /// Whether the followers advertise the VIP too, with less preferred routes. BFD is then on, so that a router
     /// switches to one of them as soon as the leader's session fails.
     pub has_standby_routes: bool,
+    /// The step of the AS-path fence, if it is on.
+    pub path_fence: Option<u8>,
     /// Whether it is vipcast, which reports when it is ready for an early takeover.
     pub has_heartbeats: bool,
 }
@@ -39,9 +41,20 @@ impl Subject {
     /// vipcast with and without standby routes.
     pub(super) fn vipcasts() -> Result<Vec<Self>> {
         let program = paths::vipcast()?;
-        let plain = Self { name: "vipcast".to_owned(), program, has_standby_routes: false, has_heartbeats: true };
+        let plain = Self {
+            name: "vipcast".to_owned(),
+            program,
+            has_standby_routes: false,
+            path_fence: None,
+            has_heartbeats: true,
+        };
         let with_standby = Self { name: "vipcast with standby".to_owned(), has_standby_routes: true, ..plain.clone() };
         Ok(vec![plain, with_standby])
+    }
+
+    /// vipcast with the AS-path fence, which makes a difference only across racks.
+    pub(super) fn with_path_fence(&self) -> Self {
+        Self { name: "vipcast with the AS-path fence".to_owned(), path_fence: Some(3), ..self.clone() }
     }
 
     /// The routers that it peers with. A subject with standby routes uses BFD, which the testbed lacks for gobgpd.
@@ -71,6 +84,7 @@ impl Subject {
         if self.has_standby_routes {
             environment.push(variable("bgp_standby", "true"));
         }
+        environment.extend(self.path_fence.map(|step| variable("bgp_as_path_fence", step)));
         environment
     }
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::{FLOOD_PROTOCOL, PREFIX4_PROTOCOL, PREFIX6_PROTOCOL};
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Family, Neighbor, RouterConfig};
+use crate::parts::router::{Family, MAX_PATH_LENGTH, Neighbor, RouterConfig};
 use crate::parts::router_commands::{MED, PREFIX4, PREFIX6};
 
 /// The import filter `last_choice` for RFC 8326 from BIRD's manual. It gives routes with the community
@@ -37,6 +37,9 @@ protocol kernel {{ {merge_paths} ipv6 {{ import none; export {kernel_export}; }}
 ",
         router_id = conf.router_id
     );
+    if conf.has_ordinary_policy {
+        text += &render_path_filters();
+    }
     text += &render_flood_routes(conf.flood);
     text += &render_on_demand_route(conf, PREFIX4_PROTOCOL, PREFIX4);
     text += &render_on_demand_route(conf, PREFIX6_PROTOCOL, PREFIX6);
@@ -48,6 +51,15 @@ protocol kernel {{ {merge_paths} ipv6 {{ import none; export {kernel_export}; }}
         text += &render_bgp_protocol(conf, index, neighbor);
     }
     text
+}
+
+/// The import filters of [`RouterConfig::has_ordinary_policy`]. A node's path may have each AS only once.
+fn render_path_filters() -> String {
+    format!(
+        "filter from_router {{ if bgp_path.len > {MAX_PATH_LENGTH} then reject; accept; }}\n\
+         filter from_node {{ if bgp_path.len - delete(bgp_path, bgp_path.last).len > 1 then reject; \
+         accept; }}\n"
+    )
 }
 
 /// A static protocol with this many consecutive /24 routes; see [`RouterConfig::flood`].
@@ -71,13 +83,18 @@ fn render_bgp_protocol(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -
         Some(password) => format!("password \"{password}\";"),
         None => String::new(),
     };
+    let timers = if conf.has_ordinary_policy {
+        String::new()
+    } else {
+        format!("hold time {}; keepalive time {};", conf.hold, conf.keepalive())
+    };
     format!(
         "\
 protocol bgp peer{index} {{
 local port {local_port} as {local_as};
 neighbor {address}{zone} port {peer_port} as {peer_as};
 {connect_mode} {ttl_options}
-hold time {hold}; keepalive time {keepalive}; connect delay time 1; {error_wait}
+{timers} connect delay time 1; {error_wait}
 {password} {bfd}
 {channels}}}
 ",
@@ -88,11 +105,9 @@ hold time {hold}; keepalive time {keepalive}; connect delay time 1; {error_wait}
         peer_as = neighbor.asn,
         connect_mode = if neighbor.dial { "connect retry time 1;" } else { "passive yes;" },
         ttl_options = render_ttl_options(neighbor),
-        hold = conf.hold,
-        keepalive = conf.keepalive(),
         error_wait = if conf.default_error_wait { "" } else { SHORT_ERROR_WAIT },
         bfd = render_bfd_options(neighbor),
-        channels = render_channels(neighbor),
+        channels = render_channels(conf, neighbor),
     )
 }
 
@@ -133,19 +148,24 @@ fn render_on_demand_route(conf: &RouterConfig, protocol: &str, prefix: &str) -> 
     )
 }
 
-fn render_channels(neighbor: &Neighbor) -> String {
-    neighbor.families.iter().map(|family| render_channel(neighbor, *family)).collect()
+fn render_channels(conf: &RouterConfig, neighbor: &Neighbor) -> String {
+    neighbor.families.iter().map(|family| render_channel(conf, neighbor, *family)).collect()
 }
 
 /// The import and export policy for one address family. The router exports its static routes, and learned IPv4 routes
 /// only to a [`Neighbor::transit`] peer.
-fn render_channel(neighbor: &Neighbor, family: Family) -> String {
+fn render_channel(conf: &RouterConfig, neighbor: &Neighbor, family: Family) -> String {
     match family {
         Family::V4 => {
             let extended_next_hop = if neighbor.extended_next_hop { "extended next hop on;" } else { "" };
             let learned_routes = if neighbor.transit { "source = RTS_BGP || " } else { "" };
             let exported = format!("{learned_routes}proto = \"{FLOOD_PROTOCOL}\" || proto = \"{PREFIX4_PROTOCOL}\"");
-            format!("ipv4 {{ import filter last_choice; export where {exported}; {extended_next_hop} }};\n")
+            let filter = match (conf.has_ordinary_policy, neighbor.transit) {
+                (false, _) => "last_choice",
+                (true, true) => "from_router",
+                (true, false) => "from_node",
+            };
+            format!("ipv4 {{ import filter {filter}; export where {exported}; {extended_next_hop} }};\n")
         }
         Family::V6 => format!("ipv6 {{ import filter last_choice; export where proto = \"{PREFIX6_PROTOCOL}\"; }};\n"),
     }

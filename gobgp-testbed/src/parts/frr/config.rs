@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Family, Neighbor, RouterConfig};
+use crate::parts::router::{Family, MAX_PATH_LENGTH, Neighbor, RouterConfig};
 
 /// The number of paths for ECMP.
 const MAX_PATHS: u8 = 8;
@@ -57,7 +57,22 @@ router bgp {asn}
     for family in Family::BOTH {
         text += &render_address_family(conf, family);
     }
+    if conf.has_ordinary_policy {
+        text += &render_ordinary_policy(conf);
+    }
     text
+}
+
+/// The damping and the filters of [`RouterConfig::has_ordinary_policy`]. A node's path may have only its own AS.
+fn render_ordinary_policy(conf: &RouterConfig) -> String {
+    let mut text = " address-family ipv4 unicast\n  bgp dampening\n".to_owned();
+    for neighbor in &conf.neighbors {
+        let list = if neighbor.transit { "FROM-ROUTER" } else { "FROM-NODE" };
+        let _ = writeln!(text, "  neighbor {} filter-list {list} in", neighbor_name(neighbor));
+    }
+    text += " exit-address-family\nexit\n";
+    let _ = writeln!(text, "bgp as-path access-list FROM-ROUTER deny ^([0-9]+_){{{}}}", MAX_PATH_LENGTH + 1);
+    text + "bgp as-path access-list FROM-ROUTER permit .*\nbgp as-path access-list FROM-NODE permit ^[0-9]*$\n"
 }
 
 /// The `address-family` section, which sets up ECMP and activates the neighbors that carry this family.
@@ -84,7 +99,9 @@ fn render_neighbor(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> St
         let _ = writeln!(text, "{peer} port {}", neighbor.port);
     }
     let _ = writeln!(text, "{peer} {}", if neighbor.dial { "timers connect 1" } else { "passive" });
-    let _ = writeln!(text, "{peer} timers {} {}", conf.keepalive(), conf.hold);
+    if !conf.has_ordinary_policy {
+        let _ = writeln!(text, "{peer} timers {} {}", conf.keepalive(), conf.hold);
+    }
 
     if let Some(hops) = conf.ebgp_multihop(neighbor) {
         let _ = writeln!(text, "{peer} ebgp-multihop {hops}");

@@ -10,6 +10,9 @@ pub(crate) const BGP_PORT: u16 = 179;
 /// The hold time that routers and vipcast offer unless a scenario changes it, in seconds.
 pub(crate) const DEFAULT_HOLD: u16 = 9;
 
+/// The longest AS path that a router with [`RouterConfig::has_ordinary_policy`] accepts.
+pub(crate) const MAX_PATH_LENGTH: usize = 10;
+
 /// An address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
@@ -61,6 +64,9 @@ pub struct RouterConfig {
     pub flood: u32,
     /// Keep the router's default delay after a session error (60 to 300 s in BIRD) instead of shortening it.
     pub default_error_wait: bool,
+    /// Behave like a router in a network that was not built for vipcast: default timers instead of `hold` and
+    /// `keepalive`, [`MAX_PATH_LENGTH`], no prepends from nodes, and on FRR route flap damping. IPv4 only.
+    pub has_ordinary_policy: bool,
     /// Make zebra install each route immediately, instead of batching them for 10 ms (FRR only).
     pub no_zebra_batching: bool,
     /// A literal configuration file that replaces the generated one.
@@ -82,6 +88,7 @@ impl RouterConfig {
             no_kernel_routes: false,
             flood: 0,
             default_error_wait: false,
+            has_ordinary_policy: false,
             no_zebra_batching: false,
             text: None,
         }

@@ -1,7 +1,7 @@
 //! The AS-path fence across successive leaders.
 //!
-//! The first leader prepends a *margin* of four steps, and each takeover uses one. Once they are used up, the fence is
-//! *exhausted*. The margin is restored when no router can have a stale route any more.
+//! The first leader prepends a *margin* of four steps, and each stale route uses one. A step is restored when that
+//! route's node confirms that it is gone.
 
 use std::rc::Rc;
 use std::thread::sleep;
@@ -35,9 +35,8 @@ pub(super) const FIRST_LEADER: u8 = 1;
 pub(super) const SECOND_NODE: u8 = 2;
 /// The number of takeovers that the fence allows for.
 const MARGIN: u8 = 4;
-/// Numbers of takeovers: one more than the fence allows for, and a few that leave some of the margin.
-pub(super) const UNTIL_EXHAUSTED: u8 = MARGIN + 1;
-pub(super) const WITHIN_MARGIN: u8 = 2;
+/// All nodes but one fail.
+const TAKEOVERS: u8 = 2;
 /// The value of `--bgpASPathFence`: each successor's path is this many ASes shorter.
 pub(super) const FENCE_STEP: u8 = 3;
 /// How many ASes the first leader prepends.
@@ -47,9 +46,11 @@ const FULL_LENGTH: usize = FULL_PREPEND as usize + 1;
 pub(super) const SUCCESSOR_LENGTH: usize = FULL_LENGTH - FENCE_STEP as usize;
 /// The minimum hold time, so that stale routes expire soon.
 const SHORT_HOLD: u16 = 3;
+/// Longer than the lease and twice that hold time.
+const BEYOND_OWN_TIMERS: Duration = Duration::from_secs(12);
 
 /// Partitions one leader after another, all within one hold time.
-pub(super) fn successive_takeovers(cluster: &mut Cluster, kind: RouterKind, takeovers: u8) -> Result<()> {
+pub(super) fn successive_takeovers(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     let fabric = Fabric::build(&mut cluster.site, kind, LONG_HOLD, None)?;
     let mut nodes = Nodes::default();
     for node in node_numbers() {
@@ -65,30 +66,28 @@ pub(super) fn successive_takeovers(cluster: &mut Cluster, kind: RouterKind, take
 
     let started = clock::now();
     let mut holder = FIRST_LEADER;
-    for takeover_number in 1..=takeovers {
+    for takeover_number in 1..=TAKEOVERS {
         let successor = take_over(cluster, &fabric, holder, takeover_number)?;
         let elapsed = clock::since(started);
         println!("    take-over {takeover_number}: n{holder} -> n{successor}, {elapsed:.1?} since the first began");
-
-        let is_exhausted = takeover_number > MARGIN;
-        let vipcast = nodes.vipcast(successor)?;
-        let is_reported = !vipcast.logged(&event("path_fence_exhausted")).is_empty();
-        ensure!(
-            is_reported == is_exhausted,
-            "takeover {takeover_number}: n{successor} reported an exhausted fence: {is_reported}"
-        );
+        nodes.vipcast(successor)?.never_logged(&event("path_fence_exhausted"))?;
         holder = successor;
     }
 
     let hold_time = Duration::from_secs(LONG_HOLD.into());
     timing!(clock::since(started) < hold_time, "the takeovers took longer than one hold time");
+
+    // The former leaders rejoin, and their stale routes disappear.
+    cluster.site.lab.heal_all()?;
+    wait_fabric_path_lengths(&fabric, holder, FULL_LENGTH)?;
+    for node in node_numbers().filter(|node| *node != holder) {
+        fabric.leaf_of(node).wait_gone(PREFIX, Some(node_address(node)), Duration::ZERO)?;
+    }
     Ok(())
 }
 
-/// Partitions the leader, waits for the successor's route, and heals the partition. `takeover_number` counts from 1.
-/// Returns the successor.
+/// Partitions the leader and waits for the successor's route. `takeover_number` counts from 1. Returns the successor.
 fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, takeover_number: u8) -> Result<u8> {
-    let is_exhausted = takeover_number > MARGIN;
     let prepend = FULL_PREPEND.saturating_sub(FENCE_STEP * takeover_number);
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
@@ -97,29 +96,19 @@ fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, takeover_number: u8
     partition_node(cluster, holder)?;
     let (successor, lease) = wait_successor(cluster, holder)?;
 
-    if is_exhausted {
-        // The path is as short as the dead node's, so only the successor's own leaf is certain to switch.
-        fabric.leaf_of(successor).wait_best(PREFIX, node_address(successor), TIMEOUT)?;
-    } else {
-        let first_reply = probe.wait_reply(successor, cut_at, TIMEOUT)?;
-        print_timing("outage", probe.longest_gap(cut_at, first_reply)?);
-        wait_fabric_path_lengths(fabric, successor, usize::from(prepend) + 1)?;
-        fabric.expect_leaf_route(holder, PathRank::Backup)?;
-        sleep(OBSERVATION);
-        let responders: Vec<_> = probe.replies_by_node(first_reply)?.into_keys().collect();
-        ensure!(responders == [Some(successor)], "after the move, replies came from {responders:?}");
-    }
+    let first_reply = probe.wait_reply(successor, cut_at, TIMEOUT)?;
+    print_timing("outage", probe.longest_gap(cut_at, first_reply)?);
+    wait_fabric_path_lengths(fabric, successor, usize::from(prepend) + 1)?;
+    fabric.expect_leaf_route(holder, PathRank::Backup)?;
+    sleep(OBSERVATION);
+    let responders: Vec<_> = probe.replies_by_node(first_reply)?.into_keys().collect();
+    ensure!(responders == [Some(successor)], "after the move, replies came from {responders:?}");
 
     // The Lease tells the next leader which path it has to beat.
     let recorded_asn = lease.annotation("vipcast.io/as");
     ensure!(recorded_asn == Some(&NODE_AS.to_string()), "the Lease records the AS {recorded_asn:?}");
     let recorded_count = lease.annotation("vipcast.io/prepend");
     ensure!(recorded_count == Some(&prepend.to_string()), "the Lease records {recorded_count:?} prepends");
-
-    // The former leader rejoins, and its stale route disappears.
-    cluster.site.lab.heal_all()?;
-    fabric.leaf_of(holder).wait_gone(PREFIX, Some(node_address(holder)), TIMEOUT)?;
-    fabric.leaf_of(holder).wait_established(node_address(holder), TIMEOUT)?;
     Ok(successor)
 }
 
@@ -142,7 +131,9 @@ pub(super) fn partition_node(cluster: &Cluster, node: u8) -> Result<()> {
 
 /// Waits for a holder other than the unreachable `node`.
 pub(super) fn wait_successor(cluster: &Cluster, node: u8) -> Result<(u8, Lease)> {
-    let reachable_node = if node == FIRST_LEADER { SECOND_NODE } else { FIRST_LEADER };
+    // The first leader is the first to be partitioned.
+    let reachable_node =
+        node_numbers().find(|other| ![FIRST_LEADER, node].contains(other)).context("no node is left")?;
     wait::until(&format!("another holder than n{node}"), TIMEOUT, || {
         let lease = cluster.api(reachable_node)?.lease()?.context("there is no Lease")?;
         let holder = lease.holder_node()?;
@@ -158,24 +149,31 @@ pub(super) fn margin_restored(cluster: &mut Cluster) -> Result<()> {
         .router(RouterKind::Bird, RouterConfig { hold: SHORT_HOLD, ..RouterConfig::new(RouterKind::Bird) })?;
     let n1 = start_with_short_hold_time(cluster, &router, FIRST_LEADER)?;
     wait_path_length(&router, FIRST_LEADER, FULL_LENGTH)?;
-    start_with_short_hold_time(cluster, &router, SECOND_NODE)?;
+    let n2 = start_with_short_hold_time(cluster, &router, SECOND_NODE)?;
     router.wait_established(node_address(SECOND_NODE), TIMEOUT)?;
 
+    // Other routers than this one could keep the route of n1 for minutes.
     n1.kill();
     wait_path_length(&router, SECOND_NODE, SUCCESSOR_LENGTH)?;
-    let takeover_at = clock::now();
-    wait_path_length(&router, SECOND_NODE, FULL_LENGTH)?;
-    print_timing("from the take-over to the long path", clock::since(takeover_at));
+    wait::holds("the short path", BEYOND_OWN_TIMERS, || expect_path_length(&router, SECOND_NODE, SUCCESSOR_LENGTH))?;
 
-    // The record rises only once routers must have dropped the short path, so that a crash leaves no unsafe record.
+    let restarted_at = clock::now();
+    start_with_short_hold_time(cluster, &router, FIRST_LEADER)?;
+    wait_path_length(&router, SECOND_NODE, FULL_LENGTH)?;
+    print_timing("from the restart to the long path", clock::since(restarted_at));
+
+    // The record rises only once the update has spread, so that a crash leaves no unsafe record.
     let prepend = recorded_prepend(cluster)?;
-    ensure!(
+    timing!(
         prepend == Some((FULL_PREPEND - FENCE_STEP).to_string()),
         "the Lease records {prepend:?} while the short path may still be installed"
     );
     wait_full_prepend_recorded(cluster)?;
-    print_timing("from the take-over to the long path in the record", clock::since(takeover_at));
-    Ok(())
+    print_timing("from the restart to the long path in the record", clock::since(restarted_at));
+
+    // A leader that hands over confirms its withdrawal before it exits.
+    n2.terminate(TIMEOUT)?;
+    wait_path_length(&router, FIRST_LEADER, FULL_LENGTH)
 }
 
 fn start_with_short_hold_time(cluster: &mut Cluster, router: &Router, node: u8) -> Result<Rc<Process>> {
@@ -190,7 +188,7 @@ fn recorded_prepend(cluster: &Cluster) -> Result<Option<String>> {
     Ok(lease.annotation("vipcast.io/prepend").map(str::to_owned))
 }
 
-pub(super) fn wait_full_prepend_recorded(cluster: &Cluster) -> Result<()> {
+fn wait_full_prepend_recorded(cluster: &Cluster) -> Result<()> {
     wait::until("the Lease to record the long path", TIMEOUT, || {
         let prepend = recorded_prepend(cluster)?;
         ensure!(prepend == Some(FULL_PREPEND.to_string()), "it records {prepend:?}");

@@ -1,24 +1,24 @@
-//! The AS-path fence between nodes in different ASes, whose MEDs a router does not compare.
+//! The fences between nodes in different ASes, whose MEDs a router does not compare.
 
 use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 
 use super::holders::{
-    FENCE_STEP, FIRST_LEADER, SECOND_NODE, SUCCESSOR_LENGTH, expect_path_length, partition_node,
-    wait_full_prepend_recorded, wait_path_length, wait_successor,
+    FENCE_STEP, FIRST_LEADER, SECOND_NODE, SUCCESSOR_LENGTH, expect_path_length, partition_node, wait_path_length,
+    wait_successor,
 };
 use super::{CONVERGENCE, LONG_HOLD};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{NODE_AS, node_address};
-use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::router::{Neighbor, Origin, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
-/// The AS path length without the fence.
+/// The AS path length without the AS-path fence.
 const UNFENCED_LENGTH: usize = 1;
 
 /// Node `n` is in AS 65000 + 10 `n`.
@@ -26,29 +26,29 @@ fn node_asn(node: u8) -> u32 {
     NODE_AS + 10 * u32::from(node)
 }
 
-/// The value of `--bgpASPathFence`. By default, the fence turns on once a node sees a candidate in another AS.
+/// The flags for the fences. By default, the ORIGIN fence turns on once a node sees a candidate in another AS.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FenceSetting {
-    Off,
+    PinnedOrigin,
     Default,
-    Configured,
+    AsPath,
 }
 
-/// The leader is partitioned and its successor is in another AS. Runs with the fence off, by default and configured.
+/// The leader is partitioned and its successor is in another AS. Runs with each setting.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    for fence in [FenceSetting::Off, FenceSetting::Default, FenceSetting::Configured] {
+    for fence in [FenceSetting::PinnedOrigin, FenceSetting::Default, FenceSetting::AsPath] {
         cluster.reset()?;
         let routers = start_routers_for_two_ases(cluster)?;
         let n2 = start_in_two_ases(cluster, &routers, fence)?;
         if fence == FenceSetting::Default {
             // The leader began without the fence, so wait until it has turned on.
             n2.wait_log(&event("path_fence_enabled").field("node", "n1"), TIMEOUT)?;
-            wait_full_prepend_recorded(cluster)?;
+            routers.iter().try_for_each(|router| wait_origin(router, Origin::Incomplete))?;
         }
 
         partition_node(cluster, FIRST_LEADER)?;
         wait_successor(cluster, FIRST_LEADER)?;
-        if fence == FenceSetting::Off {
+        if fence == FenceSetting::PinnedOrigin {
             // Routers do not compare the MEDs of different ASes, so the dead route stays the best.
             wait::holds("both routers on the dead path", CONVERGENCE, || {
                 routers.iter().try_for_each(|router| expect_path_length(router, FIRST_LEADER, UNFENCED_LENGTH))
@@ -56,14 +56,23 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
             continue;
         }
 
-        // The shorter path wins although the dead one is still present.
+        // The better ORIGIN or the shorter path wins although the dead one is still present.
+        let length = if fence == FenceSetting::AsPath { SUCCESSOR_LENGTH } else { UNFENCED_LENGTH };
         for router in &routers {
-            wait_path_length(router, SECOND_NODE, SUCCESSOR_LENGTH)?;
+            wait_path_length(router, SECOND_NODE, length)?;
             let paths = router.paths(PREFIX)?;
             ensure!(paths.iter().any(|path| path.next_hop == node_address(FIRST_LEADER)), "no dead path: {paths:?}");
         }
     }
     Ok(())
+}
+
+fn wait_origin(router: &Router, origin: Origin) -> Result<()> {
+    wait::until(&format!("the ORIGIN {origin:?} in {}", router.kind()), TIMEOUT, || {
+        let best = router.best(PREFIX)?.context("no path")?;
+        ensure!(best.origin == origin, "it has {best:?}");
+        Ok(())
+    })
 }
 
 /// Starts BIRD and FRR as peers of n1 and n2, each of which has its own AS.
@@ -85,9 +94,9 @@ fn start_in_two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: Fence
     for node in [FIRST_LEADER, SECOND_NODE] {
         let spec = cluster.spec(node, &peers)?.flag("localAS", node_asn(node)).flag("bgpHoldTimer", LONG_HOLD);
         let spec = match fence {
-            FenceSetting::Off => spec.flag("bgpASPathFence", "off"),
+            FenceSetting::PinnedOrigin => spec.flag("bgpOrigin", "igp"),
             FenceSetting::Default => spec,
-            FenceSetting::Configured => spec.flag("bgpASPathFence", FENCE_STEP),
+            FenceSetting::AsPath => spec.flag("bgpASPathFence", FENCE_STEP),
         };
         vipcasts.push(cluster.site.vipcast(node, &spec)?);
 

@@ -80,7 +80,11 @@ impl Client {
 
     /// A client behind BIRD or a fabric.
     pub(super) fn routed_to(site: &Site, address: IpAddr) -> Result<Self> {
-        let host = site.lab.client.clone();
+        Self::on_host(site.lab.client.clone(), address)
+    }
+
+    /// A client on a host that has a route to the address, such as a leaf.
+    pub(super) fn on_host(host: Host, address: IpAddr) -> Result<Self> {
         let probe = Probe::start(&host, address, PING_INTERVAL)?;
         Ok(Self { probe, probe6: None, host, address, responders: None })
     }

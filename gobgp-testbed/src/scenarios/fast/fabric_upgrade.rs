@@ -1,4 +1,4 @@
-//! A rolling upgrade from the release 79f0222 in three racks, and its rollback. The nodes serve a control-plane VIP and
+//! A rolling upgrade from an earlier release in three racks, and its rollback. The nodes serve a control-plane VIP and
 //! elected Services, and every lost ping counts.
 
 use std::path::Path;
@@ -25,8 +25,8 @@ const FENCE_STEP: u8 = 3;
 pub(super) enum Fence {
     /// The whole fabric prefers the successor's route before the old one is withdrawn.
     Enabled,
-    /// 79f0222 advertises the shortest possible path, which no successor's route can displace. Its leaf then has no
-    /// route from the withdrawal until the spine sends the other one.
+    /// Earlier releases send the ORIGIN IGP, which no successor's route can displace. Their leaf then has no route from
+    /// the withdrawal until the spine sends the other one.
     Default,
 }
 
@@ -49,10 +49,10 @@ impl Fence {
     }
 }
 
-/// Replaces the nodes one at a time, first with the current release and then with 79f0222 again.
-pub(super) fn run(cluster: &mut Cluster, fence: Fence) -> Result<()> {
-    let Ok(old_release) = paths::cached("vipcast-79f0222") else {
-        return skip("the release 79f0222 was not built, because this checkout lacks its commit");
+/// Replaces the nodes one at a time, first with the current release and then with the earlier `release` again.
+pub(super) fn run(cluster: &mut Cluster, release: &str, fence: Fence) -> Result<()> {
+    let Ok(old_release) = paths::cached(&format!("vipcast-{release}")) else {
+        return skip(&format!("the release {release} was not built, because this checkout lacks its commit"));
     };
     let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| fence.configure(spec, &old_release))?;
     for router in racks.fabric.routers() {

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
 use super::fixture::FailoverFixture;
+use super::stale_routes;
 use super::status::{status_field, wait_failover_field};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -20,7 +21,7 @@ use crate::scenarios::TIMEOUT;
 use crate::{clock, wait};
 
 /// The longest outage when a node or a rack loses power.
-const MAX_POWER_LOSS_OUTAGE: Duration = Duration::from_secs(1);
+pub(super) const MAX_POWER_LOSS_OUTAGE: Duration = Duration::from_secs(1);
 /// The longest outage when the leader's leaf loses its uplink.
 const MAX_UPLINK_LOSS_OUTAGE: Duration = Duration::from_secs(5);
 /// How long the client watches the new leader, for traffic that returns to a stale route.
@@ -112,7 +113,7 @@ impl Racks {
     }
 
     /// Checks that the routes which the nodes' own BIRD advertises still work beside vipcast's.
-    fn expect_pods(&self, cluster: &Cluster) -> Result<()> {
+    pub(super) fn expect_pods(&self, cluster: &Cluster) -> Result<()> {
         self.fabric.layout.nodes().try_for_each(|node| Fabric::expect_pods(&cluster.site.lab, node))
     }
 
@@ -123,17 +124,11 @@ impl Racks {
     }
 }
 
-/// Routers do not compare MED between different neighbouring ASes, so each layout needs the AS-path fence from its
+/// Routers do not compare MED between different neighbouring ASes, so each layout needs the ORIGIN fence from its
 /// first failover on.
 pub(super) fn power_loss(cluster: &mut Cluster) -> Result<()> {
-    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
-    let first_leader = racks.wait_ready(cluster)?;
-    racks.lose_power(cluster, "three racks", first_leader)?;
-    racks.fixture.nodes.heal(&mut cluster.site, first_leader, Fault::PowerLoss)?;
-
-    let second_leader = racks.wait_ready(cluster)?;
-    racks.lose_power(cluster, "three racks, second failover", second_leader)?;
-    racks.remove(cluster)?;
+    stale_routes::repeated_power_loss(cluster)?;
+    stale_routes::as_per_rack(cluster)?;
 
     let one_as_per_node = Layout { racks: ONE_RACK, node_as: NodeAs::PerNode, ..Layout::THREE_RACKS };
     let racks = Racks::start(cluster, one_as_per_node, |spec| spec)?;
@@ -233,18 +228,14 @@ pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. The
-/// AS-path fence must turn on because the peer is local.
+/// ORIGIN fence must turn on because the peer is local. `75-fabric-stale-bird` has such nodes with one uplink.
 pub(super) fn host_router(cluster: &mut Cluster) -> Result<()> {
-    let attachments = [("one uplink", Attachment::RackSubnet), ("two uplinks", Attachment::DualHomed(Links::Unrouted))];
-    for (name, attachment) in attachments {
-        let layout = Layout { attachment, host_router: Some(HostRouter::OnlyPeer), ..Layout::THREE_RACKS };
-        let racks = Racks::start(cluster, layout, |spec| spec).context(name)?;
-        let leader = racks.wait_ready(cluster).context(name)?;
-        wait_failover_field(cluster.site.node(leader)?, "mode", "heartbeat")?;
+    let attachment = Attachment::DualHomed(Links::Unrouted);
+    let layout = Layout { attachment, host_router: Some(HostRouter::OnlyPeer), ..Layout::THREE_RACKS };
+    let racks = Racks::start(cluster, layout, |spec| spec)?;
+    let leader = racks.wait_ready(cluster)?;
+    wait_failover_field(cluster.site.node(leader)?, "mode", "heartbeat")?;
 
-        racks.expect_pods(cluster)?;
-        racks.lose_power(cluster, &format!("a BIRD on the host with {name}"), leader)?;
-        racks.remove(cluster)?;
-    }
-    Ok(())
+    racks.expect_pods(cluster)?;
+    racks.lose_power(cluster, "a BIRD on the host with two uplinks", leader)
 }

@@ -1,0 +1,181 @@
+//! A successor's route beats a stale one for as long as it exists, at routers with ordinary policies. Each address has a
+//! client behind the spine and one in every rack.
+
+use std::net::IpAddr;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::client::Client;
+use super::racks::{MAX_POWER_LOSS_OUTAGE, Racks};
+use super::setups::{self, SERVICE_ADDRESSES};
+use super::status::status_field;
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::fabric::{HostRouter, Layout, NodeAs, PathRank};
+use crate::json::Lookup as _;
+use crate::lab::VIP;
+use crate::nodes::Fault;
+use crate::parts::router::{Origin, RouterKind};
+use crate::scenarios::TIMEOUT;
+use crate::site::PREFIX;
+use crate::{clock, wait};
+
+/// How long the clients are watched after a failover.
+const OBSERVATION: Duration = Duration::from_secs(120);
+/// One more than the AS-path fence could beat if it counted moves.
+const POWER_LOSSES: u32 = 5;
+/// How long a node stays off.
+const DOWNTIME: Duration = Duration::from_secs(1);
+/// The longest outage in the failed node's own rack: twice the hold time of 9 s, and the takeover.
+const MAX_OWN_RACK_OUTAGE: Duration = Duration::from_secs(19);
+
+const ORDINARY: Layout = Layout { has_ordinary_policy: true, ..Layout::THREE_RACKS };
+
+/// The clients of one address.
+struct Clients {
+    address: IpAddr,
+    behind_spine: Client,
+    /// The client in the rack of each node, from n1 on.
+    in_racks: Vec<Client>,
+}
+
+impl Clients {
+    fn start(cluster: &Cluster, racks: &Racks, address: IpAddr) -> Result<Self> {
+        let mut in_racks = Vec::new();
+        for node in racks.fabric.layout.nodes() {
+            let client = Client::on_host(racks.fabric.leaf_of(node).host().clone(), address)?;
+            client.wait_owner()?;
+            in_racks.push(client);
+        }
+        Ok(Self { address, behind_spine: Client::routed_to(&cluster.site, address)?, in_racks })
+    }
+
+    /// Checks the outage since `from` outside the rack of the `failed` node, and that one successor has all traffic.
+    fn expect_fast_elsewhere(&self, label: &str, failed: u8, from: Duration) -> Result<()> {
+        let takeover = self.behind_spine.wait_takeover(failed, from)?;
+        let in_other_racks = (1..).zip(&self.in_racks).filter(|(node, _)| *node != failed);
+        let places = in_other_racks.map(|(node, client)| (format!("in the rack of n{node}"), client));
+        for (place, client) in places.chain([("behind the spine".to_owned(), &self.behind_spine)]) {
+            let label = format!("{label}, {} {place}", self.address);
+            client.expect_outage_below(&label, from, MAX_POWER_LOSS_OUTAGE)?;
+            client.expect_only(&label, takeover.node, takeover.at)?;
+        }
+        Ok(())
+    }
+
+    fn expect_own_rack_below(&self, label: &str, failed: u8, from: Duration, bound: Duration) -> Result<()> {
+        let client = self.in_racks.get(usize::from(failed) - 1).context("no such rack")?;
+        client.expect_outage_below(&format!("{label}, {} in its own rack", self.address), from, bound)
+    }
+}
+
+/// Waits until the leader's route has reached the whole fabric with the attributes that leave a successor all its margin.
+fn wait_at_rest(racks: &Racks, cluster: &Cluster) -> Result<u8> {
+    let leader = racks.wait_ready(cluster)?;
+    wait::until("the ORIGIN INCOMPLETE at the spine", TIMEOUT, || {
+        let best = racks.fabric.spine.best(PREFIX)?.context("no route")?;
+        ensure!(best.origin == Origin::Incomplete, "it has {best:?}");
+        Ok(leader)
+    })
+}
+
+/// Returns when the power was lost.
+fn power_off(cluster: &Cluster, racks: &Racks, node: u8) -> Result<Duration> {
+    let from = clock::now();
+    racks.fixture.nodes.inject(&cluster.site, node, Fault::PowerLoss)?;
+    Ok(from)
+}
+
+/// Each failed node returns, which replaces its stale route. The fence must therefore never run out.
+pub(super) fn repeated_power_loss(cluster: &mut Cluster) -> Result<()> {
+    let mut racks = Racks::start(cluster, ORDINARY, |spec| spec)?;
+    let clients = Clients::start(cluster, &racks, VIP.into())?;
+    for number in 1..=POWER_LOSSES {
+        let leader = wait_at_rest(&racks, cluster)?;
+        let from = power_off(cluster, &racks, leader)?;
+        sleep(DOWNTIME);
+        clients.expect_fast_elsewhere(&format!("power loss {number}, n{leader}"), leader, from)?;
+        racks.fixture.nodes.heal(&mut cluster.site, leader, Fault::PowerLoss)?;
+    }
+    for vipcast in racks.fixture.nodes.all() {
+        vipcast.never_logged(&event("path_fence_exhausted"))?;
+    }
+    drop(clients);
+    racks.remove(cluster)
+}
+
+/// iBGP carries no prepends, and no leaf passes LOCAL_PREF on.
+pub(super) fn as_per_rack(cluster: &mut Cluster) -> Result<()> {
+    for has_path_fence in [false, true] {
+        let label = if has_path_fence { "iBGP with the AS-path fence" } else { "iBGP" };
+        let racks = Racks::start(cluster, Layout { node_as: NodeAs::PerRack, ..ORDINARY }, |spec| {
+            if has_path_fence { spec.flag("bgpASPathFence", 3) } else { spec }
+        })?;
+        let leader = wait_at_rest(&racks, cluster)?;
+        let clients = Clients::start(cluster, &racks, VIP.into())?;
+        let from = power_off(cluster, &racks, leader)?;
+        clients.expect_fast_elsewhere(label, leader, from)?;
+        if has_path_fence {
+            clients.expect_own_rack_below(label, leader, from, MAX_POWER_LOSS_OUTAGE)?;
+        }
+        drop(clients);
+        racks.remove(cluster)?;
+    }
+    Ok(())
+}
+
+/// The control-plane VIP and elected Services behind FRR, which also damps flapping routes.
+pub(super) fn behind_frr(cluster: &mut Cluster) -> Result<()> {
+    let layout = Layout { kind: RouterKind::Frr, ..ORDINARY };
+    let Outcome { leader, from, clients, .. } = &lose_leader_and_watch(cluster, layout)?;
+    clients.iter().try_for_each(|clients| clients.expect_own_rack_below("FRR", *leader, *from, MAX_OWN_RACK_OUTAGE))
+}
+
+/// A BIRD on each node is vipcast's only peer. Its leaf keeps the stale route for the default hold time of 240 s.
+pub(super) fn behind_host_router(cluster: &mut Cluster) -> Result<()> {
+    let layout = Layout { host_router: Some(HostRouter::OnlyPeer), ..ORDINARY };
+    let Outcome { racks, leader, .. } = &lose_leader_and_watch(cluster, layout)?;
+    racks.fabric.expect_leaf_route(*leader, PathRank::Best).context("the stale route has not lasted")
+}
+
+/// A fabric whose leader has lost power.
+struct Outcome {
+    clients: Vec<Clients>,
+    racks: Racks,
+    leader: u8,
+    /// When the power was lost.
+    from: Duration,
+}
+
+/// Powers off a node that has the control-plane VIP and an elected Service, and watches their clients.
+fn lose_leader_and_watch(cluster: &mut Cluster, layout: Layout) -> Result<Outcome> {
+    let racks = Racks::start(cluster, layout, setups::with_elected_services)?;
+    let leader = wait_at_rest(&racks, cluster)?;
+    expect_sent_attributes(cluster, &racks, leader)?;
+
+    let mut clients = vec![Clients::start(cluster, &racks, VIP.into())?];
+    let service_clients = setups::elected_services(cluster, &racks.fixture)?;
+    for (address, client) in SERVICE_ADDRESSES.into_iter().zip(service_clients) {
+        if client.wait_owner()? == leader {
+            clients.push(Clients::start(cluster, &racks, address.into())?);
+        }
+    }
+    ensure!(clients.len() > 1, "n{leader} leads, but serves no Service");
+
+    let from = power_off(cluster, &racks, leader)?;
+    sleep(OBSERVATION);
+    for clients in &clients {
+        clients.expect_fast_elsewhere(&format!("n{leader} loses power"), leader, from)?;
+    }
+    Ok(Outcome { clients, racks, leader, from })
+}
+
+/// The leader's status shows the path that kube-vip would send, and the ORIGIN of the fence.
+fn expect_sent_attributes(cluster: &Cluster, racks: &Racks, leader: u8) -> Result<()> {
+    let sent = status_field(cluster.site.node(leader)?, "/sent_attributes/0")?;
+    let local_as = racks.fabric.layout.local_as(leader);
+    ensure!(sent.text_at("/origin") == "incomplete" && sent.items_at("/as_path") == [local_as], "it has sent {sent}");
+    Ok(())
+}
