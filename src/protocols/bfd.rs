@@ -1,9 +1,9 @@
 //! Bidirectional Forwarding Detection (RFC 5880), single hop (RFC 5881) and multihop (RFC 5883).
 //!
 //! ```text
-//! peer ─ Handle: set_path(), take_down() ─► Service ─► OS thread: session ⇄ UDP sockets
-//!   ▲                                                     │
-//!   └─────────────────── SessionStatus ◄──────────────────┘
+//! peer ─ Handle: set_path(), set_timers(), take_down() ─► Service ─► OS thread: session ⇄ UDP sockets
+//!   ▲                                                                   │
+//!   └────────────────────────── SessionStatus ◄─────────────────────────┘
 //! ```
 //!
 //! The thread does not share the runtime of the BGP sessions, so a busy runtime causes no false failures. A frozen

@@ -202,6 +202,11 @@ impl SessionHandle {
         self.update_desired(|desired| desired.path = Some(path));
     }
 
+    /// Renegotiates the intervals and the multiplier. The session stays up.
+    pub(crate) fn set_timers(&self, settings: BfdSettings) {
+        self.update_desired(|desired| desired.settings = settings);
+    }
+
     /// Moves the session to AdminDown permanently and notifies the peer immediately.
     pub(crate) fn take_down(&self) {
         self.update_desired(|desired| desired.is_stopping = true);

@@ -176,6 +176,10 @@ pub struct Session {
     remote: Remote,
     /// A Poll Sequence is under way (§6.5).
     polling: bool,
+    /// New timers that have not been advertised yet.
+    requested: Option<Config>,
+    /// The timers that the Poll Sequence replaces. The remote system may still rely on them (§6.8.3).
+    previous: Option<Config>,
     /// The last periodic packet. The interval is not stored, so that a change takes effect immediately (§6.8.3).
     last_transmission: Option<Transmission>,
     /// When AdminDown will have been signaled for one remote Detection Time.
@@ -194,6 +198,8 @@ impl Session {
             diagnostic: Diagnostic::NONE,
             remote: Remote::INITIAL,
             polling: false,
+            requested: None,
+            previous: None,
             last_transmission: None,
             remove_at: None,
             jitter: Jitter::new(config.seed),
@@ -258,6 +264,14 @@ impl Session {
         }
     }
 
+    /// Changes the timers without leaving the current state. They are advertised in a Poll Sequence (§6.8.3), which
+    /// starts when the remote system next sends a packet.
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) fn set_timers(&mut self, tx: Duration, rx: Duration, multiplier: u8) {
+        let config = Config { tx, rx, multiplier, ..self.config };
+        self.requested = if config == self.config { None } else { Some(config) };
+    }
+
     /// Processes expired timers. Has no effect before the deadline.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.detect_at().is_some_and(|at| now >= at) {
@@ -279,7 +293,7 @@ impl Session {
             self.transition(State::Down, Cause::Expired(detection_time));
         }
         // No remote system is left to complete a Poll Sequence.
-        self.polling = false;
+        self.end_poll();
         // The new state is sent only now, so that its packet has no Poll bit.
         if was_active {
             self.send(now);
@@ -290,7 +304,7 @@ impl Session {
     fn handle_packet(&mut self, now: Instant, packet: &Packet) {
         self.remote = Remote::from_packet(now, packet);
         if packet.is_final {
-            self.polling = false;
+            self.end_poll();
         }
 
         // §6.8.6: in AdminDown, a packet only updates the variables above. Not even a Poll is answered.
@@ -312,6 +326,25 @@ impl Session {
             // §6.8.7: a state change is sent at once, without waiting for the transmit timer.
             self.send(now);
         }
+
+        // §6.8.3: a packet without the Final bit must separate two Poll Sequences. Otherwise a late answer to the first
+        // would confirm the second.
+        if !self.polling && !packet.is_final {
+            self.advertise_requested_timers();
+        }
+    }
+
+    /// Starts a Poll Sequence for new timers, if there are any. The periodic packets carry it (§6.5).
+    const fn advertise_requested_timers(&mut self) {
+        let Some(requested) = self.requested.take() else { return };
+        self.previous = Some(self.config);
+        self.config = requested;
+        self.polling = true;
+    }
+
+    const fn end_poll(&mut self) {
+        self.polling = false;
+        self.previous = None;
     }
 
     /// Returns the next state and its cause, or `None` if unchanged. Every pair of states is listed explicitly.
@@ -354,7 +387,13 @@ impl Session {
         if self.remote.required_min_rx.is_zero() || is_in_demand_mode {
             return None;
         }
-        Some(self.desired_min_tx().max(self.remote.required_min_rx))
+
+        // §6.8.3: a longer interval applies only after the remote system has lengthened its Detection Time.
+        let tx = match self.previous {
+            Some(previous) if self.state == State::Up => previous.tx.min(self.config.tx),
+            Some(_) | None => self.desired_min_tx(),
+        };
+        Some(tx.max(self.remote.required_min_rx))
     }
 
     /// When the next periodic packet is due. The first one is due at once, which is expressed as boot time because this
@@ -367,10 +406,14 @@ impl Session {
         }
     }
 
-    /// The Detection Time (§6.8.4). The local receive interval is constant, so no change has to wait for a Poll
-    /// Sequence.
+    /// The Detection Time (§6.8.4).
     fn detection_time(&self) -> Duration {
-        self.config.rx.max(self.remote.desired_min_tx) * self.remote.multiplier.into()
+        // §6.8.3: a shorter interval applies only after the remote system has begun to transmit faster.
+        let rx = match self.previous {
+            Some(previous) => previous.rx.max(self.config.rx),
+            None => self.config.rx,
+        };
+        rx.max(self.remote.desired_min_tx) * self.remote.multiplier.into()
     }
 
     /// When the Detection Time expires. The timer runs only after a packet was received, and not in AdminDown.

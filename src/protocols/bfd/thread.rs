@@ -105,7 +105,7 @@ impl Thread {
         self.listeners.retain(|endpoint, _| sessions.values().any(|running| running.endpoint == *endpoint));
     }
 
-    /// Starts, replaces or shuts down the session of one handle.
+    /// Starts, updates, replaces or shuts down the session of one handle.
     fn reconcile_session(&mut self, now: Instant, id: SessionId, desired: DesiredSession) {
         let running_path = self.sessions.get(&id).map(|running| &running.path);
         let has_new_path = running_path.is_some() && running_path != desired.path.as_ref();
@@ -122,7 +122,9 @@ impl Thread {
         }
 
         let Some(path) = desired.path else { return };
-        if self.sessions.contains_key(&id) {
+        if let Some(running) = self.sessions.get_mut(&id) {
+            let BfdSettings { tx, rx, multiplier, strict: _ } = desired.settings;
+            running.session.set_timers(tx, rx, multiplier);
             return;
         }
 

@@ -14,7 +14,7 @@ pub struct Changes {
     pub removed: Vec<PeerKey>,
     /// Peers whose session is reset with Cease 6/6 (Other Configuration Change).
     pub restarted: Vec<PeerKey>,
-    /// Peers updated in place (attributes, texts or timeouts), or whose password is rotated.
+    /// Peers updated in place (attributes, texts, timeouts or BFD timers), or whose password is rotated.
     pub adjusted: Vec<PeerKey>,
 }
 
@@ -96,7 +96,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::protocols::bgp::{Attributes, Connect, Hops, PeerHost};
+    use crate::protocols::bgp::{Attributes, BfdSettings, Connect, Hops, PeerHost};
 
     fn peer(last_octet: u8) -> PeerSettings {
         PeerSettings::new(PeerHost::Address(IpAddr::from([10, 0, 0, last_octet])), 179, Some(65000))
@@ -130,7 +130,7 @@ mod tests {
     }
 
     fn effect_of(change: impl FnOnce(&mut PeerSettings)) -> Effect {
-        let before = PeerSettings { password: Some("old".into()), ..peer(1) };
+        let before = PeerSettings { password: Some("old".into()), bfd: Some(BfdSettings::default()), ..peer(1) };
         let mut after = before.clone();
         change(&mut after);
         let before = config(vec![before]);
@@ -151,6 +151,18 @@ mod tests {
         assert_eq!(effect_of(|peer| peer.password = None), Restarted);
         assert_eq!(effect_of(|peer| peer.connect = Connect::Both), Restarted);
         assert_eq!(effect_of(|peer| peer.asn = None), Restarted);
+    }
+
+    #[test]
+    fn bfd_timers_need_no_reset_but_its_mode_does() {
+        let default = BfdSettings::default();
+        let effect = |bfd| effect_of(|peer| peer.bfd = bfd);
+        let interval = Duration::from_millis(50);
+        assert_eq!(effect(Some(BfdSettings { tx: interval, ..default })), Effect::Adjusted);
+        assert_eq!(effect(Some(BfdSettings { rx: interval, ..default })), Effect::Adjusted);
+        assert_eq!(effect(Some(BfdSettings { multiplier: 5, ..default })), Effect::Adjusted);
+        assert_eq!(effect(Some(BfdSettings { strict: true, ..default })), Effect::Restarted);
+        assert_eq!(effect(None), Effect::Restarted);
     }
 
     #[test]

@@ -69,8 +69,10 @@ impl PeerSettings {
         let has_same_next_hops = *next_hop_v4 == other.next_hop_v4
             && *next_hop_v6 == other.next_hop_v6
             && *loopback_next_hop == other.loopback_next_hop;
+        // BFD renegotiates its timers in place.
+        let has_same_bfd_mode = bfd.map(|bfd| bfd.strict) == other.bfd.map(|bfd| bfd.strict);
 
-        is_same_connection && is_same_open && has_same_next_hops && *bfd == other.bfd
+        is_same_connection && is_same_open && has_same_next_hops && has_same_bfd_mode
     }
 
     /// Whether the settings applied in place are equal. `avoid_source` is ignored, as it is not externally visible.
@@ -82,6 +84,7 @@ impl PeerSettings {
             && self.attributes == other.attributes
             && self.shutdown_text == other.shutdown_text
             && self.graceful_shutdown == other.graceful_shutdown
+            && self.bfd == other.bfd
             && password == other_password
     }
 }

@@ -1,18 +1,21 @@
 //! Negotiation of BFD intervals and detection times (RFC 5880 §6.8.2 to §6.8.4), as reported by both ends.
 
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
+use serde_json::json;
 
-use super::{FAST, NODE, direct_peer, multihop_peer, wire};
+use super::{FAST, NODE, multihop_peer, wire};
 use crate::events::event;
 use crate::lab::{FAR_HOST, MIDDLE, Net, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{SessionWatch, peer_name};
+use crate::scenarios::expect::{MountedFile, peer_name};
 use crate::site::{PREFIX, Site};
 
 /// One end of a BFD session.
@@ -72,38 +75,74 @@ const BIRD_TIMERS: TimerCase = TimerCase {
     node_timers: Bfd { tx: 10, rx: 1000, multiplier: 255 },
 };
 
-/// Two routers with different timers, each over IPv4 and IPv6. FRR then changes its timers while the session is up.
+/// The node's timers after each reload: slower ones, another multiplier alone, and then faster ones. Either change of
+/// intervals exceeds a detection time, so an end that applies it too early fails the session.
+const RELOADED_TIMERS: [Bfd; 3] =
+    [Bfd { tx: 900, rx: 1000, multiplier: 3 }, Bfd { tx: 900, rx: 1000, multiplier: 6 }, LAST_TIMERS];
+const LAST_TIMERS: Bfd = Bfd { tx: 160, rx: 70, multiplier: 4 };
+
+/// Two routers with different timers, each over IPv4 and IPv6. The node and then FRR change their timers while the
+/// sessions are up.
 pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
     let cases = [FRR_TIMERS, BIRD_TIMERS];
-    let node_addresses = [node_address(NODE), node_address6(NODE)];
-    let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
-    for TimerCase { kind, router_timers, node_timers } in cases {
-        let neighbors =
-            node_addresses.map(|address| Neighbor { bfd: Some(router_timers), ..Neighbor::new(address) }).to_vec();
-        routers.push(site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?);
-        for peer in [kind.address(), kind.address6()] {
-            spec = spec.peer_text(direct_peer(peer, kind.asn(), node_timers));
-        }
+    for TimerCase { kind, router_timers, .. } in cases {
+        let neighbors = node_addresses().map(|address| Neighbor { bfd: Some(router_timers), ..Neighbor::new(address) });
+        routers.push(site.router(kind, RouterConfig { neighbors: neighbors.to_vec(), ..RouterConfig::new(kind) })?);
     }
 
+    let config = MountedFile::mount(site.node(NODE)?.file("config"), "vipcast.yaml", &config_file(&cases))?;
+    let spec = site.spec(NODE, &[]).flag("config-file", config.path().display());
     let vipcast = site.vipcast(NODE, &spec)?;
-    for (TimerCase { kind, router_timers, node_timers }, router) in cases.into_iter().zip(&routers) {
-        for (local, remote) in node_addresses.into_iter().zip([kind.address(), kind.address6()]) {
-            let local = Endpoint { address: local, timers: node_timers };
-            let remote = Endpoint { address: remote, timers: router_timers };
-            expect_negotiated(router, &vipcast, local, remote)?;
-        }
-    }
+    expect_cases(&cases, &routers, &vipcast)?;
 
-    let frr = routers.first().context("no router")?;
-    expect_renegotiated(frr, &vipcast)
+    let mark = vipcast.log().mark();
+    for node_timers in RELOADED_TIMERS {
+        let cases = cases.map(|case| TimerCase { node_timers, ..case });
+        config.write(&config_file(&cases))?;
+        vipcast.signal(Signal::HUP)?;
+        expect_cases(&cases, &routers, &vipcast)?;
+    }
+    expect_renegotiated(routers.first().context("no router")?, &vipcast)?;
+
+    for key in ["session_state", "bfd_down"] {
+        let changes = vipcast.logged_since(mark, &event(key));
+        ensure!(changes.is_empty(), "new timers disturbed a session: {changes:#?}");
+    }
+    Ok(())
 }
 
-/// Both ends adopt FRR's new timers without a session reset.
+fn node_addresses() -> [IpAddr; 2] {
+    [node_address(NODE), node_address6(NODE)]
+}
+
+/// A configuration file with each router as an IPv4 and an IPv6 peer.
+fn config_file(cases: &[TimerCase]) -> String {
+    let mut peers = Vec::new();
+    for TimerCase { kind, node_timers, .. } in cases {
+        let Bfd { tx, rx, multiplier } = node_timers;
+        let bfd = json!({"transmitMilliseconds": tx, "receiveMilliseconds": rx, "multiplier": multiplier});
+        for address in [kind.address(), kind.address6()] {
+            peers.push(json!({"address": address, "as": kind.asn(), "bfd": bfd}));
+        }
+    }
+    json!({"apiVersion": "vipcast.io/v1alpha1", "kind": "Config", "bgp": {"peers": peers}}).to_string()
+}
+
+/// Checks both sessions of each router.
+fn expect_cases(cases: &[TimerCase], routers: &[Rc<Router>], vipcast: &Process) -> Result<()> {
+    for (case, router) in cases.iter().zip(routers) {
+        for (local, remote) in node_addresses().into_iter().zip([case.kind.address(), case.kind.address6()]) {
+            let local = Endpoint { address: local, timers: case.node_timers };
+            let remote = Endpoint { address: remote, timers: case.router_timers };
+            expect_negotiated(router, vipcast, local, remote)?;
+        }
+    }
+    Ok(())
+}
+
+/// Both ends adopt FRR's new timers.
 fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
-    let TimerCase { kind, node_timers, .. } = FRR_TIMERS;
-    let watch = SessionWatch::new(vipcast, kind.address());
     let slower_timers = Bfd { tx: 400, rx: 250, multiplier: 7 };
 
     // `n0` is the profile of the first neighbor, which is the IPv4 one.
@@ -115,10 +154,9 @@ fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
         &format!("receive-interval {}", slower_timers.rx),
         &format!("detect-multiplier {}", slower_timers.multiplier),
     ])?;
-    let local = Endpoint { address: node_address(NODE), timers: node_timers };
-    let remote = Endpoint { address: kind.address(), timers: slower_timers };
-    expect_negotiated(frr, vipcast, local, remote)?;
-    watch.expect_unchanged()
+    let local = Endpoint { address: node_address(NODE), timers: LAST_TIMERS };
+    let remote = Endpoint { address: frr.kind().address(), timers: slower_timers };
+    expect_negotiated(frr, vipcast, local, remote)
 }
 
 /// Multihop BFD to FRR and BIRD, both two hops away, uses port 4784 and its own minimum TTL.

@@ -14,7 +14,7 @@ use self::hop_mode::{hop_mode, is_neighbour};
 use super::Peer;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
-use crate::protocols::bfd::{Path, Service, SessionHandle, SessionStatus};
+use crate::protocols::bfd::{BfdSettings, Path, Service, SessionHandle, SessionStatus};
 use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, Side};
 use crate::protocols::bgp::settings::{LocalEnd, PeerSettings};
 use crate::wire::bfd;
@@ -84,6 +84,11 @@ impl Bfd {
     /// Whether BFD is running or about to start.
     pub(super) const fn has_path(&self) -> bool {
         self.path.is_some() || self.pending.is_some()
+    }
+
+    /// Renegotiates the timers, which affects neither the BFD session's state nor BGP.
+    pub(super) fn set_timers(&self, settings: BfdSettings) {
+        self.handle.set_timers(settings);
     }
 
     /// Runs BFD on `path` from now on.

@@ -44,6 +44,10 @@ impl Peer {
 
     /// Applies the settings that a running session can change. The supervisor replaces the task for any other.
     fn apply_settings(&mut self, settings: PeerSettings, options: SessionOptions) {
+        if let (Some(bfd), Some(timers)) = (&self.bfd, settings.bfd) {
+            bfd.set_timers(timers);
+        }
+
         let PeerSettings { description, avoid_source, attributes, shutdown_text, graceful_shutdown, .. } = settings;
         for side in Side::ALL {
             if let Some(adj_out) = self.links[side].adj_out_mut() {
@@ -59,6 +63,7 @@ impl Peer {
         self.settings.graceful_shutdown = graceful_shutdown;
         self.settings.avoid_source = avoid_source;
         self.settings.attributes = attributes;
+        self.settings.bfd = settings.bfd;
         self.routes_changed = true;
         // The next hops depend on `avoid_source`.
         self.update_next_hops();

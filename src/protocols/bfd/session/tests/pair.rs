@@ -14,6 +14,8 @@ struct World {
     /// The packet loss in percent, by sender.
     loss: [u16; 2],
     delay: Duration,
+    /// Whether the delay varies, so that packets can overtake each other.
+    may_reorder: bool,
     dice: Jitter,
     changes: Vec<(usize, Instant, Change)>,
 }
@@ -27,6 +29,7 @@ impl World {
             count: 0,
             loss: [0, 0],
             delay: ms(1),
+            may_reorder: true,
             dice: Jitter::new(seed),
             changes: vec![],
         }
@@ -69,7 +72,7 @@ impl World {
                 Action::Send(_) if self.dice.per_mille(849) - 750 < self.loss[end] => {}
                 Action::Send(packet) => {
                     self.count += 1;
-                    let delay = self.dice.of(self.delay);
+                    let delay = if self.may_reorder { self.dice.of(self.delay) } else { self.delay };
                     self.travelling.insert((self.now + delay, self.count), (1 - end, packet));
                 }
             }
@@ -192,4 +195,28 @@ fn a_restarted_system_signals_down_and_comes_up_again() {
     assert_eq!(world.states(), UP);
     let failures = world.failures(restart);
     assert!(matches!(failures[..], [(1, _, Cause::Signaled(_))]), "{failures:?}");
+}
+
+#[test]
+fn both_systems_change_their_timers_at_any_time_without_a_failure() {
+    const INTERVALS: [u64; 4] = [10, 50, 300, 1000];
+    for seed in 0..50 {
+        let mut world = World::of(50, 50, 3, seed);
+        world.delay = ms(4);
+        // BFD has no sequence numbers, so a packet that is overtaken by a Poll restores the old timers.
+        world.may_reorder = false;
+        let mut dice = Jitter::new(seed);
+        let mut pick = |count: u16| usize::from(dice.per_mille(749 + count) - 750);
+        for _ in 0..100 {
+            world.run([1, 20, 700, 3000][pick(4)]);
+            world.ends[pick(2)].set_timers(ms(INTERVALS[pick(4)]), ms(INTERVALS[pick(4)]), [3, 10][pick(2)]);
+        }
+
+        world.ends[0].set_timers(ms(20), ms(70), 4);
+        world.ends[1].set_timers(ms(30), ms(10), 5);
+        world.run(10_000);
+        assert_eq!(world.failures(at(0)), vec![], "seed {seed}");
+        let negotiated = world.ends.each_ref().map(|end| (end.view().interval, end.view().detection_time));
+        assert_eq!(negotiated, [(Some(ms(20)), Some(ms(5 * 70))), (Some(ms(70)), Some(ms(4 * 20)))], "seed {seed}");
+    }
 }

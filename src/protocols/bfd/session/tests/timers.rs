@@ -148,3 +148,63 @@ fn extreme_intervals_do_not_overflow() {
     let view = session.view();
     assert_eq!((view.interval, view.detection_time), (Some(hour), Some(hour * 255)));
 }
+
+/// The transmit interval and the Detection Time, in milliseconds.
+fn in_effect(session: &Session) -> (u128, u128) {
+    let view = session.view();
+    (view.interval.unwrap().as_millis(), view.detection_time.unwrap().as_millis())
+}
+
+/// A remote packet whose intervals are so short that the local ones decide.
+fn fast_remote() -> Packet {
+    Packet { desired_min_tx: 1000, required_min_rx: 1000, ..theirs(State::Up) }
+}
+
+/// The next periodic packet.
+fn next_packet(session: &mut Session) -> Vec<Action> {
+    session.handle_timeout(session.send_at().unwrap());
+    actions(session)
+}
+
+#[test]
+fn a_slower_transmit_and_a_faster_receive_interval_wait_for_the_final() {
+    // The session starts with TX 100 ms and RX 200 ms, and the remote multiplier is 4.
+    for (tx, rx, while_polling, confirmed) in [(500, 50, (100, 800), (500, 200)), (20, 900, (20, 3600), (20, 3600))] {
+        let mut session = session(State::Up);
+        session.set_timers(ms(tx), ms(rx), 5);
+        session.handle(at(0), Input::Received(fast_remote()));
+        let (desired_min_tx, required_min_rx) = (micros(ms(tx)), micros(ms(rx)));
+        let poll = Packet { poll: true, multiplier: 5, desired_min_tx, required_min_rx, ..ours(State::Up) };
+        assert_eq!(next_packet(&mut session), [Action::Send(poll)]);
+        assert_eq!(in_effect(&session), while_polling);
+
+        session.handle(at(500), Input::Received(Packet { is_final: true, ..fast_remote() }));
+        assert_eq!(in_effect(&session), confirmed);
+        assert_eq!(next_packet(&mut session), [Action::Send(Packet { poll: false, ..poll })]);
+    }
+}
+
+#[test]
+fn a_late_final_does_not_confirm_the_next_change() {
+    let mut session = session(State::Up);
+    let periodic = Input::Received(fast_remote());
+    let answer = Input::Received(Packet { is_final: true, ..fast_remote() });
+    session.set_timers(ms(300), ms(200), 3);
+    session.handle(at(0), periodic);
+    session.set_timers(ms(900), ms(200), 3);
+
+    let intervals = [periodic, answer, answer, periodic, answer].map(|input| {
+        session.handle(at(0), input);
+        (session.packet().desired_min_tx / 1000, in_effect(&session).0)
+    });
+    assert_eq!(intervals, [(300, 100), (300, 300), (300, 300), (900, 300), (900, 900)]);
+}
+
+#[test]
+fn a_change_that_is_undone_starts_no_poll_sequence() {
+    let mut session = session(State::Up);
+    session.set_timers(ms(900), ms(900), 9);
+    session.set_timers(ms(100), ms(200), 3);
+    session.handle(at(0), Input::Received(theirs(State::Up)));
+    assert_eq!(next_packet(&mut session), [Action::Send(ours(State::Up))]);
+}
