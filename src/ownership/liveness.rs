@@ -20,8 +20,8 @@
 //! | holdover | An owner keeps serving while the lease store is down |
 //!
 //! Heartbeats only supply evidence; the lease store remains the arbiter. `auth`, `client`, `incident`,
-//! `neighbor_probe`, `path`, `sockets`, `startup` and `thread` connect the other modules, which are pure, to the
-//! daemon.
+//! `neighbor_probe`, `path`, `sockets`, `startup`, `thread` and `uplink_probe` connect the other modules, which are
+//! pure, to the daemon.
 
 mod announce_mode;
 #[cfg(feature = "daemon")]
@@ -51,6 +51,8 @@ mod store_health;
 pub(crate) mod tests;
 #[cfg(feature = "daemon")]
 mod thread;
+#[cfg(feature = "daemon")]
+mod uplink_probe;
 
 pub(crate) use announce_mode::AnnounceMode;
 #[cfg(feature = "daemon")]

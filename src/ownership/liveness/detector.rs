@@ -33,6 +33,7 @@ pub(crate) use probing::{Probe, ProbeResult};
 use probing::{Prober, Schedule};
 use sender::Sender;
 use uplink::UplinkMonitor;
+pub(crate) use uplink::UplinkProbe;
 use watcher::Watcher;
 
 /// The length of a promise in intervals, from the receipt of the heartbeat.
@@ -64,6 +65,8 @@ pub(crate) struct Actions {
     pub(crate) requests: Vec<Request>,
     /// The hosts to probe by ARP or NDP. The result goes to [`Detector::handle_probe`].
     pub(crate) probe: Option<Probe>,
+    /// The hosts to connect to by TCP. An answer goes to [`Detector::handle_uplink_answer`].
+    pub(crate) uplink_probe: Option<UplinkProbe>,
     /// When to poll again.
     pub(crate) deadline: Option<Instant>,
 }
@@ -106,6 +109,8 @@ pub(crate) struct Detector {
     was_leader_when_path_died: bool,
     /// The end of the recovery period that began when the path last stopped being dead.
     recovery_ends_at: Option<Instant>,
+    /// Whether queries take the place of heartbeats, because this node receives nothing.
+    is_muted: bool,
 }
 
 impl Detector {
@@ -124,6 +129,7 @@ impl Detector {
             prober: Prober::new(interval),
             uplink: UplinkMonitor::new(interval),
             recovery_ends_at: None,
+            is_muted: false,
             path_died_at: None,
             was_leader_when_path_died: false,
             peers_without_path: BTreeSet::new(),
@@ -213,12 +219,12 @@ impl Detector {
             // A response echoes this process's clock. One from the future would extend a promise.
             Body::Acknowledgement { .. } | Body::Answer { .. } if message.stamp > now => return None,
             Body::Acknowledgement { is_replaced } => {
-                self.record_response(from, message.stamp);
+                self.record_response(now, from, message.stamp);
                 self.senders.get_mut(&from)?.handle_acknowledgement(now, &message, is_replaced);
                 return None;
             }
             Body::Answer { leader, is_silent } => {
-                self.record_response(from, message.stamp);
+                self.record_response(now, from, message.stamp);
                 self.watchers.get_mut(&leader)?.handle_answer(from, &message, is_silent);
                 return None;
             }
@@ -227,9 +233,22 @@ impl Detector {
     }
 
     /// Any response shows that the path and the uplink worked after its request was `sent`.
-    fn record_response(&mut self, from: Key, sent: Instant) {
+    fn record_response(&mut self, now: Instant, from: Key, sent: Instant) {
         self.prober.record_answer(sent);
-        self.uplink.record_answer(from, sent);
+        if self.uplink.is_remote(from) {
+            self.uplink.record_answer(from, sent);
+            self.handle_uplink_answer(now, sent);
+        }
+    }
+
+    /// Records that another rack has answered a request or an [`UplinkProbe`] that was sent at `sent`.
+    pub(crate) fn handle_uplink_answer(&mut self, now: Instant, sent: Instant) {
+        // While this node reached no other rack, a leader's silence meant nothing. After an outage of the spine, the
+        // successors could otherwise agree on it just before the next heartbeat arrives.
+        let was_outage = self.uplink.end_loss(sent);
+        if was_outage {
+            self.discard_observations(now);
+        }
     }
 
     /// Whether the last heartbeat to this process has not been acknowledged.
@@ -255,7 +274,8 @@ impl Detector {
             Schedule::At(at) => (None, Some(at)),
             Schedule::Idle => (None, None),
         };
-        Actions { requests, probe, deadline: self.next_deadline(now, probe_at) }
+        let uplink_probe = self.uplink.poll_probe(now);
+        Actions { requests, probe, uplink_probe, deadline: self.next_deadline(now, probe_at) }
     }
 
     /// The first time after `now` at which something is to be sent, or the evidence changes.
@@ -266,6 +286,7 @@ impl Detector {
             self.path_loss_deadline(),
             self.recovery_ends_at,
             self.uplink.deadline(now),
+            self.uplink.probe_at(),
         ];
         let sender_deadlines = self.senders.values().flat_map(Sender::deadlines);
         let watcher_deadlines = self.watchers.values().flat_map(Watcher::deadlines);
@@ -274,8 +295,18 @@ impl Detector {
     }
 
     fn send_heartbeats(&mut self, now: Instant, requests: &mut Vec<Request>) {
-        let message = self.message(now, Body::Heartbeat { interval: self.interval });
+        // A link may drop only inbound packets. Heartbeats would then renew promises that this node never learns of,
+        // and keep the successors from replacing it. A query earns no promise, and its answer shows the recovery.
+        let was_muted = self.is_muted;
+        self.is_muted = self.receives_nothing(now);
+        let body =
+            if self.is_muted { Body::Query { leader: self.key } } else { Body::Heartbeat { interval: self.interval } };
+
+        let message = self.message(now, body);
         for (key, sender) in &mut self.senders {
+            if was_muted && !self.is_muted {
+                sender.send_at_once();
+            }
             if let Some(paths) = sender.poll_heartbeat(now) {
                 requests.push(Request { to: *key, paths, message });
             }

@@ -29,7 +29,8 @@ pub(crate) fn start(
 
     let finder = PathFinder::new(config, interface, links, peers);
     let path = Sender::new(finder.find(None));
-    let settings = HeartbeatSettings { node: config.node_name.to_lowercase(), port: config.heartbeat_port, interval };
+    let node = config.node_name.to_lowercase();
+    let settings = HeartbeatSettings { node, port: config.heartbeat_port, api_port: config.api_port, interval };
     let channels = Channels { path: path.subscribe(), interests: ends.interests, evidence: ends.evidence };
     tasks.spawn("heartbeats", thread::run(settings, channels));
     tokio::spawn(finder.run(path));

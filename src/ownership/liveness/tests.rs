@@ -57,6 +57,17 @@ fn a_failed_leader_is_replaced_within_a_second_and_does_not_return() {
 }
 
 #[test]
+fn a_leader_that_receives_nothing_is_replaced_within_a_second() {
+    let inbound_loss: Fault = |cluster| {
+        cluster.network.cuts.extend([1, 2, 3, 4, GATEWAY].map(|from| (from, 0)));
+        cluster.nodes[0].is_cut_off = true;
+    };
+    for (owners, transitions, downtime) in after(inbound_loss, SECOND * 4) {
+        assert!(owners == [1] && transitions == 1 && downtime < SECOND, "{owners:?} {downtime:?}");
+    }
+}
+
+#[test]
 fn faults_that_clients_do_not_see_cause_no_failover() {
     let faults: [Fault; 6] = [
         |cluster| cluster.network.hosts[1].is_unplugged = true,

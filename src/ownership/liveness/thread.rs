@@ -4,20 +4,23 @@
 //! The thread never logs, because logging may block.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::auth::Keyring;
 use super::client::Interests;
 use super::contact::Contact;
-use super::detector::{Actions, Detector, Paths, ProbeResult, Request};
+use super::detector::{Actions, Detector, Paths, ProbeResult, Request, UplinkProbe};
 use super::evidence::{Evidence, Interest, Unreachable};
 use super::neighbor_probe::run_probe;
 use super::path::DataPath;
 use super::sockets::{BindError, Pair, Sockets};
+use super::uplink_probe::is_any_reachable;
 use crate::base::clock::{Timer, now};
 use crate::base::publish::{Receiver, Sender};
 use crate::base::time::Instant;
@@ -43,6 +46,8 @@ pub(super) struct HeartbeatSettings {
     pub(super) node: String,
     /// The first UDP port to try.
     pub(super) port: u16,
+    /// The TCP port at which hosts in other racks are probed.
+    pub(super) api_port: u16,
     pub(super) interval: Duration,
 }
 
@@ -68,6 +73,7 @@ pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::
             detector,
             sockets: Sockets::default(),
             probe: None,
+            uplink_probe: None,
             collection_paused_until: now(),
         };
 
@@ -87,6 +93,8 @@ struct HeartbeatThread {
     sockets: Sockets,
     /// The neighbor probe in progress.
     probe: Option<JoinHandle<ProbeResult>>,
+    /// The uplink probe in progress. It yields its start if a host answers.
+    uplink_probe: Option<BoxFuture<'static, Option<Instant>>>,
     /// Until when acknowledgements are read one by one, because waiting for them together has failed.
     collection_paused_until: Instant,
 }
@@ -110,6 +118,12 @@ impl HeartbeatThread {
                     self.probe = None;
                     self.detector.handle_probe(&result.map_err(io::Error::other)?);
                 }
+                Some(answered) = OptionFuture::from(self.uplink_probe.as_mut()) => {
+                    self.uplink_probe = None;
+                    if let Some(started) = answered {
+                        self.detector.handle_uplink_answer(now(), started);
+                    }
+                }
                 Ok(()) = self.channels.path.changed() => bind_at = Some(now()),
                 changed = self.channels.interests.changed() => {
                     if changed.is_err() {
@@ -126,13 +140,16 @@ impl HeartbeatThread {
     /// when to poll again.
     fn poll(&mut self) -> Option<Instant> {
         let at = now();
-        let Actions { requests, probe, deadline } = self.detector.poll(at);
+        let Actions { requests, probe, uplink_probe, deadline } = self.detector.poll(at);
         for request in &requests {
             self.send(request);
         }
         if let Some(probe) = probe {
             let path = self.channels.path.get();
             self.probe = Some(tokio::task::spawn_blocking(move || run_probe(&probe, &path)));
+        }
+        if let Some(probe) = uplink_probe {
+            self.start_uplink_probe(probe);
         }
         self.channels.evidence.set(self.detector.evidence(at));
 
@@ -145,6 +162,15 @@ impl HeartbeatThread {
             return Some(at);
         }
         deadline
+    }
+
+    /// Replaces the previous probe, which closes its sockets.
+    fn start_uplink_probe(&mut self, UplinkProbe { started, peers }: UplinkProbe) {
+        let sources = self.sockets.addresses().map(|address| address.ip()).collect();
+        let addresses = peers.iter().filter_map(|key| self.detector.addresses(*key)).flatten();
+        let targets = addresses.map(|address| SocketAddr::new(address.ip(), self.settings.api_port)).collect();
+        let probe = is_any_reachable(sources, targets).map(move |is_reachable| is_reachable.then_some(started));
+        self.uplink_probe = Some(probe.boxed());
     }
 
     /// Reads the acknowledgements of `heartbeats` together. Each would otherwise wake the thread, and the timer would

@@ -44,6 +44,12 @@ impl Detector {
         self.was_acknowledged = is_acknowledged;
     }
 
+    /// Whether all promises to this process have ended, and even a witness that used to answer is silent.
+    pub(super) fn receives_nothing(&self, now: Instant) -> bool {
+        let is_path_dead = self.prober.has_witness() && self.prober.path() == Path::Dead;
+        is_path_dead && self.senders.values().all(|sender| sender.promise(now).is_none())
+    }
+
     /// Notes when this node's own path dies. When it recovers, discards what was observed meanwhile.
     pub(super) fn track_path_failure(&mut self, now: Instant) {
         let is_dead = self.prober.path() == Path::Dead;

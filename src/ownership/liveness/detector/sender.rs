@@ -98,6 +98,11 @@ impl Sender {
         if retry_at < expires_at { Some(retry_at) } else { None }
     }
 
+    /// Makes the next heartbeat due, without waiting for a tick.
+    pub(super) const fn send_at_once(&mut self) {
+        self.last_sent = None;
+    }
+
     /// If a heartbeat is due, records it as sent and returns the paths on which to send it.
     pub(super) fn poll_heartbeat(&mut self, now: Instant) -> Option<Paths> {
         if now < self.send_at() {

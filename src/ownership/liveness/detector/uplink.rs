@@ -4,13 +4,17 @@
 //! the fault is. It therefore reports the loss in its Lease. The other nodes then query each other, and one that still
 //! reaches a third rack confirms the report in its own Lease. Nothing is sent while no loss is reported.
 //!
+//! A firewall that starts to drop the heartbeat port silences the other racks too. The node therefore also connects to
+//! their hosts by TCP, and any answer ends the loss.
+//!
 //! A *third rack* is neither the reporting node's nor the confirming node's. See "Racks and uplinks" in
 //! docs/design/failover.md.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::PROMISE_INTERVALS;
+use super::{PROMISE_INTERVALS, SUSPICION_INTERVALS};
 use crate::base::time::Instant;
 use crate::ownership::liveness::contact::{Contact, Key, LossId, Uplink};
 use crate::ownership::liveness::message::STAMP_RESOLUTION;
@@ -35,6 +39,19 @@ const CONFIRM_DELAY: Duration = Duration::from_secs(2);
 /// Replaces [`CONFIRM_DELAY`] if this node had lost the other racks too. After a spine's restart, the leaves return in
 /// any order.
 const SHARED_FAULT_DELAY: Duration = Duration::from_secs(30);
+
+/// The maximum number of hosts in an [`UplinkProbe`].
+const MAX_PROBED: usize = 4;
+/// How many intervals after a loss the first [`UplinkProbe`] starts: after a failed leader has been replaced, and
+/// before the loss is reported.
+const PROBE_DELAY_INTERVALS: u32 = ANSWER_INTERVALS - 1;
+
+/// A request to test by TCP whether the host of one of these processes is reachable. It replaces the previous one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct UplinkProbe {
+    pub(crate) started: Instant,
+    pub(crate) peers: Vec<Key>,
+}
 
 /// A loss that another node has reported.
 #[derive(Debug)]
@@ -71,6 +88,8 @@ pub(super) struct UplinkMonitor {
     queried_at: Option<Instant>,
     /// Until when a round is sent in every interval.
     quick_until: Option<Instant>,
+    /// When the last probe of the current loss started.
+    probed_at: Option<Instant>,
 }
 
 impl UplinkMonitor {
@@ -86,6 +105,7 @@ impl UplinkMonitor {
             last_answered: BTreeMap::new(),
             queried_at: None,
             quick_until: None,
+            probed_at: None,
         }
     }
 
@@ -151,6 +171,7 @@ impl UplinkMonitor {
     fn begin_loss(&mut self, now: Instant) {
         if self.lost_at.is_none() && !self.remote_peers.is_empty() {
             self.lost_at = Some(now);
+            self.probed_at = None;
             self.start_quick_rounds(now);
         }
     }
@@ -159,17 +180,38 @@ impl UplinkMonitor {
         self.quick_until = Some(now + self.interval * QUICK_ROUNDS);
     }
 
-    /// Records that `from` has answered a request that was sent at `sent`.
+    /// Records that `from`, in another rack, has answered a request that was sent at `sent`.
     pub(super) fn record_answer(&mut self, from: Key, sent: Instant) {
-        if !self.is_remote(from) {
-            return;
-        }
         let last = self.last_answered.entry(from).or_insert(sent);
         *last = sent.max(*last);
+    }
+
+    /// Ends the loss, because another rack has answered a request or a probe that was sent at `sent`. Returns whether
+    /// there was an outage, and not just a suspicion that the first queries have refuted.
+    pub(super) fn end_loss(&mut self, sent: Instant) -> bool {
         // Only a request that was sent since the loss shows that the uplink works again.
-        if self.lost_at.is_some_and(|at| sent + STAMP_RESOLUTION > at) {
-            self.lost_at = None;
+        let Some(lost_at) = self.lost_at.take_if(|at| sent + STAMP_RESOLUTION > *at) else { return false };
+        sent + STAMP_RESOLUTION > lost_at + self.interval * SUSPICION_INTERVALS
+    }
+
+    /// When the next probe is due.
+    pub(super) fn probe_at(&self) -> Option<Instant> {
+        let first_at = self.lost_at? + self.interval * PROBE_DELAY_INTERVALS;
+        Some(self.probed_at.map_or(first_at, |at| at + SLOW_INTERVAL.max(self.interval)))
+    }
+
+    /// Starts a probe if one is due.
+    pub(super) fn poll_probe(&mut self, now: Instant) -> Option<UplinkProbe> {
+        if now < self.probe_at()? {
+            return None;
         }
+        self.probed_at = Some(now);
+
+        // The Lease of a removed node stays, so the processes that have answered last come first.
+        let mut peers: Vec<Key> = self.remote_peers.keys().copied().collect();
+        peers.sort_by_key(|key| Reverse(self.last_answered.get(key)));
+        peers.truncate(MAX_PROBED);
+        Some(UplinkProbe { started: now, peers })
     }
 
     /// The time between two rounds of queries.

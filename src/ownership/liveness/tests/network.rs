@@ -156,6 +156,13 @@ impl Network {
             detector.handle_probe(&self.answer(index, &probe));
         }
         let actions = detector.poll(now);
+        // A firewall for heartbeats passes TCP, and a host answers whether or not its process runs.
+        if let Some(probe) = &actions.uplink_probe {
+            let mut hosts = probe.peers.iter().map(|key| self.indexes[key]);
+            if hosts.any(|to| self.passes(index, to) && self.passes(to, index)) {
+                detector.handle_uplink_answer(now, probe.started);
+            }
+        }
         let requests = actions.requests.into_iter().map(|request| (request.to, request.message));
         for (key, message) in outbox.into_iter().chain(requests) {
             let to = self
