@@ -9,6 +9,7 @@
 //!   and its entitlement void, while they may do so.
 //! - *Holdover* extends ownership beyond the entitlement while the lease store is down, but only if no successor could
 //!   go unnoticed.
+//! - An owner of routes that was fenced and not replaced names no successors for a while (`flap_damping`).
 //! - An owner that may have been replaced during an outage is *absent*, and serves nothing until it knows.
 //!
 //! The caller reports each write in three steps:
@@ -23,6 +24,7 @@
 
 mod absence;
 mod fence;
+mod flap_damping;
 mod handover;
 mod holdover;
 mod instance;
@@ -42,6 +44,7 @@ pub(crate) use fence::{BACKUP_PREPEND, Fences, SPREAD_TIME};
 pub use fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
 #[cfg(feature = "daemon")]
 pub(crate) use fence::{STALE_ROUTE_LIFETIME, configured_standby_prepend, holdover_prepend};
+use flap_damping::{FlapDamping, Heartbeats};
 pub(crate) use handover::overlap_end;
 #[cfg(feature = "daemon")]
 pub(crate) use instance::is_same_host;
@@ -49,6 +52,8 @@ pub(crate) use instance::{Relation, is_same_holder};
 
 /// The number of requests per retry period while the lease store fails.
 const RETRIES_PER_PERIOD: u32 = 4;
+/// The fewest retry periods that an owner gets to renew after an outage of the lease store.
+const MIN_RECOVERY_PERIODS: u32 = 2;
 
 /// In which announce modes an owner keeps serving while the lease store is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -96,6 +101,10 @@ pub(crate) struct Session {
     until: Option<Instant>,
     /// Chooses the successors, and decides from their acknowledgements whether the owner is fenced.
     guard: Guard,
+    /// Suspends the naming of successors after a needless withdrawal.
+    flap_damping: FlapDamping,
+    /// Whether any address depends on the Lease.
+    has_addresses: bool,
     /// Whether requests to the lease store currently succeed.
     store: StoreHealth,
     /// How far the ownership has been extended beyond the entitlement.
@@ -116,6 +125,8 @@ impl Session {
             policy,
             until: None,
             guard: Guard::new(mode),
+            flap_damping: FlapDamping::default(),
+            has_addresses: true,
             store: StoreHealth::default(),
             holdover: Holdover::default(),
             absence_tracker: if is_replaceable { Some(AbsenceTracker::default()) } else { None },
@@ -147,6 +158,7 @@ impl Session {
             absence_tracker.record_write();
         }
         self.guard.confirmed(now, sent, group);
+        self.update_flap_damping(now);
         self.store.succeeded(now)
     }
 
@@ -175,6 +187,15 @@ impl Session {
     /// Forgets this process's writes, because the record of another process has replaced them.
     pub(crate) fn forget_writes(&mut self) {
         self.guard.reset();
+        self.end_flap_damping();
+    }
+
+    /// How long other nodes get to renew, if this node's wait for the store ends at `now`. Their requests may be as
+    /// slow as this node's, and one that is under way can take the renew deadline.
+    pub(crate) fn recovery_time(&self, now: Instant) -> Duration {
+        let LeaseConfig { renew_deadline, retry_period, .. } = self.config;
+        let request_time = self.store.waited(now).min(renew_deadline);
+        (request_time + retry_period).max(retry_period * MIN_RECOVERY_PERIODS)
     }
 
     /// When to repeat a failed request that was sent at `sent`.
@@ -236,6 +257,29 @@ impl Session {
     /// Applies the failure detector's evidence, which may fence the owner.
     pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
         self.guard.set_evidence(now, evidence);
+        self.update_flap_damping(now);
+    }
+
+    /// Records whether any address depends on the Lease. Without one, a fence withdraws nothing.
+    pub(crate) const fn set_has_addresses(&mut self, has_addresses: bool) {
+        self.has_addresses = has_addresses;
+    }
+
+    fn update_flap_damping(&mut self, now: Instant) {
+        let has_routes = self.has_addresses && self.mode != AnnounceMode::Arp;
+        let heartbeats = if self.is_fenced() {
+            Heartbeats::Fenced
+        } else if has_routes && self.guard.is_losing_promises() {
+            Heartbeats::Unanswered
+        } else {
+            Heartbeats::Normal
+        };
+        self.flap_damping.update(now, heartbeats, self.config.duration);
+    }
+
+    /// Lets the owner name successors again, because the routes that it has withdrawn belong to another node now.
+    pub(crate) const fn end_flap_damping(&mut self) {
+        self.flap_damping = FlapDamping::Off;
     }
 
     /// Sets the processes that could take over, best first.
@@ -245,7 +289,7 @@ impl Session {
 
     /// The group to name in a write that is sent now.
     pub(crate) fn group(&self, now: Instant) -> Option<Group> {
-        self.guard.group(now)
+        if self.flap_damping.forbids_successors() { None } else { self.guard.group(now) }
     }
 
     /// What an owner needs from the failure detector: heartbeats to its possible successors.
@@ -256,6 +300,8 @@ impl Session {
     /// How the Lease is protected, for the status. `obstacle` is the caller's own reason for naming no successors.
     pub(crate) fn protection(&self, is_holding_over: bool, obstacle: Option<String>) -> Protection {
         let mut protection = self.guard.protection(is_holding_over);
+        let is_damped = self.flap_damping.forbids_successors();
+        let obstacle = if is_damped { Some(flap_damping::REASON.to_owned()) } else { obstacle };
         // The guard gives a reason only if the record names no successors. The caller's is then the real cause.
         if protection.reason.is_some() && obstacle.is_some() {
             protection.reason = obstacle;

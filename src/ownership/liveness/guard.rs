@@ -171,6 +171,14 @@ impl Guard {
         !self.is_covered(|promise| promise.quality != Quality::Overdue)
     }
 
+    /// Whether heartbeats go unanswered: those to the named successors, or all of them.
+    pub(crate) fn is_losing_promises(&self) -> bool {
+        let promises = &self.evidence.promises;
+        let are_all_overdue =
+            !promises.is_empty() && promises.values().all(|promise| promise.quality == Quality::Overdue);
+        are_all_overdue || self.is_threatened()
+    }
+
     /// Until when a fenced leader leaves the Lease to its successors.
     fn awaits_takeover_until(&self) -> Option<Instant> {
         self.fenced_at.map(|at| at + self.evidence.interval * TAKEOVER_INTERVALS)

@@ -40,6 +40,11 @@ impl Elector {
         Some(self.session.protection(is_holding_over, obstacle))
     }
 
+    /// Records whether any VIP of the lease is on this node. The Services lease may only elect a coordinator.
+    pub(crate) const fn set_has_addresses(&mut self, has_addresses: bool) {
+        self.session.set_has_addresses(has_addresses);
+    }
+
     /// When [`Self::interest`] or [`Self::holdover`] next changes, if [`Self::handle_timeout`] is called then.
     pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
         self.session.deadline(now)

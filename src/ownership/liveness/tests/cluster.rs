@@ -65,6 +65,8 @@ pub(super) struct Cluster {
     pub(super) violation: Option<String>,
     /// For how long no node that clients can reach has served.
     pub(super) downtime: Duration,
+    /// How often a running node has stopped serving.
+    pub(super) withdrawals: usize,
 }
 
 impl Cluster {
@@ -95,6 +97,7 @@ impl Cluster {
             dual_since: None,
             violation: None,
             downtime: Duration::ZERO,
+            withdrawals: 0,
         };
         for index in 0..count {
             cluster.start(index);
@@ -200,6 +203,10 @@ impl Cluster {
         let node = &mut self.nodes[index];
         if !tenure.is_some_and(Tenure::yields) {
             node.has_yielded = false;
+        }
+
+        if node.serving.is_some() && tenure.is_none() {
+            self.withdrawals += 1;
         }
 
         let due = node.serving.map_or(self.now, |(_, due)| due);
