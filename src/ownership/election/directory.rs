@@ -43,6 +43,8 @@ pub(crate) struct Rival {
     pub(crate) priority: Priority,
     /// When it was last seen to write its Lease. Tracked only if it has fail-back enabled.
     pub(crate) written_at: Option<Instant>,
+    /// Whether the watch shows that this node is unhealthy. It has then delivered all writes from before that fault.
+    pub(crate) is_current_at_own_fault: bool,
 }
 
 /// The other candidates, by node name.
@@ -52,6 +54,8 @@ pub(crate) type Rivals = BTreeMap<String, Rival>;
 pub(crate) struct Directory {
     /// This node's name.
     own_node: String,
+    /// Whether this node is unhealthy according to its own Lease in the watch.
+    shows_own_fault: bool,
     table: CandidateTable,
     rivals: Rivals,
 }
@@ -59,7 +63,12 @@ pub(crate) struct Directory {
 impl Directory {
     /// Creates an empty directory that ignores the node named `own_node`.
     pub(crate) fn new(now: Instant, own_node: &str) -> Self {
-        Self { own_node: own_node.to_owned(), table: CandidateTable::new(now, own_node), rivals: Rivals::new() }
+        Self {
+            own_node: own_node.to_owned(),
+            shows_own_fault: false,
+            table: CandidateTable::new(now, own_node),
+            rivals: Rivals::new(),
+        }
     }
 
     /// Applies a full list taken at `version`.
@@ -86,6 +95,10 @@ impl Directory {
     fn insert_rival(&mut self, report: CandidateReport, written_at: Option<Instant>) -> CandidateRecord {
         let CandidateReport { record, contact, peering, withdrawn, priority } = report;
         if record.candidate.node == self.own_node {
+            self.shows_own_fault = record.health == NodeHealth::Unhealthy;
+            for rival in self.rivals.values_mut() {
+                rival.is_current_at_own_fault = self.shows_own_fault;
+            }
             return record;
         }
 
@@ -99,6 +112,7 @@ impl Directory {
             priority,
             // Only fail-back needs this, and it makes every periodic write wake the elections.
             written_at: if priority.failback.is_some() { written_at } else { None },
+            is_current_at_own_fault: self.shows_own_fault,
         };
         self.rivals.insert(record.candidate.node.clone(), rival);
         record

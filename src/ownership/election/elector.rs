@@ -60,6 +60,8 @@ use crate::ownership::session::{HoldoverPolicy, Session};
 use crate::settings::LeaseConfig;
 
 use damping::Damping;
+#[cfg(feature = "daemon")]
+pub(crate) use damping::Fault;
 use draft::Author;
 use failover::Failover;
 pub use handover::DWELL;

@@ -148,10 +148,11 @@ impl LeaseElection {
 
             let deadline = [self.participant.next_deadline(at.now), release_by].into_iter().flatten().min();
             let awaits_withdrawal = is_unconfirmed || self.participant.elector().awaits_withdrawal();
+            let awaits_check = self.participant.elector().awaits_check();
             // The order is fixed, so that the detector's evidence, which may fence the leader, is applied first.
             tokio::select! {
                 biased;
-                () = self.failover.changed() => self.update_inputs(),
+                () = self.failover.changed(awaits_check) => self.update_inputs(),
                 response = requests.response() => self.handle_response(response),
                 Some(input) = watch.next() => self.handle_input(input),
                 Ok(()) = self.shutdown.command.changed() => self.apply_command(),
@@ -201,9 +202,11 @@ impl LeaseElection {
         let rivals = self.failover.rivals.get_and_update();
         self.update_fence(&rivals);
 
+        let api_health = self.failover.api_health.as_mut().map(|health| health.get_and_update());
         let observation = Observation {
             condition: &condition,
-            is_worker: self.failover.api_health.as_ref().is_some_and(|health| health.get().is_worker()),
+            is_worker: api_health.as_ref().is_some_and(|health| health.is_worker()),
+            refused_at: api_health.as_ref().and_then(|health| health.refused_at()),
             has_other_servers: self.endpoints.has_others(),
             others: &others,
             rivals: &rivals,

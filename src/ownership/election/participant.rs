@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::access::Access;
 use super::directory::Rivals;
-use super::elector::{Action, Elector, Event, Input, Loss, Moment};
+use super::elector::{Action, Elector, Event, Fault, Input, Loss, Moment};
 use super::history::History;
 use super::priority::HealthyCandidate;
 use super::recovery::{HealthReport, Recovery};
@@ -38,6 +38,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) condition: &'a Condition,
     /// Whether this node runs no API server for the VIP's clients.
     pub(crate) is_worker: bool,
+    /// When the last failed health check ended, if its connection was refused.
+    pub(crate) refused_at: Option<Instant>,
     /// Whether another node runs an API server.
     pub(crate) has_other_servers: bool,
     /// The healthy candidates, most preferred first.
@@ -136,6 +138,7 @@ impl Participant {
 
         self.health = observation.condition.health;
         self.elector.set_worker(observation.is_worker);
+        self.elector.set_has_addresses(!observation.is_withdrawn);
         self.elector.set_stale_bound(observation.stale);
         self.elector.set_health(at, self.health);
         // If this node runs the only API server, yielding the lease cannot help.
@@ -170,6 +173,13 @@ impl Participant {
 
         let instances = others.healthy.iter().map(|candidate| candidate.instance.as_str());
         self.elector.set_grace_until(self.recovery.grace_until(instances));
+
+        let mut fault = None;
+        if condition.health == NodeHealth::Unhealthy {
+            let are_reports_current = rivals.values().all(|rival| rival.is_current_at_own_fault);
+            fault = Some(Fault { refused_at: observation.refused_at, are_reports_current });
+        }
+        self.elector.set_fault(now, fault);
     }
 
     /// The candidates that report good health and have no fault, most preferred first.

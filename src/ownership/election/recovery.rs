@@ -17,6 +17,9 @@ const RECONNECT_MARGIN: Duration = Duration::from_secs(2);
 /// How long the leader may need after another node to pass its health check again.
 const HEALTH_CHECK_TIME: Duration = Duration::from_secs(5);
 
+/// A process that waits this long for its first BGP session has tried to connect, and failed.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
+
 /// What a node reports about itself.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HealthReport {
@@ -32,6 +35,8 @@ struct FaultHistory {
     had_sessions: bool,
     /// When the process was first seen to be healthy.
     first_healthy_at: Option<Instant>,
+    /// When it was first seen to wait for its first BGP session.
+    starting_since: Option<Instant>,
     state: FaultState,
 }
 
@@ -57,6 +62,9 @@ impl FaultHistory {
             NodeHealth::Unknown | NodeHealth::Starting | NodeHealth::Drained => false,
         };
 
+        if report.health == NodeHealth::Starting {
+            self.starting_since.get_or_insert(now);
+        }
         if report.health == NodeHealth::Healthy {
             self.first_healthy_at.get_or_insert(now);
         }
@@ -68,6 +76,12 @@ impl FaultHistory {
             self.state = FaultState::RecoveredAt(now);
         }
     }
+
+    /// When the process got its first session, if it could not connect at first.
+    fn connected_late_at(&self) -> Option<Instant> {
+        let expected_by = self.starting_since? + CONNECT_TIME;
+        self.first_healthy_at.filter(|at| *at >= expected_by)
+    }
 }
 
 /// Tracks when this node and the other candidates fail and recover.
@@ -77,6 +91,8 @@ pub(crate) struct Recovery {
     own: FaultHistory,
     /// How long this node may take to recover after the first other one has. It depends on the kind of fault.
     recovery_time: Duration,
+    /// Whether this node has no BGP session.
+    is_disconnected: bool,
     /// The other candidates' faults, by instance ID, because a restarted process may have another configuration.
     others: BTreeMap<String, FaultHistory>,
 }
@@ -90,6 +106,7 @@ impl Recovery {
         others: impl Iterator<Item = (&'a String, HealthReport)>,
     ) {
         self.own.update(now, own);
+        self.is_disconnected = own.sessions == 0;
         self.recovery_time = if own.health == NodeHealth::Unhealthy { HEALTH_CHECK_TIME } else { RECONNECT_TIME };
 
         // Rebuilding the map forgets the processes that are no longer candidates.
@@ -133,6 +150,16 @@ impl Recovery {
         let FaultState::FailingSince(failed_at) = self.own.state else { return None };
         let mut recoveries = Vec::new();
         for instance in successors {
+            // A process that started during the fault and could not connect either has shared it.
+            let connected_late_at = self.others.get(instance).and_then(FaultHistory::connected_late_at);
+            if let Some(at) = connected_late_at
+                && at > failed_at
+                && self.is_disconnected
+                && self.state_of(instance) == FaultState::NeverFailed
+            {
+                recoveries.push(at);
+                continue;
+            }
             match self.state_of(instance) {
                 // A process that started during the fault never reported it. If all older candidates failed, it
                 // counts as having recovered when it became healthy.
@@ -160,6 +187,8 @@ mod tests {
     use super::*;
 
     const UP: HealthReport = HealthReport { health: NodeHealth::Healthy, sessions: 1 };
+    const UNKNOWN: HealthReport = HealthReport { health: NodeHealth::Unknown, sessions: 0 };
+    const STARTING: HealthReport = HealthReport { health: NodeHealth::Starting, sessions: 0 };
     const JUST_LOST: HealthReport = HealthReport { health: NodeHealth::Healthy, sessions: 0 };
     const DOWN: HealthReport = HealthReport { health: NodeHealth::Disconnected, sessions: 0 };
     const UNHEALTHY: HealthReport = HealthReport { health: NodeHealth::Unhealthy, sessions: 1 };
@@ -191,10 +220,18 @@ mod tests {
 
     #[test]
     fn a_candidate_that_starts_during_a_fault_shares_it_if_all_others_do() {
-        const STARTING: HealthReport = HealthReport { health: NodeHealth::Starting, sessions: 0 };
         assert_eq!(grace_after(&[[UP, UP, STARTING], [DOWN, DOWN, STARTING], [DOWN, DOWN, UP]]), Some(14));
         assert_eq!(grace_after(&[[UP, UP, STARTING], [DOWN, UP, STARTING], [DOWN, UP, UP]]), None);
-        assert_eq!(grace_after(&[[UP, STARTING, STARTING], [DOWN, STARTING, STARTING], [DOWN, UP, UP]]), None);
+        assert_eq!(grace_after(&[[UP, UNKNOWN, UNKNOWN], [DOWN, STARTING, STARTING], [DOWN, UP, UP]]), None);
+    }
+
+    #[test]
+    fn a_candidate_that_starts_during_a_fault_shares_it_if_it_cannot_connect_either() {
+        let waiting = [DOWN, STARTING, STARTING];
+        assert_eq!(
+            grace_after(&[[UP, UNKNOWN, UNKNOWN], waiting, waiting, [DOWN, UP, STARTING], [DOWN, UP, UP]]),
+            Some(15)
+        );
     }
 
     #[test]

@@ -18,6 +18,9 @@ pub struct CheckPolicy {
 
 /// Checks run this many times more often until the first success, so that a starting node serves early.
 const STARTUP_SPEEDUP: u32 = 4;
+/// For one period after a healthy target has refused a connection, checks run this many times more often while it keeps
+/// refusing. A leader may need another refusal before it hands over.
+const REFUSAL_SPEEDUP: u32 = 10;
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +82,13 @@ impl Health {
     pub(crate) fn is_worker(&self) -> bool {
         !self.was_good && self.last_error.as_ref().is_some_and(|error| error.is_refused)
     }
+
+    /// When the last failed check ended, if its connection was refused.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn refused_at(&self) -> Option<Instant> {
+        let error = self.last_error.as_ref()?;
+        if error.is_refused { Some(error.at) } else { None }
+    }
 }
 
 /// Applies the rise and fall thresholds to check results.
@@ -88,6 +98,8 @@ pub struct Gate {
     health: Health,
     /// Consecutive results that contradict the current state.
     streak: u32,
+    /// How many more refused checks are repeated early.
+    quick_checks_left: u32,
     next_check: Instant,
 }
 
@@ -95,7 +107,7 @@ impl Gate {
     /// Starts in the unknown state, with the first check due immediately.
     #[must_use]
     pub const fn new(policy: CheckPolicy, now: Instant) -> Self {
-        Self { policy, health: Health::UNKNOWN, streak: 0, next_check: now }
+        Self { policy, health: Health::UNKNOWN, streak: 0, quick_checks_left: 0, next_check: now }
     }
 
     /// The current state.
@@ -115,6 +127,9 @@ impl Gate {
         // A refused connection or a configuration error leaves no doubt, unlike a timeout.
         let is_refused = matches!(outcome, CheckResult::Refused(_));
         let is_certain = is_refused || matches!(outcome, CheckResult::Fault(_));
+        if self.health.state == HealthState::Good {
+            self.quick_checks_left = REFUSAL_SPEEDUP;
+        }
         match outcome {
             CheckResult::Good => self.record_success(),
             CheckResult::Failed(text) | CheckResult::Refused(text) | CheckResult::Fault(text) => {
@@ -122,7 +137,13 @@ impl Gate {
             }
         }
 
-        let period = if self.health.was_good { self.policy.period } else { self.policy.period / STARTUP_SPEEDUP };
+        let mut period = self.policy.period;
+        if !self.health.was_good {
+            period /= STARTUP_SPEEDUP;
+        } else if is_refused && self.quick_checks_left > 0 {
+            self.quick_checks_left -= 1;
+            period /= REFUSAL_SPEEDUP;
+        }
         // A check that took longer than the period is followed by the next one at once.
         self.next_check = now.max(started + jittered(period, random));
     }

@@ -175,6 +175,7 @@ impl Election {
         let observation = Observation {
             condition: health.condition(self.purpose),
             is_worker: self.purpose == Purpose::ControlPlane && health.is_worker(),
+            refused_at: if self.purpose == Purpose::ControlPlane { health.refused_at() } else { None },
             has_other_servers: true,
             others: &self.candidacy.others,
             rivals: self.candidacy.directory.rivals(),

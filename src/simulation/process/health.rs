@@ -67,14 +67,19 @@ impl HealthMonitor {
         self.gate.health().is_worker()
     }
 
+    pub(super) fn refused_at(&self) -> Option<Instant> {
+        self.gate.health().refused_at()
+    }
+
     pub(super) const fn note_services_listed(&mut self, now: Instant) {
         self.has_listed_services = true;
         self.deadline = Some(now);
     }
 
-    /// Returns whether a condition has changed.
+    /// Returns whether a condition or [`Self::refused_at`] has changed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, evidence: &Evidence) -> bool {
         let now = context.now;
+        let previous_refusal = self.refused_at();
         if self.check.is_none() && now >= self.gate.next_check() {
             self.check = Some(self.start_check(context));
         }
@@ -97,7 +102,7 @@ impl HealthMonitor {
         let change_at = earliest(self.for_services.next_deadline(now), self.for_control_plane.next_deadline(now));
         self.deadline = earliest(Some(check_at), change_at);
         if !have_services_changed && !has_control_plane_changed {
-            return false;
+            return self.refused_at() != previous_refusal;
         }
 
         let control_plane = self.for_control_plane.condition();

@@ -2,6 +2,9 @@
 //!
 //! A new leader keeps the lease until routers have switched to it, or for the dwell time ([`DWELL`]) if the lease has
 //! moved repeatedly. An unhealthy leader also gets time to recover after a stall of the lease store.
+//!
+//! When the only API server restarts, the leader's health check may be the only one that notices. The leader's requests
+//! to the lease store therefore decide whether a fault is its own: see [`FaultScope`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,6 +27,33 @@ const OUTAGE_THRESHOLD: Duration = Duration::from_secs(3);
 /// How long after a stall the leader's health check gets to recover.
 const STALL_RECOVERY_TIME: Duration = Duration::from_secs(5);
 
+/// How long after an outage a leader waits for its watch of the candidates. Its own candidate Lease may be unwritable.
+const MAX_WATCH_DELAY: Duration = Duration::from_secs(20);
+
+/// What an unhealthy node knows about its fault, apart from the lease store.
+#[cfg(any(feature = "daemon", test))]
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fault {
+    /// When the last failed health check ended, if its connection was refused.
+    pub(crate) refused_at: Option<Instant>,
+    /// Whether the candidates' reports are known to be at least as new as the fault.
+    pub(crate) are_reports_current: bool,
+}
+
+/// Whether the fault that makes this node unhealthy is its own.
+#[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon reports faults"))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum FaultScope {
+    /// No write has succeeded that was sent since the fault began.
+    Untested { since: Instant },
+    /// A request has failed, and a later one has succeeded. Another server has answered, or the only one is back.
+    Unclear { answered_at: Instant },
+    /// The store works in spite of the fault.
+    Own,
+    /// The store had an outage during the fault, so the candidates could not report theirs.
+    Shared { answered_at: Instant },
+}
+
 /// The recent changes of holder and stalls of the lease store, from which the earliest time for a handover follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Damping {
@@ -37,6 +67,12 @@ pub(super) struct Damping {
     was_slow: bool,
     /// The end of the grace period after a fault that the other candidates shared.
     pub(super) grace_until: Option<Instant>,
+    /// Whether a request has failed since the last successful write.
+    has_failed_request: bool,
+    /// `None` unless this node is unhealthy.
+    fault_scope: Option<FaultScope>,
+    /// Since when the candidates' reports have been at least as new as this node's fault.
+    reports_current_since: Option<Instant>,
 }
 
 impl Damping {
@@ -59,6 +95,70 @@ impl Damping {
             self.recovered_at = Some(now + STALL_RECOVERY_TIME);
         }
         self.was_slow = is_slow;
+
+        let had_failed = std::mem::take(&mut self.has_failed_request);
+        let Some(scope) = &mut self.fault_scope else { return };
+        *scope = match *scope {
+            _ if waited >= OUTAGE_THRESHOLD => FaultScope::Shared { answered_at: now },
+            FaultScope::Untested { .. } if had_failed => FaultScope::Unclear { answered_at: now },
+            FaultScope::Untested { since } if since + waited <= now => FaultScope::Own,
+            // Only the first failure counts, or an unreliable store could postpone a handover for ever.
+            FaultScope::Untested { .. } | FaultScope::Unclear { .. } | FaultScope::Own | FaultScope::Shared { .. } => {
+                return;
+            }
+        };
+    }
+
+    pub(super) const fn record_failed_request(&mut self) {
+        self.has_failed_request = true;
+    }
+
+    /// Applies this node's fault, if it is unhealthy. Returns whether the fault is new.
+    #[cfg(any(feature = "daemon", test))]
+    pub(super) fn set_fault(&mut self, now: Instant, fault: Option<Fault>) -> bool {
+        let Some(Fault { refused_at, are_reports_current }) = fault else {
+            self.fault_scope = None;
+            self.reports_current_since = None;
+            return false;
+        };
+        if are_reports_current {
+            self.reports_current_since.get_or_insert(now);
+        }
+
+        let is_new = self.fault_scope.is_none();
+        let scope = self.fault_scope.get_or_insert(FaultScope::Untested { since: now });
+        // The checked server is still down, so another one has answered.
+        if let FaultScope::Unclear { answered_at } = *scope
+            && refused_at.is_some_and(|at| at > answered_at)
+        {
+            *scope = FaultScope::Own;
+        }
+        is_new
+    }
+
+    /// Whether the next health check can show that the fault is this node's own.
+    #[cfg(feature = "daemon")]
+    pub(super) const fn awaits_check(&self) -> bool {
+        matches!(self.fault_scope, Some(FaultScope::Unclear { .. }))
+    }
+
+    /// Whether the store has failed together with this node, and has not answered since.
+    pub(super) const fn is_store_in_doubt(&self) -> bool {
+        self.has_failed_request && matches!(self.fault_scope, Some(FaultScope::Untested { .. }))
+    }
+
+    /// The end of the grace period for a fault that may not be this node's own.
+    fn fault_grace_until(&self) -> Option<Instant> {
+        let from = match self.fault_scope? {
+            FaultScope::Untested { .. } | FaultScope::Own => return None,
+            FaultScope::Unclear { answered_at } => answered_at,
+            // The watch may resume well after the renewals. Until then it shows the candidates' health from before the
+            // outage, and it may never show that they have failed and recovered.
+            FaultScope::Shared { answered_at } => {
+                self.reports_current_since.unwrap_or(answered_at + MAX_WATCH_DELAY).max(answered_at)
+            }
+        };
+        Some(from + STALL_RECOVERY_TIME)
     }
 
     /// The earliest time at which the leader may hand over: after the dwell time if the lease is flapping, and
@@ -71,7 +171,7 @@ impl Damping {
 
     /// Like [`Self::earliest_handover_at`], for a leader that is unhealthy or has no BGP session.
     pub(super) fn unhealthy_handover_at(&self, holding: &Holding) -> Instant {
-        let grace_periods = self.recovered_at.into_iter().chain(self.grace_until);
+        let grace_periods = [self.recovered_at, self.grace_until, self.fault_grace_until()].into_iter().flatten();
         grace_periods.fold(self.earliest_handover_at(holding), Instant::max)
     }
 }
@@ -79,6 +179,57 @@ impl Damping {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn at(millis: u64) -> Instant {
+        Instant::from_boot(Duration::from_millis(millis))
+    }
+
+    /// A fault whose last health check was refused at this time.
+    fn refused(millis: u64, are_reports_current: bool) -> Fault {
+        Fault { refused_at: Some(at(millis)), are_reports_current }
+    }
+
+    /// A node that became unhealthy at 1 s. Its first request failed, and it then waited until `answered_at`.
+    fn after_failed_request(answered_at: u64) -> Damping {
+        let mut damping = Damping::default();
+        damping.set_fault(at(1000), Some(refused(1000, false)));
+        assert!(!damping.is_store_in_doubt());
+        damping.record_failed_request();
+        assert!(damping.is_store_in_doubt());
+        damping.record_write(at(answered_at), at(answered_at) - at(1000));
+        assert!(!damping.is_store_in_doubt());
+        damping
+    }
+
+    #[test]
+    fn after_a_failed_request_only_a_later_refusal_shows_that_the_fault_is_the_leaders_own() {
+        let mut damping = after_failed_request(1250);
+        damping.set_fault(at(1260), Some(refused(1200, true)));
+        assert_eq!(damping.fault_grace_until(), Some(at(6250)));
+
+        // Further failures do not extend the grace period.
+        damping.record_failed_request();
+        damping.record_write(at(2500), Duration::from_millis(250));
+        assert_eq!(damping.fault_grace_until(), Some(at(6250)));
+
+        damping.set_fault(at(2600), Some(refused(2600, true)));
+        assert_eq!(damping.fault_grace_until(), None);
+    }
+
+    #[test]
+    fn after_an_outage_the_grace_period_starts_when_the_candidates_reports_are_current() {
+        let mut damping = after_failed_request(9000);
+        assert_eq!(damping.fault_grace_until(), Some(at(34_000)));
+        for now in [16_000, 17_000] {
+            damping.set_fault(at(now), Some(refused(now, true)));
+            assert_eq!(damping.fault_grace_until(), Some(at(21_000)));
+        }
+
+        // The next fault is judged afresh.
+        damping.set_fault(at(18_000), None);
+        damping.set_fault(at(30_000), Some(refused(30_000, false)));
+        assert_eq!(damping.fault_grace_until(), None);
+    }
 
     #[test]
     fn a_steadily_slow_store_postpones_a_handover_only_once() {

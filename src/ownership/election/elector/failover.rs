@@ -21,9 +21,6 @@ use crate::ownership::election::record::Record;
 use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Group, Interest};
 use crate::ownership::session::{HoldoverPolicy, Session};
 
-/// The number of retry periods that a leader gets to renew after the lease store has recovered.
-const HEAD_START_PERIODS: u32 = 2;
-
 /// What is known about another leader's record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct WatchedLeader {
@@ -154,6 +151,7 @@ impl Elector {
     /// Applies a successful read that was sent at `sent`. If a claim was waiting for it, the claim is now scheduled.
     pub(super) fn record_read(&mut self, now: Instant, sent: Instant) {
         let was_store_failing = self.session.store().is_failing(now);
+        let head_start = if was_store_failing { self.session.recovery_time(now) } else { Duration::ZERO };
         // A store can serve reads while writes fail, so a read proves nothing to the holder.
         if !self.is_holder() {
             self.session.store_answered(now);
@@ -161,7 +159,6 @@ impl Elector {
 
         let View::Theirs { free_at, .. } = &self.view else { return };
         let Some(leader) = &mut self.failover.leader else { return };
-        let head_start = if was_store_failing { self.config.retry_period * HEAD_START_PERIODS } else { Duration::ZERO };
         let claim_at = match leader.gate {
             ClaimGate::ReadAtExpiry if sent >= *free_at => now + head_start,
             ClaimGate::StoreRecovery => now + head_start,
@@ -179,9 +176,12 @@ impl Elector {
 
     /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
     pub(super) fn record_store_failure(&mut self) {
+        if !self.failover.grants_head_start {
+            return;
+        }
+        self.damping.record_failed_request();
         // The leader probably cannot renew either, so its head start counts from the store's next answer.
         if let Some(leader) = &mut self.failover.leader
-            && self.failover.grants_head_start
             && matches!(leader.gate, ClaimGate::ReadAt(_) | ClaimGate::NotBefore(_))
         {
             leader.gate = ClaimGate::StoreRecovery;

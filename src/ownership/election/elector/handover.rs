@@ -9,6 +9,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+#[cfg(feature = "daemon")]
+use super::damping::Fault;
 use super::damping::STALL_THRESHOLD;
 use super::types::{Event, Holding, Moment, WriteKind};
 use super::{Elector, Provenance, Shutdown, View};
@@ -56,6 +58,22 @@ impl Elector {
     #[cfg(feature = "daemon")]
     pub(crate) const fn set_grace_until(&mut self, until: Option<Instant>) {
         self.damping.grace_until = until;
+    }
+
+    /// Sets the fault that makes this node unhealthy, if any. Call it before [`Self::set_health`].
+    #[cfg(feature = "daemon")]
+    pub(crate) fn set_fault(&mut self, now: Instant, fault: Option<Fault>) {
+        let is_new = self.damping.set_fault(now, fault);
+        // A renewal tests whether the store has failed too, even if no offer is due yet.
+        if is_new && let View::Ours(holding) = &mut self.view {
+            holding.renew_at = holding.renew_at.min(now);
+        }
+    }
+
+    /// Whether a handover waits for the result of the next health check.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn awaits_check(&self) -> bool {
+        self.is_holder() && self.damping.awaits_check()
     }
 
     /// The comparison of priorities, for the caller to update before the next input.
@@ -163,7 +181,7 @@ impl Elector {
         // A stalled store fails the health check on every node, and the candidates cannot report it.
         let has_fault = self.shutdown == Shutdown::Running
             && matches!(self.health, NodeHealth::Unhealthy | NodeHealth::Disconnected);
-        let is_store_stalled = self.session.store().waited(now) >= STALL_THRESHOLD;
+        let is_store_stalled = self.session.store().waited(now) >= STALL_THRESHOLD || self.damping.is_store_in_doubt();
         if !self.is_leader || (has_fault && is_store_stalled) {
             return None;
         }

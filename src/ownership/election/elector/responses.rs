@@ -35,7 +35,7 @@ impl Elector {
 
     /// Applies the response to a write. A write whose outcome the response leaves open stays unconfirmed.
     pub(super) fn handle_write(&mut self, now: Instant, attempt: Attempt, result: Result<Record, WriteError>) {
-        let Some(InFlight { sent, .. }) = self.complete_request(attempt) else { return };
+        let Some(InFlight { sent, known_version, .. }) = self.complete_request(attempt) else { return };
         match result {
             Ok(record) => {
                 let write = self.unconfirmed.iter().find(|write| write.attempt == attempt).cloned();
@@ -48,7 +48,12 @@ impl Elector {
             // The write was not applied, because another one came first.
             Err(WriteError::Conflict | WriteError::AlreadyExists) => {
                 self.unconfirmed.retain(|write| write.attempt != attempt);
-                self.needs_read = true;
+                // The watch may have shown that it was an earlier renewal, which had timed out. With a store that slow,
+                // a read would cost the lease.
+                let is_explained = self.is_holder() && self.known_version() != known_version;
+                if !is_explained {
+                    self.needs_read = true;
+                }
                 self.retry_immediately(now, sent);
             }
             // The conflict may be with a copy of this write, so it stays unconfirmed until a read shows the outcome.

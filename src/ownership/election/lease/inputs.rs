@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures::future::OptionFuture;
+
 use crate::base::publish;
 use crate::base::vip::{Condition, Peering};
 use crate::ownership::election::OtherCandidates;
@@ -58,9 +60,12 @@ impl Default for FailoverInputs {
 }
 
 impl FailoverInputs {
-    /// Waits for a change of the evidence or the candidates. Cancel-safe.
-    pub(super) async fn changed(&mut self) {
+    /// Waits for a change of the evidence or the candidates or, if `awaits_check`, for a failed health check.
+    /// Cancel-safe.
+    pub(super) async fn changed(&mut self, awaits_check: bool) {
+        let check = OptionFuture::from(self.api_health.as_mut().map(|health| health.changed()));
         tokio::select! {
+            Some(Ok(())) = check, if awaits_check => {}
             Ok(()) = self.liveness.evidence.changed() => {}
             Ok(()) = self.rivals.changed() => {}
             Ok(()) = self.peering.changed() => {}

@@ -34,6 +34,18 @@ use CheckResult::Good as Ok;
 use HealthState::{Bad, Good};
 
 #[test]
+fn a_healthy_target_that_refuses_is_checked_ten_times_in_the_next_period() {
+    let mut gate = Gate::new(RULES, at(0));
+    let mut times = Vec::new();
+    for outcome in [vec![Ok], vec![refused(); 12]].concat() {
+        let now = gate.next_check();
+        gate.record(now, now, outcome, 100);
+        times.push(now);
+    }
+    assert_eq!(times, [0, 1000, 1100, 1200, 1300, 1400, 1500, 1600, 1700, 1800, 1900, 2000, 3000].map(at));
+}
+
+#[test]
 fn the_first_check_decides_the_state() {
     assert_eq!(
         Gate::new(RULES, at(7)).health(),
@@ -94,7 +106,7 @@ fn before_the_first_good_check_they_are_a_quarter_of_a_period_apart() {
     assert_eq!(next(&mut gate, 0, refused()), at(250));
     assert_eq!(next(&mut gate, 250, failed()), at(500));
     assert_eq!(next(&mut gate, 500, Ok), at(1500));
-    assert_eq!(next(&mut gate, 1500, refused()), at(2500));
+    assert_eq!(next(&mut gate, 1500, failed()), at(2500));
 }
 
 proptest! {
