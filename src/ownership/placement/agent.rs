@@ -287,24 +287,30 @@ impl Agent {
         }
 
         match response {
-            Response::Failed(RequestFailure::Unavailable(_)) => self.grace.note_outage(at.now),
+            Response::Failed(RequestFailure::Unavailable(_)) => self.note_slow_request(at.now),
             Response::Wrote(_) => self.note_renewal(at.now),
             Response::Failed(RequestFailure::Conflict | RequestFailure::Denied(_)) | Response::Read(_) => {}
         }
         self.update_membership(at, response);
     }
 
+    /// Gives the other members time to renew, because a request for the member Lease has failed or was slow.
+    fn note_slow_request(&mut self, now: Instant) {
+        let recovery_time = self.membership.session().recovery_time(now);
+        self.grace.note_slow_request(now, recovery_time);
+    }
+
     /// Notes a successful write of the member Lease.
     fn note_renewal(&mut self, now: Instant) {
         // If this write was slow, those of the other members may have been too.
         if self.membership.session().store().waited(now) > self.settings.lease.retry_period {
-            self.grace.note_outage(now);
+            self.note_slow_request(now);
         }
         if let Some(sent) = self.membership.sent_at() {
             self.grace.note_renewal(sent);
         }
         // Each renewal may end the grace period of a silent member.
-        if self.is_coordinator && self.grace.is_active(now) {
+        if self.is_coordinator && self.grace.delays_revocations(now) {
             self.is_dirty = true;
         }
         self.knows_all_members = self.listed_scope == Some(WatchScope::All);

@@ -21,18 +21,26 @@ pub(crate) struct Grace {
     retry_period: Duration,
     /// The end of the grace period after the last outage. `None` if there has been no outage.
     until: Option<Instant>,
+    /// Until when a member's request may still be under way, if it is as slow as this node's last one.
+    renewals_due_at: Option<Instant>,
     /// When this node sent its last successful renewals, oldest first, and at least a retry period apart.
     renewals: VecDeque<Instant>,
 }
 
 impl Grace {
     pub(crate) const fn new(retry_period: Duration) -> Self {
-        Self { retry_period, until: None, renewals: VecDeque::new() }
+        Self { retry_period, until: None, renewals_due_at: None, renewals: VecDeque::new() }
     }
 
     /// Starts or prolongs the grace period, because an API request has failed or was slow.
     pub(crate) fn note_outage(&mut self, now: Instant) {
         self.until = Some(now + self.retry_period * GRACE_RETRY_PERIODS);
+    }
+
+    /// Like [`Self::note_outage`], for a request after which the members get `recovery_time` to renew.
+    pub(crate) fn note_slow_request(&mut self, now: Instant, recovery_time: Duration) {
+        self.note_outage(now);
+        self.renewals_due_at = self.renewals_due_at.max(Some(now + recovery_time));
     }
 
     /// Notes a successful write of this node's member Lease that was sent at `sent`.
@@ -52,6 +60,17 @@ impl Grace {
 
     pub(crate) fn is_active(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until)
+    }
+
+    /// Whether a revocation may have to wait.
+    pub(crate) fn delays_revocations(&self, now: Instant) -> bool {
+        self.is_active(now) || self.renewals_due_at.is_some_and(|at| now < at)
+    }
+
+    /// From when the epoch of a member that last renewed at `silent_since` may be revoked. `None` if it gets no grace.
+    pub(crate) fn revocation_at(&self, silent_since: Instant) -> Option<Instant> {
+        let end = self.end_for(silent_since)?;
+        Some(self.renewals_due_at.map_or(end, |due_at| due_at.max(end)))
     }
 
     /// The end of the grace period for a member that last renewed at `silent_since`. `None` if it gets none.

@@ -29,8 +29,9 @@ pub(crate) use requests::{Request, RequestFailure, Response};
 
 /// The minimum interval between writes, which batches progress reports.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a fenced node only suspects that it is disconnected. The other fenced nodes report within this time.
-const SUSPICION_TIME: Duration = Duration::from_millis(500);
+/// For how many heartbeat intervals a fenced node only suspects that it is disconnected. The other nodes report within
+/// this time, even if they test their path only after the coordinator has passed the report on to their cell.
+const SUSPICION_INTERVALS: u32 = 15;
 
 /// An idle member renews as rarely as a candidate of an election.
 const IDLE_RENEWAL_PERIOD: Duration = candidates::PERIOD;
@@ -64,8 +65,8 @@ struct InFlight {
     sent: Instant,
     /// The report that is being written. `None` for a read.
     report: Option<Box<Report>>,
-    /// Whether the report presents a lost connection as a mere suspicion.
-    is_tentative: bool,
+    /// Whether the report is the first to present a lost connection as a mere suspicion.
+    begins_suspicion: bool,
 }
 
 /// The state machine that reads and writes this node's member Lease, with one request in flight at most.
@@ -87,6 +88,8 @@ pub(crate) struct Membership {
     denied_since: Option<Instant>,
     /// No request is sent before this time, which batches writes and paces retries. The first request does not wait.
     earliest_request_at: Instant,
+    /// Until when a lost connection is reported as a mere suspicion.
+    suspicion_ends_at: Option<Instant>,
     /// When the Lease is written even if nothing has changed.
     renew_at: Instant,
     /// The group of members that this node watches in a large cluster. `None` in a small one.
@@ -114,6 +117,7 @@ impl Membership {
             in_flight: None,
             denied_since: None,
             earliest_request_at: boot_time,
+            suspicion_ends_at: None,
             renew_at: boot_time,
             cell: None,
         }
@@ -183,6 +187,7 @@ impl Membership {
         // The wall clock keeps a process that does not know the last epoch from reusing it.
         let wall_millis = u64::try_from(at.wall.0 / MICROS_PER_MILLI).unwrap_or_default();
         self.epoch = Some(Epoch(next_epoch.max(wall_millis)));
+        self.session.end_flap_damping();
     }
 
     /// The request to send now, if any, and otherwise when to poll again.
@@ -203,7 +208,13 @@ impl Membership {
         // The epoch must not be revoked while a previous process's addresses may still be bound.
         let is_inheriting = self.inherited_until.is_some_and(|until| now < until);
         let state = if is_inheriting { MemberState::Active } else { content.state };
-        let content = ReportContent { state, ..content };
+
+        let begins_suspicion = self.is_disconnection_tentative(stored_report.as_deref(), content.profile);
+        let suspicion_ends_at = self.suspicion_ends_at.filter(|at| now < *at);
+        let is_tentative = begins_suspicion || suspicion_ends_at.is_some();
+        let tentative_profile = if is_tentative { Some(with_suspected_disconnection(content.profile)) } else { None };
+        let content =
+            ReportContent { state, profile: tentative_profile.as_ref().unwrap_or(content.profile), ..content };
 
         let is_stored_report_current =
             stored_report.as_ref().is_some_and(|stored| stored.epoch == epoch && self.is_up_to_date(stored, content));
@@ -212,36 +223,32 @@ impl Membership {
         // that its epoch is revoked and its addresses move at once.
         let can_wait = is_stored_report_current || self.session.is_fenced();
         if can_wait && now < write_at {
-            return NextRequest::At(write_at);
+            return NextRequest::At(suspicion_ends_at.map_or(write_at, |at| at.min(write_at)));
         }
 
-        let is_tentative = self.is_disconnection_tentative(stored_report.as_deref(), content.profile);
         let version = version.clone();
-        let report = self.start_write(now, epoch, content, is_tentative);
+        let report = self.start_write(now, epoch, content, begins_suspicion);
         NextRequest::Send(Request::Write { version, report })
     }
 
-    /// Builds the report to write, and records that it is being sent. If `is_tentative`, it presents a lost connection
-    /// as a mere suspicion.
+    /// Builds the report to write, and records that it is being sent.
     fn start_write(
         &mut self,
         now: Instant,
         epoch: Epoch,
         content: ReportContent<'_>,
-        is_tentative: bool,
+        begins_suspicion: bool,
     ) -> Box<Report> {
-        let mut report = Box::new(self.build_report(now, epoch, content));
-        if is_tentative {
-            report.profile.impairments.remove(&Impairment::Disconnected);
-            report.profile.suspected.insert(Impairment::Disconnected);
+        if !content.is_owner {
+            self.session.end_flap_damping();
         }
-
+        let report = Box::new(self.build_report(now, epoch, content));
         self.session.sending_write(now, report.group.clone());
         // An idle epoch can be revoked as soon as the write is stored.
         if content.state != MemberState::Active {
             self.session.relinquish();
         }
-        self.in_flight = Some(InFlight { sent: now, report: Some(report.clone()), is_tentative });
+        self.in_flight = Some(InFlight { sent: now, report: Some(report.clone()), begins_suspicion });
         report
     }
 
@@ -256,7 +263,7 @@ impl Membership {
     }
 
     fn start_read(&mut self, now: Instant) -> Request {
-        self.in_flight = Some(InFlight { sent: now, report: None, is_tentative: false });
+        self.in_flight = Some(InFlight { sent: now, report: None, begins_suspicion: false });
         self.session.sending_read(now);
         Request::Read
     }
@@ -292,7 +299,7 @@ impl Membership {
 
     /// Applies the response to the request in flight.
     pub(crate) fn handle(&mut self, at: Moment, response: Response) {
-        let Some(InFlight { sent, report, is_tentative }) = self.in_flight.take() else { return };
+        let Some(InFlight { sent, report, begins_suspicion }) = self.in_flight.take() else { return };
         self.denied_since = match response {
             Response::Failed(RequestFailure::Denied(_)) => self.denied_since.or(Some(at.now)),
             // An account may be allowed to read the Lease but not to write it.
@@ -304,8 +311,8 @@ impl Membership {
             (Response::Read(stored), _) => self.handle_read(at, stored),
             (Response::Wrote(version), Some(report)) => {
                 // The time counts from now, because the fault may have delayed this write and those of the others.
-                if is_tentative {
-                    self.earliest_request_at = at.now + SUSPICION_TIME;
+                if begins_suspicion {
+                    self.suspicion_ends_at = Some(at.now + self.session.evidence().interval * SUSPICION_INTERVALS);
                 }
                 self.handle_write(at.now, sent, version, report);
             }
@@ -345,4 +352,13 @@ impl Membership {
             self.stored = StoredLease::Unknown;
         }
     }
+}
+
+/// The profile with a lost connection, if it has one, as a mere suspicion.
+fn with_suspected_disconnection(profile: &Profile) -> Profile {
+    let mut profile = profile.clone();
+    if profile.impairments.remove(&Impairment::Disconnected) {
+        profile.suspected.insert(Impairment::Disconnected);
+    }
+    profile
 }

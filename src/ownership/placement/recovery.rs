@@ -18,6 +18,9 @@ use crate::base::time::Instant;
 /// How long an owner gets after another node has recovered: the longest BGP reconnection delay, and time to report.
 const RECOVERY_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
 
+/// A process that is still disconnected this long after its start has tried to connect, and failed.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
+
 /// Something that can fail on all nodes at once, and that ends without an operator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
@@ -63,6 +66,8 @@ enum ClusterAtStartup {
     Unknown,
     /// Nothing showed a shared loss of connectivity.
     Normal,
+    /// There was only one, and it was disconnected. That is its own fault if this node connects before `shared_from`.
+    SoleMemberDisconnected { shared_from: Instant },
     /// All were disconnected or had just recovered, as during the restart of a router.
     AllDisconnected,
 }
@@ -93,9 +98,10 @@ impl Recoveries {
         }
 
         let others: Vec<&Profile> = others.collect();
-        // The fault of a single node may be its own.
-        let is_fault_shared = others.len() > 1 && others.into_iter().all(was_recently_disconnected);
-        if is_fault_shared {
+        let are_all_disconnected = !others.is_empty() && others.iter().copied().all(was_recently_disconnected);
+        if are_all_disconnected && others.len() == 1 {
+            self.cluster_at_startup = ClusterAtStartup::SoleMemberDisconnected { shared_from: now + CONNECT_TIME };
+        } else if are_all_disconnected {
             self.cluster_at_startup = ClusterAtStartup::AllDisconnected;
             // This node may have connected before it could list the members.
             self.reported_until.insert(Impairment::Disconnected, now + RECOVERY_TIME);
@@ -106,6 +112,7 @@ impl Recoveries {
 
     /// Applies this node's profile, and returns the impairments to report as recently ended.
     pub(crate) fn update(&mut self, now: Instant, profile: &Profile) -> BTreeSet<Impairment> {
+        self.detect_shared_startup_fault(now);
         let faults = Fault::of_profile(profile);
         for ended in self.later_faults.difference(&faults) {
             self.reported_until.insert(ended.impairment(), now + RECOVERY_TIME);
@@ -114,6 +121,16 @@ impl Recoveries {
 
         self.reported_until.retain(|_, until| now < *until);
         self.reported_until.keys().copied().collect()
+    }
+
+    /// Makes a lack of connection since startup a later fault, once it has shown that the only other member shares it.
+    fn detect_shared_startup_fault(&mut self, now: Instant) {
+        let ClusterAtStartup::SoleMemberDisconnected { shared_from } = self.cluster_at_startup else { return };
+        let Some(startup_faults) = &mut self.startup_faults else { return };
+        let fault = Fault::Impaired(Impairment::Disconnected);
+        if now >= shared_from && startup_faults.remove(&fault) {
+            self.later_faults.insert(fault);
+        }
     }
 
     /// Divides the current `faults` into those that have lasted since startup, and the later ones.

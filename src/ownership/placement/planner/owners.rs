@@ -173,7 +173,8 @@ fn status_after_grace(round: &mut Round<'_>, silent_since: Instant, afterwards: 
 
 /// Revokes the epoch of a failed member, unless it may only have been kept from renewing by an API outage.
 fn revoke_after_grace(round: &mut Round<'_>, node: &Node, member: &Member) {
-    let is_grace_over = poll_grace(round, member.changed_at);
+    let revocation_at = round.inputs.grace.revocation_at(member.changed_at);
+    let is_grace_over = revocation_at.is_none_or(|at| round.poll_deadline(at));
     if is_grace_over {
         round.revoke.push(node.clone());
     }

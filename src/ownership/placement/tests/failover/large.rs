@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::liveness::tests::network::Network;
 use crate::ownership::placement::planner::SMALL_CLUSTER;
+use crate::ownership::placement::report::Impairment;
 use crate::ownership::placement::tests::cluster::Cluster;
 use crate::ownership::placement::tests::{SECOND, Strategy, address, demand, owners};
 
@@ -118,4 +119,24 @@ fn a_member_of_the_cell_replaces_an_arp_owner_during_an_api_outage() {
     cluster.nodes.iter_mut().for_each(|node| node.is_cut_off = false);
     cluster.run(SECOND * 4);
     assert_eq!(owners(&cluster), during);
+}
+
+#[test]
+fn a_cell_without_an_owner_takes_nothing_if_all_links_fail_and_the_api_stays() {
+    let mut cluster = cluster(18, 1, AnnounceMode::Bgp);
+    start(&mut cluster, 0..18, FORMATION);
+    let before = owners(&cluster);
+
+    cluster.latency = Duration::from_millis(80);
+    cluster.network.as_mut().unwrap().0.hosts.iter_mut().for_each(|host| host.is_unplugged = true);
+    for _ in 0..60 {
+        cluster.run(SECOND / 10);
+        // As the health monitor does, each node reports the fault once its own detector has found it.
+        for (node, host) in cluster.nodes.iter_mut().zip(&cluster.network.as_ref().unwrap().0.hosts) {
+            if host.evidence.outage().is_some() {
+                node.profile.impairments.insert(Impairment::Disconnected);
+            }
+        }
+    }
+    assert_eq!(owners(&cluster), before);
 }
