@@ -4,7 +4,6 @@
 //! - **Served again.** An outage ends within the documented bound.
 //! - **No move without a cause.** An address leaves a node only after a fault that justifies it.
 
-mod known_faults;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -67,21 +66,13 @@ pub(super) struct Checker {
     /// The faults that have begun, in that order.
     faults: Vec<Fault>,
     addresses: [AddressHistory; ADDRESSES],
-    /// Whether the product's known faults are accepted.
-    pub(super) accepts_known_faults: bool,
     /// The first violation.
     pub(super) violation: Option<Violation>,
 }
 
 impl Checker {
     pub(super) fn new(topology: Topology) -> Self {
-        Self {
-            topology,
-            faults: Vec::new(),
-            addresses: Default::default(),
-            accepts_known_faults: true,
-            violation: None,
-        }
+        Self { topology, faults: Vec::new(), addresses: Default::default(), violation: None }
     }
 
     pub(super) fn add_fault(&mut self, fault: Fault) {
@@ -149,10 +140,7 @@ impl Checker {
         }
 
         if let Some(since) = history.unserved_since {
-            let mut deadline = rules.recovery_deadline(since, history.owner);
-            if self.accepts_known_faults {
-                deadline += known_faults::extra_outage(&rules);
-            }
+            let deadline = rules.recovery_deadline(since, history.owner);
             if now > deadline {
                 return violation(Property::ServedAgain, deadline, format!("is unserved since {since:.3?}"));
             }
@@ -161,7 +149,6 @@ impl Checker {
         if let (Some(from), Some(to)) = (history.owner, self.owner_in(next))
             && from != to
             && !rules.justifies_move(from)
-            && !(self.accepts_known_faults && known_faults::explain_move(&rules))
         {
             return violation(Property::NoMoveWithoutCause, now, format!("moved from n{from} to n{to}"));
         }

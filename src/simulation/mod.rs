@@ -64,7 +64,6 @@ fn run(seed: u64, omitted: Option<usize>, level: Level) -> Run {
 /// Starts a cluster and injects `faults`, which gets the time and the node of each address.
 fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Duration, &[usize]) -> Vec<Fault>) -> Run {
     let mut world = World::new(seed, topology, level);
-    world.checker.accepts_known_faults = env_variable("SIMULATION_STRICT").is_none();
     world.run_for(WARM_UP);
 
     let faults = faults(world.now.since_boot(), &world.checker.owners());

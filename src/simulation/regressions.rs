@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fault::{Fault, FaultKind};
-use super::scenario::{Protocol, Topology};
+use super::scenario::{CONTROL_PLANE, Protocol, Topology};
 use super::simulate;
 use super::trace::Level;
 
@@ -43,5 +43,50 @@ fn a_node_that_starts_while_the_router_is_down_takes_nothing_by_connecting_first
         let restart = Fault { kind, start, duration: Duration::from_secs(6) };
         let kill_at = start + Duration::from_secs(2);
         vec![restart, Fault { kind: FaultKind::Kill(idle), start: kill_at, duration: Duration::from_millis(900) }]
+    });
+}
+
+#[test]
+fn a_restart_of_the_only_api_server_that_only_some_health_checks_notice_moves_nothing() {
+    let forbidden_for = Duration::from_millis(200);
+    let kind = FaultKind::ApiRestart { forbidden_for, is_denial_exposed: false };
+    // The refusal meets each phase of the health checks and the renewals.
+    for delay in (0..1000).step_by(125).map(Duration::from_millis) {
+        assert_passes(topology(Protocol::Arp, 3), |start, _| {
+            vec![Fault { kind, start: start + delay, duration: forbidden_for + Duration::from_millis(400) }]
+        });
+    }
+}
+
+#[test]
+fn an_owner_that_receives_nothing_is_replaced_early_on_either_api_network() {
+    for protocol in [Protocol::Arp, Protocol::Bgp] {
+        for (is_api_in_band, address) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+            assert_passes(Topology { is_api_in_band, ..topology(protocol, 3) }, |start, owners| {
+                vec![Fault { kind: FaultKind::InboundLoss(owners[address]), start, duration: Duration::from_secs(3) }]
+            });
+        }
+    }
+}
+
+#[test]
+fn an_api_whose_latency_is_close_to_the_renew_deadline_moves_nothing() {
+    for protocol in [Protocol::Arp, Protocol::Bgp] {
+        for latency in [2200, 2600, 2850, 2990].map(Duration::from_millis) {
+            assert_passes(topology(protocol, 4), |start, _| {
+                vec![Fault { kind: FaultKind::SlowApi { latency }, start, duration: Duration::from_secs(13) }]
+            });
+        }
+    }
+}
+
+#[test]
+fn the_only_other_node_takes_nothing_if_it_starts_while_the_router_is_down() {
+    assert_passes(topology(Protocol::Bgp, 2), |start, owners| {
+        let other = 1 - owners[CONTROL_PLANE];
+        // The other node's addresses have moved before the router fails, and it is back before the router.
+        let absence = Fault { kind: FaultKind::Kill(other), start, duration: Duration::from_secs(10) };
+        let kind = FaultKind::RouterRestart { last: owners[CONTROL_PLANE], stagger: Duration::from_secs(4) };
+        vec![absence, Fault { kind, start: start + Duration::from_secs(8), duration: Duration::from_secs(10) }]
     });
 }

@@ -25,7 +25,7 @@ const LENIENT_ARP_OVERLAP: Duration = Duration::from_millis(1300);
 
 // How long an address may be unserved.
 const EARLY_TAKEOVER: Duration = Duration::from_millis(700);
-const INBOUND_LOSS_FAILOVER: Duration = Duration::from_millis(2400);
+const INBOUND_LOSS_FAILOVER: Duration = Duration::from_millis(1100);
 /// From the return of the carrier, for an owner in holdover.
 const FLAP_RECOVERY: Duration = Duration::from_millis(100);
 /// A longer loss of carrier is no flap.
@@ -43,7 +43,7 @@ pub(super) struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    pub(super) fn is_control_plane(&self) -> bool {
+    fn is_control_plane(&self) -> bool {
         self.address == CONTROL_PLANE
     }
 
@@ -122,8 +122,7 @@ impl Rules<'_> {
             {
                 early_takeover
             }
-            // The leader's heartbeats still arrive.
-            FaultKind::InboundLoss(node) if node == owner && self.topology.is_api_in_band => lease_expiry,
+            // The leader's heartbeats arrive until it has fenced itself.
             FaultKind::InboundLoss(node) if node == owner => since + INBOUND_LOSS_FAILOVER + request_time,
             // With ARP, the kernel keeps answering until the address expires.
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner && self.is_arp() => lease_expiry,
