@@ -93,6 +93,20 @@ pub(super) fn set_password(host: &Host, conf: &RouterConfig, neighbor: IpAddr, p
     vty::execute(host, "bgpd", &["configure terminal", &router, &neighbor]).map(drop)
 }
 
+/// Turns on route flap damping (RFC 2439) for IPv4, with FRR's default parameters.
+pub(crate) fn enable_dampening(host: &Host, asn: u32) -> Result<()> {
+    let router = format!("router bgp {asn}");
+    vty::execute(host, "bgpd", &["configure terminal", &router, "address-family ipv4 unicast", "bgp dampening"])
+        .map(drop)
+}
+
+/// How often the paths to an IPv4 prefix have flapped since [`enable_dampening`].
+pub(crate) fn count_flaps(host: &Host, prefix: &str) -> Result<u64> {
+    let output = vty::query(host, "bgpd", &format!("show bgp ipv4 unicast {prefix} json"))?;
+    let paths = output.items_at("/paths");
+    Ok(paths.iter().filter_map(|path| path.get("dampeningFlapCount")?.as_u64()).sum())
+}
+
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     let family = Family::of_prefix(prefix).keyword();
     let output = vty::query(host, "bgpd", &format!("show bgp {family} unicast {prefix} json"))?;

@@ -1,6 +1,7 @@
 //! Scenarios 72, 73, 75 and 76: early takeover by heartbeats, holdover during an API outage, failover on a routed
 //! fabric, and events that must move nothing.
 
+mod blips;
 mod client;
 mod degraded;
 mod fabric_upgrade;
@@ -22,8 +23,8 @@ use super::{Run, Scenario};
 pub(super) const FAST: &[Scenario] = &[
     Scenario {
         name: "72-fast-bgp",
-        description: "dual-stack BGP: early takeover after SIGKILL, power loss, a silent link and loss of the leader's \
-             address",
+        description: "dual-stack BGP: early takeover after SIGKILL, power loss, a silent link, inbound loss and loss \
+             of the leader's address",
         run: Run::Cluster(takeover::bgp),
     },
     Scenario {
@@ -111,7 +112,8 @@ pub(super) const FAST: &[Scenario] = &[
     },
     Scenario {
         name: "75-fabric-uplink-loss",
-        description: "the leader's leaf loses its uplink while the API stays reachable: the VIP moves within 5 s",
+        description: "the leader's leaf loses its uplink while the API stays reachable: the VIP moves within 5 s; a \
+             firewall that drops the leader's heartbeats moves nothing",
         run: Run::Cluster(racks::uplink_loss),
     },
     Scenario {
@@ -139,7 +141,8 @@ pub(super) const FAST: &[Scenario] = &[
     Scenario {
         name: "76-steady-blackout",
         description: "lease 15/10/2: nothing moves and a connection to the VIP survives when the leader's VM pauses \
-             for 0.8 s, or the fabric drops everything for 5 s",
+             for 0.8 s, or the fabric drops everything for 5 s; with FRR's route flap damping, three spine outages \
+             of 1 s cost one withdrawal",
         run: Run::Cluster(no_failover::short_disruptions),
     },
 ];

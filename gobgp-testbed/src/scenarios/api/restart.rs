@@ -23,12 +23,14 @@ use crate::wait;
 
 /// The node whose API server is the only one.
 const SERVER_NODE: u8 = 1;
-const RESTARTS: usize = 2;
+/// How long the server stays down in each restart. In the last one, it refuses connections so briefly that only some
+/// health checks notice.
+const DOWNTIMES: [Duration; 3] = [OUTAGE, OUTAGE, Duration::ZERO];
 /// Two for each node.
 const SERVICE_COUNT: u8 = 6;
 /// The last octet of the control-plane VIP. The addresses of the Services follow it.
 const FIRST_HOST: u8 = 100;
-/// The shortest outage, which outlasts every lease.
+/// An outage that outlasts every lease.
 const OUTAGE: Duration = Duration::from_secs(5);
 /// How long nothing may move once the server is ready: more than a lease duration.
 const OBSERVATION: Duration = Duration::from_secs(8);
@@ -104,8 +106,8 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
 
     let fixture = Fixture { router, addresses, vipcasts };
     let before = fixture.wait_settled(cluster)?;
-    for restart in 1..=RESTARTS {
-        fixture.restart(cluster, &before).with_context(|| format!("restart {restart}"))?;
+    for (restart, downtime) in (1..).zip(DOWNTIMES) {
+        fixture.restart(cluster, &before, downtime).with_context(|| format!("restart {restart}"))?;
     }
     Ok(())
 }
@@ -166,11 +168,11 @@ impl Fixture {
     }
 
     /// Kills and restarts the API server. Every address must return to its owner in `before`.
-    fn restart(&self, cluster: &mut Cluster, before: &Ownership) -> Result<()> {
+    fn restart(&self, cluster: &mut Cluster, before: &Ownership, downtime: Duration) -> Result<()> {
         let log_marks: Vec<u64> = self.vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
         let server = cluster.server(SERVER_NODE)?;
         server.kill();
-        wait::holds("all nodes to keep running", OUTAGE, || {
+        wait::holds("all nodes to keep running", downtime, || {
             self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
         })?;
         server.restart()?;

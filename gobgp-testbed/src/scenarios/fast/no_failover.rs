@@ -7,21 +7,24 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::blips;
 use super::client::Client;
-use super::fixture::{FailoverFixture, count_transitions, expect_no_transition};
+use super::fixture::{EARLY_TAKEOVER_BOUND, FailoverFixture, count_transitions, expect_no_transition};
 use super::racks::Racks;
 use super::setups;
-use crate::clock;
+use super::status::expect_sessions_established;
 use crate::cluster::Cluster;
 use crate::fabric::{Fabric, Layout};
-use crate::heartbeats::Role;
+use crate::heartbeats::{PORT, Role};
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::tcp_traffic;
 use crate::parts::tcp_traffic::ECHO;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
+use crate::scenarios::control::Control;
+use crate::scenarios::expect::{NetworkChange, print_timing};
+use crate::{clock, wait};
 
 /// How long an address is watched after everything has recovered.
 const OBSERVATION: Duration = Duration::from_millis(1500);
@@ -29,6 +32,8 @@ const OBSERVATION: Duration = Duration::from_millis(1500);
 const BLACKOUT: Duration = Duration::from_secs(5);
 /// How long the leader's virtual machine is paused.
 const PAUSE: Duration = Duration::from_millis(800);
+/// Longer than the detection of a lost uplink and the handover after it.
+const FIREWALL_TIME: Duration = Duration::from_secs(4);
 /// TCP backs off for 6.3 s in a [`BLACKOUT`], which together with a keepalive interval exceeds a hold time of 9 s.
 const HOLD_TIME: u16 = 30;
 
@@ -135,26 +140,29 @@ const DISRUPTIONS: [Disruption; 6] = [
     Disruption::LeaderPause,
     Disruption::LeaderPause,
     Disruption::LeaderPause,
-    Disruption::NodeLinks,
     Disruption::SpineLinks,
+    Disruption::NodeLinks,
     Disruption::BothNetworks,
 ];
 
 /// With a lease of 15 s, the leader keeps the VIP and a connection survives each disruption.
 pub(super) fn short_disruptions(cluster: &mut Cluster) -> Result<()> {
     let layout = Layout { hold: HOLD_TIME, ..Layout::THREE_RACKS };
-    let racks = Racks::start(cluster, layout, |spec| {
+    let mut racks = Racks::start(cluster, layout, |spec| {
         setups::with_long_lease(spec).flag("bgpHoldTimer", HOLD_TIME).without("bgpKeepAliveInterval")
     })?;
-    let leader = racks.wait_ready(cluster)?;
-    let transitions = count_transitions(cluster)?;
+    let mut leader = racks.wait_ready(cluster)?;
 
     for disruption in DISRUPTIONS {
         let label = disruption.description();
+        blips::end_damping(&mut cluster.site, &mut racks.fixture, leader)?;
+        leader = racks.wait_ready(cluster).with_context(|| format!("before {label:?}"))?;
+        let transitions = count_transitions(cluster)?;
+
         let mut connection = EchoConnection::connect(&cluster.site.lab.client)?;
         let from = clock::now();
         disruption.run(cluster, &racks, leader)?;
-        racks.wait_ready(cluster).context(label)?;
+        wait_healthy(cluster, &racks).context(label)?;
         sleep(OBSERVATION);
 
         racks.client.measure_outage(label, from)?;
@@ -162,7 +170,36 @@ pub(super) fn short_disruptions(cluster: &mut Cluster) -> Result<()> {
         expect_no_transition(cluster, label, transitions)?;
         connection.exchange().with_context(|| format!("{label}: the connection broke"))?;
     }
-    Ok(())
+
+    racks.remove(cluster)?;
+    blips::spine_outages(cluster)
+}
+
+/// Waits until the VIP answers and all nodes have recovered. A leader that has withdrawn it names no successors.
+fn wait_healthy(cluster: &Cluster, racks: &Racks) -> Result<()> {
+    racks.client.wait_owner()?;
+    wait::until("all nodes to be healthy", TIMEOUT * 2, || {
+        for node in &cluster.site.lab.nodes {
+            Control::of(node).expect_ready()?;
+            expect_sessions_established(node)?;
+        }
+        Ok(())
+    })
+}
+
+/// A firewall rule that drops heartbeats reaches the leader before the other nodes. Its rack then looks cut off.
+pub(super) fn firewall_on_leader(cluster: &mut Cluster, racks: &mut Racks) -> Result<()> {
+    let label = "a firewall drops the leader's heartbeats";
+    let leader = racks.wait_ready(cluster)?;
+    let transitions = count_transitions(cluster)?;
+    let connection = racks.client.connect()?;
+
+    let filter = NetworkChange::input_filter(cluster.site.node(leader)?, &format!("udp dport {PORT} drop"))?;
+    sleep(FIREWALL_TIME);
+    connection.expect_undisturbed(label, EARLY_TAKEOVER_BOUND)?;
+    expect_no_transition(cluster, label, transitions)?;
+    filter.revert()?;
+    blips::end_damping(&mut cluster.site, &mut racks.fixture, leader)
 }
 
 /// Cuts all nodes off these networks for [`BLACKOUT`].

@@ -203,7 +203,9 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
 
 /// The leaf keeps its session with the leader and answers ARP, and the leader keeps renewing its lease.
 pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
-    let racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
+    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
+    super::no_failover::firewall_on_leader(cluster, &mut racks)?;
+
     let lab = &cluster.site.lab;
     let layout = &racks.fabric.layout;
 

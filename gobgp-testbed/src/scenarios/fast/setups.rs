@@ -26,7 +26,7 @@ const SERVICE_HOST: u8 = 76;
 pub(super) const OTHER_VIP: &str = "10.88.0.41";
 
 /// The addresses of [`elected_services`].
-const SERVICE_ADDRESSES: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 51), Ipv4Addr::new(10, 88, 0, 52)];
+pub(super) const SERVICE_ADDRESSES: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 51), Ipv4Addr::new(10, 88, 0, 52)];
 
 /// Adds flags to a configuration.
 pub(super) type Configure = fn(VipcastSpec) -> VipcastSpec;

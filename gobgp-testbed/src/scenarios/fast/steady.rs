@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 
+use super::blips::end_damping;
 use super::client::{Client, LanHost, MAX_GAP};
 use super::fixture::{EARLY_TAKEOVER_BOUND, FailoverFixture, expect_no_transition};
 use super::setups;
@@ -67,23 +68,24 @@ const DISRUPTIONS: [Disruption; 6] = [
 
 /// Runs all [`DISRUPTIONS`] in BGP mode and then in ARP mode.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let (fixture, client) = setups::bgp(cluster, |spec| spec)?;
-    run_disruptions(cluster, "BGP", &fixture, &client)?;
+    let (mut fixture, client) = setups::bgp(cluster, |spec| spec)?;
+    run_disruptions(cluster, "BGP", &mut fixture, &client)?;
     drop(fixture);
     drop(client);
 
     cluster.reset().context(SetupFailed)?;
-    let (fixture, client) = setups::arp(cluster)?;
-    run_disruptions(cluster, "ARP", &fixture, &client)
+    let (mut fixture, client) = setups::arp(cluster)?;
+    run_disruptions(cluster, "ARP", &mut fixture, &client)
 }
 
 /// Injects each fault in turn. The leader must keep its lease, and a client its connection.
-fn run_disruptions(cluster: &mut Cluster, mode: &str, fixture: &FailoverFixture, client: &Client) -> Result<()> {
-    let leader = fixture.wait_ready(&cluster.site, client)?;
-    let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
+fn run_disruptions(cluster: &mut Cluster, mode: &str, fixture: &mut FailoverFixture, client: &Client) -> Result<()> {
+    let mut leader = fixture.wait_ready(&cluster.site, client)?;
     for Disruption { name, inject, max_outage } in DISRUPTIONS {
         let label = format!("{mode}, {name}");
-        fixture.wait_ready(&cluster.site, client).with_context(|| format!("before {label:?}"))?;
+        end_damping(&mut cluster.site, fixture, leader)?;
+        leader = fixture.wait_ready(&cluster.site, client).with_context(|| format!("before {label:?}"))?;
+        let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
         let connection = client.connect()?;
         inject(&mut cluster.site, fixture, leader).context(label.clone())?;
         connection.expect_undisturbed(&label, max_outage)?;

@@ -4,9 +4,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::client::{Client, LanHost};
-use super::fixture::FailoverFixture;
+use super::fixture::{EARLY_TAKEOVER_BOUND, FailoverFixture};
 use super::setups;
 use super::status::wait_failover_field;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::heartbeats::{MAX_SUCCESSORS, Role};
 use crate::host::Host;
@@ -27,12 +28,25 @@ fn run_failovers(site: &mut Site, mut fixture: FailoverFixture, client: Client, 
     faults.iter().try_for_each(|fault| fixture.fail_over(site, &client, *fault))
 }
 
+/// The owner receives nothing, not even from the API, while its heartbeats still arrive.
+fn lose_inbound_frames(site: &Site, fixture: &FailoverFixture, client: &Client) -> Result<()> {
+    let owner = fixture.wait_ready(site, client)?;
+    let from = clock::now();
+    for net in [Net::Management, Net::Data] {
+        site.lab.cut(site.node(owner)?, net, Cut::ToHost)?;
+    }
+    client.wait_takeover(owner, from)?;
+    client.expect_outage_below(&format!("n{owner} receives nothing"), from, EARLY_TAKEOVER_BOUND)?;
+    site.lab.heal_all()
+}
+
 /// The control-plane VIP in BGP mode.
 pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     let (fixture, client) = setups::bgp(cluster, |spec| spec)?;
     let leader = fixture.wait_ready(&cluster.site, &client)?;
     expect_heartbeat_status(cluster.site.node(leader)?)?;
 
+    lose_inbound_frames(&cluster.site, &fixture, &client)?;
     let faults = [Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss];
     run_failovers(&mut cluster.site, fixture, client, &faults)
 }
@@ -58,6 +72,7 @@ pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
 /// An elected Service, in both modes.
 pub(super) fn services(cluster: &mut Cluster) -> Result<()> {
     let (fixture, client) = setups::arp_service(cluster, |spec| spec)?;
+    lose_inbound_frames(&cluster.site, &fixture, &client)?;
     run_failovers(&mut cluster.site, fixture, client, &[SILENT_LINK, Fault::PowerLoss])?;
 
     cluster.reset().context(SetupFailed)?;
