@@ -11,7 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use self::objects::{FAR_LEAF, FAR_LEAF_AS, FAR_NODE_AS, SPINE, SPINE_AS, configuration, pool, secret, spine_peer};
+use self::objects::{
+    FAR_BFD, FAR_LEAF, FAR_LEAF_AS, FAR_NODE_AS, SPINE, SPINE_AS, bfd_profile, configuration, pool, secret, spine_peer,
+};
 use super::{HOLD_TIME, arp_observer, expect_routes, l2_owners, session_socket, wait_l2_owner, wait_routes};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -21,6 +23,7 @@ use crate::outcome::timing;
 use crate::parts::api::{LEASES, NODES, object_path};
 use crate::parts::apiserver;
 use crate::parts::arp::Observer;
+use crate::parts::bfd::Bfd;
 use crate::parts::metallb::{self, Crds, Installation, NAMESPACE, object};
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
@@ -145,8 +148,12 @@ fn reaches_api(host: &Host, address: IpAddr) -> Result<bool> {
 impl Fixture {
     fn start(cluster: &mut Cluster) -> Result<Self> {
         let conf = RouterConfig { hold: HOLD_TIME, ..RouterConfig::new(RouterKind::Bird) };
-        let far_node =
-            Neighbor { asn: FAR_NODE_AS, password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(FAR_NODE)) };
+        let far_node = Neighbor {
+            asn: FAR_NODE_AS,
+            password: Some(PASSWORD.to_owned()),
+            bfd: Some(FAR_BFD),
+            ..Neighbor::new(node_address(FAR_NODE))
+        };
         let far_conf = RouterConfig { asn: FAR_LEAF_AS, neighbors: vec![far_node], ..conf.clone() };
         let installation = Installation::new(cluster, Crds::Vipcast)?;
 
@@ -232,7 +239,7 @@ impl Fixture {
         sessions.iter().map(|(router, number)| session_socket(router, *number)).collect()
     }
 
-    /// Neither another peer nor a Service resets a session. A session that a label restores gets its routes again.
+    /// No other peer, BFDProfile or Service resets a session. A session that a label restores gets its routes again.
     fn check_peer_edits(&self) -> Result<()> {
         let leaf_sessions = self.leaf_sessions()?;
         let spine_session = session_socket(&self.spine, 1)?;
@@ -243,6 +250,12 @@ impl Fixture {
             ensure!(session_socket(&self.spine, 1)? != spine_session, "the old one is up");
             self.expect_served()
         })?;
+
+        // The running BFD session takes the timers of an edited profile.
+        self.wait_far_bfd(FAR_BFD)?;
+        let slower_timers = Bfd { tx: 500, rx: 400, multiplier: 90 };
+        self.installation.api.apply(&bfd_profile(slower_timers))?;
+        self.wait_far_bfd(slower_timers)?;
 
         // A Service comes and goes over the existing sessions.
         let service = create_in_pool(&self.installation, "brief", "routed")?;
@@ -256,6 +269,16 @@ impl Fixture {
         wait_routes(&self.far_leaf, ROUTED_IP, &[])?;
         self.set_rack_of_n3("r3")?;
         self.wait_served()
+    }
+
+    /// Waits until the far leaf follows these timers of n3, which must be no faster than its own.
+    fn wait_far_bfd(&self, timers: Bfd) -> Result<()> {
+        let interval = Duration::from_millis(timers.rx.into());
+        let detection_time = Duration::from_millis(timers.tx.into()) * timers.multiplier.into();
+        self.far_leaf.wait_bfd(node_address(FAR_NODE), &format!("{timers:?}"), TIMEOUT, |session| {
+            session.is_up() && session.interval == interval && session.detection_time == detection_time
+        })?;
+        Ok(())
     }
 
     fn set_rack_of_n3(&self, rack: &str) -> Result<()> {
