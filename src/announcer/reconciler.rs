@@ -158,6 +158,11 @@ impl Reconciler {
         &self.state
     }
 
+    /// When the shared lifetime must end. It covers the VIPs of the running job.
+    pub(crate) fn shared_deadline(&self) -> Option<Instant> {
+        self.sharing.deadline()
+    }
+
     /// Evaluates the VIPs that the inputs and the time have affected, and returns their number.
     ///
     /// `backends` gets the directives if they have changed. It must apply them and only then read the status, which

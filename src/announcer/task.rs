@@ -22,6 +22,7 @@ use crate::base::observed::{AnnouncerState, BackendStatus};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Vip};
+use crate::host::net::Addresses;
 
 /// How long a shutdown waits for withdrawals before it unbinds the VIPs regardless. The process then exits, which
 /// closes its sessions.
@@ -43,8 +44,26 @@ pub(crate) struct Announcer<B, M, R> {
     job: Option<Job>,
     /// A renewal of the shared lifetime that runs beside `job`, so that one slow job does not cost all addresses.
     anchor_job: Option<Job>,
+    /// Passes renewals of the shared lifetime to the jobs that are already running.
+    shared_deadline: publish::Sender<Option<Instant>>,
     /// When the shutdown stops waiting for withdrawals. `None` until the announcer has seen it begin.
     withdraw_by: Option<Instant>,
+}
+
+impl<M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<Addresses, M, R> {
+    /// Like [`Self::new`]. The policy must agree with how `addresses` lets them expire.
+    pub(crate) fn with_policy(
+        addresses: Addresses,
+        leftover: BTreeSet<Vip>,
+        policy: BindPolicy,
+        facts: publish::Receiver<Facts>,
+        backend: M,
+        removals: R,
+    ) -> (Self, publish::Receiver<AnnouncerState>) {
+        let shared_deadline = addresses.shared_deadline();
+        let (announcer, state) = Self::build(addresses, leftover, policy, facts, backend, removals);
+        (Self { shared_deadline, ..announcer }, state)
+    }
 }
 
 impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
@@ -59,11 +78,10 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         removals: R,
     ) -> (Self, publish::Receiver<AnnouncerState>) {
         let policy = BindPolicy { expires: binder.form().expires, detects_conflicts, has_lan_claims: false };
-        Self::with_policy(binder, leftover, policy, facts, backend, removals)
+        Self::build(binder, leftover, policy, facts, backend, removals)
     }
 
-    /// Like [`Self::new`]. The policy must agree with how the binder lets addresses expire.
-    pub(crate) fn with_policy(
+    fn build(
         binder: B,
         leftover: BTreeSet<Vip>,
         policy: BindPolicy,
@@ -84,6 +102,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
             state,
             job: None,
             anchor_job: None,
+            shared_deadline: publish::Sender::default(),
             withdraw_by: None,
         };
         (announcer, state_rx)
@@ -145,10 +164,14 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
 
         // The backends may have taken a while, and lifetimes are counted from here.
         let at = now();
-        if let Some(request) = self.reconciler.next_anchor_job(at) {
+        let anchor_request = self.reconciler.next_anchor_job(at);
+        let request = self.reconciler.next_job(at, self.binder.max_probes());
+        // The VIPs of a new job may have an earlier deadline, which must apply before the job adds them.
+        self.shared_deadline.set(self.reconciler.shared_deadline());
+        if let Some(request) = anchor_request {
             self.anchor_job = Some(Job::start(&self.binder, request));
         }
-        if let Some(request) = self.reconciler.next_job(at, self.binder.max_probes()) {
+        if let Some(request) = request {
             self.job = Some(Job::start(&self.binder, request));
         }
         let withdraw_by = if is_withdrawal_overdue { None } else { self.withdraw_by };

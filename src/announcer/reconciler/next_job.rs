@@ -167,6 +167,11 @@ impl Reconciler {
             }
         }
 
+        // No route can be added in the last second of the shared lifetime. The verification stays unfinished until a
+        // renewal, because extending an expired anchor does not restore its routes.
+        if self.bound_until(&ANCHOR).is_some_and(|until| lifetime(until, now).is_none()) {
+            return None;
+        }
         let mut shared_vips = match self.verification.take_unfinished()? {
             Scope::Periodic => self.select_periodic_routes(),
             scope @ (Scope::All | Scope::Missing) => self.bound_in_scope(scope, |vip| self.sharing.contains(vip)),

@@ -427,3 +427,20 @@ fn an_address_whose_bind_has_timed_out_is_unbound_with_its_claim() {
     let job = node.job.as_ref().unwrap();
     assert_eq!((job.operation, &job.vips), (Operation::Unbind, &vec![vip(1)]));
 }
+
+#[test]
+fn routes_that_expire_just_before_a_late_renewal_are_restored_with_it() {
+    let mut node = Node::new(true, BTreeSet::new());
+    node.facts.services = (0..100).map(|number| (vip(number), Arc::from([service(number, placed())]))).collect();
+    node.renew_role();
+    node.settle();
+
+    // The anchor expires one second before the lease, when no lifetime fits any more.
+    node.now = node.now + Duration::from_secs(4);
+    node.reconciler.handle_removal(None);
+    assert_eq!(node.settle().1, [0; 0]);
+
+    // The first job renews the anchor.
+    node.renew_role();
+    assert_eq!(node.settle().1, [1, 100]);
+}

@@ -40,7 +40,7 @@ use super::pacer::Pacer;
 use super::routing::default_link;
 use crate::base::keyed::Set;
 use crate::base::publish;
-use crate::base::time::Until;
+use crate::base::time::{Instant, Until};
 
 /// The maximum number of concurrent netlink requests.
 const MAX_IN_FLIGHT: usize = 64;
@@ -92,6 +92,8 @@ pub struct Addresses {
     relocated: publish::Sender<Set<IpAddr>>,
     /// The anchor, and the addresses that are local routes.
     shared: Arc<Mutex<SharedLifetime>>,
+    /// When the local routes must expire. See [`Self::shared_deadline`].
+    shared_deadline: publish::Sender<Option<Instant>>,
     /// A copy of the kernel's list. Empty until it is needed, and while an operation uses it.
     cache: Arc<Mutex<Option<AddressCache>>>,
     form: Form,
@@ -155,6 +157,7 @@ impl Addresses {
             bound: Arc::default(),
             relocated: publish::Sender::default(),
             shared: Arc::default(),
+            shared_deadline: publish::Sender::default(),
             cache: Arc::default(),
             form: Form::default(),
             follows_deadlines: false,
@@ -199,6 +202,7 @@ impl Addresses {
             bound: self.bound.clone(),
             relocated: self.relocated.clone(),
             shared: self.shared.clone(),
+            shared_deadline: self.shared_deadline.clone(),
             cache: self.cache.clone(),
             form: self.form,
             follows_deadlines: self.follows_deadlines,

@@ -19,7 +19,8 @@ use super::netlink::{Socket, blocking};
 use super::owner::Owner;
 use super::{Error, dump};
 use crate::base::clock::now;
-use crate::base::time::{LATE, Until, lifetime};
+use crate::base::publish;
+use crate::base::time::{Instant, LATE, Until, lifetime};
 
 /// The anchor address. As a loopback address it is never a node IP or the source of a packet on the wire. It carries no
 /// mark, so that no version of vipcast takes it for a VIP.
@@ -29,6 +30,22 @@ pub(crate) const ANCHOR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 118, 0, 1));
 const PREFIX: &str = "vipcast";
 /// How often the interface of a dead process is checked until its anchor has expired.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// When the anchor must expire. A request can take longer than a lease lasts, so this follows the lease's renewals.
+#[derive(Clone, Debug)]
+pub(super) struct AnchorDeadline {
+    /// The deadline when the operation began. It applies if none is published.
+    pub(super) initial: Until,
+    pub(super) published: publish::Receiver<Option<Instant>>,
+}
+
+impl AnchorDeadline {
+    /// The lifetime that ends by the current deadline if it starts at `start`.
+    fn lifetime_from(&self, start: Instant) -> Option<u32> {
+        let until = self.published.get().map_or(self.initial, Until::At);
+        lifetime(until, start)
+    }
+}
 
 /// An anchor interface. All methods block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +75,8 @@ impl Anchor {
         }
     }
 
-    /// Sends `requests`, which create or replace routes, and then makes the anchor expire by `until`. Returns one
-    /// result per request.
+    /// Sends `requests`, which create or replace routes, and then makes the anchor expire by `deadline`. Returns
+    /// one result per request.
     ///
     /// A route would be permanent if it were added after the anchor expired. The kernel processes a whole datagram even
     /// if the sender is killed or frozen, so the anchor is the last request of the same datagram.
@@ -67,20 +84,13 @@ impl Anchor {
         self,
         socket: &mut Socket,
         mut requests: Vec<RouteNetlinkMessage>,
-        until: Until,
+        deadline: &AnchorDeadline,
     ) -> io::Result<Vec<io::Result<()>>> {
         // Only the first datagram carries the routes. A repetition carries just the anchor.
         let mut first_results = None;
+        let mut sent_at = now();
+        let mut lifetime = deadline.lifetime_from(sent_at).ok_or(io::ErrorKind::TimedOut)?;
         loop {
-            let sent_at = now();
-            let Some(lifetime) = lifetime(until, sent_at) else {
-                // A delayed request may have extended the lifetime beyond the lease.
-                if first_results.is_some() {
-                    self.delete()?;
-                }
-                return Err(io::ErrorKind::TimedOut.into());
-            };
-
             requests.push(self.address_request(lifetime));
             let mut results = socket.requests(std::mem::take(&mut requests), NLM_F_CREATE | NLM_F_REPLACE)?;
             let anchor_result = results.pop();
@@ -89,13 +99,22 @@ impl Anchor {
                 self.delete()?;
                 return Err(error);
             }
-
             let results = first_results.take().unwrap_or(results);
-            // The lifetime starts when the kernel processes the request, and allows only for a delay of `LATE`. A slower
-            // request is repeated with a shorter lifetime.
-            if now() < sent_at + LATE {
+
+            // The lifetime starts when the kernel processes the request, and allows only for a delay of `LATE`.
+            let answered_at = now();
+            let started_at = if answered_at < sent_at + LATE { sent_at } else { answered_at };
+            if deadline.lifetime_from(started_at) >= Some(lifetime) {
                 return Ok(results);
             }
+
+            // The anchor would outlive the lease. Each repetition has a shorter lifetime, so the loop ends.
+            let Some(shorter_lifetime) = deadline.lifetime_from(answered_at) else {
+                self.delete()?;
+                return Err(io::ErrorKind::TimedOut.into());
+            };
+            lifetime = shorter_lifetime;
+            sent_at = answered_at;
             first_results = Some(results);
         }
     }

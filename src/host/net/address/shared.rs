@@ -13,8 +13,9 @@ use rtnetlink::packet_route::link::{InfoPortKind, LinkAttribute, LinkInfo};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::{Addresses, Binding, MAX_IN_FLIGHT, locked};
-use crate::base::time::Until;
-use crate::host::net::anchor::Anchor;
+use crate::base::publish;
+use crate::base::time::{Instant, Until};
+use crate::host::net::anchor::{Anchor, AnchorDeadline};
 use crate::host::net::error::{Error, refused};
 use crate::host::net::listed::{AddressEntry, AddressList};
 use crate::host::net::local_route::LocalRoute;
@@ -81,13 +82,31 @@ impl Addresses {
         locked(&self.shared).routed.contains(&address)
     }
 
+    /// The channel on which the caller publishes the earliest deadline of all routes, including those being added. It
+    /// takes precedence over the deadline that an operation began with.
+    pub(crate) fn shared_deadline(&self) -> publish::Sender<Option<Instant>> {
+        self.shared_deadline.clone()
+    }
+
     /// Extends the lifetime of all IPv4 routes with one request.
     pub(super) async fn renew_anchor(&self, until: Until) -> Result<bool, Error> {
         let AnchorInterface::Present(anchor) = locked(&self.shared).interface else { return Ok(false) };
-        let extend = move || anchor.extend(&mut Socket::open(NETLINK_ROUTE)?, Vec::new(), until);
-        self.run_blocking("renew the addresses on", Anchor::name(self.owner.number()), extend).await?;
+        self.extend_anchor("renew the addresses on", anchor, Vec::new(), until).await?;
         // A renewal adds no address.
         Ok(false)
+    }
+
+    /// Runs [`Anchor::extend`] on its own thread. `operation` describes it in an error.
+    async fn extend_anchor(
+        &self,
+        operation: &'static str,
+        anchor: Anchor,
+        requests: Vec<RouteNetlinkMessage>,
+        until: Until,
+    ) -> Result<Vec<io::Result<()>>, Error> {
+        let deadline = AnchorDeadline { initial: until, published: self.shared_deadline.subscribe() };
+        let extend = move || anchor.extend(&mut Socket::open(NETLINK_ROUTE)?, requests, &deadline);
+        self.run_blocking(operation, Anchor::name(self.owner.number()), extend).await
     }
 
     /// Removes the anchor interface if no route needs it.
@@ -115,10 +134,10 @@ impl Addresses {
         let owner = self.owner.number();
         let previous = locked(&self.shared).interface;
         let name = Anchor::name(owner);
-        // Another program may have removed the interface.
-        if let AnchorInterface::Present(anchor) = previous
-            && self.index_of(&name).await? == Some(anchor.index)
-        {
+        // Another program may have removed the interface, and a job that has timed out may have created it.
+        if let Some(index) = self.index_of(&name).await? {
+            let anchor = Anchor { index };
+            locked(&self.shared).interface = AnchorInterface::Present(anchor);
             return Ok(Some(anchor));
         }
 
@@ -201,9 +220,8 @@ impl Addresses {
         // An IPv6 route has a lifetime of its own, which adding it again refreshes.
         let to_add = interfaces.keys().filter(|address| address.is_ipv6() || !has_own_route(host_addresses, address));
         let owner = self.owner.number();
-        let routes = to_add.map(|&address| LocalRoute { address, owner }).collect();
-        let add = move || add_routes(anchor, routes, until);
-        let rejections = self.run_blocking("add local routes on", Anchor::name(owner), add).await?;
+        let routes: Vec<LocalRoute> = to_add.map(|&address| LocalRoute { address, owner }).collect();
+        let rejections = self.add_routes(anchor, &routes, until).await?;
 
         let mut errors = Vec::new();
         for (address, error) in rejections {
@@ -212,6 +230,33 @@ impl Addresses {
                 locked(&self.shared).routed.remove(&address);
             }
             errors.push((address, self.failures.record(refused("bind", address, &error))));
+        }
+        Ok(errors)
+    }
+
+    /// Adds or refreshes routes, extends the anchor, and returns the addresses that the kernel refused. Each datagram
+    /// is a call of its own, so a cancelled job sends no further ones.
+    async fn add_routes(
+        &self,
+        anchor: Anchor,
+        routes: &[LocalRoute],
+        until: Until,
+    ) -> Result<Vec<(IpAddr, io::Error)>, Error> {
+        const OPERATION: &str = "add local routes on";
+
+        let mut errors = Vec::new();
+        // Each chunk below extends the anchor, which must also happen without any.
+        if routes.is_empty() {
+            self.extend_anchor(OPERATION, anchor, Vec::new(), until).await?;
+        }
+        for routes in routes.chunks(MAX_IN_FLIGHT) {
+            let requests = routes.iter().map(|route| RouteNetlinkMessage::NewRoute(route.message(anchor))).collect();
+            let results = self.extend_anchor(OPERATION, anchor, requests, until).await?;
+            for (route, result) in routes.iter().zip(results) {
+                if let Err(error) = result {
+                    errors.push((route.address, error));
+                }
+            }
         }
         Ok(errors)
     }
@@ -244,24 +289,4 @@ fn is_vrf_port(attribute: &LinkAttribute) -> bool {
 
 fn has_own_route(host_addresses: &AddressList, address: &IpAddr) -> bool {
     host_addresses.get(address).into_iter().flatten().any(AddressEntry::is_own_route)
-}
-
-/// Adds or refreshes routes, extends the anchor, and returns the addresses that the kernel refused. Blocks.
-fn add_routes(anchor: Anchor, routes: Vec<LocalRoute>, until: Until) -> io::Result<Vec<(IpAddr, io::Error)>> {
-    let mut socket = Socket::open(NETLINK_ROUTE)?;
-    let mut errors = Vec::new();
-    // Each chunk below extends the anchor, which must also happen without any.
-    if routes.is_empty() {
-        anchor.extend(&mut socket, Vec::new(), until)?;
-    }
-    for routes in routes.chunks(MAX_IN_FLIGHT) {
-        let requests = routes.iter().map(|route| RouteNetlinkMessage::NewRoute(route.message(anchor))).collect();
-        let results = anchor.extend(&mut socket, requests, until)?;
-        for (route, result) in routes.iter().zip(results) {
-            if let Err(error) = result {
-                errors.push((route.address, error));
-            }
-        }
-    }
-    Ok(errors)
 }
