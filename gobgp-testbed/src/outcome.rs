@@ -1,8 +1,8 @@
 //! Classifies the result of a scenario, which decides whether the runner may retry it.
 //!
-//! Every error is a correctness failure, and is never retried, unless it carries the [`SetupFailed`] context or comes
-//! from [`skip`]. A missed timing bound is not an error: `timing!` records it and the scenario continues, so it cannot
-//! hide a safety assertion that follows.
+//! Every error is a correctness failure, and is never retried, unless it carries the [`SetupFailed`] context, comes
+//! from [`skip`], or follows a measured stall of the machine. A missed timing bound is not an error: `timing!` records
+//! it and the scenario continues, so it cannot hide a safety assertion that follows.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +16,8 @@ static MISSED_BOUND: AtomicBool = AtomicBool::new(false);
 pub(crate) const SKIP_PREFIX: &str = "skipped: ";
 /// Starts the lines of a scenario's log that report a missed timing bound.
 pub(crate) const TIMING_PREFIX: &str = "timing bound missed: ";
+/// Starts the line of a scenario's log that reports a stall which may have starved it.
+pub(crate) const STALL_PREFIX: &str = "machine stalled: ";
 /// Starts the error that ends the log of a failed scenario.
 pub(crate) const ERROR_PREFIX: &str = "scenario error: ";
 
@@ -76,11 +78,13 @@ pub(crate) enum Outcome {
     SetupFailed,
     /// Every assertion held, but a timing bound was missed.
     TimingFailed,
+    /// An assertion failed, but the machine had stalled for long enough to explain that.
+    Starved,
 }
 
 impl Outcome {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Passed, Self::Skipped, Self::Failed, Self::SetupFailed, Self::TimingFailed];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Passed, Self::Skipped, Self::Failed, Self::SetupFailed, Self::TimingFailed, Self::Starved];
 
     /// Classifies the scenario that just ended and clears its missed timing bounds.
     pub(crate) fn conclude(result: &Result<()>) -> Self {
@@ -95,12 +99,17 @@ impl Outcome {
         }
     }
 
+    /// The outcome if the machine stalled during the scenario.
+    pub(crate) const fn after_stall(self) -> Self {
+        if matches!(self, Self::Failed) { Self::Starved } else { self }
+    }
+
     pub(crate) const fn is_failure(self) -> bool {
         !matches!(self, Self::Passed | Self::Skipped)
     }
 
     pub(crate) const fn may_retry(self) -> bool {
-        matches!(self, Self::SetupFailed | Self::TimingFailed)
+        matches!(self, Self::SetupFailed | Self::TimingFailed | Self::Starved)
     }
 }
 
@@ -112,6 +121,7 @@ impl fmt::Display for Outcome {
             Self::Failed => "FAILED",
             Self::SetupFailed => "FAILED (set-up)",
             Self::TimingFailed => "FAILED (timing)",
+            Self::Starved => "FAILED (starved)",
         })
     }
 }

@@ -1,6 +1,7 @@
 //! The test runner: selects scenarios, schedules them on worker processes and prints the results.
 
 mod durations;
+mod headroom;
 mod options;
 mod phase;
 mod plan;
@@ -25,7 +26,7 @@ use crate::outcome::Outcome;
 use crate::run::Run;
 use crate::site::{Site, check_tools};
 
-/// Scenarios mostly wait, so there are more workers than CPUs.
+/// Scenarios mostly wait, so there are more workers than CPUs. They all run only while CPU time is spare.
 const WORKERS_PER_TWO_CPUS: usize = 5;
 
 /// Prints the name and description of every scenario.
@@ -47,8 +48,8 @@ pub fn churn(count: u32) -> Result<()> {
 
 /// Runs `test [--workers N] [--repeat N] [NAME...]`.
 ///
-/// A scenario that failed in set-up or only missed a timing bound is retried once, alone. Any other failure is final,
-/// and so is every failure with `--repeat`.
+/// A scenario that failed in set-up, only missed a timing bound or was starved is retried once, alone. Any other
+/// failure is final, and so is every failure with `--repeat`.
 ///
 /// # Errors
 /// If an argument is invalid, no scenario matches or a required tool is missing.
@@ -122,8 +123,11 @@ impl Scheduler {
                 continue;
             }
             let start = clock::now();
-            attempts.extend(self.run_jobs(dir, jobs, phase.workers(self.max_workers, self.cpus)));
-            println!("==> {phase} phase: {} s", clock::since(start).as_secs());
+            let results = self.run_jobs(dir, jobs, phase.workers(self.max_workers, self.cpus));
+            let seconds = clock::since(start).as_secs();
+            let stalled = results.iter().filter(|attempt| attempt.stall.is_some()).count();
+            println!("==> {phase} phase: {seconds} s, stalls in {stalled} of {} scenarios", results.len());
+            attempts.extend(results);
         }
         attempts
     }
@@ -139,6 +143,6 @@ impl Scheduler {
 
     fn run_jobs(&self, dir: &Path, jobs: Vec<Job>, workers: usize) -> Vec<Attempt> {
         let plan = Plan::new(jobs, &self.durations, workers);
-        Pool::new(dir, plan, self.verbosity).run()
+        Pool::new(dir, plan, self.cpus, self.verbosity).run()
     }
 }

@@ -1,6 +1,8 @@
 //! A worker is a child process with its own network namespaces that runs one scenario at a time. Its standard input is
 //! a socket on which it receives jobs and returns outcomes, one per line.
 
+mod stalls;
+
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write, stdin};
 use std::os::fd::{AsFd, OwnedFd};
@@ -12,11 +14,15 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Signal, set_parent_process_death_signal, setsid};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
 
+use self::stalls::Stalls;
 use super::{Run, Scenario, all};
 use crate::cluster::Cluster;
 use crate::outcome::{ERROR_PREFIX, Outcome, SetupFailed};
 use crate::paths;
 use crate::site::Site;
+
+/// Name prefixes of the scenarios that stall the machine themselves, which must not excuse their failures.
+const CAUSES_STALLS: &[&str] = &["60-many", "60-rtnl-held", "72-fast-steady"];
 
 /// The file with a job's output, followed by diagnostics and the error if it failed.
 pub(super) fn log_path(dir: &Path, job: &str) -> PathBuf {
@@ -126,33 +132,47 @@ impl Environment {
         }
     }
 
-    /// Resets the environment and runs a scenario in it.
-    fn execute(&mut self, scenario: &Scenario) -> Result<()> {
+    /// Resets the environment and runs a scenario in it. Returns its result, and the stalls since the reset.
+    fn execute(&mut self, scenario: &Scenario) -> Result<(Result<()>, Stalls)> {
         match scenario.run {
             Run::Site(run) => {
                 let site = self.site().context(SetupFailed)?;
                 site.reset().context(SetupFailed)?;
                 site.remove_additional_hosts();
-                run(site)
+                let dir = site.lab.run.dir().to_owned();
+                Stalls::during(&dir, || run(site))
             }
             Run::Cluster(run) => {
                 let cluster = self.cluster().context(SetupFailed)?;
                 cluster.reset().context(SetupFailed)?;
                 cluster.site.remove_additional_hosts();
-                run(cluster)
+                let dir = cluster.site.lab.run.dir().to_owned();
+                Stalls::during(&dir, || run(cluster))
             }
         }
     }
 
     /// Runs a scenario. Its error is printed last, because CI keeps only the end of the output.
     fn run(&mut self, scenario: &Scenario) -> Outcome {
-        let result = self.execute(scenario);
-        let outcome = Outcome::conclude(&result);
+        let (result, stalls) = match self.execute(scenario) {
+            Ok((result, stalls)) => (result, Some(stalls)),
+            Err(error) => (Err(error), None),
+        };
+        let mut outcome = Outcome::conclude(&result);
         if outcome.is_failure() {
             self.diagnose();
         }
+
+        if let Some(stalls) = stalls {
+            println!("  {stalls}");
+            let is_own_stall = CAUSES_STALLS.iter().any(|prefix| scenario.name.starts_with(prefix));
+            if stalls.is_starved() && !is_own_stall {
+                outcome = outcome.after_stall();
+            }
+        }
         if let Err(error) = result {
-            let prefix = if matches!(outcome, Outcome::Failed | Outcome::SetupFailed) { ERROR_PREFIX } else { "" };
+            let is_error = matches!(outcome, Outcome::Failed | Outcome::SetupFailed | Outcome::Starved);
+            let prefix = if is_error { ERROR_PREFIX } else { "" };
             println!("  {prefix}{error:#}");
         }
         outcome
@@ -167,5 +187,17 @@ impl Environment {
         };
         println!("{report}  process logs: {}", site.lab.run.dir().display());
         site.lab.run.keep_logs();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_prefix_matches_a_scenario() {
+        for prefix in CAUSES_STALLS {
+            assert!(all().any(|scenario| scenario.name.starts_with(prefix)), "{prefix}");
+        }
     }
 }

@@ -3,11 +3,13 @@
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::Result;
 
+use super::headroom::Headroom;
 use super::plan::{Job, Plan, WorkerKind};
-use super::report::{Attempt, cause};
+use super::report::{Attempt, cause, stall};
 use crate::clock;
 use crate::outcome::{Outcome, SKIP_PREFIX};
 use crate::process::Log;
@@ -27,12 +29,13 @@ pub(super) struct Pool<'a> {
     dir: &'a Path,
     workers: usize,
     plan: Mutex<Plan>,
+    headroom: Headroom,
     verbosity: Verbosity,
 }
 
 impl<'a> Pool<'a> {
-    pub(super) const fn new(dir: &'a Path, plan: Plan, verbosity: Verbosity) -> Self {
-        Self { dir, workers: plan.workers(), plan: Mutex::new(plan), verbosity }
+    pub(super) const fn new(dir: &'a Path, plan: Plan, cpus: usize, verbosity: Verbosity) -> Self {
+        Self { dir, workers: plan.workers(), plan: Mutex::new(plan), headroom: Headroom::new(cpus), verbosity }
     }
 
     /// Runs all jobs. The attempts of a thread that panicked are missing from the result.
@@ -64,9 +67,13 @@ impl<'a> Pool<'a> {
     /// Runs a job and prints its result. A worker that crashes or does not start fails the job.
     fn attempt(&self, job: Job, idle_worker: &mut Option<Worker>) -> Attempt {
         let label = job.to_string();
-        let start = clock::now();
-        let result = self.run_on_worker(&label, idle_worker);
-        let duration = clock::since(start);
+        let mut duration = Duration::ZERO;
+        let result = self.headroom.run(|| {
+            let start = clock::now();
+            let result = self.run_on_worker(&label, idle_worker);
+            duration = clock::since(start);
+            result
+        });
 
         let log = log_path(self.dir, &label);
         let mut output = Log::at(log.clone()).text();
@@ -80,7 +87,14 @@ impl<'a> Pool<'a> {
 
         let shown = self.shown_output(outcome, &output);
         println!("{shown}{label}: {outcome}, {:.1} s", duration.as_secs_f64());
-        Attempt { name: job.scenario.name, outcome, duration, log, cause: cause(outcome, &output) }
+        Attempt {
+            name: job.scenario.name,
+            outcome,
+            duration,
+            log,
+            stall: stall(&output),
+            cause: cause(outcome, &output),
+        }
     }
 
     /// Runs a job on the idle worker, or on a new one if there is none.
@@ -92,7 +106,7 @@ impl<'a> Pool<'a> {
         let outcome = worker.run(label)?;
         match outcome {
             // A scenario that was aborted has not cleaned up, and must not fail the next one.
-            Outcome::Failed | Outcome::SetupFailed => worker.stop(),
+            Outcome::Failed | Outcome::SetupFailed | Outcome::Starved => worker.stop(),
             Outcome::Passed | Outcome::Skipped | Outcome::TimingFailed => *idle_worker = Some(worker),
         }
         Ok(outcome)

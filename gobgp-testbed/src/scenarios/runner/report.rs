@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::outcome::{ERROR_PREFIX, Outcome, TIMING_PREFIX};
+use crate::outcome::{ERROR_PREFIX, Outcome, STALL_PREFIX, TIMING_PREFIX};
 
 /// The summary quotes this many lines from each end of an error. The first name the step that failed, and the last are
 /// a failed command's own error message.
@@ -18,6 +18,8 @@ pub(super) struct Attempt {
     pub(super) outcome: Outcome,
     pub(super) duration: Duration,
     pub(super) log: PathBuf,
+    /// The line that reports a stall of the machine, if there was one.
+    pub(super) stall: Option<String>,
     /// The lines that the summary quotes; see [`cause`].
     pub(super) cause: Vec<String>,
 }
@@ -25,8 +27,13 @@ pub(super) struct Attempt {
 impl Attempt {
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}, log: {}", self.outcome, self.log.display())?;
-        self.cause.iter().try_for_each(|line| writeln!(f, "    {line}"))
+        self.stall.iter().chain(&self.cause).try_for_each(|line| writeln!(f, "    {line}"))
     }
+}
+
+/// Selects the line of a scenario's output that reports a stall.
+pub(super) fn stall(output: &str) -> Option<String> {
+    output.lines().map(str::trim).find(|line| line.starts_with(STALL_PREFIX)).map(str::to_owned)
 }
 
 /// Selects the lines of a scenario's output that explain its failure.
@@ -35,7 +42,7 @@ pub(super) fn cause(outcome: Outcome, output: &str) -> Vec<String> {
     let mut quote: Vec<&str> = match outcome {
         Outcome::Passed | Outcome::Skipped => Vec::new(),
         Outcome::TimingFailed => lines.filter(|line| line.starts_with(TIMING_PREFIX)).collect(),
-        Outcome::Failed | Outcome::SetupFailed => error_lines(output),
+        Outcome::Failed | Outcome::SetupFailed | Outcome::Starved => error_lines(output),
     };
 
     // Omit the middle of a long quote.
@@ -70,7 +77,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Completes a run by calling `retry` once, with the scenarios that failed in set-up or only missed a timing bound.
+    /// Completes a run by calling `retry` once, with the scenarios whose outcome allows it.
     pub(super) fn with_retries(first: Vec<Attempt>, retry: impl FnOnce(&[&'static str]) -> Vec<Attempt>) -> Self {
         let failures = first.iter().filter(|attempt| attempt.outcome.may_retry());
         let names: Vec<&'static str> = failures.map(|attempt| attempt.name).collect();
@@ -137,7 +144,7 @@ impl fmt::Display for Report {
             match first.outcome {
                 Outcome::Passed => {}
                 Outcome::Skipped => writeln!(f, "{}: skipped", first.name)?,
-                Outcome::Failed | Outcome::SetupFailed | Outcome::TimingFailed => {
+                Outcome::Failed | Outcome::SetupFailed | Outcome::TimingFailed | Outcome::Starved => {
                     write!(f, "{}: ", first.name)?;
                     first.describe(f)?;
                 }
@@ -151,7 +158,8 @@ impl fmt::Display for Report {
 
         let setup = self.count_retried_after(Outcome::SetupFailed);
         let timing = self.count_retried_after(Outcome::TimingFailed);
-        writeln!(f, "{} retried ({setup} set-up, {timing} timing)", self.retries.len())?;
+        let starved = self.count_retried_after(Outcome::Starved);
+        writeln!(f, "{} retried ({setup} set-up, {timing} timing, {starved} starved)", self.retries.len())?;
 
         let passed = self.count_results(Outcome::Passed);
         let skipped = self.count_results(Outcome::Skipped);
@@ -162,7 +170,7 @@ impl fmt::Display for Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::Outcome::{Failed, Passed, SetupFailed, Skipped, TimingFailed};
+    use crate::outcome::Outcome::{Failed, Passed, SetupFailed, Skipped, Starved, TimingFailed};
 
     /// A report on the scenarios `a`, `b` and so on with these first outcomes, whose retries all end in `on_retry`.
     fn run(first: &[Outcome], on_retry: Outcome) -> Report {
@@ -171,9 +179,11 @@ mod tests {
             outcome,
             duration: Duration::ZERO,
             log: format!("{dir}{name}.log").into(),
+            stall: if outcome == Starved { stall(&format!("figure\n  {STALL_PREFIX}CPU 900 ms\n")) } else { None },
             cause: cause(outcome, &format!("    {TIMING_PREFIX}too slow\ndiagnostics\n  {ERROR_PREFIX}no route\n")),
         };
-        let first = ["a", "b", "c", "d", "e"].into_iter().zip(first).map(|(name, outcome)| attempt(name, *outcome, ""));
+        let first =
+            ["a", "b", "c", "d", "e", "f"].into_iter().zip(first).map(|(name, outcome)| attempt(name, *outcome, ""));
         Report::with_retries(first.collect(), |names| {
             names.iter().map(|name| attempt(*name, on_retry, "retry/")).collect()
         })
@@ -188,7 +198,7 @@ mod tests {
 
     #[test]
     fn only_a_passing_retry_clears_a_failure_and_its_logs_are_kept() {
-        for first in [SetupFailed, TimingFailed] {
+        for first in [SetupFailed, TimingFailed, Starved] {
             for retry in Outcome::ALL {
                 let report = run(&[first], retry);
                 assert_eq!(report.is_success(), retry == Passed, "{report}");
@@ -204,6 +214,7 @@ mod tests {
             outcome,
             duration: Duration::ZERO,
             log: "a.2.log".into(),
+            stall: None,
             cause: Vec::new(),
         };
         let attempts = [("b", Passed), ("a", Passed), ("a", TimingFailed), ("b", Passed)];
@@ -212,7 +223,7 @@ mod tests {
 a: FAILED (timing), log: a.2.log
 a: passed 1 of 2
 b: passed 2 of 2
-0 retried (0 set-up, 0 timing)
+0 retried (0 set-up, 0 timing, 0 starved)
 3 passed, 1 failed, 0 skipped";
         assert!(!report.is_success());
         assert_eq!(report.to_string(), expected);
@@ -246,8 +257,12 @@ d: FAILED (set-up), log: d.log
 e: FAILED (timing), log: e.log
     timing bound missed: too slow
   retry: passed, log: retry/e.log
-2 retried (1 set-up, 1 timing)
-3 passed, 1 failed, 1 skipped";
+f: FAILED (starved), log: f.log
+    machine stalled: CPU 900 ms
+    no route
+  retry: passed, log: retry/f.log
+3 retried (1 set-up, 1 timing, 1 starved)
+4 passed, 1 failed, 1 skipped";
         assert_eq!(run(&Outcome::ALL, Passed).to_string(), expected);
     }
 }
