@@ -33,7 +33,7 @@ use world::World;
 /// The seeds of `cargo test`.
 const DEFAULT_SEEDS: Range<u64> = 0..120;
 /// Further seeds of `cargo test`, which have found a fault.
-const REGRESSION_SEEDS: [u64; 2] = [244, 360];
+const REGRESSION_SEEDS: [u64; 3] = [244, 360, 463];
 /// Long enough for all owners to name their successors.
 const WARM_UP: Duration = Duration::from_secs(4);
 /// How long a run continues after its last fault: a lease duration and two retry periods.

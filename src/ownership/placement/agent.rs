@@ -286,9 +286,12 @@ impl Agent {
             self.is_dirty = true;
         }
 
+        let is_slow = self.membership.sent_at().is_some_and(|sent| at.now > sent + self.settings.lease.retry_period);
         match response {
             Response::Failed(RequestFailure::Unavailable(_)) => self.note_slow_request(at.now),
             Response::Wrote(_) => self.note_renewal(at.now),
+            // A write that has timed out is followed by a read, and the grace period must last until the next write.
+            Response::Read(_) if is_slow => self.note_slow_request(at.now),
             Response::Failed(RequestFailure::Conflict | RequestFailure::Denied(_)) | Response::Read(_) => {}
         }
         self.update_membership(at, response);
@@ -453,7 +456,7 @@ impl Agent {
     /// Whether routers have no route of this node to an address that it has lost or released.
     fn is_withdrawn(&self) -> bool {
         // A duty with a limit is winding down. At the limit, its withdrawal has arrived or the session is reset.
-        let is_changing = self.duties.deadline().is_some() || !self.progress.pending.is_empty();
+        let is_changing = self.duties.deadline().is_some() || self.progress_tracker.is_releasing();
         // The last report of a process stays in its Lease, and must then cover all its addresses.
         let may_leave_routes = self.profile.is_leaving() && !self.duties().is_empty();
         self.is_synced && self.mode == PlacementMode::Placed && !is_changing && !may_leave_routes
