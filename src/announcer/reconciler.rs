@@ -112,6 +112,8 @@ pub(crate) struct Reconciler {
     verification: Verification,
     /// The running job. At most one runs, apart from a renewal of the anchor.
     job: Option<RunningJob>,
+    /// The operation of the last job that was started.
+    last_operation: Option<Operation>,
     /// Whether a renewal of the anchor runs beside `job`.
     is_renewing_anchor: bool,
     /// The earliest time to retry a failed operation.
@@ -147,6 +149,7 @@ impl Reconciler {
             sharing: Sharing::default(),
             verification: Verification::new(now),
             job: None,
+            last_operation: None,
             is_renewing_anchor: false,
             retry_at: now,
             route_turns: RoundRobin::default(),

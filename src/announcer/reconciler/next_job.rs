@@ -74,6 +74,7 @@ impl Reconciler {
             self.lifetimes.record(ANCHOR, until, now);
         }
 
+        self.last_operation = Some(operation);
         self.job = Some(RunningJob { operation, vips: vips.iter().copied().collect() });
         Some(Request { operation, vips, bindings })
     }
@@ -106,13 +107,21 @@ impl Reconciler {
         addresses.filter_map(|vip| Some((vip, self.bound_until(&vip)?))).collect()
     }
 
-    /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, and check for leftovers.
+    /// On a slow kernel a renewal is due again when it ends, so any other job goes between two of them.
     fn choose_job(&mut self, now: Instant, max_probes: usize) -> Option<NextJob> {
-        let may_retry = now >= self.retry_at;
-
         // The binder expects the anchor first.
         let mut renewals = self.lifetimes.due(&self.renewable_addresses(), now);
         renewals.sort_by_key(|vip| *vip != ANCHOR);
+        if self.last_operation != Some(Operation::Renew) {
+            return self.most_urgent_job(now, renewals, max_probes);
+        }
+        self.most_urgent_job(now, Vec::new(), max_probes).or_else(|| NextJob::new(Operation::Renew, renewals))
+    }
+
+    /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, and check for leftovers.
+    fn most_urgent_job(&mut self, now: Instant, renewals: Vec<Vip>, max_probes: usize) -> Option<NextJob> {
+        let may_retry = now >= self.retry_at;
+
         let is_anchor_due = renewals.first() == Some(&ANCHOR);
         // Every VIP with the shared lifetime depends on the anchor, so its renewal precedes even an unbind.
         if !is_anchor_due {

@@ -444,3 +444,24 @@ fn routes_that_expire_just_before_a_late_renewal_are_restored_with_it() {
     node.renew_role();
     assert_eq!(node.settle().1, [1, 100]);
 }
+
+#[test]
+fn slow_renewals_do_not_keep_a_new_address_waiting() {
+    let mut node = Node::new(true, BTreeSet::new());
+    node.facts.services = (0..100).map(|number| (vip(number), Arc::from([service(number, placed())]))).collect();
+    node.renew_role();
+    node.settle();
+
+    // Each job takes as long as the interval between two renewals of the lease.
+    node.facts.services.insert(vip(100), [service(100, placed())].into());
+    let mut jobs = Vec::new();
+    for _ in 0..3 {
+        node.now = node.now + Duration::from_secs(1);
+        node.renew_role();
+        node.finish_job(|_| Ok(false));
+        node.reconcile();
+        node.start_job();
+        jobs.extend(node.job.iter().map(|job| job.vips.clone()));
+    }
+    assert_eq!(jobs, [[ANCHOR], [vip(100)], [ANCHOR]]);
+}
