@@ -1,6 +1,7 @@
 //! Scenarios 60: binding the VIP. This module covers interfaces that disappear, and nodes that cannot change their
 //! addresses.
 
+mod rtnl;
 mod scale;
 mod sharing;
 
@@ -9,17 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::expect::{PREFIX6, SessionWatch, print_timing};
-use super::neighbors::ArpAndBgp;
+use super::expect::{PREFIX6, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{VIP, VIP6, node_address, node_address6, node_numbers};
-use crate::outcome::{skip, timing};
 use crate::parts::api::LEASE;
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::rtnl;
 use crate::parts::vipcast::VipcastSpec;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -44,8 +42,9 @@ pub(super) const BINDING: &[Scenario] = &[
     },
     Scenario {
         name: "60-rtnl-held",
-        description: "lease, route, session and LAN traffic survive another process holding the RTNL lock for 3 s",
-        run: Run::Cluster(rtnl_held),
+        description: "another process holds the RTNL lock: the leader keeps serving, a shutdown still unbinds, and no \
+             local route is lost",
+        run: Run::Cluster(rtnl::held),
     },
     Scenario {
         name: "60-flushed",
@@ -220,40 +219,4 @@ fn wait_reported_failure(cluster: &Cluster, number: u8, expected: &str) -> Resul
         ensure!(reason.contains(expected), "unexpected reason: {reason:?}");
         Ok(())
     })
-}
-
-/// Long enough for several renewals of the lease and the address.
-const LOCK_DURATION: Duration = Duration::from_secs(3);
-/// The address cannot be removed while the lock is held. If its lifetime ends meanwhile, it is rebound afterwards.
-const MAX_GAP: Duration = Duration::from_millis(500);
-
-/// Another process holds the kernel's RTNL lock, which blocks every address change. The leader must keep serving.
-fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
-    let ArpAndBgp { gobgpd, vipcasts, probe } = ArpAndBgp::start(cluster)?;
-    let leader = vipcasts.first().context("no vipcast")?;
-    let route = gobgpd.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
-    probe.wait_reply(NODE, clock::now(), TIMEOUT)?;
-
-    // Wait for a second candidate, so that a handover would be possible.
-    leader.wait_log(&event("candidates_changed").field_has("nodes", SUCCESSOR_NAME), TIMEOUT)?;
-    let before = cluster.wait_holder(NODE_NAME, TIMEOUT)?;
-    let session = SessionWatch::new(leader, gobgpd.kind().address());
-
-    let start = clock::now();
-    let Some(lock) = rtnl::hold(&cluster.site.lab.ops, LOCK_DURATION)? else {
-        return skip("this kernel has no userfaultfd, which is needed to hold the RTNL lock");
-    };
-    wait::holds("the lease and the route to stay during and after the lock", LOCK_DURATION * 2, || {
-        let lease = cluster.lease()?.context("there is no Lease")?;
-        ensure!(lease.holder() == NODE_NAME && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
-        ensure!(gobgpd.best(PREFIX)?.as_ref() == Some(&route), "the route changed");
-        Ok(())
-    })?;
-
-    ensure!(lock.wait_exit(TIMEOUT)?.success(), "the lock was not held to the end: {}", lock.output());
-    session.expect_unchanged()?;
-    let outage = probe.longest_gap(start, clock::now())?;
-    print_timing("longest LAN outage with RTNL locked for 3 s", outage);
-    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
-    Ok(())
 }
