@@ -8,7 +8,7 @@ mod socket;
 mod status;
 
 pub(super) use client::{BOOT, Control, MASKED};
-pub(super) use expected::{anycast, peer, take_events, vip, with};
+pub(super) use expected::{anycast, peer, sent_attributes, take_events, vip, with};
 
 use super::{Run, Scenario};
 

@@ -1,9 +1,12 @@
 //! Builds the expected parts of a status document, in which [`MASKED`] stands for values that differ between runs.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 use super::MASKED;
+use crate::lab::NODE_AS;
 use crate::parts::router::RouterKind;
 use crate::scenarios::expect::peer_name;
 
@@ -25,6 +28,20 @@ pub(in crate::scenarios) fn peer(kind: RouterKind, routes: &[&str]) -> Value {
         "last_received": null,
         "announced": routes,
         "unsendable": [],
+    })
+}
+
+/// The expected attributes of one route without an election.
+pub(in crate::scenarios) fn sent_attributes(kind: RouterKind, route: &str, next_hop: IpAddr) -> Value {
+    json!({
+        "peer": peer_name(kind.address()),
+        "routes": [route],
+        "origin": "igp",
+        "as_path": [NODE_AS],
+        "next_hop": next_hop,
+        "med": null,
+        "local_pref": null,
+        "communities": [],
     })
 }
 

@@ -3,11 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Control, MASKED, NODE, anycast, peer, take_events, vip, with};
+use super::{Control, MASKED, NODE, anycast, peer, sent_attributes, take_events, vip, with};
 use crate::clock;
 use crate::events::event;
 use crate::json::Lookup as _;
-use crate::lab::{VIP, VIP6, node_address};
+use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::parts::bird;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
@@ -70,7 +70,12 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
     expect_startup_events(events)?;
     expect_status_table(
         &control,
-        &["10.77.0.1:179 spine 1", "none: every node announces (anycast)", "fd88::40/128 is not sent"],
+        &[
+            "10.77.0.1:179 spine 1",
+            "none: every node announces (anycast)",
+            "fd88::40/128 is not sent",
+            "10.88.0.40/32 sent with ORIGIN igp, AS path 65000, next hop 10.77.0.11",
+        ],
     )
 }
 
@@ -91,7 +96,12 @@ fn expected_status(frr_state: &str) -> Value {
         with(peer(RouterKind::Bird, &[PREFIX]), json!({"unsendable": unsendable})),
         with(peer(RouterKind::Frr, &[]), no_session),
     ];
-    with(anycast("n1"), json!({"vips": vips, "peers": peers}))
+    let sent = [
+        sent_attributes(RouterKind::Gobgpd, PREFIX, node_address(NODE)),
+        sent_attributes(RouterKind::Gobgpd, PREFIX6, node_address6(NODE)),
+        sent_attributes(RouterKind::Bird, PREFIX, node_address(NODE)),
+    ];
+    with(anycast("n1"), json!({"vips": vips, "peers": peers, "sent_attributes": sent}))
 }
 
 /// Checks that the router has exactly the routes to `prefixes`. A router without routes must have no session either.

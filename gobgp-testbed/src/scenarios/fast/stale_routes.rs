@@ -6,6 +6,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use super::client::Client;
 use super::racks::{MAX_POWER_LOSS_OUTAGE, Racks};
@@ -28,6 +29,8 @@ const OBSERVATION: Duration = Duration::from_secs(120);
 const POWER_LOSSES: u32 = 5;
 /// How long a node stays off.
 const DOWNTIME: Duration = Duration::from_secs(1);
+/// The longest outage elsewhere if a route crosses FRR or a routing daemon on the node. Each such hop delays its updates.
+const MAX_DELAYED_OUTAGE: Duration = Duration::from_secs(2);
 /// The longest outage in the failed node's own rack: twice the hold time of 9 s, and the takeover.
 const MAX_OWN_RACK_OUTAGE: Duration = Duration::from_secs(19);
 
@@ -53,13 +56,13 @@ impl Clients {
     }
 
     /// Checks the outage since `from` outside the rack of the `failed` node, and that one successor has all traffic.
-    fn expect_fast_elsewhere(&self, label: &str, failed: u8, from: Duration) -> Result<()> {
+    fn expect_fast_elsewhere(&self, label: &str, failed: u8, from: Duration, bound: Duration) -> Result<()> {
         let takeover = self.behind_spine.wait_takeover(failed, from)?;
         let in_other_racks = (1..).zip(&self.in_racks).filter(|(node, _)| *node != failed);
         let places = in_other_racks.map(|(node, client)| (format!("in the rack of n{node}"), client));
         for (place, client) in places.chain([("behind the spine".to_owned(), &self.behind_spine)]) {
             let label = format!("{label}, {} {place}", self.address);
-            client.expect_outage_below(&label, from, MAX_POWER_LOSS_OUTAGE)?;
+            client.expect_outage_below(&label, from, bound)?;
             client.expect_only(&label, takeover.node, takeover.at)?;
         }
         Ok(())
@@ -81,6 +84,16 @@ fn wait_at_rest(racks: &Racks, cluster: &Cluster) -> Result<u8> {
     })
 }
 
+/// Waits until the Lease lists only the leader's route, so that a successor needs just one step.
+fn wait_no_stale_route(cluster: &Cluster) -> Result<()> {
+    wait::until("the Lease to list no stale route", TIMEOUT, || {
+        let lease = cluster.lease()?.context("there is no Lease")?;
+        let routes: Value = serde_json::from_str(lease.annotation("vipcast.io/routes").context("no annotation")?)?;
+        ensure!(routes.text_at("/holder/origin") == "incomplete" && routes.get("stale").is_none(), "it has {routes}");
+        Ok(())
+    })
+}
+
 /// Returns when the power was lost.
 fn power_off(cluster: &Cluster, racks: &Racks, node: u8) -> Result<Duration> {
     let from = clock::now();
@@ -94,9 +107,15 @@ pub(super) fn repeated_power_loss(cluster: &mut Cluster) -> Result<()> {
     let clients = Clients::start(cluster, &racks, VIP.into())?;
     for number in 1..=POWER_LOSSES {
         let leader = wait_at_rest(&racks, cluster)?;
+        wait_no_stale_route(cluster)?;
         let from = power_off(cluster, &racks, leader)?;
         sleep(DOWNTIME);
-        clients.expect_fast_elsewhere(&format!("power loss {number}, n{leader}"), leader, from)?;
+        clients.expect_fast_elsewhere(
+            &format!("power loss {number}, n{leader}"),
+            leader,
+            from,
+            MAX_POWER_LOSS_OUTAGE,
+        )?;
         racks.fixture.nodes.heal(&mut cluster.site, leader, Fault::PowerLoss)?;
     }
     for vipcast in racks.fixture.nodes.all() {
@@ -116,7 +135,7 @@ pub(super) fn as_per_rack(cluster: &mut Cluster) -> Result<()> {
         let leader = wait_at_rest(&racks, cluster)?;
         let clients = Clients::start(cluster, &racks, VIP.into())?;
         let from = power_off(cluster, &racks, leader)?;
-        clients.expect_fast_elsewhere(label, leader, from)?;
+        clients.expect_fast_elsewhere(label, leader, from, MAX_POWER_LOSS_OUTAGE)?;
         if has_path_fence {
             clients.expect_own_rack_below(label, leader, from, MAX_POWER_LOSS_OUTAGE)?;
         }
@@ -167,7 +186,7 @@ fn lose_leader_and_watch(cluster: &mut Cluster, layout: Layout) -> Result<Outcom
     let from = power_off(cluster, &racks, leader)?;
     sleep(OBSERVATION);
     for clients in &clients {
-        clients.expect_fast_elsewhere(&format!("n{leader} loses power"), leader, from)?;
+        clients.expect_fast_elsewhere(&format!("n{leader} loses power"), leader, from, MAX_DELAYED_OUTAGE)?;
     }
     Ok(Outcome { clients, racks, leader, from })
 }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Fixture, HOLD, OBSERVATION, PING_INTERVAL, wait_other_holder};
+use super::{Fixture, HOLD, OBSERVATION, PING_INTERVAL, STANDBY_MED, STANDBY_PATH_LENGTH, wait_other_holder};
 use crate::cluster::Cluster;
-use crate::lab::{VIP, node_address};
+use crate::lab::{NODE_AS, VIP, node_address};
 use crate::parts::probe::Probe;
 use crate::parts::router::RouterKind;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::control::{Control, MASKED, anycast, peer, take_events, vip, with};
-use crate::scenarios::expect::print_timing;
+use crate::scenarios::control::{Control, MASKED, anycast, peer, sent_attributes, take_events, vip, with};
+use crate::scenarios::expect::{fence, print_timing};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -123,6 +123,11 @@ fn expect_status(fixture: &Fixture<'_>, started: Duration, view: NodeView<'_>) -
         "state": "Up", "since": MASKED, "detection_ms": BFD_DETECTION_MS, "failures": 0, "last_failure": null,
         "trouble": null,
     });
+    let attributes = if node == holder {
+        json!({"med": fence(fixture.cluster)?.med})
+    } else {
+        json!({"origin": "incomplete", "as_path": vec![NODE_AS; STANDBY_PATH_LENGTH], "med": STANDBY_MED})
+    };
     // The expected document is that of a node without an election, with these fields replaced.
     let expected = with(
         anycast(&format!("n{node}")),
@@ -132,6 +137,7 @@ fn expect_status(fixture: &Fixture<'_>, started: Duration, view: NodeView<'_>) -
             "fitness": {"state": "fit", "since": MASKED, "reason": null, "last_error": null},
             "vips": [vip(&VIP.to_string(), &[kind])],
             "peers": [with(peer(kind, &[PREFIX]), json!({"hold_time_seconds": HOLD, "bfd": bfd}))],
+            "sent_attributes": [with(sent_attributes(kind, PREFIX, node_address(node)), attributes)],
         }),
     );
     // Only a follower lists standby routes.
