@@ -22,7 +22,7 @@ pub enum Notice {
         /// The time until the stale routes expire.
         clear_in: Duration,
     },
-    /// The previous holder is in another AS, which enables the ORIGIN fence.
+    /// The previous holder is in another AS, so routers do not compare the two MEDs. Only a step makes this type fence.
     OtherAs {
         /// Its AS.
         theirs: u32,

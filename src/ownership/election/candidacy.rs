@@ -53,6 +53,8 @@ pub(crate) struct Candidacy {
     peering: publish::Receiver<Option<Peering>>,
     /// The withdrawals that this node's elections have confirmed.
     withdrawn: publish::Receiver<WithdrawnTerms>,
+    /// Those of them that the candidate Lease is known to have.
+    stored_withdrawn: publish::Sender<WithdrawnTerms>,
     /// Publishes the other candidates' heartbeat addresses, sessions and priorities.
     rivals: publish::Sender<Rivals>,
 }
@@ -72,6 +74,7 @@ impl Candidacy {
             heartbeats: Liveness::default().directory_client(),
             peering: publish::constant(None),
             withdrawn: publish::constant(WithdrawnTerms::new()),
+            stored_withdrawn: publish::Sender::default(),
             rivals: publish::Sender::default(),
         }
     }
@@ -109,6 +112,11 @@ impl Candidacy {
     /// Subscribes to the other candidates' heartbeat addresses, sessions and priorities.
     pub(crate) fn rivals(&self) -> publish::Receiver<Rivals> {
         self.rivals.subscribe()
+    }
+
+    /// Subscribes to the confirmed withdrawals that have been written.
+    pub(crate) fn stored_withdrawn(&self) -> publish::Receiver<WithdrawnTerms> {
+        self.stored_withdrawn.subscribe()
     }
 
     /// Where this node receives heartbeats, if it does.

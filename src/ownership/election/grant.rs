@@ -123,7 +123,8 @@ pub(crate) const fn grant_without_election(health: NodeHealth, fail_open: bool) 
         NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected => {
             Preference { med: None, local_pref: None, prepend: 0, origin: Origin::Igp }
         }
-        NodeHealth::Unhealthy if fail_open => Preference::worst(BACKUP_PREPEND),
+        // This may be the only route, so it keeps the usual ORIGIN.
+        NodeHealth::Unhealthy if fail_open => Preference { origin: Origin::Igp, ..Preference::worst(BACKUP_PREPEND) },
         NodeHealth::Unhealthy | NodeHealth::Drained => return Grant::Withdraw(Leftovers::Remove),
     };
     // There is no former holder to take an address from.
@@ -220,7 +221,7 @@ mod tests {
         let advertises =
             |preference| Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference };
         let equal = advertises(Preference::default());
-        let worst = advertises(Preference::worst(6));
+        let worst = advertises(Preference { origin: Origin::Igp, ..Preference::worst(6) });
         let removes = withdraws(Leftovers::Remove);
         let grants = |fail_open| HEALTH_STATES.map(|health| grant_without_election(health, fail_open));
         assert_eq!(grants(false), [Grant::UNKNOWN, equal, equal, equal, removes, removes]);

@@ -1,4 +1,4 @@
-//! Decides which fences the routes of placed addresses get.
+//! Decides whether the routes of placed addresses get the ORIGIN fence.
 //!
 //! A new owner's route must beat the stale route of a failed one. A lower MED does that only if routers compare the two
 //! nodes' MEDs. Otherwise the plan gives each new owner a better ORIGIN.
@@ -7,19 +7,22 @@ use super::report::{MemberState, OriginSource, Profile};
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
 use crate::base::vip::Peering;
-use crate::ownership::session::{Fences, STALE_ROUTE_LIFETIME};
+use crate::ownership::session::STALE_ROUTE_LIFETIME;
 
-/// The fences of one planning round. `step` is that of the AS-path fence, if the operator has set one.
-pub(super) fn choose_fences(now: Instant, step: Option<u8>, roster: &Roster) -> Fences {
-    // A member that sends IGP whatever the plan says would beat its successor's EGP.
-    let mut running = roster.iter().map(|(_, member)| member).filter(|member| may_be_running(now, member));
-    let do_all_follow = running.all(|member| member.report.profile.origin == Some(OriginSource::Plan));
-    Fences { step, uses_origin: do_all_follow && is_origin_needed(roster) }
+/// Whether all members send the ORIGIN in the plan. One that sends IGP regardless would beat its successor's EGP.
+pub(super) fn do_all_follow_origin(now: Instant, roster: &Roster) -> bool {
+    advertisers(now, roster).all(|profile| profile.origin == Some(OriginSource::Plan))
 }
 
 /// Whether an older release may be advertising. Such a release prepends even if no step is configured.
 pub(super) fn has_older_advertiser(now: Instant, roster: &Roster) -> bool {
-    roster.iter().any(|(_, member)| member.report.profile.origin.is_none() && may_be_running(now, member))
+    advertisers(now, roster).any(|profile| profile.origin.is_none())
+}
+
+/// The members that use BGP and may be running.
+fn advertisers(now: Instant, roster: &Roster) -> impl Iterator<Item = &Profile> {
+    let running = roster.iter().map(|(_, member)| member).filter(move |member| may_be_running(now, member));
+    running.map(|member| &member.report.profile).filter(|profile| profile.asn.is_some())
 }
 
 /// Liveness would not tell, because all members expire in an API outage.
@@ -28,7 +31,7 @@ fn may_be_running(now: Instant, member: &Member) -> bool {
 }
 
 /// Whether routers cannot compare the MEDs of some two members. Failed members count, because they may return.
-fn is_origin_needed(roster: &Roster) -> bool {
+pub(super) fn is_origin_needed(roster: &Roster) -> bool {
     let mut distinct_peerings: Vec<Peering> = Vec::new();
     for peering in roster.iter().filter_map(|(_, member)| peering_of(&member.report.profile)) {
         if distinct_peerings.iter().any(|other| peering.needs_origin_fence(other)) {

@@ -28,7 +28,6 @@ use std::time::Duration;
 
 use super::choice::Strategy;
 use super::demand::Demands;
-use super::fencing::choose_fences;
 use super::grace::Grace;
 use super::plan::{Node, Plan};
 use super::report::{Attachment, MemberState};
@@ -144,6 +143,9 @@ pub(crate) struct Planner {
     /// The nodes that have served an address and have had their share of the recent ones.
     established_nodes: BTreeSet<Node>,
 
+    // The state of `fence`.
+    /// Whether routers have been found unable to compare the MEDs of some two members.
+    needs_origin: bool,
     /// The routes of previous owners that routers may still have.
     stale_routes: StaleRoutes,
 
@@ -172,6 +174,7 @@ impl Planner {
             ineligible_since: BTreeMap::new(),
             spread_until: Schedule::default(),
             established_nodes: BTreeSet::new(),
+            needs_origin: false,
             stale_routes: StaleRoutes::default(),
             legacy_owners_until: None,
             behind_barrier: BTreeSet::new(),
@@ -209,7 +212,7 @@ impl Planner {
 
     /// Runs the steps that the module comment lists.
     fn run_round<'a>(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'a>) -> Round<'a> {
-        let fences = choose_fences(inputs.at.now, self.fence_step, inputs.roster);
+        let fences = self.choose_fences(current, inputs);
         let mut round = Round::new(current, inputs, fences);
         // A node that was removed from the cluster joins as a new one.
         self.established_nodes.retain(|node| inputs.is_known(node));

@@ -162,6 +162,11 @@ impl ProgressTracker {
         self.failure_timers.first()
     }
 
+    /// Whether this node has yet to withdraw an address that the plan releases.
+    pub(crate) fn is_releasing(&self) -> bool {
+        self.pending.iter().any(|address| self.entries.get(address).is_some_and(Entry::is_releasing))
+    }
+
     /// Notes that the local state of an address may have changed. Returns whether that needs an update.
     pub(crate) fn invalidate(&mut self, address: IpAddr) -> bool {
         let is_owned = self.owned_addresses.contains(&address);

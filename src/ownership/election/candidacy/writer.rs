@@ -10,6 +10,7 @@ use crate::base::publish;
 use crate::base::vip::{Condition, ObjectName};
 use crate::integrations::kube::{CallError, Rejection};
 use crate::ownership::election::candidates::{PERIOD, PERIOD_JITTER};
+use crate::ownership::election::directory::WithdrawnTerms;
 use crate::ownership::election::store::LeaseStore;
 
 /// Writes this node's candidate Lease.
@@ -37,12 +38,15 @@ impl Writer {
         let mut peering = candidacy.peering.clone();
         let mut withdrawn = candidacy.withdrawn.clone();
         loop {
-            // This only marks the values as seen. `Candidacy::build_lease` reads them.
+            // `Candidacy::build_lease` reads these two again.
             peering.get_and_update();
-            withdrawn.get_and_update();
+            let terms = withdrawn.get_and_update();
             let condition = conditions.get_and_update();
             let contact = candidacy.contact();
             let is_written = self.write(candidacy, &condition).await;
+            if is_written {
+                candidacy.stored_withdrawn.set(WithdrawnTerms::clone(&terms));
+            }
 
             // The jitter keeps nodes that started together from writing together.
             let period = PERIOD.mul_f64(rand::random_range(PERIOD_JITTER));

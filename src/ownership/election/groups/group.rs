@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::node::NodeContext;
-use super::supervisor;
+use super::supervisor::{self, Withdrawals};
 use crate::base::keyed::Map;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -73,6 +73,7 @@ impl Group {
         let withdrawn = publish::Sender::default();
         let candidacy = self.candidacy().with_withdrawn(withdrawn.subscribe());
         let rivals = candidacy.rivals();
+        let withdrawals = Withdrawals { confirmed: withdrawn, stored: candidacy.stored_withdrawn() };
 
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let main_lease = node.outputs.elections.get().main.clone();
@@ -80,7 +81,7 @@ impl Group {
         let other_nodes = if is_main_group { node.outputs.other_nodes.clone() } else { publish::Sender::default() };
         tasks.spawn("candidate leases", candidacy.run(condition_rx, CandidateOutputs { others, all: other_nodes }));
 
-        tasks.spawn("elections", supervisor::supervise(self, others_rx, rivals, withdrawn, shutdown));
+        tasks.spawn("elections", supervisor::supervise(self, others_rx, rivals, withdrawals, shutdown));
         releaser
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
@@ -13,8 +14,10 @@ use super::group::{EligibleNodes, Group, Leases, Purpose};
 use super::presence::PresenceNotifier;
 use super::publisher::Publisher;
 use super::running::{RunningElection, run_election};
+use crate::base::clock::{now, timeout_at};
 use crate::base::publish;
 use crate::base::tasks::Error;
+use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
 use crate::ownership::election::lease::{FailoverInputs, ShutdownListener};
@@ -22,13 +25,31 @@ use crate::ownership::election::{ElectionInputs, LeaseElection, OtherCandidates,
 use crate::ownership::legacy::ServiceLease;
 use crate::settings::LeaseConfig;
 
+/// How long a shutdown waits for the write that confirms its withdrawals.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The withdrawals that the group's elections confirm in this node's candidate Lease.
+pub(super) struct Withdrawals {
+    pub(super) confirmed: publish::Sender<WithdrawnTerms>,
+    pub(super) stored: publish::Receiver<WithdrawnTerms>,
+}
+
+impl Withdrawals {
+    /// Waits until they are stored. Otherwise the successors would keep beating the routes of this process.
+    async fn flush(mut self, deadline: Instant) {
+        let confirmed = self.confirmed.get();
+        let is_stored = |stored: &WithdrawnTerms| confirmed.iter().all(|(lease, term)| stored.get(lease) == Some(term));
+        timeout_at(deadline.min(now() + CONFIRMATION_TIMEOUT), self.stored.wait_for(is_stored)).await;
+    }
+}
+
 /// Returns the task that runs the group's elections until `shutdown` releases them. `others` and `rivals` describe the
-/// other candidates, and `withdrawn` goes into this node's candidate Lease.
+/// other candidates.
 pub(super) fn supervise(
     group: Group,
     others: publish::Receiver<OtherCandidates>,
     rivals: publish::Receiver<Rivals>,
-    withdrawn: publish::Sender<WithdrawnTerms>,
+    withdrawals: Withdrawals,
     shutdown: ShutdownListener,
 ) -> impl Future<Output = Result<(), Error>> + Send {
     // The first failure ends the task, so the channel needs no more room.
@@ -38,7 +59,7 @@ pub(super) fn supervise(
         group,
         others,
         rivals,
-        withdrawn,
+        withdrawals,
         failure_tx,
         applied_leases: Leases::new(),
         running: BTreeMap::new(),
@@ -53,7 +74,7 @@ struct Supervisor {
     group: Group,
     others: publish::Receiver<OtherCandidates>,
     rivals: publish::Receiver<Rivals>,
-    withdrawn: publish::Sender<WithdrawnTerms>,
+    withdrawals: Withdrawals,
     /// Reports to each election whether its VIPs are bound and advertised.
     presence: PresenceNotifier,
     /// Where an election reports that it cannot run.
@@ -92,6 +113,7 @@ impl Supervisor {
                 }
                 ShutdownCommand::Release(deadline) => {
                     join_all(self.running.into_values().map(|election| election.release(deadline))).await;
+                    self.withdrawals.flush(deadline).await;
                     return Ok(());
                 }
             }
@@ -169,7 +191,7 @@ impl Supervisor {
             rivals: self.rivals.clone(),
             peering: node.peering.clone(),
             is_synced: node.is_synced.clone(),
-            withdrawn: self.withdrawn.clone(),
+            withdrawn: self.withdrawals.confirmed.clone(),
             api_health: group.api_health.clone(),
         };
         let (election, releaser) =
@@ -191,7 +213,7 @@ impl Supervisor {
     fn remove_ended(&mut self, name: &ObjectName) {
         self.releasing.remove(name);
         self.presence.unsubscribe(name);
-        self.withdrawn.update_if(|terms| terms.remove(&name.to_string()).is_some());
+        self.withdrawals.confirmed.update_if(|terms| terms.remove(&name.to_string()).is_some());
         // If the lease is required again, it then counts as new.
         self.applied_leases.put(name.clone(), None);
 

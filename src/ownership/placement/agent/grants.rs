@@ -11,7 +11,7 @@ use super::Agent;
 use crate::base::time::Instant;
 use crate::base::vip::{Assignment, Grant, Leftovers, Rank, Role, RoleGrant, Tenure};
 use crate::ownership::liveness::Extension;
-use crate::ownership::session::{Announcement, Fences, STALE_ROUTE_LIFETIME, holdover_prepend, standby_prepend};
+use crate::ownership::session::{Announcement, STALE_ROUTE_LIFETIME, holdover_prepend, standby_prepend};
 
 /// Announces nothing, but leaves an address bound that a previous process has left behind.
 const KEEP_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
@@ -21,15 +21,12 @@ const REMOVE_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers
 impl Agent {
     /// The role, term and route attributes of an address that this node serves under the plan.
     pub(crate) fn assignment(&self, duty: Duty) -> Assignment {
-        // A shortened path is beating a route that may be stale beyond this node's own routers.
-        let full_prepend = Fences { step: self.settings.fence, uses_origin: false }.at_rest().prepend;
-        let is_shortened = duty.fence.prepend < full_prepend;
-        let lifetime = if is_shortened { STALE_ROUTE_LIFETIME } else { Duration::ZERO };
+        let lifetime = STALE_ROUTE_LIFETIME.max(Duration::from_secs(self.profile.stale_seconds));
         Assignment {
             role: Role::Serve { tenure: duty.tenure, limit: duty.limit },
             term: duty.term,
             fence: duty.fence,
-            stale_until: Some(duty.since + lifetime.max(Duration::from_secs(self.profile.stale_seconds))),
+            stale_until: Some(duty.since + lifetime),
         }
     }
 

@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::super::plan::{Entry, Node, Phase};
+use super::super::fencing::{do_all_follow_origin, is_origin_needed};
+use super::super::plan::{Entry, Node, Phase, Plan};
 use super::super::report::MemberState;
 use super::super::roster::{Member, Roster};
-use super::{Planner, Round};
+use super::{Planner, PlannerInputs, Round};
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
-use crate::ownership::session::STALE_ROUTE_LIFETIME;
+use crate::ownership::session::{Fences, STALE_ROUTE_LIFETIME};
+use crate::wire::bgp::Origin;
 
 /// The node that has advertised a stale route.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,6 +130,20 @@ fn has_withdrawn(now: Instant, member: &Member) -> bool {
 }
 
 impl Planner {
+    /// The fences for a round that starts from `current`.
+    ///
+    /// The need for the ORIGIN fence is never revised, and passes to the next coordinator with the plan. A member that
+    /// restarts knows no router at first, which would otherwise change all routes twice.
+    pub(super) fn choose_fences(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'_>) -> Fences {
+        if self.stale_routes.term != Some(inputs.term) {
+            let mut entries = current.iter().flat_map(|plan| plan.entries.values());
+            self.needs_origin |= entries.any(|entry| entry.fence.origin != Origin::Igp);
+        }
+        self.needs_origin = self.needs_origin || is_origin_needed(inputs.roster);
+        let uses_origin = self.needs_origin && do_all_follow_origin(inputs.at.now, inputs.roster);
+        Fences { step: self.fence_step, uses_origin }
+    }
+
     /// Applies the members' reports to the stale routes, and returns the addresses that need an evaluation.
     pub(super) fn follow_stale_routes(&mut self, round: &Round<'_>) -> Vec<IpAddr> {
         let inputs = round.inputs;
@@ -148,10 +164,12 @@ impl Planner {
             stale.suspects.extend(inputs.inventory.keys().map(|node| Node::from(node.as_str())));
         }
 
-        if round.fences.is_any_on() {
+        // The ORIGIN fence may only be waiting for an older release to leave.
+        let fences = Fences { uses_origin: self.needs_origin, ..round.fences };
+        if fences.is_any_on() {
             for (address, entry) in round.stored.entries.iter() {
-                if entry.fence != round.fences.at_rest() {
-                    stale.insert(now, *address, Advertiser::Unknown, round.fences.beaten_by(entry.fence));
+                if entry.fence != fences.at_rest() {
+                    stale.insert(now, *address, Advertiser::Unknown, fences.beaten_by(entry.fence));
                 }
                 if entry.is_releasing() {
                     stale.insert(now, *address, Advertiser::Node(entry.owner.clone()), entry.fence);

@@ -129,6 +129,45 @@ fn all_routes_are_igp_while_a_member_ignores_the_planned_origin() {
 }
 
 #[test]
+fn a_member_that_knows_no_router_yet_changes_no_origin() {
+    let mut cluster = start(None, &[(65000, 65101), (65000, 65101), (65000, 65102)]);
+    cluster.nodes[2].profile.peering = Some(Peering { local_as: 65000, ..Peering::default() });
+    cluster.run(SETTLE);
+    assert_eq!(route(&cluster), Some((0, Incomplete)));
+    // Nor does the next coordinator turn the fence off.
+    fail_owner(&mut cluster);
+    assert_eq!(route(&cluster), Some((0, Egp)));
+}
+
+#[test]
+fn a_route_from_before_the_end_of_an_upgrade_is_not_made_to_win() {
+    let mut cluster = racks(None);
+    cluster.nodes[3].profile.origin = None;
+    cluster.demands = vec![on(&[0, 2], demand(0))];
+    cluster.run(SETTLE);
+    fail_owner(&mut cluster);
+    // The second coordinator has seen the failure, and restarts.
+    cluster.kill(1);
+    cluster.run(FAILOVER);
+    cluster.start(1, true);
+    cluster.nodes[3].profile.origin = Some(OriginSource::Plan);
+    cluster.run(SECOND * 60);
+    assert_eq!(route(&cluster), Some((0, Igp)));
+    cluster.start(0, true);
+    cluster.run(FAILOVER * 2);
+    assert_eq!(route(&cluster), Some((0, Incomplete)));
+}
+
+#[test]
+fn an_address_that_a_node_cannot_announce_delays_no_other() {
+    let mut cluster = racks(None);
+    cluster.nodes[0].broken = [address(1)].into();
+    cluster.demands = vec![on(&[1], demand(0)), on(&[0], demand(1))];
+    cluster.run(FAILOVER * 2);
+    assert_eq!((owners(&cluster)[0], route(&cluster)), (Some(1), Some((0, Incomplete))));
+}
+
+#[test]
 fn an_address_keeps_its_fence_while_no_node_can_serve_it() {
     let mut cluster = racks(Some(3));
     cluster.demands = vec![on(&[0], demand(0))];
