@@ -99,7 +99,7 @@ pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
     let mark = vipcast.log().mark();
     for node_timers in RELOADED_TIMERS {
         let cases = cases.map(|case| TimerCase { node_timers, ..case });
-        config.write(&config_file(&cases))?;
+        config.write(config_file(&cases))?;
         vipcast.signal(Signal::HUP)?;
         expect_cases(&cases, &routers, &vipcast)?;
     }
