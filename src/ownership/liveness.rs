@@ -61,6 +61,8 @@ pub(crate) use contact::{Contact, Group, Key};
 #[cfg(feature = "daemon")]
 pub(crate) use evidence::Opinion;
 pub(crate) use evidence::{Evidence, Interest, Path};
+#[cfg(test)]
+pub(crate) use evidence::{Promise, Quality};
 pub(crate) use guard::{Guard, Protection};
 pub(crate) use holdover::{Extension, Holdover};
 #[cfg(feature = "daemon")]

@@ -314,7 +314,7 @@ impl Session {
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let absence_deadlines = self.absence_tracker.iter().flat_map(AbsenceTracker::deadlines);
         let deadlines = absence_deadlines.chain(self.store.fails_at()).chain(self.holdover.deadline(now));
-        deadlines.filter(|at| now < *at).min()
+        deadlines.chain(self.holdover_resumes_at()).filter(|at| now < *at).min()
     }
 }
 

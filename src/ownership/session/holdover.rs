@@ -3,7 +3,7 @@
 //! The ownership is prolonged in short *extensions*, so the addresses still expire if the process dies. Another node
 //! may acquire the Lease meanwhile, so the owner announces in a way that loses to any successor.
 
-use super::{Announcement, HoldoverPolicy, Session};
+use super::{Announcement, FlapDamping, HoldoverPolicy, MIN_RECOVERY_PERIODS, Session};
 use crate::base::time::Instant;
 use crate::base::vip::{Assignment, Grant, Rank, Role, RoleGrant, Tenure};
 use crate::ownership::liveness::{AnnounceMode, Extension, Holdover};
@@ -41,10 +41,22 @@ impl Session {
 
     /// Like [`Self::extension`], but also for an absent owner.
     pub(super) fn extension_ignoring_absence(&self, now: Instant) -> Option<Extension> {
-        if !self.allows_holdover() {
+        if !self.allows_holdover() || self.holdover_resumes_at().is_some_and(|at| now < at) {
             return None;
         }
         self.holdover.extension(now, &self.guard)
+    }
+
+    /// When holdover may bring back the routes that an outage has withdrawn.
+    ///
+    /// Heartbeats recover sooner than requests to the lease store, so at first the store seems to be down for everyone.
+    /// The first successor to reach it would end the holdover, which withdraws the routes a second time.
+    pub(super) fn holdover_resumes_at(&self) -> Option<Instant> {
+        if !matches!(self.flap_damping, FlapDamping::Withdrawn { .. }) {
+            return None;
+        }
+        let first_acknowledged = self.evidence().promises.values().map(|promise| promise.since).min()?;
+        Some(first_acknowledged + self.config.retry_period * MIN_RECOVERY_PERIODS)
     }
 
     /// What the leader of an election may announce in holdover. `None` if it is not in holdover.

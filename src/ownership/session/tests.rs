@@ -1,6 +1,7 @@
 use super::*;
 use crate::base::time::Until;
 use crate::base::vip::{Assignment, FenceAttributes, Grant, Preference, Role};
+use crate::ownership::liveness::{Key, Promise, Quality};
 use crate::wire::bgp::Origin;
 
 fn at(millis: u64) -> Instant {
@@ -107,4 +108,27 @@ fn address_that_no_node_has_served_gets_no_holdover() {
     let first = Announcement { tenure: Tenure::First, ..ANNOUNCEMENT };
     let session = stalled(AnnounceMode::Arp, HoldoverPolicy::AnyMode, false);
     assert_eq!(session.role_grant(at(4000), &first), Some(first.regular_grant(at(4000))));
+}
+
+#[test]
+fn routes_that_an_outage_has_withdrawn_return_in_holdover_only_if_the_store_stays_down() {
+    let contact = |node: u8| Contact::new(format!("n{node}"), ([10, 0, 0, node], 7470).into(), Key([node; 32]));
+    let group = Group { leader: contact(1), successors: vec![contact(2)], arp: false };
+    let evidence = |since, quality| {
+        let promise = Promise { since: at(since), quality, is_store_failing: true, is_replaced: false };
+        Arc::new(Evidence { promises: [(contact(2).key, promise)].into(), ..Evidence::default() })
+    };
+    let mut session = renewed(AnnounceMode::Bgp, HoldoverPolicy::AnyMode);
+    session.set_evidence(at(10), evidence(0, Quality::Steady));
+    session.sending_write(at(100), Some(group));
+
+    // Heartbeats are lost from 0.2 s to 1.2 s.
+    session.set_evidence(at(400), evidence(0, Quality::Overdue));
+    session.set_evidence(at(600), Arc::default());
+    session.set_evidence(at(1200), evidence(1200, Quality::New));
+
+    session.hold_over(at(3000), false);
+    assert_eq!(session.role_grant(at(3000), &ANNOUNCEMENT), None);
+    assert_eq!(session.deadline(at(3000)), Some(at(3200)));
+    assert!(session.role_grant(at(3200), &ANNOUNCEMENT).is_some());
 }
