@@ -15,6 +15,7 @@ use crate::controller::ReservedBy;
 use crate::controller::request::ServiceRequest;
 use crate::ownership::placement::demand::MAX_ELECTED_ADDRESSES;
 use crate::settings::Election;
+use crate::ownership::placement::demand::History;
 
 /// The supported number of addresses if every node advertises all of them.
 const MAX_ADDRESSES: usize = 10_000;
@@ -36,6 +37,14 @@ pub(super) struct AdmittedService<'a> {
 }
 
 impl ServiceCache {
+    /// Whether a node has served the address before. Only the status records that.
+    pub(super) fn history(&self, request: &ServiceRequest, address: IpAddr) -> History {
+        if !self.config.writes_status {
+            return History::Unknown;
+        }
+        if request.was_served_at(address) { History::Served } else { History::New }
+    }
+
     /// Evaluates Services, the oldest first. `names` includes every Service that requests one of their addresses.
     pub(super) fn evaluate(&self, names: &BTreeSet<ObjectName>) -> Vec<Evaluation> {
         let mut by_age: Vec<_> = names.iter().filter_map(|name| Some((name, self.request(name)?))).collect();

@@ -143,14 +143,6 @@ impl ServiceCache {
         }
     }
 
-    /// Whether a node has served the address before. Only the status records that.
-    fn history(&self, request: &ServiceRequest, address: IpAddr) -> History {
-        if !self.config.writes_status {
-            return History::Unknown;
-        }
-        if request.was_served_at(address) { History::Served } else { History::New }
-    }
-
     /// This node's share of the traffic, if the Service asks for weighted ECMP.
     fn weight(&self, service: ServiceContext<'_>, address: IpAddr) -> Option<NonZeroU32> {
         let has_ecmp = service.advertised.is_some() || *service.nodes == Nodes::All;
