@@ -6,7 +6,7 @@
 //!
 //! This file sends and receives packets. [`Announcements`] decides what is due, and [`link`] opens the sockets. A VIP
 //! is *relocated* if it is bound on `lo` or as a local route instead of on the interface; [`responders`] answers for
-//! those.
+//! those, and for the VIPs of L2Advertisements, which are not bound at all.
 
 mod announcements;
 mod cadence;
@@ -45,6 +45,8 @@ pub(crate) struct ArpSettings {
     pub(super) links: publish::Receiver<Links>,
     /// The VIPs that are not bound on their interface, so that the kernel may not answer for them.
     pub(super) relocated: publish::Receiver<Set<IpAddr>>,
+    /// Whether no VIP is bound at all, so that the process answers for each.
+    pub(super) is_unbound: bool,
     /// The packet budget of each interface (`--arpBurstRate`).
     pub(super) pacer: Pacer,
 }
@@ -52,7 +54,14 @@ pub(crate) struct ArpSettings {
 impl ArpSettings {
     /// Without relocated VIPs or a limit on bursts.
     pub(crate) fn new(interval: Duration, lease: Duration, links: publish::Receiver<Links>) -> Self {
-        Self { interval, lease, links, relocated: publish::constant(Set::new()), pacer: Pacer::default() }
+        Self {
+            interval,
+            lease,
+            links,
+            relocated: publish::constant(Set::new()),
+            is_unbound: false,
+            pacer: Pacer::default(),
+        }
     }
 }
 

@@ -69,29 +69,37 @@ impl ArpBackend {
         }
     }
 
-    fn interface_of(&self, announcement: &Announcement) -> Arc<str> {
+    fn interfaces_of(&self, announcement: Option<&Announcement>) -> Vec<Arc<str>> {
+        let Some(announcement) = announcement else { return Vec::new() };
+        let mut interfaces = announcement.via.secondary_interfaces().to_vec();
         match &announcement.interface {
-            Interface::Named(name) => name.clone(),
-            Interface::Usual | Interface::None => self.default_interface.clone(),
+            Interface::Named(name) => interfaces.push(name.clone()),
+            // The advertisements allow none of this node's interfaces.
+            Interface::None if announcement.via.is_lan() => {}
+            Interface::Usual | Interface::None => interfaces.push(self.default_interface.clone()),
         }
+        interfaces
     }
 
-    /// Passes the change of one VIP to the announcers of its old and its new interface.
+    /// Passes the change of one VIP to the announcers of its old and its new interfaces.
     fn update(&mut self, vip: Vip, announcement: Option<&Announcement>, is_service: bool) {
-        let interface = announcement.map(|announcement| self.interface_of(announcement));
-        let previous = self.applied.announcement(&vip).map(|announcement| self.interface_of(announcement));
-        if previous != interface
-            && let Some(announcer) = previous.and_then(|name| self.announcers.get_mut(&name))
-        {
-            announcer.remove(vip);
+        let interfaces = self.interfaces_of(announcement);
+        for previous in self.interfaces_of(self.applied.announcement(&vip)) {
+            if !interfaces.contains(&previous)
+                && let Some(announcer) = self.announcers.get_mut(&previous)
+            {
+                announcer.remove(vip);
+            }
         }
 
-        let Some((announcement, interface)) = announcement.zip(interface) else { return };
-        self.add_interface(&interface);
-        if let Some(announcer) = self.announcers.get_mut(&interface) {
-            announcer.insert(vip, announcement, is_service);
-        } else {
-            self.unannounced.insert(vip);
+        let Some(announcement) = announcement else { return };
+        for interface in interfaces {
+            self.add_interface(&interface);
+            if let Some(announcer) = self.announcers.get_mut(&interface) {
+                announcer.insert(vip, announcement, is_service);
+            } else {
+                self.unannounced.insert(vip);
+            }
         }
     }
 
@@ -145,7 +153,7 @@ pub(super) struct LanBackend(ArpBackend);
 
 impl LanBackend {
     pub(super) fn new(interface: &str, settings: ArpSettings, facts: publish::Receiver<Facts>) -> Self {
-        Self(ArpBackend::on_demand(interface, settings, facts))
+        Self(ArpBackend::on_demand(interface, ArpSettings { is_unbound: true, ..settings }, facts))
     }
 }
 

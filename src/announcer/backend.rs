@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::base::keyed::Map;
 use crate::base::observed::{Agreement, BackendStatus, CombinedStatus};
-use crate::base::vip::{Announcement, Claim, Deadlines, Via, Vip};
+use crate::base::vip::{Announcement, Claim, Deadlines, Vip};
 
 /// The instruction for one VIP. A VIP without a directive is withdrawn completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) struct Directives {
 impl Directives {
     /// Sets or removes the directive of a VIP, for the backends that it is meant for.
     pub(super) fn put(&mut self, vip: Vip, directive: Option<Directive>) {
-        let is_lan_only = matches!(&directive, Some(Directive::Announce(announcement)) if announcement.via == Via::Lan);
+        let is_lan_only = matches!(&directive, Some(Directive::Announce(announcement)) if announcement.via.is_lan());
         if is_lan_only {
             self.lan.put(vip, directive);
             self.vips.put(vip, None);

@@ -24,7 +24,7 @@ pub(crate) fn bind_policy(config: &Config) -> BindPolicy {
     BindPolicy {
         expires: config.arp.is_some(),
         detects_conflicts: config.arp.as_ref().is_some_and(|arp| !arp.take_address),
-        has_lan_claims: config.metallb_namespace.is_some(),
+        binds_services: config.metallb_namespace.is_none(),
     }
 }
 
@@ -37,11 +37,7 @@ pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> 
     let lan_vips: &[Vip] = if config.arp.is_some() { &config.vips } else { &[] };
     let lan_addresses: Vec<_> = lan_vips.iter().map(|vip| vip.address()).collect();
     let addresses = Addresses::open(config.interface.as_deref(), &lan_addresses).await?;
-    let addresses = addresses.in_form(form);
-
-    // An L2Advertisement selects ARP for its addresses, so they must expire even if the flags do not enable ARP.
-    let reads_metallb = config.metallb_namespace.is_some();
-    Ok(if reads_metallb { addresses.following_deadlines() } else { addresses })
+    Ok(addresses.in_form(form))
 }
 
 /// The enabled backends and their outputs.
@@ -85,7 +81,7 @@ pub(crate) fn all(
     pacer.set_rate(config.arp_burst_rate);
     let interval = config.arp.as_ref().map_or(DEFAULT_ARP_INTERVAL, |arp| arp.every);
     let relocated = addresses.relocated();
-    let settings = ArpSettings { interval, lease: lease_duration(config), links, relocated, pacer };
+    let settings = ArpSettings { interval, lease: lease_duration(config), links, relocated, pacer, is_unbound: false };
     let mut arp = None;
     if config.arp.is_some() {
         arp = Some(ArpBackend::open(addresses.interface(), settings.clone(), facts.clone())?);

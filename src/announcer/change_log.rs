@@ -58,6 +58,8 @@ fn log_change(operation: Operation, vip: Option<Vip>, count: Option<usize>) {
         Operation::Bind | Operation::Share(_) | Operation::Renew => {
             tracing::info!(vip, count, event = "address_bound", "address bound");
         }
+        // A probe changes nothing.
+        Operation::Probe => {}
         Operation::Unbind => tracing::info!(vip, count, event = "address_unbound", "address unbound"),
         Operation::Check => {
             tracing::info!(vip, count, event = "address_leftover", "found an address from a previous run");

@@ -11,6 +11,7 @@ use super::binder::{Binder, Outcomes};
 use super::operation::{FinishedJob, JobError, Operation, Request};
 use crate::base::observed::BindFailure;
 use crate::base::vip::Vip;
+use crate::host::net::Addresses;
 
 /// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
 pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +28,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn start<B: Binder>(binder: &Arc<B>, request: Request) -> Self {
+    pub(super) fn start<B: Binder>(binder: &Arc<B>, prober: Option<Arc<Addresses>>, request: Request) -> Self {
         let Request { operation, vips, bindings } = request;
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
@@ -36,6 +37,10 @@ impl Job {
                 Operation::Bind => await_kernel::<B>(binder.bind(&bindings)).await,
                 Operation::Share(until) => await_kernel::<B>(binder.bind_shared(&bindings, until)).await,
                 Operation::Renew => await_kernel::<B>(binder.renew(&bindings)).await,
+                Operation::Probe => match prober {
+                    Some(prober) => await_kernel::<Addresses>(prober.probe(&bindings)).await,
+                    None => Err(BindFailure::local("probe for other hosts: the binder cannot send packets")),
+                },
                 Operation::Unbind => await_kernel::<B>(binder.unbind(&addresses)).await,
                 // `left` reports which addresses a previous run left bound.
                 Operation::Check => await_kernel::<B>(binder.left(&addresses)).await,

@@ -12,7 +12,7 @@ use crate::host::net::Binding;
 pub(crate) struct Request {
     pub(crate) operation: Operation,
     pub(crate) vips: Vec<Vip>,
-    /// One for each VIP, if the operation binds or renews.
+    /// One for each VIP, if the operation binds or renews. A probe has one for each interface of each VIP.
     pub(crate) bindings: Vec<Binding>,
 }
 
@@ -25,6 +25,8 @@ pub(crate) enum Operation {
     Share(Until),
     /// Extend their lifetimes.
     Renew,
+    /// Probe their LANs for other hosts, and bind nothing.
+    Probe,
     /// Remove them.
     Unbind,
     /// Check whether they are present.
@@ -36,6 +38,7 @@ impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Bind | Self::Share(_) | Self::Renew => "bind",
+            Self::Probe => "answer for",
             Self::Unbind => "unbind",
             Self::Check => "check",
         })

@@ -9,6 +9,9 @@
 //! In ARP mode the kernel expires each address with its lease. Many VIPs may share the lifetime of one *anchor* address;
 //! [`super::sharing`] explains that, and when a member of it is *overdue*.
 //!
+//! A VIP that the process *answers for* needs nothing from the kernel. It counts as bound once its conflict probe, if it
+//! needs one, has found no other host.
+//!
 //! Each input marks the VIPs that it affects, and [`Reconciler::reconcile`] evaluates only those. A renewal marks none.
 
 mod inputs;
@@ -48,15 +51,8 @@ pub(crate) struct BindPolicy {
     pub(crate) expires: bool,
     /// Whether an address conflict prevents the first bind of a VIP.
     pub(crate) detects_conflicts: bool,
-    /// Whether claims may use ARP and NDP alone. Their addresses are bound as in ARP mode, even if the others are not.
-    pub(crate) has_lan_claims: bool,
-}
-
-impl BindPolicy {
-    /// Whether any address may expire.
-    const fn has_lifetimes(self) -> bool {
-        self.expires || self.has_lan_claims
-    }
+    /// Whether the addresses of Services are ever bound. If not, an unmarked one on this host is the administrator's.
+    pub(crate) binds_services: bool,
 }
 
 /// The kernel job that has been started and has not finished.
@@ -90,6 +86,8 @@ pub(crate) struct Reconciler {
     added_in_term: BTreeMap<Vip, u64>,
     /// VIPs that a previous run left, or whose state is unknown. They are bound again before they are advertised.
     leftover: BTreeSet<Vip>,
+    /// The VIPs that count as bound, but that the process only answers for.
+    answered: BTreeSet<Vip>,
     /// VIPs that the kernel may have although they do not count as bound: their bind is running, or its result is
     /// unknown.
     unconfirmed: BTreeSet<Vip>,
@@ -100,7 +98,7 @@ pub(crate) struct Reconciler {
     unclaimed_unchecked: BTreeSet<Vip>,
     /// Bound VIPs that the kernel reported as removed, and that have not been checked since.
     missing: BTreeSet<Vip>,
-    /// VIPs that this process has bound since they were claimed. They skip conflict detection.
+    /// VIPs that this process has bound or probed since they were claimed. They skip conflict detection.
     ever_bound: BTreeSet<Vip>,
     /// The wanted and bound VIPs that have a lifetime of their own.
     expiring: BTreeSet<Vip>,
@@ -140,6 +138,7 @@ impl Reconciler {
             added_in_term: BTreeMap::new(),
             checked: leftover.clone(),
             leftover,
+            answered: BTreeSet::new(),
             unconfirmed: BTreeSet::new(),
             unclaimed_unchecked: BTreeSet::new(),
             missing: BTreeSet::new(),
@@ -183,6 +182,7 @@ impl Reconciler {
             self.update_desired(now, &mut affected);
             for &vip in &affected {
                 self.presume_bound(vip);
+                self.update_answered(vip);
                 self.update_directives(vip);
             }
 
@@ -208,6 +208,23 @@ impl Reconciler {
         if self.to_be_bound(&vip).is_none() && self.unconfirmed.remove(&vip) {
             self.state.bound.insert(vip);
             self.leftover.insert(vip);
+        }
+    }
+
+    /// Starts or stops answering for a VIP.
+    fn update_answered(&mut self, vip: Vip) {
+        if !self.is_to_be_answered(&vip) {
+            if self.answered.remove(&vip) {
+                self.state.bound.remove(&vip);
+            }
+            return;
+        }
+        // An address that an earlier release has bound is removed first.
+        if !self.state.bound.contains(&vip) && !self.needs_probe(&vip) {
+            self.answered.insert(vip);
+            self.ever_bound.insert(vip);
+            self.state.bound.insert(vip);
+            self.state.failures.put(vip, None);
         }
     }
 
@@ -251,11 +268,10 @@ impl Reconciler {
             desired = None;
         }
 
-        if self.policy.has_lifetimes() {
-            // Only a Service address that expires may share a lifetime.
+        if self.policy.expires && self.policy.binds_services {
+            // Only a Service address may share a lifetime.
             let is_service = !self.facts.control_plane.has(&vip);
-            let expires = self.policy.expires || desired.is_some_and(DesiredVip::is_lan_only);
-            let expiring_service = if is_service && expires { desired } else { None };
+            let expiring_service = if is_service { desired } else { None };
             let is_claimed = self.is_claimed(vip);
             self.sharing.set_eligible(vip, expiring_service);
             self.sharing.follow(vip, desired, is_claimed, self.desired.deadlines());
@@ -277,14 +293,14 @@ impl Reconciler {
         let is_bound = self.state.bound.contains(&vip);
         let is_shared = self.sharing.contains(&vip);
         // A member of the shared lifetime is renewed through the anchor.
-        if self.expires(&vip) && should_be_bound && is_bound && !is_shared {
+        if self.policy.expires && should_be_bound && is_bound && !is_shared {
             self.expiring.insert(vip);
         } else {
             self.expiring.remove(&vip);
         }
 
         // No job will follow that could clear the last failure.
-        if !should_be_bound && !is_bound && !is_shared {
+        if !should_be_bound && !is_bound && !is_shared && !self.is_to_be_answered(&vip) {
             self.state.failures.put(vip, None);
         }
         // Another host may take the address before its next claim.
@@ -308,6 +324,13 @@ impl Reconciler {
             return Some(Step::Evict);
         }
 
+        if self.answered.contains(&vip) {
+            return None;
+        }
+        if self.is_to_be_answered(&vip) {
+            return Some(if self.state.bound.contains(&vip) { Step::Unbind } else { Step::Probe });
+        }
+
         let address = self.address_state(&vip);
         if let Some(desired) = self.to_be_bound(&vip) {
             let should_share = self.sharing.should_share(&vip);
@@ -329,6 +352,11 @@ impl Reconciler {
 
     /// Whether a previous run may have left an unwanted VIP, or it was left in place and may have expired since.
     fn is_presence_unknown(&self, vip: Vip) -> bool {
+        // The marked addresses of an earlier release were found at startup.
+        let is_ever_bound = self.policy.binds_services || self.facts.control_plane.has(&vip);
+        if !is_ever_bound && !self.leftover.contains(&vip) {
+            return false;
+        }
         if !self.is_claimed(vip) {
             return self.unclaimed_unchecked.contains(&vip) && !self.ever_bound.contains(&vip);
         }
@@ -356,19 +384,7 @@ impl Reconciler {
 
     /// How long before the end of its grant an address is given up.
     const fn unbind_lead(&self) -> Duration {
-        if self.policy.has_lifetimes() { UNBIND_LEAD } else { Duration::ZERO }
-    }
-
-    /// Whether the kernel removes the address when its ownership expires.
-    fn expires(&self, vip: &Vip) -> bool {
-        self.policy.expires || (self.policy.has_lan_claims && !self.is_permanent(vip))
-    }
-
-    /// Whether the VIP is bound without a lifetime although others have one. That is the case if the flags do not
-    /// enable ARP, and the VIP is not one of those that use ARP and NDP alone.
-    fn is_permanent(&self, vip: &Vip) -> bool {
-        let is_mixed = self.policy.has_lan_claims && !self.policy.expires;
-        is_mixed && self.desired_now(vip).is_some_and(|desired| !desired.is_lan_only())
+        if self.policy.expires { UNBIND_LEAD } else { Duration::ZERO }
     }
 
     /// What this node should do with the VIP now. Unlike `desired`, this leaves out the VIPs that it has given up
@@ -377,9 +393,13 @@ impl Reconciler {
         if self.overdue.contains(vip) || self.taken_over.contains(vip) { None } else { self.desired.vips().get(vip) }
     }
 
-    /// Like [`Self::desired_now`], but not for a VIP that is only advertised, because kube-proxy answers for it.
+    /// Like [`Self::desired_now`], but not for a VIP that is only advertised or answered for.
     fn to_be_bound(&self, vip: &Vip) -> Option<&DesiredVip> {
-        self.desired_now(vip).filter(|desired| desired.is_bound())
+        self.desired_now(vip).filter(|desired| desired.is_bound() && !desired.is_lan_only())
+    }
+
+    fn is_to_be_answered(&self, vip: &Vip) -> bool {
+        self.desired_now(vip).is_some_and(DesiredVip::is_lan_only)
     }
 
     /// Whether the VIP is bound, and by which run.

@@ -34,6 +34,8 @@ pub(crate) struct Announcer<B, M, R> {
     reconciler: Reconciler,
     /// Performs the kernel requests.
     binder: Arc<B>,
+    /// Probes for the VIPs that are not bound. The released [`Binder`] has no such method.
+    prober: Option<Arc<Addresses>>,
     facts: publish::Receiver<Facts>,
     /// All enabled backends, combined into one.
     backend: M,
@@ -62,7 +64,8 @@ impl<M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<Addresses, 
     ) -> (Self, publish::Receiver<AnnouncerState>) {
         let shared_deadline = addresses.shared_deadline();
         let (announcer, state) = Self::build(addresses, leftover, policy, facts, backend, removals);
-        (Self { shared_deadline, ..announcer }, state)
+        let prober = Some(announcer.binder.clone());
+        (Self { prober, shared_deadline, ..announcer }, state)
     }
 }
 
@@ -77,7 +80,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         backend: M,
         removals: R,
     ) -> (Self, publish::Receiver<AnnouncerState>) {
-        let policy = BindPolicy { expires: binder.form().expires, detects_conflicts, has_lan_claims: false };
+        let policy = BindPolicy { expires: binder.form().expires, detects_conflicts, binds_services: true };
         Self::build(binder, leftover, policy, facts, backend, removals)
     }
 
@@ -96,6 +99,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         let announcer = Self {
             reconciler,
             binder,
+            prober: None,
             facts,
             backend,
             removals,
@@ -169,10 +173,10 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         // The VIPs of a new job may have an earlier deadline, which must apply before the job adds them.
         self.shared_deadline.set(self.reconciler.shared_deadline());
         if let Some(request) = anchor_request {
-            self.anchor_job = Some(Job::start(&self.binder, request));
+            self.anchor_job = Some(Job::start(&self.binder, None, request));
         }
         if let Some(request) = request {
-            self.job = Some(Job::start(&self.binder, request));
+            self.job = Some(Job::start(&self.binder, self.prober.clone(), request));
         }
         let withdraw_by = if is_withdrawal_overdue { None } else { self.withdraw_by };
         [self.reconciler.deadline(reconciled_at), withdraw_by].into_iter().flatten().min()

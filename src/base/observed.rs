@@ -14,7 +14,7 @@ pub(crate) use combined::{Agreement, CombinedStatus};
 /// The current state of this node's VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AnnouncerState {
-    /// The bound VIPs.
+    /// The VIPs that are on this node: bound, or answered for by the process instead.
     pub(crate) bound: Set<Vip>,
     /// The last bind or unbind error of each VIP.
     pub(crate) failures: Map<Vip, BindFailure>,

@@ -1,5 +1,6 @@
 //! Restricts traffic for Service addresses to the Services' ports (`--onlyAllowTrafficServicePorts`).
 
+pub(super) mod loops;
 mod ports;
 
 use std::collections::BTreeSet;

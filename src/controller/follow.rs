@@ -20,6 +20,7 @@ use super::ipam::pool::Pool;
 use super::ipam::source::PoolSource;
 use super::metrics::Metrics;
 use super::objects::endpoints::EndpointObject;
+use super::reconcile::LanInterface;
 use super::reconciled::Reconciled;
 use super::{HostState, ServiceCache};
 use crate::base::clock::{Timer, now};
@@ -61,7 +62,7 @@ pub(crate) async fn run_reconciler(
     services.admission.awaits_pool = pools.is_some();
     // Without pools, a source that never changes takes their place in the loop.
     let mut pools = pools.unwrap_or_else(|| PoolSource::ConfigMap(publish::constant(Pool::default())));
-    services.set_attachments(subnet_interfaces(&links.get_and_update()));
+    set_links(&mut services, &links.get_and_update());
 
     loop {
         tokio::select! {
@@ -87,7 +88,7 @@ pub(crate) async fn run_reconciler(
                 reconcile_at = Some(now());
             }
             Ok(()) = links.changed() => {
-                services.set_attachments(subnet_interfaces(&links.get_and_update()));
+                set_links(&mut services, &links.get_and_update());
                 reconcile_at = Some(now());
             }
             () = release_timer.until(release_at) => {
@@ -117,6 +118,14 @@ fn update_watches(services: &mut ServiceCache, relist: &publish::Sender<()>, nam
         relist.send(());
     }
     names.set(services.names.all());
+}
+
+fn set_links(services: &mut ServiceCache, links: &Links) {
+    services.set_attachments(subnet_interfaces(links));
+    services.set_lan_interfaces(links.values().filter(|link| link.is_on_a_lan()).map(|link| LanInterface {
+        name: link.name.as_str().into(),
+        has_ipv6: link.addresses().iter().any(IpNetwork::is_ipv6),
+    }));
 }
 
 /// The interface that is attached to each of this host's subnets.

@@ -28,7 +28,7 @@ pub(super) struct Needs {
 pub(super) struct ServiceNeeds {
     egress: Vec<Assignment>,
     flushes: Vec<FlushNeed>,
-    vlan: Option<VlanNeed>,
+    pub(super) vlan: Option<VlanNeed>,
 }
 
 /// An address whose conntrack entries are deleted when it moves to this node.

@@ -35,6 +35,8 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
+#[cfg(feature = "daemon")]
+pub(super) use self::advertised::LanInterface;
 use self::advertised::PoolObjects;
 use self::endpoints::EndpointCache;
 pub(super) use self::endpoints::SliceSummary;

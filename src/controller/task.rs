@@ -232,24 +232,9 @@ impl Controller<'_> {
         let links = self.inputs.links.clone();
         tasks.spawn(
             "Service watch",
-            run_reconciler(self.new_cache(), self.api.clone(), host, links, pool, reconciled_tx),
+            run_reconciler(new_cache(self.config, self.services), self.api.clone(), host, links, pool, reconciled_tx),
         );
         reconciled
-    }
-
-    /// An empty cache with the optional features applied.
-    fn new_cache(&self) -> ServiceCache {
-        let Self { config, services, .. } = *self;
-        let mut cache = ServiceCache::new(services.clone());
-        cache.selects_interface = config.selects_interface;
-        if config.metallb_namespace.is_some() {
-            cache.use_pool_objects();
-        }
-        if config.shares_control_plane_vip {
-            let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
-            cache.admission.control_plane_ports = Some(ports.collect());
-        }
-        cache
     }
 
     /// Starts the port filter, and the tasks for egress, conntrack flushes and VLANs. They sleep until a Service
@@ -265,6 +250,10 @@ impl Controller<'_> {
         if services.closes_ports {
             let filter = firewall::run(outputs.desired.clone(), reconciled.clone(), inputs.announcer.clone());
             tasks.spawn("Service firewall", filter);
+        }
+        if config.metallb_namespace.is_some() {
+            let guard = firewall::loops::run(inputs.announcer.clone(), inputs.links.clone(), inputs.vips.clone());
+            tasks.spawn("forwarding loop guard", guard);
         }
 
         let facts = inputs.facts.subscribe();
@@ -374,4 +363,18 @@ fn default_lease() -> LeaseConfig {
         renew_deadline: Duration::from_secs(3),
         retry_period: Duration::from_secs(1),
     }
+}
+
+/// An empty cache with the optional features applied.
+pub(super) fn new_cache(config: &Config, services: &ServicesConfig) -> ServiceCache {
+    let mut cache = ServiceCache::new(services.clone());
+    cache.selects_interface = config.selects_interface;
+    if config.metallb_namespace.is_some() {
+        cache.use_pool_objects();
+    }
+    if config.shares_control_plane_vip {
+        let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
+        cache.admission.control_plane_ports = Some(ports.collect());
+    }
+    cache
 }

@@ -1,7 +1,8 @@
 //! ICMPv6 router solicitations and advertisements (RFC 4861 §4.1, §4.2), neighbor solicitations and advertisements
 //! (§4.3, §4.4), and echo messages (RFC 4443 §4). Pure.
 //!
-//! Checksums are left to the kernel, which computes and verifies them on raw ICMPv6 sockets.
+//! Checksums are left to the kernel, which computes and verifies them on raw ICMPv6 sockets. Only a `Solicitation`
+//! and its reply are whole frames.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -29,6 +30,9 @@ pub const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 
 /// The hop limit of all Neighbor Discovery messages, which shows that no router has forwarded them (RFC 4861 §3.1).
 pub(crate) const HOP_LIMIT: u8 = u8::MAX;
+/// The Next Header value of ICMPv6.
+#[cfg(feature = "daemon")]
+pub(crate) const ICMPV6: u8 = 58;
 /// The only valid ICMPv6 code of these messages.
 const CODE: u8 = 0;
 
@@ -155,24 +159,72 @@ fn advertisement(flags: u8, target: Ipv6Addr, mac: Mac) -> Vec<u8> {
     [&header[..], &target.octets(), &[TARGET_MAC, MAC_OPTION_LENGTH], &mac.0].concat()
 }
 
-/// The target address of a valid Neighbor Solicitation (RFC 4861 §7.1.1). The caller checks the hop limit.
+/// A Neighbor Solicitation that was received as an Ethernet frame.
 #[cfg(feature = "daemon")]
-pub(crate) fn solicitation_target(bytes: &[u8]) -> Option<Ipv6Addr> {
-    let mut reader = Reader::new(bytes);
-    let [NEIGHBOR_SOLICITATION, CODE, ..] = reader.array::<8>()? else { return None };
-    let target = Ipv6Addr::from(reader.array::<16>()?);
-    let is_valid = !target.is_multicast() && has_valid_options(reader.rest());
-    is_valid.then_some(target)
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Solicitation {
+    mac: Mac,
+    source: Ipv6Addr,
+    pub(crate) target: Ipv6Addr,
 }
 
-/// The destination and content of the reply to a Neighbor Solicitation from `source` (RFC 4861 §7.2.4).
 #[cfg(feature = "daemon")]
-pub(crate) fn solicitation_reply(source: Ipv6Addr, target: Ipv6Addr, mac: Mac) -> (Ipv6Addr, Vec<u8>) {
-    // A host that performs duplicate address detection has no address yet.
-    if source.is_unspecified() {
-        (ALL_NODES, advertisement(OVERRIDE, target, mac))
-    } else {
-        (source, advertisement(SOLICITED | OVERRIDE, target, mac))
+impl Solicitation {
+    /// The EtherType of IPv6, and the version without a traffic class or a flow label.
+    const IPV6_START: [u8; 6] = [0x86, 0xdd, 0x60, 0, 0, 0];
+    const ALL_NODES_MAC: Mac = Mac([0x33, 0x33, 0, 0, 0, 1]);
+
+    /// `None` unless the frame is a valid solicitation (RFC 4861 §7.1.1).
+    pub(crate) fn decode(frame: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(frame);
+        let _destination_mac = reader.take(6)?;
+        let mac = Mac(reader.array()?);
+        reader.take(Self::IPV6_START.len())?;
+        let length = reader.u16()?;
+        let [ICMPV6, HOP_LIMIT] = reader.array()? else { return None };
+        let source = Ipv6Addr::from(reader.array::<16>()?);
+        let destination = Ipv6Addr::from(reader.array::<16>()?);
+        let message = reader.take(length.into())?;
+        if Self::checksum(source, destination, message) != 0 {
+            return None;
+        }
+
+        let mut reader = Reader::new(message);
+        let [NEIGHBOR_SOLICITATION, CODE, ..] = reader.array::<8>()? else { return None };
+        let target = Ipv6Addr::from(reader.array::<16>()?);
+        let is_valid = !target.is_multicast() && !source.is_multicast() && has_valid_options(reader.rest());
+        is_valid.then_some(Self { mac, source, target })
+    }
+
+    /// The frame that advertises the target at `mac` (RFC 4861 §7.2.4).
+    pub(crate) fn reply(&self, mac: Mac) -> Vec<u8> {
+        // A host that performs duplicate address detection has no address yet.
+        let (to_mac, to, flags) = if self.source.is_unspecified() {
+            (Self::ALL_NODES_MAC, ALL_NODES, OVERRIDE)
+        } else {
+            (self.mac, self.source, SOLICITED | OVERRIDE)
+        };
+        let packet = Self::packet(self.target, to, advertisement(flags, self.target, mac));
+        [&to_mac.0[..], &mac.0, &packet].concat()
+    }
+
+    /// A frame from its EtherType on.
+    fn packet(source: Ipv6Addr, destination: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
+        let checksum = Self::checksum(source, destination, &message);
+        message.splice(2..4, checksum.to_be_bytes());
+        let length = Self::length(&message);
+        [&Self::IPV6_START[..], &length, &[ICMPV6, HOP_LIMIT], &source.octets(), &destination.octets(), &message]
+            .concat()
+    }
+
+    /// The checksum with the pseudo-header (RFC 8200 §8.1), whose zero words are left out.
+    fn checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
+        let length = Self::length(message);
+        super::udp::checksum(&[&source.octets()[..], &destination.octets(), &length, &[0, ICMPV6], message].concat())
+    }
+
+    fn length(message: &[u8]) -> [u8; 2] {
+        u16::try_from(message.len()).unwrap_or(u16::MAX).to_be_bytes()
     }
 }
 
@@ -259,10 +311,22 @@ mod tests {
     fn solicitations_get_a_unicast_reply_except_for_duplicate_address_detection() {
         let [source, target] = ["fe80::1", "2001:db8::7"].map(|text| text.parse().unwrap());
         let mac = Mac([2, 0, 0, 0, 0, 7]);
-        let bytes = neighbor_solicitation(target, mac);
-        assert_eq!([&bytes[..], &bytes[..23], &FRR[..]].map(solicitation_target), [Some(target), None, None]);
-        let replies = [source, Ipv6Addr::UNSPECIFIED].map(|from| solicitation_reply(from, target, mac));
-        assert_eq!(replies.map(|(to, reply)| (to, reply[4])), [(source, 0x60), (ALL_NODES, 0x20)]);
+        let frame = |source, message| [&[2; 6][..], &mac.0, &Solicitation::packet(source, target, message)].concat();
+        let valid = frame(source, neighbor_solicitation(target, mac));
+        let probe = frame(Ipv6Addr::UNSPECIFIED, neighbor_solicitation(target, mac));
+        let replies = [&valid, &probe].map(|frame| Solicitation::decode(frame).unwrap().reply(Mac([4; 6])));
+        // The destination's MAC and IP address, and the flags.
+        let fields = replies.map(|reply| [&reply[..6], &reply[38..54], &reply[58..59]].concat());
+        assert_eq!(fields[0], [&mac.0[..], &source.octets(), &[0x60]].concat());
+        assert_eq!(fields[1], [&[0x33, 0x33, 0, 0, 0, 1][..], &ALL_NODES.octets(), &[0x20]].concat());
+
+        // The length, the next header, the hop limit and the checksum protect all that follows the flow label.
+        for position in 18..valid.len() {
+            let mut damaged = valid.clone();
+            damaged[position] ^= 1;
+            assert_eq!([&damaged[..], &valid[..position]].map(Solicitation::decode), [None, None], "{position}");
+        }
+        assert_eq!(Solicitation::decode(&frame(source, FRR.to_vec())), None);
     }
 
     proptest! {

@@ -8,13 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::cadence::{Cadence, Queue, Reason, Turn};
 use super::conflict::Conflict;
 use crate::base::observed::{BackendStatus, Recipient};
 use crate::base::time::Instant;
-use crate::base::vip::{Announcement, Deadline, Deadlines, Tenure, Vip};
+use crate::base::vip::{Announcement, Deadline, Deadlines, Interface, Tenure, Vip};
 use crate::host::net::lan::ObservedClaim;
 
 /// How long an address stays bound after the successor announces it, for packets in flight. It is shorter than the
@@ -56,6 +57,8 @@ struct AnnouncedVip {
     /// When announcements began.
     since: Instant,
     is_service: bool,
+    /// Whether this is one of the VIP's secondary interfaces. It then reports neither a fault nor a term.
+    is_secondary: bool,
     /// When the next announcements are due.
     cadence: Cadence,
     /// Whether another host claimed the address since the last announcement.
@@ -73,6 +76,7 @@ impl AnnouncedVip {
             tenure: announcement.tenure,
             since: now,
             is_service: false,
+            is_secondary: false,
             cadence: Cadence::new(now),
             is_contested: false,
             conflict: None,
@@ -105,8 +109,7 @@ impl AnnouncedVip {
 /// whether it was sent.
 #[derive(Debug)]
 pub(crate) struct Announcements {
-    /// The name of the LAN in the status.
-    recipient: String,
+    interface: Arc<str>,
     /// The interval of periodic announcements.
     interval: Duration,
     /// The lease duration, for which the previous leader's kernel may still answer.
@@ -133,7 +136,7 @@ impl Announcements {
     pub(crate) fn new(now: Instant, interface: &str, interval: Duration, lease: Duration) -> Self {
         let fault = LinkFault { reason: "sockets are not open yet".to_owned(), is_covered_by_health: true };
         Self {
-            recipient: format!("LAN of {interface}"),
+            interface: interface.into(),
             interval,
             lease,
             link: LinkState::Down { fault, flap_until: None },
@@ -179,9 +182,13 @@ impl Announcements {
     /// Starts to announce a VIP, or follows a change of its ownership. The control plane's are announced first.
     pub(crate) fn insert(&mut self, now: Instant, vip: Vip, announcement: &Announcement, is_service: bool) {
         self.announced.entry(vip).or_insert_with(|| AnnouncedVip::new(announcement, now));
+        // Without a known primary interface, all count as one.
+        let has_primary = matches!(announcement.interface, Interface::Named(_));
+        let is_secondary = has_primary && announcement.via.secondary_interfaces().contains(&self.interface);
         self.edit(vip, |announced| {
             announced.update(announcement, now);
             announced.is_service = is_service;
+            announced.is_secondary = is_secondary;
         });
     }
 
@@ -428,10 +435,12 @@ impl Announcements {
         };
         let error = link_fault.map(|fault| &fault.reason).or(failure);
         let is_covered_by_health = link_fault.is_some_and(|fault| fault.is_covered_by_health);
-        let lan_error = if is_covered_by_health { None } else { error };
+        let is_secondary = announced.is_some_and(|announced| announced.is_secondary);
+        let lan_error = if is_covered_by_health || is_secondary { None } else { error };
 
         let conflict = announced.and_then(|announced| announced.conflict.as_ref());
         let warning = match error {
+            Some(_) if is_secondary => None,
             Some(error) => Some(format!("cannot announce by ARP/NDP: {error}")),
             None => conflict.map(|conflict| format!("address conflict: {}", conflict.text)),
         };
@@ -444,9 +453,10 @@ impl Announcements {
         if let Some(announced) = announced
             && announced.cadence.has_begun()
         {
-            term = announced.term;
+            term = if is_secondary { None } else { announced.term };
             if error.is_none() {
-                recipients = Some(vec![Recipient { name: self.recipient.clone(), since: announced.since }]);
+                recipients =
+                    Some(vec![Recipient { name: format!("LAN of {}", self.interface), since: announced.since }]);
             }
         }
 
@@ -463,6 +473,9 @@ impl Announcements {
     ///
     /// A successor's announcement cannot be relied on to arrive then, so the node acts as if it had.
     fn is_cut_off(&self, announced: &AnnouncedVip) -> bool {
+        if announced.is_secondary {
+            return false;
+        }
         let is_held_over = announced.tenure == Tenure::Holdover;
         match self.link {
             // In holdover, a send error does not count: the socket still receives, and the announcement is retried.

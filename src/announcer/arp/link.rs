@@ -10,7 +10,7 @@ use crate::base::clock::now;
 use crate::base::keyed::Set;
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
-use crate::host::net::{Lan, Links, Mac, without_carrier};
+use crate::host::net::{ArpResponder, Lan, Links, Mac, without_carrier};
 
 /// When a socket that failed is opened again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,16 +99,18 @@ impl LinkAnnouncer {
             self.update_target(*address);
         }
 
+        let is_kernel_silent = || self.settings.is_unbound || ArpResponder::is_needed(&self.link_name);
         if let Ok(lan) = &self.lan
-            && let Err(error) = self.responders.update_arp(lan, &self.link_name)
+            && let Err(error) = self.responders.update_arp(lan, is_kernel_silent)
         {
             self.fail(&error);
         }
     }
 
-    /// Answers for an address if it is both announced and relocated.
+    /// Answers for an address if it is announced, and not bound on the interface.
     pub(super) fn update_target(&mut self, address: IpAddr) {
-        let is_target = self.relocated.contains(&address) && self.announcements.contains(&Vip::new(address));
+        let is_elsewhere = self.settings.is_unbound || self.relocated.contains(&address);
+        let is_target = is_elsewhere && self.announcements.contains(&Vip::new(address));
         if let Ok(lan) = &self.lan
             && let Err(error) = self.responders.set_target(lan, address, is_target)
         {
@@ -149,9 +151,12 @@ impl LinkAnnouncer {
         self.announcements.link_up(now());
         self.send_due();
 
-        // The responders' sockets belong to the previous link. Forgetting the relocated VIPs makes all count as changed.
+        // The responders' sockets belong to the previous link.
         self.responders = Responders::default();
-        self.relocated = Set::new();
+        let vips: Vec<Vip> = self.announcements.vips(..).collect();
+        for vip in vips {
+            self.update_target(vip.address());
+        }
         self.update_relocated();
     }
 

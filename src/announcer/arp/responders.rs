@@ -40,10 +40,10 @@ impl Responders {
         if is_target { responder.join(address) } else { responder.leave(address) }
     }
 
-    /// Starts or stops answering ARP, according to the targets and the `arp_ignore` setting, which can change.
-    pub(super) fn update_arp(&mut self, lan: &Lan, interface: &str) -> io::Result<()> {
+    /// Starts or stops answering ARP, according to the targets and to whether the kernel answers, which can change.
+    pub(super) fn update_arp(&mut self, lan: &Lan, is_kernel_silent: impl FnOnce() -> bool) -> io::Result<()> {
         let has_ipv4_target = self.targets.first().is_some_and(IpAddr::is_ipv4);
-        let is_needed = has_ipv4_target && ArpResponder::is_needed(interface);
+        let is_needed = has_ipv4_target && is_kernel_silent();
         if !is_needed {
             self.arp = None;
         } else if self.arp.is_none() {

@@ -15,7 +15,7 @@ impl Reconciler {
         for &vip in &changed {
             if facts.claims_of(vip).next().is_some() {
                 self.unclaimed_unchecked.remove(&vip);
-            } else if self.facts.services.contains_key(&vip) && self.is_unchecked(&vip) {
+            } else if self.policy.binds_services && self.facts.services.contains_key(&vip) && self.is_unchecked(&vip) {
                 self.unclaimed_unchecked.insert(vip);
             }
         }

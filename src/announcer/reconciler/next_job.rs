@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::pending::Step;
@@ -59,6 +60,7 @@ impl Reconciler {
                     bindings.extend(self.start_binding(now, vip));
                     self.join_shared_lifetime(vip);
                 }
+                Operation::Probe => bindings.extend(self.probes(vip)),
                 Operation::Unbind => {
                     // From now on the address counts as unbound.
                     self.dirty.insert(vip);
@@ -118,7 +120,7 @@ impl Reconciler {
         self.most_urgent_job(now, Vec::new(), max_probes).or_else(|| NextJob::new(Operation::Renew, renewals))
     }
 
-    /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, and check for leftovers.
+    /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, probe, and check for leftovers.
     fn most_urgent_job(&mut self, now: Instant, renewals: Vec<Vip>, max_probes: usize) -> Option<NextJob> {
         let may_retry = now >= self.retry_at;
 
@@ -147,6 +149,10 @@ impl Reconciler {
         }
         let shared_vips = self.select_bind_batch(now, Step::Share, max_probes);
         if let Some(job) = self.share_job(now, shared_vips) {
+            return Some(job);
+        }
+        let new_vips = self.select_bind_batch(now, Step::Probe, max_probes);
+        if let Some(job) = NextJob::new(Operation::Probe, new_vips) {
             return Some(job);
         }
 
@@ -229,7 +235,7 @@ impl Reconciler {
 
     /// The VIPs that wait for this step, except those that failed a moment ago or are about to expire.
     fn bindable_vips(&self, now: Instant, step: Step) -> impl Iterator<Item = Vip> {
-        self.pending.ready(step, now >= self.retry_at).filter(move |vip| self.can_bind(now, vip))
+        self.pending.ready(step, now >= self.retry_at).filter(move |vip| self.has_time_for(now, step, vip))
     }
 
     /// Selects the VIPs of the next bind job. To limit the packet rate, only some may need a probe, and VIPs with a
@@ -262,8 +268,11 @@ impl Reconciler {
         if now < self.retry_at {
             return None;
         }
-        let conflicting_vips: BTreeSet<Vip> =
-            self.pending.failed(step).filter(|vip| self.has_conflict(vip) && self.can_bind(now, vip)).collect();
+        let conflicting_vips: BTreeSet<Vip> = self
+            .pending
+            .failed(step)
+            .filter(|vip| self.has_conflict(vip) && self.has_time_for(now, step, vip))
+            .collect();
         self.conflict_turns.take(1, |range| conflicting_vips.range(range).copied()).pop()
     }
 
@@ -281,21 +290,26 @@ impl Reconciler {
         Some(self.to_be_bound(vip)?.until(self.desired.deadlines()))
     }
 
+    /// A probe needs no lifetime.
+    fn has_time_for(&self, now: Instant, step: Step, vip: &Vip) -> bool {
+        step == Step::Probe || self.can_bind(now, vip)
+    }
+
     /// Whether the VIP should be bound, and would have a lifetime of at least one second.
     fn can_bind(&self, now: Instant, vip: &Vip) -> bool {
         let Some(until) = self.bound_until(vip) else { return false };
-        !self.expires(vip) || lifetime(until, now).is_some()
+        !self.policy.expires || lifetime(until, now).is_some()
     }
 
     /// Whether the LAN is probed for another user of the address before it is bound.
-    fn needs_probe(&self, vip: &Vip) -> bool {
+    pub(super) fn needs_probe(&self, vip: &Vip) -> bool {
         // In ARP mode the flags decide for all addresses. Otherwise, those that use ARP and NDP alone are probed.
-        let uses_arp_without_flag = !self.policy.expires && self.expires(vip);
+        let uses_arp_without_flag = !self.policy.expires && self.is_to_be_answered(vip);
         let is_probed = self.policy.detects_conflicts || uses_arp_without_flag;
         if !is_probed || self.ever_bound.contains(vip) {
             return false;
         }
-        match self.to_be_bound(vip) {
+        match self.desired_now(vip) {
             // A previous leader would answer the probe, so only a VIP that cannot have one is probed. A detected
             // conflict is checked again.
             Some(DesiredVip::Announce(announcement)) => {
@@ -309,21 +323,35 @@ impl Reconciler {
         }
     }
 
+    /// One request for each interface on which the VIP is to be answered, the primary one first.
+    fn probes(&self, vip: Vip) -> Vec<Binding> {
+        let Some(DesiredVip::Announce(announcement)) = self.desired_now(&vip) else { return Vec::new() };
+        let until = announcement.until(self.desired.deadlines());
+        let secondary = announcement.via.secondary_interfaces().iter().cloned().map(Some);
+        let interfaces = [name_of(&announcement.interface)].into_iter().chain(secondary);
+        interfaces.map(|interface| Binding { address: vip.address(), interface, until, gives_way: true }).collect()
+    }
+
     /// Builds the bind request, and records its lifetime and that the kernel may have the address.
     fn start_binding(&mut self, now: Instant, vip: Vip) -> Option<Binding> {
-        let until = if self.is_permanent(&vip) { Until::Forever } else { self.bound_until(&vip)? };
-        if self.expires(&vip) {
+        let until = self.bound_until(&vip)?;
+        if self.policy.expires {
             self.lifetimes.record(vip, until, now);
         }
         if vip != ANCHOR && !self.state.bound.contains(&vip) {
             self.unconfirmed.insert(vip);
         }
-        let interface = match self.to_be_bound(&vip).map(DesiredVip::interface) {
-            Some(Interface::Named(name)) => Some(name.clone()),
-            Some(Interface::Usual | Interface::None) | None => None,
-        };
+        let interface = self.to_be_bound(&vip).and_then(|desired| name_of(desired.interface()));
         // A binding that gives way fails if another host answers its probe.
         Some(Binding { address: vip.address(), interface, until, gives_way: self.needs_probe(&vip) })
+    }
+}
+
+/// `None` stands for the default interface.
+fn name_of(interface: &Interface) -> Option<Arc<str>> {
+    match interface {
+        Interface::Named(name) => Some(name.clone()),
+        Interface::Usual | Interface::None => None,
     }
 }
 

@@ -26,6 +26,10 @@ impl Reconciler {
                 self.record_anchor(&outcome);
                 continue;
             }
+            // The VIP has ceased to need its probe, and is answered for already.
+            if operation == Operation::Probe && self.answered.contains(&vip) {
+                continue;
+            }
 
             // A renewal or verification that changed nothing must not make every VIP be evaluated again.
             let is_shared = is_shared(vip);
@@ -98,6 +102,9 @@ impl Reconciler {
                 self.ever_bound.insert(vip);
                 self.state.bound.insert(vip);
             }
+            Operation::Probe => {
+                self.ever_bound.insert(vip);
+            }
             // The check found the address. Unless that was known, a previous run left it.
             Operation::Check if is_changed => {
                 let was_unknown = self.state.bound.insert(vip);
@@ -131,7 +138,7 @@ impl Reconciler {
             JobError::Unknown(failure) => {
                 if operation == Operation::Unbind {
                     self.leftover.insert(vip);
-                } else if !self.address_state(&vip).is_ours() {
+                } else if operation != Operation::Probe && !self.address_state(&vip).is_ours() {
                     // The failure counts against this node only while the VIP is not bound.
                     self.state.bound.remove(&vip);
                     self.unconfirmed.insert(vip);

@@ -14,6 +14,8 @@ pub(super) enum Step {
     Bind,
     /// Bind it with the shared lifetime.
     Share,
+    /// Probe for another host before the process answers for it.
+    Probe,
     /// Find out whether it is bound.
     Check,
 }

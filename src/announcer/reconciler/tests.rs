@@ -52,7 +52,7 @@ struct Node {
 
 impl Node {
     fn new(expires: bool, leftover: BTreeSet<Vip>) -> Self {
-        Self::with_policy(BindPolicy { expires, detects_conflicts: true, has_lan_claims: false }, leftover)
+        Self::with_policy(BindPolicy { expires, detects_conflicts: true, binds_services: true }, leftover)
     }
 
     fn with_policy(policy: BindPolicy, leftover: BTreeSet<Vip>) -> Self {
@@ -92,7 +92,7 @@ impl Node {
             match operation {
                 Operation::Share(_) => self.shared.insert(*vip),
                 Operation::Bind | Operation::Unbind => self.shared.remove(vip),
-                Operation::Renew | Operation::Check => false,
+                Operation::Renew | Operation::Probe | Operation::Check => false,
             };
         }
         self.reconciler.finish(self.now, FinishedJob { operation, vips, outcomes }, |vip| self.shared.contains(&vip));
@@ -337,9 +337,9 @@ fn a_renewal_can_change_which_claim_of_an_address_wins() {
 }
 
 /// A node whose flags do not enable ARP.
-fn node_with_lan_claims() -> Node {
-    let policy = BindPolicy { expires: false, detects_conflicts: false, has_lan_claims: true };
-    let mut node = Node::with_policy(policy, BTreeSet::new());
+fn node_with_lan_claims(leftover: BTreeSet<Vip>) -> Node {
+    let policy = BindPolicy { expires: false, detects_conflicts: false, binds_services: false };
+    let mut node = Node::with_policy(policy, leftover);
     node.facts.grants.insert(Nodes::All, advertise(Until::Forever, Tenure::Settled));
     node.renew_role();
     node
@@ -347,34 +347,55 @@ fn node_with_lan_claims() -> Node {
 
 /// The claims of a Service that uses both ARP and BGP.
 fn lan_and_routes(number: u32) -> Arc<[Claim]> {
-    let lan = Claim { via: Via::Lan, is_new: true, ..service(number, placed()) };
+    let lan = Claim { via: Via::Lan(["eth1".into()].into()), is_new: true, ..service(number, placed()) };
     let routes = Claim { via: Via::Routes(Arc::new([])), interface: Interface::None, ..service(number, Nodes::All) };
     Arc::new([lan, routes])
 }
 
 #[test]
-fn only_lan_claims_expire_and_are_probed_unless_the_flags_enable_arp() {
-    let mut node = node_with_lan_claims();
-    let until = Until::At(node.now + Duration::from_secs(5));
-    node.facts.control_plane = vec![Claim::new(vip(1), lease("a"))].into();
-    node.facts.grants.insert(lease("a"), advertise(until, Tenure::First));
+fn a_new_lan_claim_is_probed_on_all_its_interfaces_until_no_other_host_answers() {
+    let mut node = node_with_lan_claims(BTreeSet::new());
     node.facts.services.insert(vip(2), lan_and_routes(2));
+    let conflict = JobError::Refused(BindFailure { text: "taken".to_owned(), is_everywhere: true });
+    for (outcome, answered) in [(Err(conflict), 0), (Ok(false), 1)] {
+        node.now = node.now + RETRY_INTERVAL;
+        node.reconcile();
+        node.start_job();
+        let job = node.job.as_ref().unwrap();
+        let interfaces: Vec<_> = job.bindings.iter().map(|binding| binding.interface.as_deref()).collect();
+        assert_eq!((job.operation, interfaces), (Operation::Probe, vec![None, Some("eth1")]));
+
+        node.finish_job(|_| outcome.clone());
+        assert_eq!(node.settle().1, [0_usize; 0]);
+        assert_eq!((node.applied.lan.len(), node.reconciler.state.failures.len()), (answered, 1 - answered));
+    }
+}
+
+#[test]
+fn a_lan_claim_needs_the_kernel_only_to_remove_the_address_of_an_earlier_release() {
+    let mut node = node_with_lan_claims([vip(1)].into());
+    for number in [1, 2] {
+        let claim = Claim { via: Via::Lan([].into()), ..service(number, placed()) };
+        node.facts.services.insert(vip(number), Arc::new([claim]));
+    }
     node.reconcile();
     node.start_job();
-    let bindings = node.job.iter().flat_map(|job| &job.bindings);
-    let forms: Vec<_> = bindings.map(|binding| (binding.until, binding.gives_way)).collect();
-    assert_eq!(forms, [(Until::Forever, false), (until, true)]);
-
+    let job = node.job.as_ref().unwrap();
+    assert_eq!((job.operation, &job.vips), (Operation::Unbind, &vec![vip(1)]));
     node.finish_job(|_| Ok(true));
-    node.settle();
-    assert_eq!(node.applied.vips.keys().collect::<Vec<_>>(), [&vip(1)]);
-    assert_eq!(node.applied.lan.keys().collect::<Vec<_>>(), [&vip(2)]);
-    assert_eq!(node.reconciler.expiring, [vip(2)].into());
+    assert_eq!((node.settle().1, node.applied.lan.len()), (vec![], 2));
+
+    // Neither lost notifications nor the end of a Service may touch an address that the administrator has added.
+    node.reconciler.handle_removal(None);
+    node.now = node.now + Duration::from_secs(1);
+    assert_eq!((node.settle().1, node.applied.lan.len()), (vec![], 2));
+    node.facts.services = Facts::default().services;
+    assert_eq!((node.settle().1, node.reconciler.state.bound.len()), (vec![], 0));
 }
 
 #[test]
 fn the_lan_and_route_claims_of_an_address_are_independent() {
-    let mut node = node_with_lan_claims();
+    let mut node = node_with_lan_claims(BTreeSet::new());
     node.facts.services = (0..200).map(|number| (vip(number), lan_and_routes(number))).collect();
     let counts = |node: &mut Node| {
         node.settle();
@@ -383,7 +404,7 @@ fn the_lan_and_route_claims_of_an_address_are_independent() {
     assert_eq!(counts(&mut node), (200, 200, 200));
     node.now = node.now + Duration::from_secs(1);
     node.renew_role();
-    assert_eq!(node.settle(), (0, vec![1]));
+    assert_eq!(node.settle(), (0, vec![]));
 
     node.facts.roles.remove(&SERVE);
     assert_eq!(counts(&mut node), (0, 0, 200));

@@ -98,10 +98,10 @@ impl DesiredVip {
 
     /// Whether it is announced by ARP and NDP alone, whatever the flags enable.
     pub(crate) fn is_lan_only(&self) -> bool {
-        matches!(self, Self::Announce(announcement) if announcement.via == Via::Lan)
+        matches!(self, Self::Announce(announcement) if announcement.via.is_lan())
     }
 
-    /// Whether it is to be bound here.
+    /// Whether it is to be bound here, or answered for instead.
     pub(crate) fn is_bound(&self) -> bool {
         *self.interface() != Interface::None
     }

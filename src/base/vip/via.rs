@@ -15,8 +15,10 @@ pub(crate) enum Via {
     /// Every mechanism that the flags enable.
     #[default]
     Configured,
-    /// ARP and NDP alone.
-    Lan,
+    /// ARP and NDP alone, answered by the process. The address is not bound.
+    ///
+    /// It is answered on the claim's interface and on these *secondary* ones. Only a fault of the former moves it.
+    Lan(Arc<[Arc<str>]>),
     /// These BGP routes alone. The address is not bound, and may have a claim of another kind as well.
     Routes(Arc<[Route]>),
 }
@@ -27,11 +29,24 @@ impl Via {
         matches!(self, Self::Routes(_))
     }
 
+    /// Whether the process answers ARP and NDP for the address.
+    pub(crate) const fn is_lan(&self) -> bool {
+        matches!(self, Self::Lan(_))
+    }
+
+    /// The interfaces of [`Self::Lan`], and otherwise none.
+    pub(crate) fn secondary_interfaces(&self) -> &[Arc<str>] {
+        match self {
+            Self::Lan(interfaces) => interfaces,
+            Self::Configured | Self::Routes(_) => &[],
+        }
+    }
+
     /// The routes of [`Self::Routes`], and otherwise none.
     pub(crate) fn routes(&self) -> &[Route] {
         match self {
             Self::Routes(routes) => routes,
-            Self::Configured | Self::Lan => &[],
+            Self::Configured | Self::Lan(_) => &[],
         }
     }
 }

@@ -11,7 +11,7 @@ use super::object::Kind;
 use super::specs::{BgpStatus, InterfaceStatus, L2Status, PoolStatus};
 use crate::base::keyed::Set;
 use crate::base::peer::PeerName;
-use crate::base::vip::{Claim, Interface, ObjectName, Owner, ServiceClaims, Via, Vip};
+use crate::base::vip::{Claim, Interface, ObjectName, Owner, ServiceClaims, Vip};
 use crate::controller::ipam::usage::PoolUsage;
 use crate::controller::model::PoolId;
 
@@ -120,8 +120,9 @@ impl StatusReconciler {
     fn l2_status(&self, service: &ObjectName) -> Option<Value> {
         let mut is_answering = false;
         let mut interfaces = BTreeSet::new();
-        for claim in self.claims_of(service).filter(|claim| claim.via == Via::Lan && self.bound.contains(&claim.vip)) {
+        for claim in self.claims_of(service).filter(|claim| claim.via.is_lan() && self.bound.contains(&claim.vip)) {
             is_answering = true;
+            interfaces.extend(claim.via.secondary_interfaces().iter().map(ToString::to_string));
             if let Interface::Named(name) = &claim.interface {
                 interfaces.insert(name.to_string());
             }
@@ -250,6 +251,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::base::vip::Via;
     use crate::base::vip::{Nodes, Route};
     use crate::wire::bgp::Communities;
 
@@ -272,7 +274,8 @@ mod tests {
             Route { prefix_length: 32, peers, communities: Communities::default(), local_pref: None, prepend: None };
         let owner = Owner::Service(ObjectName::new("shop", "web"));
         let claim = |via| Claim { owner: owner.clone(), via, ..Claim::new(vip, Nodes::All) };
-        let claims: ServiceClaims = [(vip, [Via::Lan, Via::Routes([route].into())].map(claim).into())].into();
+        let claims: ServiceClaims =
+            [(vip, [Via::Lan([].into()), Via::Routes([route].into())].map(claim).into())].into();
 
         let mut reconciler = StatusReconciler::new("n1".to_owned());
         let mut bound = Set::new();

@@ -13,9 +13,9 @@ use super::sharing::{AddressUsage, AddressUsages, Occupants};
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::ReservedBy;
 use crate::controller::request::ServiceRequest;
+use crate::ownership::placement::demand::History;
 use crate::ownership::placement::demand::MAX_ELECTED_ADDRESSES;
 use crate::settings::Election;
-use crate::ownership::placement::demand::History;
 
 /// The supported number of addresses if every node advertises all of them.
 const MAX_ADDRESSES: usize = 10_000;

@@ -6,12 +6,55 @@ use std::sync::Arc;
 
 use super::ServiceCache;
 use super::unserved::UnservedReason;
-use crate::base::vip::{Interface, ObjectName, Route};
+use crate::base::vip::{Claim, Interface, ObjectName, Route};
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::model::{BgpAdvertisement, L2Advertisement, Model, PoolId};
 use crate::controller::request::pooled::PoolRequest;
+use crate::controller::vlan::VLAN;
 use crate::controller::{Readiness, ServiceRequest};
-use crate::ownership::placement::hints::NodeGroup;
+use crate::ownership::placement::hints::{INTERFACE, NodeGroup};
+
+/// The name prefixes of the interfaces that lead to pods, virtual machines and overlays. An L2Advertisement covers one
+/// only by naming it.
+const INTERNAL_INTERFACES: [&str; 17] = [
+    "antrea-",
+    "cali",
+    "cbr",
+    "cilium_",
+    "cni",
+    "docker",
+    "dummy",
+    "flannel",
+    "kube-",
+    "lxc",
+    "nodelocaldns",
+    "ovn-k8s-",
+    "tunl",
+    "veth",
+    "virbr",
+    "vxlan-v6.calico",
+    "vxlan.calico",
+];
+
+fn is_internal(interface: &str) -> bool {
+    INTERNAL_INTERFACES.iter().any(|prefix| interface.starts_with(prefix))
+}
+
+fn allows(advertisement: &L2Advertisement, interface: &str) -> bool {
+    if advertisement.interfaces.is_empty() {
+        !is_internal(interface)
+    } else {
+        advertisement.interfaces.contains(interface)
+    }
+}
+
+/// An interface on which ARP can be answered now.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::controller) struct LanInterface {
+    pub(in crate::controller) name: Arc<str>,
+    /// Whether NDP can be too.
+    pub(in crate::controller) has_ipv6: bool,
+}
 
 /// The inputs of a cache whose Services are served from pool objects and advertisements.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +66,7 @@ pub(super) struct PoolObjects {
     pub(super) requests: BTreeMap<ObjectName, Arc<PoolRequest>>,
     /// The interface that has this node's address.
     pub(super) node_interface: Option<Arc<str>>,
+    lan_interfaces: BTreeSet<LanInterface>,
 }
 
 impl PoolObjects {
@@ -121,6 +165,23 @@ impl Advertisements<'_> {
         self.l2.iter().filter(|(_, group)| group.contains_key(self.node)).map(|(advertisement, _)| *advertisement)
     }
 
+    /// The interfaces that the advertisements name, for any node.
+    pub(super) fn listed_interfaces(&self) -> Box<[Arc<str>]> {
+        let names = self.l2.iter().flat_map(|(advertisement, _)| &advertisement.interfaces);
+        names.map(|name| name.as_str().into()).collect()
+    }
+
+    /// The interface that the Service names, if no advertisement allows it on any node.
+    pub(super) fn excluded_interface<'r>(&self, request: &'r ServiceRequest) -> Option<&'r str> {
+        let Some(Interface::Named(name)) = &request.interface else { return None };
+        let is_allowed = self.l2.iter().any(|(advertisement, _)| allows(advertisement, name));
+        if is_allowed { None } else { Some(name) }
+    }
+
+    fn allows_here(&self, interface: &str) -> bool {
+        self.l2_for_this_node().any(|advertisement| allows(advertisement, interface))
+    }
+
     /// The interfaces on which this node may answer, or `None` for any.
     fn interfaces(&self) -> Option<BTreeSet<&str>> {
         if self.l2_for_this_node().any(|advertisement| advertisement.interfaces.is_empty()) {
@@ -131,19 +192,81 @@ impl Advertisements<'_> {
 }
 
 impl ServiceCache {
-    /// The interface on which this node answers for an address: that of its subnet if possible. [`Interface::None`] if
-    /// the node has none of the allowed ones.
-    pub(super) fn l2_interface(&self, advertisements: &Advertisements<'_>, address: IpAddr) -> Interface {
+    /// Sets the interfaces on which ARP can be answered. Those of pods come and go, and affect no Service.
+    #[cfg(any(feature = "daemon", test))]
+    pub(in crate::controller) fn set_lan_interfaces(&mut self, interfaces: impl Iterator<Item = LanInterface>) {
+        let Some(pooled) = &mut self.pooled else { return };
+        let previous = std::mem::replace(&mut pooled.lan_interfaces, interfaces.collect());
+        let mut changed = previous.symmetric_difference(&pooled.lan_interfaces);
+        if changed.any(|lan| !is_internal(&lan.name) || pooled.names_interface(&lan.name)) {
+            self.dirty.is_all = true;
+        }
+    }
+
+    /// The allowed interfaces on which this node can answer for an address now.
+    fn usable_interfaces(&self, advertisements: &Advertisements<'_>, address: IpAddr) -> Vec<Arc<str>> {
+        let all = self.pooled.iter().flat_map(|pooled| &pooled.lan_interfaces);
+        let usable = all.filter(|lan| (address.is_ipv4() || lan.has_ipv6) && advertisements.allows_here(&lan.name));
+        usable.map(|lan| lan.name.clone()).collect()
+    }
+
+    /// The interfaces on which this node answers besides that of `claim`. A Service that names one gets no others.
+    pub(super) fn secondary_interfaces(
+        &self,
+        advertisements: &Advertisements<'_>,
+        request: &ServiceRequest,
+        claim: &Claim,
+    ) -> Arc<[Arc<str>]> {
+        if request.interface.is_some() {
+            return Arc::default();
+        }
+        let mut interfaces = self.usable_interfaces(advertisements, claim.vip.address());
+        interfaces.retain(|name| !matches!(&claim.interface, Interface::Named(primary) if primary == name));
+        interfaces.into()
+    }
+
+    /// The warning for a Service that names an interface or a VLAN which its advertisements exclude.
+    pub(super) fn excluded_interface_warning(
+        &self,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        admitted: &[IpAddr],
+    ) -> Option<String> {
+        request.interface.as_ref()?;
+        let pooled = self.pooled.as_ref()?;
+        let (namespace, _) = name.parts();
+        let applicant = Applicant { namespace, request, pool_request: pooled.requests.get(name)?, admitted };
+        let interface = pooled.advertised(&applicant, &self.host.node).excluded_interface(request)?;
+        Some(format!(
+            "ignoring the interface {interface}, which no L2Advertisement for this Service allows; remove {INTERFACE} \
+             or {VLAN}, or add it to the advertisement's interfaces"
+        ))
+    }
+
+    /// The primary interface for an address: that of its subnet if possible. [`Interface::None`] if the node has none
+    /// of the allowed ones.
+    pub(super) fn l2_interface(
+        &self,
+        advertisements: &Advertisements<'_>,
+        request: &ServiceRequest,
+        address: IpAddr,
+    ) -> Interface {
+        if let Some(Interface::Named(name)) = &request.interface
+            && advertisements.excluded_interface(request).is_none()
+        {
+            return if advertisements.allows_here(name) { Interface::Named(name.clone()) } else { Interface::None };
+        }
         let allowed = advertisements.interfaces();
         let is_allowed = |name: &str| allowed.as_ref().is_none_or(|allowed| allowed.contains(name));
         if let Some(name) = self.attached_interface(address, is_allowed) {
             return Interface::Named(name.clone());
         }
 
-        // No allowed interface is in the subnet, so the first one that the host has is used.
+        // No allowed interface is in the subnet, so the first usable one is taken. An unusable one reports its fault.
         if let Some(allowed) = allowed {
-            let existing_name = allowed.into_iter().find(|name| self.host.interfaces.contains(*name));
-            return existing_name.map_or(Interface::None, |name| Interface::Named(name.into()));
+            let existing = allowed.into_iter().filter(|name| self.host.interfaces.contains(*name)).map(Arc::from);
+            let first = self.usable_interfaces(advertisements, address).into_iter().chain(existing).next();
+            return first.map_or(Interface::None, Interface::Named);
         }
         // The default interface is `lo` beside a control-plane VIP in BGP mode.
         let node_interface = self.pooled.as_ref().and_then(|pooled| pooled.node_interface.clone());
@@ -165,6 +288,7 @@ impl ServiceCache {
     pub(super) fn l2_obstacle(
         &self,
         advertisements: &Advertisements<'_>,
+        request: &ServiceRequest,
         binding: &Interface,
     ) -> Option<UnservedReason> {
         if advertisements.l2_for_this_node().next().is_none() {
@@ -172,6 +296,9 @@ impl ServiceCache {
         }
         if *binding != Interface::None {
             return None;
+        }
+        if let Some(Interface::Named(name)) = &request.interface {
+            return Some(UnservedReason::NodeLocal(format!("no L2Advertisement allows {name} on this node")));
         }
         let names: Vec<&str> = advertisements.interfaces().into_iter().flatten().collect();
         Some(UnservedReason::NodeLocal(format!(

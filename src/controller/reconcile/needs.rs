@@ -50,12 +50,19 @@ impl ServiceCache {
         nodes: &Nodes,
         addresses: &[IpAddr],
     ) -> Vec<String> {
-        let Some(requests) = self.feature_requests.get(name) else { return Vec::new() };
+        let exclusion = self.excluded_interface_warning(name, request, &request.addresses);
+        let is_excluded = exclusion.is_some();
+        // A Service without an address has no advertisements yet.
+        let mut warnings = if addresses.is_empty() { Vec::new() } else { Vec::from_iter(exclusion) };
+        let Some(requests) = self.feature_requests.get(name) else { return warnings };
         let holder = |address| self.holder(name, request, nodes, address);
         let pods = self.egress_pods(name);
         let is_denied = pods.is_some() && self.endpoints.sync == EndpointSync::Denied;
         let egress_warnings = requests.add_to(needs, name, request, addresses, holder, &pods.unwrap_or_default());
-        let mut warnings = Vec::from_iter(self.results.needs.vlan_warning(needs));
+        if is_excluded {
+            needs.vlan = None;
+        }
+        warnings.extend(self.results.needs.vlan_warning(needs));
         warnings.extend(egress_warnings);
         if is_denied {
             warnings.push(format!("{EGRESS} requires permission to list and watch endpointslices.discovery.k8s.io"));

@@ -38,6 +38,14 @@ pub(super) struct ServiceClaimSet {
 impl ServiceCache {
     /// Derives the claims and the demands for the admitted `addresses` of a Service.
     pub(super) fn build_claim_set(&self, service: ServiceContext<'_>, addresses: &[IpAddr]) -> ServiceClaimSet {
+        // An annotation cannot widen what the advertisements allow.
+        let narrowed;
+        let mut service = service;
+        if service.advertised.is_some_and(|advertised| advertised.excluded_interface(service.request).is_some()) {
+            narrowed = ServiceRequest { interface: None, ..service.request.clone() };
+            service.request = &narrowed;
+        }
+
         // The default capacity would multiply the memory that a pass over all Services needs.
         let count = addresses.len();
         let mut claim_set = ServiceClaimSet {
@@ -102,8 +110,8 @@ impl ServiceCache {
             if !advertised.has_l2() {
                 return advertised.bgp_obstacle(request, &readiness, obstacle).or_else(|| self.peer_obstacle());
             }
-            obstacle = obstacle.or_else(|| self.l2_obstacle(advertised, &claim.interface));
-            claim.via = Via::Lan;
+            obstacle = obstacle.or_else(|| self.l2_obstacle(advertised, request, &claim.interface));
+            claim.via = Via::Lan(self.secondary_interfaces(advertised, request, &claim));
         }
 
         claim_set.demands.push(self.build_demand(service, &claim, &readiness, obstacle.as_ref()));
@@ -135,10 +143,12 @@ impl ServiceCache {
             lease: nodes.lease().cloned(),
             endpoints: if request.is_local { Some(readiness.nodes().clone()) } else { None },
             interface: if let Some(Interface::Named(name)) = &request.interface { Some(name.clone()) } else { None },
+            listed_interfaces: advertised.map(Advertisements::listed_interfaces).unwrap_or_default(),
             hints,
             group: request.lease.clone(),
             history: self.history(request, address),
             binding: claim.interface.clone(),
+            via: claim.via.clone(),
             local_problem: obstacle.and_then(UnservedReason::local_problem),
         }
     }
@@ -154,19 +164,19 @@ impl ServiceCache {
         Some(NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN))
     }
 
-    /// The interface on which this node binds an address.
+    /// The interface on which this node binds an address, or answers for it.
     pub(super) fn interface(&self, service: ServiceContext<'_>, address: Option<IpAddr>) -> Interface {
         // An address that only BGPAdvertisements cover is not bound.
         if service.advertised.is_some_and(|advertised| !advertised.has_l2()) {
             return Interface::None;
         }
+        if let (Some(advertised), Some(address)) = (service.advertised, address) {
+            return self.l2_interface(advertised, service.request, address);
+        }
         if let Some(interface) = &service.request.interface {
             return interface.clone();
         }
         let Some(address) = address else { return self.config.interface.clone() };
-        if let Some(advertised) = service.advertised {
-            return self.l2_interface(advertised, address);
-        }
 
         // The flags or the Service can ask for the interface in the address's subnet, unless nothing is bound at all.
         let is_requested = self.hints.get(service.name).is_some_and(|hints| hints.selects_interface);

@@ -97,8 +97,6 @@ pub struct Addresses {
     /// A copy of the kernel's list. Empty until it is needed, and while an operation uses it.
     cache: Arc<Mutex<Option<AddressCache>>>,
     form: Form,
-    /// Whether a binding with a deadline expires even if `form` says otherwise.
-    follows_deadlines: bool,
     /// Identifies this process in the marks.
     owner: Arc<Owner>,
     /// Limits the rate of conflict probes.
@@ -121,7 +119,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Opens a netlink socket, which its own thread drives.
-fn open_handle() -> Result<Handle, Error> {
+pub(super) fn open_handle() -> Result<Handle, Error> {
     let (connection, handle, _) = rtnetlink::new_connection()?;
     super::drive(connection);
     Ok(handle)
@@ -160,7 +158,6 @@ impl Addresses {
             shared_deadline: publish::Sender::default(),
             cache: Arc::default(),
             form: Form::default(),
-            follows_deadlines: false,
             owner: Arc::new(Owner::new()?),
             pacer: Pacer::default(),
             failures: FailureCount::default(),
@@ -172,16 +169,6 @@ impl Addresses {
     #[must_use]
     pub fn in_form(self, form: Form) -> Self {
         Self { form, ..self }
-    }
-
-    /// Gives each binding that has a deadline a kernel lifetime, even if the [`Form`] is permanent.
-    pub(crate) fn following_deadlines(self) -> Self {
-        Self { follows_deadlines: true, ..self }
-    }
-
-    /// Whether the address gets a kernel lifetime, as in ARP mode.
-    fn expires(&self, binding: &Binding) -> bool {
-        self.form.expires || (self.follows_deadlines && binding.until != Until::Forever)
     }
 
     /// How addresses are bound.
@@ -205,7 +192,6 @@ impl Addresses {
             shared_deadline: self.shared_deadline.clone(),
             cache: self.cache.clone(),
             form: self.form,
-            follows_deadlines: self.follows_deadlines,
             owner: self.owner.clone(),
             fenced: self.fenced.clone(),
             pacer: self.pacer.clone(),

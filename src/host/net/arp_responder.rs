@@ -1,13 +1,13 @@
-//! Answers ARP requests for VIPs that are local routes, if `arp_ignore` keeps the kernel from doing so.
+//! Answers ARP requests for VIPs that are not bound, and for local routes if `arp_ignore` keeps the kernel silent.
 
 use std::io;
 use std::net::Ipv4Addr;
 
-use socket2::{SockFilter, Socket};
+use socket2::{SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
 use super::bpf::{ACCEPT, DROP, load_u8, skip_unless_equal};
-use super::packet_socket::{ARP, arp_socket, link_address, receive_batch};
+use super::packet_socket::{ARP, link_address, receive_batch, responder_socket};
 use crate::wire::arp::{self, Mac, Operation, Packet};
 
 /// The offset of the opcode's low octet in an ARP packet.
@@ -41,7 +41,7 @@ impl ArpResponder {
     }
 
     pub(super) fn open(index: u32, mac: Mac) -> io::Result<Self> {
-        Ok(Self { index, mac, socket: arp_socket(index, &REQUESTS)? })
+        Ok(Self { index, mac, socket: responder_socket(Type::DGRAM, ARP, index, REQUESTS.into())? })
     }
 
     /// Answers for the addresses that are still owned, until the socket fails. Cancel-safe.

@@ -35,6 +35,10 @@ pub struct Link {
     uplink_of: Option<u32>,
     /// The parent link, if this is a VLAN.
     vlan_of: Option<u32>,
+    /// Whether it is a port of any other link, such as a bridge, a bond or a VRF.
+    is_port: bool,
+    /// Whether it resolves addresses by broadcast, unlike a loopback, dummy or tunnel interface.
+    has_arp: bool,
 }
 
 /// All links by index.
@@ -102,6 +106,8 @@ impl Link {
             addresses,
             uplink_of: None,
             vlan_of: None,
+            is_port: false,
+            has_arp: true,
         }
     }
 
@@ -118,6 +124,13 @@ impl Link {
     /// Whether it exists to hold the Service addresses of IPVS.
     pub(crate) fn is_for_ipvs(&self) -> bool {
         self.name == IPVS || self.name == KUBE_ROUTER_IPVS
+    }
+
+    /// Whether ARP and NDP can be answered on it now. The traffic of a port belongs to its bridge or bond, but a member
+    /// of a VRF has its own subnets.
+    pub(crate) fn is_on_a_lan(&self) -> bool {
+        let receives_traffic = !self.is_port || self.subnet_addresses().next().is_some();
+        self.has_carrier && self.has_arp && self.mac.is_some() && receives_traffic
     }
 
     /// Whether it has this address.

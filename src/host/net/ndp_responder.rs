@@ -1,29 +1,44 @@
-//! Answers Neighbor Solicitations for IPv6 VIPs that are bound on `lo` or as routes. The kernel answers only for
-//! addresses on the receiving interface.
+//! Answers Neighbor Solicitations for IPv6 VIPs that are not bound, or are bound on `lo` or as routes. The kernel
+//! answers only for addresses on the receiving interface.
+//!
+//! It uses a packet socket. An ICMPv6 socket would miss the unicast solicitations for an address that is not bound, and
+//! could not reply to a neighbor in whose subnet the node has no address.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::Ipv6Addr;
 
-use socket2::{Domain, Socket, Type};
-use tokio::net::UdpSocket;
+use socket2::{Domain, SockFilter, Socket, Type};
+use tokio::io::unix::AsyncFd;
 
-use super::packet_socket::ndp_socket;
+use super::bpf::{ACCEPT, DROP, load_u8, skip_unless_equal};
+use super::packet_socket::{IPV6, receive_batch, responder_socket};
 use crate::wire::arp::Mac;
 use crate::wire::ndp;
 
 /// Memberships count against `net.core.optmem_max`, which defaults to 20 KiB per socket before Linux 6.9.
 const GROUPS_PER_SOCKET: usize = 128;
-/// Room for a solicitation with the link-layer address and nonce options.
-const READ_LENGTH: usize = 64;
+/// Room for an Ethernet frame. The checksum covers all options.
+const READ_LENGTH: usize = 1514;
+/// The offsets of the Next Header and of the ICMPv6 type in a frame.
+const NEXT_HEADER_OFFSET: u32 = 20;
+const ICMP_TYPE_OFFSET: u32 = 54;
+/// A BPF program that accepts only Neighbor Solicitations.
+const SOLICITATIONS: [SockFilter; 6] = [
+    load_u8(NEXT_HEADER_OFFSET),
+    skip_unless_equal(ndp::ICMPV6 as u32, 3),
+    load_u8(ICMP_TYPE_OFFSET),
+    skip_unless_equal(ndp::NEIGHBOR_SOLICITATION as u32, 1),
+    ACCEPT,
+    DROP,
+];
 
 /// Answers Neighbor Solicitations on one link.
 #[derive(Debug)]
 pub(crate) struct NdpResponder {
     index: u32,
     mac: Mac,
-    /// A raw ICMPv6 socket. tokio has no type for one, and `UdpSocket` makes the same system calls.
-    socket: UdpSocket,
+    socket: AsyncFd<Socket>,
     /// The sockets that have joined the solicited-node groups of the targets.
     memberships: Vec<Memberships>,
 }
@@ -47,7 +62,7 @@ impl Memberships {
 
 impl NdpResponder {
     pub(super) fn open(index: u32, mac: Mac) -> io::Result<Self> {
-        let socket = UdpSocket::from_std(ndp_socket(index, ndp::NEIGHBOR_SOLICITATION)?.into())?;
+        let socket = responder_socket(Type::RAW, IPV6, index, SOLICITATIONS.into())?;
         Ok(Self { index, mac, socket, memberships: Vec::new() })
     }
 
@@ -88,19 +103,19 @@ impl NdpResponder {
 
     /// Answers for the targets that are still owned, until the socket fails. Cancel-safe.
     pub(crate) async fn serve(&self, is_owned: impl Fn(Ipv6Addr) -> bool) -> io::Error {
-        let mut buffer = [0; READ_LENGTH];
         loop {
-            let (length, source) = match self.socket.recv_from(&mut buffer).await {
-                Ok((length, SocketAddr::V6(source))) => (length, *source.ip()),
-                Ok((_, SocketAddr::V4(_))) => continue,
+            let frames = match receive_batch(&self.socket, READ_LENGTH).await {
+                Ok(frames) => frames,
                 Err(error) => return error,
             };
-            let target = buffer.get(..length).and_then(ndp::solicitation_target);
-            if let Some(target) = target.filter(|target| is_owned(*target)) {
-                let (destination, reply) = ndp::solicitation_reply(source, target, self.mac);
-                // The neighbor retransmits if the reply is lost.
-                let _ = self.socket.try_send_to(&reply, SocketAddrV6::new(destination, 0, 0, self.index).into());
+            for solicitation in frames.iter().filter_map(|frame| ndp::Solicitation::decode(frame)) {
+                if is_owned(solicitation.target) {
+                    // The neighbor retransmits if the reply is lost.
+                    let _ = self.socket.get_ref().send(&solicitation.reply(self.mac));
+                }
             }
+            // A flood of solicitations must not keep the caller from its other work.
+            tokio::task::yield_now().await;
         }
     }
 }
@@ -108,6 +123,7 @@ impl NdpResponder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::net::packet_socket::register;
 
     #[tokio::test]
     async fn failed_join_keeps_existing_groups() {
@@ -118,7 +134,7 @@ mod tests {
             index: MISSING_INTERFACE,
             mac: Mac::UNKNOWN,
             // A raw socket would require privileges, and `join` does not use this one.
-            socket: UdpSocket::bind("127.0.0.1:0").await.unwrap(),
+            socket: register(Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap()).unwrap(),
             memberships: vec![Memberships { socket, groups: groups.clone() }],
         };
 

@@ -6,21 +6,58 @@ use std::io::{self, Read as _};
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
-use super::bpf::{ACCEPT, DROP, load_u8, skip_unless_equal};
+use super::bpf::{ACCEPT, DROP, load_u8, load_u32, skip_if_above, skip_unless_equal};
 use crate::wire::arp::Mac;
 use crate::wire::ndp;
 
 /// ETH_P_ARP.
 pub(super) const ARP: u16 = 0x0806;
+/// ETH_P_IPV6.
+pub(super) const IPV6: u16 = 0x86dd;
+/// Room for the requests of a router that resolves thousands of addresses at once.
+const RESPONDER_BUFFER: usize = 4 << 20;
 /// The maximum number of packets per read, so that a flood cannot starve other work.
 const MAX_READ_BATCH: usize = 64;
 
 /// A socket that sends ARP packets on a link, and receives those that pass `filter`.
 pub(super) fn arp_socket(index: u32, filter: &[SockFilter]) -> io::Result<AsyncFd<Socket>> {
-    let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), None)?;
+    packet_socket(Type::DGRAM, ARP, index, filter)
+}
+
+/// A socket for the requests that pass `filter` and that the kernel would accept on this link.
+///
+/// A packet socket also receives the frames of the link's VLANs, whether or not they have an interface, and in
+/// promiscuous mode those for other hosts.
+pub(super) fn responder_socket(
+    kind: Type,
+    ethertype: u16,
+    index: u32,
+    filter: Vec<SockFilter>,
+) -> io::Result<AsyncFd<Socket>> {
+    /// SKF_AD_PKTTYPE and SKF_AD_IFINDEX.
+    const PACKET_TYPE: u32 = 0xffff_f000 + 4;
+    const INTERFACE_INDEX: u32 = 0xffff_f000 + 8;
+
+    // Each failed comparison jumps to the DROP with which `filter` ends.
+    let length = u8::try_from(filter.len()).map_err(io::Error::other)?;
+    let is_for_link = [
+        load_u32(PACKET_TYPE),
+        skip_if_above(libc::PACKET_MULTICAST.into(), length + 1),
+        load_u32(INTERFACE_INDEX),
+        skip_unless_equal(index, length - 1),
+    ];
+    let program: Vec<SockFilter> = is_for_link.into_iter().chain(filter).collect();
+    let socket = packet_socket(kind, ethertype, index, &program)?;
+    // With the default size, a neighbor may have to repeat its request.
+    let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, RESPONDER_BUFFER);
+    Ok(socket)
+}
+
+fn packet_socket(kind: Type, ethertype: u16, index: u32, filter: &[SockFilter]) -> io::Result<AsyncFd<Socket>> {
+    let socket = Socket::new(Domain::PACKET, kind.nonblocking().cloexec(), None)?;
     // Attach the filter before binding, so that no unfiltered packet is queued.
     socket.attach_filter(filter)?;
-    socket.bind(&link_address(ARP, index, Mac::UNKNOWN))?;
+    socket.bind(&link_address(ethertype, index, Mac::UNKNOWN))?;
     register(socket)
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::hints::Hints;
 use crate::base::keyed::Map;
-use crate::base::vip::{Interface, ObjectName};
+use crate::base::vip::{Interface, ObjectName, Via};
 
 /// The supported number of addresses. The plan of their owners is sharded to hold them.
 pub(crate) const MAX_ELECTED_ADDRESSES: usize = 10_000;
@@ -36,12 +36,16 @@ pub(crate) struct Demand {
     pub(crate) endpoints: Option<BTreeSet<String>>,
     /// The interface that the Service names.
     pub(crate) interface: Option<Arc<str>>,
+    /// The interfaces that its L2Advertisements name, for any node.
+    pub(crate) listed_interfaces: Box<[Arc<str>]>,
     pub(crate) hints: Arc<Hints>,
     /// Services of one group stay on one node.
     pub(crate) group: Option<ObjectName>,
     pub(crate) history: History,
     /// The interface on which this node would bind the address.
     pub(crate) binding: Interface,
+    /// How this node would announce it.
+    pub(crate) via: Via,
     /// Why this node cannot announce the address, for a reason that other nodes cannot see.
     pub(crate) local_problem: Option<String>,
 }

@@ -71,10 +71,13 @@ impl Candidate<'_> {
         // If several links have the address's subnet, one with carrier is enough.
         let links_in_subnet = profile.links.iter().filter(|link| link.contains(address));
         let attached_link = links_in_subnet.max_by_key(|link| link.has_carrier);
-        let configured_link = service_link.or_else(|| profile.link(&profile.interface));
+        let listed_links = demand.listed_interfaces.iter().filter_map(|name| profile.link(name));
+        let listed_link = listed_links.max_by_key(|link| (link.has_carrier, !has_family_of(link, address)));
+        let named_link = service_link.or(listed_link);
+        let configured_link = named_link.or_else(|| profile.link(&profile.interface));
 
-        // An unnumbered interface may be on any network. For one that the Service names, only this family counts.
-        let is_unnumbered = match service_link {
+        // An unnumbered interface may be on any network. For one that is named, only this family counts.
+        let is_unnumbered = match named_link {
             Some(link) => !has_family_of(link, address),
             None => configured_link.is_some_and(|link| link.subnets.is_empty()),
         };

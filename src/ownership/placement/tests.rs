@@ -49,6 +49,8 @@ pub(super) fn demand(number: usize) -> Demand {
         group: None,
         history: History::New,
         binding: Interface::Usual,
+        listed_interfaces: Box::default(),
+        via: crate::base::vip::Via::Configured,
         local_problem: None,
     }
 }
@@ -151,6 +153,22 @@ fn a_local_service_follows_its_pods_without_downtime() {
         assert_eq!(owners(&cluster), [Some(0), Some(owner)]);
     }
     assert_eq!(cluster.downtime.len(), 0);
+}
+
+#[test]
+fn a_listed_interface_without_an_address_may_be_on_any_lan() {
+    let listed = Demand { listed_interfaces: ["eth1".into()].into(), address: [10, 0, 9, 1].into(), ..demand(9) };
+    let mut cluster = Cluster::new(4, Strategy::Spread, vec![on(&[1, 2, 3], listed)]);
+    let mut unnumbered = subnet("eth1", 9);
+    unnumbered.subnets.clear();
+    let links = [subnet("eth1", 9), subnet("eth1", 8), unnumbered.clone(), unnumbered];
+    for (node, link) in cluster.nodes.iter_mut().zip(links) {
+        node.profile.links.push(link);
+    }
+    cluster.nodes[2].profile.links[1].has_carrier = false;
+    cluster.start_all();
+    cluster.run(SETTLE);
+    assert_eq!(owners(&cluster), [Some(3)]);
 }
 
 #[test]

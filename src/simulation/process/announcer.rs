@@ -31,7 +31,7 @@ pub(super) struct Announcer {
 impl Announcer {
     pub(super) fn new(now: Instant, settings: &Settings, host: &Host) -> Self {
         let arp = settings.config.arp.as_ref().map(|arp| Arp::new(now, arp.every));
-        let policy = BindPolicy { expires: arp.is_some(), detects_conflicts: false, has_lan_claims: false };
+        let policy = BindPolicy { expires: arp.is_some(), detects_conflicts: false, binds_services: true };
         let bound_addresses: BTreeSet<Vip> = host.addresses.keys().copied().collect();
         Self {
             reconciler: Reconciler::new(now, policy, bound_addresses.clone()),
@@ -113,6 +113,7 @@ impl Announcer {
                 }
                 Operation::Unbind => context.host.addresses.remove(vip).is_some(),
                 Operation::Check => was_bound,
+                Operation::Probe => unreachable!("the simulation has no L2Advertisements"),
             };
             outcomes.push(Ok(outcome));
         }

@@ -166,3 +166,17 @@ fn the_queue_and_the_status_agree_with_a_pass_over_all_addresses() {
         assert_eq!(status, arp.status, "step {step}");
     }
 }
+
+#[test]
+fn a_secondary_interface_neither_confirms_nor_ends_the_ownership() {
+    let mut arp = announcing(&[]);
+    let via = crate::base::vip::Via::Lan(["eth0".into()].into());
+    let secondary = Announcement { interface: Interface::Named("eth1".into()), via, ..with_tenure(Tenure::Holdover) };
+    arp.insert(at(0), vip(0), &secondary, true);
+    assert_eq!(send(&mut arp, 0), [vip(0)]);
+    assert_eq!((arp.status().recipients.len(), arp.status().advertised.len()), (1, 0));
+
+    arp.link_down(at(1), no_carrier());
+    arp.handle_timeout(at(1) + MAX_FLAP);
+    assert_eq!(*arp.status(), BackendStatus::default());
+}

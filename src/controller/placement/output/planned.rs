@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use super::{RenderMode, RenderPass};
-use crate::base::vip::{Assignment, Claim, Nodes, Owner, Role, Via, Vip};
+use crate::base::vip::{Assignment, Claim, Nodes, Owner, Role, Vip};
 use crate::controller::ServiceVerdict;
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::plan::{Entry, Node, Phase};
@@ -34,8 +34,7 @@ impl RenderPass<'_> {
                     owner: Owner::Service(demand.service.clone()),
                     interface: demand.binding.clone(),
                     attributes: verdict.request.attributes.clone().unwrap_or_default(),
-                    // With pool objects only ARP and NDP are placed. BGP routes have a separate claim.
-                    via: if verdict.pool_request.is_some() { Via::Lan } else { Via::Configured },
+                    via: demand.via.clone(),
                     ..Claim::new(Vip::new(address), Nodes::Placed(assignment(demand)))
                 });
             }

@@ -5,6 +5,7 @@ use crate::base::vip::Via;
 use crate::controller::Ingress;
 use crate::controller::model::pool::tests::pool;
 use crate::controller::model::{AnyOf, BgpAdvertisement, Coverage, L2Advertisement, Model};
+use crate::controller::reconcile::advertised::LanInterface;
 use crate::ownership::placement::hints::Selector;
 
 /// A node that has a BGP peer.
@@ -74,7 +75,8 @@ fn cache(pools: &Pools, service: &ServiceObject) -> ServiceCache {
 fn announced(cache: &mut ServiceCache, host: &HostState) -> Vec<String> {
     let desired = cache.desired_for(host);
     let describe = |claim: &Claim| match (&claim.via, &claim.interface) {
-        (Via::Lan, Interface::Named(name)) => format!("L2 on {name}"),
+        (Via::Lan(others), Interface::Named(name)) if others.is_empty() => format!("L2 on {name}"),
+        (Via::Lan(others), Interface::Named(name)) => format!("L2 on {name} and {}", others.join(", ")),
         (Via::Routes(routes), Interface::None) if claim.nodes == Nodes::All => format!("/{}", routes[0].prefix_length),
         other => format!("{other:?}"),
     };
@@ -128,6 +130,53 @@ fn an_l2_address_goes_on_an_allowed_interface_or_that_of_the_node_address() {
     cache.set_attachments([("192.168.0.11/24".parse().unwrap(), "eth0".into())].into());
     host.nodes = Some([IpAddr::from([192, 168, 0, 11])].into());
     assert_eq!(announced(&mut cache, &host), ["L2 on eth0"]);
+}
+
+/// Serves `web` with this annotation, on a node whose eth3 has no carrier.
+fn with_interfaces(listed: &[&str], annotation: Option<(&str, &str)>) -> (ServiceCache, HostState) {
+    let interfaces = listed.iter().map(ToString::to_string).collect();
+    let mut service = allocated("Cluster");
+    service.annotations.extend(annotation.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let mut cache = cache(&model(vec![L2Advertisement { interfaces, ..l2("lan", &["n1"]) }], vec![]), &service);
+    let usable = ["cni0", "eth0", "eth1", "eth4", "veth12"];
+    cache.set_lan_interfaces(usable.into_iter().map(|name| LanInterface { name: name.into(), has_ipv6: false }));
+    let interfaces = usable.into_iter().chain(["eth3"]).map(str::to_owned).collect();
+    (cache, HostState { interfaces, ..host() })
+}
+
+#[test]
+fn an_l2_address_is_answered_on_exactly_the_allowed_interfaces() {
+    let cases: [(&[&str], _); 6] = [
+        (&[], "L2 on eth1 and eth0, eth4"),
+        (&["eth0"], "L2 on eth0"),
+        (&["eth0", "eth1", "eth9"], "L2 on eth1 and eth0"),
+        (&["eth3", "eth4"], "L2 on eth4"),
+        (&["eth3"], "L2 on eth3"),
+        (&["cni0", "eth1"], "L2 on eth1 and cni0"),
+    ];
+    for (listed, expected) in cases {
+        let (mut cache, host) = with_interfaces(listed, None);
+        assert_eq!(announced(&mut cache, &host), [expected], "{listed:?}");
+    }
+}
+
+#[test]
+fn an_annotation_narrows_the_allowed_interfaces_but_never_widens_them() {
+    let [interface, vlan] = ["kube-vip.io/serviceInterface", "kube-vip.io/serviceVLAN"];
+    let cases: [(&[&str], _, _, _); 6] = [
+        (&[], (interface, "eth4"), "L2 on eth4", 0),
+        (&["eth0", "eth1"], (interface, "eth0"), "L2 on eth0", 0),
+        (&["eth1"], (interface, "eth0"), "L2 on eth1", 1),
+        (&["eth1"], (interface, "missing"), "L2 on eth1", 1),
+        (&["eth1"], (vlan, "eth0.7"), "L2 on eth1", 1),
+        (&[], (interface, "cni0"), "L2 on eth1 and eth0, eth4", 1),
+    ];
+    for (listed, annotation, expected, warnings) in cases {
+        let (mut cache, host) = with_interfaces(listed, Some(annotation));
+        assert_eq!(announced(&mut cache, &host), [expected], "{annotation:?}");
+        assert_eq!(cache.desired_for(&host).verdicts[0].refusals.len(), warnings, "{annotation:?}");
+        assert_eq!(cache.reconcile(&host).needs.vlans, []);
+    }
 }
 
 #[test]

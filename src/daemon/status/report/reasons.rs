@@ -15,7 +15,7 @@ use ipnetwork::IpNetwork;
 use super::Report;
 use crate::announcer::ElasticIpStatuses;
 use crate::base::time::Until;
-use crate::base::vip::{Announcement, Claim, DesiredVip, Grant, Leftovers, NodeHealth, Nodes, Route, Via, Vip};
+use crate::base::vip::{Announcement, Claim, DesiredVip, Grant, Leftovers, NodeHealth, Nodes, Route, Vip};
 use crate::ownership::election::Leadership;
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
@@ -118,7 +118,7 @@ impl Report<'_> {
         let Announcement { term, attributes, via, .. } = announcement;
         let warning = self.snapshot.announcer.backend.warnings.get(&vip).cloned();
         // ARP and NDP have no sessions to check.
-        if *via == Via::Lan {
+        if via.is_lan() {
             return warning;
         }
 

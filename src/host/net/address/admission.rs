@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures::future::try_join_all;
+
 use super::{Addresses, Binding, locked};
 use crate::base::clock::now;
 use crate::host::net::error::Error;
@@ -34,18 +36,39 @@ impl Addresses {
         bindings: &[Binding],
         host_addresses: &AddressList,
     ) -> Result<Vec<Result<u32, Error>>, Error> {
-        let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
         // Unbinding looks for unmarked VIPs on these interfaces.
-        locked(&self.used_interfaces).extend(interfaces.iter().map(|name| (*name).to_owned()));
+        let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
+        locked(&self.used_interfaces).extend(interfaces.into_iter().map(str::to_owned));
+        self.check(bindings, host_addresses).await
+    }
 
+    /// Probes for addresses that will not be bound. Each has consecutive `bindings`, one per interface, and one result.
+    /// Only its first interface must exist.
+    pub(crate) async fn probe(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
+        let addresses = bindings.iter().map(|binding| binding.address).collect();
+        let host_addresses = self.list_entries(&addresses).await?;
+        let results = self.reopened()?.check(bindings, &host_addresses).await?;
+
+        // A conflict on any interface fails all bindings of the address.
+        let mut results: Vec<_> = bindings.iter().zip(results).collect();
+        results.dedup_by_key(|(binding, _)| binding.address);
+        Ok(results.into_iter().map(|(_, result)| result.map(|_| false)).collect())
+    }
+
+    async fn check(
+        &self,
+        bindings: &[Binding],
+        host_addresses: &AddressList,
+    ) -> Result<Vec<Result<u32, Error>>, Error> {
+        let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
         let mut indexes = BTreeMap::new();
-        let mut conflicts = BTreeMap::new();
+        let mut probes = Vec::new();
         for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };
-            let probe_targets = self.probe_targets(name, bindings, host_addresses);
-            conflicts.extend(self.probe_conflicts(index, probe_targets).await?);
+            probes.push(self.probe_conflicts(index, self.probe_targets(name, bindings, host_addresses)));
             indexes.insert(name, index);
         }
+        let conflicts: BTreeMap<_, _> = try_join_all(probes).await?.into_iter().flatten().collect();
 
         // List the interfaces once for all error messages.
         let is_any_missing = indexes.len() < interfaces.len();

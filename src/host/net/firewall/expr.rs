@@ -90,6 +90,8 @@ pub(super) enum Field {
     InputName,
     /// `oifname`
     OutputName,
+    /// `oif`
+    OutputIndex,
     /// `ip saddr` or `ip6 saddr`
     Source(IpVersion),
     /// `ct original ip saddr`: the source before SNAT.
@@ -160,6 +162,7 @@ impl Field {
             Self::Protocol => meta(MetaKey::L4Proto),
             Self::InputName => meta(MetaKey::Iifname),
             Self::OutputName => meta(MetaKey::Oifname),
+            Self::OutputIndex => meta(MetaKey::Oif),
             Self::Source(IpVersion::V4) => address(IPV4_SOURCE_OFFSET),
             Self::Source(IpVersion::V6) => address(IPV6_SOURCE_OFFSET),
             Self::OriginalSource(IpVersion::V4) => conntrack(libc::NFT_CT_SRC_IP, Some(IP_CT_DIR_ORIGINAL)),

@@ -14,6 +14,8 @@ pub(super) fn parse_link(message: &LinkMessage) -> Option<(u32, Link)> {
     let name = link_name(message)?;
     let has_carrier = message.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp);
     let mut link = Link { mac: mac_of(message), ..Link::new(name, has_carrier, &[]) };
+    link.has_arp = !message.header.flags.intersects(LinkFlags::Loopback | LinkFlags::Noarp);
+    link.is_port = message.attributes.iter().any(|attribute| matches!(attribute, LinkAttribute::Controller(_)));
     let kind = kind_of(message);
     // These link types connect pods and virtual machines.
     let is_external = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));

@@ -168,7 +168,7 @@ impl Profile {
             // API objects declare the routes, and select their peers by name.
             Via::Routes(routes) => Some(vip::Route::merge(routes, names)?.over(&self.attributes)),
             // The VIP is restricted to other peers, or is announced by ARP and NDP alone.
-            Via::Configured | Via::Lan => None,
+            Via::Configured | Via::Lan(_) => None,
         }
     }
 
