@@ -79,7 +79,7 @@ impl Net {
     }
 
     /// Hosts with the same number get the same MAC address, so neighbor caches stay valid across scenarios.
-    pub(super) fn mac(self, number: u8) -> String {
+    pub(crate) fn mac(self, number: u8) -> String {
         format!("02:00:00:00:{:02x}:{number:02x}", self.octet())
     }
 }

@@ -3,6 +3,7 @@
 mod differential;
 mod features;
 mod migration;
+mod responder;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -10,7 +11,9 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{Run, Scenario, TIMEOUT};
-use crate::lab::node_address;
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::{Net, node_address, node_host_number};
 use crate::parts::arp::Observer;
 use crate::parts::router::Router;
 use crate::site::Site;
@@ -35,6 +38,17 @@ pub(super) const METALLB: &[Scenario] = &[
         description: "the migration guide moves L2 and BGP Services from MetalLB to vipcast and back, under traffic",
         run: Run::Cluster(migration::run),
     },
+    Scenario {
+        name: "82-metallb-responder",
+        description: "L2 addresses are not bound: no outage after a kill, no exposed listener, a LAN without node \
+             addresses, egress, and a floating IP that stays",
+        run: Run::Cluster(responder::run),
+    },
+    Scenario {
+        name: "82-metallb-upgrade",
+        description: "an upgrade from 3aa90bb and its rollback cause no outage, and leave no address or filter",
+        run: Run::Cluster(responder::upgrade),
+    },
 ];
 
 /// The hold time of the routers in seconds, which is MetalLB's default.
@@ -44,6 +58,56 @@ const OBSERVER: u8 = 74;
 
 fn arp_observer(site: &mut Site) -> Result<Observer> {
     Observer::start(&site.host("observer", OBSERVER)?, OBSERVER)
+}
+
+/// A further LAN, in which the nodes have no address. It stands in for a VLAN, which the host's kernel may lack.
+struct BareLan {
+    /// The switch, whose ports have the names of the nodes. Its bridge has the name of a data link.
+    host: Host,
+    observer: Observer,
+    nodes: Vec<Host>,
+}
+
+impl BareLan {
+    /// The nodes' interface.
+    const DEVICE: &str = "bare0";
+
+    fn build(cluster: &Cluster) -> Result<Self> {
+        let host = cluster.site.lab.host("bare", &[])?;
+        let bridge = Net::Data.device();
+        host.ip(&format!("link add {bridge} address {} up type bridge", Net::Data.mac(OBSERVER)))?;
+        let lan = Self { observer: Observer::start(&host, OBSERVER)?, host, nodes: cluster.site.lab.nodes.clone() };
+
+        for (node, number) in lan.nodes.iter().zip(1..) {
+            // The observer identifies a node by the end of its MAC address.
+            let mac = Net::Far.mac(node_host_number(number));
+            let peer = format!("{} netns {}", node.name(), lan.host.namespace());
+            node.ip(&format!("link add {} address {mac} type veth peer name {peer}", Self::DEVICE))?;
+            node.sysctl(&[&format!("net.ipv6.conf.{}.accept_dad=0", Self::DEVICE)])?;
+            node.ip(&format!("link set {} up", Self::DEVICE))?;
+            lan.host.ip(&format!("link set {} master {bridge} up", node.name()))?;
+        }
+        Ok(lan)
+    }
+
+    /// Applies what kube-proxy's `strictARP` sets, until the LAN is dropped.
+    fn set_strict_arp(&self, is_strict: bool) -> Result<()> {
+        let settings = if is_strict {
+            ["net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.arp_announce=2"]
+        } else {
+            ["net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.all.arp_announce=0"]
+        };
+        self.nodes.iter().try_for_each(|node| node.sysctl(&settings))
+    }
+}
+
+impl Drop for BareLan {
+    fn drop(&mut self) {
+        let removal = self.nodes.iter().try_for_each(|node| node.ip(&format!("link del {}", Self::DEVICE)).map(drop));
+        if let Err(error) = removal.and(self.set_strict_arp(false)) {
+            println!("    cleanup failed: {error:#}");
+        }
+    }
 }
 
 /// The nodes that answer ARP for an address.

@@ -29,13 +29,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The addresses for which each node has replied, by node number.
 type RepliesByNode = BTreeMap<u8, BTreeSet<Ipv4Addr>>;
 
-/// Sends and receives ARP on a host's data network.
+/// Sends and receives ARP on one network of a host.
 #[derive(Debug)]
 pub struct Observer {
     socket: Socket,
-    /// The destination of its requests: the broadcast address of the data link.
+    /// The destination of its requests: the broadcast address of the link.
     broadcast: SockAddr,
-    /// The host's number on the data network, from which the sender addresses of its requests are derived.
+    net: Net,
+    /// The host's number on that network, from which the sender addresses of its requests are derived.
     host_number: u8,
 }
 
@@ -45,14 +46,19 @@ impl Observer {
     /// # Errors
     /// If the socket cannot be opened.
     pub fn start(host: &Host, number: u8) -> Result<Self> {
+        Self::start_on(host, Net::Data, number)
+    }
+
+    /// Like [`Self::start`], on any network.
+    pub(crate) fn start_on(host: &Host, net: Net, number: u8) -> Result<Self> {
         let (socket, broadcast) = host.in_namespace(|| {
             let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), None)?;
             sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)?;
-            let broadcast = broadcast_address(netdevice::name_to_index(&socket, Net::Data.device())?);
+            let broadcast = broadcast_address(netdevice::name_to_index(&socket, net.device())?);
             socket.bind(&broadcast)?;
             Ok((socket, broadcast))
         })?;
-        Ok(Self { socket, broadcast, host_number: number })
+        Ok(Self { socket, broadcast, net, host_number: number })
     }
 
     /// Removes and returns all packets that are queued in the socket. The other methods that receive consume them too.
@@ -77,7 +83,7 @@ impl Observer {
     /// If the socket fails.
     pub fn request(&self, addresses: &[Ipv4Addr]) -> Result<()> {
         for address in addresses {
-            self.socket.send_to(&encode_request(self.host_number, *address), &self.broadcast)?;
+            self.socket.send_to(&encode_request(self.net, self.host_number, *address), &self.broadcast)?;
         }
         Ok(())
     }

@@ -38,10 +38,10 @@ pub enum Kind {
     Reply(Ipv4Addr),
 }
 
-/// A request for `target` from the host with this number on the data network.
-pub(super) fn encode_request(host_number: u8, target: Ipv4Addr) -> Vec<u8> {
+/// A request for `target` from the host with this number on `net`.
+pub(super) fn encode_request(net: Net, host_number: u8, target: Ipv4Addr) -> Vec<u8> {
     // The lab derives a host's MAC address from its network and number.
-    let sender_ip = Net::Data.v4(host_number).octets();
+    let sender_ip = net.v4(host_number).octets();
     let [_, network, ..] = sender_ip;
     let sender_mac = [LOCALLY_ADMINISTERED, 0, 0, 0, network, host_number];
     let target_mac = [0; 6];

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use self::edits::{Edit, Generator, Intent, NAMESPACES, Write};
+use self::edits::{Edit, Generator, Intent, NAMESPACES, Write, interface_edits};
 use self::objects::{endpoint_slice, service_from_pool};
 use self::snapshot::{Observers, Snapshot};
 use crate::cluster::Cluster;
@@ -96,7 +96,7 @@ fn compare(cluster: &mut Cluster, installation: &mut Installation, observers: &O
 
 /// Performs a recorded edit, and checks the result against the recording.
 fn replay(api: &Api, observers: &Observers, step: &Step) -> Result<()> {
-    perform_edit(api, &step.edit)?;
+    perform_edit(api, observers, &step.edit)?;
     match &step.expected {
         // Twice in a row, because the state may equal the expected one before vipcast has reacted.
         Expected::Same(expected) => wait::until("MetalLB's result", TIMEOUT, || {
@@ -111,10 +111,11 @@ fn replay(api: &Api, observers: &Observers, step: &Step) -> Result<()> {
     }
 }
 
-fn perform_edit(api: &Api, edit: &Edit) -> Result<()> {
+fn perform_edit(api: &Api, observers: &Observers, edit: &Edit) -> Result<()> {
     edit.writes.iter().try_for_each(|write| match write {
         Write::Apply(object) => api.apply(object),
         Write::Delete(object) => api.delete(&object_path(object)?),
+        Write::StrictArp(is_strict) => observers.bare.set_strict_arp(*is_strict),
     })
 }
 
@@ -168,13 +169,17 @@ impl Recorder<'_> {
             state = self.perform_and_settle(&edit, &generator)?;
             steps.push(Step { edit, expected: Expected::Same(state.clone()) });
         }
+        for edit in interface_edits() {
+            let expected = Expected::Same(self.perform_and_settle(&edit, &generator)?);
+            steps.push(Step { edit, expected });
+        }
         Ok(steps)
     }
 
     /// Performs an edit, and returns the state once MetalLB has processed it and two snapshots agree.
     fn perform_and_settle(&mut self, edit: &Edit, generator: &Generator) -> Result<Snapshot> {
         println!("    MetalLB: {}", edit.summary);
-        perform_edit(self.api, edit)?;
+        perform_edit(self.api, self.observers, edit)?;
         self.advertise_new_marker(&generator.included_nodes())?;
 
         let mut latest = self.observers.snapshot()?;

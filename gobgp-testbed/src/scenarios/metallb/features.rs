@@ -330,7 +330,7 @@ impl Fixture {
 
     fn wait_l2_status(&self) -> Result<()> {
         let node = format!("n{}", wait_l2_owner(&self.observer, WEB_IP)?);
-        let interfaces = json!([{"name": Net::Data.device()}]);
+        let interfaces = json!([{"name": Net::Data.device()}, {"name": Net::Management.device()}]);
         let status =
             json!({"node": node, "serviceName": "web", "serviceNamespace": "default", "interfaces": interfaces});
         self.wait_status("servicel2statuses", "web", &[status])

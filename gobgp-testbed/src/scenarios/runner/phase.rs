@@ -30,6 +30,8 @@ const ONE_PER_CPU: &[&str] = &[
     "80-services-upgrade",
     "81-balancer-streams",
     "82-metallb-features",
+    "82-metallb-responder",
+    "82-metallb-upgrade",
 ];
 
 /// Name prefixes of the scenarios that start whole machines. Each keeps one CPU busy on average and both at times, but

@@ -9,11 +9,12 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use super::objects::{Request, ServiceSpec, endpoint_slice, node};
+use super::objects::{Request, ServiceSpec, endpoint_slice, node, service_from_pool};
 use crate::lab::{NODE_AS, Net, node_numbers};
 use crate::parts::metallb::object;
 use crate::parts::router::RouterKind;
 use crate::random::Random;
+use crate::scenarios::metallb::BareLan;
 
 /// The namespaces of the Services.
 pub(super) const NAMESPACES: [&str; 2] = ["default", "team"];
@@ -22,6 +23,10 @@ pub(super) const INTERNAL_ROUTER: u8 = 6;
 /// The addresses of the pool `both`. Its two advertisements select the same nodes, so the routes to an address show
 /// which nodes may answer ARP for it.
 pub(super) const MIRRORED: RangeInclusive<Ipv4Addr> = Ipv4Addr::new(10, 77, 0, 112)..=Ipv4Addr::new(10, 77, 0, 115);
+
+/// Two pools of one Service each, whose advertisement lists interfaces: in the nodes' subnet, and outside it.
+pub(super) const LISTED_POOLS: [(&str, Ipv4Addr); 2] =
+    [("on-link", Ipv4Addr::new(10, 77, 0, 120)), ("off-link", Ipv4Addr::new(10, 92, 0, 1))];
 
 /// The bounds for the number of Services. Below the first, a sequence creates Services before it edits them.
 const MIN_SERVICES: usize = 3;
@@ -71,10 +76,33 @@ pub(super) fn ipv4_addresses() -> Vec<Ipv4Addr> {
     addresses
 }
 
-/// One request to the API server.
+/// Edits that vary the interfaces of [`LISTED_POOLS`], with and without `strictARP`.
+pub(super) fn interface_edits() -> Vec<Edit> {
+    let [data, management, bare] = [Net::Data.device(), Net::Management.device(), BareLan::DEVICE];
+    let lists: [&[&str]; 7] =
+        [&[], &[bare], &[data], &[management, bare], &["absent0", bare], &["absent0"], &[data, bare]];
+
+    let mut objects = Vec::new();
+    for (name, address) in LISTED_POOLS {
+        let pool = object("IPAddressPool", name, json!({"addresses": [format!("{address}/32")], "autoAssign": false}));
+        objects.extend([pool, endpoint_slice("default", name, &[1]), service_from_pool(name, name)]);
+    }
+    let mut edits = Vec::new();
+    for (interfaces, is_strict) in lists.into_iter().zip([false, true].into_iter().cycle()) {
+        let spec = json!({"ipAddressPools": LISTED_POOLS.map(|(name, _)| name), "interfaces": interfaces});
+        objects.push(object("L2Advertisement", "listed", spec));
+        let mut edit = Edit::apply(Intent::Other, std::mem::take(&mut objects));
+        edit.writes.push(Write::StrictArp(is_strict));
+        edits.push(edit);
+    }
+    edits
+}
+
+/// One request to the API server, or a setting of all nodes.
 pub(super) enum Write {
     Apply(Value),
     Delete(Value),
+    StrictArp(bool),
 }
 
 /// How an edit concerns the addresses of live Services.

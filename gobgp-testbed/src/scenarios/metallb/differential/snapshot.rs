@@ -5,25 +5,27 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use serde_json::Value;
 
-use super::edits::{INTERNAL_ROUTER, MIRRORED, ipv4_addresses};
+use super::edits::{INTERNAL_ROUTER, LISTED_POOLS, MIRRORED, ipv4_addresses};
 use super::{MARKER, MARKER_NETWORK};
 use crate::cluster::Cluster;
 use crate::json::Lookup as _;
-use crate::lab::{NODE_AS, Net, node_address};
+use crate::lab::{NODE_AS, Net, OPS_HOST, node_address};
 use crate::parts::api::Api;
 use crate::parts::arp::Observer;
 use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
 use crate::parts::{bird, metallb};
 use crate::scenarios::expect::DEFAULT_LOCAL_PREF;
-use crate::scenarios::metallb::{HOLD_TIME, arp_observer};
+use crate::scenarios::metallb::{BareLan, HOLD_TIME, arp_observer};
 
-/// The API client, the LAN host and the two routers through which the load balancer is observed.
+/// The API client, a host on each LAN and the two routers through which the load balancer is observed.
 pub(super) struct Observers {
     api: Api,
-    observer: Observer,
+    data: Observer,
+    management: Observer,
+    pub(super) bare: BareLan,
     /// The eBGP router, with which all nodes peer.
     pub(super) external: Rc<Router>,
     /// The iBGP router, with which only the selected nodes peer.
@@ -37,7 +39,14 @@ impl Observers {
         let host = cluster.site.host("rack", INTERNAL_ROUTER)?;
         let conf = RouterConfig { asn: NODE_AS, router_id: Net::Data.v4(INTERNAL_ROUTER), ..conf };
         let internal = cluster.site.router_on(&host, RouterKind::Bird, conf)?;
-        Ok(Self { api: cluster.api(1)?, observer: arp_observer(&mut cluster.site)?, external, internal })
+        Ok(Self {
+            api: cluster.api(1)?,
+            data: arp_observer(&mut cluster.site)?,
+            management: Observer::start_on(&cluster.site.lab.ops, Net::Management, OPS_HOST)?,
+            bare: BareLan::build(cluster)?,
+            external,
+            internal,
+        })
     }
 
     /// Reads the Services, the pools, the ARP answers and the routes, without those of the marker.
@@ -56,14 +65,30 @@ impl Observers {
         }
         snapshot.pools.remove(MARKER);
 
-        for (node, addresses) in self.observer.sweep(&ipv4_addresses())? {
-            for address in addresses {
-                snapshot.owners.entry(address).or_default().push(node);
-            }
-        }
+        self.add_arp_answers(&mut snapshot)?;
         snapshot.routes.extend(routes(&self.external)?);
         snapshot.routes.extend(routes(&self.internal)?);
         Ok(snapshot)
+    }
+
+    /// Requests all addresses on each LAN. An unanswered request takes a while, so the LANs are queried together.
+    fn add_arp_answers(&self, snapshot: &mut Snapshot) -> Result<()> {
+        let addresses = &[ipv4_addresses(), LISTED_POOLS.map(|(_, address)| address).to_vec()].concat();
+        let sweeps = std::thread::scope(|scope| {
+            let observers = [&self.data, &self.management, &self.bare.observer];
+            observers.map(|observer| scope.spawn(move || observer.sweep(addresses))).map(|sweep| sweep.join())
+        });
+        for (interface, sweep) in
+            [Net::Data.device(), Net::Management.device(), BareLan::DEVICE].into_iter().zip(sweeps)
+        {
+            for (node, addresses) in sweep.map_err(|_| anyhow!("the observer of {interface} has panicked"))?? {
+                for address in addresses {
+                    snapshot.owners.entry(address).or_default().insert(node);
+                    snapshot.interfaces.entry(address).or_default().insert(interface);
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -142,7 +167,9 @@ pub(super) struct Snapshot {
     services: BTreeMap<String, Assignment>,
     pools: BTreeMap<String, PoolUsage>,
     /// The nodes that answer ARP.
-    owners: BTreeMap<Ipv4Addr, Vec<u8>>,
+    owners: BTreeMap<Ipv4Addr, BTreeSet<u8>>,
+    /// The interfaces on which they do.
+    interfaces: BTreeMap<Ipv4Addr, BTreeSet<&'static str>>,
     routes: BTreeSet<Route>,
 }
 
@@ -184,8 +211,12 @@ impl Snapshot {
         ensure!(extra.is_empty() && missing.is_empty(), "only vipcast has {extra:?}\nonly MetalLB has {missing:?}");
 
         // A deliberate difference: vipcast chooses among the eligible nodes by placement, and not by a hash.
-        let answers_same_addresses = self.owners.keys().eq(metallb.owners.keys());
-        ensure!(answers_same_addresses, "vipcast answers {:?}\nMetalLB answers {:?}", self.owners, metallb.owners);
+        ensure!(
+            self.interfaces == metallb.interfaces,
+            "vipcast answers {:?}\nMetalLB answers {:?}",
+            self.interfaces,
+            metallb.interfaces
+        );
         self.expect_single_owners()?;
         self.expect_eligible_owners(metallb)
     }
@@ -211,6 +242,6 @@ impl fmt::Display for Snapshot {
         for (name, assignment) in &self.services {
             write!(f, "{name} {:?}, ", assignment.addresses)?;
         }
-        write!(f, "ARP {:?}, {} routes", self.owners, self.routes.len())
+        write!(f, "ARP {:?} on {:?}, {} routes", self.owners, self.interfaces, self.routes.len())
     }
 }
