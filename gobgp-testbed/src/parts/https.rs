@@ -53,7 +53,9 @@ impl HttpsClient<'_> {
         stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
 
         let mut response = String::new();
-        stream.read_to_string(&mut response)?;
+        stream
+            .read_to_string(&mut response)
+            .with_context(|| format!("no response to {method} {path} from {server}"))?;
 
         let (head, body) =
             response.split_once("\r\n\r\n").with_context(|| format!("invalid HTTP response: {response:?}"))?;

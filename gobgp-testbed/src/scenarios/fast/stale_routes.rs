@@ -184,6 +184,8 @@ fn lose_leader_and_watch(cluster: &mut Cluster, layout: Layout) -> Result<Outcom
     ensure!(clients.len() > 1, "n{leader} leads, but serves no Service");
 
     let from = power_off(cluster, &racks, leader)?;
+    // A server that outlived so long an outage would be ready before it had reconnected to etcd for every resource.
+    cluster.server(leader)?.kill();
     sleep(OBSERVATION);
     for clients in &clients {
         clients.expect_fast_elsewhere(&format!("n{leader} loses power"), leader, from, MAX_DELAYED_OUTAGE)?;
