@@ -2,15 +2,25 @@
 //! network.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use super::vipcast::VipcastSpec;
 use crate::host::Host;
 use crate::paths;
 use crate::process::Process;
 
 /// The prefix of the script's output lines that the testbed reads.
 const OUTPUT_PREFIX: &str = "seen: ";
+
+/// How long a script may take on the emulated CPU.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(420);
+
+/// Lease timers that hold on the emulated CPU, where starting a program stalls all others for seconds.
+pub(crate) fn with_slow_timers(spec: VipcastSpec) -> VipcastSpec {
+    spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only()
+}
 
 /// Boots a machine that runs this script and exits. Its network device is `eth0`.
 ///

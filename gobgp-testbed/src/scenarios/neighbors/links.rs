@@ -23,8 +23,6 @@ const LAN_PREFIX_LENGTH: u8 = 24;
 const RENEWAL_OBSERVATION: Duration = Duration::from_secs(6);
 /// The longest gap between replies while nothing fails.
 const MAX_GAP: Duration = Duration::from_millis(200);
-/// The time for an emulated machine to boot and run [`BOND_SCRIPT`].
-const MACHINE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The leader's LAN interface is deleted and created again. The VIP must come back without a restart.
 pub(super) fn interface_recreated(cluster: &mut Cluster) -> Result<()> {
@@ -171,10 +169,10 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
         .flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
 
     let program = paths::vipcast()?.display().to_string();
-    let args = spec.args().join(" ");
+    let args = machine::with_slow_timers(spec).args().join(" ");
     let script = BOND_SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &program);
     let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(MACHINE_TIMEOUT)?;
+    machine.wait_exit(machine::TIMEOUT)?;
 
     let expected = [
         "br1.100 192.168.50.75/32",

@@ -2,8 +2,6 @@
 //!
 //! The scenario runs in a virtual machine, because the host's kernel may lack VLANs.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use serde_json::json;
 
@@ -13,9 +11,6 @@ use crate::parts::machine;
 use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
 use crate::paths;
 use crate::scenarios::expect::MAIN_SLICE;
-
-/// Long, because the machine's CPU is emulated.
-const MACHINE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Builds a link `lan0` with a neighbor in VLAN 100 and an administrator's `lan0.200`. It then runs vipcast and moves
 /// the Service from VLAN to VLAN, once across a crash. `request` sets the Service's annotation. The upper-case
@@ -71,7 +66,8 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
     let annotations = [(ADDRESSES, "192.168.50.75"), ("kube-vip.io/serviceVLAN", "lan0.100")];
     Service::create(&api, "web", &annotations, &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
 
-    let args = lan_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "n1").args().join(" ");
+    let spec = lan_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "n1");
+    let args = machine::with_slow_timers(spec).args().join(" ");
     let ca = api.ca.display();
     let certificate = api.client.certificate.display();
     let key = api.client.key.display();
@@ -80,7 +76,7 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
     let script = SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &program).replace("$CURL", &curl_args);
 
     let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(MACHINE_TIMEOUT)?;
+    machine.wait_exit(machine::TIMEOUT)?;
 
     let expected = [
         "lan0.100 192.168.50.75/32",

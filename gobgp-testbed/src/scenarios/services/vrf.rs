@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::json;
@@ -15,9 +14,6 @@ use crate::parts::service::{Service, ready_on};
 use crate::paths;
 use crate::process::Process;
 use crate::scenarios::expect::MAIN_SLICE;
-
-/// Long, because the machine's CPU is emulated.
-const MACHINE_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// BIRD has one link to each of the VRFs `red` and `blue`. The second is created while vipcast runs.
 ///
@@ -89,12 +85,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 
     let (_proxy, kubeconfig) = start_proxy(cluster)?;
     let spec = installation.spec(cluster, 1)?.flag("k8sConfigPath", kubeconfig.display());
-    // The lease timers are long, because the emulated CPU starves the other processes.
-    let spec = spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
+    let spec = machine::with_slow_timers(spec);
     let script = SCRIPT.replace("$ARGS", &spec.args().join(" "));
     let script = script.replace("$PROGRAM", &paths::vipcast()?.display().to_string());
     let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(MACHINE_TIMEOUT)?;
+    machine.wait_exit(machine::TIMEOUT)?;
 
     let expected = [
         "red: next_hop: 192.168.60.11, BFD is up",

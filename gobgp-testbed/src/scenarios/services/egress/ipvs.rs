@@ -2,8 +2,6 @@
 //!
 //! The machine is the Node `vm`, with the pod of an egress Service whose owner is n2.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use serde_json::json;
 
@@ -22,8 +20,6 @@ use crate::scenarios::services::{SELECTOR, WEB_HOST, cluster_ip, create_internal
 
 /// The address that [`SCRIPT`] gives the machine in QEMU's user network.
 const MACHINE_IP: &str = "10.0.2.15";
-/// Long, because the machine's CPU is emulated.
-const MACHINE_TIMEOUT: Duration = Duration::from_secs(420);
 /// The address of the egress Service's pod.
 const POD: &str = "10.244.1.5";
 /// The endpoints of two ClusterIP Services: a pod, and a server outside the cluster.
@@ -105,7 +101,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
     script = script.replace("$ARGS", &forwarder_spec.args().join(" "));
 
     let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(MACHINE_TIMEOUT)?;
+    machine.wait_exit(machine::TIMEOUT)?;
 
     // The direct connection to the outside server shows that egress is in force: it enters the tunnel or is dropped.
     let expected = [
@@ -123,13 +119,9 @@ fn slow_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
         .lan_spec(number, Net::Data.device())?
         .without("address")
         .without("controlplane")
-        .flag("leaseDuration", 60)
-        .flag("leaseRenewDuration", 40)
-        .flag("leaseRetry", 5)
-        .lease_timer_only()
         .switch("services")
         .flag("kubeProxyHealthAddress", "off");
-    Ok(spec)
+    Ok(machine::with_slow_timers(spec))
 }
 
 /// Creates a Node with the label `name`, by which the Service selects its owner.
