@@ -30,7 +30,7 @@ use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Announcement, Deadlines, Vip};
 use crate::host::net::lan::{ObservedClaim, describe_host};
-use crate::host::net::{Lan, Links, Mac, Pacer};
+use crate::host::net::{Lan, Links, Pacer};
 
 /// How often the progress of a long burst is reported. Each report wakes every reader of the announcer's state.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -266,17 +266,21 @@ impl LinkAnnouncer {
     /// Handles other hosts' claims to the VIPs. Returns whether the reported state changed.
     fn handle_claims(&mut self, claims: &[ObservedClaim]) -> bool {
         let mut is_changed = false;
+        let links = self.settings.links.get();
         for observed in claims {
-            if self.announcements.contains(&Vip::new(observed.address)) && !self.is_own_mac(observed.mac) {
+            let vip = Vip::new(observed.address);
+            if !self.announcements.contains(&vip) {
+                continue;
+            }
+            // This host may have other interfaces on the same LAN.
+            let mut own_senders = links.values().filter(|link| link.mac == Some(observed.mac)).peekable();
+            if own_senders.peek().is_some() {
+                self.announcements.handle_own_claim(now(), vip, |name| own_senders.any(|link| link.is_named(name)));
+            } else {
                 is_changed |= self.handle_claim(observed);
             }
         }
         is_changed
-    }
-
-    /// Whether the address belongs to this host, which may have other interfaces on the same LAN.
-    fn is_own_mac(&self, mac: Mac) -> bool {
-        self.settings.links.get().values().any(|link| link.mac == Some(mac))
     }
 
     /// Schedules a defense and records the conflict. Returns whether the VIP is newly contested.

@@ -45,6 +45,37 @@ enum LinkState {
     },
 }
 
+/// What this interface is to a VIP.
+#[derive(Clone, Debug)]
+enum LinkRole {
+    Only,
+    Primary,
+    /// It reports neither a fault nor a term. The name is that of the primary interface.
+    Secondary(Arc<str>),
+    /// A secondary interface on the LAN of the primary one. It is silent, because reverse path filtering would drop the
+    /// traffic that it attracts.
+    Redundant(Arc<str>),
+}
+
+impl LinkRole {
+    fn of(announcement: &Announcement, interface: &str) -> Self {
+        let has_secondary = !announcement.via.secondary_interfaces().is_empty();
+        match &announcement.interface {
+            Interface::Named(primary) if has_secondary && **primary == *interface => Self::Primary,
+            Interface::Named(primary) if has_secondary => Self::Secondary(primary.clone()),
+            Interface::Named(_) | Interface::Usual | Interface::None => Self::Only,
+        }
+    }
+
+    /// The primary interface, if that is another one.
+    fn primary(&self) -> Option<&str> {
+        match self {
+            Self::Only | Self::Primary => None,
+            Self::Secondary(primary) | Self::Redundant(primary) => Some(primary),
+        }
+    }
+}
+
 /// The announcement state of one VIP.
 #[derive(Clone, Debug)]
 struct AnnouncedVip {
@@ -57,8 +88,7 @@ struct AnnouncedVip {
     /// When announcements began.
     since: Instant,
     is_service: bool,
-    /// Whether this is one of the VIP's secondary interfaces. It then reports neither a fault nor a term.
-    is_secondary: bool,
+    role: LinkRole,
     /// When the next announcements are due.
     cadence: Cadence,
     /// Whether another host claimed the address since the last announcement.
@@ -76,7 +106,7 @@ impl AnnouncedVip {
             tenure: announcement.tenure,
             since: now,
             is_service: false,
-            is_secondary: false,
+            role: LinkRole::Only,
             cadence: Cadence::new(now),
             is_contested: false,
             conflict: None,
@@ -99,7 +129,12 @@ impl AnnouncedVip {
 
     /// Nothing is repeated during a handover or in holdover, because that would take the VIP back from a successor.
     const fn may_announce(&self) -> bool {
-        !(self.tenure.yields() && self.cadence.has_begun())
+        let has_yielded = self.tenure.yields() && self.cadence.has_begun();
+        !has_yielded && !self.is_redundant()
+    }
+
+    const fn is_redundant(&self) -> bool {
+        matches!(self.role, LinkRole::Redundant(_))
     }
 }
 
@@ -166,7 +201,8 @@ impl Announcements {
 
     /// Whether the VIP is announced and its ownership has not expired.
     pub(super) fn is_owned(&self, vip: &Vip, now: Instant) -> bool {
-        self.announced.get(vip).is_some_and(|announced| !self.deadlines.resolve(&announced.deadline).is_over(now))
+        let Some(announced) = self.announced.get(vip) else { return false };
+        !announced.is_redundant() && !self.deadlines.resolve(&announced.deadline).is_over(now)
     }
 
     /// Whether no VIP is announced or in its handover grace period.
@@ -182,13 +218,14 @@ impl Announcements {
     /// Starts to announce a VIP, or follows a change of its ownership. The control plane's are announced first.
     pub(crate) fn insert(&mut self, now: Instant, vip: Vip, announcement: &Announcement, is_service: bool) {
         self.announced.entry(vip).or_insert_with(|| AnnouncedVip::new(announcement, now));
-        // Without a known primary interface, all count as one.
-        let has_primary = matches!(announcement.interface, Interface::Named(_));
-        let is_secondary = has_primary && announcement.via.secondary_interfaces().contains(&self.interface);
+        let role = LinkRole::of(announcement, &self.interface);
         self.edit(vip, |announced| {
             announced.update(announcement, now);
             announced.is_service = is_service;
-            announced.is_secondary = is_secondary;
+            // A redundant interface stays so while the primary one is the same.
+            if role.primary().is_none() || role.primary() != announced.role.primary() {
+                announced.role = role;
+            }
         });
     }
 
@@ -236,6 +273,20 @@ impl Announcements {
             announced.cadence.contest(now);
         });
         is_new
+    }
+
+    /// Handles a claim from another interface of this host, which shows that both are on one LAN. `is_sender` tells
+    /// whether it came from the interface with a given name.
+    pub(super) fn handle_own_claim(&mut self, now: Instant, vip: Vip, is_sender: impl FnOnce(&str) -> bool) {
+        self.edit(vip, |announced| match &announced.role {
+            LinkRole::Primary => announced.cadence.contest(now),
+            LinkRole::Secondary(primary) => {
+                if is_sender(primary) {
+                    announced.role = LinkRole::Redundant(primary.clone());
+                }
+            }
+            LinkRole::Only | LinkRole::Redundant(_) => {}
+        });
     }
 
     /// Reports another host's claim in the status. `name_host` is called, and the conflict returned, only if the claim
@@ -435,7 +486,7 @@ impl Announcements {
         };
         let error = link_fault.map(|fault| &fault.reason).or(failure);
         let is_covered_by_health = link_fault.is_some_and(|fault| fault.is_covered_by_health);
-        let is_secondary = announced.is_some_and(|announced| announced.is_secondary);
+        let is_secondary = announced.is_some_and(|announced| announced.role.primary().is_some());
         let lan_error = if is_covered_by_health || is_secondary { None } else { error };
 
         let conflict = announced.and_then(|announced| announced.conflict.as_ref());
@@ -454,7 +505,7 @@ impl Announcements {
             && announced.cadence.has_begun()
         {
             term = if is_secondary { None } else { announced.term };
-            if error.is_none() {
+            if error.is_none() && !announced.is_redundant() {
                 recipients =
                     Some(vec![Recipient { name: format!("LAN of {}", self.interface), since: announced.since }]);
             }
@@ -473,7 +524,7 @@ impl Announcements {
     ///
     /// A successor's announcement cannot be relied on to arrive then, so the node acts as if it had.
     fn is_cut_off(&self, announced: &AnnouncedVip) -> bool {
-        if announced.is_secondary {
+        if announced.role.primary().is_some() {
             return false;
         }
         let is_held_over = announced.tenure == Tenure::Holdover;

@@ -12,7 +12,7 @@ use super::{BareLan, arp_observer, l2_owners, wait_l2_owner};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{Net, node_address, node_numbers};
+use crate::lab::{Net, next_node, node_address, node_host_number, node_numbers};
 use crate::outcome::{skip, timing};
 use crate::parts::api::NODES;
 use crate::parts::arp::Observer;
@@ -271,7 +271,32 @@ impl Fixture {
         lan.host.ip(&format!("link set n{owner} down"))?;
         wait_successor(&lan.observer, BARE, owner)?;
         expect_no_loop(cluster, &lan)?;
+
+        // A network manager recreates the interface on all nodes.
+        drop(lan);
+        let lan = BareLan::build(cluster)?;
+        self.check_second_link(cluster, &lan)?;
         service.delete()
+    }
+
+    /// Of two allowed interfaces on one LAN, only the primary one attracts traffic.
+    fn check_second_link(&self, cluster: &Cluster, lan: &BareLan) -> Result<()> {
+        let owner = wait_l2_owner(&lan.observer, BARE)?;
+        // To the observer, the second link looks like another node.
+        let alias = next_node(owner);
+        let mac = Net::Client.mac(node_host_number(alias));
+        let add = format!("link add bare1 address {mac} up type veth peer name second netns {}", lan.host.namespace());
+        let _link = NetworkChange::ip(cluster.site.node(owner)?, &add, "link del bare1")?;
+        lan.host.ip(&format!("link set second master {} up", Net::Data.device()))?;
+        let both = json!({"ipAddressPools": ["bare"], "interfaces": [BareLan::DEVICE, "bare1"]});
+        self.installation.api.apply(&object("L2Advertisement", "bare", both))?;
+
+        lan.observer.wait_announced(alias, &[BARE], TIMEOUT)?;
+        wait::until("the second link to fall silent", TIMEOUT, || {
+            wait::holds("one answer", Duration::from_millis(500), || {
+                lan.observer.wait_owner(owner, &[BARE], Duration::ZERO)
+            })
+        })
     }
 
     /// An address that the administrator has put on the nodes outlasts its Service and vipcast.
