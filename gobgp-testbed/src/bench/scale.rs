@@ -43,14 +43,23 @@ const PARTS: [Part; 5] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Program {
     Vipcast,
+    /// vipcast with `--metallbNamespace`.
+    VipcastWithObjects,
     KubeVip,
     Metallb,
+}
+
+impl Program {
+    const fn is_vipcast(self) -> bool {
+        matches!(self, Self::Vipcast | Self::VipcastWithObjects)
+    }
 }
 
 impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Vipcast => "vipcast",
+            Self::VipcastWithObjects => "vipcast with MetalLB's objects",
             Self::KubeVip => "kube-vip",
             Self::Metallb => "MetalLB",
         })
@@ -97,8 +106,9 @@ impl Options {
         match name {
             "kube-vip" => peers.push(Program::KubeVip),
             "metallb" => peers.push(Program::Metallb),
+            "vipcast-metallb" => peers.push(Program::VipcastWithObjects),
             "none" => {}
-            other => bail!("invalid --peer {other:?}; expected kube-vip, metallb or none"),
+            other => bail!("invalid --peer {other:?}; expected kube-vip, metallb, vipcast-metallb or none"),
         }
         Ok(())
     }

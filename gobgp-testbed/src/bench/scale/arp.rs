@@ -90,7 +90,7 @@ impl Trial<'_> {
         let idle_result = self.measure_idle(&owner)?;
 
         let mut failovers = Vec::new();
-        let failover_count = if self.program == Program::Vipcast { FAILOVERS } else { 1 };
+        let failover_count = if self.program.is_vipcast() { FAILOVERS } else { 1 };
         for _ in 0..failover_count {
             let other_node = if owner.node == FIRST_OWNER { SECOND_OWNER } else { FIRST_OWNER };
             let successor = self.start(other_node)?;
@@ -200,7 +200,7 @@ impl Trial<'_> {
 
         owner.process.kill();
         // Only vipcast fails over again, for which it needs the old owner's node back.
-        if self.program == Program::Vipcast {
+        if self.program.is_vipcast() {
             self.cluster.site.lab.heal_all()?;
             self.observer.wait_owner(successor.node, self.addresses, TIMEOUT)?;
         }
@@ -211,7 +211,7 @@ impl Trial<'_> {
 
     /// Waits until the second node is ready to take over, and the cluster is idle.
     fn wait_joined(&self, owner: &Speaker) -> Result<()> {
-        if self.program == Program::Vipcast {
+        if self.program.is_vipcast() {
             // Only two nodes run, so the owner can name only one successor.
             let successor_count = 1;
             heartbeats::wait_ready(&owner.process, Role::ServiceOwner, successor_count, TIMEOUT)?;
@@ -233,6 +233,7 @@ impl Trial<'_> {
                 let spec = cluster.lan_spec(number, Net::Data.device())?;
                 spec.without("address").without("controlplane").switch("services").start(node)?
             }
+            Program::VipcastWithObjects => fleet::start_with_objects(cluster, number)?,
             Program::KubeVip => super::start_kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?,
             Program::Metallb => {
                 let process = metallb::start(cluster, number, lan::vip())?;

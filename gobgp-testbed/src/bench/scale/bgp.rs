@@ -157,6 +157,7 @@ fn start(cluster: &Cluster, bird: &Router, program: Program) -> Result<Process> 
             environment.push(("disable_service_updates", "true".to_owned()));
             super::start_kube_vip(cluster, NODE, environment)
         }
+        Program::VipcastWithObjects => fleet::start_with_objects(cluster, NODE),
         Program::Metallb => metallb::start(cluster, NODE, lan::vip()),
     }
 }

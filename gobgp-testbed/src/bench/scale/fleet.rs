@@ -11,7 +11,9 @@ use crate::lab::{Net, node_numbers};
 use crate::lan;
 use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, SERVICES, SLICES};
+use crate::parts::vipcast::VipcastSpec;
 use crate::parts::{arp, metallb};
+use crate::process::Process;
 
 /// The number of concurrent requests.
 const CONCURRENCY: &str = "12";
@@ -70,6 +72,13 @@ pub(super) fn prepare_metallb(cluster: &Cluster) -> Result<()> {
     api.delete(&format!("{SERVICES}/web"))?;
     let pool = json!({"spec": {"addresses": [format!("{}/16", Net::Data.v4(0))]}});
     api.merge(&format!("{}/lan", metallb::collection("ipaddresspools")), &pool)
+}
+
+/// Starts vipcast on the objects of [`prepare_metallb`].
+pub(super) fn start_with_objects(cluster: &Cluster, number: u8) -> Result<Process> {
+    let node = cluster.site.node(number)?;
+    let spec = VipcastSpec::manager().flag("metallbNamespace", metallb::NAMESPACE).flag("nodeName", node.name());
+    spec.flag("k8sConfigPath", cluster.admin_kubeconfig(number)?.display()).start(node)
 }
 
 fn service_request(number: u32) -> Request {
