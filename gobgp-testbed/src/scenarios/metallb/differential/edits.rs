@@ -79,8 +79,8 @@ pub(super) fn ipv4_addresses() -> Vec<Ipv4Addr> {
 /// Edits that vary the interfaces of [`LISTED_POOLS`], with and without `strictARP`.
 pub(super) fn interface_edits() -> Vec<Edit> {
     let [data, management, bare] = [Net::Data.device(), Net::Management.device(), BareLan::DEVICE];
-    let lists: [&[&str]; 7] =
-        [&[], &[bare], &[data], &[management, bare], &["absent0", bare], &["absent0"], &[data, bare]];
+    // No list has only absent interfaces, because MetalLB then keeps answering on those of the previous one.
+    let lists: [&[&str]; 6] = [&[], &[bare], &[data], &[management, bare], &["absent0", bare], &[data, bare]];
 
     let mut objects = Vec::new();
     for (name, address) in LISTED_POOLS {
