@@ -93,8 +93,14 @@ pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
     let mut gateways = BTreeSet::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let routes = default_routes(family, RouteHeader::RT_TABLE_UNSPEC).await?;
-        let attributes = routes.iter().flat_map(|route| &route.attributes);
-        gateways.extend(attributes.filter_map(|attribute| match attribute {
+        let mut attributes = Vec::new();
+        for attribute in routes.iter().flat_map(|route| &route.attributes) {
+            match attribute {
+                RouteAttribute::MultiPath(hops) => attributes.extend(hops.iter().flat_map(|hop| &hop.attributes)),
+                other => attributes.push(other),
+            }
+        }
+        gateways.extend(attributes.into_iter().filter_map(|attribute| match attribute {
             RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
             RouteAttribute::Gateway(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
             _ => None,
