@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use ipnetwork::IpNetwork;
 
 use super::{Addresses, Binding, locked};
 use crate::base::clock::now;
@@ -62,12 +63,18 @@ impl Addresses {
     ) -> Result<Vec<Result<u32, Error>>, Error> {
         let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
         let mut indexes = BTreeMap::new();
-        let mut probes = Vec::new();
+        let mut targets_by_link = BTreeMap::<u32, BTreeSet<IpAddr>>::new();
         for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };
-            probes.push(self.probe_conflicts(index, self.probe_targets(name, bindings, host_addresses)));
+            for address in self.probe_targets(name, bindings, host_addresses) {
+                // A Service can choose an interface on which the address's user would not receive the probe.
+                for link in attached_links(address, host_addresses).chain([index]) {
+                    targets_by_link.entry(link).or_default().insert(address);
+                }
+            }
             indexes.insert(name, index);
         }
+        let probes = targets_by_link.into_iter().map(|(link, ips)| self.probe_conflicts(link, Vec::from_iter(ips)));
         let conflicts: BTreeMap<_, _> = try_join_all(probes).await?.into_iter().flatten().collect();
 
         // List the interfaces once for all error messages.
@@ -128,6 +135,14 @@ impl Addresses {
         }
         Ok(conflicts)
     }
+}
+
+/// The links with a subnet that contains `address`.
+fn attached_links(address: IpAddr, host_addresses: &AddressList) -> impl Iterator<Item = u32> {
+    host_addresses.iter().flat_map(move |(own, entries)| {
+        let contains = move |length| IpNetwork::new(*own, length).is_ok_and(|subnet| subnet.contains(address));
+        entries.iter().filter(move |entry| entry.route_of.is_none() && contains(entry.length)).map(|entry| entry.index)
+    })
 }
 
 /// Fails if another host or another running vipcast has the address.
