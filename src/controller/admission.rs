@@ -12,9 +12,11 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
+use super::ReservedBy;
 use super::index::AddressIndex;
 use super::ipam::pool::Pool;
 use super::request::{ServiceObject, ServiceRequest, TCP};
+use crate::base::keyed::{Map, Set};
 use crate::base::vip::ObjectName;
 use crate::settings::listed;
 
@@ -24,6 +26,25 @@ pub(super) const SHARE_WITH: &str = "vipcast.io/share-with";
 const POINT_TO_POINT_V4: u8 = 31;
 const POINT_TO_POINT_V6: u8 = 127;
 
+/// What the nodes and the cluster's networks use. All nodes have the same list. A copy is cheap.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClusterReserved {
+    /// The addresses and routers of all nodes, and the control-plane VIPs.
+    pub(super) addresses: Map<IpAddr, ReservedBy>,
+    /// The addresses of nodes that look like a provider's floating IP.
+    pub(super) floating: Set<IpAddr>,
+    pub(super) networks: Map<IpNetwork, ClusterNetwork>,
+    /// The subnets that any node is attached to.
+    pub(super) subnets: Set<IpNetwork>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches the networks"))]
+pub(super) enum ClusterNetwork {
+    Pods,
+    Services,
+}
+
 /// The cluster and host state that restricts addresses.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Admission {
@@ -31,6 +52,8 @@ pub(super) struct Admission {
     pub(super) subnets: BTreeSet<IpNetwork>,
     /// The TCP ports in use on the control-plane VIPs, if Services may use the others.
     pub(super) control_plane_ports: Option<BTreeSet<u16>>,
+    /// Whether a new address has to pass a conflict probe before it appears in a status.
+    pub(super) probes_lan: bool,
     /// The pool ConfigMap, which enables strict mode.
     pub(super) pool: Pool,
     /// Whether the first read of the pool is still outstanding.

@@ -1,12 +1,15 @@
 //! Publishes the state of this host that reconciliation reads, including the addresses that Services must not use.
 
 mod conflicts;
+pub(super) mod prober;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use self::conflicts::Conflicts;
+use self::prober::Probes;
+use super::admission::ClusterReserved;
 use super::{HostState, ReservedBy};
 use crate::base::clock::{now, sleep_until};
 use crate::base::keyed::Map;
@@ -20,7 +23,7 @@ use crate::ownership::placement::Placements;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// Interval between reads of the default routes.
-const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The task that publishes the [`HostState`], and its inputs.
 pub(super) struct HostWatch {
@@ -32,6 +35,8 @@ pub(super) struct HostWatch {
     pub(super) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// The virtual IPs of the control plane.
     pub(super) vips: publish::Receiver<Vec<IpAddr>>,
+    pub(super) cluster: publish::Receiver<Option<ClusterReserved>>,
+    pub(super) probes: publish::Receiver<Probes>,
 }
 
 impl HostWatch {
@@ -53,7 +58,11 @@ impl HostWatch {
             state.peers = self.peers.get_and_update().keys().map(|key| key.host.clone()).collect();
             state.reserved = self.reserved_addresses(&state.peers, &last_gateways);
             state.bound = self.announcer.get_and_update().bound.clone();
-            conflicts.update(now(), &self.announcer.get().failures, &self.placements.get_and_update().conflicts);
+            let probes = self.probes.get_and_update();
+            state.vacant = probes.vacant.clone();
+            let mut reported = self.placements.get_and_update().conflicts.clone();
+            reported.extend(probes.taken.clone());
+            conflicts.update(now(), &self.announcer.get().failures, &reported);
             state.answered_elsewhere = conflicts.lasting.clone();
             host.set(state.clone());
 
@@ -68,6 +77,12 @@ impl HostWatch {
                     self.read_nodes(&mut state);
                     result
                 }
+                result = self.cluster.changed() => {
+                    self.read_nodes(&mut state);
+                    result
+                }
+                // Only ARP mode has a prober.
+                Ok(()) = self.probes.changed() => Ok(()),
                 result = self.announcer.changed() => result,
                 result = self.placements.changed() => result,
                 result = self.vips.changed() => result,
@@ -91,6 +106,9 @@ impl HostWatch {
 
     fn read_nodes(&mut self, state: &mut HostState) {
         let nodes = self.nodes.get_and_update();
+        // Reconciliation waits for the Nodes, and so for this list too.
+        let Some(cluster) = Option::clone(&self.cluster.get_and_update()) else { return };
+        state.cluster = cluster;
         state.nodes = Option::as_ref(&nodes).map(|nodes| nodes.values().flatten().copied().collect());
     }
 

@@ -15,6 +15,7 @@ pub(crate) mod effects;
 mod egress;
 #[cfg(feature = "daemon")]
 mod events;
+pub(crate) mod evidence;
 #[cfg(feature = "daemon")]
 mod firewall;
 mod flush;
@@ -50,6 +51,8 @@ pub(crate) mod reconciled;
 #[cfg(feature = "daemon")]
 mod reporting;
 mod request;
+#[cfg(feature = "daemon")]
+mod reservations;
 #[cfg(feature = "daemon")]
 mod schedule;
 #[cfg(feature = "daemon")]

@@ -14,17 +14,16 @@ use crate::ownership::election::names::candidate_lease;
 use crate::ownership::election::store::owned::Owners;
 use crate::settings::Config;
 
-/// Keeps `owners` current until the process exits. `member` is this node's member Lease.
+/// Keeps `owners` current until the process exits. `node_leases` belong to this Node, as its candidate Leases do.
 pub(super) fn follow(
     config: &Config,
-    member: ObjectName,
+    mut node_leases: Vec<ObjectName>,
     mut inventory: publish::Receiver<Option<Arc<Inventory>>>,
     mut desired: publish::Receiver<DesiredServices>,
     owners: publish::Sender<Owners>,
 ) -> impl Future<Output = ()> + use<> {
     let node = config.node_name.clone();
-    let mut node_leases = candidate_leases(config);
-    node_leases.push(member);
+    node_leases.extend(candidate_leases(config));
     async move {
         let mut lease_owners = Owners::new();
         let mut verdicts = Map::new();

@@ -45,7 +45,7 @@ pub(super) use self::leases::dedicated_lease;
 use self::pass::Dirty;
 use self::results::Results;
 use super::ReservedBy;
-use super::admission::Admission;
+use super::admission::{Admission, ClusterReserved};
 use super::index::{AddressIndex, Index};
 use super::ipam::record::Record;
 use super::names::Names;
@@ -78,6 +78,10 @@ pub(crate) struct HostState {
     pub(crate) nodes: Option<Set<IpAddr>>,
     /// The addresses for which another host on the LAN answers, each with its error message.
     pub(crate) answered_elsewhere: Map<IpAddr, String>,
+    /// The unannounced addresses for which this node has found no other host.
+    pub(crate) vacant: Set<IpAddr>,
+    /// What all nodes reserve.
+    pub(crate) cluster: ClusterReserved,
 }
 
 /// The cache of Services and their endpoints, together with the result of their last reconciliation.

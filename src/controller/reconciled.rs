@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::ServiceRequest;
+use super::evidence::Evidence;
 use super::needs::Needs;
 use super::request::pooled::PoolRequest;
 use crate::base::keyed::{Map, Set};
@@ -95,6 +96,7 @@ pub(crate) struct ServiceVerdict {
     pub(crate) is_reason_cluster_wide: bool,
     /// Validation errors.
     pub(crate) refusals: Vec<String>,
+    pub(crate) evidence: Evidence,
     /// Whether the status needs an update.
     pub(crate) is_status_wrong: bool,
     /// Whether all `served` addresses are bound on this node, or need no binding.

@@ -20,6 +20,7 @@ pub(super) use self::object::or_default;
 pub use self::object::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
 pub(super) use self::object::{PROTOCOLS, TCP};
 use self::options::{annotation_warnings, parse_bgp_options, parse_interface, parse_lease};
+use super::evidence::Mark;
 use super::ipam::record::Record;
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::ownership::placement::hints::INTERFACE;
@@ -126,6 +127,8 @@ pub(crate) struct ServiceRequest {
     pub(crate) ingress: Vec<IpAddr>,
     /// Whether vipcast wrote the ingress addresses, as the condition [`ASSIGNED`] shows.
     pub(crate) is_status_ours: bool,
+    /// What the status records about those addresses.
+    pub(crate) marks: BTreeSet<Mark>,
     /// Whether it is being deleted, and waits for a cloud provider.
     pub(crate) awaits_cleanup: bool,
     /// The node named by the `vipHost` annotation.
@@ -137,11 +140,13 @@ pub(crate) struct ServiceRequest {
 }
 
 impl ServiceRequest {
-    /// Whether a node has already served the Service at this address. A status alone does not show that: another load
-    /// balancer may have written it, and may still be answering.
+    /// Whether a node has already served the Service at this address. Only a status that vipcast wrote shows that:
+    /// another load balancer may not have probed, or may still be answering.
     #[must_use]
     pub(crate) fn was_served_at(&self, address: IpAddr) -> bool {
-        self.ingress.contains(&address) && self.vip_host.is_some()
+        // Earlier releases set no mark, and left `vipHost` out instead. Its presence proves nothing.
+        let is_unannounced = self.marks.contains(&Mark::Unannounced(address)) || self.vip_host.is_none();
+        self.is_status_ours && self.ingress.contains(&address) && !is_unannounced
     }
 
     /// Whether both Services can share an address: their ports differ and the same nodes serve them.
@@ -213,6 +218,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
         attributes,
         ingress,
         is_status_ours,
+        marks: Mark::all_of(object),
         awaits_cleanup: false,
         vip_host: annotations.get(VIP_HOST).cloned(),
         skips_port_filter: object.is_enabled(SKIP_PORT_FILTER),

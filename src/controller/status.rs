@@ -3,7 +3,7 @@
 //! [`queue`] decides which Service is written when, and [`update`] performs a write. This file runs a few writes at
 //! once. Each needs its own [`Route`], which tracks the API server that its requests go to.
 
-mod ingress;
+pub(super) mod ingress;
 mod queue;
 mod update;
 

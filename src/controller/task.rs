@@ -21,6 +21,7 @@ use crate::base::vip::{Facts, Interface, Nodes, ObjectName};
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
 use crate::controller::host::HostWatch;
+use crate::controller::host::prober::Prober;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::source::{PoolSource, watch_pool};
 use crate::controller::ipam::usage;
@@ -33,7 +34,7 @@ use crate::controller::unannounced::UnannouncedCheck;
 use crate::controller::unannounced::members::Members;
 use crate::controller::{
     Allocator, DesiredServices, DhcpLeaser, HostState, ServiceCache, ServiceWriter, egress, firewall, flush, metallb,
-    owners, vlan,
+    owners, reservations, vlan,
 };
 use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
@@ -131,6 +132,10 @@ pub(crate) fn start(
         placement: None,
         owners: owners_rx,
     };
+    if let (Some(kubernetes), Some(lease)) = (kubernetes, own_lease(config)) {
+        let publisher = reservations::publish_host(config, &lease, &kubernetes.api, outputs.owners.clone(), &inputs);
+        tasks.spawn("address reservation", publisher);
+    }
     let (Some(services), Some(Kubernetes { api, notices })) = (&config.services, kubernetes.cloned()) else {
         return outputs;
     };
@@ -142,14 +147,14 @@ pub(crate) fn start(
 
     let controller = Controller { config, services, api: &api, nodes, inputs: &inputs, interface };
     let pool = controller.watch_pools(tasks, &notices);
-    let reconciled = controller.spawn_reconciler(tasks, initial, pool.clone(), &outputs.placements);
+    let writer = controller.writer(&outputs, &notices);
+    let reconciled = controller.spawn_reconciler(tasks, initial, pool.clone(), &outputs.placements, &writer);
 
-    let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
+    let reporter = Reporter::new(config.node_name.clone(), effects, notices);
     controller.spawn_feature_tasks(tasks, &reconciled, &outputs, reporter);
 
-    // Member Leases are named after the Services lease, even if no election uses it.
-    let lease = services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease);
-    controller.spawn_writers(tasks, pool, notices, &reconciled, &outputs, &lease);
+    let lease = services_lease(config, services);
+    controller.spawn_writers(tasks, pool, writer, &reconciled, &outputs, &lease);
 
     // Placement is only prepared here, because it needs the elections, which start later.
     let inventory = nodes.inventory(&api);
@@ -167,10 +172,8 @@ pub(crate) fn start(
         liveness: inputs.liveness.clone(),
     };
     let setup = PlacementSetup::new(config, services, &lease, interface, store, channels);
-    tasks.spawn(
-        "Lease owners",
-        owners::follow(config, setup.member_lease(), inventory, outputs.desired.clone(), owners),
-    );
+    let node_leases = vec![setup.member_lease(), reservations::lease_name(&lease, &config.node_name)];
+    tasks.spawn("Lease owners", owners::follow(config, node_leases, inventory, outputs.desired.clone(), owners));
     outputs.placement = Some(setup);
     outputs
 }
@@ -187,6 +190,16 @@ struct Controller<'a> {
 }
 
 impl Controller<'_> {
+    fn writer(&self, outputs: &ControllerOutputs, notices: &mpsc::Sender<Notice>) -> ServiceWriter {
+        ServiceWriter {
+            api: self.api.clone(),
+            node: self.config.node_name.clone(),
+            desired: outputs.desired.clone(),
+            facts: self.inputs.facts.subscribe(),
+            notices: notices.clone(),
+        }
+    }
+
     /// Starts the watch of the address pools, if there are any.
     fn watch_pools(&self, tasks: &mut Tasks, notices: &mpsc::Sender<Notice>) -> Option<PoolSource> {
         if let Some(namespace) = &self.config.metallb_namespace {
@@ -215,7 +228,25 @@ impl Controller<'_> {
         initial: DesiredServices,
         pool: Option<PoolSource>,
         placements: &publish::Receiver<Placements>,
+        writer: &ServiceWriter,
     ) -> publish::Receiver<Reconciled> {
+        let (cluster_tx, cluster) = publish::channel(None);
+        let lease = services_lease(self.config, self.services);
+        let inventory = self.nodes.inventory(self.api);
+        tasks.spawn("reserved addresses", reservations::follow(self.config, &lease, self.api, inventory, cluster_tx));
+
+        let probes_tx = publish::Sender::default();
+        let probes = probes_tx.subscribe();
+        if self.probes_lan() {
+            let prober = Prober {
+                inputs: writer.watch_view(&Reporting::new(placements.clone())),
+                links: self.inputs.links.clone(),
+                cluster: cluster.clone(),
+                burst_rate: self.config.arp_burst_rate as usize,
+            };
+            tasks.spawn("address prober", prober.run(probes_tx));
+        }
+
         let (host_tx, host) = publish::channel(HostState::default());
         let host_watch = HostWatch {
             api: self.api.clone(),
@@ -225,16 +256,23 @@ impl Controller<'_> {
             links: self.inputs.links.clone(),
             peers: self.inputs.peers.clone(),
             vips: self.inputs.vips.clone(),
+            cluster,
+            probes,
         };
         tasks.spawn("host address watch", host_watch.run(self.config.node_name.clone(), host_tx));
 
         let (reconciled_tx, reconciled) = publish::channel(Reconciled { desired: initial, ..Reconciled::default() });
         let links = self.inputs.links.clone();
-        tasks.spawn(
-            "Service watch",
-            run_reconciler(new_cache(self.config, self.services), self.api.clone(), host, links, pool, reconciled_tx),
-        );
+        let mut cache = new_cache(self.config, self.services);
+        cache.admission.probes_lan = self.probes_lan();
+        tasks.spawn("Service watch", run_reconciler(cache, self.api.clone(), host, links, pool, reconciled_tx));
         reconciled
+    }
+
+    /// Whether the status waits for a conflict probe. With MetalLB's objects it is the record of the allocation.
+    fn probes_lan(&self) -> bool {
+        let detects_conflicts = self.config.arp.as_ref().is_some_and(|arp| !arp.take_address);
+        detects_conflicts && self.services.writes_status && self.config.metallb_namespace.is_none()
     }
 
     /// Starts the port filter, and the tasks for egress, conntrack flushes and VLANs. They sleep until a Service
@@ -282,18 +320,11 @@ impl Controller<'_> {
         &self,
         tasks: &mut Tasks,
         pool: Option<PoolSource>,
-        notices: mpsc::Sender<Notice>,
+        writer: ServiceWriter,
         reconciled: &publish::Receiver<Reconciled>,
         outputs: &ControllerOutputs,
         lease: &LeaseConfig,
     ) {
-        let writer = ServiceWriter {
-            api: self.api.clone(),
-            node: self.config.node_name.clone(),
-            desired: outputs.desired.clone(),
-            facts: self.inputs.facts.subscribe(),
-            notices,
-        };
         let services = self.services;
         let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
         let leaser = DhcpLeaser { nodes, interface: self.interface.into(), writer: writer.clone() };
@@ -351,6 +382,19 @@ impl Controller<'_> {
             refused: BTreeMap::new(),
         };
         tasks.spawn("IP allocator", allocator.run());
+    }
+}
+
+/// The Services lease. Member Leases are named after it, even if no election uses it.
+fn services_lease(config: &Config, services: &ServicesConfig) -> LeaseConfig {
+    services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease)
+}
+
+/// The lease that tells this process from another one on its node. `None` if it keeps no Leases in Kubernetes.
+fn own_lease(config: &Config) -> Option<LeaseConfig> {
+    match &config.services {
+        Some(services) => Some(services_lease(config, services)),
+        None => config.lease_in_kubernetes().cloned(),
     }
 }
 

@@ -23,6 +23,7 @@ mod ports;
 mod problems;
 mod selection;
 mod shards;
+mod tenants;
 mod upgrade;
 mod vlan;
 mod vrf;
@@ -102,6 +103,16 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-taken",
         description: "--arp: no leader serves a Service address while another host or the control plane uses it",
         run: Run::Cluster(conflicts::address_in_use),
+    },
+    Scenario {
+        name: "80-services-tenants",
+        description: "--arp: no annotation gets a Service a LAN host's address, or a say in another Service's",
+        run: Run::Cluster(tenants::on_the_lan),
+    },
+    Scenario {
+        name: "80-services-reserved",
+        description: "--bgp: other nodes' addresses and routers, the cluster's networks and its VIP are refused",
+        run: Run::Cluster(tenants::reserved),
     },
     Scenario {
         name: "80-services-leaving",

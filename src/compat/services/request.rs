@@ -97,7 +97,7 @@ impl Wanted {
     /// balancer may have written it, and may still be answering.
     #[must_use]
     pub fn was_served_at(&self, address: IpAddr) -> bool {
-        self.to_internal().was_served_at(address)
+        self.ingress.contains(&address) && self.vip_host.is_some()
     }
 
     /// Whether both Services can share an address: their ports differ and the same nodes serve them.
@@ -191,6 +191,7 @@ impl Released for Wanted {
             attributes: self.attributes.clone(),
             ingress: self.ingress.clone(),
             is_status_ours: self.is_assigned,
+            marks: BTreeSet::new(),
             awaits_cleanup: self.awaits_cleanup,
             vip_host: self.vip_host.clone(),
             skips_port_filter: self.is_open,

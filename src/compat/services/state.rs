@@ -11,6 +11,7 @@ use super::{Wanted, Whose};
 use crate::base::vip::{Interface, ObjectName, PeerHost, Vip};
 use crate::compat::convert::Released;
 use crate::compat::vip::{Claim, Nodes};
+use crate::controller::evidence::Evidence;
 use crate::controller::{DesiredServices, HostState, ServiceVerdict};
 
 /// The host state that reconciliation depends on.
@@ -94,6 +95,7 @@ impl Host {
             reserved: self.reserved.clone().into_iter().collect(),
             nodes: self.nodes.as_ref().map(|nodes| nodes.iter().copied().collect()),
             answered_elsewhere: self.answered_elsewhere.clone().into_iter().collect(),
+            ..HostState::default()
         }
     }
 }
@@ -105,6 +107,7 @@ impl Released for Verdict {
         let ServiceVerdict {
             request,
             pool_request: _,
+            evidence: _,
             name,
             addresses,
             interface,
@@ -154,6 +157,7 @@ impl Released for Verdict {
         ServiceVerdict {
             request: Arc::new(wanted.to_internal()),
             pool_request: None,
+            evidence: Evidence::default(),
             nodes: nodes.to_internal(),
             name,
             addresses,

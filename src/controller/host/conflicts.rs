@@ -21,7 +21,7 @@ const CONFLICT_GRACE: Duration = Duration::from_secs(5);
 pub(super) struct Conflicts {
     /// This node's failures to bind.
     local: Map<Vip, BindFailure>,
-    /// The conflicts that other nodes have detected.
+    /// The conflicts that other nodes or the prober have detected.
     remote: Map<IpAddr, String>,
     /// When each recent conflict becomes a lasting one.
     in_grace: Schedule<IpAddr>,

@@ -219,6 +219,7 @@ impl Allocator {
                 pools: pools.clone(),
                 verdict: verdict.clone(),
                 allocation: allocation.clone(),
+                marks: ledger.marks(&verdict, &allocation),
             };
             let result = write.send(route, timeout).await;
             self.record_write(ledger, &verdict, allocation, &result);

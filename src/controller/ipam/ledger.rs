@@ -17,6 +17,7 @@ use super::pools::Pools;
 use crate::base::keyed::Change;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
+use crate::controller::evidence::Mark;
 use crate::controller::index::Index;
 use crate::controller::model::Model;
 use crate::controller::schedule::Schedule;
@@ -300,6 +301,17 @@ impl Ledger {
             Pools::ConfigMap(pool) => self.allocate_from_config_map(pool, verdict),
             Pools::Objects(model) => self.allocate_from_objects(model, verdict),
         }
+    }
+
+    /// The marks of a Service that gets `allocation`: it joins each new address that another Service has.
+    pub(super) fn marks(&self, verdict: &ServiceVerdict, allocation: &Allocation) -> BTreeSet<Mark> {
+        let mut marks = verdict.marks(&allocation.addresses);
+        for address in allocation.addresses.iter().filter(|address| !verdict.request.ingress.contains(address)) {
+            if self.taken.get(address).into_iter().flatten().any(|user| user.uid != verdict.request.uid) {
+                marks.insert(Mark::Joined(*address));
+            }
+        }
+        marks
     }
 
     fn allocate_from_objects(&self, model: &Model, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {

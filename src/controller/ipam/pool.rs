@@ -88,6 +88,11 @@ impl Pool {
         }
     }
 
+    /// Whether the pool that applies to a namespace contains an address.
+    pub(crate) fn offers(&self, namespace: &str, address: IpAddr) -> bool {
+        self.for_namespace(namespace).is_ok_and(|pool| pool.spans(address))
+    }
+
     /// The stored key and the trimmed value of an entry. The case of a key does not matter: namespaces have none.
     fn get(&self, key: &str) -> Option<(&str, &str)> {
         let exact = self.0.get_key_value(key);

@@ -4,6 +4,7 @@
 //! IPAddressPool goes into the status, as MetalLB writes it. The Service is read again first, and left alone if its
 //! request has changed since the allocation was made.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +16,13 @@ use super::ledger::is_same_request;
 use super::pool::Allocation;
 use super::pools::Pools;
 use super::record::{ALLOCATED, PINNED, Record};
+use crate::controller::evidence::Mark;
 use crate::controller::model::Model;
 use crate::controller::objects::WatchedService;
 use crate::controller::request::pooled::{self, PoolRequest};
 use crate::controller::request::{ADDRESSES, VIP_HOST};
 use crate::controller::service_api::{Part, edit_service};
+use crate::controller::status::ingress::set_marks;
 use crate::controller::{AddressSource, Service, ServiceRequest, ServiceVerdict, read};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::placement::hints::INTERFACE;
@@ -36,6 +39,8 @@ pub(super) struct AllocationWrite {
     /// The Service for which it was made.
     pub(super) verdict: Arc<ServiceVerdict>,
     pub(super) allocation: Allocation,
+    /// The marks that go with it, if it is stored in the status.
+    pub(super) marks: BTreeSet<Mark>,
 }
 
 /// How a write ended that did not fail.
@@ -115,7 +120,7 @@ impl AllocationWrite {
         if addresses == status_addresses {
             return;
         }
-        // Without this annotation a new address is probed for conflicts.
+        // The annotation names the owner of the former addresses.
         if !addresses.iter().any(|address| status_addresses.contains(address)) {
             annotations.remove(VIP_HOST);
         }
@@ -125,6 +130,7 @@ impl AllocationWrite {
         if let Some(status) = status.as_object_mut() {
             status.insert("loadBalancer".to_owned(), json!({"ingress": ingress}));
         }
+        set_marks(&mut service.data, &self.marks);
     }
 }
 

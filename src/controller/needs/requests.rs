@@ -17,7 +17,7 @@ use crate::settings::{Election, ServicesConfig};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::controller) struct FeatureRequests {
     pub(in crate::controller) egress: Option<Arc<egress::EgressRequest>>,
-    flush: Option<Flush>,
+    pub(in crate::controller) flush: Option<Flush>,
     vlan: Option<Vlan>,
     /// Whether the Service names a VLAN, but no valid one is known.
     pub(in crate::controller) has_invalid_vlan: bool,

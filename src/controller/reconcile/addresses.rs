@@ -3,13 +3,13 @@
 //! If Services conflict, one that has the address in its status *keeps* it, so that a new Service cannot take a running
 //! one down. Otherwise the oldest wins. A refused address adds a message to the Service's `refusals`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::ServiceCache;
 use super::results::Evaluation;
-use super::sharing::{AddressUsage, AddressUsages, Occupants};
+use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::ReservedBy;
 use crate::controller::request::ServiceRequest;
@@ -31,7 +31,11 @@ pub(super) struct AdmittedService<'a> {
     pub(super) request: &'a Arc<ServiceRequest>,
     /// The nodes that serve the Service.
     pub(super) nodes: Nodes,
+    /// The shared addresses that follow another lease than the Service does.
+    pub(super) other_nodes: BTreeMap<IpAddr, Nodes>,
     pub(super) addresses: Vec<IpAddr>,
+    /// The requested addresses that another Service had first.
+    pub(super) joined: Vec<IpAddr>,
     /// The errors in its settings, and a message for each refused address.
     pub(super) refusals: Vec<String>,
 }
@@ -49,7 +53,11 @@ impl ServiceCache {
     pub(super) fn evaluate(&self, names: &BTreeSet<ObjectName>) -> Vec<Evaluation> {
         let mut by_age: Vec<_> = names.iter().filter_map(|name| Some((name, self.request(name)?))).collect();
         by_age.sort_by_key(|(name, request)| (request.created, *name));
-        let mut occupants = Occupants { kept: self.find_kept_addresses(&by_age), admitted: AddressUsages::new() };
+        let holders = Holders::of(&by_age);
+        let kept = self.find_kept_addresses(&by_age, &holders);
+        // The first Service at an address decides its lease, so those that join one come last.
+        by_age.sort_by_cached_key(|(name, request)| !holders.joined(name, request).is_empty());
+        let mut occupants = Occupants { holders, kept, admitted: AddressUsages::new() };
         let mut free_slots = self.address_limit.saturating_sub(self.results.kept_addresses.len());
 
         let mut evaluations = Vec::with_capacity(by_age.len());
@@ -60,12 +68,19 @@ impl ServiceCache {
                 name,
                 request,
                 nodes,
+                other_nodes: BTreeMap::new(),
+                joined: occupants.holders.joined(name, request),
                 addresses: Vec::with_capacity(request.addresses.len()),
                 refusals: request.errors.clone(),
             };
             self.admit_addresses(&mut service, &occupants, &mut free_slots);
 
             for &address in &service.addresses {
+                if let Some(usage) = occupants.admitted.get(&address)
+                    && usage.nodes != service.nodes
+                {
+                    service.other_nodes.insert(address, usage.nodes.clone());
+                }
                 AddressUsage::add(&mut occupants.admitted, address, name, request, &service.nodes);
             }
             service.refusals.extend(self.admission.warnings(name, request, &service.addresses));
@@ -108,8 +123,10 @@ impl ServiceCache {
         self.admission
             .refusal(service.request, address)
             .or_else(|| self.reservation_refusal(self.reserved_by(address)?, service.request))
+            .or_else(|| self.network_refusal(service.name, address))
             .or_else(|| self.admission.strict_refusal(service.name, service.request, address, occupants.users(address)))
-            .or_else(|| occupants.refusal(service, address))
+            .or_else(|| occupants.refusal(service, address, self.config.election))
+            .or_else(|| self.guest_refusal(service, address, &occupants.holders))
     }
 
     /// Why a Service cannot use a reserved address, as a phrase that follows the address.
@@ -124,21 +141,30 @@ impl ServiceCache {
         Some(reason.to_owned())
     }
 
-    /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
-    fn find_kept_addresses<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)]) -> AddressUsages<'a> {
-        let mut order = by_age.to_vec();
+    /// The Services that keep the addresses in their status. If two of them conflict, a guest from another namespace
+    /// loses, and otherwise the one edited last.
+    fn find_kept_addresses<'a>(
+        &self,
+        by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)],
+        holders: &Holders<'_>,
+    ) -> AddressUsages<'a> {
+        let mut order = Vec::new();
+        for &(name, request) in by_age {
+            let in_status = request.addresses.iter().filter(|address| request.ingress.contains(address));
+            order.extend(in_status.map(|address| (name, request, *address)));
+        }
         // Services without an edit come first. The sort is stable, so they stay in the order of their age.
-        order.sort_by_key(|(name, _)| self.last_edits.get(*name).copied());
+        order.sort_by_cached_key(|(name, request, address)| {
+            (holders.host_of_guest(name, request, *address).is_some(), self.last_edits.get(*name).copied())
+        });
 
-        let mut holders = AddressUsages::new();
-        for (name, request) in order {
-            for address in request.addresses.iter().filter(|address| request.ingress.contains(address)) {
-                if holders.get(address).is_none_or(|usage| usage.refusal(request).is_none()) {
-                    // The nodes are not chosen yet, and are read only from admitted Services.
-                    AddressUsage::add(&mut holders, *address, name, request, &Nodes::All);
-                }
+        let mut kept = AddressUsages::new();
+        for (name, request, address) in order {
+            if kept.get(&address).is_none_or(|usage| usage.refusal(request).is_none()) {
+                // The nodes are not chosen yet, and are read only from admitted Services.
+                AddressUsage::add(&mut kept, address, name, request, &Nodes::All);
             }
         }
-        holders
+        kept
     }
 }

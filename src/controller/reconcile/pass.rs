@@ -106,6 +106,12 @@ impl ServiceCache {
         dirty.addresses.extend(host.addresses.changed_keys(&before.addresses));
         dirty.addresses.extend(host.floating.changed_keys(&before.floating));
         dirty.addresses.extend(host.bound.changed_keys(&before.bound).map(|vip| vip.address()));
+        dirty.addresses.extend(host.vacant.changed_keys(&before.vacant));
+        dirty.addresses.extend(host.cluster.addresses.changed_keys(&before.cluster.addresses));
+        dirty.addresses.extend(host.cluster.floating.changed_keys(&before.cluster.floating));
+        if host.cluster.networks != before.cluster.networks {
+            dirty.addresses.extend(&self.results.new_addresses);
+        }
         dirty.addresses.extend(host.reserved.changed_keys(&before.reserved));
         dirty.addresses.extend(host.answered_elsewhere.changed_keys(&before.answered_elsewhere));
     }

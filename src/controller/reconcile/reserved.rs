@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use super::ServiceCache;
 use super::results::AddressState;
-use crate::base::vip::Vip;
+use crate::base::vip::{ObjectName, Vip};
+use crate::controller::admission::ClusterNetwork;
 use crate::controller::{ReservedBy, ServiceRequest};
 
 impl ServiceCache {
@@ -24,6 +25,9 @@ impl ServiceCache {
         if self.config.reserved.contains(&address) {
             return Some(ReservedBy::ControlPlane);
         }
+        if let Some(reserved_by) = self.cluster_reservation(address) {
+            return Some(reserved_by);
+        }
         // A pool must avoid all ClusterIPs. Without one, only those that a Service requests matter.
         if self.cluster_ips.by_address.contains(&address)
             && (self.has_pools() || self.address_state(address) != AddressState::Unused)
@@ -34,6 +38,40 @@ impl ServiceCache {
             return Some(ReservedBy::Node);
         }
         None
+    }
+
+    /// Why every node refuses an address, according to the cluster-wide list.
+    pub(super) fn cluster_reservation(&self, address: IpAddr) -> Option<ReservedBy> {
+        let reserved_by = *self.host.cluster.addresses.get(&address)?;
+        // A node cannot tell its own addresses from those that kube-vip has bound for a Service.
+        if reserved_by == ReservedBy::Node
+            && (self.address_state(address) == AddressState::Kept || self.is_pooled_floating_ip(address))
+        {
+            return None;
+        }
+        Some(reserved_by)
+    }
+
+    /// Refuses a new address in a pod or Service network, unless the administrator has put it into the Service's pool.
+    pub(super) fn network_refusal(&self, service: &ObjectName, address: IpAddr) -> Option<String> {
+        if self.address_state(address) == AddressState::Kept {
+            return None;
+        }
+        let (network, kind) = self.host.cluster.networks.iter().find(|(network, _)| network.contains(address))?;
+        let (namespace, _) = service.parts();
+        if self.admission.pool.offers(namespace, address) {
+            return None;
+        }
+        Some(match kind {
+            ClusterNetwork::Pods => format!("is in the pod network {network}"),
+            ClusterNetwork::Services => format!("is in the Service network {network}"),
+        })
+    }
+
+    /// Whether the administrator has both configured a floating IP on nodes and put it into an IPAddressPool.
+    fn is_pooled_floating_ip(&self, address: IpAddr) -> bool {
+        let is_floating = self.host.floating.contains(&address) || self.host.cluster.floating.contains(&address);
+        is_floating && self.pooled.as_ref().is_some_and(|pooled| pooled.model.pool_of(address).is_some())
     }
 
     /// Like [`Self::reserved_by`], but includes the addresses that only the pool has to avoid.
@@ -57,6 +95,7 @@ impl ServiceCache {
         addresses.extend(self.cluster_ips.by_address.keys());
         addresses.extend(&host.addresses);
         addresses.extend(host.nodes.iter().flatten());
+        addresses.extend(host.cluster.addresses.keys());
         addresses.extend(host.reserved.keys());
         addresses.extend(host.answered_elsewhere.keys());
         addresses
@@ -99,7 +138,7 @@ impl ServiceCache {
     }
 
     /// The requests that have an address, in their spec or their status.
-    fn requests_with(&self, address: IpAddr) -> impl Iterator<Item = &Arc<ServiceRequest>> {
+    pub(super) fn requests_with(&self, address: IpAddr) -> impl Iterator<Item = &Arc<ServiceRequest>> {
         self.by_address.get(&address).iter().filter_map(|name| self.request(name))
     }
 
@@ -120,7 +159,7 @@ impl ServiceCache {
         let is_in_node_status = self.is_in_node_status(address);
         let is_leftover =
             host.floating.contains(&address) && !self.host_addresses.contains(&address) && !is_in_node_status;
-        if host.addresses.contains(&address) && !is_leftover {
+        if host.addresses.contains(&address) && !is_leftover && !self.is_pooled_floating_ip(address) {
             return true;
         }
 
@@ -128,10 +167,11 @@ impl ServiceCache {
         is_in_node_status && !self.is_assigned_to_service(address)
     }
 
-    /// Whether a Service that has been assigned or announced requests an address, and has it in its status.
+    /// Whether vipcast or a pool has assigned an address. Other controllers, such as k3s's, put the addresses of nodes
+    /// into a status.
     fn is_assigned_to_service(&self, address: IpAddr) -> bool {
         let mut assigned_requests =
-            self.requests_with(address).filter(|request| request.is_status_ours || request.vip_host.is_some());
+            self.requests_with(address).filter(|request| request.is_status_ours || self.is_pooled_floating_ip(address));
         assigned_requests.any(|request| request.addresses.contains(&address) && request.ingress.contains(&address))
     }
 }

@@ -73,7 +73,10 @@ impl Results {
         let mut demands = BTreeMap::<IpAddr, Vec<Demand>>::new();
         let mut removed: BTreeSet<&ObjectName> = dirty.services.iter().collect();
         let mut changed_leases = BTreeSet::new();
+        let mut joining_claims = Vec::new();
         for mut evaluation in evaluations {
+            let joined = &evaluation.verdict.evidence.joined;
+            joining_claims.extend(evaluation.claims.extract_if(.., |claim| joined.contains(&claim.vip.address())));
             for claim in evaluation.claims.drain(..) {
                 claims.entry(claim.vip.address()).or_insert_with(|| Vec::with_capacity(1)).push(claim);
             }
@@ -82,6 +85,13 @@ impl Results {
             }
             removed.remove(&evaluation.verdict.name);
             self.put_service(evaluation, &mut changed_leases);
+        }
+        // The first claim and the first demand decide how an address is announced, so the holder's lead.
+        for claim in joining_claims {
+            claims.entry(claim.vip.address()).or_default().push(claim);
+        }
+        for shared in demands.values_mut() {
+            shared.sort_by(|first, second| first.age.cmp(&second.age));
         }
         for name in removed {
             self.remove_service(name, &mut changed_leases);

@@ -1,13 +1,20 @@
 //! Decides whether Services may share an address.
 //!
 //! They may if their ports differ and the same nodes serve them, because only one set of nodes can announce an address.
+//!
+//! The Service that had an address first is its *holder*, and decides how it is announced. The others have *joined* it.
+//! One that has joined from another namespace is a *guest*, and is refused if it asks for anything else.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use super::ServiceCache;
 use super::addresses::AdmittedService;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::request::{Port, ServiceRequest};
+use crate::base::vip::{Attributes, Nodes, ObjectName};
+use crate::controller::evidence::Mark;
+use crate::controller::request::{OPTIONS, Port, ServiceRequest};
+use crate::settings::Election;
 
 /// The Services that already use an address.
 pub(super) struct AddressUsage<'a> {
@@ -18,7 +25,7 @@ pub(super) struct AddressUsage<'a> {
     /// The request of the first Service.
     request: &'a ServiceRequest,
     /// The nodes that serve the first Service.
-    nodes: Nodes,
+    pub(super) nodes: Nodes,
     /// The Service that uses each port.
     ports: BTreeMap<&'a Port, &'a ObjectName>,
 }
@@ -70,6 +77,7 @@ impl<'a> AddressUsage<'a> {
 
 /// The use of addresses during one reconciliation.
 pub(super) struct Occupants<'a> {
+    pub(super) holders: Holders<'a>,
     /// The Services that have each address in their status. These take precedence over older Services.
     pub(super) kept: AddressUsages<'a>,
     /// The Services that have been admitted to each address so far.
@@ -89,7 +97,7 @@ impl<'a> Occupants<'a> {
     }
 
     /// Why other Services keep this one from an address, as a phrase that follows the address.
-    pub(super) fn refusal(&self, service: &AdmittedService<'_>, address: IpAddr) -> Option<String> {
+    pub(super) fn refusal(&self, service: &AdmittedService<'_>, address: IpAddr, election: Election) -> Option<String> {
         if let Some(kept) = self.kept.get(&address)
             && !kept.users.contains(&service.name)
             && let Some(refusal) = kept.refusal(service.request)
@@ -101,12 +109,100 @@ impl<'a> Occupants<'a> {
         if let Some(refusal) = usage.refusal(service.request) {
             return Some(refusal);
         }
-        if usage.nodes != service.nodes {
+        // With `--servicesElection` the plan keeps connected addresses on one node, whichever leases they have.
+        if usage.nodes != service.nodes && election != Election::Each {
             return Some(format!(
                 "cannot be shared with {}, which is announced from different nodes",
                 usage.first_user
             ));
         }
         None
+    }
+}
+
+/// The holder of each address that is in a status.
+pub(super) struct Holders<'a>(BTreeMap<IpAddr, &'a ObjectName>);
+
+impl<'a> Holders<'a> {
+    /// The oldest Service that has not joined an address holds it. If that has left, the oldest of the others does.
+    pub(super) fn of(by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)]) -> Self {
+        let mut holders = BTreeMap::new();
+        let mut heirs = BTreeMap::new();
+        for &(name, request) in by_age {
+            for &address in request.addresses.iter().filter(|address| request.ingress.contains(address)) {
+                let candidates = if request.marks.contains(&Mark::Joined(address)) { &mut heirs } else { &mut holders };
+                candidates.entry(address).or_insert(name);
+            }
+        }
+        heirs.append(&mut holders);
+        Self(heirs)
+    }
+
+    /// The holder of an address that a Service has joined or wants to join. Services that share one without a mark,
+    /// as under an earlier release, are equals.
+    fn joined_holder(&self, name: &ObjectName, request: &ServiceRequest, address: IpAddr) -> Option<&'a ObjectName> {
+        let holder = *self.0.get(&address)?;
+        let is_later = !request.ingress.contains(&address) || request.marks.contains(&Mark::Joined(address));
+        if holder != name && is_later { Some(holder) } else { None }
+    }
+
+    pub(super) fn joined(&self, name: &ObjectName, request: &ServiceRequest) -> Vec<IpAddr> {
+        let addresses = request.addresses.iter().copied();
+        addresses.filter(|address| self.joined_holder(name, request, *address).is_some()).collect()
+    }
+
+    /// The holder of an address at which the Service is a guest.
+    pub(super) fn host_of_guest(
+        &self,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        address: IpAddr,
+    ) -> Option<&'a ObjectName> {
+        let (namespace, _) = name.parts();
+        self.joined_holder(name, request, address).filter(|holder| holder.parts().0 != namespace)
+    }
+}
+
+impl ServiceCache {
+    /// Why a guest cannot share an address, as a phrase that follows the address.
+    pub(super) fn guest_refusal(
+        &self,
+        service: &AdmittedService<'_>,
+        address: IpAddr,
+        holders: &Holders<'_>,
+    ) -> Option<String> {
+        let holder = holders.host_of_guest(service.name, service.request, address)?;
+        let setting = self.overriding_setting(service, holder)?;
+        Some(format!("is held by {holder}, so a Service of another namespace cannot share it with its own {setting}"))
+    }
+
+    /// The first setting of a guest that would affect the holder's traffic.
+    fn overriding_setting(&self, guest: &AdmittedService<'_>, holder: &ObjectName) -> Option<&'static str> {
+        let request = guest.request;
+        let held = self.request(holder)?;
+        let hints = self.hints.get(guest.name);
+        let has_attributes = request.attributes.as_ref().is_some_and(|own| *own != Attributes::default());
+        let features = self.feature_requests.get(guest.name);
+        // Equal selectors match different pods in two namespaces. MetalLB allows that, given its sharing key.
+        let has_own_nodes = request.is_local && self.pooled.is_none();
+        let has_own_lease = request.lease.is_some() || (request.wants_dedicated_lease && !held.wants_dedicated_lease);
+
+        if request.interface.is_some() && request.interface != held.interface {
+            Some("kube-vip.io/serviceInterface or serviceVLAN")
+        } else if hints.is_some() && hints != self.hints.get(holder) {
+            Some("vipcast.io/node-selector, preferred-nodes, fail-back or automatic interface")
+        } else if has_attributes && request.attributes != held.attributes {
+            Some(OPTIONS)
+        } else if features.is_some_and(|features| features.egress.is_some() || features.flush.is_some()) {
+            Some("kube-vip.io/egress or flush-conntrack")
+        } else if has_own_lease {
+            Some("kube-vip.io/leaseName or forcePerServiceElection")
+        } else if request.skips_port_filter && !held.skips_port_filter {
+            Some("kube-vip.io/ignore-service-security")
+        } else if has_own_nodes {
+            Some("pods under externalTrafficPolicy Local")
+        } else {
+            None
+        }
     }
 }

@@ -39,7 +39,12 @@ impl ServiceCache {
         }
 
         let names_other_node = request.vip_host.as_ref().is_some_and(|node| *node != self.host.node);
-        if has_conflict && names_other_node { StatusState::ServedElsewhere } else { StatusState::Outdated }
+        let mut conflicting = admitted_addresses.iter().filter(|address| !usable_addresses.contains(address));
+        if names_other_node && conflicting.any(|address| request.was_served_at(*address)) {
+            StatusState::ServedElsewhere
+        } else {
+            StatusState::Outdated
+        }
     }
 
     /// Whether the status of a Service that has these `addresses` needs an update.
@@ -76,6 +81,9 @@ impl ServiceCache {
 
     /// Whether an address is reserved for a reason that other nodes may not know.
     fn is_reserved_locally(&self, address: IpAddr) -> bool {
+        if self.cluster_reservation(address).is_some() {
+            return false;
+        }
         match self.reserved_by(address) {
             Some(ReservedBy::Router | ReservedBy::ControlPlane | ReservedBy::Node) => true,
             Some(ReservedBy::ApiServer | ReservedBy::ClusterIp) | None => false,

@@ -3,6 +3,7 @@
 //! Each step narrows the addresses: the *requested* ones that pass all rules are *admitted*, those of them that no
 //! other host answers for are the verdict's `addresses`, and those that this node is eligible to announce are `served`.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::ServiceCache;
@@ -11,16 +12,19 @@ use super::results::Evaluation;
 use super::serving::{ServiceClaimSet, ServiceContext};
 use super::status::StatusState;
 use super::unserved::UnservedReason;
-use crate::base::vip::{Interface, Nodes, ObjectName, Vip};
+use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Vip};
+use crate::controller::evidence::{Evidence, Unannounced};
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::needs::ServiceNeeds;
 use crate::controller::{AddressSource, ServiceRequest, ServiceVerdict};
+use crate::ownership::placement::demand::Demand;
 
 impl ServiceCache {
     /// Computes the claims, the demands and the verdict of one Service.
     pub(super) fn evaluate_service(&self, service: AdmittedService<'_>) -> Evaluation {
         let pooled = self.pooled.as_ref();
-        let AdmittedService { name, request, mut nodes, addresses: admitted, mut refusals } = service;
+        let AdmittedService { name, request, mut nodes, other_nodes, addresses: admitted, joined, mut refusals } =
+            service;
         let pool_request = pooled.and_then(|pooled| pooled.requests.get(name));
         let (namespace, _) = name.parts();
         let applicant =
@@ -36,7 +40,9 @@ impl ServiceCache {
         }
         let eligible = self.eligible(name, request, &nodes, &admitted);
         let context = ServiceContext { name, request, nodes: &nodes, advertised: advertised.as_ref() };
-        let ServiceClaimSet { claims, demands, served, mut unserved_reason } = self.build_claim_set(context, &admitted);
+        let ServiceClaimSet { mut claims, mut demands, served, mut unserved_reason } =
+            self.build_claim_set(context, &admitted);
+        defer_to_holders(&mut claims, &mut demands, &other_nodes, &joined);
         refusals.extend(self.pool_warnings(&admitted));
 
         let addresses = self.without_conflicts(&admitted, &mut refusals);
@@ -51,7 +57,7 @@ impl ServiceCache {
         let interface = self.interface(context, addresses.first().copied());
         let is_bound = self.are_bound(&interface, &served);
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
-        let awaits_binding = !is_bound && served.iter().any(|address| !request.was_served_at(*address));
+        let awaits_binding = !is_bound && served.iter().any(|address| !self.was_served(*address));
         let status = self.status_state(request, &admitted, &addresses);
 
         let verdict = ServiceVerdict {
@@ -62,6 +68,7 @@ impl ServiceCache {
             is_reason_cluster_wide: unserved_reason.as_ref().is_some_and(UnservedReason::is_cluster_wide),
             unserved_reason: unserved_reason.map(UnservedReason::into_reason),
             refusals,
+            evidence: Evidence { unannounced: self.unannounced(request, &admitted, &claims), joined },
             is_status_wrong: status == StatusState::Outdated && !awaits_binding,
             is_served_here: !served.is_empty() && is_bound,
             needs_address: self.needs_address(name, request, applicant, &addresses),
@@ -71,6 +78,29 @@ impl ServiceCache {
             served,
         };
         Evaluation { verdict, claims, demands, is_outdated: status != StatusState::Settled, eligible, needs }
+    }
+
+    /// Whether a node has served an address for any of the Services that share it.
+    fn was_served(&self, address: IpAddr) -> bool {
+        self.requests_with(address).any(|request| request.was_served_at(address))
+    }
+
+    /// The `admitted` addresses that have yet to be probed and announced, if this node is the one to announce them.
+    fn unannounced(&self, request: &ServiceRequest, admitted: &[IpAddr], claims: &[Claim]) -> Vec<Unannounced> {
+        if !self.admission.probes_lan || request.address_source == AddressSource::Status {
+            return Vec::new();
+        }
+        let mut unannounced = Vec::new();
+        for &address in admitted {
+            let vip = Vip::new(address);
+            // An admitted address is reserved if it is a shared control-plane VIP.
+            if self.was_served(address) || self.host.bound.contains(&vip) || self.reserved_by(address).is_some() {
+                continue;
+            }
+            let is_idle = claims.iter().all(|claim| claim.vip != vip);
+            unannounced.push(Unannounced { address, is_idle, is_vacant: self.host.vacant.contains(&address) });
+        }
+        unannounced
     }
 
     /// The addresses that no other host answers for. Each of the others adds a refusal, but stays claimed, because that
@@ -125,6 +155,29 @@ impl ServiceCache {
                 self.records.get(name).is_some_and(|record| record.needs_update(request, accepted, is_occupied))
             }
             AddressSource::Status | AddressSource::Withdrawn => false,
+        }
+    }
+}
+
+/// Leaves the lease and the placement of shared addresses to the Services that had them first.
+fn defer_to_holders(
+    claims: &mut [Claim],
+    demands: &mut [Demand],
+    other_nodes: &BTreeMap<IpAddr, Nodes>,
+    joined: &[IpAddr],
+) {
+    for claim in claims.iter_mut().filter(|claim| !claim.via.is_routes()) {
+        if let Some(nodes) = other_nodes.get(&claim.vip.address()) {
+            claim.nodes = nodes.clone();
+        }
+    }
+    for demand in demands {
+        if let Some(nodes) = other_nodes.get(&demand.address) {
+            demand.lease = nodes.lease().cloned();
+        }
+        // Placement serves the oldest demand first, which has to be the holder's.
+        if joined.contains(&demand.address) {
+            demand.age.created = Some(i64::MAX);
         }
     }
 }

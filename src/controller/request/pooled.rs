@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use super::{
     ADDRESSES, AddressSource, IGNORE, OPTIONS, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family,
 };
+use crate::controller::evidence::Mark;
 use crate::controller::model::PoolId;
 use crate::ownership::placement::hints::Labels;
 use crate::settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
@@ -77,6 +78,7 @@ pub(in crate::controller) fn read(
 
     let mut request = super::read(&without_addresses, config)?;
     request.ingress = object.ingress();
+    request.marks = Mark::all_of(object);
     // A finalizer can keep a deleted Service, and with it the addresses in its status.
     if request.address_source == AddressSource::Withdrawn {
         return Some(PooledService { request, pool_request: PoolRequest::default() });

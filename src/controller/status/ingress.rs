@@ -3,11 +3,13 @@
 //! The status lists the ingress addresses. Other controllers write it too, so the condition [`ASSIGNED`] marks the
 //! addresses that vipcast wrote and may remove.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
+use crate::controller::evidence::Mark;
 use crate::controller::request::ASSIGNED;
 
 /// JSON pointers into a Service.
@@ -55,6 +57,43 @@ pub(super) fn set_ingress(service: &mut Value, addresses: &[IpAddr]) {
     if let Some(service) = service.as_object_mut() {
         service.insert("status".to_owned(), json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions}));
     }
+}
+
+/// Whether the status lists these addresses and no others, in any order.
+pub(super) fn lists(service: &Value, addresses: &[IpAddr]) -> bool {
+    let listed: BTreeSet<IpAddr> = array_at(service, INGRESS).iter().filter_map(ingress_address).collect();
+    listed == addresses.iter().copied().collect()
+}
+
+fn mark_of(condition: &Value) -> Option<Mark> {
+    Mark::parse(condition.get("type")?.as_str()?)
+}
+
+/// Replaces the marks in the status. Returns whether they have changed.
+pub(in crate::controller) fn set_marks(service: &mut Value, marks: &BTreeSet<Mark>) -> bool {
+    let mut conditions = array_at(service, CONDITIONS).to_vec();
+    let before: BTreeSet<Mark> = conditions.iter().filter_map(mark_of).collect();
+    if before == *marks {
+        return false;
+    }
+    conditions.retain(|condition| mark_of(condition).is_none_or(|mark| marks.contains(&mark)));
+    for mark in marks.difference(&before) {
+        let (reason, message) = match mark {
+            Mark::Unannounced(address) => ("Unannounced", format!("no node has announced {address} yet")),
+            Mark::Joined(address) => ("Joined", format!("another Service had {address} first")),
+        };
+        conditions.push(json!({
+            "type": mark.condition_type(),
+            "status": "True",
+            "reason": reason,
+            "lastTransitionTime": Timestamp::now(),
+            "message": message,
+        }));
+    }
+    if let Some(status) = service.get_mut("status").and_then(Value::as_object_mut) {
+        status.insert("conditions".to_owned(), conditions.into());
+    }
+    true
 }
 
 #[cfg(test)]

@@ -4,12 +4,14 @@
 //! then it stays scheduled, and is repeated after [`RETRY_INTERVAL`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::controller::ServiceVerdict;
+use crate::controller::evidence::Mark;
 use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
 
@@ -26,6 +28,9 @@ pub(super) struct ServiceUpdate {
     pub(super) verdict: Arc<ServiceVerdict>,
     /// The sole owner of the addresses, for the `vipHost` annotation.
     pub(super) host: Option<String>,
+    /// The addresses for the status, unless they stay as they are.
+    pub(super) ingress: Option<Vec<IpAddr>>,
+    pub(super) marks: BTreeSet<Mark>,
 }
 
 impl ServiceUpdate {
@@ -41,16 +46,20 @@ impl ServiceUpdate {
             None => None,
         };
         let is_host_outdated = host.is_some() && verdict.request.vip_host != host;
-        let is_needed = verdict.is_status_wrong || is_host_outdated || verdict.awaits_cleanup;
-        if is_needed { Some(Self { verdict: verdict.clone(), host }) } else { None }
+        let ingress = verdict.new_ingress();
+        let marks = verdict.marks(ingress.as_ref().unwrap_or(&verdict.request.ingress));
+        let is_status_outdated = ingress.is_some() || marks != verdict.request.marks;
+        let is_needed = is_status_outdated || is_host_outdated || verdict.awaits_cleanup;
+        if is_needed { Some(Self { verdict: verdict.clone(), host, ingress, marks }) } else { None }
     }
 
     /// Whether this write would add nothing to an `earlier` one.
     fn repeats(&self, earlier: &Self) -> bool {
-        let adds_status = self.verdict.is_status_wrong && !earlier.verdict.is_status_wrong;
+        let adds_status = self.ingress.is_some() && self.ingress != earlier.ingress;
         self.verdict.request.uid == earlier.verdict.request.uid
             && self.verdict.addresses == earlier.verdict.addresses
             && self.host == earlier.host
+            && self.marks == earlier.marks
             && !adds_status
     }
 }

@@ -5,7 +5,7 @@ use http::StatusCode;
 use kube::Client;
 use kube::api::{DynamicObject, PostParams};
 
-use super::ingress::{has_ingress, set_ingress};
+use super::ingress::{has_ingress, lists, set_ingress, set_marks};
 use super::queue::ServiceUpdate;
 use crate::controller::ServiceVerdict;
 use crate::controller::objects::CLEANUP;
@@ -14,7 +14,7 @@ use crate::controller::service_api::dynamic_api;
 
 /// Reads the Service, and writes the parts that are outdated. A later Service of the same name is left alone.
 pub(super) async fn update_service(client: Client, write: ServiceUpdate) -> kube::Result<()> {
-    let ServiceUpdate { verdict, host } = write;
+    let ServiceUpdate { verdict, host, ingress, marks } = write;
     let (namespace, name) = verdict.name.parts();
     let api = dynamic_api(client, namespace);
     let mut service = api.get(name).await?;
@@ -40,8 +40,18 @@ pub(super) async fn update_service(client: Client, write: ServiceUpdate) -> kube
     }
 
     // Another node may have been faster.
-    if verdict.is_status_wrong && !has_ingress(&service.data, &verdict.addresses) {
-        set_ingress(&mut service.data, &verdict.addresses);
+    let mut is_status_changed = false;
+    if let Some(ingress) = &ingress
+        && !has_ingress(&service.data, ingress)
+    {
+        set_ingress(&mut service.data, ingress);
+        is_status_changed = true;
+    }
+    // The marks do not apply to addresses that an allocator has written since the verdict.
+    if lists(&service.data, ingress.as_ref().unwrap_or(&verdict.request.ingress)) {
+        is_status_changed |= set_marks(&mut service.data, &marks);
+    }
+    if is_status_changed {
         api.replace_status(name, &PostParams::default(), &service).await?;
     }
     annotation_result

@@ -113,13 +113,15 @@ fn reconcile(config: ServicesConfig) -> Reconciled {
 fn service(index: usize) -> ServiceObject {
     let address = Settings::vip(index).address();
     let spec = json!({"type": "LoadBalancer", "loadBalancerIP": address, "ports": [{"protocol": "TCP", "port": 80}]});
+    let status =
+        json!({"loadBalancer": {"ingress": [{"ip": address}]}, "conditions": [{"type": "vipcast.io/Assigned"}]});
     ServiceObject {
         name: format!("web-{index}"),
         namespace: "default".to_owned(),
         uid: index.to_string(),
         annotations: [("kube-vip.io/vipHost".to_owned(), node_name(0))].into(),
         spec: serde_json::from_value(spec).unwrap(),
-        status: serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": address}]}})).unwrap(),
+        status: serde_json::from_value(status).unwrap(),
         ..ServiceObject::default()
     }
 }

@@ -5,11 +5,13 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 
 use super::observe::{owners, wait_bound_on, wait_owner};
+use super::tenants::wait_reservation;
 use super::{CONTROL_PLANE_HOST, SERVICES_LEASE, lan_address, lan_spec, ready_service};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::Net;
+use crate::parts::api::LEASES;
 use crate::parts::service::Service;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, neighbor_host};
@@ -20,7 +22,7 @@ const FOREIGN_HOST: u8 = 78;
 /// The start of every MAC address in the lab.
 const LAB_MAC_PREFIX: &str = "02:00:";
 /// The flag that the Event about another host's address suggests.
-const TAKE_ADDRESS_FLAG: &str = "--arpTakeAddress";
+pub(super) const TAKE_ADDRESS_FLAG: &str = "--arpTakeAddress";
 
 /// One Service requests another host's address, and one the control-plane VIP. No leader binds either until it is free.
 pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
@@ -36,6 +38,9 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
         lan_spec(cluster, 1)?.without("services").switch("controlplane").flag("address", control_plane_vip);
     let control_plane = control_plane_spec.start_as("control-plane", cluster.site.node(1)?)?;
     wait_owner(cluster, control_plane_vip)?;
+    // An earlier release does not reserve its VIP, so that only the probe protects it.
+    wait_reservation(&api, "plndr-cp-lock-reserved.n1")?;
+    api.delete(&format!("{LEASES}/plndr-cp-lock-reserved.n1"))?;
 
     let n1 = lan_spec(cluster, 1)?.start_as("services", cluster.site.node(1)?)?;
 
@@ -78,7 +83,7 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Gives a host the address until the result is dropped.
-fn occupy(host: &Host, address: IpAddr) -> Result<NetworkChange> {
+pub(super) fn occupy(host: &Host, address: IpAddr) -> Result<NetworkChange> {
     NetworkChange::address(host, &format!("{address}/24"), Net::Data.device())
 }
 
@@ -93,7 +98,7 @@ fn expect_probed_again(cluster: &Cluster, other_host: &Host, foreign_ip: IpAddr)
 }
 
 /// Waits until the Service is refused for this reason and has no address in its status.
-fn wait_refused(service: &Service, reason: &str) -> Result<()> {
+pub(super) fn wait_refused(service: &Service, reason: &str) -> Result<()> {
     wait::until("an Event that names the address owner", TIMEOUT, || {
         let events = service.events()?;
         let is_refused = events.iter().any(|event| event.starts_with("Warning Refused: ") && event.contains(reason));

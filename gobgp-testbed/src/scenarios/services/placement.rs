@@ -193,8 +193,8 @@ fn attach_to_second_subnet(host: &Host, host_number: u8) -> Result<NetworkChange
 /// The Leases of a node belong to its Node object, so that Kubernetes deletes them with it.
 fn expect_owner_references(api: &Api) -> Result<()> {
     let (_, node) = api.request("GET", &format!("{NODES}/n2"), None)?;
-    // n2's member Lease for placement, and its candidate Leases for the two elections.
-    for name in ["plndr-svcs-lock-member.n2", "plndr-svcs-lock.n2", "plndr-cp-lock.n2"] {
+    // n2's member Lease for placement, its candidate Leases for the two elections, and its reserved addresses.
+    for name in ["plndr-svcs-lock-member.n2", "plndr-svcs-lock.n2", "plndr-cp-lock.n2", "plndr-svcs-lock-reserved.n2"] {
         wait::until(&format!("the Node to own the Lease {name}"), TIMEOUT, || {
             let lease = api.lease_at(&format!("{LEASES}/{name}"))?.context("there is no such Lease")?;
             let owner = lease.0.pointer("/metadata/ownerReferences/0/uid");

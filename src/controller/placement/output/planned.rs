@@ -88,6 +88,7 @@ impl RenderPass<'_> {
         let demanded = self.demanded_addresses(verdict);
         let is_outdated = self.tables.reconciled.outdated.contains(&verdict.name);
         verdict.is_status_wrong = is_outdated && !self.awaits_probe(verdict, &demanded);
+        self.apply_probes(verdict, &demanded);
         self.apply_reason(verdict, &demanded);
 
         let owner = self.service_owner(verdict, &demanded);
@@ -107,13 +108,26 @@ impl RenderPass<'_> {
     /// Whether the LAN has yet to be probed for an address of the Service. Until then, the status must not make
     /// kube-proxy capture its traffic.
     fn awaits_probe(&self, verdict: &ServiceVerdict, demanded: &[IpAddr]) -> bool {
-        // No probe is coming, or it has already found another host.
+        // No owner's probe is coming, or it has already found another host.
         if self.tables.unserved.contains_key(&verdict.name) || has_conflict(verdict, demanded) {
             return false;
         }
         // An address that is not placed yet may still be probed, but only if it is announced by ARP or NDP.
         let uses_arp = self.agent.settings().announce_mode.uses_arp();
         demanded.iter().any(|address| self.entry(*address).map_or(uses_arp, |entry| entry.needs_probe))
+    }
+
+    /// Applies which addresses their owner has probed, and which have no owner that will.
+    fn apply_probes(&self, verdict: &mut ServiceVerdict, demanded: &[IpAddr]) {
+        let is_unserved = self.tables.unserved.contains_key(&verdict.name);
+        verdict.evidence.unannounced.retain_mut(|unannounced| {
+            if !demanded.contains(&unannounced.address) {
+                return true;
+            }
+            let entry = self.entry(unannounced.address);
+            unannounced.is_idle = is_unserved && entry.is_none();
+            entry.is_none_or(|entry| entry.needs_probe)
+        });
     }
 
     /// Sets why the Service is not served.

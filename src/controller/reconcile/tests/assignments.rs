@@ -4,12 +4,12 @@ use super::*;
 use crate::controller::ipam::pool::AddressUsers;
 use crate::controller::ipam::record::{ALLOCATED, PINNED};
 
-fn pool(data: &[(&str, &str)]) -> Pool {
+pub(super) fn pool(data: &[(&str, &str)]) -> Pool {
     Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
 }
 
 /// The Service with its `loadBalancerIP` in the status.
-fn assigned(object: ServiceObject) -> ServiceObject {
+pub(super) fn assigned(object: ServiceObject) -> ServiceObject {
     let status = serde_json::json!({
         "loadBalancer": {"ingress": [{"ip": object.spec.load_balancer_ip}]},
         "conditions": [{"type": "vipcast.io/Assigned"}],

@@ -5,6 +5,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::controller::Ingress;
+use crate::controller::admission::ClusterNetwork;
 use crate::controller::egress::EGRESS;
 use crate::controller::flush::FLUSH;
 use crate::controller::ipam::record::ALLOCATED;
@@ -72,6 +73,10 @@ fn any_service() -> impl Strategy<Value = ServiceObject> {
             service.status.conditions = vec![crate::controller::StatusCondition { kind: ASSIGNED.to_owned() }];
         }
         match variant {
+            3 | 6 => {
+                let kinds = texts.iter().map(|address| format!("joined.vipcast.io/{address}"));
+                service.status.conditions.extend(kinds.map(|kind| crate::controller::StatusCondition { kind }));
+            }
             7 => service.spec.cluster_ips = vec![ip(number + 1).to_string()],
             8 => service.spec.load_balancer_class = Some("other".to_owned()),
             _ => {}
@@ -89,7 +94,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         8 => (0..SERVICES, nodes).prop_map(|(number, nodes)| Step::Endpoints(number, nodes)),
         1 => prop_oneof![Just(Step::RelistEndpoints), Just(Step::DenyEndpoints)],
         1 => (1..=ADDRESS_COUNT).prop_map(Step::ApiServer),
-        8 => (0..8_u8, 1..=ADDRESS_COUNT).prop_map(|(part, last)| Step::Host(part, last)),
+        8 => (0..12_u8, 1..=ADDRESS_COUNT).prop_map(|(part, last)| Step::Host(part, last)),
         1 => any::<bool>().prop_map(Step::Strict),
         1 => (1..=ADDRESS_COUNT).prop_map(Step::Subnet),
         1 => any::<u8>().prop_map(Step::Model),
@@ -111,6 +116,10 @@ fn change_host(host: &mut HostState, part: u8, last: u8) {
         4 => toggle(&mut host.interfaces, if last < 4 { "eth1" } else { "eth0.7" }.to_owned()),
         5 => host.peers = [PeerHost::Address(ip(97 + last % 2))].into(),
         6 => host.reserved = [(address, ReservedBy::Router)].into(),
+        7 => toggle(&mut host.vacant, address),
+        8 => toggle(&mut host.cluster.floating, address),
+        9 => host.cluster.addresses = [(address, ReservedBy::Node), (ip(last + 2), ReservedBy::Router)].into(),
+        10 => host.cluster.networks = [(IpNetwork::new(address, 31).unwrap(), ClusterNetwork::Pods)].into(),
         _ => host.answered_elsewhere = [(address, "in use".to_owned())].into(),
     }
 }
@@ -171,6 +180,7 @@ proptest! {
     ) {
         let mut cache = services(election, &[], &[]);
         cache.address_limit = limit;
+        cache.admission.probes_lan = true;
         cache.config.interface = Interface::Usual;
         cache.config.pool = has_pool.then(|| PoolName { namespace: "a".to_owned(), name: "pool".to_owned() });
         if has_pool_objects && !has_pool {
