@@ -111,7 +111,14 @@ impl Prober {
         let links = self.links.get();
         let cluster = self.cluster.get();
         let mut findings = BTreeMap::new();
+        let mut unbound = Vec::new();
         for &address in addresses {
+            // IPVS binds the addresses of a status on all nodes, which answer for them without `strictARP`.
+            if links.values().any(|link| link.is_for_ipvs() && link.has(address)) {
+                findings.insert(address, Finding::Vacant);
+                continue;
+            }
+            unbound.push(address);
             let mut subnets = cluster.iter().flat_map(|cluster| &cluster.subnets);
             let is_on_a_lan =
                 subnets.any(|subnet| subnet.contains(address)) || links.values().any(|link| is_attached(link, address));
@@ -120,7 +127,7 @@ impl Prober {
 
         for (index, link) in links.iter().filter(|(_, link)| link.has_carrier) {
             let Some(mac) = link.mac else { continue };
-            let mut targets = addresses.to_vec();
+            let mut targets = unbound.clone();
             targets.retain(|ip| is_attached(link, *ip) && !matches!(findings.get(ip), Some(Finding::Taken(_))));
             if targets.is_empty() {
                 continue;

@@ -62,11 +62,12 @@ impl Addresses {
         host_addresses: &AddressList,
     ) -> Result<Vec<Result<u32, Error>>, Error> {
         let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
+        let silent_link = self.silent_ipvs_link(bindings, host_addresses).await?;
         let mut indexes = BTreeMap::new();
         let mut targets_by_link = BTreeMap::<u32, BTreeSet<IpAddr>>::new();
         for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };
-            for address in self.probe_targets(name, bindings, host_addresses) {
+            for address in self.probe_targets(name, bindings, host_addresses, silent_link) {
                 // A Service can choose an interface on which the address's user would not receive the probe.
                 for link in attached_links(address, host_addresses).chain([index]) {
                     targets_by_link.entry(link).or_default().insert(address);
@@ -91,11 +92,27 @@ impl Addresses {
         Ok(results.collect())
     }
 
+    /// kube-proxy's IPVS link, if `strictARP` keeps the nodes from answering for the addresses on it.
+    async fn silent_ipvs_link(&self, bindings: &[Binding], host_addresses: &AddressList) -> Result<Option<u32>, Error> {
+        if !bindings.iter().any(|binding| binding.gives_way && host_addresses.contains_key(&binding.address)) {
+            return Ok(None);
+        }
+        let arp_ignore = std::fs::read_to_string("/proc/sys/net/ipv4/conf/all/arp_ignore").unwrap_or_default();
+        if matches!(arp_ignore.trim(), "1" | "2") { self.index_of("kube-ipvs0").await } else { Ok(None) }
+    }
+
     /// The addresses to probe on `interface`: those that need conflict detection and are new on this host.
-    fn probe_targets(&self, interface: &str, bindings: &[Binding], host_addresses: &AddressList) -> Vec<IpAddr> {
+    fn probe_targets(
+        &self,
+        interface: &str,
+        bindings: &[Binding],
+        host_addresses: &AddressList,
+        silent_link: Option<u32>,
+    ) -> Vec<IpAddr> {
         let mut targets = Vec::new();
         for binding in bindings {
-            let is_new = !host_addresses.contains_key(&binding.address);
+            let mut entries = host_addresses.get(&binding.address).into_iter().flatten();
+            let is_new = entries.all(|entry| Some(entry.index) == silent_link);
             if binding.gives_way && is_new && self.interface_of(binding) == interface {
                 targets.push(binding.address);
             }
