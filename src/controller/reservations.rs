@@ -213,7 +213,9 @@ pub(super) fn follow(
             };
             // When all nodes start together, their records share one merge.
             while let Some((number, update)) = next {
-                if !matches!(update, Err(ListError::Transient(CallError::Failed(_)))) {
+                // A server that is not ready cannot confirm that it has no ServiceCIDRs, which must not block Services.
+                let is_unanswered = matches!(update, Err(ListError::Transient(CallError::Failed(_))));
+                if !is_unanswered || number == SERVICE_CIDR_WATCH {
                     apply(answered.entry(number).or_default(), update.ok());
                 }
                 next = updates.next().now_or_never().flatten();
@@ -231,6 +233,9 @@ pub(super) fn follow(
         }
     }
 }
+
+/// The position of that watch in the result of [`start_watches`].
+const SERVICE_CIDR_WATCH: usize = 0;
 
 fn start_watches(own_namespace: &str, api: &Endpoints) -> Vec<Updates<WatchUpdate<(String, Entry)>>> {
     // A denial is not logged, because it is normal: Kubernetes has ServiceCIDRs only since 1.33.
