@@ -105,6 +105,8 @@ impl super::ServiceVerdict {
                 marks.insert(mark);
             }
         }
+        // The verdict has no evidence about an address that is on its way out, and the Service may ask for it again.
+        marks.extend(self.request.marks.iter().filter(|mark| !self.addresses.contains(&mark.address())));
         marks.retain(|mark| ingress.contains(&mark.address()));
         marks
     }

@@ -22,9 +22,10 @@ pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<St
         preferred: preferred.unwrap_or_else(|| previous.preferred.clone()),
         fails_back: annotations.switch(FAIL_BACK).unwrap_or(previous.fails_back),
         selects_interface: annotations.text(INTERFACE) == AUTO_INTERFACE,
-        // Reconciliation derives these from the endpoints and the advertisements.
+        // Reconciliation derives these from the endpoints, the advertisements and the other Services.
         egress_nodes: BTreeSet::new(),
         groups: None,
+        is_guest: false,
     }
 }
 

@@ -36,6 +36,8 @@ pub(super) struct AdmittedService<'a> {
     pub(super) addresses: Vec<IpAddr>,
     /// The requested addresses that another Service had first.
     pub(super) joined: Vec<IpAddr>,
+    /// Those of them whose holder is in another namespace.
+    pub(super) guest_at: Vec<IpAddr>,
     /// The errors in its settings, and a message for each refused address.
     pub(super) refusals: Vec<String>,
 }
@@ -44,6 +46,12 @@ impl ServiceCache {
     /// Whether a node has served the address before. Only the status records that.
     pub(super) fn history(&self, request: &ServiceRequest, address: IpAddr) -> History {
         if !self.config.writes_status {
+            return History::Unknown;
+        }
+        // A killed kube-vip leaves its addresses bound, so their node would answer a probe. Placement believes such a
+        // status only if it has just taken the lease over.
+        let is_foreign = !request.is_status_ours && request.ingress.contains(&address);
+        if is_foreign && request.vip_host.is_some() && self.pooled.is_none() {
             return History::Unknown;
         }
         if request.was_served_at(address) { History::Served } else { History::New }
@@ -64,12 +72,16 @@ impl ServiceCache {
         for (name, request) in by_age {
             // Services that share an address are served by the same nodes.
             let nodes = occupants.shared_nodes(request).unwrap_or_else(|| self.nodes(name, request));
+            let joined = occupants.holders.joined(name, request);
+            let mut guest_at = joined.clone();
+            guest_at.retain(|address| occupants.holders.host_of_guest(name, request, *address).is_some());
             let mut service = AdmittedService {
                 name,
                 request,
                 nodes,
                 other_nodes: BTreeMap::new(),
-                joined: occupants.holders.joined(name, request),
+                joined,
+                guest_at,
                 addresses: Vec::with_capacity(request.addresses.len()),
                 refusals: request.errors.clone(),
             };

@@ -71,7 +71,10 @@ impl ServiceCache {
     /// Whether the administrator has both configured a floating IP on nodes and put it into an IPAddressPool.
     fn is_pooled_floating_ip(&self, address: IpAddr) -> bool {
         let is_floating = self.host.floating.contains(&address) || self.host.cluster.floating.contains(&address);
-        is_floating && self.pooled.as_ref().is_some_and(|pooled| pooled.model.pool_of(address).is_some())
+        // In another form it is not allocated, but stays with a Service that has it.
+        let is_inherited = self.address_state(address) == AddressState::Kept && !self.is_in_node_status(address);
+        (is_floating || is_inherited)
+            && self.pooled.as_ref().is_some_and(|pooled| pooled.model.pool_of(address).is_some())
     }
 
     /// Like [`Self::reserved_by`], but includes the addresses that only the pool has to avoid.

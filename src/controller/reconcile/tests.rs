@@ -183,7 +183,7 @@ fn an_address_is_new_until_a_node_has_served_it() {
         ("10.0.0.1", ours, false, true),
         ("10.0.0.1", ours, true, false),
         ("10.0.0.1", "", false, true),
-        ("10.0.0.1", "", true, true),
+        ("10.0.0.1", "", true, false),
     ];
     for (ip, mark, has_host, expected) in cases {
         let mut web = object("web", 1, 1, 80, "Cluster");

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::ServiceCache;
 use super::addresses::AdmittedService;
@@ -23,8 +24,16 @@ impl ServiceCache {
     /// Computes the claims, the demands and the verdict of one Service.
     pub(super) fn evaluate_service(&self, service: AdmittedService<'_>) -> Evaluation {
         let pooled = self.pooled.as_ref();
-        let AdmittedService { name, request, mut nodes, other_nodes, addresses: admitted, joined, mut refusals } =
-            service;
+        let AdmittedService {
+            name,
+            request,
+            mut nodes,
+            other_nodes,
+            addresses: admitted,
+            joined,
+            guest_at,
+            mut refusals,
+        } = service;
         let pool_request = pooled.and_then(|pooled| pooled.requests.get(name));
         let (namespace, _) = name.parts();
         let applicant =
@@ -42,7 +51,7 @@ impl ServiceCache {
         let context = ServiceContext { name, request, nodes: &nodes, advertised: advertised.as_ref() };
         let ServiceClaimSet { mut claims, mut demands, served, mut unserved_reason } =
             self.build_claim_set(context, &admitted);
-        defer_to_holders(&mut claims, &mut demands, &other_nodes, &joined);
+        defer_to_holders(&mut claims, &mut demands, &other_nodes, &joined, &guest_at);
         refusals.extend(self.pool_warnings(&admitted));
 
         let addresses = self.without_conflicts(&admitted, &mut refusals);
@@ -165,6 +174,7 @@ fn defer_to_holders(
     demands: &mut [Demand],
     other_nodes: &BTreeMap<IpAddr, Nodes>,
     joined: &[IpAddr],
+    guest_at: &[IpAddr],
 ) {
     for claim in claims.iter_mut().filter(|claim| !claim.via.is_routes()) {
         if let Some(nodes) = other_nodes.get(&claim.vip.address()) {
@@ -174,6 +184,9 @@ fn defer_to_holders(
     for demand in demands {
         if let Some(nodes) = other_nodes.get(&demand.address) {
             demand.lease = nodes.lease().cloned();
+        }
+        if guest_at.contains(&demand.address) {
+            Arc::make_mut(&mut demand.hints).is_guest = true;
         }
         // Placement serves the oldest demand first, which has to be the holder's.
         if joined.contains(&demand.address) {

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::demand::Demand;
+use super::demand::{Demand, History};
 use super::hints::{INTERFACE, Labels, NODE_SELECTOR};
 use super::report::{Attachment, Profile};
 
@@ -76,8 +76,12 @@ impl Candidate<'_> {
         let named_link = service_link.or(listed_link);
         let configured_link = named_link.or_else(|| profile.link(&profile.interface));
 
+        // With L2Advertisements, the administrator has chosen both the pool and the interfaces.
+        let is_tenants_choice = service_link.is_some() && demand.hints.groups.is_none();
         // An unnumbered interface may be on any network. For one that is named, only this family counts.
         let is_unnumbered = match named_link {
+            // Only a node in the subnet can probe a new address.
+            Some(_) if demand.history == History::New && is_tenants_choice => false,
             Some(link) => !has_family_of(link, address),
             None => configured_link.is_some_and(|link| link.subnets.is_empty()),
         };

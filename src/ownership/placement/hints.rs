@@ -38,6 +38,8 @@ pub(crate) struct Hints {
     pub(crate) fails_back: bool,
     /// The nodes with pods that need the address for egress. They rank before all others.
     pub(crate) egress_nodes: BTreeSet<String>,
+    /// Whether a Service of another namespace holds the address, which then does not move with this Service's others.
+    pub(crate) is_guest: bool,
     /// Whether the interface is chosen by subnet.
     pub(crate) selects_interface: bool,
     /// The nodes that each matching advertisement selects. A node has to be in one of the groups. `None` if the Service

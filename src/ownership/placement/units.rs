@@ -50,6 +50,8 @@ impl UnitIndex {
         let mut removed_links = BTreeSet::new();
         for change in demands.changes_since(&previous_demands) {
             changes.addresses.insert(*change.key);
+            let old_demands = change.old.into_iter().flat_map(|demands| demands.iter());
+            changes.services.extend(old_demands.map(|demand| demand.service.clone()));
             for link in links_of(change.old) {
                 self.links.remove(&(link.clone(), *change.key));
                 removed_links.insert(link);
@@ -60,9 +62,6 @@ impl UnitIndex {
         // A removed link may split a unit, and the changed address no longer leads to its other parts.
         for link in removed_links {
             changes.addresses.extend(self.linked_addresses(&link));
-            if let Link::Service(service) = link {
-                changes.services.insert(service);
-            }
         }
         changes
     }
@@ -116,7 +115,8 @@ impl UnitIndex {
 /// The links of the address that has these demands.
 fn links_of(demands: Option<&Arc<[Demand]>>) -> impl Iterator<Item = Link> {
     let demands = demands.into_iter().flat_map(|demands| demands.iter());
-    demands.flat_map(|demand| {
+    // A guest could otherwise tie the address to one that none of its nodes can serve.
+    demands.filter(|demand| !demand.hints.is_guest).flat_map(|demand| {
         let group = demand.group.clone().map(Link::Group);
         std::iter::once(Link::Service(demand.service.clone())).chain(group)
     })

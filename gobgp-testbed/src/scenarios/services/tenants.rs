@@ -38,10 +38,18 @@ pub(super) fn on_the_lan(cluster: &mut Cluster) -> Result<()> {
         cluster.site.vipcast(number, &spec)?.wait_log(&event("placement_active"), TIMEOUT)?;
     }
 
+    set_arp_ignore(cluster, 1)?;
     let result = expect_hosts_protected(cluster, &api).and_then(|()| expect_holder_protected(cluster, &api));
     api.delete(&format!("{KUBE_SYSTEM_SERVICES}/guest"))?;
+    set_arp_ignore(cluster, 0)?;
     result?;
     expect_dual_stack_sharing(cluster, &api)
+}
+
+/// kube-proxy's `strictARP` sets this to 1.
+fn set_arp_ignore(cluster: &Cluster, value: u8) -> Result<()> {
+    let setting = format!("net.ipv4.conf.all.arp_ignore={value}");
+    cluster.site.lab.nodes.iter().try_for_each(|node| node.sysctl(&[&setting]))
 }
 
 fn expect_hosts_protected(cluster: &mut Cluster, api: &Api) -> Result<()> {
@@ -61,6 +69,12 @@ fn expect_hosts_protected(cluster: &mut Cluster, api: &Api) -> Result<()> {
     let late = Service::at(api, "late", &late_ip.to_string())?;
     late.wait_status(&[&late_ip.to_string()], TIMEOUT)?;
     let late_conflict = occupy(&other_host, late_ip)?;
+    // kube-proxy in IPVS mode binds every address in a status, which must not pass for an announcement.
+    let mut ipvs_links = Vec::new();
+    for node in &cluster.site.lab.nodes {
+        ipvs_links.push(NetworkChange::ip(node, "link add kube-ipvs0 type bridge", "link del kube-ipvs0")?);
+        node.ip(&format!("address add {late_ip}/32 dev kube-ipvs0"))?;
+    }
     annotate(&late, &json!({VIP_HOST: "n1"}))?;
     late.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
 
@@ -72,6 +86,7 @@ fn expect_hosts_protected(cluster: &mut Cluster, api: &Api) -> Result<()> {
     expect_bound_on(cluster, late_ip, &[])?;
 
     // The Service gets the address once the host is gone.
+    drop(ipvs_links);
     drop(late_conflict);
     late.wait_status(&[&late_ip.to_string()], TIMEOUT)?;
     services.iter().try_for_each(|(service, _)| service.delete())
@@ -92,7 +107,15 @@ fn expect_holder_protected(cluster: &Cluster, api: &Api) -> Result<()> {
     let annotations = json!({ADDRESSES: address, "kube-vip.io/allow-reconcile-without-endpoints": "true"});
     api.merge(&path, &json!({"metadata": {"annotations": annotations}}))?;
     wait_conditions(guest, &["vipcast.io/Assigned", &format!("joined.vipcast.io/{address}")])?;
-    api.merge(&path, &json!({"metadata": {"annotations": {INTERFACE: Net::Management.device()}}}))?;
+
+    // Its second address is in a subnet that only the other node has. The shared one does not follow it there.
+    let other = if owner == 1 { 2 } else { 1 };
+    let _subnet = NetworkChange::address(cluster.site.node(other)?, "10.76.0.12/24", Net::Data.device())?;
+    api.merge(&path, &json!({"metadata": {"annotations": {ADDRESSES: format!("{address},10.76.0.80")}}}))?;
+    wait_bound_on(cluster, "10.76.0.80".parse()?, &[other])?;
+    expect_bound_on(cluster, address, &[owner])?;
+
+    api.merge(&path, &json!({"metadata": {"annotations": {ADDRESSES: address, INTERFACE: Net::Management.device()}}}))?;
 
     let events = || api.events("/api/v1/namespaces/kube-system/events", "Service", "guest");
     wait_warning(events, "is held by default/web")?;

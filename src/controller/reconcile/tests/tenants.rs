@@ -6,6 +6,8 @@ use crate::controller::StatusCondition;
 use crate::controller::admission::ClusterNetwork;
 use crate::controller::evidence::Mark;
 use crate::controller::request::VIP_HOST;
+use crate::ownership::placement::demand::History;
+use crate::ownership::placement::eligibility::{Candidate, Obstacle};
 
 const INTERFACE: &str = "kube-vip.io/serviceInterface";
 
@@ -92,6 +94,7 @@ fn the_status_of_another_controller_vouches_for_nothing() {
     let mut foreign = [with(&assigned(web(1)), VIP_HOST, "n1")];
     foreign[0].status.conditions.clear();
     assert_eq!(verdict(idle(&foreign), &host()).new_ingress(), None);
+    assert_eq!(running(&foreign).reconcile(&host()).demands[&ip(1)][0].history, History::Unknown);
     let of_node = HostState { nodes: Some([ip(1)].into()), ..host() };
     assert_eq!(running(&foreign).desired_for(&of_node).claims, []);
 }
@@ -134,6 +137,13 @@ fn a_pool_object_may_contain_a_floating_ip_but_no_other_address_of_a_node() {
     host.cluster.addresses = [1, 2, 3, 9].map(|last| (ip(last), ReservedBy::Node)).into();
     host.cluster.floating = [1, 2, 9].map(ip).into();
     assert_eq!(Vec::from_iter(cache.desired_for(&host).reserved.keys().copied()), [3, 9, 99].map(ip));
+
+    // A Service that has such an address keeps it, unless a Node reports it.
+    cache.apply(&assigned(web(3)));
+    host.addresses.insert(ip(3));
+    assert_eq!(verdict(cache.clone(), &host).addresses, [ip(3)]);
+    host.nodes = Some([ip(3)].into());
+    assert_eq!(verdict(cache, &host).addresses.len(), 0);
 }
 
 #[test]
@@ -219,4 +229,24 @@ fn a_dual_stack_service_shares_each_address_whatever_their_leases() {
         lease_counts.insert(before.leases.len());
     }
     assert!(lease_counts.contains(&2));
+}
+
+#[test]
+fn asking_for_another_address_for_a_moment_removes_no_mark() {
+    for mark in [Mark::Joined(ip(1)), Mark::Unannounced(ip(1))] {
+        let edited = with(&marked(newcomer("b"), mark), ADDRESSES, "10.0.0.2");
+        assert_eq!(verdict(running(&[edited]), &host()).marks(&[ip(1)]), [mark].into());
+    }
+}
+
+#[test]
+fn an_unnumbered_interface_does_not_move_the_probe_off_the_lan() {
+    let links = serde_json::json!([{"names": ["eth1"], "hasCarrier": true, "subnets": []}]);
+    let profile = serde_json::from_value(serde_json::json!({"interface": "eth0", "links": links})).unwrap();
+    let node = Candidate { name: "n1", profile: &profile, labels: None };
+    let mut demand = running(&[with(&web(1), INTERFACE, "eth1")]).reconcile(&host()).demands[&ip(1)][0].clone();
+    assert_eq!(node.obstacle(&demand, || true), Some(Obstacle::OtherNetwork));
+    assert_eq!(node.obstacle(&demand, || false), None);
+    demand.history = History::Served;
+    assert_eq!(node.obstacle(&demand, || true), None);
 }
