@@ -61,8 +61,8 @@ fn candidate_leases(config: &Config) -> Vec<ObjectName> {
 
 /// `None` if the Node is unknown.
 fn node_reference(inventory: Option<&Inventory>, node: &str) -> Option<OwnerReference> {
-    let info = inventory?.get(node)?;
-    Some(owner_reference("Node", node, &info.uid))
+    let (name, info) = inventory?.get_key_value(node)?;
+    Some(owner_reference("Node", name, &info.uid))
 }
 
 /// The dedicated lease of a Service, if it uses that, with the reference to the Service.

@@ -12,7 +12,7 @@ use crate::base::time::Instant;
 use crate::controller::model::{Coverage, PoolScope};
 use crate::controller::placement::profile::EXCLUDE_LABEL;
 use crate::integrations::kube::WatchUpdate;
-use crate::integrations::kube::inventory::{Inventory, NodeInfo};
+use crate::integrations::kube::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
 use crate::wire::bgp::Family;
 
 /// Objects are as old as their first `put`. The local node is `a`.
@@ -29,7 +29,7 @@ impl Cluster {
             (name.to_owned(), NodeInfo { labels: [(key.to_owned(), value.to_owned())].into(), ..NodeInfo::default() })
         };
         let mut inventory =
-            Inventory::from([node("a", "rack", "1"), node("b", "rack", "2"), node("c", EXCLUDE_LABEL, "")]);
+            Inventory::from_iter([node("a", "rack", "1"), node("b", "rack", "2"), node("c", EXCLUDE_LABEL, "")]);
         inventory.insert("d".to_owned(), NodeInfo { is_network_unavailable: true, ..NodeInfo::default() });
         Self { store: Store::default(), translator: Translator::default(), inventory, names: Vec::new() }
     }
@@ -281,4 +281,16 @@ fn orphans_apply_until_a_minute_after_their_kind_returns() {
     assert_eq!(ranges(&result), ["gone ::1-::1", "restored ::2-::2"]);
     assert_eq!([2000, 2059, 2060].map(|seconds| cluster.store.expire(at(seconds))), [false, false, true]);
     assert_eq!(ranges(&cluster.translate()), ["restored ::2-::2"]);
+}
+
+#[test]
+fn advertisements_select_a_node_under_its_hostname_too() {
+    let mut cluster = Cluster::new();
+    for (hostname, key) in [("w1", "edge"), ("w2", "other"), ("w3", EXCLUDE_LABEL)] {
+        let labels = [(HOSTNAME_LABEL.to_owned(), hostname.to_owned()), (key.to_owned(), String::new())].into();
+        cluster.inventory.insert(format!("{hostname}.example"), NodeInfo { labels, ..NodeInfo::default() });
+    }
+    let selectors = json!([{"matchLabels": {"edge": ""}}, {"matchLabels": {EXCLUDE_LABEL: ""}}]);
+    let model = cluster.put(Kind::L2Advertisement, "l2", json!({"nodeSelectors": selectors})).model;
+    assert_eq!(Vec::from_iter(&model.l2[0].coverage.nodes), ["w1", "w1.example"]);
 }

@@ -256,10 +256,10 @@ const fn no_conflict<T>(_: &T, _: &ParsedObjects<T>) -> Option<Invalid> {
     None
 }
 
-/// The nodes that may announce Services, with their labels.
+/// The nodes that may announce Services, under each name that vipcast may have there, with their labels.
 fn eligible_nodes<'a>(nodes: &NodeView<'a>) -> Vec<(&'a String, Labels)> {
     let mut eligible = Vec::new();
-    for (name, node) in nodes.inventory {
+    for (name, node) in nodes.inventory.by_any_name() {
         let is_excluded = nodes.honors_exclude_label && node.labels.contains_key(EXCLUDE_LABEL);
         if !is_excluded && !node.is_network_unavailable {
             eligible.push((name, with_speaker_label(&node.labels)));

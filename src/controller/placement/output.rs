@@ -161,10 +161,10 @@ fn node_labels(inventory: &Inventory) -> impl Iterator<Item = (&String, &BTreeMa
 
 /// The position of a node among those that write to Services: ready nodes first, then by name.
 fn write_position(node: &str, inventory: &Inventory) -> Option<usize> {
-    let is_ready = inventory.get(node)?.is_ready;
+    let (own_name, own) = inventory.get_key_value(node)?;
     let mut position = 0;
-    for (name, other) in inventory {
-        let precedes = if other.is_ready == is_ready { name.as_str() < node } else { other.is_ready };
+    for (name, other) in inventory.iter() {
+        let precedes = if other.is_ready == own.is_ready { name < own_name } else { other.is_ready };
         if precedes {
             position += 1;
         }

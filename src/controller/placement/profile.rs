@@ -8,14 +8,12 @@ use std::sync::Arc;
 use super::proxy::Proxy;
 use crate::base::vip::{NodeHealth, Peering};
 use crate::host::net::{Links, without_carrier};
-use crate::integrations::kube::inventory::{Inventory, NodeInfo};
+use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::report::{Attachment, Impairment, Profile};
 
 /// Kubernetes' label for nodes that load balancers should avoid.
 pub(in crate::controller) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// The label by which a node is found if its configured name is not that of its Node.
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The maximum number of interfaces in a profile.
 const MAX_LINKS: usize = 64;
 
@@ -147,14 +145,10 @@ impl ProfileInputs<'_> {
     }
 }
 
-fn has_hostname(node: &NodeInfo, name: &str) -> bool {
-    node.labels.get(HOSTNAME_LABEL).is_some_and(|label| label.eq_ignore_ascii_case(name))
-}
-
 /// Whether the node's Node is ready. One that was deleted is not. An empty inventory shows nothing, because the account
 /// may be unable to list Nodes.
 fn is_ready(name: &str, inventory: &Inventory) -> bool {
-    match inventory.get(name).or_else(|| inventory.values().find(|node| has_hostname(node, name))) {
+    match inventory.get(name) {
         Some(node) => node.is_ready,
         None => inventory.is_empty(),
     }
@@ -163,6 +157,7 @@ fn is_ready(name: &str, inventory: &Inventory) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::integrations::kube::inventory::{HOSTNAME_LABEL, NodeInfo};
 
     #[test]
     fn a_node_is_ready_if_its_node_is_or_if_no_nodes_are_known() {
@@ -170,7 +165,7 @@ mod tests {
             let labels = [(HOSTNAME_LABEL.to_owned(), hostname.to_owned())].into();
             (format!("{hostname}.example"), NodeInfo { labels, is_ready, ..NodeInfo::default() })
         };
-        let inventory = Inventory::from([node("n1", true), node("n2", false)]);
+        let inventory = Inventory::from_iter([node("n1", true), node("n2", false)]);
         let names = ["n1.example", "n1", "n2.example", "n2", "deleted"];
         assert_eq!(names.map(|name| is_ready(name, &inventory)), [true, true, false, false, false]);
         assert!(is_ready("n1", &Inventory::new()));

@@ -10,9 +10,7 @@ use kube::ResourceExt as _;
 use super::object::Node;
 use super::{LocalNode, Lookup};
 use crate::integrations::kube::follow::WatchUpdate;
-
-/// The label that the kubelet sets to the hostname.
-pub(super) const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+use crate::integrations::kube::inventory::HOSTNAME_LABEL;
 
 /// Picks the local Node from the updates of a watch.
 pub(super) struct LocalNodeFinder {

@@ -185,7 +185,7 @@ impl Cache {
         let mut previous_views = std::mem::take(&mut self.members);
         for (node, member) in inputs.roster.iter() {
             let is_alive = member.is_alive(inputs.at.now);
-            let labels = inputs.inventory.get(&**node).map(|node| &node.labels);
+            let labels = inputs.inventory.get(node).map(|node| &node.labels);
             let view = match previous_views.remove(node) {
                 Some(mut view) if view.is_equivalent(member, is_alive, labels) => {
                     if view.member.version != member.version {
