@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::communities::{self, Aliases};
 use super::object::Object;
-use super::pools::has_block_of;
+use super::pools::{Overlap, has_block_of};
 use super::schema::{self, Invalid, invalid};
 use super::specs::{BgpSpec, L2Spec, LabelSelector, any_of};
 use crate::base::peer::PeerName;
@@ -23,6 +23,7 @@ const HOST_V6: u8 = 128;
 pub(super) struct Candidates<'a> {
     /// The labels of each pool.
     pub(super) pools: &'a BTreeMap<PoolId, Labels>,
+    pub(super) overlaps: Vec<Overlap>,
     /// The eligible nodes.
     pub(super) nodes: Vec<(&'a String, Labels)>,
 }
@@ -61,10 +62,25 @@ impl Selection {
         Some(selected.map(|(name, _)| name).chain(&self.pools).cloned().collect())
     }
 
-    fn resolve(&self, candidates: &Candidates<'_>) -> Coverage {
+    /// The selected pools, and those whose addresses a selected one waits for. A mistyped range must not expose another
+    /// pool, so that has to have the same ranges, or be in the advertisement's `previous` coverage.
+    fn covered_pools(&self, candidates: &Candidates<'_>, previous: Option<&Coverage>) -> Option<BTreeSet<PoolId>> {
+        let selected = self.selected_pools(candidates.pools)?;
+        let mut covered = selected.clone();
+        for Overlap { waiting, holder, is_exact } in &candidates.overlaps {
+            let was_covered =
+                previous.is_some_and(|previous| previous.pools.as_ref().is_none_or(|pools| pools.contains(holder)));
+            if selected.contains(waiting) && (*is_exact || was_covered) {
+                covered.insert(holder.clone());
+            }
+        }
+        Some(covered)
+    }
+
+    fn resolve(&self, candidates: &Candidates<'_>, previous: Option<&Coverage>) -> Coverage {
         let selected = candidates.nodes.iter().filter(|(_, labels)| self.nodes.matches(labels));
         Coverage {
-            pools: self.selected_pools(candidates.pools),
+            pools: self.covered_pools(candidates, previous),
             services: self.services.clone(),
             nodes: selected.map(|(name, _)| (*name).clone()).collect(),
         }
@@ -96,8 +112,8 @@ impl ParsedL2 {
         Ok(Self { selection, interfaces: spec.interfaces.into_iter().collect(), preferences })
     }
 
-    pub(super) fn resolve(&self, candidates: &Candidates<'_>) -> L2Advertisement {
-        let coverage = self.selection.resolve(candidates);
+    pub(super) fn resolve(&self, candidates: &Candidates<'_>, previous: Option<&Coverage>) -> L2Advertisement {
+        let coverage = self.selection.resolve(candidates, previous);
         let mut weights = BTreeMap::new();
         for NodePreference { selector, weight } in &self.preferences {
             for (name, labels) in &candidates.nodes {
@@ -191,8 +207,13 @@ impl ParsedBgp {
     }
 
     /// Resolves the selectors, and leaves out the pools that are too small for an aggregate.
-    pub(super) fn resolve(&self, candidates: &Candidates<'_>, pools: &[AddressPool]) -> BgpAdvertisement {
-        let mut coverage = self.selection.resolve(candidates);
+    pub(super) fn resolve(
+        &self,
+        candidates: &Candidates<'_>,
+        pools: &[AddressPool],
+        previous: Option<&Coverage>,
+    ) -> BgpAdvertisement {
+        let mut coverage = self.selection.resolve(candidates, previous);
         for pool in pools.iter().filter(|pool| self.undersized_range(pool).is_some()) {
             // `None` covers every pool, so it has to become a list before one can be left out.
             let covered = coverage.pools.get_or_insert_with(|| candidates.pools.keys().cloned().collect());

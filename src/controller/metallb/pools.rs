@@ -1,6 +1,6 @@
 //! Translates IPAddressPools. Performs no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
@@ -9,7 +9,7 @@ use kube::ResourceExt as _;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
-use crate::controller::model::{AddressPool, AnyOf, PoolScope, Range};
+use crate::controller::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
 use crate::settings::shortened;
 
 /// A valid IPAddressPool.
@@ -18,6 +18,14 @@ pub(super) struct ParsedPool {
     pool: AddressPool,
     /// Selects further namespaces, which [`Self::resolve`] adds to the scope.
     namespace_selectors: AnyOf,
+}
+
+/// An IPAddressPool that waits for addresses which another one still has, as in the middle of a renaming.
+pub(super) struct Overlap {
+    pub(super) waiting: PoolId,
+    pub(super) holder: PoolId,
+    /// Whether both have the same ranges.
+    pub(super) is_exact: bool,
 }
 
 impl ParsedPool {
@@ -66,6 +74,19 @@ impl ParsedPool {
             }
         }
         None
+    }
+
+    /// Its overlaps with the other pools that are in effect.
+    pub(super) fn overlaps_with(&self, pools: &[AddressPool]) -> Vec<Overlap> {
+        let AddressPool { name, ranges, .. } = &self.pool;
+        let mut found = Vec::new();
+        for holder in pools.iter().filter(|pool| pool.name != *name) {
+            if ranges.iter().any(|range| holder.ranges.iter().any(|held| overlaps(range, held))) {
+                let is_exact = BTreeSet::from_iter(ranges) == BTreeSet::from_iter(&holder.ranges);
+                found.push(Overlap { waiting: name.clone(), holder: holder.name.clone(), is_exact });
+            }
+        }
+        found
     }
 
     /// The pool, with the namespaces that its selectors match now.

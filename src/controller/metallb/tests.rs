@@ -294,3 +294,50 @@ fn advertisements_select_a_node_under_its_hostname_too() {
     let model = cluster.put(Kind::L2Advertisement, "l2", json!({"nodeSelectors": selectors})).model;
     assert_eq!(Vec::from_iter(&model.l2[0].coverage.nodes), ["w1", "w1.example"]);
 }
+
+/// Whether an L2Advertisement and a BGPAdvertisement cover 192.0.2.1.
+fn is_advertised(Translation { model, .. }: Translation) -> [bool; 2] {
+    let pool = &model.pool_of([192, 0, 2, 1].into()).unwrap().name;
+    let covers = |coverage: &Coverage| coverage.covers(pool, &[].into());
+    [model.l2.iter().any(|l2| covers(&l2.coverage)), model.bgp.iter().any(|bgp| covers(&bgp.coverage))]
+}
+
+#[test]
+fn a_pool_stays_advertised_while_it_is_replaced() {
+    let by_name = json!({"ipAddressPools": ["new"]});
+    let by_label = json!({"ipAddressPoolSelectors": [{"matchLabels": {"generation": "2"}}]});
+    // The versions of the new pool: the same size, larger, smaller, and an existing one that absorbs the old.
+    let cases: [&[&str]; 4] =
+        [&["192.0.2.0/29"], &["192.0.2.0/24"], &["192.0.2.0/30"], &["192.0.2.8/29", "192.0.2.0/28"]];
+    for versions in cases {
+        let mut cluster = Cluster::new();
+        cluster.put(Kind::Pool, "old", json!({"addresses": ["192.0.2.0/29"]}));
+        cluster.put(Kind::L2Advertisement, "l2", json!({"ipAddressPools": ["old"]}));
+        cluster.put(Kind::BgpAdvertisement, "bgp", json!({}));
+        let mut steps = Vec::new();
+        for range in versions {
+            let pool = json!({"metadata": {"labels": {"generation": "2"}}, "spec": {"addresses": [range]}});
+            steps.push(cluster.put_object(Kind::Pool, "new", pool));
+        }
+        steps.push(cluster.put(Kind::L2Advertisement, "l2", by_name.clone()));
+        steps.push(cluster.put(Kind::BgpAdvertisement, "bgp", by_label.clone()));
+        cluster.delete(Kind::Pool, "old");
+        steps.push(cluster.translate());
+        for (number, step) in steps.into_iter().enumerate() {
+            assert_eq!(is_advertised(step), [true, true], "{versions:?}, step {number}");
+        }
+        assert_eq!(covered(&cluster.translate().model.l2[0].coverage), Some(vec!["new"]));
+    }
+}
+
+#[test]
+fn an_overlap_exposes_another_pool_only_if_the_ranges_are_the_same() {
+    for (range, is_same) in [("192.0.2.0-192.0.2.7", true), ("192.0.2.0/24", false), ("192.0.2.1/32", false)] {
+        let mut cluster = Cluster::new();
+        cluster.put(Kind::Pool, "old", json!({"addresses": ["192.0.2.0/29"]}));
+        cluster.put(Kind::BgpAdvertisement, "bgp", json!({"ipAddressPools": ["new"]}));
+        assert_eq!(is_advertised(cluster.put(Kind::Pool, "new", json!({"addresses": [range]}))), [false, is_same]);
+        cluster.translator = Translator::default();
+        assert_eq!(is_advertised(cluster.translate()), [false, is_same], "{range} after a restart");
+    }
+}

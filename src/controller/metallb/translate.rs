@@ -14,11 +14,11 @@ use super::bfd;
 use super::communities::{self, Aliases};
 use super::object::{Kind, Object};
 use super::peers::ParsedPeer;
-use super::pools::ParsedPool;
+use super::pools::{Overlap, ParsedPool};
 use super::schema::Invalid;
 use super::store::Store;
 use crate::base::peer::{BfdSettings, DeclaredPeer};
-use crate::controller::model::{AddressPool, BgpAdvertisement, Model, PoolId};
+use crate::controller::model::{AddressPool, BgpAdvertisement, Coverage, L2Advertisement, Model, PoolId};
 use crate::controller::placement::profile::EXCLUDE_LABEL;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::hints::Labels;
@@ -85,6 +85,8 @@ type ParsedObjects<T> = BTreeMap<String, T>;
 /// The spec from which each last valid version was parsed.
 type Specs = BTreeMap<Kind, BTreeMap<String, Value>>;
 
+type Coverages = BTreeMap<(Kind, String), Coverage>;
+
 /// Decides which of two conflicting objects applies. The derived order puts the earlier variant first, and the older
 /// object wins among equals. An edit or a new object thus cannot displace one that is in effect.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -122,6 +124,8 @@ pub(crate) struct Translator {
     peers: ParsedObjects<ParsedPeer>,
     /// Includes deleted pools, whose addresses Services keep.
     pool_labels: BTreeMap<PoolId, Labels>,
+    /// What each advertisement covered in the last translation.
+    coverages: Coverages,
     /// Tells an edited object from an unchanged one; see [`Precedence`].
     specs: Specs,
 }
@@ -129,7 +133,12 @@ pub(crate) struct Translator {
 impl Translator {
     /// Translates all objects on every call. A cluster has few, so nothing is updated incrementally.
     pub(crate) fn translate(&mut self, store: &Store, nodes: &NodeView<'_>) -> Translation {
-        let mut pass = Pass { store, specs: std::mem::take(&mut self.specs), problems: BTreeSet::new() };
+        let mut pass = Pass {
+            store,
+            specs: std::mem::take(&mut self.specs),
+            coverages: Coverages::new(),
+            problems: BTreeSet::new(),
+        };
         let pools = self.translate_pools(&mut pass);
         let aliases = self.translate_aliases(&mut pass);
 
@@ -139,12 +148,14 @@ impl Translator {
         };
         pass.parse_kind(Kind::BgpAdvertisement, &mut self.bgp, parse, no_conflict);
 
-        let candidates = Candidates { pools: &self.pool_labels, nodes: eligible_nodes(nodes) };
-        let l2 = self.l2.values().map(|parsed| parsed.resolve(&candidates)).collect();
+        let candidates =
+            Candidates { pools: &self.pool_labels, overlaps: overlaps(store, &pools), nodes: eligible_nodes(nodes) };
+        let l2 = self.resolve_l2(&mut pass, &candidates);
         let bgp = self.resolve_bgp(&mut pass, &candidates, &pools);
 
         let peers = self.translate_peers(&mut pass, &with_speaker_label(nodes.local));
         self.specs = pass.specs;
+        self.coverages = pass.coverages;
         Translation { model: Model { pools, l2, bgp }, peers, problems: pass.problems }
     }
 
@@ -167,6 +178,17 @@ impl Translator {
         self.aliases.values().flat_map(Clone::clone).collect()
     }
 
+    fn resolve_l2(&self, pass: &mut Pass<'_>, candidates: &Candidates<'_>) -> Vec<L2Advertisement> {
+        let mut advertisements = Vec::new();
+        for (name, parsed) in &self.l2 {
+            let key = (Kind::L2Advertisement, name.clone());
+            let advertisement = parsed.resolve(candidates, self.coverages.get(&key));
+            pass.coverages.insert(key, advertisement.coverage.clone());
+            advertisements.push(advertisement);
+        }
+        advertisements
+    }
+
     /// Resolves the selectors of the BGPAdvertisements, and reports those that disagree about a route.
     fn resolve_bgp(
         &self,
@@ -176,7 +198,10 @@ impl Translator {
     ) -> Vec<BgpAdvertisement> {
         let mut by_name = BTreeMap::new();
         for (name, parsed) in &self.bgp {
-            by_name.insert(name.clone(), parsed.resolve(candidates, pools));
+            let key = (Kind::BgpAdvertisement, name.clone());
+            let advertisement = parsed.resolve(candidates, pools, self.coverages.get(&key));
+            pass.coverages.insert(key, advertisement.coverage.clone());
+            by_name.insert(name.clone(), advertisement);
         }
         for (name, text) in advertisements::conflicts(&by_name) {
             if let Some(object) = pass.store.get(Kind::BgpAdvertisement, &name) {
@@ -203,6 +228,7 @@ impl Translator {
 struct Pass<'a> {
     store: &'a Store,
     specs: Specs,
+    coverages: Coverages,
     problems: BTreeSet<Problem>,
 }
 
@@ -254,6 +280,13 @@ impl Pass<'_> {
 /// The conflict check for kinds whose objects cannot invalidate each other.
 const fn no_conflict<T>(_: &T, _: &ParsedObjects<T>) -> Option<Invalid> {
     None
+}
+
+/// The overlaps between the pools as they are declared, and the `pools` that are in effect.
+fn overlaps(store: &Store, pools: &[AddressPool]) -> Vec<Overlap> {
+    let objects = store.objects(Kind::Pool).into_iter();
+    let declared = objects.filter_map(|object| ParsedPool::parse(object, &mut Vec::new()).ok());
+    declared.flat_map(|parsed| parsed.overlaps_with(pools)).collect()
 }
 
 /// The nodes that may announce Services, under each name that vipcast may have there, with their labels.
