@@ -115,6 +115,10 @@ fn session_settings(
     {
         settings.families = [if address.is_ipv4() { Family::Ipv4Unicast } else { Family::Ipv6Unicast }].into();
     }
+    // The link may have no IPv4 address to use as the next hop (RFC 8950).
+    if spec.is_dual_stack && settings.host.address().is_some_and(|address| address.is_ipv6()) {
+        settings.extended_next_hop = true;
+    }
     if let Some(source) = parse_address::<IpAddr>("sourceAddress", &spec.source, "an IP address")? {
         // An unnumbered peer is reached over IPv6.
         let is_peer_v4 = settings.host.address().is_some_and(|address| address.is_ipv4());

@@ -341,3 +341,15 @@ fn an_overlap_exposes_another_pool_only_if_the_ranges_are_the_same() {
         assert_eq!(is_advertised(cluster.translate()), [false, is_same], "{range} after a restart");
     }
 }
+
+#[test]
+fn extended_next_hop_is_offered_for_ipv4_routes_over_ipv6() {
+    let is_offered = |address: &str, is_dual_stack: bool| {
+        let spec = peer(json!({"peerAddress": address, "dualStackAddressFamily": is_dual_stack}));
+        Cluster::new().put(Kind::Peer, "r", spec).peers[0].settings.extended_next_hop
+    };
+    assert!(is_offered("2001:db8::1", true));
+    assert!(!is_offered("2001:db8::1", false));
+    assert!(!is_offered("192.0.2.1", true));
+    assert!(!is_offered("::ffff:192.0.2.1", true));
+}

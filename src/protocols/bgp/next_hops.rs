@@ -48,7 +48,7 @@ impl OwnAddresses {
         [Some(self.session), self.beside].into_iter().flatten()
     }
 
-    fn next_hop_v4(&self) -> Option<NextHop> {
+    pub(super) fn next_hop_v4(&self) -> Option<NextHop> {
         self.candidates().find_map(|address| match address {
             IpAddr::V4(v4) => Some(NextHop::V4(v4)),
             IpAddr::V6(_) => None,

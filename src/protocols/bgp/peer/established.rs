@@ -63,7 +63,13 @@ impl Peer {
         let peer = self.target.peer.ip();
         let own_addresses =
             OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), is_eligible);
-        Some(NextHops::choose(&own_addresses, settings, negotiated))
+        let mut next_hops = NextHops::choose(&own_addresses, settings, negotiated);
+        // A numbered BGPPeer cannot opt out of extended next hop, and a router may accept the capability without being
+        // able to forward that way. An IPv4 address on the link therefore takes precedence.
+        if self.options.is_declared() && settings.host.address().is_some() {
+            next_hops.v4 = own_addresses.next_hop_v4().or(next_hops.v4);
+        }
+        Some(next_hops)
     }
 
     /// Handles a change of local addresses or VIPs. Routes whose next hop changed are re-advertised without a reset.
