@@ -70,6 +70,7 @@ const PURE: &[&str] = &[
     "src/controller/metallb/advertisements.rs",
     "src/controller/metallb/bfd.rs",
     "src/controller/metallb/communities.rs",
+    "src/controller/metallb/forecast.rs",
     "src/controller/metallb/peers.rs",
     "src/controller/metallb/pools.rs",
     "src/controller/metallb/report.rs",

@@ -10,6 +10,7 @@ mod advertisements;
 mod bfd;
 mod communities;
 mod crds;
+pub(crate) mod forecast;
 mod object;
 mod parent;
 mod peers;

@@ -68,7 +68,6 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
 /// Checks the interface's sysctls.
 fn check_sysctls(interface: &str) -> Vec<Check> {
     let arp_ignore = sysctl(interface, ARP_IGNORE);
-    let arp_announce = sysctl(interface, ARP_ANNOUNCE);
     let rp_filter = sysctl(interface, RP_FILTER);
 
     let mut checks = Vec::new();
@@ -77,18 +76,7 @@ fn check_sysctls(interface: &str) -> Vec<Check> {
         checks.push(sysctl_check(interface, Verdict::Wrong, text, &[(ARP_IGNORE, ARP_IGNORE_OTHER_INTERFACES)]));
     }
 
-    // These are the values that kube-proxy's `strictARP` sets. Its interface exists only in IPVS mode.
-    let is_strict = arp_ignore >= ARP_IGNORE_OTHER_INTERFACES && arp_announce >= ARP_ANNOUNCE_BEST;
-    if !is_strict && Path::new("/sys/class/net/kube-ipvs0").exists() {
-        let text = "kube-proxy binds all Service addresses to kube-ipvs0, so every node answers ARP for them: set \
-             strictARP: true in kube-proxy's configuration, or";
-        checks.push(sysctl_check(
-            interface,
-            Verdict::Wrong,
-            text,
-            &[(ARP_IGNORE, ARP_IGNORE_OTHER_INTERFACES), (ARP_ANNOUNCE, ARP_ANNOUNCE_BEST)],
-        ));
-    }
+    checks.extend(check_strict_arp(interface));
 
     // Strict filtering drops a packet unless the route back to its sender uses the interface on which it arrived.
     if rp_filter == RP_FILTER_STRICT && !is_default_route_interface(interface) {
@@ -100,6 +88,19 @@ fn check_sysctls(interface: &str) -> Vec<Check> {
         checks.push(Check::pass(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
     }
     checks
+}
+
+/// Fails if kube-proxy makes this host answer ARP for every Service address.
+pub(super) fn check_strict_arp(interface: &str) -> Option<Check> {
+    // These are the values that kube-proxy's `strictARP` sets. Its interface exists only in IPVS mode.
+    let values = [(ARP_IGNORE, ARP_IGNORE_OTHER_INTERFACES), (ARP_ANNOUNCE, ARP_ANNOUNCE_BEST)];
+    let is_strict = values.iter().all(|(name, value)| sysctl(interface, name) >= *value);
+    if is_strict || !Path::new("/sys/class/net/kube-ipvs0").exists() {
+        return None;
+    }
+    let text = "kube-proxy binds all Service addresses to kube-ipvs0, so every node answers ARP for them: set \
+         strictARP: true in kube-proxy's configuration, or";
+    Some(sysctl_check(interface, Verdict::Wrong, text, &values))
 }
 
 /// The effective value of a sysctl. The kernel uses the greater of the per-interface and `all` values.

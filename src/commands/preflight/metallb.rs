@@ -1,18 +1,23 @@
 //! Preflight checks of MetalLB's objects: whether they are valid, and where vipcast would treat them differently.
 
-use std::net::IpAddr;
+mod migration;
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use http::StatusCode;
-use kube::ResourceExt as _;
 use kube::api::ObjectList;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Check, Verdict};
+use self::migration::Present;
+use super::{Check, Verdict, lan};
+use crate::controller::metallb::forecast::{self, Protocol, Snapshot};
 use crate::controller::metallb::{Effect, Kind, NodeView, Object, Store, Translator};
 use crate::controller::model::Model;
-use crate::integrations::kube::inventory::{Inventory, NodeInfo};
+use crate::integrations::kube::inventory::Inventory;
+use crate::integrations::kube::nodes::Node;
 use crate::integrations::kube::{CallError, Endpoint, WatchUpdate};
 use crate::ownership::placement::hints::Labels;
 use crate::settings::{Config, ServicesConfig};
@@ -22,6 +27,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the names of the FRRConfigurations that MetalLB generates itself.
 const GENERATED_FRR_PREFIX: &str = "metallb-";
+
+/// The labels by which docs/examples/metallb-handover.sh divides the objects between the two programs.
+const HANDOVER_LABELS: [&str; 2] = ["vipcast.io/speaker", "vipcast.io/handover"];
 
 /// Why a request yielded no object.
 #[derive(Debug, thiserror::Error)]
@@ -36,22 +44,29 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
     let mut checks = Vec::new();
     let Some(store) = read_objects(namespace, endpoint, &mut checks).await else { return checks };
     checks.extend(check_crd_access(endpoint).await);
-    let inventory: Inventory = match list(endpoint, "/api/v1/nodes").await {
-        Ok(nodes) => nodes.iter().map(inventory_entry).collect(),
+    let nodes: Vec<Node> = match list(endpoint, "/api/v1/nodes").await {
+        Ok(nodes) => nodes,
         Err(error) => {
             checks.push(read_failure("nodes", &error));
             return checks;
         }
     };
 
-    let model = check_translation(config, namespace, &store, &inventory, &mut checks);
+    let model = check_translation(config, namespace, &store, &forecast::inventory(&nodes), &mut checks);
 
     // Report what is valid, but would work differently than under MetalLB.
     checks.extend(model_differences(&model, namespace));
     checks.extend(object_differences(config, &store));
     checks.extend(check_frr_extensions(namespace, endpoint).await);
-    if let Some(services) = &config.services {
-        checks.extend(check_service_addresses(services, &model, endpoint).await);
+    if !model.l2.is_empty() {
+        checks.extend(check_kube_proxy(endpoint).await);
+    }
+    if let Some(settings) = &config.services {
+        let present = read_present(namespace, endpoint, &mut checks).await;
+        match read_snapshot(settings, endpoint, store, nodes).await {
+            Ok(snapshot) => checks.extend(migration::compare(config, settings, snapshot, &present)),
+            Err(error) => checks.push(read_failure("Services and their EndpointSlices", &error)),
+        }
     }
     checks
 }
@@ -89,9 +104,17 @@ fn check_translation(
     translation.model
 }
 
-/// Node selectors need only the name and the labels of a Node.
-fn inventory_entry(object: &Object) -> (String, NodeInfo) {
-    (object.name().to_lowercase(), NodeInfo { labels: object.labels().clone(), ..NodeInfo::default() })
+/// The object as it will be when the migration is complete.
+fn after_handover(mut object: Object) -> Object {
+    let selectors = object.spec.get_mut("nodeSelectors").and_then(Value::as_array_mut);
+    for selector in selectors.into_iter().flatten() {
+        let Some(Value::Array(requirements)) = selector.get_mut("matchExpressions") else { continue };
+        requirements.retain(|requirement| {
+            let key = requirement.get("key").and_then(Value::as_str);
+            key.is_none_or(|key| !HANDOVER_LABELS.contains(&key))
+        });
+    }
+    object
 }
 
 fn subject(kind: Kind, name: &str) -> String {
@@ -111,6 +134,7 @@ async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
         let api = kind.api(endpoint.client.clone(), namespace);
         match list(endpoint, api.resource_url()).await {
             Ok(items) => {
+                let items = items.into_iter().map(after_handover).collect();
                 let _ = store.apply(kind, WatchUpdate::All { version: String::new(), items });
             }
             // A list is not found only if the CRD of its kind is not installed.
@@ -157,11 +181,6 @@ fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
             checks.push(Check::warning(subject(Kind::Pool, &pool.name), finding));
         }
     }
-    if !model.l2.is_empty() {
-        let finding = "an address is answered on one interface: that of its subnet, or else a listed or the \
-                       default one; MetalLB answers on all";
-        checks.push(Check::pass("L2 interfaces", finding));
-    }
     checks
 }
 
@@ -206,7 +225,7 @@ fn spec_field<'a>(object: &'a Object, name: &str) -> Option<&'a Value> {
 /// Warns about FRR configuration that users have added to MetalLB's. Objects that cannot be read are skipped.
 async fn check_frr_extensions(namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
     let mut subjects = Vec::new();
-    let configurations = list(endpoint, "/apis/frrk8s.metallb.io/v1beta1/frrconfigurations").await;
+    let configurations = list::<Object>(endpoint, "/apis/frrk8s.metallb.io/v1beta1/frrconfigurations").await;
     for object in configurations.unwrap_or_default() {
         if !object.name().starts_with(GENERATED_FRR_PREFIX) {
             subjects.push(format!("FRRConfiguration {}", object.name()));
@@ -221,45 +240,67 @@ async fn check_frr_extensions(namespace: &str, endpoint: &Endpoint) -> Vec<Check
     subjects.into_iter().map(|subject| Check::warning(subject, finding)).collect()
 }
 
-/// Warns about each Service address that is in no pool.
-async fn check_service_addresses(config: &ServicesConfig, model: &Model, endpoint: &Endpoint) -> Vec<Check> {
-    let scope = config.namespace.as_ref().map(|name| format!("/namespaces/{name}")).unwrap_or_default();
-    let services = match list(endpoint, &format!("/api/v1{scope}/services")).await {
-        Ok(services) => services,
-        Err(error) => return vec![read_failure("services", &error)],
-    };
+/// Checks that kube-proxy leaves ARP to the owner of an address: on this host, and in kubeadm's ConfigMap if the account
+/// can read that.
+async fn check_kube_proxy(endpoint: &Endpoint) -> Option<Check> {
+    if let Some(check) = lan::check_strict_arp("default") {
+        return Some(check);
+    }
+    let config_map: Value = get(endpoint, "/api/v1/namespaces/kube-system/configmaps/kube-proxy").await.ok()?;
+    if !lacks_strict_arp(config_map.pointer("/data/config.conf")?.as_str()?) {
+        return None;
+    }
+    let finding = "in IPVS mode without strictARP, every node answers ARP for all Service addresses";
+    let remedy = "set ipvs.strictARP to true in the ConfigMap kube-system/kube-proxy, and restart its pods";
+    Some(Check::fail("kube-proxy", finding).remedy(remedy))
+}
 
-    let mut checks = Vec::new();
-    for service in services {
-        // A Service of another class belongs to another load balancer.
-        let class = service.spec.get("loadBalancerClass").and_then(Value::as_str);
-        if !config.class.has(class) {
-            continue;
-        }
-        for address in ingress_addresses(&service.status) {
-            if model.pools.iter().any(|pool| pool.contains(address)) {
-                continue;
-            }
-            let subject = format!("Service {}/{}", service.namespace().unwrap_or_default(), service.name());
-            let finding =
-                format!("{address} is in no pool; MetalLB's controller would replace it, and vipcast does not");
-            checks.push(Check::warning(subject, finding).remedy("add the address to a pool"));
+fn lacks_strict_arp(configuration: &str) -> bool {
+    let Ok(configuration) = serde_saphyr::from_str::<Value>(configuration) else { return false };
+    let is_ipvs = configuration.get("mode").is_some_and(|mode| mode == "ipvs");
+    is_ipvs && configuration.pointer("/ipvs/strictARP") != Some(&Value::Bool(true))
+}
+
+/// Reads the status objects and the speakers' Pods.
+async fn read_present(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Check>) -> Present {
+    let mut present = Present::default();
+    for (protocol, kind) in [(Protocol::L2, Kind::L2Status), (Protocol::Bgp, Kind::BgpStatus)] {
+        match list(endpoint, kind.api(endpoint.client.clone(), namespace).resource_url()).await {
+            Ok(statuses) => present.add_statuses(protocol, &statuses),
+            // Older releases of MetalLB lack the CRD.
+            Err(ReadError::NotFound) => {}
+            Err(error) => checks.push(read_failure(kind.plural(), &error)),
         }
     }
-    checks
+    match list(endpoint, &format!("/api/v1/namespaces/{namespace}/pods")).await {
+        Ok(pods) => present.add_pods(&pods),
+        // vipcast's own account does not need this permission.
+        Err(ReadError::Failed(CallError::Denied(_))) => {
+            checks.push(Check::pass("speakers", "their flags are not compared, because the account cannot list Pods"));
+        }
+        Err(error) => checks.push(read_failure("pods", &error)),
+    }
+    present
 }
 
-/// The addresses in the status of a Service.
-fn ingress_addresses(status: &Value) -> Vec<IpAddr> {
-    let Some(ingress) = status.pointer("/loadBalancer/ingress").and_then(Value::as_array) else {
-        return Vec::new();
+async fn read_snapshot(
+    settings: &ServicesConfig,
+    endpoint: &Endpoint,
+    store: Store,
+    nodes: Vec<Node>,
+) -> Result<Snapshot, ReadError> {
+    let scope = settings.namespace.as_ref().map(|name| format!("/namespaces/{name}")).unwrap_or_default();
+    // MetalLB serves all namespaces, but the account may be limited to the watched one.
+    let services = match list(endpoint, "/api/v1/services").await {
+        Err(ReadError::Failed(CallError::Denied(_))) => list(endpoint, &format!("/api/v1{scope}/services")).await?,
+        result => result?,
     };
-    let texts = ingress.iter().filter_map(|entry| entry.get("ip")?.as_str());
-    texts.filter_map(|text| text.parse().ok()).collect()
+    let slices = list(endpoint, &format!("/apis/discovery.k8s.io/v1{scope}/endpointslices")).await?;
+    Ok(Snapshot { store, nodes, services, slices })
 }
 
-async fn list(endpoint: &Endpoint, path: &str) -> Result<Vec<Object>, ReadError> {
-    get::<ObjectList<Object>>(endpoint, path).await.map(|list| list.items)
+async fn list<T: Clone + DeserializeOwned>(endpoint: &Endpoint, path: &str) -> Result<Vec<T>, ReadError> {
+    get::<ObjectList<T>>(endpoint, path).await.map(|list| list.items)
 }
 
 async fn get<T: DeserializeOwned>(endpoint: &Endpoint, path: &str) -> Result<T, ReadError> {

@@ -153,7 +153,7 @@ impl Translator {
         let l2 = self.resolve_l2(&mut pass, &candidates);
         let bgp = self.resolve_bgp(&mut pass, &candidates, &pools);
 
-        let peers = self.translate_peers(&mut pass, &with_speaker_label(nodes.local));
+        let peers = self.translate_peers(&mut pass, nodes.local);
         self.specs = pass.specs;
         self.coverages = pass.coverages;
         Translation { model: Model { pools, l2, bgp }, peers, problems: pass.problems }
@@ -211,16 +211,20 @@ impl Translator {
         by_name.into_values().collect()
     }
 
-    /// The peers that select the node with these labels, the oldest first.
     fn translate_peers(&mut self, pass: &mut Pass<'_>, labels: &Labels) -> Vec<DeclaredPeer> {
         let store = pass.store;
         pass.parse_kind(Kind::BfdProfile, &mut self.profiles, bfd::parse_profile, no_conflict);
         let parse =
             |object: &Object, warnings: &mut Vec<String>| ParsedPeer::parse(object, store, &self.profiles, warnings);
         pass.parse_kind(Kind::Peer, &mut self.peers, parse, no_conflict);
+        self.peers_of(store, labels)
+    }
 
+    /// The peers of the last translation that select the node with these labels, the oldest first.
+    pub(super) fn peers_of(&self, store: &Store, labels: &Labels) -> Vec<DeclaredPeer> {
+        let labels = with_speaker_label(labels);
         let valid_peers = store.objects(Kind::Peer).into_iter().filter_map(|object| self.peers.get(object.name()));
-        valid_peers.filter(|parsed| parsed.nodes.matches(labels)).map(|parsed| parsed.peer.clone()).collect()
+        valid_peers.filter(|parsed| parsed.nodes.matches(&labels)).map(|parsed| parsed.peer.clone()).collect()
     }
 }
 

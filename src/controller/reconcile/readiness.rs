@@ -45,7 +45,7 @@ impl ServiceCache {
     }
 
     /// The readiness of a Service in the IP families of these addresses.
-    pub(super) fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Readiness {
+    pub(in crate::controller) fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Readiness {
         let has_family = |is_v6: bool| addresses.iter().any(|address| address.is_ipv6() == is_v6);
         let mut readiness = self.endpoints.readiness(service, has_family);
         if !readiness.has_endpoints() {

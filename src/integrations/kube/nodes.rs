@@ -18,7 +18,7 @@ use super::inventory::Inventory;
 use crate::base::publish;
 use all::AllNodes;
 use finder::LocalNodeFinder;
-use object::Node;
+pub(crate) use object::Node;
 
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,7 +12,7 @@ use crate::integrations::kube::partial::{metadata, resource};
 
 /// The fields of a Node that vipcast reads.
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct Node {
+pub(crate) struct Node {
     #[serde(deserialize_with = "metadata")]
     pub(super) metadata: ObjectMeta,
     spec: Option<NodeSpec>,
@@ -44,7 +44,7 @@ resource!(Node, ClusterResourceScope, "Node", "", "nodes");
 impl Node {
     /// Its IP addresses, without the hostnames in the same list. InternalIPs come first, because other nodes may
     /// have no route to an ExternalIP.
-    pub(super) fn addresses(&self) -> Vec<IpAddr> {
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
         let all = self.status.iter().flat_map(|status| status.addresses.iter().flatten());
         let (internal, others): (Vec<_>, Vec<_>) = all.partition(|entry| entry.type_ == "InternalIP");
         internal.into_iter().chain(others).filter_map(|entry| entry.address.parse().ok()).collect()
@@ -61,7 +61,7 @@ impl Node {
         self.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or_default()
     }
 
-    pub(super) fn info(&self) -> NodeInfo {
+    pub(crate) fn info(&self) -> NodeInfo {
         let is_network_unavailable = self.condition("NetworkUnavailable") == Some(true);
         // A Node that does not report the condition counts as ready.
         let is_ready = self.condition("Ready") != Some(false) && !is_network_unavailable;
