@@ -8,9 +8,23 @@ set -eu
 L2_PAUSE=${L2_PAUSE:-0.4}
 BGP_PAUSE=${BGP_PAUSE:-0.1}
 
+namespace=${METALLB_NAMESPACE:-metallb-system}
+
+# In a wrong namespace nothing would be reserved, and both programs would announce. A cluster may lack one of the kinds.
+require_objects() {
+    names=$(kubectl --namespace "$namespace" get l2advertisements.metallb.io,bgppeers.metallb.io --output name) || exit
+    [ -z "$names" ] || return 0
+    echo "$0: the namespace $namespace has no L2Advertisement and no BGPPeer; set METALLB_NAMESPACE to MetalLB's" >&2
+    exit 1
+}
+
 # edit RESOURCE MODE: prints the objects with the selectors of this mode.
 edit() {
-    objects=$(kubectl --namespace "${METALLB_NAMESPACE:-metallb-system}" get "$1.metallb.io" --output json)
+    objects=$(kubectl --namespace "$namespace" get "$1.metallb.io" --output json) || exit
+    if [ "$(printf '%s' "$objects" | jq '.items | length')" = 0 ]; then
+        require_objects
+        echo "the namespace $namespace has no $1; nothing to edit" >&2
+    fi
     printf '%s' "$objects" | jq --arg mode "$2" '
         def metallb: {key: "vipcast.io/speaker", operator: "DoesNotExist"};
         def vipcast: {key: "vipcast.io/speaker", operator: "Exists"};
@@ -57,6 +71,12 @@ label() {
     printf '{"metadata": {"labels": {"vipcast.io/handover": %s}}}' "$1"
 }
 
+# move_node VALUE: closes the node's sessions, and then gives its label this JSON value.
+move_node() {
+    require_objects
+    in_turn patch_node "$(label '"nobody"')" "$(label "$1")" "$BGP_PAUSE"
+}
+
 node=${2:-}
 case "$*" in
     "l2advertisements metallb" | "l2advertisements vipcast" | "l2advertisements reset" | "bgppeers by-node" | "bgppeers reset")
@@ -68,8 +88,8 @@ case "$*" in
         edited=$(edit "$1" metallb)
         in_turn replace "$stopped" "$edited" "$L2_PAUSE"
         ;;
-    "node $node vipcast") in_turn patch_node "$(label '"nobody"')" "$(label '"vipcast"')" "$BGP_PAUSE" ;;
-    "node $node back") in_turn patch_node "$(label '"nobody"')" "$(label null)" "$BGP_PAUSE" ;;
+    "node $node vipcast") move_node '"vipcast"' ;;
+    "node $node back") move_node null ;;
     *)
         echo "usage: $0 l2advertisements metallb|vipcast|back|reset" >&2
         echo "       $0 bgppeers by-node|reset" >&2
