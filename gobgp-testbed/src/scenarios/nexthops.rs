@@ -5,15 +5,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::expect::{NetworkChange, PREFIX6, SessionWatch, external, peer_name, wait_paths};
+use super::expect::{MAIN_SLICE, NetworkChange, PREFIX6, SessionWatch, external, peer_name, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
+use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
+use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
+use crate::parts::api::NODES;
+use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::probe::Probe;
 use crate::parts::router::{BgpPath, Family, Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
@@ -52,6 +56,11 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
         name: "37-ipv4-by-ipv6",
         description: "three routers accept an IPv4 VIP with an IPv6 next hop (RFC 8950), and two forward to it",
         run: Run::Site(ipv4_with_ipv6_next_hop),
+    },
+    Scenario {
+        name: "37-bgppeer-ipv6-only",
+        description: "a BGPPeer on an IPv6-only link gets IPv4 routes, from a Node that is found by its hostname label",
+        run: Run::Cluster(declared_peer_on_ipv6_link),
     },
 ];
 
@@ -303,6 +312,46 @@ fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
 
     vipcast.terminate(TIMEOUT)?;
     routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, TIMEOUT))
+}
+
+/// A BGPPeer gets an IPv6 next hop for IPv4 routes only while the link has no IPv4 address. The process is named after
+/// the hostname label of its Node, whose other labels must decide.
+fn declared_peer_on_ipv6_link(cluster: &mut Cluster) -> Result<()> {
+    const CABLE: &str = "cable0";
+    const ROUTE: &str = "10.90.0.1/32";
+    let node = cluster.site.node(1)?.clone();
+    let host = cluster.site.host("leaf", 61)?;
+    cluster.site.lab.cable(&node, &host, CABLE)?;
+    let _cable =
+        NetworkChange::ip(&node, &format!("address add fd61::11/64 dev {CABLE} nodad"), &format!("link del {CABLE}"))?;
+    host.ip(&format!("address add fd61::1/64 dev {CABLE} nodad"))?;
+    let node_ip = "fd61::11".parse()?;
+    let neighbors = vec![Neighbor { extended_next_hop: true, ..Neighbor::new(node_ip) }];
+    let conf = RouterConfig { neighbors, no_kernel_routes: true, ..RouterConfig::new(RouterKind::Bird) };
+    let router = cluster.site.router_on(&host, RouterKind::Bird, conf)?;
+
+    let mut installation = Installation::new(cluster, Crds::Vipcast)?;
+    let api = installation.api.clone();
+    let label_node = |labels| api.merge(&format!("{NODES}/n1"), &json!({"metadata": {"labels": labels}}));
+    label_node(json!({"kubernetes.io/hostname": "w1"}))?;
+    let rack = json!([{"matchLabels": {"rack": "r1"}}]);
+    let peer =
+        json!({"myASN": NODE_AS, "peerASN": router.asn(), "peerAddress": "fd61::1", "dualStackAddressFamily": true});
+    api.apply(&object("BGPPeer", "leaf", peer))?;
+    api.apply(&object("IPAddressPool", "pool", json!({"addresses": [ROUTE]})))?;
+    api.apply(&object("BGPAdvertisement", "rack", json!({"nodeSelectors": rack})))?;
+    Service::create(&api, "web", &[], &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    let spec = installation.spec(cluster, 1)?.flag("nodeName", "w1");
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+    router.wait_best(ROUTE, node_ip, TIMEOUT)?;
+
+    host.ip(&format!("address add 10.61.0.1/24 dev {CABLE}"))?;
+    node.ip(&format!("address add 10.61.0.11/24 dev {CABLE}"))?;
+    router.wait_best(ROUTE, "10.61.0.11".parse()?, TIMEOUT)?;
+
+    label_node(json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""}))?;
+    router.wait_gone(ROUTE, None, TIMEOUT)?;
+    vipcast.terminate(TIMEOUT)
 }
 
 /// The client reaches the IPv4 VIP through this router.

@@ -37,6 +37,10 @@ pub enum Crds {
 pub struct Installation {
     /// An administrator's client.
     pub api: Api,
+    /// Further arguments of MetalLB's controller.
+    pub controller_args: Vec<String>,
+    /// Further arguments of its speakers.
+    pub speaker_args: Vec<String>,
     /// An administrator's kubeconfig, for kubectl and MetalLB's controller.
     kubeconfig: PathBuf,
     /// The API paths of the roles and bindings of [`USER`]. Empty until [`Installation::spec`] first grants them.
@@ -61,7 +65,13 @@ impl Installation {
             let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
             api.merge(&format!("{}/status", object_path(&node)?), &json!({"status": status}))?;
         }
-        Ok(Self { api, kubeconfig: cluster.admin_kubeconfig(1)?, permission_paths: Vec::new() })
+        Ok(Self {
+            api,
+            controller_args: Vec::new(),
+            speaker_args: Vec::new(),
+            kubeconfig: cluster.admin_kubeconfig(1)?,
+            permission_paths: Vec::new(),
+        })
     }
 
     /// Like [`Installation::without_crds`], and installs these CRDs.
@@ -192,7 +202,7 @@ impl Installation {
         self.create_pod("controller", CONTROLLER_APP, CONTROLLER_NODE)?;
         self.api.host.spawn("metallb-controller", &paths::cached("metallb-controller")?, |command| {
             command.args(["--port=0", "--webhook-mode=disabled", "--pod-name=controller", "--namespace", NAMESPACE]);
-            command.env("KUBECONFIG", &self.kubeconfig);
+            command.args(&self.controller_args).env("KUBECONFIG", &self.kubeconfig);
         })
     }
 
@@ -204,7 +214,7 @@ impl Installation {
         for number in node_numbers() {
             self.create_pod(&format!("speaker-n{number}"), SPEAKER_APP, number)?;
         }
-        node_numbers().map(|number| spawn_speaker(cluster, number)).collect()
+        node_numbers().map(|number| spawn_speaker(cluster, number, &self.speaker_args)).collect()
     }
 
     /// Creates a Pod with the status of one that runs on node `number`.
@@ -216,7 +226,13 @@ impl Installation {
         self.api.apply(&json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": account}))?;
 
         let metadata = json!({"name": name, "namespace": NAMESPACE, "labels": {"app": app}});
-        let spec = json!({"hostNetwork": true, "containers": [{"name": app, "image": "metallb"}]});
+        let (program, args) =
+            if app == SPEAKER_APP { ("speaker", &self.speaker_args) } else { ("controller", &self.controller_args) };
+        // Without a grace period, deletion needs no kubelet.
+        let spec = json!({
+            "nodeName": format!("n{number}"), "hostNetwork": true, "terminationGracePeriodSeconds": 0,
+            "containers": [{"name": program, "image": "metallb", "args": args}],
+        });
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
         self.api.apply(&pod)?;
         let status = running_pod_status(number);

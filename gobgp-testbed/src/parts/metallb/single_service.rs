@@ -42,7 +42,7 @@ pub fn start(cluster: &Cluster, number: u8, address: IpAddr) -> Result<Process> 
     let node = cluster.site.node(number)?;
     node.sysctl(&["net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.arp_announce=2"])?;
     node.ip(&format!("address replace {address}/32 dev lo"))?;
-    spawn_speaker(cluster, number)
+    spawn_speaker(cluster, number, &[])
 }
 
 /// The manifests of the Service and of three nodes.

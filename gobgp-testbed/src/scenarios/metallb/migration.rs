@@ -29,9 +29,23 @@ use crate::wait;
 /// The API paths of the DaemonSet that the guide creates, and of MetalLB's peers.
 const DAEMON_SET: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-vip-ds";
 const PEERS: &str = "/apis/metallb.io/v1beta2/namespaces/metallb-system/bgppeers";
+/// The `loadBalancerClass` of MetalLB and of the Services.
+const CLASS: &str = "example.com/metallb";
 /// Removes MetalLB's admission webhook.
 const DELETE_WEBHOOK: &str =
     "kubectl delete --ignore-not-found validatingwebhookconfiguration metallb-webhook-configuration";
+
+/// A pool, and the kind of the advertisement with the same name.
+struct Pool {
+    name: &'static str,
+    range: &'static str,
+    advertisement: &'static str,
+}
+
+const POOLS: [Pool; 2] = [
+    Pool { name: "lan", range: "10.77.0.100-10.77.0.109", advertisement: "L2Advertisement" },
+    Pool { name: "routed", range: "10.90.0.1-10.90.0.9", advertisement: "BGPAdvertisement" },
+];
 
 /// Text by which [`Guide::run`] finds each command block of the guide.
 mod step {
@@ -52,7 +66,11 @@ mod step {
 /// Runs the migration and its rollback, and cleans up even if they fail.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
-    let installation = Installation::without_crds(cluster)?;
+    let mut installation = Installation::without_crds(cluster)?;
+    installation.controller_args = vec![format!("--lb-class={CLASS}")];
+    installation.speaker_args = vec![format!("--lb-class={CLASS}"), "--ignore-exclude-lb".to_owned()];
+    // As on Talos, if the control-plane nodes are the only ones.
+    installation.kubectl("label nodes --all node.kubernetes.io/exclude-from-external-load-balancers=")?;
     let mut migration = Migration { guide: Guide::new(cluster)?, installation, router };
     let outcome = migration.migrate_and_roll_back(cluster);
     outcome.and(migration.clean_up())
@@ -82,8 +100,11 @@ impl Migration {
         let edit_result = self.guide.shell("kubectl -n metallb-system label l2advertisement lan edited=yes");
         ensure!(edit_result.is_err(), "the webhook does not block edits, so the guide's remedy is not tested");
 
+        self.find_flags(cluster, &traffic)?;
+        self.expect_wrong_namespace_refused()?;
         let vipcasts = self.migrate(cluster, metallb, &traffic)?;
         ensure!(self.selectors()? == selectors, "the selectors were not restored: {:?}", self.selectors()?);
+        traffic.measure("renaming the pools", || self.rename_pools(&traffic))?;
         let _metallb = self.roll_back(cluster, &vipcasts, &traffic)?;
         ensure!(self.selectors()? == selectors, "the selectors were not restored: {:?}", self.selectors()?);
         self.guide.expect_all_run()
@@ -104,14 +125,8 @@ impl Migration {
             "myASN": NODE_AS, "peerASN": RouterKind::Bird.asn(), "peerAddress": RouterKind::Bird.address(),
             "nodeSelectors": nodes_in_racks,
         });
-        let objects = [
-            metallb::object("IPAddressPool", "lan", json!({"addresses": ["10.77.0.100-10.77.0.109"]})),
-            metallb::object("IPAddressPool", "routed", json!({"addresses": ["10.90.0.1-10.90.0.9"]})),
-            metallb::object("L2Advertisement", "lan", json!({"ipAddressPools": ["lan"]})),
-            metallb::object("BGPAdvertisement", "routed", json!({"ipAddressPools": ["routed"]})),
-            metallb::object("BGPPeer", "router", peer),
-        ];
-        objects.iter().try_for_each(|object| self.installation.api.apply(object))?;
+        POOLS.iter().try_for_each(|pool| self.advertise(pool, ""))?;
+        self.installation.api.apply(&metallb::object("BGPPeer", "router", peer))?;
         self.guide.shell("helm -n metallb-system upgrade metallb metallb/metallb --reuse-values").map(drop)
     }
 
@@ -125,6 +140,45 @@ impl Migration {
         Ok(Metallb { controller, speakers })
     }
 
+    /// Without the counterparts of MetalLB's flags, `check` must fail for every Service and name them.
+    fn find_flags(&mut self, cluster: &Cluster, traffic: &Traffic) -> Result<()> {
+        traffic.wait_served_by(cluster, Program::Metallb)?;
+        let services = ["default/lan-cluster", "default/lan-local", "default/routed-cluster", "default/routed-local"];
+        self.guide.apply_remedy(&services, &format!("--lbClassName {CLASS}"))?;
+        self.guide.apply_remedy(&services, "--servicesHonorExcludeLabel=false")
+    }
+
+    fn expect_wrong_namespace_refused(&self) -> Result<()> {
+        for args in ["l2advertisements metallb", "l2advertisements back", "bgppeers by-node", "node n1 vipcast"] {
+            let output =
+                self.guide.shell(&format!("! METALLB_NAMESPACE=default sh metallb-handover.sh {args} 2>&1"))?;
+            ensure!(output.contains("set METALLB_NAMESPACE"), "{args}: {output}");
+        }
+        Ok(())
+    }
+
+    /// Renames both pools, and then renames them back, because the Services request them by name.
+    fn rename_pools(&self, traffic: &Traffic) -> Result<()> {
+        let api = &self.installation.api;
+        for (old_suffix, new_suffix) in [("", "-renamed"), ("-renamed", "")] {
+            traffic.measure("repointing the advertisements", || {
+                POOLS.iter().try_for_each(|pool| self.advertise(pool, new_suffix))
+            })?;
+            for Pool { name, .. } in POOLS {
+                api.delete(&format!("{}/{name}{old_suffix}", metallb::collection("ipaddresspools")))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a pool with a suffix to its name, and points the advertisement to it.
+    fn advertise(&self, Pool { name, range, advertisement }: &Pool, suffix: &str) -> Result<()> {
+        let api = &self.installation.api;
+        let pool = format!("{name}{suffix}");
+        api.apply(&metallb::object("IPAddressPool", &pool, json!({"addresses": [range]})))?;
+        api.apply(&metallb::object(advertisement, name, json!({"ipAddressPools": [pool]})))
+    }
+
     /// Follows the guide from MetalLB to vipcast, and returns vipcast's processes.
     fn migrate(&mut self, cluster: &Cluster, metallb: Metallb, traffic: &Traffic) -> Result<Vec<Process>> {
         let vipcasts = traffic.measure("starting vipcast", || {
@@ -134,6 +188,9 @@ impl Migration {
             self.guide.run(step::INSTALL_VIPCAST)?;
             self.start_vipcast(cluster)
         })?;
+
+        // The selectors of the handover must not look like a loss.
+        self.guide.run_check()?;
 
         traffic.measure("L2 to vipcast", || {
             self.guide.run(step::L2_TO_VIPCAST)?;

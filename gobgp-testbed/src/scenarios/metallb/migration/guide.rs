@@ -20,6 +20,8 @@ pub(super) struct Guide {
     /// The working and home directory.
     home: PathBuf,
     kubeconfig: PathBuf,
+    /// The value of `$FLAGS`.
+    pub(super) flags: String,
     /// The text of each block that has run.
     executed: BTreeSet<&'static str>,
 }
@@ -47,7 +49,13 @@ impl Guide {
         // Helm prefers a directory to a repository of the same name.
         fs::create_dir(home.join("metallb"))?;
         symlink(paths::cached("metallb-chart")?, home.join("metallb/metallb"))?;
-        Ok(Self { host, home, kubeconfig: cluster.admin_kubeconfig(1)?, executed: BTreeSet::new() })
+        Ok(Self {
+            host,
+            home,
+            kubeconfig: cluster.admin_kubeconfig(1)?,
+            flags: String::new(),
+            executed: BTreeSet::new(),
+        })
     }
 
     /// Runs commands that are not part of the guide.
@@ -55,6 +63,7 @@ impl Guide {
         let mut command = self.host.command("/bin/bash");
         command.args(["-euo", "pipefail", "-c", script]).current_dir(&self.home).env_clear();
         command.env("PATH", format!("{}/bin:{}", self.home.display(), paths::SYSTEM_PATH));
+        command.env("FLAGS", &self.flags);
         capture(command.env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig))
     }
 
@@ -74,6 +83,19 @@ impl Guide {
     pub(super) fn run_check(&mut self) -> Result<String> {
         let block = self.select_block("vipcast check")?;
         self.shell(&format!("{block} || [ $? = 2 ]"))
+    }
+
+    /// Runs `vipcast check`, which must fail with exactly these Services. Then adds the flag that it must have suggested.
+    pub(super) fn apply_remedy(&mut self, services: &[&str], flag: &str) -> Result<()> {
+        let block = self.select_block("vipcast check")?;
+        let output = self.shell(&format!("code=0; {block} || code=$?; [ $code = 1 ]"))?;
+        println!("{output}");
+        let errors = output.lines().filter(|line| line.starts_with("ERROR"));
+        let subjects: Vec<&str> = errors.filter_map(|line| line.split_whitespace().nth(2)).collect();
+        ensure!(subjects == services, "check has errors for {subjects:?}");
+        ensure!(output.contains(&format!("set {flag},")), "check does not suggest {flag}");
+        self.flags = format!("{} {flag}", self.flags);
+        Ok(())
     }
 
     /// Returns the first block that contains this text, and records it as executed.

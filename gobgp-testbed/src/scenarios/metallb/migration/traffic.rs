@@ -1,14 +1,15 @@
 //! Four Services behind kube-proxy, and clients that connect and send ARP requests throughout the migration.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::lab::{Net, management_address};
+use crate::lab::management_address;
 use crate::outcome::timing;
+use crate::parts::metallb;
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::Router;
 use crate::parts::service::{Service, ready_on};
@@ -79,7 +80,7 @@ impl Flow {
 /// Creates a Service with this pool and traffic policy, and its backend.
 fn create_service(cluster: &Cluster, pool: &str, policy: &str) -> Result<Service> {
     let ports = json!([{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}]);
-    let spec = json!({"externalTrafficPolicy": policy, "ports": ports});
+    let spec = json!({"externalTrafficPolicy": policy, "ports": ports, "loadBalancerClass": super::CLASS});
     let name = format!("{pool}-{}", policy.to_lowercase());
     let service = Service::create(&cluster.api(1)?, &name, &[("metallb.io/address-pool", pool)], &spec)?;
     let backend = management_address(BACKEND_NODE);
@@ -132,17 +133,13 @@ impl Traffic {
         Ok(Self { flows, responders, _processes: processes })
     }
 
-    /// Waits until `program` serves the L2 addresses. vipcast binds them on a node, and MetalLB does not.
+    /// Waits until `program` serves the L2 addresses. Both answer alike, but only MetalLB's status objects belong to Pods.
     pub(super) fn wait_served_by(&self, cluster: &Cluster, program: Program) -> Result<()> {
-        let must_be_bound = program == Program::Vipcast;
+        let expected = if program == Program::Metallb { L2_ADDRESSES.len() } else { 0 };
         wait::until("the L2 addresses to change hands", TIMEOUT, || {
-            let mut bound_addresses: Vec<IpAddr> = Vec::new();
-            for node in &cluster.site.lab.nodes {
-                bound_addresses.extend(node.addresses(Net::Data.device())?);
-            }
-            let is_done =
-                L2_ADDRESSES.iter().all(|address| bound_addresses.contains(&IpAddr::V4(*address)) == must_be_bound);
-            ensure!(is_done, "the nodes have {bound_addresses:?}");
+            let statuses = cluster.api(1)?.list(&metallb::collection("servicel2statuses"))?;
+            let owners = statuses.iter().filter_map(|status| status.pointer("/metadata/ownerReferences/0/kind"));
+            ensure!(owners.filter(|kind| *kind == "Pod").count() == expected, "the statuses are {statuses:?}");
             self.expect_answered()
         })
     }
