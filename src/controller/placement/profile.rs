@@ -43,7 +43,10 @@ impl NamedInterfaces {
 }
 
 fn interfaces_of(demands: Option<&Arc<[Demand]>>) -> impl Iterator<Item = &Arc<str>> {
-    demands.into_iter().flat_map(|demands| demands.iter()).filter_map(|demand| demand.interface.as_ref())
+    demands
+        .into_iter()
+        .flat_map(|demands| demands.iter())
+        .flat_map(|demand| demand.interface.iter().chain(&demand.listed_interfaces))
 }
 
 /// The inputs of a profile that change at run time.
