@@ -20,7 +20,7 @@ use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::Node;
 use crate::integrations::kube::{CallError, Endpoint, WatchUpdate};
 use crate::ownership::placement::hints::Labels;
-use crate::settings::{Config, ServicesConfig};
+use crate::settings::{Config, ServicesConfig, shortened};
 
 /// The timeout of one list.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,6 +30,24 @@ const GENERATED_FRR_PREFIX: &str = "metallb-";
 
 /// The labels by which docs/examples/metallb-handover.sh divides the objects between the two programs.
 const HANDOVER_LABELS: [&str; 2] = ["vipcast.io/speaker", "vipcast.io/handover"];
+
+/// The interfaces that MetalLB excludes from L2 by default. vipcast leaves them out too.
+const DEFAULT_EXCLUSIONS: [&str; 14] = [
+    "cali",
+    "cbr",
+    "cni",
+    "docker",
+    "dummy",
+    "flannel",
+    "kube-ipvs",
+    "lo",
+    "lxc",
+    "lxcbr",
+    "nodelocaldns",
+    "tunl",
+    "veth",
+    "virbr",
+];
 
 /// Why a request yielded no object.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +78,9 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
     checks.extend(check_frr_extensions(namespace, endpoint).await);
     if !model.l2.is_empty() {
         checks.extend(check_kube_proxy(endpoint).await);
+    }
+    if model.l2.iter().any(|advertisement| advertisement.interfaces.is_empty()) {
+        checks.extend(check_excluded_interfaces(namespace, endpoint).await);
     }
     if let Some(settings) = &config.services {
         let present = read_present(namespace, endpoint, &mut checks).await;
@@ -259,6 +280,27 @@ fn lacks_strict_arp(configuration: &str) -> bool {
     let Ok(configuration) = serde_saphyr::from_str::<Value>(configuration) else { return false };
     let is_ipvs = configuration.get("mode").is_some_and(|mode| mode == "ipvs");
     is_ipvs && configuration.pointer("/ipvs/strictARP") != Some(&Value::Bool(true))
+}
+
+/// Warns about interfaces that the administrator has excluded in MetalLB's ConfigMap, if the account can read that.
+async fn check_excluded_interfaces(namespace: &str, endpoint: &Endpoint) -> Option<Check> {
+    let path = format!("/api/v1/namespaces/{namespace}/configmaps/metallb-excludel2");
+    let config_map: Value = get(endpoint, &path).await.ok()?;
+    let patterns = added_exclusions(config_map.pointer("/data/excludel2.yaml")?.as_str()?);
+    if patterns.is_empty() {
+        return None;
+    }
+    let finding = format!("has no effect, so interfaces that match {} may be answered on", patterns.join(", "));
+    Some(Check::warning("ConfigMap metallb-excludel2", finding).remedy("set interfaces in each L2Advertisement"))
+}
+
+/// The quoted patterns that are not among MetalLB's defaults.
+fn added_exclusions(configuration: &str) -> Vec<String> {
+    let configuration: Value = serde_saphyr::from_str(configuration).unwrap_or_default();
+    let list = configuration.get("announcedInterfacesToExclude").and_then(Value::as_array);
+    let patterns = list.into_iter().flatten().filter_map(Value::as_str);
+    let added = patterns.filter(|pattern| !DEFAULT_EXCLUSIONS.contains(&pattern.trim_matches(['^', '.', '*', '$'])));
+    added.map(shortened).collect()
 }
 
 /// Reads the status objects and the speakers' Pods.

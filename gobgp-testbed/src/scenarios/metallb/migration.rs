@@ -101,6 +101,7 @@ impl Migration {
         ensure!(edit_result.is_err(), "the webhook does not block edits, so the guide's remedy is not tested");
 
         self.find_flags(cluster, &traffic)?;
+        self.expect_config_maps_checked()?;
         self.expect_wrong_namespace_refused()?;
         let vipcasts = self.migrate(cluster, metallb, &traffic)?;
         ensure!(self.selectors()? == selectors, "the selectors were not restored: {:?}", self.selectors()?);
@@ -146,6 +147,24 @@ impl Migration {
         let services = ["default/lan-cluster", "default/lan-local", "default/routed-cluster", "default/routed-local"];
         self.guide.apply_remedy(&services, &format!("--lbClassName {CLASS}"))?;
         self.guide.apply_remedy(&services, "--servicesHonorExcludeLabel=false")
+    }
+
+    /// `check` accepts the chart's excluded interfaces, and reports further ones and IPVS without `strictARP`.
+    fn expect_config_maps_checked(&mut self) -> Result<()> {
+        let output = self.guide.run_check()?;
+        ensure!(!output.contains("metallb-excludel2"), "{output}");
+        self.guide.shell(
+            "kubectl -n metallb-system get configmap metallb-excludel2 -o json | sed s/docker/storage/ | kubectl replace -f -
+             kubectl -n kube-system create configmap kube-proxy --from-literal 'config.conf=mode: ipvs'",
+        )?;
+        let result = self.guide.run_check();
+        self.guide.shell(
+            "kubectl -n metallb-system get configmap metallb-excludel2 -o json | sed s/storage/docker/ | kubectl replace -f -
+             kubectl -n kube-system delete configmap kube-proxy",
+        )?;
+        let output = result.err().context("check accepts IPVS without strictARP")?.to_string();
+        ensure!(output.contains("ipvs.strictARP") && output.contains("^storage.*"), "{output}");
+        Ok(())
     }
 
     fn expect_wrong_namespace_refused(&self) -> Result<()> {

@@ -221,3 +221,9 @@ fn only_ipvs_needs_strict_arp() {
     assert!(!lacks_strict_arp("ipvs:\n  strictARP: true\nmode: ipvs\n"));
     assert!(!lacks_strict_arp("ipvs:\n  strictARP: false\nmode: \"\"\n"));
 }
+
+#[test]
+fn only_added_interface_exclusions_are_reported() {
+    let configuration = "announcedInterfacesToExclude: [^veth.*, ^lo$, ^storage.*, eth2]";
+    assert_eq!(added_exclusions(configuration), ["\"^storage.*\"", "\"eth2\""]);
+}
