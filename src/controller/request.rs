@@ -36,6 +36,8 @@ const LEASE: &str = "kube-vip.io/leaseName";
 const OWN_ELECTION: &str = "kube-vip.io/forcePerServiceElection";
 /// Announces the Service even without endpoints.
 const WITHOUT_ENDPOINTS: &str = "kube-vip.io/allow-reconcile-without-endpoints";
+/// Announces a Service with policy Local like one with policy Cluster, for a proxy that runs on every node.
+pub(super) const ANY_NODE: &str = "vipcast.io/announce-from-any-node";
 /// Exempts the Service from port filtering.
 const SKIP_PORT_FILTER: &str = "kube-vip.io/ignore-service-security";
 /// BGP attributes in the syntax of `--vipOptions`.
@@ -181,7 +183,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
     errors.extend(override_warning(object, &texts));
     let dhcp_requests = extract_dhcp_requests(&mut texts, object, &mut errors);
 
-    let is_local = spec.is_local();
+    let is_local = spec.is_local() && !object.is_enabled(ANY_NODE);
     let lease = annotations.get(LEASE).and_then(|text| parse_lease(text, is_local, &object.namespace, &mut errors));
 
     // Validate the addresses.

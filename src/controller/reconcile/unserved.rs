@@ -9,7 +9,7 @@ use super::ServiceCache;
 use super::endpoints::EndpointSync;
 use crate::base::vip::Interface;
 use crate::controller::readiness::local_policy_reason;
-use crate::controller::request::{ADDRESSES, OPTIONS, family_name};
+use crate::controller::request::{ADDRESSES, ANY_NODE, OPTIONS, family_name};
 use crate::controller::{AddressSource, Readiness, ServiceRequest};
 
 /// Why this node cannot serve an address.
@@ -67,6 +67,12 @@ impl ServiceCache {
             let family = family_name(address.is_ipv6());
             return Some(UnservedReason::Everywhere(format!("no ready {family} endpoints")));
         }
+        if request.is_local && readiness.nodes().is_empty() {
+            return Some(UnservedReason::Everywhere(format!(
+                "externalTrafficPolicy is Local and no ready endpoint names a node; use policy Cluster or, if every \
+                 node handles the traffic as with Cilium's Gateway, set the annotation {ANY_NODE} to \"true\""
+            )));
+        }
 
         let host = &self.host;
         if let Some(Interface::Named(name)) = &request.interface
@@ -108,5 +114,54 @@ impl ServiceCache {
                  (svc_pool)"
             )),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::ServiceVerdict;
+    use crate::controller::reconcile::tests::{host, name, object, services};
+    use crate::settings::Election;
+
+    /// The verdict of n1 on a Service with policy Local, this value of [`ANY_NODE`] and these ready endpoints.
+    fn verdict(election: Election, any_node: &str, endpoints: &[Option<&str>]) -> ServiceVerdict {
+        let mut gateway = object("gateway", 1, 1, 80, "Local");
+        gateway.annotations.insert(ANY_NODE.to_owned(), any_node.to_owned());
+        let mut readiness = Readiness::default();
+        for node in endpoints {
+            readiness.add_endpoint(*node, true, true);
+        }
+        let mut cache = services(election, &[gateway], &[]);
+        cache.apply_endpoints(name("gateway"), "slice".to_owned(), Some(readiness));
+        ServiceVerdict::clone(cache.reconcile(&host()).desired.verdicts.get(&name("gateway")).unwrap())
+    }
+
+    #[test]
+    fn endpoints_without_a_node_are_reported_until_the_service_opts_in() {
+        for election in [Election::None, Election::One, Election::Each] {
+            let reported = verdict(election, "false", &[None]);
+            assert!(reported.served.is_empty() && reported.is_reason_cluster_wide);
+            assert!(reported.unserved_reason.unwrap().contains(ANY_NODE));
+            assert_eq!(verdict(election, "true", &[None]).served.len(), 1);
+        }
+    }
+
+    #[test]
+    fn an_endpoint_with_a_node_decides_beside_one_without() {
+        assert_eq!(verdict(Election::None, "false", &[None, Some("n1")]).served.len(), 1);
+        let elsewhere = verdict(Election::None, "false", &[None, Some("n2")]);
+        assert!(elsewhere.served.is_empty() && !elsewhere.is_reason_cluster_wide);
+    }
+
+    #[test]
+    fn the_opt_in_needs_an_endpoint_and_a_valid_value() {
+        assert_eq!(verdict(Election::None, "true", &[]).unserved_reason.unwrap(), "no ready IPv4 endpoints");
+        let invalid = verdict(Election::None, "yes", &[None]);
+        assert!(invalid.served.is_empty());
+        assert_eq!(
+            invalid.refusals,
+            [format!("{ANY_NODE}: \"yes\" is invalid and has no effect; expected true or false")]
+        );
     }
 }

@@ -2,7 +2,8 @@
 //! affects only its own setting.
 
 use super::{
-    AUTO_INTERFACE, IGNORE, LEASE, OPTIONS, OWN_ELECTION, SKIP_PORT_FILTER, ServiceObject, WITHOUT_ENDPOINTS, spelling,
+    ANY_NODE, AUTO_INTERFACE, IGNORE, LEASE, OPTIONS, OWN_ELECTION, SKIP_PORT_FILTER, ServiceObject, WITHOUT_ENDPOINTS,
+    spelling,
 };
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::controller::annotations::Annotations;
@@ -24,7 +25,7 @@ pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<String> {
     let mut errors = unsupported_warnings(object);
     errors.extend(spelling::misspelled(&object.annotations));
     let mut annotations = Annotations { object, errors: &mut errors };
-    for key in [IGNORE, OWN_ELECTION, WITHOUT_ENDPOINTS, SKIP_PORT_FILTER] {
+    for key in [IGNORE, OWN_ELECTION, WITHOUT_ENDPOINTS, ANY_NODE, SKIP_PORT_FILTER] {
         // Reading a switch records an error if its value is invalid.
         annotations.switch(key);
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    ADDRESSES, DHCP_HOSTNAME, IGNORE, LEASE, LEASED, MAC_ADDRESS, OPTIONS, OWN_ELECTION, REQUESTED_IP,
+    ADDRESSES, ANY_NODE, DHCP_HOSTNAME, IGNORE, LEASE, LEASED, MAC_ADDRESS, OPTIONS, OWN_ELECTION, REQUESTED_IP,
     SKIP_PORT_FILTER, VIP_HOST, WEIGHTED, WITHOUT_ENDPOINTS, pooled,
 };
 use crate::controller::ipam::record::{ALLOCATED, PINNED};
@@ -28,7 +28,8 @@ const OWN_PREFIXES: [&str; 4] = [VIPCAST_PREFIX, "vipcast", "kubevipio", "kubevi
 const ADDRESS_KEYS: [&str; 7] =
     [ADDRESSES, ALLOCATED, PINNED, REQUESTED_IP, DHCP_HOSTNAME, MAC_ADDRESS, admission::SHARE_WITH];
 /// Those that choose its nodes.
-const NODE_KEYS: [&str; 6] = [VIP_HOST, LEASE, OWN_ELECTION, NODE_SELECTOR, hints::PREFERRED_NODES, hints::FAIL_BACK];
+const NODE_KEYS: [&str; 7] =
+    [VIP_HOST, ANY_NODE, LEASE, OWN_ELECTION, NODE_SELECTOR, hints::PREFERRED_NODES, hints::FAIL_BACK];
 /// Those that change how it is announced.
 const ANNOUNCEMENT_KEYS: [&str; 9] = [
     IGNORE,
