@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
@@ -26,7 +26,7 @@ pub(super) const RUNTIME: &[Scenario] = &[
     },
     Scenario {
         name: "13-read-only",
-        description: "the control socket's directory is read-only: status, drain and undrain work",
+        description: "the control socket's directory is read-only, full or forbidden: status, drain and undrain work",
         run: Run::Site(read_only),
     },
     Scenario {
@@ -36,12 +36,15 @@ pub(super) const RUNTIME: &[Scenario] = &[
     },
 ];
 
+/// Runs a command as root, but subject to file permissions, as in the generated pods.
+const CONFINED: [&str; 2] = ["setpriv", "--bounding-set=-dac_override,-dac_read_search,-fowner"];
+
 /// Starts vipcast on node 1 after the shell commands in `prelude`, which run in the process's own mount namespace. The
-/// shell then replaces itself with vipcast, whose path and arguments it has in `$0` and `$@`.
+/// shell then replaces itself with the command in `$0` and `$@`.
 fn start_after(site: &Site, prelude: &str, spec: &VipcastSpec) -> Result<Process> {
     let vipcast = paths::vipcast()?;
     site.node(1)?.spawn("vipcast", Path::new("/bin/sh"), |command| {
-        command.args(["-ec", &format!("{prelude}; exec \"$0\" \"$@\"")]).arg(vipcast).args(spec.args());
+        command.args(["-ec", &format!("{prelude}; exec \"$0\" \"$@\"")]).args(CONFINED).arg(vipcast).args(spec.args());
     })
 }
 
@@ -51,7 +54,8 @@ fn run_control_command(site: &Site, daemon: &Process, socket: &Path, command: &s
     let program = paths::vipcast()?;
     let vipcast = program.to_string_lossy();
     let socket = socket.to_string_lossy();
-    site.node(1)?.exec("nsenter", &["--mount", "--target", &pid, &vipcast, command, "--controlSocket", &socket])
+    let args = [&["--mount", "--target", &pid][..], &CONFINED, &[&vipcast, command, "--controlSocket", &socket]];
+    site.node(1)?.exec("nsenter", &args.concat())
 }
 
 /// Waits until the router has the route of node 1, and no other.
@@ -89,8 +93,23 @@ fn read_only(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let directory = site.node(1)?.file("read-only");
     fs::create_dir_all(&directory)?;
-    let prelude = format!("mount -t tmpfs -o ro none {}", directory.display());
-    for socket in [directory.join("missing/vipcast.sock"), directory.join("vipcast.sock")] {
+    // An earlier process with more privileges has left its socket.
+    let stale = directory.join("stale.sock");
+    let _ = fs::remove_file(&stale);
+    drop(UnixListener::bind(&stale)?);
+
+    for (restriction, name) in [
+        ("mount -t tmpfs -o ro none", "missing/vipcast.sock"),
+        ("mount -t tmpfs -o ro none", "vipcast.sock"),
+        ("mount -t tmpfs -o nr_inodes=1 none", "vipcast.sock"),
+        ("mount -t tmpfs -o uid=65534,mode=755 none", "missing/vipcast.sock"),
+        ("mount -t tmpfs -o uid=65534,mode=755 none", "vipcast.sock"),
+        ("mount -t tmpfs -o uid=65534,mode=700 none", "vipcast.sock"),
+        ("chown 65534", "stale.sock"),
+        ("chown -R 65534", "stale.sock"),
+    ] {
+        let prelude = format!("{restriction} {}", directory.display());
+        let socket = directory.join(name);
         let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
         let vipcast = start_after(site, &prelude, &spec)?;
         wait_advertised(&bird)?;

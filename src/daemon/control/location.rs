@@ -1,4 +1,5 @@
-//! Where the control socket is if its configured directory is read-only, as with `readOnlyRootFilesystem: true`.
+//! Where the control socket is if its configured directory is not writable, as with `readOnlyRootFilesystem: true` or
+//! a hostPath under SELinux.
 //!
 //! Container runtimes mount a writable `/dev/shm` in every pod. Any user can create files there, so the server and the
 //! client use only a directory that is private to their own user.
@@ -12,16 +13,20 @@ use std::path::{Path, PathBuf};
 use ring::digest::{SHA256, digest};
 use rustix::process::geteuid;
 
+use super::socket::has_listener;
+
 /// How many bytes of the hash of the configured path name the fallback socket.
 const NAME_HASH_BYTES: usize = 8;
 /// The mode of a directory that only its owner can enter.
 pub(super) const PRIVATE_DIRECTORY_MODE: u32 = 0o700;
 const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
-/// The socket that a client should connect to: the configured one, unless only its fallback exists.
+/// The socket that a client should connect to: the configured one, unless that is unusable and has a fallback.
 pub(crate) fn find(configured: &Path) -> PathBuf {
     let fallback = fallback_path(configured);
-    let uses_fallback = !configured.exists() && is_private(&fallback_directory()) && fallback.exists();
+    let has_fallback = is_private(&fallback_directory()) && fallback.exists();
+    // The directory can hold a socket that the daemon may neither use nor replace.
+    let uses_fallback = has_fallback && !has_listener(configured).unwrap_or(false);
     if uses_fallback { fallback } else { configured.to_owned() }
 }
 

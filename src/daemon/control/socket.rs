@@ -26,8 +26,8 @@ pub(super) enum Error {
     InUse(PathBuf),
     #[error("{} exists and is not a socket; remove it, or change --controlSocket (control_socket)", .0.display())]
     NotASocket(PathBuf),
-    #[error("{} is on a read-only file system; mount a writable volume there", .0.display())]
-    ReadOnly(PathBuf),
+    #[error("cannot create {}: {}; mount a writable volume there", .0.display(), .1)]
+    Unwritable(PathBuf, ErrorKind),
     #[error("{context} {}: {reason}", .path.display())]
     Io { context: &'static str, path: PathBuf, reason: String },
 }
@@ -49,15 +49,15 @@ pub(super) struct BoundSocket {
 }
 
 impl BoundSocket {
-    /// Binds at `path`, or at its fallback location if the file system is read-only.
+    /// Binds at `path`, or at its fallback location if this process cannot write there.
     pub(super) fn with_fallback(path: &Path) -> Result<Self, Error> {
         let path = match Self::new(path) {
-            Err(Error::ReadOnly(path)) => path,
+            Err(Error::Unwritable(path, _)) => path,
             result => return result,
         };
         match location::prepare_fallback(&path) {
             Ok(fallback) => Self::new(&fallback),
-            Err(error) => Err(setup_error("failed to use /dev/shm instead of", &path, &error)),
+            Err(error) => Err(Error::io("failed to use /dev/shm instead of", &path, &error)),
         }
     }
 
@@ -115,34 +115,41 @@ fn ensure_replaceable(path: &Path) -> Result<(), Error> {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => {
-            return Err(Error::io("failed to stat", path, &error));
+            return Err(setup_error("failed to stat", path, &error));
         }
     };
     if !file.file_type().is_socket() {
         return Err(Error::NotASocket(path.to_owned()));
     }
 
-    match try_connect(path) {
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
-        Ok(()) => Err(Error::InUse(path.to_owned())),
-        // A full backlog means that a process is listening.
-        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::InUse(path.to_owned())),
-        Err(error) => Err(Error::io("failed to probe", path, &error)),
+    match has_listener(path) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(Error::InUse(path.to_owned())),
+        Err(error) => Err(setup_error("failed to probe", path, &error)),
     }
 }
 
-fn try_connect(path: &Path) -> io::Result<()> {
-    unix_socket()?.connect(&SockAddr::unix(path)?)
+/// Whether a process listens on the socket at `path`. Never blocks.
+pub(super) fn has_listener(path: &Path) -> io::Result<bool> {
+    match unix_socket()?.connect(&SockAddr::unix(path)?) {
+        Ok(()) => Ok(true),
+        // The backlog is full.
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(true),
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 fn unix_socket() -> io::Result<Socket> {
     Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)
 }
 
-/// Singles out a read-only file system, for which there is a fallback location.
+/// Singles out an unwritable directory, for which there is a fallback location.
 fn setup_error(context: &'static str, path: &Path, error: &io::Error) -> Error {
     match error.kind() {
-        ErrorKind::ReadOnlyFilesystem => Error::ReadOnly(path.to_owned()),
+        ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied | ErrorKind::StorageFull => {
+            Error::Unwritable(path.to_owned(), error.kind())
+        }
         _ => Error::io(context, path, error),
     }
 }

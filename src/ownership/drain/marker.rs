@@ -66,8 +66,14 @@ impl Marker {
     pub(super) fn remove(&self) -> Result<(), MarkerError> {
         match fs::remove_file(&self.0) {
             Ok(()) => Ok(()),
-            // A read-only file system refuses the removal even if there is no file.
-            Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem && !self.0.exists() => Ok(()),
+            // A read-only or inaccessible directory refuses the removal even if there is no file. A marker that this
+            // process cannot see does not drain it at startup either.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied)
+                    && !self.0.exists() =>
+            {
+                Ok(())
+            }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
             Err(error) => Err(MarkerError::Remove(self.0.clone(), error)),
         }
