@@ -27,6 +27,7 @@ use crate::base::publish::{self, Receiver, Sender};
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
+use crate::integrations::kube::WATCH_IDLE_TIMEOUT;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::candidates::GONE_AFTER;
 use crate::ownership::election::groups::{ElectionState, Elections, ElectionsHandle, Leases};
@@ -347,14 +348,24 @@ impl Driver {
         }
     }
 
+    /// How long a working watch can go without an event.
+    fn longest_silence(&self) -> Duration {
+        let agent = &self.placer.agent;
+        // Without a plan, the watch selects only healthier nodes. If there is none, as in a cluster without
+        // kube-proxy, it receives nothing but bookmarks.
+        if !self.uses_plan() && agent.roster().alive(now()).next().is_none() {
+            return WATCH_IDLE_TIMEOUT;
+        }
+        // The coordinator's heartbeat, or this node's own, shows that the watch works.
+        let has_heartbeat =
+            agent.mode() == PlacementMode::Placed || agent.membership().stored_state() == Some(MemberState::Active);
+        if has_heartbeat { self.setup.settings.lease.duration } else { GONE_AFTER }
+    }
+
     /// Starts, stops or replaces the watch, according to what the agent needs to see.
     fn update_watch(&mut self, is_holder: bool) {
         let scope = self.placer.agent.scope(self.placer.profile(), is_holder);
-        // The coordinator's heartbeat, or this node's own, shows that the watch works.
-        let has_heartbeat = self.placer.agent.mode() == PlacementMode::Placed
-            || self.placer.agent.membership().stored_state() == Some(MemberState::Active);
-        let idle_timeout = if has_heartbeat { self.setup.settings.lease.duration } else { GONE_AFTER };
-        self.idle_timeout.set(idle_timeout);
+        self.idle_timeout.set(self.longest_silence());
 
         // In a large cluster, only the coordinator watches all members, and only it watches the other candidates.
         let has_narrow_scope = matches!(scope, Some(WatchScope::Broadcast | WatchScope::Cell(_)));

@@ -25,6 +25,8 @@ const KUBE_PROXY_HEALTH: &str = "127.0.0.1:10256/healthz";
 
 /// Just less than the 30 s for which vipcast tolerates a kube-proxy that does not respond.
 const WITHIN_RESTART_GRACE: Duration = Duration::from_secs(29);
+/// Just more than the 25 s within which a running node renews its member Lease.
+const BEYOND_MEMBER_EXPIRY: Duration = Duration::from_secs(27);
 /// The longest time from kube-proxy's death to the move.
 const DEAD_PROXY_BOUND: Duration = Duration::from_secs(36);
 /// The longest time from its first error to the move. vipcast needs two errors, 2 s apart.
@@ -106,6 +108,12 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
 
     wait_nodes(&bird, WEB_IP, &[1, 2])?;
     wait_nodes(&bird, OTHER_IP, &[1])?;
+
+    // No node has kube-proxy yet, so the watch for one that has is silent. That is no fault of the API server.
+    wait::holds("the nodes to keep their watches", BEYOND_MEMBER_EXPIRY, || {
+        let idle_watch = event("api_failover").mentions("no watch event");
+        vipcasts.iter().try_for_each(|vipcast| vipcast.never_logged(&idle_watch))
+    })?;
 
     // A Node that is not ready withdraws, until the other one is not ready either.
     set_condition(&api, 1, "Ready", "False")?;
