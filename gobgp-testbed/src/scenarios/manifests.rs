@@ -1,6 +1,7 @@
 //! Scenario 55: runs generated and kube-vip manifests, and validates them against a real API server.
 
 mod chart;
+mod gateway;
 mod generated;
 mod past_versions;
 mod rbac;
@@ -53,6 +54,12 @@ pub(super) const MANIFESTS: &[Scenario] = &[
         name: "55-rights",
         description: "the permissions from `manifest rbac` are sufficient, and removing any one is reported",
         run: Run::Cluster(rbac::permissions),
+    },
+    Scenario {
+        name: "55-gateway",
+        description: "with the generated permissions and older CRDs, endpoints without a node are reported, an annotation \
+             announces them, and no status write is repeated",
+        run: Run::Cluster(gateway::run),
     },
 ];
 

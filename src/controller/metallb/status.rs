@@ -4,6 +4,7 @@
 //! restoring them at once would make the two programs loop.
 
 mod client;
+mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -125,6 +126,9 @@ impl StatusWriter {
         reconciler: &mut StatusReconciler,
         update: StatusUpdate,
     ) -> Result<(), CallError> {
+        if !client.support.has_effect(now(), &update) {
+            return Ok(());
+        }
         let StatusUpdate { key, observed, desired } = update;
         sleep_until(now() + WRITE_INTERVAL).await;
 
@@ -148,8 +152,9 @@ impl StatusWriter {
     fn new_object(&self, StatusKey { kind, name }: &StatusKey, status: &Value, writer_id: &str) -> Value {
         let node = &self.writer.node;
         let inventory = self.inventory.get();
-        let node_info = Option::as_ref(&inventory).and_then(|inventory| inventory.get(node));
-        let owner = node_info.map(|info| json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": info.uid}));
+        let node_info = Option::as_ref(&inventory).and_then(|inventory| inventory.get_key_value(node));
+        let owner =
+            node_info.map(|(name, info)| json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": info.uid}));
         // The API server would reject the object if the label were too long.
         let node_label = if node.len() <= MAX_LABEL_LENGTH { node.as_str() } else { "" };
         json!({

@@ -3,6 +3,8 @@
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Value, json};
 
+use super::support::CrdSupport;
+use crate::base::clock::now;
 use crate::base::vip::ObjectName;
 use crate::controller::metallb::object::{Kind, Object};
 use crate::controller::metallb::report::{ObservedStatus, StatusKey, StatusReconciler};
@@ -18,13 +20,20 @@ pub(super) struct StatusClient {
     namespace: String,
     /// The value of [`WRITER_LABEL`].
     pub(super) writer_id: String,
+    /// What the responses have shown about the installed CRDs.
+    pub(super) support: CrdSupport,
 }
 
 impl StatusClient {
     pub(super) fn new(api: &Endpoints, namespace: String, node: &str) -> Self {
         // `hash_with` is the same in every process. With an empty object name it depends on the node alone.
         let node_hash = ObjectName::new("", "").hash_with(node);
-        Self { route: api.route("MetalLB status"), namespace, writer_id: format!("{node_hash:x}") }
+        Self {
+            route: api.route("MetalLB status"),
+            namespace,
+            writer_id: format!("{node_hash:x}"),
+            support: CrdSupport::default(),
+        }
     }
 
     /// Sends one request, and returns `None` for any 404. A route would take the 404 for a missing CRD as a failure of
@@ -61,8 +70,9 @@ impl StatusClient {
                 let params = params.clone().match_any();
                 async move { api.list(&params).await }
             });
-            // The CRD of this kind is not installed.
-            let Some(list) = list.await? else { continue };
+            let list = list.await?;
+            self.support.set_installed(kind, list.is_some());
+            let Some(list) = list else { continue };
             let objects = list.items.into_iter().map(|object| (object.name().to_owned(), observed_status(object)));
             reconciler.replace_observed(kind, objects);
         }
@@ -127,7 +137,10 @@ impl StatusClient {
             async move { api.patch_status(&name, &PatchParams::default(), &patch).await }
         });
         match patched.await? {
-            Some(object) => Ok(observed_status(object)),
+            Some(object) => {
+                self.support.record_write(now(), *kind, &status, &object.status);
+                Ok(observed_status(object))
+            }
             None => Err(CallError::Answer(Rejection::NotFound(name.clone()))),
         }
     }
