@@ -78,7 +78,8 @@ spec:
       terminationGracePeriodSeconds: 30
       tolerations:
       - effect: NoSchedule
-        key: node-role.kubernetes.io/control-plane
+        operator: Exists
+      - effect: NoExecute
         operator: Exists
       volumes:
       - hostPath:

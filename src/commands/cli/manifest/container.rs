@@ -133,13 +133,9 @@ fn resource_requests() -> ResourceRequirements {
 }
 
 fn tolerations(options: &Options<'_>) -> Option<Vec<Toleration>> {
-    if options.request.taint {
+    // MetalLB's speakers may have tolerated any taint, so advertisements and peers may select any node.
+    if options.request.taint || options.has_metallb() {
         return Some(["NoSchedule", "NoExecute"].map(tolerate).to_vec());
-    }
-    // MetalLB's speakers also run on control-plane nodes, so advertisements and peers may select those.
-    if options.has_metallb() {
-        let key = Some("node-role.kubernetes.io/control-plane".to_owned());
-        return Some(vec![Toleration { key, ..tolerate("NoSchedule") }]);
     }
     None
 }
