@@ -21,8 +21,13 @@ imagePullSecrets: []
 # Label the release's namespace with pod-security.kubernetes.io/enforce=privileged. See README.md.
 labelNamespace: false
 
+# The permissions follow `config` and `extraEnv`.
 rbac:
   create: true
+  # Give Lease renewals the API priority of leader elections.
+  flowSchema: true
+  # Grant access to Leases in exactly these namespaces, instead of those that the settings imply.
+  leaseNamespaces: []
 serviceAccount:
   create: true
   name: kube-vip

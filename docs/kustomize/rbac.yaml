@@ -33,13 +33,26 @@ rules:
   - get
   - list
   - watch
-  - patch
 - apiGroups:
   - ""
   resources:
   - events
   verbs:
   - create
+- apiGroups:
+  - networking.k8s.io
+  resources:
+  - servicecidrs
+  verbs:
+  - list
+  - watch
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - list
+  - watch
 - apiGroups:
   - ""
   resources:

@@ -58,3 +58,56 @@
 {{- end }}
 {{- toYaml $probe }}
 {{- end }}
+
+{{/*
+The values of an option on all nodes, separated by spaces. Takes a list of the root context, the option's variable and,
+if it has them, its section and key in `config`. A variable with `valueFrom` yields "?".
+*/}}
+{{- define "vipcast.option" -}}
+{{- $values := (first .).Values }}
+{{- $found := list }}
+{{- if gt (len .) 2 }}
+{{- $config := $values.config | default dict }}
+{{- range prepend ($config.overrides | default list) $config }}
+{{- $found = append $found (get (get . (index $ 2) | default dict) (index $ 3)) }}
+{{- end }}
+{{- end }}
+{{- range $values.extraEnv }}
+{{- if and (eq .name (index $ 1)) (or .value .valueFrom) }}
+{{- $found = list (.value | default "?") }}
+{{- end }}
+{{- end }}
+{{- compact $found | uniq | join " " }}
+{{- end }}
+
+{{/* "true" if a switch may be on for any node. Takes the arguments of "vipcast.option". */}}
+{{- define "vipcast.mayBeOn" -}}
+{{- if has (include "vipcast.option" . | lower) (list "true" "t" "1" "?") }}true{{ end }}
+{{- end }}
+
+{{/* "true" if the account needs access to Services. */}}
+{{- define "vipcast.readsServices" -}}
+{{- if or (include "vipcast.hasServices" .) (include "vipcast.mayBeOn" (list . "svc_enable")) (include "vipcast.option" (list . "metallb_namespace")) }}true{{ end }}
+{{- end }}
+
+{{/* The namespaces with vipcast's Leases, separated by spaces. Empty if they can be in any namespace. */}}
+{{- define "vipcast.leaseNamespaces" -}}
+{{- $names := include "vipcast.option" (list . "vip_leasename" "election" "leaseName") }}
+{{- $hasServiceLeases := false }}
+{{- if include "vipcast.readsServices" . }}
+{{- $names = cat $names (include "vipcast.option" (list . "svc_leasename" "services" "leaseName")) }}
+{{- $spreads := include "vipcast.mayBeOn" (list . "svc_election" "services" "spread") }}
+{{- $hasServiceLeases = or $spreads (include "vipcast.mayBeOn" (list . "per_service_election_on_demand")) }}
+{{- end }}
+{{- $namespaces := list .Release.Namespace }}
+{{- range splitList " " $names }}
+{{- if contains "/" . }}
+{{- $namespaces = append $namespaces (dir .) }}
+{{- end }}
+{{- end }}
+{{- if (.Values.rbac).leaseNamespaces }}
+{{- uniq .Values.rbac.leaseNamespaces | join " " }}
+{{- else if not (or $hasServiceLeases (regexMatch "[?$]" $names)) }}
+{{- uniq $namespaces | sortAlpha | join " " }}
+{{- end }}
+{{- end }}

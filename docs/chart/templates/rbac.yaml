@@ -6,22 +6,44 @@ metadata:
   namespace: {{ .Release.Namespace }}
 {{- end }}
 {{- if dig "rbac" "create" true .Values.AsMap }}
+{{- $leaseNamespaces := include "vipcast.leaseNamespaces" . | splitList " " | compact }}
+{{- range $leaseNamespaces }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: kube-vip-leases
+  namespace: {{ quote . }}
+rules:
+- apiGroups: [coordination.k8s.io]
+  resources: [leases]
+  verbs: [get, list, watch, create, update]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: kube-vip-leases
+  namespace: {{ quote . }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kube-vip-leases
+subjects:
+- kind: ServiceAccount
+  name: {{ include "vipcast.serviceAccount" $ }}
+  namespace: {{ $.Release.Namespace }}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: system:kube-vip-role
 rules:
-- apiGroups:
-  - coordination.k8s.io
-  resources:
-  - leases
-  verbs:
-  - get
-  - list
-  - watch
-  - create
-  - update
+{{- if not $leaseNamespaces }}
+- apiGroups: [coordination.k8s.io]
+  resources: [leases]
+  verbs: [get, list, watch, create, update]
+{{- end }}
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -36,7 +58,9 @@ rules:
   - get
   - list
   - watch
+  {{- if include "vipcast.mayBeOn" (list . "enable_node_labeling") }}
   - patch
+  {{- end }}
 - apiGroups:
   - ""
   resources:
@@ -66,6 +90,13 @@ rules:
   verbs:
   - get
 {{- end }}
+{{- if include "vipcast.readsServices" . }}
+- apiGroups: [networking.k8s.io]
+  resources: [servicecidrs]
+  verbs: [list, watch]
+- apiGroups: [coordination.k8s.io]
+  resources: [leases]
+  verbs: [list, watch]
 - apiGroups:
   - ""
   resources:
@@ -88,20 +119,25 @@ rules:
   verbs:
   - list
   - watch
+{{- if include "vipcast.mayBeOn" (list . "enable_endpoints") }}
+- apiGroups: [""]
+  resources: [endpoints]
+  verbs: [list, watch]
+{{- end }}
+{{- with include "vipcast.option" (list . "svc_pool" "services" "pool") }}
 - apiGroups:
   - ""
   resourceNames:
-  - {{ ((.Values.config).services).pool | default "kubevip" | base }}
-  {{- range (.Values.config).overrides }}
-  {{- with (.services).pool }}
+  {{- range replace "?" "kubevip" . | splitList " " }}
   - {{ base . | quote }}
-  {{- end }}
   {{- end }}
   resources:
   - configmaps
   verbs:
   - list
   - watch
+{{- end }}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -47,6 +47,8 @@ pub enum ManifestKind {
         role: bool,
         /// A RoleBinding instead of a ClusterRoleBinding.
         rolebinding: bool,
+        /// The API version of the FlowSchema, if one is wanted.
+        flow_schema: Option<String>,
     },
     /// `sample config`: the configuration file from the kube-vip 0.1 documentation.
     SampleConfig,
@@ -95,7 +97,7 @@ pub(super) fn generate(
         ManifestKind::SampleManifest => {
             Ok(Manifest { yaml: yaml::document(&sample::manifest(request)), notes: Vec::new() })
         }
-        ManifestKind::Rbac { role, rolebinding } => {
+        ManifestKind::Rbac { role, rolebinding, ref flow_schema } => {
             // `--role` includes RoleBindings, so it takes precedence.
             let scope = if role {
                 Scope::Roles
@@ -105,7 +107,7 @@ pub(super) fn generate(
                 Scope::Cluster
             };
             let options = Options::new(request, flags, variables).with_file(read);
-            Ok(rbac::manifest(&options, scope))
+            Ok(rbac::manifest(&options, scope, flow_schema.as_deref()))
         }
         ManifestKind::Pod | ManifestKind::DaemonSet => {
             let options = Options::for_workload(request, flags, variables, read)?;

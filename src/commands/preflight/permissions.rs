@@ -10,7 +10,8 @@ use crate::controller::metallb::access;
 use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
 use crate::integrations::kube::rbac::{self, Permission, Rule};
 use crate::integrations::kube::{CallError, Endpoint};
-use crate::settings::{Config, LeaseStoreKind, PoolName, ProviderConfig, ServicesConfig};
+use crate::settings::options::NAMESPACE;
+use crate::settings::{Config, Election, LeaseStoreKind, PoolName, ProviderConfig, ServicesConfig};
 
 /// Timeout of one API request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,6 +106,15 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
     for namespace in lease_namespaces(config) {
         requirements.push(Requirement::new(LEASES, ELECTION_VERBS, namespace, "leader election fails"));
     }
+    if let Some(services) = &config.services
+        && services.election == Election::Each
+        && config.places_services()
+        && config.metallb_namespace.is_none()
+    {
+        let impact = "policy Local fails while kube-vip or a release without placement also serves Services";
+        let requirement = Requirement::new(LEASES, ELECTION_VERBS, services.namespace.as_deref(), impact);
+        requirements.push(Requirement { verdict: Verdict::Good, ..requirement });
+    }
     if config.lease_in_kubernetes().is_some() {
         // The API servers are the endpoints of the Service `default/kubernetes`.
         let requirement =
@@ -149,11 +159,16 @@ fn lease_namespaces(config: &Config) -> BTreeSet<Option<&str>> {
     {
         namespaces.insert(Some(lease.namespace.as_str()));
         // A per-Service Lease is in the namespace of its Service.
-        if services.has_own_leases() {
+        if needs_service_leases(services) {
             namespaces.insert(services.namespace.as_deref());
         }
     }
     namespaces
+}
+
+/// Whether Services have Leases of their own even if all nodes run this release. Placement needs none.
+fn needs_service_leases(services: &ServicesConfig) -> bool {
+    services.leases_on_demand && services.election != Election::Each
 }
 
 fn metallb_requirements(namespace: &str) -> Vec<Requirement<'_>> {
@@ -219,6 +234,13 @@ pub(super) async fn check_account(config: &Config, endpoint: &Endpoint) -> Vec<C
 /// The command that replaces the role with one that grants everything the configuration needs.
 pub(super) fn grant_command(config: &Config) -> String {
     let mut flags = Vec::new();
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    let services_lease = services_lease.or(config.services_lease.as_ref());
+    for (flag, lease) in [("leaseName", config.lease_in_kubernetes()), ("servicesLeaseName", services_lease)] {
+        if let Some(lease) = lease.filter(|lease| lease.namespace != NAMESPACE.default) {
+            flags.push(format!(" --{flag} {}/{}", lease.namespace, lease.name));
+        }
+    }
     if let Some(services) = &config.services {
         flags.push(" --services".to_owned());
         if let Some(PoolName { namespace, name }) = &services.pool {

@@ -6,9 +6,10 @@ metadata:
   namespace: kube-system
 ---
 apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
+kind: Role
 metadata:
-  name: system:kube-vip-role
+  name: kube-vip-leases
+  namespace: kube-system
 rules:
 - apiGroups:
   - coordination.k8s.io
@@ -20,6 +21,26 @@ rules:
   - watch
   - create
   - update
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: kube-vip-leases
+  namespace: kube-system
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kube-vip-leases
+subjects:
+- kind: ServiceAccount
+  name: kube-vip
+  namespace: kube-system
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: system:kube-vip-role
+rules:
 - apiGroups:
   - discovery.k8s.io
   resources:

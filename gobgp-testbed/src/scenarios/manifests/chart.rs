@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{documents, run};
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::parts::prometheus::RULES;
 use crate::paths;
 
@@ -32,8 +33,13 @@ pub(super) fn docs(directory: &str) -> PathBuf {
 
 /// The objects of a chart with these `--set` values.
 pub(super) fn render(host: &Host, chart: &Path, values: &str) -> Result<Vec<Value>> {
+    render_for(host, chart, "kube-system", "1.29.0", values)
+}
+
+/// Like [`render`], for a release in `namespace` on this version of Kubernetes.
+fn render_for(host: &Host, chart: &Path, namespace: &str, version: &str, values: &str) -> Result<Vec<Value>> {
     let chart = chart.display().to_string();
-    let args = ["template", "vipcast", &chart, "--namespace", "kube-system", "--set", values];
+    let args = ["template", "vipcast", &chart, "--namespace", namespace, "--kube-version", version, "--set", values];
     let mut objects = documents(&host.exec(paths::cached("helm")?, &args)?)?;
     // A template that renders nothing leaves an empty document.
     objects.retain(|object| !object.is_null());
@@ -52,7 +58,8 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
 
     check_defaults(host, &chart, base)?;
     check_invalid_values(host, &chart)?;
-    check_pool_permissions(host, &chart)?;
+    check_permissions(host, &chart)?;
+    check_flow_schema(host, &chart)?;
     check_affinity(host, &chart)?;
     check_liveness_probe(host, &chart)?;
     check_monitoring(host, &chart)?;
@@ -63,7 +70,9 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
 /// With default values, the chart renders the same objects as kustomize.
 fn check_defaults(host: &Host, chart: &Path, base: &[Value]) -> Result<()> {
     // The base has no liveness probe, because it cannot tell whether its configuration file will delay start-up.
-    let defaults = render(host, chart, "livenessProbe.enabled=false")?;
+    // For the same reason it may always read the usual pool, and write per-Service Leases.
+    let defaults =
+        render(host, chart, "livenessProbe.enabled=false,config.services.pool=kubevip,config.services.spread=true")?;
     for kind in ["DaemonSet", "ServiceAccount", "ClusterRole", "ClusterRoleBinding"] {
         let object = find_kind(&defaults, kind)?;
         ensure!(object == find_kind(base, kind)?, "the chart's {kind} differs from that of kustomize: {object:#}");
@@ -88,12 +97,68 @@ fn check_invalid_values(host: &Host, chart: &Path) -> Result<()> {
     Ok(())
 }
 
-/// vipcast may read the default pool, and one that only an override names.
-fn check_pool_permissions(host: &Host, chart: &Path) -> Result<()> {
-    let objects = render(host, chart, "config.overrides[0].nodes=n1,config.overrides[0].services.pool=lb/edge")?;
-    let rules = cluster_rules(&objects)?;
-    let pools = json!(["kubevip", "edge"]);
-    ensure!(rules.iter().any(|rule| rule.get("resourceNames") == Some(&pools)), "no rule for both pools: {rules:?}");
+/// The chart grants exactly what `vipcast manifest rbac` does for the same settings.
+fn check_permissions(host: &Host, chart: &Path) -> Result<()> {
+    for (values, flags) in [
+        ("config.services.enabled=false", ""),
+        ("config.services.enabled=false,extraEnv[0].name=svc_enable,extraEnv[0].value=t", "--services"),
+        ("config.services.spread=false", "--services"),
+        ("config.services.spread=true", "--services --servicesElection"),
+        ("config.services.spread=true,rbac.leaseNamespaces={kube-system}", "--services"),
+        ("config.election.leaseName=ha/lock", "--services --leaseName ha/lock"),
+        ("config.overrides[0].nodes=n1,config.overrides[0].services.pool=lb/edge", "--services --servicesPool lb/edge"),
+        ("extraEnv[0].name=svc_leasename,extraEnv[0].value=lb/lock", "--services --servicesLeaseName lb/lock"),
+        ("extraEnv[0].name=enable_endpoints,extraEnv[0].value=t", "--services --enableEndpoints"),
+        ("extraEnv[0].name=enable_node_labeling,extraEnv[0].value=f", "--services"),
+        ("extraEnv[0].name=enable_node_labeling,extraEnv[0].value=T", "--services --enableNodeLabeling"),
+        (
+            "extraEnv[0].name=enable_node_labeling,extraEnv[0].valueFrom.secretKeyRef.key=a",
+            "--services --enableNodeLabeling",
+        ),
+        ("metallb.namespace=metallb-system", "--metallbNamespace metallb-system"),
+    ] {
+        let mut rendered = render(host, chart, values)?;
+        rendered.retain(|object| !matches!(object.text_at("/kind"), "ConfigMap" | "DaemonSet"));
+        let mut args = vec!["manifest", "rbac", "--flowSchema", "v1"];
+        args.extend(flags.split_whitespace());
+        // The chart knows the pods' settings, whereas the command has to be told that this one is off.
+        if !args.contains(&"--servicesElection") {
+            args.push("--servicesElection=false");
+        }
+        let (yaml, _) = run(host, &args)?;
+        let generated = documents(&yaml)?;
+        let is_equal = rendered.len() == generated.len() && generated.iter().all(|object| rendered.contains(object));
+        ensure!(is_equal, "with {values}, the chart renders {:#} instead of\n{yaml}", json!(rendered));
+    }
+    Ok(())
+}
+
+/// The FlowSchema has a version that the cluster serves, and follows the namespace, also with kustomize.
+fn check_flow_schema(host: &Host, chart: &Path) -> Result<()> {
+    for (namespace, kubernetes, expected) in [
+        ("lb", "1.21.14", Some("v1beta1")),
+        ("lb", "1.25.0", Some("v1beta2")),
+        ("lb", "1.28.7+k3s1", Some("v1beta3")),
+        ("lb", "1.29.0-rc.1", Some("v1")),
+        ("kube-system", "1.21.14", None),
+    ] {
+        let objects = render_for(host, chart, namespace, kubernetes, WITH_VIP)?;
+        let schema = find_kind(&objects, "FlowSchema").ok();
+        let version = schema.and_then(|schema| schema.text_at("/apiVersion").rsplit('/').next());
+        ensure!(version == expected, "on {kubernetes}, the FlowSchema for {namespace} has the version {version:?}");
+    }
+
+    let disabled = render(host, chart, "rbac.flowSchema=false")?;
+    ensure!(find_kind(&disabled, "FlowSchema").is_err(), "rbac.flowSchema=false has no effect");
+
+    let overlay = host.file("overlay");
+    fs::create_dir_all(&overlay)?;
+    host.exec("cp", &["-rT", &docs("kustomize").display().to_string(), &overlay.join("base").display().to_string()])?;
+    fs::write(overlay.join("kustomization.yaml"), "{namespace: lb, resources: [base, base/flowschema]}")?;
+    let built = documents(&host.exec(paths::cached("kustomize")?, &["build", &overlay.display().to_string()])?)?;
+    let rendered = render_for(host, chart, "lb", "1.29.0", WITH_VIP)?;
+    let spec = find_kind(&built, "FlowSchema")?.get("spec");
+    ensure!(spec == find_kind(&rendered, "FlowSchema")?.get("spec"), "the overlay's FlowSchema has {spec:?}");
     Ok(())
 }
 
@@ -158,23 +223,11 @@ fn check_monitoring(host: &Host, chart: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The chart grants what `vipcast manifest rbac` does for MetalLB's objects, and vipcast accepts its configuration.
+/// vipcast accepts the chart's configuration for MetalLB's objects.
 fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
     let objects = render(host, chart, "metallb.namespace=metallb-system")?;
     let (generated_yaml, _) = run(host, &["manifest", "rbac", "--metallbNamespace", "metallb-system"])?;
     let generated_objects = documents(&generated_yaml)?;
-    for kind in ["Role", "RoleBinding"] {
-        ensure!(
-            find_kind(&objects, kind)? == find_kind(&generated_objects, kind)?,
-            "the chart's {kind} differs from the generated one"
-        );
-    }
-
-    let chart_rules = cluster_rules(&objects)?;
-    let mut missing_rules = cluster_rules(&generated_objects)?;
-    missing_rules.iter_mut().try_for_each(allow_node_labeling)?;
-    missing_rules.retain(|rule| !chart_rules.contains(rule));
-    ensure!(missing_rules.is_empty(), "the chart's ClusterRole lacks {missing_rules:?}");
 
     // The chart's configuration file must have the same effect as the flag.
     let config = find_kind(&objects, "ConfigMap")?.pointer("/data/config.yaml").and_then(Value::as_str);
@@ -186,21 +239,6 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
         "the chart's configuration does not select MetalLB's objects"
     );
     Ok(())
-}
-
-/// Adds `patch` to the rule for Nodes. The chart always grants it, and `manifest rbac` only with
-/// `--enableNodeLabeling`.
-fn allow_node_labeling(rule: &mut Value) -> Result<()> {
-    if rule.get("resources") == Some(&json!(["nodes"])) {
-        let verbs = rule.get_mut("verbs").and_then(Value::as_array_mut).context("no verbs")?;
-        verbs.push(json!("patch"));
-    }
-    Ok(())
-}
-
-fn cluster_rules(objects: &[Value]) -> Result<Vec<Value>> {
-    let role = find_kind(objects, "ClusterRole")?;
-    role.get("rules").and_then(Value::as_array).cloned().context("no rules")
 }
 
 /// The chart renders as a dependency, which adds the values `enabled` and `global`.

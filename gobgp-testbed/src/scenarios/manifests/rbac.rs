@@ -9,8 +9,9 @@ use super::{account, collection, documents, first_document, name, run};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::http_status::{CONFLICT, CREATED, OK};
+use crate::json::Lookup as _;
 use crate::lab::{node_address, node_numbers};
-use crate::parts::api::{Api, NODES};
+use crate::parts::api::{Api, LEASE, NODES, object_path};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
@@ -47,22 +48,30 @@ impl Permission {
 /// single permission causes a denial.
 pub(super) fn permissions(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    let (yaml, _) = run(&cluster.site.lab.ops, &["manifest", "rbac"])?;
+    let (yaml, _) = run(&cluster.site.lab.ops, &["manifest", "rbac", "--flowSchema", "v1"])?;
     let objects = documents(&yaml)?;
     for object in &objects {
         create_or_replace(&api, object)?;
     }
 
-    let role = objects.iter().find(|object| object.get("kind") == Some(&"ClusterRole".into())).context("no role")?;
+    // One role with the rules of the Role and the ClusterRole.
+    let rules: Vec<&Value> = objects.iter().flat_map(|object| object.items_at("/rules")).collect();
+    let role = json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "all"}, "rules": rules,
+    });
     for number in node_numbers() {
         create_node(&api, number)?;
     }
 
-    let outcome = expect_sufficient(cluster).and_then(|()| expect_minimal(cluster, &api, role));
+    let outcome = expect_sufficient(cluster)
+        .and_then(|()| expect_confined(&api))
+        .and_then(|()| expect_priority(cluster, &api))
+        .and_then(|()| expect_minimal(cluster, &api, &role));
 
     // Restore the role that the other scenarios use.
-    api.delete("/apis/rbac.authorization.k8s.io/v1/clusterroles/system:kube-vip-role")?;
-    api.delete("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:kube-vip-binding")?;
+    for object in objects.iter().filter(|object| object.text_at("/kind") != "ServiceAccount") {
+        api.delete(&object_path(object)?)?;
+    }
     for number in node_numbers() {
         api.delete(&format!("{NODES}/n{number}"))?;
     }
@@ -129,6 +138,32 @@ fn expect_sufficient(cluster: &mut Cluster) -> Result<()> {
     wait::holds("nothing is refused", ALL_REQUESTS_SENT, || {
         let log_with_denial = pods.iter().map(Process::output).find(|output| output.contains(DENIAL_MARKER));
         ensure!(log_with_denial.is_none(), "a request was denied:\n{}", log_with_denial.unwrap_or_default());
+        Ok(())
+    })
+}
+
+/// The account can change neither the kubelets' Leases nor Nodes.
+fn expect_confined(api: &Api) -> Result<()> {
+    for attributes in [
+        json!({"verb": "update", "group": "coordination.k8s.io", "resource": "leases", "namespace": "kube-node-lease"}),
+        json!({"verb": "patch", "resource": "nodes"}),
+    ] {
+        let review =
+            json!({"spec": {"user": "system:serviceaccount:kube-system:kube-vip", "resourceAttributes": attributes}});
+        let (_, reply) = api.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", Some(&review))?;
+        ensure!(reply.pointer("/status/allowed") == Some(&json!(false)), "the access review is {reply}");
+    }
+    Ok(())
+}
+
+/// A request for the Lease with the identity of kubeadm's admin.conf has the priority of leader elections.
+fn expect_priority(cluster: &Cluster, api: &Api) -> Result<()> {
+    let static_pod = Api { client: cluster.pki.client("static-pod", Some("kubeadm:cluster-admins"))?, ..api.clone() };
+    let series = ["dispatched_requests_total{", r#"flow_schema="kube-vip-leases""#, r#"level="leader-election""#];
+    let before: u64 = api.metric(&series)?;
+    wait::until("the FlowSchema to match", TIMEOUT, || {
+        static_pod.request("GET", LEASE, None)?;
+        ensure!(api.metric::<u64>(&series)? > before, "the request had another priority");
         Ok(())
     })
 }

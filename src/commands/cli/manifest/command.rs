@@ -11,6 +11,9 @@ const IMAGE: &str = "image";
 const TAINT: &str = "taint";
 const ROLE: &str = "role";
 const ROLE_BINDING: &str = "rolebinding";
+const FLOW_SCHEMA: &str = "flowSchema";
+/// The versions of the FlowSchema API since Kubernetes 1.21.
+const FLOW_SCHEMA_VERSIONS: [&str; 4] = ["v1", "v1beta3", "v1beta2", "v1beta1"];
 const CONFIG: &str = "config";
 const PASSWORD: &str = "passwordInManifest";
 /// The subcommand that has [`CONFIG`].
@@ -36,6 +39,7 @@ pub(in super::super) fn commands() -> [Clap; 3] {
                 image_arg(),
                 switch_arg(ROLE, "generate Roles and RoleBindings instead of a ClusterRole"),
                 switch_arg(ROLE_BINDING, "bind the ClusterRole only in the namespaces that need it"),
+                flow_schema_arg(),
             ]),
             super::viewer::command(),
             super::crds::command(),
@@ -102,6 +106,12 @@ fn image_arg() -> Arg {
     value_arg(IMAGE, "IMAGE", "container image; the tag defaults to this version [default: vipcast]")
 }
 
+/// It has no default, because no version is served by all supported releases of Kubernetes.
+fn flow_schema_arg() -> Arg {
+    let help = "add a FlowSchema of this API version, which prioritizes Lease renewals; v1 needs Kubernetes 1.29";
+    value_arg(FLOW_SCHEMA, "VERSION", help).value_parser(FLOW_SCHEMA_VERSIONS)
+}
+
 fn password_arg() -> Arg {
     switch_arg(PASSWORD, "include passwords and tokens in the manifest instead of referring to files or a Secret")
 }
@@ -115,9 +125,11 @@ pub(in super::super) fn request<'a>(
     let (leaf, leaf_matches) = group.subcommand()?;
     let what = match (name, leaf) {
         ("manifest", "daemonset") => ManifestKind::DaemonSet,
-        ("manifest", "rbac") => {
-            ManifestKind::Rbac { role: is_set(leaf_matches, ROLE), rolebinding: is_set(leaf_matches, ROLE_BINDING) }
-        }
+        ("manifest", "rbac") => ManifestKind::Rbac {
+            role: is_set(leaf_matches, ROLE),
+            rolebinding: is_set(leaf_matches, ROLE_BINDING),
+            flow_schema: value_of(leaf_matches, FLOW_SCHEMA),
+        },
         ("sample", "config") => ManifestKind::SampleConfig,
         ("sample", "manifest") => ManifestKind::SampleManifest,
         ("manifest", "pod") | ("kubeadm", "init" | JOIN) => ManifestKind::Pod,

@@ -9,12 +9,16 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
 
 use super::options::Options;
 use super::{Manifest, to_strings, yaml};
 use crate::controller::metallb::Kind;
 use crate::settings::options::{SERVICES_NAMESPACE, SERVICES_POOL};
-use rules::{CRDS, NamespaceRules, POOL, Rule, cluster_rules, metallb_rules, rules_by_namespace};
+use rules::{
+    CRDS, LEASES, NamespaceRules, POOL, Rule, cluster_rules, confined_lease_namespaces, metallb_rules,
+    rules_by_namespace,
+};
 
 /// The name of the service account, and of its Roles and RoleBindings.
 pub(super) const SERVICE_ACCOUNT: &str = "kube-vip";
@@ -24,13 +28,15 @@ const CLUSTER_ROLE: &str = "system:kube-vip-role";
 const CLUSTER_BINDING: &str = "system:kube-vip-binding";
 /// The Role and RoleBinding in MetalLB's namespace.
 const METALLB_ROLE: &str = "kube-vip-metallb";
+/// The Role and RoleBinding in each namespace with Leases, and the FlowSchema.
+const LEASE_ACCESS: &str = "kube-vip-leases";
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// Where the service account gets its permissions.
 #[derive(Clone, Copy)]
 pub(super) enum Scope {
-    /// Everywhere, by a ClusterRole and a ClusterRoleBinding.
+    /// Everywhere, by a ClusterRole and a ClusterRoleBinding. Leases are granted by Roles if possible.
     Cluster,
     /// In the namespaces that it uses, by a ClusterRole and a RoleBinding in each (`--rolebinding`).
     RoleBindings,
@@ -38,25 +44,34 @@ pub(super) enum Scope {
     Roles,
 }
 
-/// The service account with its roles and bindings.
-pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
+/// The service account with its roles and bindings, and a FlowSchema of the given API version.
+pub(super) fn manifest(options: &Options<'_>, scope: Scope, flow_schema_version: Option<&str>) -> Manifest {
     let account = ServiceAccount {
         metadata: object_meta(SERVICE_ACCOUNT, Some(options.namespace())),
         ..ServiceAccount::default()
     };
     let mut documents = vec![yaml::document(&account)];
     for namespace in options.metallb_namespaces() {
-        documents.extend(metallb_role(options, namespace));
+        // These rules include Secrets, so they are never part of the ClusterRole.
+        documents.extend(bound_role(options, METALLB_ROLE, namespace, metallb_rules()));
     }
     let mut notes = Vec::from_iter(options.file_warning.clone());
 
     match scope {
         Scope::Cluster => {
-            documents.push(yaml::document(&cluster_role(options)));
+            let mut rules = cluster_rules(options);
+            // The Roles come first, so that running pods keep their access while an older ClusterRole is replaced.
+            if let Some(namespaces) = confined_lease_namespaces(options) {
+                rules.retain(|rule| *rule != LEASES);
+                for namespace in namespaces {
+                    documents.extend(bound_role(options, LEASE_ACCESS, namespace, vec![LEASES]));
+                }
+            }
+            documents.push(yaml::document(&cluster_role(options, rules)));
             documents.push(yaml::document(&cluster_binding(options.namespace())));
         }
         Scope::RoleBindings => {
-            documents.push(yaml::document(&cluster_role(options)));
+            documents.push(yaml::document(&cluster_role(options, cluster_rules(options))));
             for NamespaceRules { namespace, .. } in rules_by_namespace(options) {
                 let binding = role_binding(
                     SERVICE_ACCOUNT,
@@ -68,19 +83,56 @@ pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
             }
         }
         Scope::Roles => {
-            documents.extend(namespaced_roles(options));
+            for NamespaceRules { namespace, rules } in rules_by_namespace(options) {
+                documents.extend(bound_role(options, SERVICE_ACCOUNT, namespace, rules));
+            }
             notes.extend(role_notes(options));
         }
+    }
+    if let Some(version) = flow_schema_version {
+        documents.push(yaml::document(&flow_schema(version, options.namespace())));
+    } else if options.namespace() != "kube-system" {
+        let note =
+            "note: outside kube-system, the account's Lease renewals have a low API priority; add --flowSchema v1";
+        notes.push(note.to_owned());
     }
     Manifest { yaml: documents.join("---\n"), notes }
 }
 
-/// The access to MetalLB's namespace. It includes Secrets, so it is never part of the ClusterRole.
-fn metallb_role(options: &Options<'_>, namespace: &str) -> [String; 2] {
-    let rules = policy_rules(options, metallb_rules());
-    let role = Role { metadata: object_meta(METALLB_ROLE, Some(namespace)), rules: Some(rules) };
-    let binding = role_binding(METALLB_ROLE, namespace, options.namespace(), role_ref("Role", METALLB_ROLE));
+/// A Role and its RoleBinding.
+fn bound_role(options: &Options<'_>, name: &str, namespace: &str, rules: Vec<Rule>) -> [String; 2] {
+    let role = Role { metadata: object_meta(name, Some(namespace)), rules: Some(policy_rules(options, rules)) };
+    let binding = role_binding(name, namespace, options.namespace(), role_ref("Role", name));
     [yaml::document(&role), yaml::document(&binding)]
+}
+
+/// Gives Lease renewals the priority of Kubernetes' own elections. The fields are the same in all API versions.
+fn flow_schema(version: &str, account_namespace: &str) -> Value {
+    json!({
+        "apiVersion": format!("flowcontrol.apiserver.k8s.io/{version}"),
+        "kind": "FlowSchema",
+        "metadata": {"name": LEASE_ACCESS},
+        "spec": {
+            // All nodes are one flow, so they cannot crowd out the scheduler and the controller manager.
+            "distinguisherMethod": {"type": "ByUser"},
+            // After the built-in schemas for elections, and before those for all requests of an account.
+            "matchingPrecedence": 300,
+            "priorityLevelConfiguration": {"name": "leader-election"},
+            "rules": [{
+                "resourceRules": [{
+                    "apiGroups": [LEASES.group],
+                    "namespaces": ["*"],
+                    "resources": LEASES.resources,
+                    "verbs": ["get", "create", "update"],
+                }],
+                "subjects": [
+                    {"kind": "ServiceAccount", "serviceAccount": {"name": SERVICE_ACCOUNT, "namespace": account_namespace}},
+                    // Static pods use kubeadm's admin.conf.
+                    {"group": {"name": "kubeadm:cluster-admins"}, "kind": "Group"},
+                ],
+            }],
+        },
+    })
 }
 
 /// The notes about features whose permissions a Role cannot grant.
@@ -100,8 +152,8 @@ fn role_notes(options: &Options<'_>) -> Vec<String> {
     notes
 }
 
-fn cluster_role(options: &Options<'_>) -> ClusterRole {
-    let rules = policy_rules(options, cluster_rules(options));
+fn cluster_role(options: &Options<'_>, rules: Vec<Rule>) -> ClusterRole {
+    let rules = policy_rules(options, rules);
     ClusterRole { metadata: object_meta(CLUSTER_ROLE, None), rules: Some(rules), aggregation_rule: None }
 }
 
@@ -118,19 +170,6 @@ fn pool_names(options: &Options<'_>) -> Vec<String> {
     let pools = options.values(&SERVICES_POOL);
     let names: BTreeSet<&str> = pools.into_iter().filter_map(|pool| pool.rsplit('/').next()).collect();
     names.into_iter().map(str::to_owned).collect()
-}
-
-/// A Role and a RoleBinding for each namespace.
-fn namespaced_roles(options: &Options<'_>) -> Vec<String> {
-    let mut documents = Vec::new();
-    for NamespaceRules { namespace, rules } in rules_by_namespace(options) {
-        let role =
-            Role { metadata: object_meta(SERVICE_ACCOUNT, Some(namespace)), rules: Some(policy_rules(options, rules)) };
-        documents.push(yaml::document(&role));
-        let binding = role_binding(SERVICE_ACCOUNT, namespace, options.namespace(), role_ref("Role", SERVICE_ACCOUNT));
-        documents.push(yaml::document(&binding));
-    }
-    documents
 }
 
 fn object_meta(name: &str, namespace: Option<&str>) -> ObjectMeta {

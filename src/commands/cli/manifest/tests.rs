@@ -107,6 +107,7 @@ const GOLDEN: &[(&str, &str)] = &[
          443;backends=192.168.0.70:6443",
     ),
     ("rbac", "manifest rbac"),
+    ("rbac-flowschema", "manifest rbac --flowSchema v1"),
     ("rbac-role", "manifest rbac --role"),
     ("rbac-rolebinding", "manifest rbac --rolebinding"),
     ("rbac-services", "manifest rbac --services"),
@@ -268,13 +269,60 @@ fn permissions_are_bound_in_the_namespace_of_the_lease() {
         assert_eq!(bound(&format!("{kind} --namespace ha")), ["kube-system", "default"]);
         assert_eq!(bound(&format!("{kind} --leaseName ha/lock")), ["ha", "default"]);
         assert_eq!(bound(&format!("{kind} --leaseName default/lock")), ["default"]);
-        assert_eq!(bound(&format!("{kind} --services --leaseName ha/lock")), ["ha", "default", "kube-system"]);
+        assert_eq!(bound(&format!("{kind} --services --leaseName ha/lock")), ["ha", "kube-system", "default"]);
+        assert_eq!(bound(&format!("{kind} --services --servicesLeaseName lb/lock")), ["kube-system", "lb", "default"]);
     }
     let role = printed("manifest rbac --role --leaseName ha/lock").yaml;
     assert!(
         role.contains("  name: kube-vip\n  namespace: ha\nrules:\n- apiGroups:\n  - coordination.k8s.io\n"),
         "{role}"
     );
+}
+
+fn rbac_objects(flags: &str, variables: &[(&str, &str)]) -> Vec<Value> {
+    let line: Vec<&str> = ["manifest", "rbac"].into_iter().chain(flags.split_whitespace()).collect();
+    let yaml = generated(&line, variables).unwrap().yaml;
+    yaml.split("---\n").map(|text| serde_saphyr::from_str(text).unwrap()).collect()
+}
+
+#[test]
+fn leases_are_writable_only_where_the_settings_put_them() {
+    let writes_leases = |rule: &Value| rule["resources"][0] == "leases" && rule["verbs"] != json!(["list", "watch"]);
+    let namespaces = |flags, variables| {
+        let mut roles = rbac_objects(flags, variables);
+        roles.retain(|role| role["rules"].as_array().into_iter().flatten().any(writes_leases));
+        Vec::from_iter(roles.iter().map(|role| role["metadata"]["namespace"].as_str().unwrap_or("*"))).join(" ")
+    };
+    for (flags, expected) in [
+        ("", "kube-system"),
+        ("--servicesElection", "kube-system"),
+        ("--leaseName ha/lock", "ha"),
+        ("--services", "*"),
+        ("--services --servicesElection=false", "kube-system"),
+        ("--services --servicesElection=false --leaseName ha/lock --servicesLeaseName lb/lock", "ha lb"),
+        ("--metallbNamespace metallb-system", "kube-system"),
+        ("--config-file /etc/vipcast/namespaces.yaml", "kube-system lease-a lease-b"),
+        ("--services --servicesElection", "*"),
+        ("--services --servicesElection=false --perServiceElectionOnDemand", "*"),
+        ("--image ghcr.io/kube-vip/kube-vip:v1.2.1", "*"),
+    ] {
+        assert_eq!(namespaces(flags, &[]), expected, "{flags}");
+    }
+    assert_eq!(namespaces("--services --servicesElection", &[("svc_namespace", "apps")]), "apps");
+}
+
+#[test]
+fn the_flow_schema_has_the_requested_api_version() {
+    for (flags, expected) in
+        [("", None), ("--flowSchema v1beta1", Some("v1beta1")), ("--role --flowSchema v1", Some("v1"))]
+    {
+        let last = rbac_objects(flags, &[]).pop().unwrap();
+        let version = last["apiVersion"].as_str().unwrap().strip_prefix("flowcontrol.apiserver.k8s.io/");
+        assert_eq!(version, expected, "{flags}");
+    }
+    assert!(parse(["vipcast", "manifest", "rbac", "--flowSchema", "v2"].map(Into::into)).is_err());
+    let notes = generated(&["manifest", "rbac"], &[("svc_namespace", "apps")]).unwrap().notes;
+    assert!(notes.concat().ends_with("add --flowSchema v1"), "{notes:?}");
 }
 
 #[test]
@@ -394,7 +442,7 @@ fn rbac_covers_the_namespaces_of_every_override() {
     let roles = documents.iter().filter(|document| document["kind"] == "Role");
     let mut namespaces: Vec<&str> = roles.map(|role| role["metadata"]["namespace"].as_str().unwrap()).collect();
     namespaces.sort_unstable();
-    let expected = ["apps-a", "apps-b", "default", "lease-a", "lease-b", "metallb-a", "metallb-b"];
+    let expected = ["apps-a", "apps-b", "default", "kube-system", "lease-a", "lease-b", "metallb-a", "metallb-b"];
     assert_eq!(namespaces, expected, "{notes:?}");
 }
 
@@ -461,14 +509,11 @@ fn no_option_is_lost() {
     }
 }
 
-/// The command lines behind the kustomize base and the Helm chart. A ConfigMap supplies the configuration, so they
-/// grant everything that it can enable.
+/// The command lines behind the kustomize base and the Helm chart. A ConfigMap supplies the configuration, so the
+/// pods have every capability that it can need.
 const PACKAGED: &[(&str, &str)] = &[
     ("daemonset", "manifest daemonset --inCluster --config-file /etc/vipcast/config.yaml"),
-    (
-        "rbac",
-        "manifest rbac --services --servicesPool kubevip --enableNodeLabeling --drainOnCordon --annotations vipcast.io",
-    ),
+    ("rbac", "manifest rbac --services --servicesPool kubevip"),
 ];
 const PACKAGE_ADDITIONS: &[(&str, &str)] = &[
     // Passwords belong in a Secret, not in the ConfigMap.

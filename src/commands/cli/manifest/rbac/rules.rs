@@ -2,11 +2,14 @@
 //!
 //! All nodes share the account, so the rules cover the settings of every override in the configuration file.
 
+use std::collections::BTreeSet;
+
 use crate::commands::cli::manifest::options::Options;
 use crate::controller::metallb::access::{self, Access};
 use crate::settings::PoolName;
 use crate::settings::options::{
-    ENDPOINTS as ENABLE_ENDPOINTS, LEASE_NAME, NODE_LABELING as ENABLE_NODE_LABELING, SERVICES_NAMESPACE, SERVICES_POOL,
+    ENDPOINTS as ENABLE_ENDPOINTS, LEASE_NAME, NODE_LABELING as ENABLE_NODE_LABELING, ON_DEMAND_ELECTION,
+    SERVICES_ELECTION, SERVICES_LEASE, SERVICES_NAMESPACE, SERVICES_POOL,
 };
 
 /// The namespace of the `kubernetes` Service.
@@ -48,7 +51,7 @@ pub(super) struct NamespaceRules<'a> {
 }
 
 /// For the election Lease and the candidate Leases.
-const LEASES: Rule = Rule::new(COORDINATION, &["leases"], &["get", "list", "watch", "create", "update"]);
+pub(super) const LEASES: Rule = Rule::new(COORDINATION, &["leases"], &["get", "list", "watch", "create", "update"]);
 /// For discovering the other API servers.
 const API_SERVER_DISCOVERY: Rule = Rule::new(DISCOVERY, &["endpointslices"], &["list"]);
 /// For reading cordons and Node annotations.
@@ -64,6 +67,11 @@ const SERVICES: [Rule; 3] = [
     Rule::new(CORE, &["services"], &["get", "list", "watch", "update"]),
     Rule::new(CORE, &["services/status"], &["update"]),
     Rule::new(DISCOVERY, &["endpointslices"], &["list", "watch"]),
+];
+/// For reserving the Service networks, and the control-plane VIP, which static pods publish in a Lease.
+const RESERVATIONS: [Rule; 2] = [
+    Rule::new(NETWORKING, &["servicecidrs"], &["list", "watch"]),
+    Rule::new(COORDINATION, &["leases"], &["list", "watch"]),
 ];
 /// For the legacy Endpoints API.
 const ENDPOINTS: Rule = Rule::new(CORE, &["endpoints"], &["list", "watch"]);
@@ -88,7 +96,7 @@ pub(super) fn metallb_rules() -> Vec<Rule> {
     access::IN_NAMESPACE.iter().map(Rule::from_access).collect()
 }
 
-/// The rules of the ClusterRole.
+/// All rules, as a ClusterRole has them.
 pub(super) fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
     if !options.runs_supported_mode() {
         return KUBE_VIP_RULES.to_vec();
@@ -97,6 +105,9 @@ pub(super) fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
     let mut rules = vec![LEASES, API_SERVER_DISCOVERY, nodes, EVENTS];
     if options.has_metallb() {
         rules.extend([Rule::from_access(&access::NAMESPACES), CRDS]);
+    }
+    if options.has_services() {
+        rules.extend(RESERVATIONS);
     }
     // A ClusterRole has no namespaces, so a rule that several of them need appears once.
     for (_, rule) in service_rules(options) {
@@ -107,10 +118,36 @@ pub(super) fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
     rules
 }
 
-/// The lease's namespace on each node with a service account: the one in `--leaseName`, or else the pod's. As in
+/// Whether a Service may have a Lease in its own namespace. With `--servicesElection` it does while kube-vip or a
+/// release without placement takes part. Neither reads MetalLB's objects, so that mode needs none.
+fn has_service_leases(options: &Options<'_>) -> bool {
+    let is_requested = options.is_on(&SERVICES_ELECTION) || options.is_on(&ON_DEMAND_ELECTION);
+    // `--services` alone suffices for pods with any election, so only an explicit `false` rules them out.
+    let is_unspecified = options.values(&SERVICES_ELECTION).is_empty() && !options.has_metallb();
+    options.has_services() && (is_requested || is_unspecified)
+}
+
+/// The namespaces to which access to Leases can be confined. `None` if it is needed in all of them.
+///
+/// `resourceNames` cannot narrow it further, because each node has Leases that are named after it.
+pub(super) fn confined_lease_namespaces<'a>(options: &'a Options<'_>) -> Option<BTreeSet<&'a str>> {
+    if !options.runs_supported_mode() {
+        return None;
+    }
+    let mut namespaces: BTreeSet<&str> = lease_namespaces(options).collect();
+    if has_service_leases(options) {
+        namespaces.extend(options.values_or_default(&SERVICES_NAMESPACE));
+    }
+    if namespaces.contains("") { None } else { Some(namespaces) }
+}
+
+/// The leases' namespaces on each node with a service account: the one in a lease's name, or else the pod's. As in
 /// kube-vip, `--namespace` is ignored then.
 fn lease_namespaces<'a>(options: &'a Options<'_>) -> impl Iterator<Item = &'a str> {
-    let names = options.values_or_default(&LEASE_NAME);
+    let mut names = Vec::from_iter(options.values_or_default(&LEASE_NAME));
+    if options.has_services() {
+        names.extend(options.values_or_default(&SERVICES_LEASE));
+    }
     names.into_iter().map(|name| match name.split_once('/') {
         Some((namespace, _)) => namespace,
         None => options.namespace(),
@@ -126,7 +163,10 @@ fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     for watched_namespace in options.values_or_default(&SERVICES_NAMESPACE) {
         // Empty means all namespaces, which only the ClusterRole can grant. A Role then gets the pod's namespace.
         let namespace = if watched_namespace.is_empty() { options.namespace() } else { watched_namespace };
-        rules.extend([(namespace, LEASES), (namespace, EVENTS)]);
+        if has_service_leases(options) {
+            rules.push((namespace, LEASES));
+        }
+        rules.push((namespace, EVENTS));
         rules.extend(SERVICES.map(|rule| (namespace, rule)));
         if options.is_on(&ENABLE_ENDPOINTS) {
             rules.push((namespace, ENDPOINTS));
