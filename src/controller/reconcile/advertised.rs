@@ -16,22 +16,27 @@ use crate::ownership::placement::hints::{INTERFACE, NodeGroup};
 
 /// The name prefixes of the interfaces that lead to pods, virtual machines and overlays. An L2Advertisement covers one
 /// only by naming it.
-const INTERNAL_INTERFACES: [&str; 17] = [
+const INTERNAL_INTERFACES: &[&str] = &[
     "antrea-",
+    "azv",
     "cali",
     "cbr",
     "cilium_",
     "cni",
     "docker",
     "dummy",
+    "eni",
     "flannel",
+    "gke",
     "kube-",
     "lxc",
     "nodelocaldns",
     "ovn-k8s-",
+    "tap",
     "tunl",
     "veth",
     "virbr",
+    "vnet",
     "vxlan-v6.calico",
     "vxlan.calico",
 ];
