@@ -13,7 +13,7 @@ use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::controller::DesiredServices;
 use crate::controller::reconciled::Reconciled;
-use crate::host::net::{Allowed, Firewall};
+use crate::host::net::{Allowed, Firewall, Link, Links};
 
 /// Delay before retrying a failed nftables update.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -43,6 +43,13 @@ pub(super) async fn run(
             changed = announcer.changed() => if changed.is_err() { return },
             () = sleep_until(now() + RETRY_INTERVAL), if needs_retry => {}
         }
+    }
+}
+
+/// Runs `filter` once the node uses IPVS, for which kube-proxy binds the addresses that vipcast does not.
+pub(super) async fn with_ipvs(mut links: publish::Receiver<Links>, filter: impl Future<Output = ()>) {
+    if links.wait_for(|links| links.values().any(Link::is_for_ipvs)).await.is_ok() {
+        filter.await;
     }
 }
 

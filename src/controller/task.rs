@@ -287,7 +287,11 @@ impl Controller<'_> {
         let Self { config, services, api, nodes, inputs, .. } = *self;
         if services.closes_ports {
             let filter = firewall::run(outputs.desired.clone(), reconciled.clone(), inputs.announcer.clone());
-            tasks.spawn("Service firewall", filter);
+            if config.metallb_namespace.is_some() {
+                tasks.spawn("Service firewall", firewall::with_ipvs(inputs.links.clone(), filter));
+            } else {
+                tasks.spawn("Service firewall", filter);
+            }
         }
         if config.metallb_namespace.is_some() {
             let guard = firewall::loops::run(inputs.announcer.clone(), inputs.links.clone(), inputs.vips.clone());

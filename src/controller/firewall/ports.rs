@@ -51,8 +51,9 @@ impl OpenPorts {
         let ports = verdicts.clone().flat_map(|verdict| &verdict.request.ports);
         let mut desired_ports: BTreeSet<Allowed> =
             ports.map(|port| Allowed { address, protocol: port.number(), port: port.port }).collect();
-        if verdicts.clone().any(|verdict| verdict.request.skips_port_filter) {
-            // A Service that opts out disables the filter for every Service that shares its address.
+        if verdicts.clone().any(|verdict| verdict.request.skips_port_filter && verdict.pool_request.is_none()) {
+            // A Service that opts out disables the filter for every Service that shares its address. One
+            // from MetalLB's pools cannot.
             desired_ports.clear();
         } else if desired_ports.is_empty() && self.bound.contains(&Vip::new(address)) {
             // An address that is being removed keeps its previous ports until it is unbound.

@@ -38,7 +38,7 @@ pub(super) fn parse_services(
     let attaches_ip = reader.switch(&BIND_SERVICE_ADDRESSES);
     let election = select_election(reader);
     let leases_on_demand = reader.switch(&ON_DEMAND_ELECTION);
-    let closes_ports = reader.switch(&ONLY_SERVICE_PORTS);
+    let closes_ports = metallb::implied_switch(reader, &ONLY_SERVICE_PORTS);
 
     // A pool needs the lease even without an election, because only its holder allocates addresses.
     let has_pool = reader.text(&SERVICES_POOL).is_some();

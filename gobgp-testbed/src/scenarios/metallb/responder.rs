@@ -215,7 +215,16 @@ impl Fixture {
         for address in [IpAddr::from(WEB6), WEB.into()] {
             ensure!(source_server::source(&self.neighbor, address).is_err(), "the node is reachable at {address}");
         }
-        Ok(())
+
+        // kube-proxy's IPVS mode binds the address on an interface of this name.
+        let node = cluster.site.node(owner)?;
+        let _ipvs = NetworkChange::ip(node, "link add kube-ipvs0 type bridge", "link del kube-ipvs0")?;
+        node.ip(&format!("address add {WEB}/32 dev kube-ipvs0"))?;
+        wait::until("the port filter", TIMEOUT, || {
+            ensure!(node.exec("nft", &["list", "tables"])?.contains("vipcast"), "there is no table");
+            ensure!(source_server::source(&self.neighbor, WEB.into()).is_err(), "the node is reachable");
+            Ok(())
+        })
     }
 
     /// kube-proxy serves the clients of a killed owner until the successor announces the address.
