@@ -74,6 +74,6 @@ pub(crate) fn by_precedence(demands: &Demands) -> Vec<&Demand> {
 pub(crate) enum History {
     New,
     Served,
-    /// Status updates are disabled.
+    /// Status updates are disabled, or kube-vip seems to have written the status.
     Unknown,
 }
