@@ -57,6 +57,7 @@ const PURE: &[&str] = &[
     "src/controller/egress.rs",
     "src/controller/egress/plan.rs",
     "src/controller/egress/reachability.rs",
+    "src/controller/evidence.rs",
     "src/controller/hints.rs",
     "src/controller/index.rs",
     "src/controller/ipam/choice.rs",
