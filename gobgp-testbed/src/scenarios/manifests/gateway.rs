@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::lab::{NODE_AS, node_address};
+use crate::lab::{NODE_AS, node_address, node_numbers};
 use crate::parts::api::Api;
 use crate::parts::metallb::{Crds, Installation, collection, object};
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -27,8 +27,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     api.apply(&object("L2Advertisement", "all", json!({})))?;
     api.apply(&object("BGPAdvertisement", "all", json!({})))?;
 
-    let pool_writes = ["apiserver_request_total{", r#"resource="ipaddresspools""#, r#"subresource="status""#];
-    let writes_before: u64 = api.metric(&pool_writes)?;
+    let writes_before = pool_status_writes(cluster)?;
     let spec = installation.spec(cluster, 1)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
 
@@ -49,11 +48,17 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     }
 
     // The first write has shown that the pool's status holds nothing.
-    let writes = api.metric::<u64>(&pool_writes)? - writes_before;
-    ensure!(writes <= 1, "the pool's status was written {writes} times");
+    let writes = pool_status_writes(cluster)? - writes_before;
+    ensure!(writes == 1, "the pool's status was written {writes} times");
     expect_not_logged(&vipcast, &["(403 "])?;
     vipcast.terminate(TIMEOUT)?;
     gateways.iter().try_for_each(Service::delete)
+}
+
+/// The requests for the status of a pool that all API servers have handled.
+fn pool_status_writes(cluster: &Cluster) -> Result<u64> {
+    let series = ["apiserver_request_total{", r#"resource="ipaddresspools""#, r#"subresource="status""#];
+    node_numbers().map(|number| cluster.api(number)?.metric::<u64>(&series)).sum()
 }
 
 /// Removes ServiceBGPStatus and the fields of a pool's status.
