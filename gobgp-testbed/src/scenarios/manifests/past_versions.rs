@@ -9,6 +9,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan;
+use crate::parts::api::LEASES;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
@@ -41,6 +42,8 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
     let service = Service::at(&cluster.api(1)?, "web", &VIP.to_string())?;
     service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     for file in PAST_VERSIONS {
+        // Each stands for another cluster, in which no control plane has reserved the address.
+        cluster.delete_all(LEASES)?;
         let text = fs::read_to_string(golden(&format!("inputs/{file}.yaml")))?;
         let object = first_document(&text)?;
         let kubelet = prepare_node(cluster, &text)?;
