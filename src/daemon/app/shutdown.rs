@@ -128,7 +128,7 @@ impl Daemon {
         if result.is_none() {
             tracing::warn!(
                 event = "shutdown_handover_timeout",
-                "handover timed out; shutting down without a successor"
+                "handover timed out; shutting down without a new owner"
             );
         }
 

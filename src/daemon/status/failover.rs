@@ -1,7 +1,7 @@
 //! The `failover` object of the status: how the leases that this node holds fail over. Pure.
 //!
 //! A leader exchanges heartbeats with its *successors*, which may take over as soon as those stop. A leader that loses
-//! its successors is *fenced*: it stops serving first. Without successors, other nodes wait for the lease to expire.
+//! its successors is *muted*: it stops serving first. Without successors, other nodes wait for the lease to expire.
 //! In *holdover*, a leader keeps serving although it cannot renew its lease. See docs/design/failover.md.
 
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ impl Failover {
             return Some(format!("in holdover, because a lease cannot be renewed; {detection}"));
         }
         if self.fenced {
-            return Some(format!("fenced until the next renewal; {detection}"));
+            return Some(format!("muted until the next renewal; {detection}"));
         }
         Some(detection)
     }

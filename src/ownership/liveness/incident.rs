@@ -30,7 +30,7 @@ impl Incident {
         match self {
             Self::EarlyTakeover => "the owner stopped sending heartbeats; taking over before its lease expires",
             Self::SelfFenced => "no successor acknowledges heartbeats; the lease is not used until it is renewed",
-            Self::Holdover => "the lease cannot be renewed; keeping its addresses until a successor announces them",
+            Self::Holdover => "the lease cannot be renewed; keeping its addresses until a new owner announces them",
             Self::OutageTakeover => "the owner failed while the API is unreachable; serving its Service addresses",
         }
     }

@@ -24,7 +24,7 @@ pub(crate) fn describe_outages(config: &Config) -> String {
     for estimate in &mut estimates {
         // Only in ARP mode does the owner see its successor's announcement.
         if estimate.failure == Failure::ApiLost && has_holdover && !config.has_routes() {
-            let how = "it keeps the VIP until its successor announces it".to_owned();
+            let how = "it keeps the VIP until a new leader announces it".to_owned();
             *estimate = OutageEstimate { worst: Outage::AtMost(ROUTER_SWITCH_TIME), how, ..*estimate };
         }
 

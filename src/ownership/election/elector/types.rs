@@ -201,7 +201,7 @@ impl fmt::Display for Loss {
             Self::RolledBack => f.write_str("the record reverted to an older version: etcd was restored"),
             Self::DuplicateIdentity => f.write_str("another process renews it under this node's name"),
             Self::Released => f.write_str("this node is releasing it"),
-            Self::Yielding => f.write_str("this node is unhealthy and has no vipcast successor, so it yields"),
+            Self::Yielding => f.write_str("this node is unhealthy and knows no other candidate, so it yields"),
             Self::HandedOver { to, acknowledged: true } => write!(f, "handed over to {to}, which is announcing"),
             Self::HandedOver { to, acknowledged: false } => {
                 write!(f, "handed over to {to}, but its confirmation timed out")

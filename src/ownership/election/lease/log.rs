@@ -10,11 +10,11 @@ pub(super) fn event(lease: &str, event: &Event) {
         Event::BecameHolder { term } => tracing::info!(lease, term, event = "lease_acquired", "lease acquired"),
         Event::TookOver { from } => handover_accepted(lease, from),
         Event::Offered { to } => {
-            tracing::info!(lease, to, event = "handover_offered", "offering the lease to a successor")
+            tracing::info!(lease, to, event = "handover_offered", "offering the lease to a candidate")
         }
         Event::HandingOver { to } => handover_taken(lease, to),
         Event::HandedOver { to: None } => {
-            tracing::info!(lease, event = "handover_no_successor", "no successor is available for a handover")
+            tracing::info!(lease, event = "handover_no_successor", "no candidate is available for a handover")
         }
         // The preceding `Loss::HandedOver` has logged the outcome.
         Event::HandedOver { to: Some(_) } => {}
@@ -64,7 +64,7 @@ pub(super) fn self_fenced(lease: &str) {
 /// Replaces the line for [`Event::Offered`] if the reason is the successor's priority.
 pub(super) fn failback_offered(lease: &str, to: &str) {
     let reason = "fail-back to a higher priority";
-    tracing::info!(lease, to, reason, event = "handover_offered", "offering the lease to a successor");
+    tracing::info!(lease, to, reason, event = "handover_offered", "offering the lease to a candidate");
 }
 
 /// `node` is the candidate whose MED the routers cannot compare with this node's.
@@ -113,7 +113,7 @@ fn handover_taken(lease: &str, to: &str) {
         lease,
         to,
         event = "handover_taken",
-        "successor acquired the lease; advertising until its routes are sent"
+        "a new leader acquired the lease; advertising until its routes are sent"
     );
 }
 
