@@ -5,6 +5,8 @@ pub(crate) mod backoff;
 pub(crate) mod clock;
 #[cfg(feature = "daemon")]
 pub(crate) mod files;
+#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon runs checks"))]
+pub(crate) mod findings;
 #[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon follows changes"))]
 pub(crate) mod keyed;
 #[cfg(feature = "daemon")]

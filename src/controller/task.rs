@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
@@ -26,6 +27,7 @@ use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::source::{PoolSource, watch_pool};
 use crate::controller::ipam::usage;
 use crate::controller::locator::Locator;
+use crate::controller::model::PoolId;
 use crate::controller::neighbours::watch_neighbours;
 use crate::controller::placement::{Channels, PlacementSetup};
 use crate::controller::reconciled::Reconciled;
@@ -66,6 +68,7 @@ pub(crate) struct ControllerInputs {
     /// The virtual IPs of the control plane.
     pub(crate) vips: publish::Receiver<Vec<IpAddr>>,
     pub(crate) liveness: Liveness,
+    pub(crate) findings: publish::Sender<Findings>,
 }
 
 /// The outputs of the Service controller.
@@ -75,6 +78,7 @@ pub(crate) struct ControllerOutputs {
     pub(crate) effects: publish::Receiver<Effects>,
     /// The Services without an election that no node announces.
     pub(crate) unannounced: publish::Sender<BTreeSet<ObjectName>>,
+    pub(crate) pool_usage: publish::Sender<BTreeMap<PoolId, usage::PoolUsage>>,
     /// The leases that Services need.
     pub(crate) leases: publish::Receiver<Leases>,
     /// The other nodes, if no election reports them.
@@ -125,6 +129,7 @@ pub(crate) fn start(
     let mut outputs = ControllerOutputs {
         effects: effects.subscribe(),
         unannounced: publish::Sender::default(),
+        pool_usage: publish::Sender::default(),
         desired: desired.subscribe(),
         placements: placements.subscribe(),
         leases: leases.subscribe(),

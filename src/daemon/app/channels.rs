@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::announcing::AnnouncerHandles;
 use crate::announcer::{ElasticIpStatuses, return_path, speaker};
+use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
@@ -47,6 +48,8 @@ pub(super) struct Channels {
     pub(super) drained: publish::Receiver<bool>,
     /// The heartbeat failure detector.
     pub(super) liveness: Liveness,
+    /// The list to which all checks publish.
+    pub(super) findings: publish::Sender<Findings>,
 }
 
 /// The sources of the status apart from the controller, the elections and the health monitor.
@@ -92,6 +95,7 @@ impl Channels {
             vips,
             drained,
             liveness,
+            findings: publish::Sender::default(),
         }
     }
 
@@ -105,6 +109,7 @@ impl Channels {
             peer_problems: self.peer_problems.clone(),
             vips: self.vips.clone(),
             liveness: self.liveness.clone(),
+            findings: self.findings.clone(),
         }
     }
 
@@ -162,6 +167,8 @@ impl Channels {
             placements: services.placements,
             unannounced: services.unannounced.subscribe(),
             effects: services.effects,
+            pool_usage: services.pool_usage.subscribe(),
+            findings: self.findings.subscribe(),
             condition: conditions.shown,
             for_services: conditions.for_services,
             health: conditions.health,

@@ -6,7 +6,7 @@ use super::{CommandError, Controllable};
 use crate::base::publish;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::Grant;
-use crate::daemon::status::document::NodeStatus;
+use crate::daemon::status::document::{NodeStatus, Pool};
 use crate::daemon::status::failover::Failover;
 use crate::daemon::status::features::{Hooks, Priority};
 use crate::daemon::status::history::EventLog;
@@ -45,6 +45,8 @@ impl Controllable for RunningNode {
             priority: Priority::new(self.config.priority, &snapshot.elections, moment.now),
             hooks: self.hooks(),
             pool: self.pool(),
+            pools: self.pools(),
+            findings: self.sources.findings.get().iter().cloned().collect(),
             metallb_namespace: self.config.metallb_namespace.clone(),
             standby: standby_vips(&snapshot),
             service_features: ServiceFeatures::new(&self.sources.effects.get()),
@@ -100,6 +102,21 @@ impl RunningNode {
     fn pool(&self) -> Option<String> {
         let pool = self.config.services.as_ref()?.pool.as_ref()?;
         Some(format!("{}/{}", pool.namespace, pool.name))
+    }
+
+    fn pools(&self) -> Vec<Pool> {
+        let saturate = |count: u128| u64::try_from(count).unwrap_or(u64::MAX);
+        let mut pools = Vec::new();
+        for (name, usage) in self.sources.pool_usage.get().iter() {
+            let families = [(4, usage.assigned_v4, usage.available_v4), (6, usage.assigned_v6, usage.available_v6)];
+            for (ip_version, assigned, available) in families {
+                let size = saturate(assigned.saturating_add(available));
+                if size > 0 {
+                    pools.push(Pool { name: name.to_string(), ip_version, assigned: saturate(assigned), size });
+                }
+            }
+        }
+        pools
     }
 
     fn hooks(&self) -> Option<Hooks> {

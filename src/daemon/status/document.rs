@@ -14,6 +14,7 @@ use super::features::{Hooks, Priority};
 use super::sent_attributes::SentAttributes;
 use super::service_features::ServiceFeatures;
 use super::timestamps::{Moment, Utc};
+use crate::base::findings::{Finding, Severity};
 use crate::base::time::Instant;
 
 /// The version of the document and the control protocol. It increases on incompatible changes, but not for new fields.
@@ -45,6 +46,9 @@ pub(crate) struct NodeStatus {
     pub(crate) started: Since,
     /// Which nodes announce the VIPs.
     pub(crate) mode: Mode,
+    /// What is wrong, the most severe first. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) findings: Vec<Finding>,
     /// The state of the configuration.
     pub(crate) configuration: Configuration,
     /// The configured VIPs, and the Service VIPs that this node should serve.
@@ -96,6 +100,9 @@ pub(crate) struct NodeStatus {
     /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pool: Option<String>,
+    /// The usage of the address pools. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pools: Vec<Pool>,
     /// The namespace of the MetalLB objects from which Services are served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) metallb_namespace: Option<String>,
@@ -107,7 +114,26 @@ pub(crate) struct NodeStatus {
     pub(crate) service_features: Option<ServiceFeatures>,
 }
 
+/// The usage of one address family of a pool.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pool {
+    pub(crate) name: String,
+    /// 4 or 6.
+    pub(crate) ip_version: u8,
+    /// The number of addresses that Services have.
+    pub(crate) assigned: u64,
+    /// The number of addresses, which is at least 1. A larger pool has `u64::MAX`.
+    pub(crate) size: u64,
+}
+
 impl NodeStatus {
+    /// The most severe finding in one line, or `None` if nothing is wrong.
+    pub(crate) fn headline(&self) -> Option<(Severity, String)> {
+        let (first, others) = self.findings.split_first()?;
+        let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+        Some((first.severity, format!("{}: {}{more}", first.object, first.cause)))
+    }
+
     /// Whether the node is ready. A drained node counts as ready, because waiting for it would never end.
     pub(crate) fn is_ready(&self) -> bool {
         use health_state::{DRAINED, HEALTHY, SERVICES_ONLY, UNCHECKED};

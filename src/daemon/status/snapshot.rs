@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::announcer::ElasticIpStatuses;
+use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::vip::{Claim, Condition, Facts, ObjectName, Owner};
 use crate::controller::DesiredServices;
 use crate::controller::effects::Effects;
+use crate::controller::ipam::usage::PoolUsage;
+use crate::controller::model::PoolId;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::{ReloadEvent, ReloadStatus};
@@ -107,6 +110,8 @@ pub(crate) struct Sources {
     pub(crate) failover: publish::Receiver<Summary>,
     /// The egress rules, VLANs and conntrack flushes that Services have caused on this node.
     pub(crate) effects: publish::Receiver<Effects>,
+    pub(crate) pool_usage: publish::Receiver<BTreeMap<PoolId, PoolUsage>>,
+    pub(crate) findings: publish::Receiver<Findings>,
     /// `None` without a hook.
     pub(crate) hooks: Option<publish::Receiver<Progress>>,
 }
@@ -266,6 +271,8 @@ mod tests {
             reload: publish::channel(ReloadStatus::initial(now())).1,
             failover: closed(),
             effects: closed(),
+            pool_usage: closed(),
+            findings: closed(),
             hooks: None,
         };
         thread::spawn(move || {

@@ -1,0 +1,157 @@
+//! What is wrong, and what to do about it.
+//!
+//! Each check publishes its current findings to one list through a [`Publisher`]. The log, Events, the status and the
+//! metrics only render that list.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::keyed::Set;
+#[cfg(feature = "daemon")]
+use super::publish;
+
+/// All current findings, the most severe first.
+pub(crate) type Findings = Set<Finding>;
+
+/// One thing that is wrong. The texts are not escaped, and hold no secret and nothing that changes with time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Finding {
+    pub(crate) severity: Severity,
+    pub(crate) object: Object,
+    pub(crate) code: Code,
+    /// What is wrong with the object, which it need not name again.
+    pub(crate) cause: String,
+    /// What the operator can do, in the imperative.
+    pub(crate) remedy: String,
+}
+
+/// How much a finding matters. The more severe value sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Severity {
+    /// Something does not work.
+    Error,
+    /// It works, but with a limitation, or not as intended.
+    Warning,
+}
+
+/// What a finding is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Object {
+    pub(crate) kind: Kind,
+    pub(crate) name: String,
+}
+
+/// The kinds of objects, in the order of the list: causes come before their effects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Kind {
+    Setting,
+    Interface,
+    Peer,
+    Pool,
+    /// Any other API object. The name is `KIND NAMESPACE/NAME`.
+    Resource,
+    Address,
+    Node,
+    Lease,
+    /// The name is `NAMESPACE/NAME`.
+    Service,
+    /// Anything else, including the kinds of later releases. The name describes it in full.
+    #[serde(other)]
+    Other,
+}
+
+/// The stable name of a type of finding, in snake case. Each check declares its codes as constants.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Code(Cow<'static, str>);
+
+impl Finding {
+    pub(crate) fn error(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { severity: Severity::Error, object, code, cause: cause.into(), remedy: remedy.into() }
+    }
+
+    pub(crate) fn warning(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { severity: Severity::Warning, ..Self::error(code, object, cause, remedy) }
+    }
+
+    /// The cause and the remedy, for a place that already names the object.
+    pub(crate) fn message(&self) -> String {
+        format!("{}; {}", self.cause, self.remedy)
+    }
+}
+
+impl Severity {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+impl Kind {
+    /// The object of this kind that has `name`.
+    pub(crate) fn named(self, name: impl fmt::Display) -> Object {
+        Object { kind: self, name: name.to_string() }
+    }
+}
+
+impl Code {
+    pub(crate) const fn new(name: &'static str) -> Self {
+        Self(Cow::Borrowed(name))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let prefix = match self.kind {
+            Kind::Interface => "interface ",
+            Kind::Peer => "peer ",
+            Kind::Pool => "pool ",
+            Kind::Address => "address ",
+            Kind::Node => "node ",
+            Kind::Lease => "lease ",
+            Kind::Service => "Service ",
+            Kind::Setting | Kind::Resource | Kind::Other => "",
+        };
+        write!(f, "{prefix}{}", self.name)
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.object, self.message())
+    }
+}
+
+/// Keeps one check's part of the list current. No two publishers may publish equal findings.
+#[cfg(feature = "daemon")]
+#[derive(Debug)]
+pub(crate) struct Publisher {
+    list: publish::Sender<Findings>,
+    published: Findings,
+}
+
+#[cfg(feature = "daemon")]
+impl Publisher {
+    pub(crate) fn new(list: &publish::Sender<Findings>) -> Self {
+        Self { list: list.clone(), published: Findings::new() }
+    }
+
+    /// Replaces this publisher's findings. An edited copy of the last ones costs only as much as has changed.
+    pub(crate) fn set(&mut self, findings: Findings) {
+        self.list.update(|list| {
+            for finding in findings.changed_keys(&self.published) {
+                list.put(finding.clone(), findings.contains(finding));
+            }
+        });
+        self.published = findings;
+    }
+}
