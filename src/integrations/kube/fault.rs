@@ -108,7 +108,7 @@ pub(super) fn status_error(status: &Status) -> CallError {
         // The client itself creates this status in place of a 401 or 403 from a server that is starting.
         (503, NOT_READY_REASON) => return CallError::Failed(status.message.clone()),
         (401, _) => return server_failure(status, AUTHENTICATION_FAILED),
-        (403, _) => {
+        (403, _) if !is_namespace_terminating(status) => {
             let remedy = rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
             return CallError::Denied(describe_status(status, "not permitted") + &remedy);
         }
@@ -120,6 +120,11 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (_, _) => return server_failure(status, "API server error"),
     };
     CallError::Answer(rejection)
+}
+
+/// A namespace that is being deleted forbids new objects, whatever the account's permissions.
+fn is_namespace_terminating(status: &Status) -> bool {
+    status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == "NamespaceTerminating")
 }
 
 fn server_failure(status: &Status, summary: &str) -> CallError {

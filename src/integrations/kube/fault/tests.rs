@@ -19,6 +19,14 @@ fn refusals_are_answers() {
 }
 
 #[test]
+fn a_terminating_namespace_is_no_missing_permission() {
+    let details = serde_json::json!({"causes": [{"reason": "NamespaceTerminating", "field": "metadata.namespace"}]});
+    let status = serde_json::json!({"code": 403, "reason": "Forbidden", "message": "why", "details": details});
+    let rejection = Rejection::Other { code: 403, reason: "Forbidden".to_owned(), message: "why".to_owned() };
+    assert_eq!(status_error(&serde_json::from_value(status).unwrap()), CallError::Answer(rejection));
+}
+
+#[test]
 fn faults_are_failures_with_a_remedy() {
     let cases = [
         (401, "authentication failed; renew the token or client certificate (kubeadm certs renew) (401 R: why)"),
