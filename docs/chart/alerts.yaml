@@ -128,3 +128,10 @@ groups:
         annotations:
           summary: "configuration reload failed on {{ $labels.instance }}"
           description: 'The previous configuration is still active. Run `sudo vipcast status` on the node to list the errors.'
+      - alert: VipcastFinding
+        expr: max by (cluster, code, severity) (vipcast_findings) > 0
+        for: 10m
+        labels: {severity: '{{ if eq $labels.severity "error" }}warning{{ else }}info{{ end }}'}
+        annotations:
+          summary: "vipcast reports {{ $labels.code }}"
+          description: '`vipcast status --cluster` shows the object, the cause and the remedy.'

@@ -15,7 +15,7 @@ use super::publish;
 /// All current findings, the most severe first.
 pub(crate) type Findings = Set<Finding>;
 
-/// One thing that is wrong. The texts are not escaped, and hold no secret and nothing that changes with time.
+/// One thing that is wrong. The texts are not escaped, and hold no secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Finding {
     pub(crate) severity: Severity,
@@ -25,6 +25,9 @@ pub(crate) struct Finding {
     pub(crate) cause: String,
     /// What the operator can do, in the imperative.
     pub(crate) remedy: String,
+    /// A shell command that applies the remedy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) command: Option<String>,
 }
 
 /// How much a finding matters. The more severe value sorts first.
@@ -69,12 +72,26 @@ pub(crate) enum Kind {
 pub(crate) struct Code(Cow<'static, str>);
 
 impl Finding {
+    pub(crate) fn new(
+        severity: Severity,
+        code: Code,
+        object: Object,
+        cause: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self { severity, object, code, cause: cause.into(), remedy: remedy.into(), command: None }
+    }
+
     pub(crate) fn error(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { severity: Severity::Error, object, code, cause: cause.into(), remedy: remedy.into() }
+        Self::new(Severity::Error, code, object, cause, remedy)
     }
 
     pub(crate) fn warning(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { severity: Severity::Warning, ..Self::error(code, object, cause, remedy) }
+        Self::new(Severity::Warning, code, object, cause, remedy)
+    }
+
+    pub(crate) fn with_command(self, command: impl Into<String>) -> Self {
+        Self { command: Some(command.into()), ..self }
     }
 
     /// The cause and the remedy, for a place that already names the object.

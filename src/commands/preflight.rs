@@ -1,17 +1,15 @@
 //! `vipcast check`: preflight checks of the configuration against the host, the routers and the API.
 //!
 //! The checks modify no address, lease or session, and do not connect to a peer that already has a session with this
-//! host.
+//! host. Those that the running daemon repeats are in `daemon::checks`.
 
 mod api;
-mod credentials;
 mod document;
 mod health;
 mod host;
 mod lan;
 mod metallb;
 mod peers;
-mod permissions;
 mod pool;
 mod priority_and_hooks;
 mod service_features;
@@ -22,7 +20,10 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::base::findings::{self, Severity};
 use crate::daemon::app::WORKER_THREADS;
+use crate::daemon::checks::permissions;
+use crate::host::net::LinkWatch;
 use crate::settings::{Config, ConfigErrors, Finding};
 
 /// The outcome of a check. The variants have released names, and are ordered by severity, so that the maximum of
@@ -87,6 +88,19 @@ impl Check {
         Self::new(check, Verdict::Wrong, finding)
     }
 
+    fn from_finding(findings::Finding { severity, object, cause, remedy, command, .. }: findings::Finding) -> Self {
+        let verdict = match severity {
+            Severity::Error => Verdict::Wrong,
+            Severity::Warning => Verdict::Warning,
+        };
+        Self { check: object.to_string(), verdict, finding: cause, remedy: Some(remedy), command }
+    }
+
+    /// This result, unless there is a finding.
+    fn unless(self, finding: Option<findings::Finding>) -> Self {
+        finding.map_or(self, Self::from_finding)
+    }
+
     fn remedy(mut self, remedy: impl Into<String>) -> Self {
         self.remedy = Some(remedy.into());
         self
@@ -107,18 +121,17 @@ pub struct PreflightReport {
 impl PreflightReport {
     /// The results for an invalid configuration, for which no other checks run.
     pub(crate) fn from_errors(ConfigErrors(errors): &ConfigErrors) -> Self {
-        Self { checks: errors.iter().map(|error| check_from_finding(Verdict::Wrong, error)).collect() }
+        Self { checks: errors.iter().map(|error| setting_check(Verdict::Wrong, error)).collect() }
     }
 
     /// The initial results for a valid configuration. `notes` describe options that have no effect.
     pub(crate) fn from_findings(warnings: &[Finding], notes: &[Finding]) -> Self {
-        let mut checks: Vec<Check> =
-            warnings.iter().map(|warning| check_from_finding(Verdict::Warning, warning)).collect();
+        let mut checks: Vec<Check> = warnings.iter().map(|warning| setting_check(Verdict::Warning, warning)).collect();
         // Warnings replace the line that calls the configuration valid.
         if checks.is_empty() {
             checks.push(Check::pass("configuration", "valid"));
         }
-        checks.extend(notes.iter().map(|note| check_from_finding(Verdict::Good, note)));
+        checks.extend(notes.iter().map(|note| setting_check(Verdict::Good, note)));
         Self { checks }
     }
 
@@ -160,13 +173,17 @@ enum LeaseState {
     Unknown,
 }
 
-fn check_from_finding(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
+fn setting_check(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
     Check::new(subject.clone(), verdict, text.clone())
 }
 
 async fn run_all_checks(config: &Config) -> Vec<Check> {
-    let mut checks = host::run_checks(config);
-    checks.extend(vips::run_checks(config).await);
+    let links = match LinkWatch::new().await {
+        Ok((_, links)) => links.get(),
+        Err(error) => return vec![Check::fail("this host", format!("failed to {error}"))],
+    };
+    let mut checks = host::run_checks(config, &links);
+    checks.extend(vips::run_checks(config, &links).await);
     // The LAN check needs the state of the lease, but the API results are listed last.
     let api = api::run_checks(config).await;
     checks.extend(lan::run_checks(config, api.lease_state).await);

@@ -62,12 +62,36 @@ pub mod metrics {
 #[cfg(feature = "daemon")]
 pub mod page {
     use super::document::Status;
+    use crate::base::findings::{Code, Finding, Kind};
+    use crate::daemon::status::document::NodeStatus;
     use crate::daemon::status::page;
 
     /// Renders the HTML page.
     #[must_use]
     pub fn render(status: &Status) -> String {
-        page::render(&status.to_document())
+        let status = status.to_document();
+        page::render(&NodeStatus { findings: findings(&status), ..status })
+    }
+
+    /// The released type has no findings, so these stand for the problems that its headline showed.
+    fn findings(status: &NodeStatus) -> Vec<Finding> {
+        let mut problems = Vec::new();
+        for vip in status.vips.iter().filter(|vip| vip.wanted) {
+            problems
+                .extend(vip.why_not.clone().map(|cause| ("address_problem", Kind::Address.named(&vip.address), cause)));
+        }
+        problems.extend(status.unready_reason().map(|cause| ("node_unhealthy", Kind::Node.named(&status.node), cause)));
+        if let Some(lease) = &status.leadership
+            && lease.holder.is_none()
+            && !status.drain.drained
+        {
+            problems.push(("lease_vacant", Kind::Lease.named(&lease.lease), "has no known holder".to_owned()));
+        }
+        let remedy = "run `vipcast status` on the node";
+        problems
+            .into_iter()
+            .map(|(code, object, cause)| Finding::error(Code::new(code), object, cause, remedy))
+            .collect()
     }
 }
 

@@ -1,9 +1,11 @@
-//! The running process: wiring, reload, shutdown, status, hooks and the load balancer.
+//! The running process: wiring, reload, shutdown, checks, status, hooks and the load balancer.
 
 #[cfg(feature = "daemon")]
 pub(crate) mod app;
 #[cfg(feature = "daemon")]
 pub(crate) mod balance;
+#[cfg(feature = "daemon")]
+pub(crate) mod checks;
 pub(crate) mod control;
 #[cfg(feature = "daemon")]
 pub(crate) mod hooks;

@@ -29,7 +29,7 @@ use crate::base::vip::{Facts, Vip};
 use crate::daemon::shutdown::SignalStream;
 use crate::integrations::provider::Reported;
 use crate::protocols::bgp::SpeakerHandle;
-use crate::settings::{Config, ConfigErrors, Finding};
+use crate::settings::{Config, ConfigErrors};
 use file::WatchedFile;
 pub(crate) use loader::ConfigLoader;
 pub(crate) use status::{ReloadEvent, ReloadStatus};
@@ -94,8 +94,6 @@ pub(crate) struct Reloader {
     /// The router ID that was chosen at startup. It applies unless the configuration names one.
     router_id: Ipv4Addr,
     targets: ReloadTargets,
-    /// The previous warnings, to log each only once.
-    logged_warnings: Vec<Finding>,
     /// Removed VIPs that are still bound and must not become source addresses.
     removed_vips: BTreeSet<Vip>,
 }
@@ -130,17 +128,7 @@ impl Reloader {
         let ReloadInputs { loader, reported, reload_signal } = inputs;
         let file = loader.file.clone().map(WatchedFile::new);
         let loader = Arc::new(loader);
-        Self {
-            loader,
-            file,
-            reported,
-            reload_signal,
-            running,
-            router_id,
-            targets,
-            logged_warnings: Vec::new(),
-            removed_vips: BTreeSet::new(),
-        }
+        Self { loader, file, reported, reload_signal, running, router_id, targets, removed_vips: BTreeSet::new() }
     }
 
     /// Handles reload triggers until the process exits.

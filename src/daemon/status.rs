@@ -5,6 +5,8 @@ pub(crate) mod events;
 pub(crate) mod failover;
 pub(crate) mod features;
 #[cfg(feature = "daemon")]
+pub(crate) mod findings;
+#[cfg(feature = "daemon")]
 pub(crate) mod history;
 #[cfg(feature = "daemon")]
 pub(crate) mod kube_events;

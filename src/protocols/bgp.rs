@@ -29,6 +29,8 @@ mod error;
 #[cfg(feature = "daemon")]
 mod listener;
 #[cfg(feature = "daemon")]
+mod mismatch;
+#[cfg(feature = "daemon")]
 mod other_speaker;
 #[cfg(feature = "daemon")]
 mod peer;
@@ -59,11 +61,13 @@ pub use adj_out::Advertised;
 #[cfg(feature = "daemon")]
 pub use error::Error;
 #[cfg(feature = "daemon")]
+pub(crate) use mismatch::Mismatch;
+#[cfg(feature = "daemon")]
 pub use peer::{Direction, StatusMessage};
 #[cfg(feature = "daemon")]
 pub(crate) use peer::{GracefulRestart, Loading, PeerStatus, Traffic};
 #[cfg(feature = "daemon")]
-pub(crate) use reach::{Reach, reach};
+pub(crate) use reach::{Probe, Reach, reach};
 #[cfg(feature = "daemon")]
 pub use socket::is_directly_connected;
 #[cfg(feature = "daemon")]

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod describe;
+mod findings;
 mod pages;
 
 use std::net::IpAddr;
@@ -38,6 +39,11 @@ pub(super) const MONITORING: &[Scenario] = &[
         name: "90-describe",
         description: "Events, the node label and metrics reflect a handover and a lost session",
         run: Run::Cluster(describe::describe),
+    },
+    Scenario {
+        name: "90-findings",
+        description: "a wrong interface appears in every output; a node without vipcast and a deleted namespace do not",
+        run: Run::Cluster(findings::findings),
     },
 ];
 

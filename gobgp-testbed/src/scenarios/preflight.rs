@@ -13,8 +13,9 @@ pub(super) use findings::{EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS, Finding, Verd
 use self::findings::{Findings, inspect_unprivileged};
 use super::expect::peer_name;
 use super::services::pool::{POOL, make_pool};
-use super::{Run, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, management_address, node_address, node_ipv4};
 use crate::parts::apiserver;
@@ -44,7 +45,7 @@ pub(super) const PREFLIGHT: &[Scenario] = &[
     },
     Scenario {
         name: "57-routers",
-        description: "`check` reports the AS of four routers, and that this node is not configured on them",
+        description: "`check` reports the AS of four routers, a wrong local AS, and a node that they do not know",
         run: Run::Site(routers),
     },
 ];
@@ -221,8 +222,9 @@ fn check_services_without_permissions(cluster: &Cluster, spec: VipcastSpec) -> R
 /// n1 is configured correctly, n2 expects the wrong AS, and no router has n3 as a neighbor.
 fn routers(site: &mut Site) -> Result<()> {
     let neighbors = [1, 2].map(|number| Neighbor::new(node_address(number))).to_vec();
+    let mut routers = Vec::new();
     for kind in RouterKind::ALL {
-        site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
+        routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
     let findings = inspect_with_all_routers(site, 1, RouterKind::asn)?;
@@ -242,7 +244,27 @@ fn routers(site: &mut Site) -> Result<()> {
         let text = "accepted the connection and closed it immediately";
         expect_finding(&findings, &peer_check_name(kind), Verdict::Wrong, text)?;
     }
-    Ok(())
+
+    // The OPEN of a check that passed does not make a router hold the session down.
+    site.vipcast(1, &spec_with_all_routers(site, 1, RouterKind::asn))?;
+    for router in routers {
+        router.wait_established(node_address(1), TIMEOUT)?;
+    }
+    wrong_local_as(site)
+}
+
+/// `check` and the daemon both name the AS that the routers reject.
+fn wrong_local_as(site: &mut Site) -> Result<()> {
+    let spec = spec_with_all_routers(site, 2, RouterKind::asn).flag("localAS", 65009);
+    let cause = "does not expect this node in AS 65009";
+    let findings = inspect(site.node(2)?, &spec)?;
+    for kind in RouterKind::ALL {
+        expect_finding(&findings, &peer_check_name(kind), Verdict::Wrong, cause)?;
+    }
+
+    // Some routers now hold the neighbor down, but not all.
+    let vipcast = site.vipcast(2, &spec)?;
+    vipcast.wait_log(&event("finding").field("code", "wrong_local_as").mentions(cause), TIMEOUT).map(drop)
 }
 
 fn wrong_asn(kind: RouterKind) -> u32 {
@@ -251,11 +273,15 @@ fn wrong_asn(kind: RouterKind) -> u32 {
 
 /// Runs `vipcast check` on a node that expects each router in the AS that `peer_asn` returns.
 fn inspect_with_all_routers(site: &Site, number: u8, peer_asn: fn(RouterKind) -> u32) -> Result<Findings> {
+    inspect(site.node(number)?, &spec_with_all_routers(site, number, peer_asn))
+}
+
+fn spec_with_all_routers(site: &Site, number: u8, peer_asn: fn(RouterKind) -> u32) -> VipcastSpec {
     let mut spec = site.spec(number, &[]);
     for kind in RouterKind::ALL {
         spec = spec.plain_peer(kind.address(), peer_asn(kind));
     }
-    inspect(site.node(number)?, &spec)
+    spec
 }
 
 /// The name of the check that probes a router.

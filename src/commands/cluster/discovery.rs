@@ -13,7 +13,8 @@ use super::address::{Address, DEFAULT_PORT};
 use super::api::percent_encode;
 use super::data::{NodeResponse, statuses};
 use super::pod::{Container, Pod};
-use crate::ownership::election::candidates::{HEALTH, LEASE, PAGE, REASON};
+use crate::base::vip::NodeHealth;
+use crate::ownership::election::candidates::{HEALTH, LEASE, PAGE, REASON, encode_health};
 use crate::ownership::election::record::INSTANCE;
 use crate::settings::options::{CONFIG_FILE, HTTP};
 use crate::settings::split_host_port;
@@ -28,6 +29,8 @@ pub(super) struct Instance {
     pub(super) pod: Option<PodInfo>,
     /// `None` if it has no candidate Lease.
     pub(super) report: Option<LeaseReport>,
+    /// Whether it is only known to be a Node of the cluster, which may not run vipcast.
+    pub(super) is_guess: bool,
 }
 
 /// The pod in which a process runs.
@@ -202,6 +205,7 @@ fn from_candidate_lease(lease: &Lease) -> Option<Instance> {
         address: annotations.get(PAGE).and_then(|url| Address::from_page_url(url)),
         pod: None,
         report: Some(report),
+        is_guess: false,
     })
 }
 
@@ -212,9 +216,10 @@ pub(super) fn unqueried_candidates(responses: &[NodeResponse]) -> Vec<Instance> 
         responses.iter().filter_map(|response| response.instance.address.as_ref()).collect();
     let queried_nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
 
-    let mentioned_nodes = statuses(responses).flat_map(|status| &status.other_nodes);
+    let mentioned_nodes =
+        statuses(responses).flat_map(|status| status.other_nodes.iter().map(move |other| (status, other)));
     let mut candidates = Vec::new();
-    for other in mentioned_nodes {
+    for (status, other) in mentioned_nodes {
         let address = other.page.as_deref().and_then(Address::from_page_url);
         // A node may run two processes, so its name identifies one only if there is no address.
         let is_queried = match &address {
@@ -225,8 +230,10 @@ pub(super) fn unqueried_candidates(responses: &[NodeResponse]) -> Vec<Instance> 
             continue;
         }
 
+        // A process without an election lists all Nodes, and does not know their health.
+        let is_guess = status.leadership.is_none() && other.state == encode_health(NodeHealth::Unknown);
         // Several responses may mention the same candidate.
-        let candidate = Instance { node: Some(other.node.clone()), address, ..Instance::default() };
+        let candidate = Instance { node: Some(other.node.clone()), address, is_guess, ..Instance::default() };
         let is_new = seen_processes.insert(candidate.key());
         if is_new {
             candidates.push(candidate);

@@ -41,6 +41,13 @@ pub(super) enum NodeError {
     AllPaths(Vec<String>),
 }
 
+impl NodeError {
+    /// Whether the host is up, and nothing listens on the port. The errors of the paths are known only as text.
+    pub(super) fn is_refused(&self) -> bool {
+        self.to_string().contains("Connection refused")
+    }
+}
+
 /// A status, and the address that served it unless it came through the API server.
 struct StatusReply {
     status: NodeStatus,

@@ -2,17 +2,18 @@
 
 mod vips;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use serde::Serialize;
 
-use super::data::{ClusterData, NodeResponse, Service};
+use super::data::{ClusterData, NodeResponse, Service, statuses};
 use super::discovery::Instance;
 use super::nodes::NodeError;
 use super::pools::{self, Usage};
+use crate::base::findings::Finding;
 use crate::daemon::status::document::{self, NodeStatus, VERSION};
 use crate::daemon::status::timestamps::Utc;
 use crate::ownership::election::candidates::LEASE;
@@ -26,6 +27,8 @@ const STOPPED_SECONDS: i64 = 300;
 pub(crate) struct Overview {
     version: u32,
     pub(super) time: String,
+    /// The most severe first.
+    pub(super) findings: Vec<SharedFinding>,
     pub(super) leases: Vec<Election>,
     /// Control-plane VIPs first.
     pub(super) vips: Vec<Vip>,
@@ -33,6 +36,14 @@ pub(crate) struct Overview {
     pub(super) pools: Vec<Usage>,
     /// What could not be read.
     pub(super) warnings: Vec<String>,
+}
+
+/// A finding, and the nodes that report it.
+#[derive(Debug, Serialize)]
+pub(super) struct SharedFinding {
+    #[serde(flatten)]
+    pub(super) finding: Finding,
+    pub(super) nodes: BTreeSet<String>,
 }
 
 /// An election Lease, as stored in Kubernetes.
@@ -142,7 +153,8 @@ impl Overview {
     /// `wall` is the time since the Unix epoch.
     pub(super) fn new(cluster: &ClusterData, wall: Duration) -> Self {
         let now = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);
-        let mut nodes: Vec<Node> = cluster.responses.iter().map(|response| node_row(response, now)).collect();
+        let expected = cluster.responses.iter().filter(|response| !is_absent(response, cluster, now));
+        let mut nodes: Vec<Node> = expected.map(|response| node_row(response, now)).collect();
         nodes.sort_by(|a, b| (&a.node, &a.address).cmp(&(&b.node, &b.address)));
 
         // A node that cannot be queried may still serve VIPs, unless it has stopped long ago.
@@ -157,6 +169,7 @@ impl Overview {
         Self {
             version: VERSION,
             time: Utc(wall).to_string(),
+            findings: merge_findings(&cluster.responses),
             leases: elections(&cluster.leases, now),
             vips,
             nodes,
@@ -175,6 +188,31 @@ impl Overview {
             return None;
         }
         Some(format!("{count} of {} VIPs are not up", self.vips.len()))
+    }
+}
+
+fn merge_findings(responses: &[NodeResponse]) -> Vec<SharedFinding> {
+    let mut nodes = BTreeMap::<&Finding, BTreeSet<String>>::new();
+    for status in statuses(responses) {
+        for finding in &status.findings {
+            nodes.entry(finding).or_default().insert(status.node.clone());
+        }
+    }
+    nodes.into_iter().map(|(finding, nodes)| SharedFinding { finding: finding.clone(), nodes }).collect()
+}
+
+/// Whether a node does not answer because it is not meant to run vipcast.
+fn is_absent(NodeResponse { instance, status }: &NodeResponse, cluster: &ClusterData, now: i64) -> bool {
+    let Err(error) = status else { return false };
+    if instance.pod.is_some() {
+        return false;
+    }
+    // If other nodes serve this port from pods, so would this one.
+    let mut others = cluster.responses.iter().map(|other| &other.instance);
+    let lacks_pod = others.any(|other| other.pod.is_some() && other.port() == instance.port());
+    match &instance.report {
+        Some(report) => lacks_pod && seconds_since(report.renewed_at, now) >= STOPPED_SECONDS,
+        None => instance.is_guess && (lacks_pod || error.is_refused()),
     }
 }
 

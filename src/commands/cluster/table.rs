@@ -16,7 +16,7 @@ const MIN_FORMATTED_SECONDS: u32 = 10;
 
 /// The summary, followed by the tables of VIPs, nodes and pools.
 pub(crate) fn render(overview: &Overview) -> String {
-    let Overview { time, leases, vips, nodes, pools, warnings, .. } = overview;
+    let Overview { time, findings, leases, vips, nodes, pools, warnings, .. } = overview;
     let mut text = Text::default();
     let vips_up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
     let nodes_reachable = nodes.iter().filter(|node| node.reachable).count();
@@ -26,6 +26,7 @@ pub(crate) fn render(overview: &Overview) -> String {
         nodes.len()
     );
     text.line("", &summary);
+    text.findings(findings.iter().map(|shared| (&shared.finding, format!(" (from {})", format_names(&shared.nodes)))));
     for lease in leases {
         text.field("lease", &describe_election(lease));
     }

@@ -109,6 +109,52 @@ fn each_referred_candidate_is_queried_once() {
 }
 
 #[test]
+fn a_node_that_is_not_meant_to_run_vipcast_is_not_listed() {
+    let is_listed = |has_pods: bool, response: NodeResponse| {
+        let mut first = reachable("n1", json!({}));
+        if has_pods {
+            first.instance = discovery::instances(&[], &[pod("a", "n1", json!({"name": "vipcast"}))], "ns").remove(0);
+        }
+        Overview::new(&ClusterData { responses: vec![first, response], ..ClusterData::default() }, NOW).nodes.len() == 2
+    };
+    let mentioned = |state: &str, error: &str| {
+        let other = json!({"node": "n2", "state": state, "reason": null, "page": "http://10.0.0.2:2112/"});
+        let instance = discovery::unqueried_candidates(&[reachable("n1", json!({"other_nodes": [other]}))]).remove(0);
+        NodeResponse { instance, status: Err(NodeError::AllPaths(vec![error.to_owned()])) }
+    };
+    assert!(!is_listed(true, mentioned("unknown", "timed out")));
+    assert!(!is_listed(false, mentioned("unknown", "Connection refused")));
+    assert!(!is_listed(true, unreachable("n2", 9000)));
+
+    assert!(is_listed(false, mentioned("unknown", "timed out")));
+    assert!(is_listed(true, mentioned("fit", "Connection refused")));
+    assert!(is_listed(true, unreachable("n2", 1)));
+    assert!(is_listed(false, unreachable("n2", 9000)));
+}
+
+#[test]
+fn equal_findings_are_merged_and_errors_come_first() {
+    let finding = |severity: &str, kind: &str, name: &str| {
+        let object = json!({"kind": kind, "name": name});
+        json!({"severity": severity, "object": object, "code": "test", "cause": "bad\n", "remedy": "fix it"})
+    };
+    let shared = finding("warning", "pool", "lan");
+    let responses = vec![
+        reachable("n1", json!({"findings": [shared]})),
+        reachable("n2", json!({"findings": [shared, finding("error", "of a later release", "thing")]})),
+    ];
+    let text = render(&Overview::new(&ClusterData { responses, ..ClusterData::default() }, NOW));
+    let expected = [
+        r"ERROR   thing: bad\n (from n2)",
+        "        → fix it",
+        r"WARNING pool lan: bad\n (from n1, n2)",
+        "        → fix it",
+        "",
+    ];
+    assert_eq!(text.lines().skip(1).take(5).collect::<Vec<_>>(), expected);
+}
+
+#[test]
 fn a_vip_is_up_only_if_an_owner_confirms_it() {
     let node = |name, wanted, why_not| reachable(name, json!({"vips": [vip("10.0.0.9", &[], wanted, why_not)]}));
     let follower = || node("n2", false, Some("n1 holds the lease"));

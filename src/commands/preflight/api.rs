@@ -1,10 +1,12 @@
 //! Preflight checks of the servers that the node depends on: the one behind the VIP, the lease store and the Kubernetes
 //! API. This module decides which checks apply and finds an API server for them.
 
-use super::permissions::REQUEST_TIMEOUT;
-use super::{Check, LeaseState, credentials, health, metallb, permissions, pool, service_features, store};
+use super::host::is_root;
+use super::{Check, LeaseState, health, metallb, pool, service_features, store};
 use crate::base::publish;
-use crate::integrations::kube::{Endpoint, EndpointSettings, Vips, initial_endpoints};
+use crate::daemon::checks::host;
+use crate::daemon::checks::permissions::{self, REQUEST_TIMEOUT, first_ready};
+use crate::integrations::kube::{Endpoint, EndpointSettings, Vips, initial_endpoints, validity};
 use crate::settings::{Config, Election, LeaseStoreKind};
 
 /// The results of the checks in this module.
@@ -34,7 +36,7 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
     let namespace = config.lease_in_kubernetes().map(|lease| lease.namespace.clone());
     let settings =
         EndpointSettings { leases_in: namespace, ..EndpointSettings::new(config, vips(config), REQUEST_TIMEOUT) };
-    checks.push(credentials::run_check(config));
+    checks.push(check_credentials(config));
 
     // The credentials check has already reported an error.
     let Ok(endpoints) = initial_endpoints(settings).await else { return LeaseState::Unknown };
@@ -49,7 +51,7 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
     };
 
     checks.push(Check::pass("API servers", format!("{} is reachable", endpoint.name)));
-    checks.extend(permissions::check_account(config, endpoint).await);
+    checks.push(check_permissions(config, endpoint).await);
     let lease_state = check_leases(config, endpoint, checks).await;
     check_services(config, endpoint, checks).await;
     lease_state
@@ -95,12 +97,27 @@ pub(super) fn vips(config: &Config) -> Vips {
     publish::constant(config.vip_addresses())
 }
 
-/// The first API server that reports itself as ready.
-async fn first_ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
-    for endpoint in endpoints {
-        if endpoint.is_ready(REQUEST_TIMEOUT).await {
-            return Some(endpoint);
-        }
+fn check_credentials(config: &Config) -> Check {
+    let name = "credentials";
+    match validity(&config.kubeconfig) {
+        // A kubeconfig is usually readable only by root, so the daemon may succeed where this user fails.
+        Err(error) if !is_root() => Check::unknown(name, format!("failed to {error}")),
+        Err(error) => Check::from_finding(host::unreadable_credentials(&error)),
+        Ok(None) => Check::pass(name, "found, without a client certificate"),
+        Ok(Some(validity)) => Check::pass(name, host::describe_certificate(config, &validity))
+            .unless(host::check_certificate(config, &validity)),
     }
-    None
+}
+
+async fn check_permissions(config: &Config, endpoint: &Endpoint) -> Check {
+    let name = "permissions";
+    match permissions::review(config, endpoint).await {
+        Err(error) => Check::unknown(name, format!("access review failed: {error}")),
+        Ok(missing) if missing.rules.is_empty() => Check::pass(name, "the account has all required permissions"),
+        // Optional permissions are listed too.
+        Ok(missing) => Check::pass(name, missing.impacts.join("; "))
+            .remedy(missing.rules.join("; "))
+            .command(permissions::grant_command(config))
+            .unless(missing.finding(config)),
+    }
 }

@@ -3,6 +3,7 @@
 use super::api::vips;
 use super::host::is_root;
 use super::{Check, Verdict};
+use crate::daemon::checks::host::api_port_closed;
 use crate::integrations::kube::{HttpProber, ProbeError, validity};
 use crate::ownership::health::monitor;
 use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
@@ -57,10 +58,7 @@ async fn check_vip_port(config: &Config, url: &str) -> Check {
     };
     match reachability {
         Reachability::Reachable => Check::pass(NAME, format!("{url} returns 200")),
-        Reachability::NeedsForwarding(vip) => {
-            Check::warning(NAME, format!("{url} returns 200, but nothing would accept connections to {vip}"))
-                .remedy("add --enableLoadBalancer, unless a proxy or a DNAT rule forwards the VIP to the API server")
-        }
+        Reachability::NeedsForwarding(vip) => Check::from_finding(api_port_closed(url, vip)),
         Reachability::LoopbackOnly(vip) => Check::warning(NAME, loopback_only(vip))
             .remedy("this node is unhealthy for the control-plane VIP, as a worker should be"),
     }

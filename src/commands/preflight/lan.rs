@@ -1,33 +1,19 @@
 //! Preflight checks for ARP mode: kernel ARP settings and address conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::Duration;
 
-use super::{Check, LeaseState, Verdict};
+use super::{Check, LeaseState};
 use crate::announcer::backends;
 use crate::base::vip::Vip;
+use crate::daemon::checks::network;
 use crate::host::net::lan::describe_host;
 use crate::host::net::{Lan, Link, LinkWatch, Mac};
 use crate::settings::Config;
 
 /// How long to wait for replies to address probes.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// The sysctls in `net.ipv4.conf` that affect ARP mode.
-const ARP_IGNORE: &str = "arp_ignore";
-const ARP_ANNOUNCE: &str = "arp_announce";
-const RP_FILTER: &str = "rp_filter";
-
-/// `arp_ignore`: answer only for addresses of the receiving interface. Higher values also exclude a /32.
-const ARP_IGNORE_OTHER_INTERFACES: u32 = 1;
-/// `arp_announce`: send requests from the best local address for the target.
-const ARP_ANNOUNCE_BEST: u32 = 2;
-/// The modes of `rp_filter` (RFC 3704).
-const RP_FILTER_STRICT: u32 = 1;
-const RP_FILTER_LOOSE: u32 = 2;
 
 /// Why the VIPs could not be probed.
 #[derive(Debug, thiserror::Error)]
@@ -59,91 +45,19 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
         return vec![Check::fail("LAN", text).remedy("set --interface (vip_interface)")];
     }
 
-    let mut checks = check_sysctls(interface);
+    let mut checks: Vec<Check> =
+        network::check_sysctls(config, interface).into_iter().map(Check::from_finding).collect();
+    if checks.is_empty() {
+        checks.push(Check::pass(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
+    }
     let local_addresses = addresses.all().await.unwrap_or_default();
     checks.extend(check_conflicts(config, interface, &local_addresses, lease).await);
     checks
 }
 
-/// Checks the interface's sysctls.
-fn check_sysctls(interface: &str) -> Vec<Check> {
-    let arp_ignore = sysctl(interface, ARP_IGNORE);
-    let rp_filter = sysctl(interface, RP_FILTER);
-
-    let mut checks = Vec::new();
-    if arp_ignore > ARP_IGNORE_OTHER_INTERFACES {
-        let text = "the kernel would not answer ARP for a virtual IP";
-        checks.push(sysctl_check(interface, Verdict::Wrong, text, &[(ARP_IGNORE, ARP_IGNORE_OTHER_INTERFACES)]));
-    }
-
-    checks.extend(check_strict_arp(interface));
-
-    // Strict filtering drops a packet unless the route back to its sender uses the interface on which it arrived.
-    if rp_filter == RP_FILTER_STRICT && !is_default_route_interface(interface) {
-        let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
-             interface (not with --symmetricReturnPath)";
-        checks.push(sysctl_check(interface, Verdict::Warning, text, &[(RP_FILTER, RP_FILTER_LOOSE)]));
-    }
-    if checks.is_empty() {
-        checks.push(Check::pass(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
-    }
-    checks
-}
-
 /// Fails if kube-proxy makes this host answer ARP for every Service address.
 pub(super) fn check_strict_arp(interface: &str) -> Option<Check> {
-    // These are the values that kube-proxy's `strictARP` sets. Its interface exists only in IPVS mode.
-    let values = [(ARP_IGNORE, ARP_IGNORE_OTHER_INTERFACES), (ARP_ANNOUNCE, ARP_ANNOUNCE_BEST)];
-    let is_strict = values.iter().all(|(name, value)| sysctl(interface, name) >= *value);
-    if is_strict || !Path::new("/sys/class/net/kube-ipvs0").exists() {
-        return None;
-    }
-    let text = "kube-proxy binds all Service addresses to kube-ipvs0, so every node answers ARP for them: set \
-         strictARP: true in kube-proxy's configuration, or";
-    Some(sysctl_check(interface, Verdict::Wrong, text, &values))
-}
-
-/// The effective value of a sysctl. The kernel uses the greater of the per-interface and `all` values.
-fn sysctl(interface: &str, name: &str) -> u32 {
-    read_sysctl("all", name).max(read_sysctl(interface, name))
-}
-
-/// The value for one interface or for `all`; 0 if it cannot be read.
-fn read_sysctl(scope: &str, name: &str) -> u32 {
-    let text = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/{name}")).unwrap_or_default();
-    text.trim().parse().unwrap_or_default()
-}
-
-/// A finding whose remedy is to set these sysctls.
-fn sysctl_check(interface: &str, verdict: Verdict, finding: &str, values: &[(&str, u32)]) -> Check {
-    // sysctl keys use a slash for a dot in an interface name, such as a VLAN's.
-    let path = interface.replace('.', "/");
-    let mut assignments = Vec::new();
-    for (name, value) in values {
-        assignments.push(format!("net.ipv4.conf.all.{name}={value}"));
-        assignments.push(format!("net.ipv4.conf.{path}.{name}={value}"));
-    }
-
-    let names: Vec<&str> = values.iter().map(|(name, _)| *name).collect();
-    Check::new(format!("{} of {interface}", names.join(" and ")), verdict, finding)
-        .remedy(format!("set {}, and persist it in /etc/sysctl.d", assignments.join(" and ")))
-        .command(format!("sysctl -w {}", assignments.join(" ")))
-}
-
-/// Whether an IPv4 default route uses this interface, or none exists.
-fn is_default_route_interface(interface: &str) -> bool {
-    let table = fs::read_to_string("/proc/self/net/route").unwrap_or_default();
-    let mut default_interfaces = Vec::new();
-    // The first line has the headings.
-    for line in table.lines().skip(1) {
-        let mut columns = line.split_whitespace();
-        let Some(device) = columns.next() else { continue };
-        // The destination is in hexadecimal.
-        if columns.next() == Some("00000000") {
-            default_interfaces.push(device);
-        }
-    }
-    default_interfaces.is_empty() || default_interfaces.contains(&interface)
+    network::check_strict_arp(interface).map(Check::from_finding)
 }
 
 /// Probes each VIP for address conflicts.

@@ -1,4 +1,4 @@
-//! Preflight checks of BGP peers: reachability, AS number, and sessions of other speakers on this host.
+//! Preflight checks of BGP peers: reachability, AS numbers, and sessions of other speakers on this host.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -10,7 +10,9 @@ use super::{Check, Verdict};
 use crate::announcer::{backends, speaker};
 use crate::base::clock::now;
 use crate::host::net::{Identity, router_id};
-use crate::protocols::bgp::{CONFLICT_REMEDY, Error, PeerSettings, Reach, SpeakerConfig, connected_speaker, reach};
+use crate::protocols::bgp::{
+    CONFLICT_REMEDY, Error, Mismatch, PeerSettings, Probe, Reach, SpeakerConfig, connected_speaker, reach,
+};
 use crate::settings::{Config, Connect};
 
 /// How long a router may take to answer a SYN.
@@ -29,11 +31,12 @@ pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
         let text = "not checked, because a provider supplies the peers at run time";
         return vec![Check::unknown("peers", text)];
     }
-    let mut checks = vec![check_router_id(config).await];
-    // The speaker settings require a router ID, so a placeholder stands in for a derived one.
-    let id = config.bgp.router_id.unwrap_or(Ipv4Addr::LOCALHOST);
-    let speaker = speaker::settings(config, id);
-    let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker));
+    let (id, id_check) = check_router_id(config).await;
+    let mut checks = vec![id_check];
+    // An OPEN could make a router drop the routes that it keeps for a restarting vipcast.
+    let depth = if id.is_some() && config.graceful_restart.is_none() { Probe::Open } else { Probe::Connect };
+    let speaker = speaker::settings(config, id.unwrap_or(Ipv4Addr::UNSPECIFIED));
+    let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker, depth));
     let results = join_all(peers).await;
     checks.extend(downgrade_unreachable(results));
     checks
@@ -79,10 +82,10 @@ fn downgrade_unreachable(peers: Vec<PeerCheck>) -> Vec<Check> {
 }
 
 /// Reports the configured router ID, or the one that the daemon would derive.
-async fn check_router_id(config: &Config) -> Check {
+async fn check_router_id(config: &Config) -> (Option<Ipv4Addr>, Check) {
     let name = "router ID";
     if let Some(id) = config.bgp.router_id {
-        return Check::pass(name, id.to_string());
+        return (Some(id), Check::pass(name, id.to_string()));
     }
     let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
     let local_addresses = match backends::addresses(config).await {
@@ -90,11 +93,13 @@ async fn check_router_id(config: &Config) -> Check {
         Err(_) => Default::default(),
     };
     let identity = Identity::find(&peers, &local_addresses, &config.vip_addresses());
-    match router_id(identity) {
+    let id = router_id(identity);
+    let check = match id {
         Some(id) => Check::pass(name, format!("{id}, derived from the node's addresses")),
         None => Check::fail(name, "this host has neither an IPv4 nor a global IPv6 address")
             .remedy("set --bgpRouterID (bgp_routerid)"),
-    }
+    };
+    (id, check)
 }
 
 /// The result for a peer that has a session with the local process named `owner`.
@@ -113,7 +118,7 @@ fn existing_session(subject: String, owner: &str) -> PeerCheck {
 
 /// Connects to a peer, unless a process on this host already has a session with it. A peer that closes the connection
 /// is retried for [`IDLE_HOLD_TIME`].
-async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
+async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig, depth: Probe) -> PeerCheck {
     if peer.host.address().is_none() {
         return PeerCheck::not_probed(subject, "unnumbered peer, discovered at run time");
     }
@@ -137,7 +142,7 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) ->
         if peer.connect == Connect::Passive {
             return PeerCheck::not_probed(subject, "passive peer, which connects once vipcast is running");
         }
-        match reach(peer, speaker, CONNECT_TIMEOUT).await {
+        match reach(peer, speaker, depth, CONNECT_TIMEOUT).await {
             Ok(Reach::Closes) if now() < deadline => sleep(RETRY_INTERVAL).await,
             outcome => break outcome,
         }
@@ -164,9 +169,9 @@ fn classify_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
 fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, Error>) -> Check {
     match outcome {
         Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {
-            Check::fail(subject, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))
-                .remedy("correct --peerAS, or the second field of --bgppeers")
+            Check::from_finding(Mismatch::PeerAs { actual: asn, expected: peer.asn }.finding(&peer.name()))
         }
+        Ok(Reach::Mismatch(mismatch)) => Check::from_finding(mismatch.finding(&peer.name())),
         Ok(Reach::Answers { from, asn: Some(asn) }) => {
             Check::pass(subject, format!("is reachable from {}, and is in AS {asn}", from.ip()))
         }

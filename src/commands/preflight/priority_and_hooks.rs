@@ -1,7 +1,8 @@
 //! Preflight checks of the node priority and the hooks. No hook is run.
 
 use super::{Check, PreflightReport};
-use crate::daemon::hooks::{self, Event};
+use crate::daemon::checks::host::check_hook;
+use crate::daemon::hooks::Event;
 use crate::settings::hooks::Hooks;
 use crate::settings::{Config, Priority};
 
@@ -35,11 +36,8 @@ fn hook_checks(settings: &Hooks, offline: bool) -> Vec<Check> {
     for event in Event::ALL {
         let Some(hook) = event.hook(settings) else { continue };
         let name = format!("{} hook", event.name());
-        let result = if offline { Ok(()) } else { hooks::inspect(settings, hook) };
-        checks.push(match result {
-            Ok(()) => Check::pass(name, format!("{hook} (not run)")),
-            Err(error) => Check::fail(name, error.to_string()),
-        });
+        let finding = if offline { None } else { check_hook(settings, event) };
+        checks.push(Check::pass(name, format!("{hook} (not run)")).unless(finding));
     }
     checks
 }

@@ -8,6 +8,7 @@ use kube::api::{Api, PostParams};
 use tokio::time::timeout;
 
 use super::{Check, LeaseState, Verdict};
+use crate::daemon::checks::state::check_lease_duration;
 use crate::integrations::kube::{CallError, Endpoint, Rejection, Vips};
 use crate::ownership::election::store::etcd::{EtcdStore, is_http_only};
 use crate::ownership::election::store::kubernetes;
@@ -173,24 +174,13 @@ fn holder_of(lease: Option<&Lease>) -> &str {
 /// Reports the holder, and warns if its lease duration differs from this node's.
 fn check_holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
     let stored_seconds = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
-    let configured_seconds = config.duration.as_secs();
+    let stored = Duration::from_secs(stored_seconds.try_into().unwrap_or_default());
     let name = lease_subject(config);
 
     match holder_of(lease) {
         "" => Check::pass(name, "has no holder"),
-        holder if u64::try_from(stored_seconds) == Ok(configured_seconds) => {
-            Check::pass(name, format!("is held by {holder}"))
-        }
         holder => {
-            let finding = format!(
-                "is held by {holder} with a duration of {stored_seconds} s, but this node uses \
-                 {configured_seconds} s; failover waits for the longer one"
-            );
-            let remedy = format!(
-                "set --leaseDuration (vip_leaseduration) to {stored_seconds} on this node, or to \
-                 {configured_seconds} on {holder}"
-            );
-            Check::warning(name, finding).remedy(remedy)
+            Check::pass(name, format!("is held by {holder}")).unless(check_lease_duration(config, holder, stored))
         }
     }
 }

@@ -10,18 +10,18 @@ use tokio::time::timeout;
 
 use super::Check;
 use crate::announcer::backends;
-use crate::host::net::{self, Addresses};
-use crate::protocols::bgp::is_directly_connected;
+use crate::daemon::checks::network::check_subnet;
+use crate::host::net::{self, Links};
 use crate::settings::Config;
 
 /// How long to wait for another host to respond at the VIP.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
-    check_vips(config).await.unwrap_or_else(|error| vec![describe_error(&error)])
+pub(super) async fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
+    check_vips(config, links).await.unwrap_or_else(|error| vec![describe_error(&error)])
 }
 
-async fn check_vips(config: &Config) -> Result<Vec<Check>, net::Error> {
+async fn check_vips(config: &Config, links: &Links) -> Result<Vec<Check>, net::Error> {
     let vips: BTreeSet<IpAddr> = config.vip_addresses().into_iter().collect();
     let addresses = backends::addresses(config).await?;
     let local_addresses = addresses.all().await?;
@@ -30,7 +30,10 @@ async fn check_vips(config: &Config) -> Result<Vec<Check>, net::Error> {
     let mut checks = Vec::new();
     for vip in vips {
         let is_local = local_addresses.contains(&vip) || leftovers.contains(&vip);
-        checks.push(check_vip(config, &addresses, vip, is_local).await);
+        checks.push(match check_subnet(config, links, addresses.interface(), vip) {
+            Some(finding) => Check { check: format!("VIP {vip}"), ..Check::from_finding(finding) },
+            None => check_unused(config, vip, is_local).await,
+        });
     }
     Ok(checks)
 }
@@ -46,24 +49,11 @@ fn describe_error(error: &net::Error) -> Check {
 }
 
 /// `is_local` tells whether the VIP is already bound on this host.
-async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local: bool) -> Check {
+async fn check_unused(config: &Config, vip: IpAddr, is_local: bool) -> Check {
     let subject = format!("VIP {vip}");
     if is_local {
         return Check::warning(subject, "is already bound on this host, by a running or previous vipcast or kube-vip")
             .remedy("vipcast adopts the address if it is on the configured interface");
-    }
-
-    // ARP needs a VIP in the LAN's subnet, and the other modes one outside of it. A failed lookup causes no warning.
-    if config.arp.is_some() && !addresses.is_near(vip).await.unwrap_or(true) {
-        let finding = format!("is outside the subnets of {}", addresses.interface());
-        return Check::warning(subject, finding).remedy(
-            "clients need an on-link route to reach it; choose an address in the LAN's subnet, change --interface \
-             (vip_interface), or add --bgp",
-        );
-    }
-    if config.arp.is_none() && is_directly_connected(vip).unwrap_or_default() {
-        return Check::warning(subject, "is in a directly connected subnet, where hosts resolve it by ARP or NDP")
-            .remedy("choose an address outside this host's subnets, because BGP routes do not reach on-link hosts");
     }
 
     probe_api_port(config, vip, subject).await

@@ -36,10 +36,11 @@ pub enum Reach {
 /// # Errors
 /// Fails if the socket cannot be configured, for example if the source address or TCP-MD5 is unavailable.
 pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration) -> Result<Reach, Error> {
-    Ok(match bgp::reach(peer, config, limit).await? {
+    Ok(match bgp::reach(peer, config, bgp::Probe::Connect, limit).await? {
         bgp::Reach::Answers { from, asn } => Reach::Answers { from, asn },
         bgp::Reach::Closes => Reach::Closes,
         bgp::Reach::Rejects(reason) => Reach::Rejects(reason),
+        bgp::Reach::Mismatch(mismatch) => Reach::Rejects(mismatch.cause()),
         bgp::Reach::Refused => Reach::Refused,
         bgp::Reach::TimedOut => Reach::Silent,
         bgp::Reach::OutOfReach => Reach::OutOfReach,

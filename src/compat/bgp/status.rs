@@ -100,6 +100,7 @@ impl Released for PeerStatus {
         bgp::PeerStatus {
             names: PeerNames::default(),
             local_as: None,
+            mismatch: None,
             has_password: self.has_password,
             state: self.state,
             since: self.since,

@@ -14,6 +14,7 @@ use crate::base::vip::Facts;
 use crate::controller::DesiredServices;
 use crate::controller::task::{ControllerInputs, ControllerOutputs};
 use crate::daemon::balance::setup::Balancer;
+use crate::daemon::checks::Checks;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::node_labels;
@@ -49,13 +50,14 @@ pub(super) struct Channels {
     /// The heartbeat failure detector.
     pub(super) liveness: Liveness,
     /// The list to which all checks publish.
-    pub(super) findings: publish::Sender<Findings>,
+    findings: publish::Sender<Findings>,
 }
 
 /// The sources of the status apart from the controller, the elections and the health monitor.
 pub(super) struct OtherSources {
     /// The local member, if the nodes elect a leader without Kubernetes or etcd.
     pub(super) member: Option<Member>,
+    pub(super) has_services: bool,
     pub(super) balancers: Arc<[Balancer]>,
     pub(super) hooks: Option<publish::Receiver<Progress>>,
     pub(super) elastic_ips: Option<publish::Receiver<ElasticIpStatuses>>,
@@ -147,6 +149,10 @@ impl Channels {
         node_labels::Subscriptions { announcer: self.announcer.clone(), vips: self.vips.clone(), services }
     }
 
+    pub(super) fn for_checks(&self, config: publish::Receiver<Config>, interface: String, sources: Sources) -> Checks {
+        Checks { config, interface, links: self.links.clone(), sources, list: self.findings.clone() }
+    }
+
     pub(super) fn for_status(
         &self,
         services: ControllerOutputs,
@@ -154,7 +160,7 @@ impl Channels {
         conditions: Conditions,
         others: OtherSources,
     ) -> Sources {
-        let OtherSources { member, balancers, hooks, elastic_ips, drains, reload } = others;
+        let OtherSources { member, has_services, balancers, hooks, elastic_ips, drains, reload } = others;
         Sources {
             facts: self.facts.clone(),
             announcer: self.announcer.clone(),
@@ -173,6 +179,7 @@ impl Channels {
             for_services: conditions.for_services,
             health: conditions.health,
             member,
+            has_services,
             balancers,
             hooks,
             elastic_ips,

@@ -22,7 +22,7 @@ use crate::daemon::control::running::RunningNode;
 use crate::daemon::reload::{ReloadInputs, ReloadTargets, Reloader, passwords};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::Sources;
-use crate::daemon::status::{history, node_labels};
+use crate::daemon::status::{findings, history, node_labels};
 use crate::daemon::{balance, hooks};
 use crate::host::net::FailureCount;
 use crate::integrations::kube::context::Kubernetes;
@@ -84,6 +84,7 @@ pub(super) async fn start_components(
     let hooks = hooks::start(tasks, &config, facts.subscribe(), announcer.clone());
     let others = OtherSources {
         member,
+        has_services: config.services.is_some(),
         balancers: balance::setup::start(tasks, &config, api, &channels.vips, &announcer),
         hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
         elastic_ips: elastic_ips.clone(),
@@ -91,6 +92,8 @@ pub(super) async fn start_components(
         reload: targets.status.subscribe(),
     };
     let sources = channels.for_status(controller, &elections, conditions, others);
+    let checks = channels.for_checks(targets.current.subscribe(), interface, sources.clone());
+    checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()));
     serve_status(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
 
     let graceful_restart = GracefulRestart::of(&config);
@@ -140,7 +143,9 @@ fn serve_status(
     drain_control: DrainControl,
     netlink_failures: FailureCount,
 ) {
-    let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
+    let notices = kubernetes.map(|kubernetes| kubernetes.notices);
+    tasks.spawn("findings log", findings::report(sources.findings.clone(), config.node_name.clone(), notices.clone()));
+    let recorder = notices.map(|notices| EventRecorder::new(config.node_name.clone(), notices));
     let (log_tx, log) = history::channel();
     tasks.spawn("event history", history::record_events(sources.clone(), log_tx, recorder));
 

@@ -46,7 +46,7 @@ impl Controllable for RunningNode {
             hooks: self.hooks(),
             pool: self.pool(),
             pools: self.pools(),
-            findings: self.sources.findings.get().iter().cloned().collect(),
+            findings: snapshot.findings.iter().cloned().collect(),
             metallb_namespace: self.config.metallb_namespace.clone(),
             standby: standby_vips(&snapshot),
             service_features: ServiceFeatures::new(&self.sources.effects.get()),

@@ -3,6 +3,7 @@
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
+use crate::daemon::checks::state::starting;
 use crate::daemon::control::{CommandError, Controllable};
 use crate::daemon::status::document::{
     Configuration, HealthReport, Mode, NodeStatus, Since, VERSION, Vip, health_state,
@@ -56,6 +57,7 @@ impl Controllable for WaitingNode {
             started: since.clone(),
             mode: self.mode,
             configuration: Configuration { since: since.clone(), ..Configuration::default() },
+            findings: vec![starting(&self.node, &self.wait_reason.get())],
             vips: vips.collect(),
             health: HealthReport { state: health_state::WAITING.to_owned(), since, reason, last_error: None },
             ..NodeStatus::default()

@@ -87,15 +87,16 @@ impl Reloader {
         self.targets.status.set(status);
     }
 
-    /// Logs the warnings that the previous configuration did not have.
-    pub(super) fn log_new_warnings(&mut self, cause: Trigger, warnings: Vec<Finding>) {
+    /// Publishes the warnings, and logs those that the previous configuration did not have.
+    pub(super) fn log_new_warnings(&self, cause: Trigger, warnings: Vec<Finding>) {
+        let status = self.status();
         // The initial warnings were logged at startup.
         if cause != Trigger::Start {
-            for Finding { subject, text } in warnings.iter().filter(|warning| !self.logged_warnings.contains(warning)) {
+            for Finding { subject, text } in warnings.iter().filter(|warning| !status.warnings.contains(warning)) {
                 tracing::warn!(option = subject, event = "reload_warning", "{text}");
             }
         }
-        self.logged_warnings = warnings;
+        self.targets.status.set(ReloadStatus { warnings, ..status });
     }
 
     /// A copy of the published status. Only this task changes it.

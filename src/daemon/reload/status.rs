@@ -1,6 +1,7 @@
 //! What `vipcast status` shows about reloads.
 
 use crate::base::time::Instant;
+use crate::settings::Finding;
 
 /// The reload state, for status output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,6 +13,8 @@ pub(crate) struct ReloadStatus {
     pub(crate) rejected: Option<Rejection>,
     /// The changed settings that require a restart.
     pub(crate) needs_restart: Vec<String>,
+    /// The warnings about the last valid configuration.
+    pub(crate) warnings: Vec<Finding>,
 }
 
 /// An entry for the event history.
@@ -32,7 +35,13 @@ pub(crate) struct Rejection {
 impl ReloadStatus {
     /// The state at startup.
     pub(crate) fn initial(now: Instant) -> Self {
-        Self { since: now, last_event: ReloadEvent::default(), rejected: None, needs_restart: Vec::new() }
+        Self {
+            since: now,
+            last_event: ReloadEvent::default(),
+            rejected: None,
+            needs_restart: Vec::new(),
+            warnings: Vec::new(),
+        }
     }
 
     pub(super) fn record_event(&mut self, text: String) {

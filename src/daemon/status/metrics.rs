@@ -17,7 +17,7 @@ use super::process;
 use balancers::add_balancers;
 use features::{add_failover, add_features};
 use leases::{add_leases, reported_leases};
-use node::{add_dropped_lines, add_node};
+use node::{add_dropped_lines, add_findings, add_node};
 use peers::add_peers;
 use vips::{add_active_services, add_served, add_vips};
 
@@ -37,6 +37,7 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     process::add(&scrape);
     add_dropped_lines(&scrape);
     add_node(&scrape, status);
+    add_findings(&scrape, status);
     add_leases(&scrape, &reported_leases(status), &status.node);
     add_vips(&scrape, &status.vips);
     add_served(&scrape, status);
@@ -122,6 +123,7 @@ pub(super) fn from_u64(number: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::findings::{Code, Finding, Kind};
     use crate::daemon::status::document::tests::example;
     use crate::daemon::status::document::{Leadership, Service, Vip};
     use crate::daemon::status::failover::Failover;
@@ -178,6 +180,14 @@ mod tests {
             rows.map(|(name, help)| format!("| `{name}` | {help} |\n")).filter(|row| !documentation.contains(row));
         assert_eq!(missing.collect::<String>(), "", "in docs/monitoring.md");
         assert!(process.iter().any(|line| line.starts_with("process_resident_memory_bytes ")), "{process:#?}");
+    }
+
+    #[test]
+    fn findings_are_counted_by_code() {
+        let finding = |name| Finding::error(Code::new("test"), Kind::Service.named(name), "cause", "remedy");
+        let text = render(&NodeStatus { findings: vec![finding("a/b"), finding("a/c")], ..NodeStatus::default() });
+        let series: Vec<&str> = text.lines().filter(|line| line.starts_with("vipcast_findings")).collect();
+        assert_eq!(series, [r#"vipcast_findings{code="test",severity="error"} 2"#]);
     }
 
     fn served_series(status: &NodeStatus) -> Vec<String> {

@@ -7,7 +7,7 @@ use crate::announcer::ElasticIpStatuses;
 use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
-use crate::base::vip::{Claim, Condition, Facts, ObjectName, Owner};
+use crate::base::vip::{Claim, Condition, Facts, NodeHealth, ObjectName, Owner};
 use crate::controller::DesiredServices;
 use crate::controller::effects::Effects;
 use crate::controller::ipam::usage::PoolUsage;
@@ -58,6 +58,7 @@ pub(crate) struct Snapshot {
     pub(crate) reload: ReloadStatus,
     /// How heartbeats protect each lease that this node holds.
     pub(crate) failover: Summary,
+    pub(crate) findings: Arc<Findings>,
 }
 
 /// The part of a [`Snapshot`] that events are derived from. One is taken after each lease renewal, so taking and
@@ -97,6 +98,7 @@ pub(crate) struct Sources {
     pub(crate) other_nodes: publish::Receiver<Vec<OtherNode>>,
     /// The local member, if the member election is used.
     pub(crate) member: Option<Member>,
+    pub(crate) has_services: bool,
     pub(crate) balancers: Arc<[Balancer]>,
     pub(crate) services: publish::Receiver<DesiredServices>,
     pub(crate) placements: publish::Receiver<Placements>,
@@ -138,15 +140,21 @@ impl Sources {
             drains: copy(&self.drains),
             reload: copy(&self.reload),
             failover: copy(&self.failover),
+            findings: self.findings.get(),
         }
     }
 
     /// The values that events are derived from.
     pub(crate) fn observe(&self) -> Observation {
+        let mut condition = copy(&self.condition);
+        // A worker that serves Services is expected to fail the API server check, so that is no event.
+        if condition.health == NodeHealth::Unhealthy && self.has_services && has_no_api_server(&self.health.get()) {
+            condition = Condition::default();
+        }
         Observation {
             announcer: copy(&self.announcer),
             elections: copy(&self.elections),
-            condition: copy(&self.condition),
+            condition,
             peers: self.peers.get(),
             drains: copy(&self.drains),
             reload: self.reload.get().last_event.clone(),
@@ -168,6 +176,11 @@ impl Sources {
             else => false,
         }
     }
+}
+
+/// Whether the API server check has never passed and its connection is refused, as on a worker.
+pub(crate) fn has_no_api_server(health: &Health) -> bool {
+    !health.was_good && health.last_error.as_ref().is_some_and(|error| error.is_refused)
 }
 
 fn copy<T: Clone>(source: &publish::Receiver<T>) -> T {
@@ -228,6 +241,7 @@ impl Snapshot {
             drains: DrainState::default(),
             reload: ReloadStatus::initial(at),
             failover: Summary::default(),
+            findings: Arc::default(),
         }
     }
 }
@@ -259,6 +273,7 @@ mod tests {
             elections: closed(),
             other_nodes: closed(),
             member: None,
+            has_services: true,
             balancers: Arc::default(),
             services: closed(),
             placements: closed(),

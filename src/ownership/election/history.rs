@@ -48,7 +48,7 @@ pub struct Renewal {
     /// The record's `renewTime`.
     renew_time: Option<MicroTime>,
     /// The record's lease duration, if set.
-    duration: Option<Duration>,
+    pub(crate) duration: Option<Duration>,
 }
 
 /// A holder that this process has seen in the Lease.

@@ -1,28 +1,37 @@
 //! A single connection attempt to a peer, for preflight checks.
 //!
-//! The attempt sends no OPEN, so it never becomes a session. It classifies what the peer does by itself.
+//! The attempt sends no KEEPALIVE, so it never becomes a session.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::BGP_PORT;
 use super::error::Error;
 use super::other_speaker::{self, Endpoints, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
 use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
-use crate::wire::bgp::{Inbox, MAX_LEN, Message, Session, decode};
+use super::{BGP_PORT, Mismatch};
+use crate::wire::bgp::{Inbox, MAX_LEN, Message, Outgoing, Session, decode, encode};
+
+/// How far an attempt goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Probe {
+    /// It sends nothing.
+    Connect,
+    /// It sends an OPEN, which shows whether the router accepts this node's settings.
+    Open,
+}
 
 /// The result of a connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::enum_variant_names, reason = "`OutOfReach` is named after `Target::is_out_of_reach`")]
 pub(crate) enum Reach {
-    /// The connection succeeded and was closed without sending data.
+    /// The connection succeeded, and the peer raised no objection.
     Answers {
         /// The local address of the connection.
         from: SocketAddr,
@@ -33,6 +42,8 @@ pub(crate) enum Reach {
     Closes,
     /// The peer sent a NOTIFICATION, given as text.
     Rejects(String),
+    /// The peer rejected a setting in the OPEN.
+    Mismatch(Mismatch),
     /// The connection was refused.
     Refused,
     /// No response before the timeout.
@@ -43,8 +54,8 @@ pub(crate) enum Reach {
     Failed(String),
 }
 
-/// How long to wait for the peer's first message.
-const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for each message of the peer.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects to a peer with the same source address, key and TTL as a session.
 ///
@@ -53,6 +64,7 @@ const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn reach(
     peer: &PeerSettings,
     config: &SpeakerConfig,
+    probe: Probe,
     connect_timeout: Duration,
 ) -> Result<Reach, Error> {
     let target = peer.target(config);
@@ -72,7 +84,7 @@ pub(crate) async fn reach(
 
     // A failed connection attempt also makes the socket writable.
     let result = match writable.and_then(|()| stream.take_error()) {
-        Ok(None) => classify_connection(stream).await,
+        Ok(None) => classify_connection(stream, peer, config, probe).await,
         Ok(Some(error)) | Err(error) => Err(error),
     };
     Ok(result.unwrap_or_else(|error| classify_error(&error)))
@@ -95,29 +107,60 @@ pub(crate) fn connected_speaker(peer: &PeerSettings, config: &SpeakerConfig) -> 
     Ok(None)
 }
 
-/// Waits for the peer's first message. A peer that sends none may be waiting for the local OPEN.
-async fn classify_connection(stream: TcpStream) -> io::Result<Reach> {
+async fn classify_connection(
+    mut stream: TcpStream,
+    peer: &PeerSettings,
+    config: &SpeakerConfig,
+    probe: Probe,
+) -> io::Result<Reach> {
     let from = stream.local_addr()?;
-    let result = timeout(FIRST_MESSAGE_TIMEOUT, read_first_message(stream, from)).await;
-    Ok(result.unwrap_or(Reach::Answers { from, asn: None }))
+    let mut inbox = Inbox::default();
+    let mut asn = None;
+    let mut may_send_open = probe == Probe::Open;
+    loop {
+        let message = match timeout(MESSAGE_TIMEOUT, read_message(&mut stream, &mut inbox)).await {
+            Ok(Ok(message)) => message,
+            Ok(Err(_)) => return Ok(Reach::Closes),
+            // The peer may be waiting for the local OPEN.
+            Err(_) => None,
+        };
+        let is_first_open = match message {
+            Some(Message::Notification(notification)) => {
+                return Ok(match Mismatch::reported_by(&notification, config.local_as) {
+                    Some(mismatch) if probe == Probe::Open => Reach::Mismatch(mismatch),
+                    Some(_) | None => Reach::Rejects(notification.to_string()),
+                });
+            }
+            Some(Message::Open(open)) => asn.replace(open.asn).is_none(),
+            Some(_) | None => false,
+        };
+
+        // A router in another AS is not the intended peer, so it gets no OPEN.
+        let is_other_as = asn.zip(peer.asn).is_some_and(|(actual, expected)| actual != expected);
+        let expects_reply = may_send_open || (is_first_open && probe == Probe::Open);
+        if is_other_as || !expects_reply {
+            return Ok(Reach::Answers { from, asn });
+        }
+        if may_send_open {
+            may_send_open = false;
+            let open = Outgoing::Open(peer.fsm_config(config, 0).open());
+            stream.write_all(&encode(&open, &Session::default())).await?;
+        }
+    }
 }
 
-/// Reads until one message is complete, and classifies it. `from` is the local address.
-async fn read_first_message(mut stream: TcpStream, from: SocketAddr) -> Reach {
-    let mut inbox = Inbox::default();
+/// Reads one message. `None` if it is malformed.
+async fn read_message(stream: &mut TcpStream, inbox: &mut Inbox) -> io::Result<Option<Message>> {
     let mut buffer = [0; MAX_LEN];
     loop {
-        if let Ok(Some(frame)) = inbox.next_frame() {
-            return match decode(frame, &Session::default()) {
-                Ok(Message::Open(open)) => Reach::Answers { from, asn: Some(open.asn) },
-                Ok(Message::Notification(notification)) => Reach::Rejects(notification.to_string()),
-                // The peer is reachable, but has not revealed its AS.
-                Ok(_) | Err(_) => Reach::Answers { from, asn: None },
-            };
+        match inbox.next_frame() {
+            Ok(Some(frame)) => return Ok(decode(frame, &Session::default()).ok()),
+            Ok(None) => {}
+            Err(_) => return Ok(None),
         }
-        match stream.read(&mut buffer).await {
-            Ok(0) | Err(_) => return Reach::Closes,
-            Ok(count) => inbox.push(buffer.get(..count).unwrap_or_default()),
+        match stream.read(&mut buffer).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => inbox.push(buffer.get(..count).unwrap_or_default()),
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::events::event;
 use crate::lab::{VIP, management_address, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::service::EVENTS;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
@@ -27,6 +28,8 @@ const OBSERVATION: Duration = Duration::from_secs(2);
 /// The worker is the only node that runs vipcast. It leads only if it can serve the API at the VIP.
 pub(super) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let api = cluster.api(CONTROL_PLANE_NODE)?;
+    api.grant_events()?;
     cluster.server(WORKER)?.kill();
     let _proxy = start_proxy(cluster)?;
     let node = cluster.site.node(WORKER)?.clone();
@@ -45,6 +48,8 @@ pub(super) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
         ensure!(lease.is_none(), "the Lease is {lease:?}");
         Ok(())
     })?;
+    let events = api.events(EVENTS, "Node", "n1")?;
+    ensure!(!events.iter().any(|event| event.starts_with("Warning Unfit")), "the worker has the Events {events:#?}");
     worker.terminate(TIMEOUT)?;
 
     // `vipcast check` warns about the proxy too.

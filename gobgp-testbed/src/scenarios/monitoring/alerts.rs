@@ -68,6 +68,7 @@ pub(super) fn alerts(cluster: &mut Cluster) -> Result<()> {
     // The only router fails.
     bird.kill();
     coverage.wait_firing("VipcastSessionDown")?;
+    coverage.wait_firing("VipcastFinding")?;
     coverage.wait_firing("VipcastVirtualIPIncomplete")?;
     coverage.wait_firing("VipcastVirtualIPDown")?;
 

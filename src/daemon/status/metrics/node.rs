@@ -1,5 +1,7 @@
 //! The metrics of the node as a whole: its build, health, configuration and event counts.
 
+use std::collections::BTreeMap;
+
 use super::{INFO, Scrape, from_bool, from_u64, from_usize};
 use crate::daemon::status::document::{BUILD, NodeStatus};
 use crate::daemon::status::events::EventKind;
@@ -42,6 +44,16 @@ pub(super) fn add_node(scrape: &Scrape, status: &NodeStatus) {
         (vec![kind.name().to_owned()], from_u64(number))
     });
     scrape.counter("vipcast_events_total", "Number of status events, by kind.", &["kind"], events);
+}
+
+/// The objects are no label, because a tenant could create any number of series.
+pub(super) fn add_findings(scrape: &Scrape, status: &NodeStatus) {
+    let mut counts = BTreeMap::new();
+    for finding in &status.findings {
+        let labels = vec![finding.code.as_str().to_owned(), finding.severity.name().to_owned()];
+        *counts.entry(labels).or_default() += 1.0;
+    }
+    scrape.gauge("vipcast_findings", "Number of findings, by code and severity.", &["code", "severity"], counts);
 }
 
 pub(super) fn add_dropped_lines(scrape: &Scrape) {

@@ -5,6 +5,7 @@ use super::reasons::join_reasons;
 use crate::base::vip::NodeHealth;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::status::document::{self, Since, health_state};
+use crate::daemon::status::snapshot::has_no_api_server;
 use crate::ownership::election::candidates;
 use crate::ownership::health::HealthState;
 
@@ -35,8 +36,7 @@ impl Report<'_> {
         }
 
         let checks = &self.snapshot.health;
-        // The API server check has never passed and its connection is refused, so this node is taken for a worker.
-        let is_worker = !checks.was_good && checks.last_error.as_ref().is_some_and(|error| error.is_refused);
+        let is_worker = has_no_api_server(checks);
         let serves_services = self.snapshot.for_services.health == NodeHealth::Healthy;
 
         let state = match (self.snapshot.condition.health, checks.state) {

@@ -1,4 +1,4 @@
-//! The labelled lines at the top of `vipcast status`: leases, health, drain state and configuration. Pure.
+//! The labelled lines at the top of `vipcast status`: findings, leases, health, drain state and configuration. Pure.
 
 use super::age;
 use super::text::Text;
@@ -11,6 +11,7 @@ use crate::daemon::status::features::{self, CONTINUATION};
 pub(super) fn add_header(text: &mut Text, status: &NodeStatus) {
     let uptime = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {uptime}, {}", status.vipcast, status.node, status.time));
+    text.findings(status.findings.iter().map(|finding| (finding, String::new())));
 
     add_leases(text, status);
     add_health(text, &status.health);

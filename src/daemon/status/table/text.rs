@@ -1,9 +1,12 @@
 //! Lays out terminal output: aligned columns, labelled fields and wrapped lines. Pure.
 
+use crate::base::findings::Finding;
 use crate::base::text::escape;
 
 /// The column at which lines wrap.
 pub(super) const WIDTH: usize = 100;
+/// The number of findings shown. The JSON document has all of them.
+const MAX_FINDINGS: usize = 20;
 /// The width of the label column of [`Text::field`].
 const LABEL_WIDTH: usize = 8;
 /// The spacing between the columns of a table.
@@ -49,6 +52,18 @@ impl Text {
     /// Adds wrapped text, indenting continuation lines by two more spaces.
     pub(crate) fn line(&mut self, indent: &str, sentence: &str) {
         self.wrap(indent, &format!("{indent}  "), sentence);
+    }
+
+    /// Adds findings, each with a note after its cause, and its remedy below.
+    pub(crate) fn findings<'a>(&mut self, findings: impl ExactSizeIterator<Item = (&'a Finding, String)>) {
+        let hidden = findings.len().saturating_sub(MAX_FINDINGS);
+        for (Finding { severity, object, cause, remedy, .. }, note) in findings.take(MAX_FINDINGS) {
+            self.field(&severity.name().to_uppercase(), &format!("{object}: {cause}{note}"));
+            self.field("", &format!("→ {remedy}"));
+        }
+        if hidden > 0 {
+            self.field("", &format!("{hidden} more findings; use --json for all"));
+        }
     }
 
     /// Adds indented lines below a table.

@@ -38,6 +38,11 @@ pub(crate) struct FailedCall {
 }
 
 impl FailedCall {
+    /// The failure without its age.
+    pub(crate) fn cause(&self) -> String {
+        format!("the last {} failed: {}", self.operation, self.error)
+    }
+
     /// The text for `vipcast status`.
     pub(crate) fn describe(&self, now: Instant) -> String {
         format!("last {} failed {} s ago: {}", self.operation, now.saturating_since(self.at).as_secs(), self.error)

@@ -33,7 +33,7 @@ impl Negotiated {
 
 impl Config {
     /// The local OPEN.
-    pub(super) fn open(&self) -> Open {
+    pub(in crate::protocols::bgp) fn open(&self) -> Open {
         let mut capabilities: Vec<_> = self.families.iter().copied().map(Capability::Multiprotocol).collect();
         capabilities.push(Capability::RouteRefresh);
         capabilities.push(Capability::FourOctetAs(self.local_as));

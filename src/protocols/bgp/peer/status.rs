@@ -12,6 +12,7 @@ use crate::base::peer::PeerNames;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::protocols::bfd;
+use crate::protocols::bgp::Mismatch;
 use crate::protocols::bgp::adj_out::{Advertised, Path, Unsendable};
 use crate::protocols::bgp::fsm::{Negotiated, StateName};
 use crate::protocols::bgp::settings::PeerKey;
@@ -52,6 +53,9 @@ pub(crate) struct PeerStatus {
     pub(crate) bfd: Option<bfd::SessionStatus>,
     /// Why the last session or attempt ended.
     pub(crate) last_error: Option<String>,
+    /// Why an OPEN was last rejected, until one is accepted. It outlasts `last_error`, because a router then refuses
+    /// connections for a while.
+    pub(crate) mismatch: Option<Mismatch>,
     /// Why the last established session ended.
     pub(crate) last_down: Option<StatusMessage>,
     /// The last NOTIFICATION to the peer.
@@ -90,6 +94,7 @@ impl PeerStatus {
             established_count: 0,
             bfd: None,
             last_error: None,
+            mismatch: None,
             last_down: None,
             last_sent: None,
             last_received: None,

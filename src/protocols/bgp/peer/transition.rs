@@ -3,8 +3,10 @@
 use super::Peer;
 use super::status::StatusMessage;
 use crate::base::time::Instant;
+use crate::protocols::bgp::Mismatch;
 use crate::protocols::bgp::fsm::{Reason, SessionState, Side, StateName};
 use crate::protocols::bgp::settings::{Connect, Hops};
+use crate::wire::bgp::error::BAD_PEER_AS;
 
 /// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
 const HINT_MULTIHOP_OFF: &str = "the peer is not directly connected, and multihop is off";
@@ -43,6 +45,13 @@ impl Peer {
             text = format!("{text}; {hint}");
         }
 
+        if let Some(mismatch) = self.mismatch(reason) {
+            text = format!("{text}; the peer {}", mismatch.cause());
+            self.context.status.update(|status| status.mismatch = Some(mismatch));
+        } else if to == StateName::Established || *reason == Reason::ConfigChanged {
+            self.context.status.update(|status| status.mismatch = None);
+        }
+
         self.track_password(side, from, to, reason);
         let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.shutdown.is_some();
         // Losing collision resolution is not a failure.
@@ -52,6 +61,19 @@ impl Peer {
         let transition = Transition { side, from, to, text, is_failure };
         self.log_transition(&transition);
         self.report_state(now, transition);
+    }
+
+    fn mismatch(&self, reason: &Reason) -> Option<Mismatch> {
+        if let Reason::Sent(notification) = reason
+            && notification.error() == BAD_PEER_AS
+        {
+            // An OPEN with an invalid AS is not recorded, so the last one may be that of an earlier session.
+            let expected = self.settings.asn;
+            let actual = self.traffic.remote_as().filter(|asn| Some(*asn) != expected)?;
+            return Some(Mismatch::PeerAs { actual, expected });
+        }
+        let Reason::Received(notification) = reason else { return None };
+        Mismatch::reported_by(notification, self.local_as)
     }
 
     fn log_transition(&mut self, transition: &Transition) {

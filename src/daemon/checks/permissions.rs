@@ -1,11 +1,11 @@
-//! Preflight checks of the RBAC permissions that the configuration needs.
+//! Checks of the RBAC permissions that the configuration needs.
 //!
 //! Each feature contributes [`Requirement`]s, and each verb is tested with an access review, which changes nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Check, Verdict};
+use crate::base::findings::{Code, Finding, Kind, Severity};
 use crate::controller::metallb::access;
 use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
 use crate::integrations::kube::rbac::{self, Permission, Rule};
@@ -13,8 +13,10 @@ use crate::integrations::kube::{CallError, Endpoint};
 use crate::settings::options::NAMESPACE;
 use crate::settings::{Config, Election, LeaseStoreKind, PoolName, ProviderConfig, ServicesConfig};
 
+const PERMISSION_MISSING: Code = Code::new("permission_missing");
+
 /// Timeout of one API request.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Resource {
@@ -30,7 +32,7 @@ const SERVICES: Resource = Resource { group: "", name: "services" };
 const SERVICE_STATUS: Resource = Resource { group: "", name: "services/status" };
 const NODES: Resource = Resource { group: "", name: "nodes" };
 
-pub(super) const READ_VERBS: &[&str] = &["list", "watch"];
+pub(crate) const READ_VERBS: &[&str] = &["list", "watch"];
 const ELECTION_VERBS: &[&str] = &["get", "list", "watch", "create", "update"];
 
 /// The permissions that one feature needs on one resource.
@@ -44,26 +46,26 @@ struct Requirement<'a> {
     namespace: Option<&'a str>,
     /// The consequence of a missing verb.
     impact: &'static str,
-    /// The severity of that consequence.
-    verdict: Verdict,
+    /// The severity of that consequence. `None` if the permission is optional.
+    severity: Option<Severity>,
 }
 
 /// The consequence of missing permissions.
 #[derive(Debug, PartialEq, Eq)]
 struct Impact {
-    severity: Verdict,
+    severity: Option<Severity>,
     text: &'static str,
 }
 
 impl<'a> Requirement<'a> {
     /// A requirement of a feature that the configuration enables.
     const fn new(resource: Resource, verbs: &'static [&str], namespace: Option<&'a str>, impact: &'static str) -> Self {
-        Self { resource, alternative: None, verbs, namespace, impact, verdict: Verdict::Wrong }
+        Self { resource, alternative: None, verbs, namespace, impact, severity: Some(Severity::Error) }
     }
 
     fn impact_of(&self, missing_verbs: &[&str]) -> Impact {
         if missing_verbs != ["watch"] {
-            return Impact { severity: self.verdict, text: self.impact };
+            return Impact { severity: self.severity, text: self.impact };
         }
         // The daemon polls what it may not watch.
         let text = if self.resource == LEASES {
@@ -71,7 +73,7 @@ impl<'a> Requirement<'a> {
         } else {
             "changes are detected late"
         };
-        Impact { severity: self.verdict.min(Verdict::Warning), text }
+        Impact { severity: self.severity.and(Some(Severity::Warning)), text }
     }
 
     /// The verbs that the account lacks; none if the alternative is permitted.
@@ -113,13 +115,17 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
     {
         let impact = "policy Local fails while kube-vip or a release without placement also serves Services";
         let requirement = Requirement::new(LEASES, ELECTION_VERBS, services.namespace.as_deref(), impact);
-        requirements.push(Requirement { verdict: Verdict::Good, ..requirement });
+        requirements.push(Requirement { severity: None, ..requirement });
     }
     if config.lease_in_kubernetes().is_some() {
         // The API servers are the endpoints of the Service `default/kubernetes`.
         let requirement =
             Requirement::new(ENDPOINT_SLICES, &["list"], Some("default"), "other API servers are not discovered");
-        requirements.push(Requirement { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..requirement });
+        requirements.push(Requirement {
+            alternative: Some(ENDPOINTS),
+            severity: Some(Severity::Warning),
+            ..requirement
+        });
     }
 
     requirements.extend(node_and_metallb_requirements(config));
@@ -139,7 +145,7 @@ fn node_and_metallb_requirements(config: &Config) -> Vec<Requirement<'_>> {
     } else if config.services.is_some() {
         // Only a note, because a namespaced Role is a supported setup and cannot grant this.
         let requirement = Requirement::new(NODES, READ_VERBS, None, WITHOUT_ADDRESSES);
-        requirements.push(Requirement { verdict: Verdict::Good, ..requirement });
+        requirements.push(Requirement { severity: None, ..requirement });
     }
     if config.labels_node {
         requirements.push(Requirement::new(NODES, &["get", "patch"], None, "--enableNodeLabeling has no effect"));
@@ -175,11 +181,11 @@ fn metallb_requirements(namespace: &str) -> Vec<Requirement<'_>> {
     let scoped = access::IN_NAMESPACE.iter().map(|access| (access, Some(namespace)));
     let mut requirements = Vec::new();
     for (access, namespace) in scoped.chain([(&access::NAMESPACES, None)]) {
-        let verdict = if access.is_optional { Verdict::Warning } else { Verdict::Wrong };
+        let severity = if access.is_optional { Some(Severity::Warning) } else { Some(Severity::Error) };
         for &name in access.resources {
             let resource = Resource { group: access.group, name };
             let requirement = Requirement::new(resource, access.verbs, namespace, access.impact);
-            requirements.push(Requirement { verdict, ..requirement });
+            requirements.push(Requirement { severity, ..requirement });
         }
     }
     requirements
@@ -205,34 +211,56 @@ fn service_requirements(services: &ServicesConfig) -> Vec<Requirement<'_>> {
     requirements
 }
 
-/// Reports each missing permission with its impact and the rule that grants it.
-pub(super) async fn check_account(config: &Config, endpoint: &Endpoint) -> Vec<Check> {
-    let name = "permissions";
-    let mut verdict = Verdict::Good;
-    let mut findings = Vec::new();
-    let mut rules = Vec::new();
+/// The permissions that the account lacks.
+#[derive(Default)]
+pub(crate) struct Missing {
+    /// The worst severity. `None` if all are optional.
+    severity: Option<Severity>,
+    pub(crate) impacts: Vec<String>,
+    /// The rules that grant them.
+    pub(crate) rules: Vec<String>,
+}
+
+impl Missing {
+    pub(crate) fn finding(&self, config: &Config) -> Option<Finding> {
+        let rules = self.rules.join("; ");
+        let remedy =
+            format!("{rules}; or repeat the `helm upgrade` or `vipcast manifest` command that installed vipcast");
+        let object = Kind::Setting.named("permissions");
+        let finding = Finding::new(self.severity?, PERMISSION_MISSING, object, self.impacts.join("; "), remedy);
+        Some(finding.with_command(grant_command(config)))
+    }
+}
+
+/// The first API server that reports itself as ready.
+pub(crate) async fn first_ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
+    for endpoint in endpoints {
+        if endpoint.is_ready(REQUEST_TIMEOUT).await {
+            return Some(endpoint);
+        }
+    }
+    None
+}
+
+pub(crate) async fn review(config: &Config, endpoint: &Endpoint) -> Result<Missing, CallError> {
+    let mut missing = Missing::default();
     for requirement in requirements(config) {
-        let verbs = match requirement.missing_verbs(endpoint).await {
-            Ok(verbs) if verbs.is_empty() => continue,
-            Ok(verbs) => verbs,
-            Err(error) => return vec![Check::unknown(name, format!("access review failed: {error}"))],
-        };
+        let verbs = requirement.missing_verbs(endpoint).await?;
+        if verbs.is_empty() {
+            continue;
+        }
         let Requirement { resource: Resource { group, name: resource }, namespace, .. } = requirement;
         let Impact { severity, text } = requirement.impact_of(&verbs);
-        verdict = verdict.max(severity);
+        missing.severity = missing.severity.into_iter().chain(severity).min();
         let scope = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
-        findings.push(format!("cannot {} {resource}{scope}: {text}", verbs.join("/")));
-        rules.push(Rule { group, resource, verbs: &verbs, namespace, name: None }.to_string());
+        missing.impacts.push(format!("cannot {} {resource}{scope}: {text}", verbs.join("/")));
+        missing.rules.push(Rule { group, resource, verbs: &verbs, namespace, name: None }.to_string());
     }
-
-    if findings.is_empty() {
-        return vec![Check::pass(name, "the account has all required permissions")];
-    }
-    vec![Check::new(name, verdict, findings.join("; ")).remedy(rules.join("; ")).command(grant_command(config))]
+    Ok(missing)
 }
 
 /// The command that replaces the role with one that grants everything the configuration needs.
-pub(super) fn grant_command(config: &Config) -> String {
+pub(crate) fn grant_command(config: &Config) -> String {
     let mut flags = Vec::new();
     let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
     let services_lease = services_lease.or(config.services_lease.as_ref());
@@ -267,9 +295,9 @@ mod tests {
     #[test]
     fn a_missing_watch_on_leases_only_slows_the_election() {
         let leases = Requirement::new(LEASES, ELECTION_VERBS, None, "leader election fails");
-        let polled = Impact { severity: Verdict::Warning, text: "they are polled, so failover is slower" };
+        let polled = Impact { severity: Some(Severity::Warning), text: "they are polled, so failover is slower" };
         assert_eq!(leases.impact_of(&["watch"]), polled);
-        let fails = Impact { severity: Verdict::Wrong, text: "leader election fails" };
+        let fails = Impact { severity: Some(Severity::Error), text: "leader election fails" };
         assert_eq!(leases.impact_of(&["watch", "update"]), fails);
     }
 }

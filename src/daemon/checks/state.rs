@@ -1,0 +1,321 @@
+//! Derives findings from the state that the components publish. Performs no I/O, and visits no healthy address.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::findings::{Code, Finding, Kind, Severity};
+use crate::base::time::Instant;
+use crate::base::vip::NodeHealth;
+use crate::daemon::hooks::Progress;
+use crate::daemon::reload::ReloadStatus;
+use crate::daemon::status::snapshot::{Snapshot, has_no_api_server};
+use crate::ownership::election::Leadership;
+use crate::protocols::bgp::adj_out::Unsendable;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::{Config, LeaseConfig};
+
+const CONFIG_WARNING: Code = Code::new("config_warning");
+const CONFIG_REJECTED: Code = Code::new("config_rejected");
+const RESTART_NEEDED: Code = Code::new("restart_needed");
+const NODE_STARTING: Code = Code::new("node_starting");
+const NODE_UNHEALTHY: Code = Code::new("node_unhealthy");
+const SESSION_DOWN: Code = Code::new("session_down");
+const PEER_UNREACHABLE: Code = Code::new("peer_unreachable");
+const ROUTE_NOT_SENT: Code = Code::new("route_not_sent");
+const BIND_FAILED: Code = Code::new("bind_failed");
+const ADDRESS_PROBLEM: Code = Code::new("address_problem");
+const ELASTIC_IP_FAILED: Code = Code::new("elastic_ip_failed");
+const LEASE_VACANT: Code = Code::new("lease_vacant");
+const LEASE_FAILING: Code = Code::new("lease_failing");
+const LEASE_DURATION: Code = Code::new("lease_duration");
+const DUPLICATE_NODE: Code = Code::new("duplicate_node");
+const BALANCER_PORT: Code = Code::new("balancer_port");
+const BACKEND_DOWN: Code = Code::new("backend_down");
+const HOOK_FAILING: Code = Code::new("hook_failing");
+
+const CHECK_STORE: &str = "run `vipcast check` on this node to test the lease store";
+
+/// Whether the finding is a state whose changes have their own log lines and Events, such as `SessionDown`.
+pub(crate) fn has_own_events(finding: &Finding) -> bool {
+    [NODE_STARTING, NODE_UNHEALTHY, SESSION_DOWN, ADDRESS_PROBLEM, LEASE_VACANT].contains(&finding.code)
+}
+
+/// All checks of this module that depend only on the snapshot.
+pub(super) fn check_all(config: &Config, snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
+    let mut findings = check_configuration(&snapshot.reload);
+    findings.extend(check_health(&config.node_name, snapshot));
+    findings.extend(check_sessions(&snapshot.peers));
+    findings.extend(check_addresses(snapshot));
+    findings.extend(check_leases(config, snapshot, now));
+    findings.extend(check_balancers(snapshot));
+    findings
+}
+
+/// Splits a message that ends with its remedy.
+fn split_remedy<'a>(message: &'a str, default: &'a str) -> (&'a str, &'a str) {
+    message.rsplit_once("; ").unwrap_or((message, default))
+}
+
+fn check_configuration(reload: &ReloadStatus) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for warning in &reload.warnings {
+        let (cause, remedy) = split_remedy(&warning.text, "change or remove the setting");
+        findings.push(Finding::warning(CONFIG_WARNING, Kind::Setting.named(&warning.subject), cause, remedy));
+    }
+    let object = Kind::Setting.named("configuration");
+    for error in reload.rejected.iter().flat_map(|rejection| &rejection.errors) {
+        let remedy = "correct it before the next restart; the previous configuration still applies";
+        findings.push(Finding::error(CONFIG_REJECTED, object.clone(), format!("reload failed: {error}"), remedy));
+    }
+    if !reload.needs_restart.is_empty() {
+        let cause = format!("a restart is needed for {}", reload.needs_restart.join(", "));
+        findings.push(Finding::warning(RESTART_NEEDED, object, cause, "restart vipcast, one node at a time"));
+    }
+    findings
+}
+
+/// The finding of a node that cannot serve yet.
+pub(crate) fn starting(node: &str, reason: &str) -> Finding {
+    let cause = if reason.is_empty() { "is not ready yet".to_owned() } else { format!("is not ready: {reason}") };
+    Finding::warning(NODE_STARTING, Kind::Node.named(node), cause, "if this lasts, run `vipcast check` on this node")
+}
+
+fn check_health(node: &str, snapshot: &Snapshot) -> Option<Finding> {
+    if snapshot.is_not_voting {
+        return Some(starting(node, "this election member is not voting yet"));
+    }
+    // A worker serves only Services, so its API server check is expected to fail.
+    let is_worker = has_no_api_server(&snapshot.health) && snapshot.for_services.health != NodeHealth::Unknown;
+    let condition = if is_worker { &snapshot.for_services } else { &snapshot.condition };
+    let (state, remedy) = match condition.health {
+        NodeHealth::Healthy | NodeHealth::Drained => return None,
+        NodeHealth::Unknown | NodeHealth::Starting => return Some(starting(node, &condition.reason)),
+        NodeHealth::Unhealthy => ("unhealthy", "repair the server, or correct --controlPlaneHealthCheckAddress"),
+        NodeHealth::Disconnected => ("degraded", "restore this node's links and BGP sessions"),
+    };
+    Some(Finding::error(NODE_UNHEALTHY, Kind::Node.named(node), format!("is {state}: {}", condition.reason), remedy))
+}
+
+fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
+    let has_session = peers.values().any(PeerStatus::established);
+    let severity = if has_session { Severity::Warning } else { Severity::Error };
+    let mut findings = Vec::new();
+    for (key, peer) in peers.iter().filter(|(_, peer)| !peer.established()) {
+        if let Some(mismatch) = peer.mismatch {
+            findings.push(mismatch.finding(&key.to_string()));
+            continue;
+        }
+        let (code, remedy) = match (peer.established_count, has_session) {
+            (0, false) => (PEER_UNREACHABLE, "check the address, and configure this node as a neighbour on the router"),
+            (0, true) => (PEER_UNREACHABLE, "configure this node on the router, unless that serves another rack"),
+            (1.., _) => (SESSION_DOWN, "check the link to the router, and the router's log"),
+        };
+        let cause = format!("no session: {}", peer.last_error.as_deref().unwrap_or("waiting for a connection"));
+        findings.push(Finding::new(severity, code, Kind::Peer.named(key), cause, remedy));
+    }
+    findings
+}
+
+/// Finds the routes that a working session cannot carry.
+pub(super) fn check_routes(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (key, peer) in peers {
+        for (prefix, reason) in &peer.unsendable {
+            let has_other_peer = peers.values().any(|other| !other.unsendable.contains_key(prefix));
+            let remedy = match reason {
+                Unsendable::OtherPeers | Unsendable::FamilyNotNegotiated if has_other_peer => continue,
+                Unsendable::OtherPeers => "select one of this node's peers for the address",
+                Unsendable::FamilyNotNegotiated => "enable the address family for this node on the router",
+                Unsendable::NoNextHop | Unsendable::NextHopIsVip | Unsendable::MartianNextHop => {
+                    "give this node a routable address of that family, or set the peer's next hop"
+                }
+            };
+            let severity = if has_other_peer { Severity::Warning } else { Severity::Error };
+            let cause = format!("not sent to {key}: {reason}");
+            findings.push(Finding::new(severity, ROUTE_NOT_SENT, Kind::Address.named(prefix.ip()), cause, remedy));
+        }
+    }
+    findings
+}
+
+fn check_addresses(snapshot: &Snapshot) -> Vec<Finding> {
+    let remedy = "check that the interface works, and that no other host has the address";
+    let mut findings = Vec::new();
+    for (vip, failure) in &snapshot.announcer.failures {
+        let (cause, remedy) = split_remedy(&failure.text, remedy);
+        findings.push(Finding::error(
+            BIND_FAILED,
+            Kind::Address.named(vip.address()),
+            format!("failed to {cause}"),
+            remedy,
+        ));
+    }
+    for (vip, warning) in &snapshot.announcer.backend.warnings {
+        let (cause, remedy) = split_remedy(warning, remedy);
+        findings.push(Finding::error(ADDRESS_PROBLEM, Kind::Address.named(vip.address()), cause, remedy));
+    }
+    for (vip, status) in snapshot.elastic_ips.iter().flatten() {
+        let Some(failure) = &status.failure else { continue };
+        let remedy = "check the API token, the project and the reservation";
+        findings.push(Finding::error(
+            ELASTIC_IP_FAILED,
+            Kind::Address.named(vip.address()),
+            format!("failed to {failure}"),
+            remedy,
+        ));
+    }
+    findings
+}
+
+fn check_leases(config: &Config, snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
+    let node = &config.node_name;
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    let mut findings = Vec::new();
+    for problem in snapshot.quorum_problem.iter().chain(&snapshot.placements.problem) {
+        findings.push(Finding::error(LEASE_FAILING, Kind::Node.named(node), problem, CHECK_STORE));
+    }
+
+    for (lease, election) in &snapshot.elections.all {
+        // The lease of a Service is vacant while no node has an endpoint.
+        let needs_holder = snapshot.elections.main.as_ref() == Some(lease) && !snapshot.drains.is_wanted();
+        let is_vacant = matches!(election.leadership, Leadership::Follower { holder: None, .. });
+        let lacks_holder = election.is_old(now) || (is_vacant && needs_holder);
+
+        if let Some(failure) = &election.failure {
+            let severity = if lacks_holder { Severity::Error } else { Severity::Warning };
+            findings.push(Finding::new(
+                severity,
+                LEASE_FAILING,
+                Kind::Lease.named(lease),
+                failure.cause(),
+                CHECK_STORE,
+            ));
+        } else if lacks_holder {
+            let remedy = "make one node healthy; `vipcast status --cluster` shows why none is";
+            findings.push(Finding::error(LEASE_VACANT, Kind::Lease.named(lease), "has no known holder", remedy));
+        } else if let Leadership::Follower { holder: Some(holder), .. } = &election.leadership {
+            if holder == node {
+                let cause = format!("is held by another process with this node's name, {node}");
+                let remedy = "stop one of them, or give each node its own --nodeName";
+                findings.push(Finding::error(DUPLICATE_NODE, Kind::Lease.named(lease), cause, remedy));
+            }
+            let own = config.election.iter().chain(services_lease).find(|own| own.lease() == *lease);
+            let stored = election.history.renewed.as_ref().and_then(|renewal| renewal.duration);
+            findings.extend(own.zip(stored).and_then(|(own, stored)| check_lease_duration(own, holder, stored)));
+        }
+    }
+    findings
+}
+
+/// Compares the duration that `holder` has stored with this node's.
+pub(crate) fn check_lease_duration(config: &LeaseConfig, holder: &str, stored: Duration) -> Option<Finding> {
+    let theirs = stored.as_secs();
+    let ours = config.duration.as_secs();
+    if theirs == ours {
+        return None;
+    }
+    let cause = format!(
+        "is held by {holder} with a duration of {theirs} s, but this node uses {ours} s; failover waits for the \
+         longer one"
+    );
+    let remedy = format!("set --leaseDuration (vip_leaseduration) to {theirs} on this node, or to {ours} on {holder}");
+    Some(Finding::warning(LEASE_DURATION, Kind::Lease.named(config.lease()), cause, remedy))
+}
+
+fn check_balancers(snapshot: &Snapshot) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for balancer in snapshot.balancers.iter() {
+        if let Some(problem) = balancer.problem() {
+            let (cause, remedy) = split_remedy(&problem, "free the port");
+            let object = Kind::Setting.named(format!("port {}", balancer.port));
+            findings.push(Finding::error(BALANCER_PORT, object, cause, remedy));
+        }
+
+        let servers = balancer.servers.all();
+        let severity = if servers.iter().any(|server| server.is_ready()) { Severity::Warning } else { Severity::Error };
+        for server in servers.iter().filter(|server| !server.is_ready()) {
+            let Some(error) = server.health().last_error else { continue };
+            let object = Kind::Other.named(format!("backend {}", server.address));
+            findings.push(Finding::new(severity, BACKEND_DOWN, object, error.text, "repair or remove the server"));
+        }
+    }
+    findings
+}
+
+pub(super) fn check_hooks(progress: &Progress) -> impl Iterator<Item = Finding> {
+    progress.failing.values().map(|hook| {
+        let cause = format!("the {} hook failed: {}", hook.event.name(), hook.reason);
+        let remedy = "repair the hook; `vipcast log debug` shows its output";
+        Finding::error(HOOK_FAILING, Kind::Address.named(hook.vip.address()), cause, remedy)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ownership::health::{Failure, Health};
+    use crate::protocols::bgp::fsm::StateName;
+    use crate::protocols::bgp::{Mismatch, PeerHost};
+
+    const NOW: Instant = Instant::from_boot(Duration::ZERO);
+
+    fn down() -> PeerStatus {
+        PeerStatus { last_error: Some("connection reset".to_owned()), ..PeerStatus::unknown(NOW, false) }
+    }
+
+    fn up() -> PeerStatus {
+        PeerStatus { state: StateName::Established, established_count: 1, ..down() }
+    }
+
+    fn peers<const N: usize>(statuses: [PeerStatus; N]) -> BTreeMap<PeerKey, PeerStatus> {
+        (1..).map(|port| PeerKey { host: PeerHost::Address([10, 0, 0, 1].into()), port }).zip(statuses).collect()
+    }
+
+    fn codes(findings: impl IntoIterator<Item = Finding>) -> Vec<(Severity, Code)> {
+        findings.into_iter().map(|finding| (finding.severity, finding.code)).collect()
+    }
+
+    #[test]
+    fn a_session_that_is_down_is_an_error_unless_another_is_up() {
+        assert_eq!(codes(check_sessions(&peers([up()]))), []);
+        assert_eq!(codes(check_sessions(&peers([down()]))), [(Severity::Error, PEER_UNREACHABLE)]);
+        let lost = PeerStatus { established_count: 1, ..down() };
+        assert_eq!(codes(check_sessions(&peers([up(), lost]))), [(Severity::Warning, SESSION_DOWN)]);
+    }
+
+    #[test]
+    fn a_later_reset_does_not_hide_the_wrong_as() {
+        let mismatch = Mismatch::LocalAs(65009);
+        let rejected = PeerStatus { mismatch: Some(mismatch), ..down() };
+        assert_eq!(check_sessions(&peers([rejected, up()])), [mismatch.finding("10.0.0.1:1")]);
+    }
+
+    #[test]
+    fn a_route_needs_only_one_peer_of_its_family() {
+        let without = |reason| PeerStatus { unsendable: [("fd00::9/128".parse().unwrap(), reason)].into(), ..up() };
+        let ipv4_only = without(Unsendable::FamilyNotNegotiated);
+        assert_eq!(codes(check_routes(&peers([ipv4_only.clone(), up()]))), []);
+        assert_eq!(codes(check_routes(&peers([ipv4_only]))), [(Severity::Error, ROUTE_NOT_SENT)]);
+        let broken = without(Unsendable::NoNextHop);
+        assert_eq!(codes(check_routes(&peers([broken, up()]))), [(Severity::Warning, ROUTE_NOT_SENT)]);
+    }
+
+    #[test]
+    fn a_worker_is_judged_by_its_health_for_services() {
+        let check = |was_good, for_services| {
+            let refused = Failure { at: NOW, text: "refused".to_owned(), is_refused: true };
+            let mut snapshot = Snapshot::empty(NOW);
+            snapshot.health = Health { was_good, last_error: Some(refused), ..Health::UNKNOWN };
+            snapshot.condition.health = NodeHealth::Unhealthy;
+            snapshot.for_services.health = for_services;
+            codes(check_health("n1", &snapshot))
+        };
+        let unhealthy = [(Severity::Error, NODE_UNHEALTHY)];
+        assert_eq!(check(false, NodeHealth::Healthy), []);
+        assert_eq!(check(false, NodeHealth::Drained), []);
+        assert_eq!(check(false, NodeHealth::Disconnected), unhealthy);
+        // Services are off, or the node had an API server.
+        assert_eq!(check(false, NodeHealth::Unknown), unhealthy);
+        assert_eq!(check(true, NodeHealth::Healthy), unhealthy);
+    }
+}
