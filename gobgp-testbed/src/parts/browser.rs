@@ -20,30 +20,26 @@ const FLAGS: &[&str] = &[
     "--hide-scrollbars",
     "--virtual-time-budget=3000",
 ];
-/// Precedes the width in the DOM that Chromium prints.
-const WIDTH_MARKER: &str = "drawn in ";
+/// Precedes the result in the DOM that Chromium prints.
+const RESULT_MARKER: &str = "evaluated to ";
 
-/// The rendered width of a script-free page in a window of this many pixels. A larger result means horizontal
-/// scrolling.
+/// Loads a page in a window of this many pixels, and returns the result of `script`. That is the body of a JavaScript
+/// function, in which `page` is the document.
 ///
 /// # Errors
-/// If Chromium is missing or fails.
-pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
+/// If Chromium is missing or fails, or the script throws.
+pub fn evaluate(host: &Host, page: &str, window: u32, script: &str) -> Result<String> {
     let file = host.file("page.html");
-    // Chromium can only print the DOM, so a wrapper page loads the page in a frame and appends its width as text.
-    let page = page.replace('&', "&amp;").replace('"', "&quot;");
-    let report_width =
-        format!("document.body.append('{WIDTH_MARKER}' + this.contentDocument.documentElement.scrollWidth)");
-    fs::write(
-        &file,
-        format!("<!doctype html><iframe width={window} onload=\"{report_width}\" srcdoc=\"{page}\"></iframe>"),
-    )?;
+    // Chromium can only print the DOM, so a wrapper page loads the page in a frame and appends the result as text.
+    let report = format!("document.body.append('{RESULT_MARKER}' + (page => {{ {script} }})(this.contentDocument))");
+    let [page, report] = [page, &report].map(|text| text.replace('&', "&amp;").replace('"', "&quot;"));
+    let frame = format!(r#"<iframe width={window} onload="{report}" srcdoc="{page}"></iframe>"#);
+    fs::write(&file, format!("<!doctype html><meta charset=utf-8>{frame}"))?;
 
     let dom = run_chromium(host, &["--dump-dom", &format!("file://{}", file.display())])?;
-    let after_marker = dom.rsplit(WIDTH_MARKER).next().unwrap_or_default();
-    let digits = after_marker.split('<').next().unwrap_or_default();
-    let width = digits.trim().parse().ok();
-    width.with_context(|| format!("the page was not rendered: {dom}"))
+    let parts = dom.rsplit_once(&format!("</iframe>{RESULT_MARKER}"));
+    let (_, result) = parts.with_context(|| format!("the script returned no result: {dom}"))?;
+    Ok(result.split('<').next().unwrap_or_default().to_owned())
 }
 
 /// Saves a PNG screenshot of the page at this URL.

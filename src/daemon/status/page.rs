@@ -1,26 +1,29 @@
-//! Renders the status as a self-contained web page that refreshes without JavaScript.
+//! Renders the status as one self-contained web page.
 //!
-//! The page has a coloured `headline`, followed by one list of `items` for each part of the status.
+//! The findings come first, and alone decide the colour of the headline. Tables follow, and the internals are folded
+//! away. The page is complete without its script, which adds sorting, the filter and updates in place.
 
-mod headline;
+mod addresses;
 mod html;
-mod items;
+mod tables;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 
-use super::document::NodeStatus;
-use super::failover::Failover;
-use super::features;
-use headline::Headline;
-use html::{Item, Tone, escape_html, section};
-use items::{
-    backend_items, event_item, feature_item, lease_item, node_item, other_node_item, peer_item, service_item, vip_item,
-};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::digest::{SHA256, digest};
+
+use super::document::{NodeStatus, state_label};
+use crate::base::findings::Finding;
+use html::{Tone, escape_html};
 
 const STYLE: &str = include_str!("page.css");
+const SCRIPT: &str = include_str!("page.js");
 /// The browser's refresh interval.
 const REFRESH_SECONDS: u8 = 5;
+/// Further findings are folded away, so that a fault of many Services does not bury the tables.
+const UNFOLDED_FINDINGS: usize = 5;
 
 /// Renders the HTML page.
 pub(crate) fn render(status: &NodeStatus) -> String {
@@ -31,54 +34,95 @@ struct Page<'a>(&'a NodeStatus);
 
 impl Display for Page<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write_header(f, self.0)?;
-        write_sections(f, self.0)?;
-        write_footer(f, self.0)
+        let status = self.0;
+        let (tone, headline) = match status.headline() {
+            Some((severity, text)) => (Tone::from(severity), text),
+            None => (Tone::Good, describe_role(status)),
+        };
+        let node = escape_html(&status.node);
+        let headline = escape_html(&headline);
+        write_head(f, &format!("{node}: {headline}"))?;
+
+        // The script updates the elements that have `data-live`, and the rows of the addresses.
+        writeln!(f, r#"<main data-refresh="{REFRESH_SECONDS}">"#)?;
+        writeln!(f, r#"<p id="stale" class="bad" role="alert" hidden></p>"#)?;
+        writeln!(f, r#"<div id="summary" data-live>"#)?;
+        writeln!(f, "<header{}><h1>{node}</h1><p>{headline}</p></header>", tone.attribute())?;
+        write_findings(f, &status.findings)?;
+        writeln!(f, "</div>")?;
+        addresses::write(f, status)?;
+        tables::write(f, status)?;
+        write_footer(f, status)?;
+        writeln!(f, "</main>\n<script>{SCRIPT}</script>")
     }
 }
 
-fn write_header(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
-    let Headline { tone, text } = Headline::of(status);
-    let node = escape_html(&status.node);
-    let headline = escape_html(&text);
-
+fn write_head(f: &mut Formatter<'_>, title: &str) -> fmt::Result {
     writeln!(f, "<!doctype html>")?;
     writeln!(f, r#"<html lang="en">"#)?;
     writeln!(f, r#"<meta charset="utf-8">"#)?;
+    writeln!(f, r#"<meta id="policy" http-equiv="Content-Security-Policy" content="{}">"#, security_policy())?;
     writeln!(f, r#"<meta name="viewport" content="width=device-width">"#)?;
-    writeln!(f, r#"<meta http-equiv="refresh" content="{REFRESH_SECONDS}">"#)?;
-    writeln!(f, "<title>{node}: {headline}</title>")?;
-    writeln!(f, "<style>\n{STYLE}</style>")?;
-    writeln!(f, r#"<header class="{}"><h1>{node}</h1><p>{headline}</p></header>"#, tone.class())
+    writeln!(f, r#"<noscript><meta http-equiv="refresh" content="{REFRESH_SECONDS}"></noscript>"#)?;
+    writeln!(f, "<title>{title}</title>")?;
+    writeln!(f, "<style>{STYLE}</style>")
 }
 
-fn write_sections(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
-    section(f, "Virtual IPs", status.vips.iter().map(vip_item))?;
+/// Allows only the page's own script and style, and requests to its node. As part of the page, it also covers a copy.
+fn security_policy() -> String {
+    let [script, style] = [SCRIPT, STYLE].map(|source| STANDARD.encode(digest(&SHA256, source.as_bytes())));
+    format!(
+        "default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'"
+    )
+}
 
-    let leases = status.leadership.iter().chain(&status.other_leases);
-    section(f, "Leases", leases.map(|lease| lease_item(lease, &status.node)))?;
+/// What a node without findings is doing.
+fn describe_role(status: &NodeStatus) -> String {
+    let standby: BTreeSet<&String> = status.standby.iter().collect();
+    let served = status.vips.iter().filter(|vip| vip.wanted && !standby.contains(&vip.address)).count();
+    if served > 0 {
+        return format!("serving {}", pluralize(served, "VIP"));
+    }
+    if status.drain.drained {
+        return "drained".to_owned();
+    }
+    match status.leadership.as_ref().and_then(|lease| lease.holder.as_ref()) {
+        Some(holder) if *holder != status.node => format!("follower; {holder} holds the lease"),
+        Some(_) | None => format!("serving no VIPs (state: {})", state_label(&status.health.state)),
+    }
+}
 
-    let failover = status.failover.as_ref().and_then(Failover::describe);
-    section(f, "Failover", failover.map(|text| Item::new(Tone::Neutral, text)))?;
+fn write_findings(f: &mut Formatter<'_>, findings: &[Finding]) -> fmt::Result {
+    if findings.is_empty() {
+        return Ok(());
+    }
+    let (unfolded, folded) = findings.split_at(findings.len().min(UNFOLDED_FINDINGS));
+    writeln!(f, "<h2>Findings</h2>")?;
+    write_finding_list(f, unfolded)?;
+    if !folded.is_empty() {
+        writeln!(f, r#"<details id="more"><summary>{}</summary>"#, pluralize(folded.len(), "more finding"))?;
+        write_finding_list(f, folded)?;
+        writeln!(f, "</details>")?;
+    }
+    Ok(())
+}
 
-    section(f, "Optional features", features::describe(status).into_iter().map(feature_item))?;
-    section(f, "Other nodes", status.other_nodes.iter().map(other_node_item))?;
-    section(f, "Routers", status.peers.iter().map(peer_item))?;
-    section(f, "Load balancer", status.balancers.iter().flat_map(backend_items))?;
-
-    let down: BTreeSet<&String> = status.services_down.iter().collect();
-    let services = status.services.iter().map(|service| service_item(service, &down));
-    section(f, "Services not served by this node, or with errors", services)?;
-
-    section(f, "This node", [node_item(status)])?;
-    section(f, "Events", status.events.iter().rev().map(event_item))
+fn write_finding_list(f: &mut Formatter<'_>, findings: &[Finding]) -> fmt::Result {
+    writeln!(f, "<ul>")?;
+    for Finding { severity, object, cause, remedy, .. } in findings {
+        write!(f, "<li{}><em>{}</em> ", Tone::from(*severity).attribute(), severity.name())?;
+        write!(f, "<b>{}</b>", escape_html(&object.to_string()))?;
+        writeln!(f, "<p>{}<p><b>Fix:</b> {}", escape_html(cause), escape_html(remedy))?;
+    }
+    writeln!(f, "</ul>")
 }
 
 fn write_footer(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     let version = escape_html(&status.vipcast);
     let time = escape_html(&status.time);
     let links = r#"<a href="metrics">metrics</a>, <a href="status">JSON</a>"#;
-    writeln!(f, "<p><small>vipcast {version} at {time}; {links}</small>")
+    writeln!(f, r#"<footer><span id="version" data-live>vipcast {version} at {time}</span>; {links}</footer>"#)
 }
 
 /// A count with its noun in the singular or plural.
@@ -89,34 +133,113 @@ fn pluralize(count: usize, noun: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::status::document::tests::example;
+    use crate::base::findings::{Code, Kind};
+    use crate::daemon::status::document::{Pool, Service, Vip};
+    use crate::daemon::status::features;
 
+    const CODE: Code = Code::new("example");
+
+    fn vip(address: &str, services: &[&str], why_not: Option<&str>) -> Vip {
+        Vip {
+            address: address.to_owned(),
+            services: services.iter().map(ToString::to_string).collect(),
+            wanted: why_not.is_none(),
+            why_not: why_not.map(str::to_owned),
+            ..Vip::default()
+        }
+    }
+
+    fn unserved(name: &str, addresses: &[&str], why_not: &str) -> Service {
+        let addresses = addresses.iter().map(ToString::to_string).collect();
+        Service { name: name.to_owned(), addresses, why_not: Some(why_not.to_owned()), refused: Vec::new() }
+    }
+
+    fn failure(service: &str) -> Finding {
+        Finding::error(CODE, Kind::Service.named(service), "no ready IPv4 endpoints", "start a pod")
+    }
+
+    /// Has an address in each state, and one that a working and a broken Service share.
+    fn example() -> NodeStatus {
+        let mut status = features::tests::example();
+        status.vips.extend([
+            vip("10.90.0.10", &["shop/web"], None),
+            vip("10.90.0.9", &["shop/db"], Some("assigned to n2")),
+            vip("10.90.0.100", &["mail/smtp"], None),
+            vip("fd88::a", &["mail/smtp"], None),
+        ]);
+        status.standby = vec!["fd88::a".to_owned()];
+        status.services = vec![
+            unserved("shop/admin", &["10.90.0.10"], "no ready IPv4 endpoints"),
+            unserved("shop/new", &[], "waiting for a DHCP lease"),
+        ];
+        status.pools = vec![
+            Pool { name: "lan".to_owned(), ip_version: 4, assigned: 3, size: 4 },
+            Pool { name: "lan".to_owned(), ip_version: 6, assigned: 1, size: u64::MAX },
+        ];
+        let outside = Finding::warning(CODE, Kind::Address.named("10.90.0.100"), "it is in no pool", "extend a pool");
+        status.findings = vec![failure("shop/admin"), outside];
+        status
+    }
+
+    /// The scenario `90-pages` sorts and filters this file in a browser.
     #[test]
     fn the_example_as_a_page() {
         let page = render(&example());
         let (_, body) = page.split_once("</style>\n").unwrap();
-        assert_eq!(body, include_str!("example.html"));
+        let (main, _) = body.split_once("<script>").unwrap();
+        assert_eq!(main, include_str!("example.html"));
     }
 
     #[test]
-    fn the_headline_is_not_green_while_services_are_down() {
-        let header = |down: &[&str]| {
-            let services_down = down.iter().map(ToString::to_string).collect();
-            let page = render(&NodeStatus { vips: Vec::new(), services_down, ..example() });
+    fn the_findings_decide_the_headline() {
+        let header = |findings: &[Finding]| {
+            let page = render(&NodeStatus { findings: findings.to_vec(), ..example() });
             page.lines().find(|line| line.starts_with("<header")).unwrap().to_owned()
         };
         let expected = |class, text| format!(r#"<header class="{class}"><h1>n1</h1><p>{text}</p></header>"#);
-        assert_eq!(header(&[]), expected("good", "serving no VIPs (state: healthy)"));
-        assert_eq!(header(&["a/web"]), expected("bad", "Service a/web is down"));
-        assert_eq!(header(&["a/web", "a/db", "b/web"]), expected("bad", "Service a/web and 2 more are down"));
+        let findings = example().findings;
+        assert_eq!(header(&[]), expected("good", "serving 4 VIPs"));
+        assert_eq!(header(&findings[1..]), expected("warn", "address 10.90.0.100: it is in no pool"));
+        assert_eq!(header(&findings), expected("bad", "Service shop/admin: no ready IPv4 endpoints (and 1 more)"));
     }
 
     #[test]
-    fn untrusted_text_is_escaped() {
+    fn one_failure_precedes_200_working_services() {
+        let vips = (0..=200).map(|host| vip(&format!("10.0.0.{host}"), &[&format!("a/s{host}")], None)).collect();
+        let page = render(&NodeStatus { vips, findings: vec![failure("a/s200")], ..NodeStatus::default() });
+        let first_row = page.lines().find(|line| line.starts_with("<tr")).unwrap();
+        assert!(first_row.contains("a/s200"), "{first_row}");
+    }
+
+    #[test]
+    fn internals_and_further_findings_are_folded() {
+        let page = render(&example());
+        let (first_view, folded) = page.split_once("<details").unwrap();
+        assert!(!first_view.contains("term 1795277054"));
+        assert!(folded.contains("term 1795277054"));
+
+        let findings = (0..200).map(|number| failure(&format!("a/s{number}"))).collect();
+        let page = render(&NodeStatus { findings, ..example() });
+        let (first_view, folded) = page.split_once("<summary>195 more findings").unwrap();
+        assert_eq!([first_view, folded].map(|part| part.matches("<li").count()), [5, 195]);
+    }
+
+    #[test]
+    fn foreign_text_stays_text() {
+        const MARKUP: &str = "\"><img src=x>&";
         let mut status = example();
-        status.peers[0].description = Some("<script>alert(\"1\")</script>".to_owned());
+        status.node = MARKUP.to_owned();
+        status.findings = vec![Finding::error(CODE, Kind::Service.named(MARKUP), MARKUP, MARKUP)];
+        status.vips.push(vip(MARKUP, &[MARKUP], Some(MARKUP)));
+        status.pools[0].name = MARKUP.to_owned();
+        status.peers[0].description = Some(MARKUP.to_owned());
+        status.events[0].text = MARKUP.to_owned();
+        status.other_nodes[0].page = Some(format!("http://{MARKUP}"));
+        status.other_nodes[1].page = Some("javascript:alert(1)".to_owned());
+
         let page = render(&status);
-        assert!(page.contains("&lt;script&gt;alert(&quot;1&quot;)&lt;/script&gt;"), "{page}");
-        assert!(!page.contains("<script"), "{page}");
+        assert!(page.contains("&quot;&gt;&lt;img src=x&gt;&amp;"), "{page}");
+        assert!(!page.contains("<img"), "{page}");
+        assert!(!page.contains("javascript:"), "{page}");
     }
 }

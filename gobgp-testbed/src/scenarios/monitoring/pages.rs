@@ -27,6 +27,7 @@ pub(super) fn pages(cluster: &mut Cluster) -> Result<()> {
     expect_page(&fixture, LEADER, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
     expect_page(&fixture, FOLLOWER, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
     expect_layout(&fixture)?;
+    expect_sorting_and_filter(&fixture)?;
 
     // A drained node is still ready.
     Control::of(cluster.site.node(DRAINED_NODE)?).drain()?;
@@ -79,6 +80,42 @@ fn expect_dashboard_data(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
+/// Uses the table of addresses in a browser, under the page's Content-Security-Policy.
+fn expect_sorting_and_filter(fixture: &Fixture) -> Result<()> {
+    const STEPS: &str = "
+        const addresses = () => [...page.querySelector('#addresses tbody').rows].map(row => row.cells[0].textContent);
+        const filter = text => {
+            page.querySelector('input').value = text;
+            page.querySelector('input').dispatchEvent(new Event('input'));
+            return addresses();
+        };
+        const sort = () => {
+            page.querySelector('th button').click();
+            return addresses();
+        };
+        const isStyled = getComputedStyle(page.body).margin === '0px';
+        return [filter('10.90'), sort(), sort(), filter('SHOP n2'), isStyled, page.hasRun ?? false].join(' | ')";
+    let expected = [
+        "10.90.0.10,10.90.0.100,10.90.0.9,10.90.0.10",
+        "10.90.0.9,10.90.0.10,10.90.0.10,10.90.0.100",
+        "10.90.0.100,10.90.0.10,10.90.0.10,10.90.0.9",
+        "10.90.0.9",
+        "true",
+        "false",
+    ];
+
+    // The fixture has only one VIP, so the content is the unit test's. The policy must block the added script.
+    let served = fixture.page(LEADER, "/")?;
+    let (head, _) = served.split_once("<main").context("the page has no content")?;
+    let (_, script) = served.split_once("</main>").context("the page is incomplete")?;
+    let content = include_str!("../../../../src/daemon/status/example.html");
+    let page = format!("{head}{content}{script}<script>document.hasRun = true</script>");
+
+    let results = browser::evaluate(&fixture.monitor, &page, PHONE_WIDTH, STEPS)?;
+    ensure!(results == expected.join(" | "), "the steps gave {results}");
+    Ok(())
+}
+
 /// Returns the target of the link whose text is `n1`.
 fn link_to_n1(html: &str) -> Option<&str> {
     html.split("<a href=\"").find_map(|anchor| {
@@ -90,7 +127,9 @@ fn link_to_n1(html: &str) -> Option<&str> {
 /// Checks in a browser that the pages fit a phone's width and that n2's page links to n1's.
 fn expect_layout(fixture: &Fixture) -> Result<()> {
     for number in [LEADER, FOLLOWER] {
-        let width = browser::width(&fixture.monitor, &fixture.page(number, "/")?, PHONE_WIDTH)?;
+        let script = "return page.documentElement.scrollWidth";
+        let width: u32 =
+            browser::evaluate(&fixture.monitor, &fixture.page(number, "/")?, PHONE_WIDTH, script)?.parse()?;
         ensure!(width == PHONE_WIDTH, "n{number}'s page is {width} pixels wide on a phone of {PHONE_WIDTH}");
     }
 
