@@ -62,6 +62,8 @@ pub(super) enum FieldError {
     OptionValue { key: String, value: String, reason: &'static str },
     #[error("has more than 7 fields; a password cannot hold a colon here: use --peerPassFile")]
     TooManyFields,
+    #[error("has a host after a space or a semicolon; separate peers with commas or line breaks, and nothing else")]
+    Separator,
 }
 
 /// A parsed peer.
@@ -78,7 +80,11 @@ pub(super) fn parse_list(text: &str) -> Vec<Result<ParsedPeer, Vec<String>>> {
     let mut quoting = Quoting::Allowed;
     let mut peers = Vec::new();
     for item in split_list(text) {
-        peers.push(parse(item, quoting));
+        let mut peer = parse(item, quoting);
+        if peer.is_err() && item.split([' ', '\t', ';']).skip(1).any(starts_with_host) {
+            peer = Err(vec![FieldError::Separator.to_string()]);
+        }
+        peers.push(peer);
         if has_password(item) {
             quoting = Quoting::Hidden;
         }
@@ -88,7 +94,18 @@ pub(super) fn parse_list(text: &str) -> Vec<Result<ParsedPeer, Vec<String>>> {
 
 /// The non-empty items of a list. White space at the end of an item is kept, because it may belong to a password.
 pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim_start).filter(|item| !item.is_empty())
+    text.split(',').flat_map(split_lines).map(str::trim_start).filter(|item| !item.is_empty())
+}
+
+/// Splits peers that are written one per line. A line break in a password stays there, unless a host follows it.
+fn split_lines(item: &str) -> Vec<&str> {
+    let mut lines = item.trim_start().lines();
+    let may_continue = lines.next().is_some_and(has_password);
+    if may_continue && !lines.any(starts_with_host) { vec![item] } else { item.lines().collect() }
+}
+
+fn starts_with_host(text: &str) -> bool {
+    split_host(text.trim_start(), Quoting::Hidden).is_ok()
 }
 
 /// Whether the password field is set. Assumed if the host cannot be parsed.

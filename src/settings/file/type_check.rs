@@ -57,6 +57,9 @@ impl ValueType {
                     report(error);
                 }
             }
+            (Self::Text | Self::Secret, Value::Map(_)) => {
+                report("is a mapping; expected text, in quotes if it starts with \"{\" or contains \": \"".to_owned())
+            }
             (_, Value::List(_)) => report(format!("is a list; expected {}", self.expected())),
             (_, Value::Map(_)) => report(format!("is a mapping; expected {}", self.expected())),
         }

@@ -176,6 +176,26 @@ fn a_peer_address_may_have_a_port() {
     }
 }
 
+#[test]
+fn peers_can_be_written_one_per_line() {
+    let peers = |text| list(text).into_iter().map(Result::unwrap).collect::<Vec<_>>();
+    for (lines, commas) in [
+        ("10.0.0.1:1\n10.0.0.2:2\n", "10.0.0.1:1,10.0.0.2:2"),
+        ("\r\n  10.0.0.1:1:a\r\n\r\n  [fd00::2]:2:b\r\n", "10.0.0.1:1:a,[fd00::2]:2:b"),
+        ("unnumbered:eth0\nunnumbered:eth1,\n10.0.0.1:1::true", "unnumbered:eth0,unnumbered:eth1,10.0.0.1:1::true"),
+    ] {
+        assert_eq!(peers(lines), peers(commas), "{lines:?}");
+    }
+    assert_eq!(split_list("10.0.0.1:1:pass\nword\n").collect::<Vec<_>>(), ["10.0.0.1:1:pass\nword\n"]);
+}
+
+#[test]
+fn another_separator_is_named_as_the_cause() {
+    for text in ["10.0.0.1:1 10.0.0.2:2", "10.0.0.1:1;[fd00::2]:2", "10.0.0.1:1:a 10.0.0.2:2:b", "- 10.0.0.1:1"] {
+        assert_eq!(parse_list(text).remove(0).unwrap_err(), [FieldError::Separator.to_string()], "{text}");
+    }
+}
+
 proptest! {
     #[test]
     fn any_text_is_read_without_panic(text in "\\PC*", list_like in "[0-9a-f:.,\\[\\]/;= ]{0,60}") {
@@ -192,7 +212,7 @@ proptest! {
         host in "10\\.0\\.0\\.1|10\\.0\\.0\\.300|router|\\[fd00::1\\]|\\[fd00::1|fd00::1|fd00:1:2:3:4:5:6:7|\\[fd00::1\\]x|\\[x\\]",
         asn in "65001|0|99999999999|6x",
         pieces in prop::collection::vec("[G-Z]{8}", 1..4),
-        glue in "[:,;=/\\[\\]. ]|::|/mpbgp_|:::::|,\\[",
+        glue in "[\n:,;=/\\[\\]. ]|::|/mpbgp_|:::::|,\\[",
         after in "(:x)?(:x)?(:x=y)?(:z)?(,x)?",
     ) {
         let text = format!("{before}{host}:{asn}:{}{after}", pieces.join(&glue));

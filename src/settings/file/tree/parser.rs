@@ -30,6 +30,36 @@ pub(in crate::settings::file) fn parse(text: &str) -> Result<Node, Vec<SyntaxErr
         return Err(vec![syntax_error(START_OF_FILE, "exceeds the size limit of 1 MiB")]);
     }
 
+    let errors = match build(text) {
+        Ok(root) => return Ok(root),
+        Err(errors) => errors,
+    };
+
+    // The braces of a placeholder cause many different errors. It is the cause if the error goes away with them.
+    let remaining_errors = build(&without_placeholders(text)).err().unwrap_or_default();
+    match errors.first() {
+        Some(error) if remaining_errors.iter().all(|remaining| remaining.at != error.at) => {
+            let text = "has a {{placeholder}} outside quotes, which YAML reads as a mapping; put the value in quotes";
+            Err(vec![syntax_error(error.at, text)])
+        }
+        Some(_) | None => Err(errors),
+    }
+}
+
+/// The text with underscores for the braces of each `{{name}}`, so that all positions stay the same.
+fn without_placeholders(text: &str) -> String {
+    let mut parts = text.split("{{");
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_once("}}") {
+            Some((name, rest)) if !name.contains([':', '\n']) => result.extend(["__", name, "__", rest]),
+            Some(_) | None => result.extend(["{{", part]),
+        }
+    }
+    result
+}
+
+fn build(text: &str) -> Result<Node, Vec<SyntaxError>> {
     let mut options = Options::default();
     options.set_emit_comments(false);
     options.flow_nesting_limit = MAX_DEPTH;
@@ -282,7 +312,8 @@ fn parse_scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<V
     if !quoted && span.start.line() != span.end.line() && !text.is_empty() {
         return Err(syntax_error(
             position(span),
-            "continues on the next line; put it in quotes, or add a space after the colon",
+            "continues on the next line; start list items with \"- \", put text in quotes, or add a space after the \
+             colon",
         ));
     }
     Ok(match text.as_ref() {

@@ -64,7 +64,8 @@ fn syntax_errors_have_a_position() {
         faults("a: !!str 1\n"),
         fault(1, 10, "has a YAML tag (\"!…\"); remove the tag, and quote the value if it is a string")
     );
-    let more = "continues on the next line; put it in quotes, or add a space after the colon";
+    let more =
+        "continues on the next line; start list items with \"- \", put text in quotes, or add a space after the colon";
     assert_eq!(faults("address: router\n  password:GGGG\n"), fault(1, 10, more));
     assert_eq!(
         faults("a: 1\nb: 2\na: 3\nb: 4\n"),
@@ -78,6 +79,18 @@ fn syntax_errors_have_a_position() {
         fault(1, 20, "the key (not shown) appears twice, first in line 1")
     );
     assert_eq!(faults("? [a]\n: b\n"), fault(1, 3, "has a key that is a list or a mapping; expected text"));
+}
+
+#[test]
+fn an_unquoted_placeholder_is_named_as_the_cause() {
+    let values =
+        ["{{vip}}", "{{ vip }}/32", "[ip, {{vip}}]", "[--ip={{vip}}]", "{url: a/{{vip}}/b}", "\n- {{node}} up"];
+    for value in values {
+        let found = faults(&format!("a: {value}\n"));
+        assert!(found[0].2.starts_with("has a {{placeholder}} outside quotes"), "{value}: {found:?}");
+    }
+    assert_eq!(tree("a: b/{{vip}}"), "{a@1:1=b/{{vip}}}");
+    assert_eq!(faults("a: '{{vip}}'\na: 1"), fault(2, 1, "the key a appears twice, first in line 1"));
 }
 
 #[test]
