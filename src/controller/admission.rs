@@ -36,6 +36,8 @@ pub(crate) struct ClusterReserved {
     pub(super) networks: Map<IpNetwork, ClusterNetwork>,
     /// The subnets that any node is attached to.
     pub(super) subnets: Set<IpNetwork>,
+    /// The names and host names of the Nodes. Empty if the account cannot list them.
+    pub(super) node_names: Set<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use super::findings::{FEATURE_FAILED, from_message};
 use super::needs::ServiceRef;
+use crate::base::findings::{Finding, Findings, Kind, Severity};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::host::net::StepError;
@@ -91,6 +93,14 @@ impl Problem {
         Self { service: Some(service.clone()), text: format!("failed to {error}") }
     }
 
+    fn finding(&self, node: &str) -> Finding {
+        let object = match &self.service {
+            Some(service) => Kind::Service.named(&service.name),
+            None => Kind::Node.named(node),
+        };
+        from_message(Severity::Warning, FEATURE_FAILED, object, &format!("node {node}: {}", self.text))
+    }
+
     fn status_line(&self) -> String {
         match &self.service {
             Some(service) => format!("{}: {}", service.name, self.text),
@@ -105,13 +115,19 @@ pub(super) struct Reporter {
     node: String,
     effects: publish::Sender<Effects>,
     notices: mpsc::Sender<Notice>,
+    findings: publish::Sender<Findings>,
     /// The current problems, which are not logged again.
     reported: Vec<Problem>,
 }
 
 impl Reporter {
-    pub(super) const fn new(node: String, effects: publish::Sender<Effects>, notices: mpsc::Sender<Notice>) -> Self {
-        Self { node, effects, notices, reported: Vec::new() }
+    pub(super) const fn new(
+        node: String,
+        effects: publish::Sender<Effects>,
+        notices: mpsc::Sender<Notice>,
+        findings: publish::Sender<Findings>,
+    ) -> Self {
+        Self { node, effects, notices, findings, reported: Vec::new() }
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut Effects)) {
@@ -146,6 +162,12 @@ impl Reporter {
         let lines = problems.iter().map(Problem::status_line).collect();
         self.update(|effects| {
             effects.problems.insert(feature, lines);
+        });
+        self.findings.update(|list| {
+            for problem in &self.reported {
+                list.remove(&problem.finding(&self.node));
+            }
+            list.extend(problems.iter().map(|problem| problem.finding(&self.node)));
         });
         self.reported = problems;
     }

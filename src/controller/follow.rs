@@ -120,7 +120,7 @@ fn update_watches(services: &mut ServiceCache, relist: &publish::Sender<()>, nam
     names.set(services.names.all());
 }
 
-fn set_links(services: &mut ServiceCache, links: &Links) {
+pub(super) fn set_links(services: &mut ServiceCache, links: &Links) {
     services.set_attachments(subnet_interfaces(links));
     services.set_lan_interfaces(links.values().filter(|link| link.is_on_a_lan()).map(|link| LanInterface {
         name: link.name.as_str().into(),

@@ -24,6 +24,7 @@ pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<St
         selects_interface: annotations.text(INTERFACE) == AUTO_INTERFACE,
         // Reconciliation derives these from the endpoints, the advertisements and the other Services.
         egress_nodes: BTreeSet::new(),
+        vlan_parent: None,
         groups: None,
         is_guest: false,
     }

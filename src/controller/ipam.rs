@@ -7,7 +7,7 @@ pub(super) mod choice;
 #[cfg(feature = "daemon")]
 mod dhcp;
 #[cfg(feature = "daemon")]
-mod ledger;
+pub(super) mod ledger;
 pub(crate) mod pool;
 pub(crate) mod pools;
 pub(super) mod record;

@@ -29,5 +29,5 @@ pub(crate) use crds::definitions;
 pub(crate) use object::{Kind, Object};
 pub(crate) use status::StatusWriter;
 pub(crate) use store::Store;
-pub(crate) use translate::{Effect, NodeView, Translator};
+pub(crate) use translate::{NodeView, Translator};
 pub(crate) use watch::{Inputs, start};

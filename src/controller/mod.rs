@@ -11,11 +11,15 @@
 mod admission;
 mod annotations;
 #[cfg(feature = "daemon")]
+mod diagnosis;
+#[cfg(feature = "daemon")]
 pub(crate) mod effects;
 mod egress;
 #[cfg(feature = "daemon")]
 mod events;
 pub(crate) mod evidence;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon runs most checks"))]
+mod findings;
 #[cfg(feature = "daemon")]
 mod firewall;
 mod flush;
@@ -62,8 +66,6 @@ mod status;
 #[cfg(feature = "daemon")]
 pub(crate) mod task;
 #[cfg(feature = "daemon")]
-mod unannounced;
-#[cfg(feature = "daemon")]
 pub(crate) mod usage;
 mod vlan;
 #[cfg(feature = "daemon")]
@@ -82,6 +84,7 @@ pub(crate) use request::{AddressSource, DhcpRequest, ServiceRequest, read};
 pub use request::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
 #[cfg(feature = "daemon")]
 pub(crate) use {
+    events::DiagnosisInputs,
     follow::run_reconciler,
     ipam::{Allocator, DhcpLeaser, source::watch_pool},
     reporting::Reporting,

@@ -13,6 +13,9 @@ use crate::base::vip::Route;
 use crate::ownership::placement::hints::{Labels, Selector};
 use crate::wire::bgp::Communities;
 
+/// Kubernetes' label for nodes that load balancers should avoid.
+pub(super) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
 /// The name of a pool: that of its IPAddressPool, or its key in the ConfigMap.
 pub(crate) type PoolId = Arc<str>;
 
@@ -26,9 +29,20 @@ pub(crate) struct Model {
     pub(crate) pools: Vec<AddressPool>,
     pub(crate) l2: Vec<L2Advertisement>,
     pub(crate) bgp: Vec<BgpAdvertisement>,
+    /// The IPAddressPools that exist, but are invalid and do not apply.
+    pub(crate) rejected_pools: BTreeSet<PoolId>,
+    /// The same for advertisements, each as `KIND NAME`.
+    pub(crate) rejected_advertisements: BTreeSet<String>,
+    /// The peers that advertisements list, and that no valid BGPPeer declares.
+    pub(crate) unknown_peers: BTreeSet<PeerName>,
 }
 
 impl Model {
+    /// The coverage of each advertisement.
+    pub(crate) fn coverages(&self) -> impl Iterator<Item = &Coverage> {
+        self.l2.iter().map(|l2| &l2.coverage).chain(self.bgp.iter().map(|bgp| &bgp.coverage))
+    }
+
     /// The pool that contains an address.
     pub(crate) fn pool_of(&self, address: IpAddr) -> Option<&AddressPool> {
         self.pools.iter().find(|pool| pool.contains(address))
@@ -74,18 +88,25 @@ impl AnyOf {
 /// The addresses that an advertisement covers, and the nodes that announce them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Coverage {
+    /// The advertisement, as `KIND NAME`.
+    pub(crate) source: String,
     /// `None` covers every pool. A deleted pool stays listed, because Services keep its addresses.
     pub(crate) pools: Option<BTreeSet<PoolId>>,
     pub(crate) services: AnyOf,
     /// The selected nodes, without those that are excluded from load balancers or whose network is unavailable.
     pub(crate) nodes: BTreeSet<String>,
+    /// The selected nodes that are left out because they have [`EXCLUDE_LABEL`].
+    pub(crate) excluded_nodes: BTreeSet<String>,
 }
 
 impl Coverage {
     /// Whether any node announces the addresses that a Service with these labels has from a pool.
     pub(crate) fn covers(&self, pool: &PoolId, labels: &Labels) -> bool {
-        let has_pool = self.pools.as_ref().is_none_or(|pools| pools.contains(pool));
-        has_pool && self.services.matches(labels) && !self.nodes.is_empty()
+        self.has_pool(pool) && self.services.matches(labels) && !self.nodes.is_empty()
+    }
+
+    pub(crate) fn has_pool(&self, pool: &PoolId) -> bool {
+        self.pools.as_ref().is_none_or(|pools| pools.contains(pool))
     }
 }
 

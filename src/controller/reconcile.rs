@@ -10,6 +10,7 @@
 //! | Choose the lease | [`leases`] |
 //! | Derive the claims for the announcer and the demands for placement | [`serving`], [`unserved`], [`advertised`] |
 //! | Derive the *verdict*, from which the status and the Events are written | [`verdict`], [`status`] |
+//! | Find the mistakes that refuse nothing | [`remarks`] |
 //! | Replace the earlier results | [`results`] |
 
 mod addresses;
@@ -21,6 +22,7 @@ mod needs;
 mod parse;
 mod pass;
 mod readiness;
+mod remarks;
 mod reserved;
 mod results;
 mod serving;
@@ -118,6 +120,8 @@ pub struct ServiceCache {
     attachments: BTreeMap<IpNetwork, Arc<str>>,
     /// Whether Services that name no interface use the one that is attached to their subnet.
     pub(super) selects_interface: bool,
+    /// The default interface, if clients reach Service addresses only by ARP and NDP.
+    pub(super) lan_interface: Option<Arc<str>>,
     /// The ClusterIPs of all Services, of every type.
     cluster_ips: AddressIndex,
     /// The managed Services that request each address or have it in their status.
@@ -164,6 +168,7 @@ impl ServiceCache {
             names: Names::default(),
             attachments: BTreeMap::new(),
             selects_interface: false,
+            lan_interface: None,
             cluster_ips: AddressIndex::default(),
             by_address: Index::default(),
             by_interface: Index::default(),

@@ -11,6 +11,7 @@ use super::ServiceRequest;
 use super::evidence::Evidence;
 use super::needs::Needs;
 use super::request::pooled::PoolRequest;
+use crate::base::findings::Finding;
 use crate::base::keyed::{Map, Set};
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, ServiceClaims, Vip};
 use crate::ownership::placement::demand::{Age, Demands};
@@ -24,6 +25,16 @@ pub(crate) struct Reconciled {
     /// The Services whose status needs an update, possibly after an address conflict probe.
     pub(crate) outdated: Set<ObjectName>,
     pub(super) needs: Arc<Needs>,
+    /// The remarks of the Services that have any.
+    pub(super) remarks: Map<ObjectName, Arc<Remarks>>,
+}
+
+/// What the diagnosis of a Service needs besides its verdict and its demands.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Remarks {
+    pub(super) findings: Vec<Finding>,
+    /// The nodes that should advertise it, if it has only BGPAdvertisements and policy Local.
+    pub(super) local_advertisers: Option<BTreeSet<String>>,
 }
 
 /// The desired state of all Services on this node.

@@ -14,8 +14,8 @@ use ipnetwork::IpNetwork;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::ResourceExt as _;
-use kube::api::ObjectMeta;
+use kube::api::{Api, ListParams, ObjectMeta};
+use kube::{Client, ResourceExt as _};
 use serde::{Deserialize, Serialize};
 
 use super::ReservedBy;
@@ -229,9 +229,17 @@ pub(super) fn follow(
             let pod_networks = nodes.values().flat_map(|node| &node.pod_networks).chain(&egress.pod_networks);
             cluster.networks.extend(pod_networks.map(|network| (*network, ClusterNetwork::Pods)));
             cluster.networks.extend(egress.service_networks.iter().map(|network| (*network, ClusterNetwork::Services)));
+            cluster.node_names = nodes.by_any_name().map(|(name, _)| name.clone()).collect();
             output.set(Some(cluster));
         }
     }
+}
+
+/// Reads the records in the namespace of `election` once.
+pub(super) async fn list(election: &LeaseConfig, client: Client) -> kube::Result<ClusterReserved> {
+    let leases = Api::namespaced(client, &election.namespace).list(&ListParams::default().labels(RESERVED)).await?;
+    let entries: Entries = leases.into_iter().map(Entry::of_lease).collect();
+    Ok(merge(entries.values(), Timestamp::now()))
 }
 
 /// The position of that watch in the result of [`start_watches`].

@@ -35,6 +35,10 @@ impl<K: Ord + Clone> Schedule<K> {
         }
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.times.keys()
+    }
+
     /// The earliest time.
     pub(super) fn next(&self) -> Option<Instant> {
         self.order.first().map(|(at, _)| *at)

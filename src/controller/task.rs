@@ -6,23 +6,24 @@
 //!                └─► egress, conntrack flushes, VLANs
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::base::findings::Findings;
+use crate::base::findings::{Findings, Publisher};
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::vip::{Facts, Interface, Nodes, ObjectName};
+use crate::base::vip::{Facts, Nodes, ObjectName};
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
 use crate::controller::host::HostWatch;
 use crate::controller::host::prober::Prober;
+use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::source::{PoolSource, watch_pool};
 use crate::controller::ipam::usage;
@@ -32,11 +33,9 @@ use crate::controller::neighbours::watch_neighbours;
 use crate::controller::placement::{Channels, PlacementSetup};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::reporting::Reporting;
-use crate::controller::unannounced::UnannouncedCheck;
-use crate::controller::unannounced::members::Members;
 use crate::controller::{
-    Allocator, DesiredServices, DhcpLeaser, HostState, ServiceCache, ServiceWriter, egress, firewall, flush, metallb,
-    owners, reservations, vlan,
+    Allocator, DesiredServices, DhcpLeaser, DiagnosisInputs, HostState, ServiceCache, ServiceWriter, egress, firewall,
+    flush, metallb, owners, reservations, vlan,
 };
 use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
@@ -45,15 +44,15 @@ use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::nodes::NodeWatch;
 use crate::ownership::election::OtherNode;
 use crate::ownership::election::groups::Leases;
+use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::store::owned::{OwnedStore, Owners};
-use crate::ownership::election::store::{LeaseStore as _, SharedStore};
 use crate::ownership::liveness::Liveness;
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::records::Records;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::options::SERVICES_LEASE;
-use crate::settings::{Config, Election, LeaseConfig, LeaseStoreKind, ServicesConfig};
+use crate::settings::{Config, LeaseConfig, LeaseStoreKind, ServicesConfig};
 
 /// The state of this node that the Service controller reads, and the facts that it adds to.
 pub(crate) struct ControllerInputs {
@@ -76,8 +75,6 @@ pub(crate) struct ControllerOutputs {
     pub(crate) desired: publish::Receiver<DesiredServices>,
     pub(crate) placements: publish::Receiver<Placements>,
     pub(crate) effects: publish::Receiver<Effects>,
-    /// The Services without an election that no node announces.
-    pub(crate) unannounced: publish::Sender<BTreeSet<ObjectName>>,
     pub(crate) pool_usage: publish::Sender<BTreeMap<PoolId, usage::PoolUsage>>,
     /// The leases that Services need.
     pub(crate) leases: publish::Receiver<Leases>,
@@ -128,7 +125,6 @@ pub(crate) fn start(
     let effects = publish::Sender::new(Effects::default());
     let mut outputs = ControllerOutputs {
         effects: effects.subscribe(),
-        unannounced: publish::Sender::default(),
         pool_usage: publish::Sender::default(),
         desired: desired.subscribe(),
         placements: placements.subscribe(),
@@ -155,7 +151,7 @@ pub(crate) fn start(
     let writer = controller.writer(&outputs, &notices);
     let reconciled = controller.spawn_reconciler(tasks, initial, pool.clone(), &outputs.placements, &writer);
 
-    let reporter = Reporter::new(config.node_name.clone(), effects, notices);
+    let reporter = Reporter::new(config.node_name.clone(), effects, notices, inputs.findings.clone());
     controller.spawn_feature_tasks(tasks, &reconciled, &outputs, reporter);
 
     let lease = services_lease(config, services);
@@ -216,13 +212,15 @@ impl Controller<'_> {
                 notices: notices.clone(),
                 peers: self.inputs.declared_peers.clone(),
                 peer_problems: self.inputs.peer_problems.clone(),
+                findings: self.inputs.findings.clone(),
             };
             return Some(PoolSource::Objects(metallb::start(tasks, inputs)));
         }
 
         let name = self.services.pool.clone()?;
         let (pool_tx, pool) = publish::channel(Pool::default());
-        tasks.spawn("address pool watch", watch_pool(name, self.api.clone(), pool_tx));
+        let publisher = Publisher::new(&self.inputs.findings);
+        tasks.spawn("address pool watch", watch_pool(name, self.api.clone(), pool_tx, publisher, notices.clone()));
         Some(PoolSource::ConfigMap(pool))
     }
 
@@ -270,6 +268,7 @@ impl Controller<'_> {
         let links = self.inputs.links.clone();
         let mut cache = new_cache(self.config, self.services);
         cache.admission.probes_lan = self.probes_lan();
+        cache.lan_interface = lan_interface(self.config, self.interface);
         tasks.spawn("Service watch", run_reconciler(cache, self.api.clone(), host, links, pool, reconciled_tx));
         reconciled
     }
@@ -339,36 +338,41 @@ impl Controller<'_> {
         let leaser = DhcpLeaser { nodes, interface: self.interface.into(), writer: writer.clone() };
         tasks.spawn("Service DHCP client", leaser.run());
 
-        if let (Some(source), Some(lease)) = (pool, &services.lease) {
-            self.spawn_allocator(tasks, source, lease, &writer);
+        let (errors, pool_errors) = publish::channel(PoolErrors::new());
+        if let (Some(source), Some(lease)) = (pool.clone(), &services.lease) {
+            self.spawn_usage(tasks, &source, lease, &writer, &outputs.pool_usage);
+            let allocator =
+                Allocator { lease: lease.lease(), config: services.clone(), source, writer: writer.clone(), errors };
+            tasks.spawn("IP allocator", allocator.run());
         }
 
         let reporting = Reporting::new(outputs.placements.clone());
-        tasks.spawn("Service Event recorder", writer.clone().record_events(reporting.clone()));
-        if services.election == Election::None && self.config.bgp.is_on {
-            let check = UnannouncedCheck {
-                writer: writer.clone(),
-                reporting: reporting.clone(),
-                reconciled: reconciled.clone(),
-                placements: outputs.placements.clone(),
-                peers: self.inputs.peers.clone(),
-                nodes: self.nodes.addresses(self.api),
-                binds_addresses: services.interface != Interface::None,
-                members: Members::new(
-                    KubernetesStore::new(self.api.clone()).session("Events"),
-                    Records::new(lease, services),
-                ),
-            };
-            tasks.spawn("check of unannounced Services", check.run(outputs.unannounced.clone()));
-        }
+        let inputs = DiagnosisInputs {
+            reconciled: reconciled.clone(),
+            pools: pool,
+            pool_name: services.pool.clone(),
+            pool_errors,
+            inventory: self.nodes.inventory(self.api),
+            nodes: self.nodes.addresses(self.api),
+            peers: self.inputs.peers.clone(),
+            records: Some(Records::new(lease, services)),
+            findings: self.inputs.findings.clone(),
+        };
+        tasks.spawn("Service Event recorder", writer.clone().report(reporting.clone(), inputs));
         if services.writes_status {
             tasks.spawn("Service status writer", writer.write_statuses(reporting));
         }
     }
 
-    /// Starts the allocator, and the tasks that report the usage of pools and MetalLB's statuses.
-    fn spawn_allocator(&self, tasks: &mut Tasks, source: PoolSource, lease: &LeaseConfig, writer: &ServiceWriter) {
-        let (usage, usage_rx) = publish::channel(BTreeMap::new());
+    /// Starts the tasks that report the usage of pools and MetalLB's statuses.
+    fn spawn_usage(
+        &self,
+        tasks: &mut Tasks,
+        source: &PoolSource,
+        lease: &LeaseConfig,
+        writer: &ServiceWriter,
+        usage: &publish::Sender<BTreeMap<PoolId, usage::PoolUsage>>,
+    ) {
         if let Some(namespace) = &self.config.metallb_namespace {
             let statuses = metallb::StatusWriter {
                 namespace: namespace.clone(),
@@ -376,26 +380,17 @@ impl Controller<'_> {
                 writer: writer.clone(),
                 announcer: self.inputs.announcer.clone(),
                 peers: self.inputs.declared_peers.subscribe(),
-                usage: usage_rx,
+                usage: usage.subscribe(),
                 inventory: self.nodes.inventory(self.api),
             };
             tasks.spawn("MetalLB status writer", statuses.run());
         }
-        tasks.spawn("pool usage", usage::task::run(source.clone(), writer.clone(), lease.lease(), usage));
-
-        let allocator = Allocator {
-            lease: lease.lease(),
-            config: self.services.clone(),
-            source,
-            writer: writer.clone(),
-            refused: BTreeMap::new(),
-        };
-        tasks.spawn("IP allocator", allocator.run());
+        tasks.spawn("pool usage", usage::task::run(source.clone(), writer.clone(), lease.lease(), usage.clone()));
     }
 }
 
 /// The Services lease. Member Leases are named after it, even if no election uses it.
-fn services_lease(config: &Config, services: &ServicesConfig) -> LeaseConfig {
+pub(super) fn services_lease(config: &Config, services: &ServicesConfig) -> LeaseConfig {
     services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease)
 }
 
@@ -430,4 +425,11 @@ pub(super) fn new_cache(config: &Config, services: &ServicesConfig) -> ServiceCa
         cache.admission.control_plane_ports = Some(ports.collect());
     }
     cache
+}
+
+/// The `default` interface, if nothing but ARP and NDP attracts the traffic. A hook may move a provider's address.
+pub(super) fn lan_interface(config: &Config, default: &str) -> Option<Arc<str>> {
+    let has_only_arp = config.arp.is_some() && !config.bgp.is_on && config.table.is_none();
+    let has_provider = config.hooks.is_some() || config.eip.is_some();
+    if (has_only_arp || config.metallb_namespace.is_some()) && !has_provider { Some(default.into()) } else { None }
 }

@@ -2,7 +2,7 @@
 //! API. This module decides which checks apply and finds an API server for them.
 
 use super::host::is_root;
-use super::{Check, LeaseState, health, metallb, pool, service_features, store};
+use super::{Check, LeaseState, health, service_features, store};
 use crate::base::publish;
 use crate::daemon::checks::host;
 use crate::daemon::checks::permissions::{self, REQUEST_TIMEOUT, first_ready};
@@ -53,7 +53,7 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
     checks.push(Check::pass("API servers", format!("{} is reachable", endpoint.name)));
     checks.push(check_permissions(config, endpoint).await);
     let lease_state = check_leases(config, endpoint, checks).await;
-    check_services(config, endpoint, checks).await;
+    checks.extend(service_features::run_checks(config, endpoint).await);
     lease_state
 }
 
@@ -77,19 +77,6 @@ async fn check_leases(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Che
         checks.push(check);
     }
     lease_state
-}
-
-/// Adds the checks of the address pools and of the features that Services use.
-async fn check_services(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Check>) {
-    if let Some(name) = config.services.as_ref().and_then(|services| services.pool.as_ref()) {
-        checks.push(pool::run_check(config, name, endpoint).await);
-    }
-    if let Some(namespace) = &config.metallb_namespace {
-        checks.extend(metallb::run_checks(config, namespace, endpoint).await);
-    }
-    if let Some(services) = &config.services {
-        checks.extend(service_features::run_checks(services, endpoint).await);
-    }
 }
 
 /// The VIPs as the API clients expect them. They do not change during the checks.

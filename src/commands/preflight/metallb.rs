@@ -4,6 +4,7 @@ mod migration;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
@@ -12,9 +13,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::migration::Present;
-use super::{Check, Verdict, lan};
+use super::{Check, lan};
+use crate::controller::ipam::pools::Pools;
 use crate::controller::metallb::forecast::{self, Protocol, Snapshot};
-use crate::controller::metallb::{Effect, Kind, NodeView, Object, Store, Translator};
+use crate::controller::metallb::{Kind, NodeView, Object, Store, Translator};
 use crate::controller::model::Model;
 use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::Node;
@@ -58,22 +60,26 @@ enum ReadError {
     Failed(CallError),
 }
 
-pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
-    let mut checks = Vec::new();
-    let Some(store) = read_objects(namespace, endpoint, &mut checks).await else { return checks };
+/// Adds the checks of the objects, and returns the pools unless they cannot be read.
+pub(super) async fn run_checks(
+    config: &Config,
+    namespace: &str,
+    endpoint: &Endpoint,
+    checks: &mut Vec<Check>,
+) -> Option<Pools> {
+    let store = read_objects(namespace, endpoint, checks).await?;
     checks.extend(check_crd_access(endpoint).await);
     let nodes: Vec<Node> = match list(endpoint, "/api/v1/nodes").await {
         Ok(nodes) => nodes,
         Err(error) => {
             checks.push(read_failure("nodes", &error));
-            return checks;
+            return None;
         }
     };
 
-    let model = check_translation(config, namespace, &store, &forecast::inventory(&nodes), &mut checks);
+    let model = check_translation(config, namespace, &store, &forecast::inventory(&nodes), checks);
 
     // Report what is valid, but would work differently than under MetalLB.
-    checks.extend(model_differences(&model, namespace));
     checks.extend(object_differences(config, &store));
     checks.extend(check_frr_extensions(namespace, endpoint).await);
     if !model.l2.is_empty() {
@@ -83,13 +89,13 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
         checks.extend(check_excluded_interfaces(namespace, endpoint).await);
     }
     if let Some(settings) = &config.services {
-        let present = read_present(namespace, endpoint, &mut checks).await;
+        let present = read_present(namespace, endpoint, checks).await;
         match read_snapshot(settings, endpoint, store, nodes).await {
             Ok(snapshot) => checks.extend(migration::compare(config, settings, snapshot, &present)),
             Err(error) => checks.push(read_failure("Services and their EndpointSlices", &error)),
         }
     }
-    checks
+    Some(Pools::Objects(Arc::new(model)))
 }
 
 /// Translates the objects as the daemon on this node would, and adds a summary and a check for each problem.
@@ -114,14 +120,7 @@ fn check_translation(
     );
     checks.push(Check::pass(format!("objects in {namespace}"), summary));
 
-    for problem in &translation.problems {
-        let verdict = match problem.effect {
-            // The object applies, apart from one field.
-            Effect::Partial => Verdict::Warning,
-            Effect::Rejected | Effect::Outdated => Verdict::Wrong,
-        };
-        checks.push(Check::new(subject(problem.kind, &problem.name), verdict, problem.text.clone()));
-    }
+    checks.extend(translation.findings(namespace).into_iter().map(Check::from_finding));
     translation.model
 }
 
@@ -186,23 +185,6 @@ async fn check_crd_access(endpoint: &Endpoint) -> Option<Check> {
     }
     let finding = "the account cannot read the CRDs, so deleting them would withdraw all addresses";
     Some(Check::warning("CRDs", finding).remedy("apply the rules of vipcast manifest rbac --metallbNamespace"))
-}
-
-/// Findings about the translated pools and advertisements where vipcast differs from MetalLB.
-fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
-    let mut checks = Vec::new();
-    if model.pools.is_empty() {
-        let remedy = "create one, or correct --metallbNamespace; the ConfigMap of MetalLB before 0.13 is not read";
-        checks.push(Check::warning("pools", format!("{namespace} has no valid IPAddressPool")).remedy(remedy));
-    }
-    for pool in &model.pools {
-        let admitted_namespaces = pool.scope.as_ref().and_then(|scope| scope.namespaces.as_ref());
-        if admitted_namespaces.is_some_and(|namespaces| namespaces.is_empty()) {
-            let finding = "namespaceSelectors matches no namespace, so it admits no Service; MetalLB admits all";
-            checks.push(Check::warning(subject(Kind::Pool, &pool.name), finding));
-        }
-    }
-    checks
 }
 
 /// Fields that are valid for both programs, but may have another result.

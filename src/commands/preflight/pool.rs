@@ -1,5 +1,7 @@
 //! Preflight check of the ConfigMap that holds the address pools.
 
+use std::sync::Arc;
+
 use http::StatusCode;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams};
@@ -7,12 +9,20 @@ use kube::api::{Api, ListParams};
 use super::Check;
 use super::permissions::{READ_VERBS, REQUEST_TIMEOUT, grant_command};
 use crate::controller::ipam::pool::Pool;
+use crate::controller::ipam::pools::Pools;
+use crate::controller::ipam::source::not_found;
 use crate::integrations::kube::rbac::Rule;
 use crate::integrations::kube::{CallError, Endpoint};
 use crate::settings::{Config, PoolName};
 
-/// Checks that the pool ConfigMap exists and is readable.
-pub(super) async fn run_check(config: &Config, PoolName { namespace, name }: &PoolName, endpoint: &Endpoint) -> Check {
+/// Adds the checks of the pool ConfigMap, and returns its pools unless it cannot be read.
+pub(super) async fn run_checks(
+    config: &Config,
+    pool_name: &PoolName,
+    endpoint: &Endpoint,
+    checks: &mut Vec<Check>,
+) -> Option<Pools> {
+    let PoolName { namespace, name } = pool_name;
     let subject = format!("pool {namespace}/{name}");
     let api = Api::<ConfigMap>::namespaced(endpoint.client.clone(), namespace);
     // The same request as the daemon's, which a rule with resourceNames permits.
@@ -20,20 +30,12 @@ pub(super) async fn run_check(config: &Config, PoolName { namespace, name }: &Po
     let required_rule =
         Rule { group: "", resource: "configmaps", verbs: READ_VERBS, namespace: Some(namespace), name: Some(name) };
 
-    match tokio::time::timeout(REQUEST_TIMEOUT, api.list(&by_name)).await {
-        Ok(Ok(config_maps)) if !config_maps.items.is_empty() => {
-            let mut pools = config_maps.items.into_iter().filter_map(|config_map| config_map.data).map(Pool::new);
-            let strictness = if pools.any(|pool| pool.is_strict()) {
-                "strict mode is on"
-            } else {
-                "strict: \"true\" is recommended, because any Service can otherwise request any address"
-            };
-            Check::pass(subject, format!("ConfigMap found; {strictness}"))
+    let failure = match tokio::time::timeout(REQUEST_TIMEOUT, api.list(&by_name)).await {
+        Ok(Ok(config_maps)) => {
+            let pool = config_maps.into_iter().next().map(|config_map| Pool::new(config_map.data.unwrap_or_default()));
+            checks.extend(check_content(subject, pool_name, pool.as_ref()));
+            return Some(Pools::ConfigMap(Arc::new(pool.unwrap_or_default())));
         }
-        // The daemon watches for the ConfigMap, so it may be created later.
-        Ok(Ok(_)) => Check::warning(subject, "ConfigMap not found")
-            .remedy("create the ConfigMap; no addresses are allocated until it exists")
-            .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),
         Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::FORBIDDEN.as_u16() => {
             Check::fail(subject, "the account cannot read the ConfigMap")
                 .remedy(required_rule.to_string())
@@ -41,5 +43,25 @@ pub(super) async fn run_check(config: &Config, PoolName { namespace, name }: &Po
         }
         Ok(Err(error)) => Check::unknown(subject, format!("failed to read the ConfigMap: {}", CallError::from(error))),
         Err(_) => Check::unknown(subject, "timed out reading the ConfigMap"),
+    };
+    checks.push(failure);
+    None
+}
+
+fn check_content(subject: String, pool_name: &PoolName, pool: Option<&Pool>) -> Vec<Check> {
+    let Some(pool) = pool else {
+        let PoolName { namespace, name } = pool_name;
+        let command = format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST");
+        return vec![Check::from_finding(not_found(pool_name)).command(command)];
+    };
+    let findings = pool.findings(pool_name);
+    if !findings.is_empty() {
+        return findings.into_iter().map(Check::from_finding).collect();
     }
+    let strictness = if pool.is_strict() {
+        "strict mode is on"
+    } else {
+        "strict: \"true\" is recommended, because any Service can otherwise request any address"
+    };
+    vec![Check::pass(subject, format!("ConfigMap found; {strictness}"))]
 }

@@ -1,26 +1,54 @@
-//! Preflight checks of what existing Services request: egress, conntrack flushes, VLANs and DNS names.
+//! Preflight checks of the pools, the Services, and what they request: egress, conntrack flushes, VLANs and DNS names.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use http::StatusCode;
 
-use super::Check;
 use super::host::is_root;
-use crate::controller::usage::Usage;
+use super::{Check, Verdict, metallb, pool};
+use crate::announcer::backends;
+use crate::controller::ipam::pools::Pools;
+use crate::controller::usage::Inspection;
 use crate::host::net::egress::Egress;
-use crate::host::net::{Link, LinkWatch, StepError, conntrack};
+use crate::host::net::{LinkWatch, Links, StepError, conntrack};
 use crate::integrations::kube::Endpoint;
 use crate::protocols::dns;
-use crate::settings::ServicesConfig;
+use crate::settings::{Config, ServicesConfig};
 
-/// The timeout for listing the Services.
-const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for listing the Services and all that they depend on.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Checks that this node supports each feature that some Service uses.
-pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> Vec<Check> {
+/// Checks the pools, and the Services against them.
+pub(super) async fn run_checks(config: &Config, endpoint: &Endpoint) -> Vec<Check> {
+    let mut checks = Vec::new();
+    let Some(services) = &config.services else { return checks };
+    let pools = match (&config.metallb_namespace, &services.pool) {
+        (Some(namespace), _) => metallb::run_checks(config, namespace, endpoint, &mut checks).await,
+        (None, Some(name)) => pool::run_checks(config, name, endpoint, &mut checks).await,
+        (None, None) => None,
+    };
+    checks.extend(check_services(config, services, pools, endpoint).await);
+    checks
+}
+
+/// Reports the findings about Services, and checks that this node supports each feature that one of them uses.
+async fn check_services(
+    config: &Config,
+    services: &ServicesConfig,
+    pools: Option<Pools>,
+    endpoint: &Endpoint,
+) -> Vec<Check> {
     let name = "Service annotations";
-    let usage = match tokio::time::timeout(LIST_TIMEOUT, Usage::list(config, endpoint.client.clone())).await {
+    let links = match LinkWatch::new().await {
+        Ok((_, links)) => links.get(),
+        Err(error) => return vec![Check::unknown(name, format!("failed to {error}"))],
+    };
+    // The VIP checks report this error.
+    let addresses = backends::addresses(config).await.ok();
+    let interface = addresses.as_ref().map_or("", |addresses| addresses.interface());
+    let inspection = Inspection { config, services, client: endpoint.client.clone(), pools, links: &links, interface };
+    let usage = match tokio::time::timeout(LIST_TIMEOUT, inspection.run()).await {
         Ok(Ok(usage)) => usage,
         // The permissions check reports this.
         Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::FORBIDDEN.as_u16() => return Vec::new(),
@@ -28,7 +56,9 @@ pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> 
         Err(_) => return vec![Check::unknown(name, "timed out listing the Services")],
     };
 
-    let mut checks: Vec<Check> = usage.warnings.iter().map(|warning| Check::warning(name, warning)).collect();
+    // A tenant's Service must not make the check fail, because vipcast itself would work.
+    let warning = |finding| Check { verdict: Verdict::Warning, ..Check::from_finding(finding) };
+    let mut checks: Vec<Check> = usage.findings.into_iter().map(warning).collect();
     if usage.has_egress {
         let tunnel = if usage.forwards { "; forwarding also needs the vxlan module and its UDP port" } else { "" };
         let finding = format!("nftables NAT and conntrack work{tunnel}");
@@ -37,7 +67,7 @@ pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> 
     if usage.has_flush {
         checks.push(check_kernel_support("flush-conntrack", "the conntrack table is accessible", check_conntrack));
     }
-    checks.extend(check_vlans(&usage.vlans).await);
+    checks.extend(usage.vlans.iter().map(|(name, parent)| check_vlan(name, parent, &links)));
 
     checks.extend(join_all(usage.names.iter().map(|name| check_dns_name(name))).await);
     checks
@@ -74,24 +104,13 @@ fn check_kernel_support(name: &str, finding: &str, probe: impl FnOnce() -> Resul
     }
 }
 
-/// Checks that the VLAN interfaces exist or can be created. `vlans` has the name and the parent of each interface.
-async fn check_vlans(vlans: &[(String, String)]) -> Vec<Check> {
-    if vlans.is_empty() {
-        return Vec::new();
-    }
-    let links: Vec<Link> = match LinkWatch::new().await {
-        Ok((_, links)) => links.get().values().cloned().collect(),
-        Err(error) => return vec![Check::unknown("VLANs", format!("failed to {error}"))],
-    };
-    vlans.iter().map(|(name, parent)| check_vlan(name, parent, &links)).collect()
-}
-
-fn check_vlan(name: &str, parent: &str, links: &[Link]) -> Check {
+/// Checks that a VLAN interface exists or can be created.
+fn check_vlan(name: &str, parent: &str, links: &Links) -> Check {
     let subject = format!("VLAN {name}");
-    if links.iter().any(|link| link.is_named(name)) {
+    if links.values().any(|link| link.is_named(name)) {
         return Check::pass(subject, "the interface exists");
     }
-    if links.iter().any(|link| link.is_named(parent)) {
+    if links.values().any(|link| link.is_named(parent)) {
         return Check::pass(subject, "vipcast will create the interface, which needs the 8021q module");
     }
     Check::warning(subject, format!("this node has no interface {parent}"))

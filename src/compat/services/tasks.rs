@@ -14,6 +14,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
 use super::{Asked, Host, Services};
+use crate::base::findings::Publisher;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::compat::convert::Released;
@@ -22,7 +23,7 @@ use crate::compat::{self, channel};
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::source::PoolSource;
 use crate::controller::reconciled::Reconciled;
-use crate::controller::{Allocator, DhcpLeaser, Reporting, ServiceWriter, run_reconciler, watch_pool};
+use crate::controller::{Allocator, DhcpLeaser, DiagnosisInputs, Reporting, ServiceWriter, run_reconciler, watch_pool};
 use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::events::Notice;
@@ -47,7 +48,7 @@ pub struct Writer {
 impl Writer {
     /// Records an Event for each change in the state of a Service, until the process exits.
     pub async fn keep_people_informed(self) {
-        self.into_internal().record_events(Reporting::default()).await;
+        self.into_internal().report(Reporting::default(), DiagnosisInputs::default()).await;
     }
 
     /// Updates Service statuses until the process exits.
@@ -87,9 +88,26 @@ impl Assigner {
     /// # Errors
     /// If a timer cannot be created.
     pub async fn run(self) -> io::Result<()> {
-        let Self { lease, config, pool, writer, refused } = self;
+        let Self { lease, config, pool, writer, mut refused } = self;
         let source = PoolSource::ConfigMap(channel::import(pool, Pool::clone));
-        Allocator { lease, config, source, writer: writer.into_internal(), refused }.run().await
+        let writer = writer.into_internal();
+        let (errors, mut current_errors) = publish::channel(Default::default());
+        let allocator = Allocator { lease, config, source, writer: writer.clone(), errors };
+
+        // The released allocator records its errors as Events itself.
+        let record_errors = async {
+            while current_errors.changed().await.is_ok() {
+                let reported = std::mem::take(&mut refused);
+                refused.extend(current_errors.get().iter().map(|(name, error)| (name.clone(), error.to_string())));
+                for (name, text) in refused.iter().filter(|(name, text)| reported.get(*name) != Some(*text)) {
+                    if let Some(verdict) = writer.desired.get().verdicts.get(name) {
+                        let _ = writer.notices.try_send(Notice::warning(verdict.subject(), "NoAddress", text.clone()));
+                    }
+                }
+            }
+        };
+        let (result, ()) = tokio::join!(allocator.run(), record_errors);
+        result
     }
 }
 
@@ -151,5 +169,8 @@ pub async fn follow_nodes(api: Endpoints, addresses: watch::Sender<Option<BTreeM
 
 /// Watches the pool ConfigMap. A missing ConfigMap is an empty pool.
 pub async fn follow_pool(name: PoolName, api: Endpoints, pool: watch::Sender<Pool>) {
-    watch_pool(name, api, channel::publish_to(pool, Pool::clone, Pool::clone)).await;
+    // The released function has no outputs for findings and Events.
+    let publisher = Publisher::new(&publish::Sender::default());
+    let (notices, _) = mpsc::channel(1);
+    watch_pool(name, api, channel::publish_to(pool, Pool::clone, Pool::clone), publisher, notices).await;
 }

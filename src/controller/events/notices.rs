@@ -4,8 +4,11 @@
 
 use std::time::Duration;
 
+use crate::base::findings::{Finding, Severity};
 use crate::controller::ServiceVerdict;
-use crate::controller::writer::terms::Terms;
+use crate::controller::diagnosis::{Diagnosis, is_certain};
+use crate::controller::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
+use crate::controller::writer::view::View;
 use crate::integrations::kube::events::Notice;
 use crate::ownership::placement::Placements;
 
@@ -16,33 +19,56 @@ pub(super) const SERVED: &str = "Served";
 /// The reason of an Event about a Service without an address.
 pub(in crate::controller) const NO_ADDRESS: &str = "NoAddress";
 /// The reason of an Event about a Service whose address is not announced.
-pub(in crate::controller) const NOT_SERVED: &str = "NotServed";
+const NOT_SERVED: &str = "NotServed";
+/// The reason of an Event about a setting that applies, but probably not as intended.
+const MISCONFIGURED: &str = "Misconfigured";
 
 /// Events expire after 61 minutes, so a warning that still applies is recorded again.
 pub(in crate::controller) const REPEAT_INTERVAL: Duration = Duration::from_secs(3700);
 
+/// A notice that applies to a Service.
+pub(in crate::controller) struct ServiceNotice {
+    pub(in crate::controller) notice: Notice,
+    /// Whether it is about an error in the request, which must not wait behind other Events.
+    pub(super) is_urgent: bool,
+}
+
 /// The notices that this node records for a Service.
 pub(in crate::controller) fn notices_of(
     verdict: &ServiceVerdict,
-    terms: &Terms,
-    node: &str,
-    placements: &Placements,
-) -> Vec<Notice> {
-    let mut notices = Vec::new();
-    // Only a node that may serve the Service reports its errors and its announcement.
-    if let Some(&term) = terms.get(&verdict.nodes) {
-        for text in &verdict.refusals {
-            notices.push(Notice::warning(verdict.subject(), REFUSED, text.clone()));
-        }
+    view: &View,
+    diagnosis: &Diagnosis,
+) -> Vec<ServiceNotice> {
+    let term = view.terms.get(&verdict.nodes).copied();
+    // With policy Local and no endpoint, no election is held, so there may be no leader to report that.
+    let may_lack_leader = verdict.request.is_local && !view.placements.services.contains_key(&verdict.name);
 
-        notices.extend(announcement_notice(verdict, term, node, placements));
+    let mut notices = Vec::new();
+    for finding in diagnosis.findings_of(&verdict.name) {
+        if term.is_some() || (may_lack_leader && finding.severity == Severity::Error) {
+            let notice = Notice::warning(verdict.subject(), reason_of(finding, verdict), finding.message());
+            notices.push(ServiceNotice { notice, is_urgent: is_certain(finding) });
+        }
     }
 
-    if let Some(text) = reportable_reason(verdict, terms, node, placements) {
-        let reason = if verdict.addresses.is_empty() { NO_ADDRESS } else { NOT_SERVED };
-        notices.push(Notice::warning(verdict.subject(), reason, text));
+    // Without an election, only a session shows that anything is announced.
+    if let Some(term) = term
+        && (term.is_some() || !diagnosis.sessions().are_down())
+        && let Some(notice) = announcement_notice(verdict, term, &view.node, &view.placements)
+    {
+        notices.push(ServiceNotice { notice, is_urgent: false });
     }
     notices
+}
+
+fn reason_of(finding: &Finding, verdict: &ServiceVerdict) -> &'static str {
+    match finding.severity {
+        _ if [INVALID_REQUEST, OUTSIDE_POOL].contains(&finding.code) => REFUSED,
+        _ if [POOL_FULL, NO_USABLE_POOL].contains(&finding.code) => NO_ADDRESS,
+        Severity::Error if verdict.addresses.is_empty() => NO_ADDRESS,
+        Severity::Error => NOT_SERVED,
+        Severity::Warning => MISCONFIGURED,
+    }
 }
 
 /// The notice that names who announces a Service, once it is announced. `term` is `None` if there is no election.
@@ -76,29 +102,4 @@ fn served_notice(verdict: &ServiceVerdict, node: &str, term: Option<u64>) -> Not
     let text = format!("{addresses} {announcers}");
     // With the term as the occasion, each new leader records an Event, even if the text is the same.
     Notice { occasion: term.unwrap_or_default(), ..Notice::normal(verdict.subject(), SERVED, text) }
-}
-
-/// Why a Service is not served, if this node is the one to report it.
-fn reportable_reason(verdict: &ServiceVerdict, terms: &Terms, node: &str, placements: &Placements) -> Option<String> {
-    let reason = verdict.unserved_reason.as_ref()?;
-    let has_grant = terms.contains_key(&verdict.nodes);
-    let is_leader = terms.get(&verdict.nodes).is_some_and(Option::is_some);
-    let is_placed = placements.services.contains_key(&verdict.name);
-
-    // All nodes know a cluster-wide reason. If there is a leader, it reports it.
-    if verdict.is_reason_cluster_wide && has_grant {
-        return Some(reason.clone());
-    }
-    // The coordinator alone reports on placed Services.
-    if is_placed {
-        return None;
-    }
-    // With policy Local and no endpoint, no election is held, so there may be no leader.
-    if verdict.is_reason_cluster_wide && verdict.request.is_local {
-        return Some(reason.clone());
-    }
-    if is_leader {
-        return Some(format!("node {node} holds the lease but cannot announce the Service: {reason}"));
-    }
-    None
 }

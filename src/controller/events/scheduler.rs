@@ -10,16 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::notices::{REFUSED, REPEAT_INTERVAL, SERVED, notices_of};
+use super::notices::{REPEAT_INTERVAL, SERVED, ServiceNotice, notices_of};
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
+use crate::controller::diagnosis::Diagnosis;
 use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
 use crate::integrations::kube::events::Notice;
 use crate::ownership::placement::demand::Age;
 
-/// Delay before a warning: pods may be starting, or another controller may be about to assign an address.
-const WARNING_DELAY: Duration = Duration::from_secs(10);
 /// Minimum interval between Events that all nodes record, which bounds the load with thousands of Services.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The occasion of a notice without a term, and of an Event that is not kept apart from earlier ones.
@@ -48,6 +47,7 @@ pub(super) struct Round<'a> {
     /// The minutes since 1970.
     pub(super) minute: u64,
     pub(super) view: &'a View,
+    pub(super) diagnosis: &'a Diagnosis,
     /// Whether this node records the Events of Services that all nodes announce.
     pub(super) records_shared: bool,
 }
@@ -65,8 +65,6 @@ pub(super) struct EventScheduler {
     paced_until: Option<Instant>,
     /// Whether this node announced Services at the last update. Only then has it observed a change itself.
     was_announcing: bool,
-    /// Whether this node was disconnected at the last update. A change affects every Service.
-    was_disconnected: bool,
     /// [`Round::records_shared`] at the last update. A change affects every Service.
     recorded_shared: bool,
 }
@@ -75,7 +73,7 @@ impl EventScheduler {
     /// Returns the notices to record now. `changed` are the Services whose inputs have changed.
     pub(super) fn update(&mut self, round: &Round<'_>, mut changed: BTreeSet<ObjectName>) -> Vec<Notice> {
         let Round { now, view, records_shared, .. } = *round;
-        if view.placements.is_disconnected != self.was_disconnected || records_shared != self.recorded_shared {
+        if records_shared != self.recorded_shared {
             changed.extend(view.desired.verdicts.keys().cloned());
         }
         while let Some(service) = self.due.pop_due(now) {
@@ -94,7 +92,6 @@ impl EventScheduler {
         }
 
         self.was_announcing = !view.desired.is_incomplete && view.terms.contains_key(&Nodes::All);
-        self.was_disconnected = view.placements.is_disconnected;
         self.recorded_shared = records_shared;
         notices
     }
@@ -113,7 +110,7 @@ impl EventScheduler {
         mut permit: PacingPermit,
         notices: &mut Vec<Notice>,
     ) {
-        let Round { now, minute, view, records_shared } = *round;
+        let Round { now, minute, view, diagnosis, records_shared } = *round;
         let previous_states = self.entries.remove(service).unwrap_or_default();
         self.due.remove(service);
         let Some(verdict) = view.desired.verdicts.get(service) else { return };
@@ -126,11 +123,12 @@ impl EventScheduler {
         let observed_in = if self.was_announcing && !has_placed_owner { Some(minute) } else { None };
 
         let mut entries = Vec::new();
-        for notice in notices_of(verdict, &view.terms, &view.node, &view.placements) {
+        for ServiceNotice { notice, is_urgent } in notices_of(verdict, view, diagnosis) {
             let id = notice.id();
             let previous_state = previous_states.iter().find(|entry| entry.id == id);
             let due = match previous_state {
                 Some(entry) => entry.due,
+                None if is_urgent => Some(ScheduledEvent { at: now, occasion: NO_OCCASION }),
                 None => first_schedule(&notice, now, observed_in),
             };
             let occasion = match due {
@@ -141,7 +139,8 @@ impl EventScheduler {
                 }
             };
 
-            if is_paced(&notice) {
+            // A notice with a term has a single author.
+            if notice.occasion == NO_OCCASION && !is_urgent {
                 // A permit covers one notice. Any other waits in the queue.
                 if permit == PacingPermit::Denied {
                     self.paced_queue.insert(verdict.age());
@@ -170,12 +169,6 @@ impl EventScheduler {
     }
 }
 
-/// Whether a notice may come from every node. One with a term has a single author, and configuration errors are never
-/// delayed.
-fn is_paced(notice: &Notice) -> bool {
-    notice.occasion == NO_OCCASION && notice.reason != REFUSED
-}
-
 /// Whether a Service may record one of the notices that are paced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PacingPermit {
@@ -192,16 +185,12 @@ fn repeat_schedule(notice: &Notice, now: Instant) -> Option<ScheduledEvent> {
 
 /// When a new notice is due. `observed_in` is the minute in which this node observed the transition, if it did.
 fn first_schedule(notice: &Notice, now: Instant, observed_in: Option<u64>) -> Option<ScheduledEvent> {
-    // Using the minute merges the Events of all nodes, but keeps a later recurrence separate.
-    let minute = observed_in.unwrap_or(NO_OCCASION);
-    match notice.reason {
-        REFUSED => Some(ScheduledEvent { at: now, occasion: NO_OCCASION }),
-        // Other nodes have already reported a Service that they announced before this node started.
-        SERVED if observed_in.is_none() && notice.occasion == NO_OCCASION => None,
-        SERVED => Some(ScheduledEvent { at: now, occasion: minute }),
-        // The remaining reasons are warnings about a state that may be transient.
-        _ => Some(ScheduledEvent { at: now + WARNING_DELAY, occasion: minute }),
+    // Other nodes have already reported a Service that they announced before this node started.
+    if notice.reason == SERVED && observed_in.is_none() && notice.occasion == NO_OCCASION {
+        return None;
     }
+    // Using the minute merges the Events of all nodes, but keeps a later recurrence separate.
+    Some(ScheduledEvent { at: now, occasion: observed_in.unwrap_or(NO_OCCASION) })
 }
 
 #[cfg(test)]
@@ -214,13 +203,13 @@ mod tests {
 
     #[test]
     fn a_starting_node_does_not_repeat_served_events() {
-        let now = Instant::from_boot(WARNING_DELAY);
+        let now = Instant::from_boot(MIN_INTERVAL);
         let about = || Subject::service("a", "web", "uid");
         let served = Notice::normal(about(), SERVED, String::new());
         assert_eq!(first_schedule(&served, now, None), None);
         assert_eq!(first_schedule(&served, now, Some(1)).map(|due| due.at), Some(now));
         let idle = Notice::warning(about(), "NotServed", String::new());
-        assert_eq!(first_schedule(&idle, now, None), Some(ScheduledEvent { at: now + WARNING_DELAY, occasion: 0 }));
+        assert_eq!(first_schedule(&idle, now, None), Some(ScheduledEvent { at: now, occasion: 0 }));
     }
 
     #[test]
@@ -230,7 +219,8 @@ mod tests {
         let mut record = |millis, desired: &DesiredServices| {
             let changed = view.update(desired, &Placements::default(), &[(Nodes::All, None)].into());
             let now = Instant::from_boot(Duration::from_millis(millis));
-            let notices = scheduler.update(&Round { now, minute: 1, view: &view, records_shared: true }, changed);
+            let round = Round { now, minute: 1, view: &view, diagnosis: &Diagnosis::default(), records_shared: true };
+            let notices = scheduler.update(&round, changed);
             let texts: Vec<String> = notices.iter().map(ToString::to_string).collect();
             (texts.concat(), scheduler.next().map(|at| at.since_boot().as_millis()))
         };

@@ -6,7 +6,6 @@
 
 mod events;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +13,14 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::Api;
 
-use super::ledger::{Ledger, Reservation};
+use super::ledger::{Ledger, PoolErrors, Reservation};
 use super::pool::Allocation;
 use super::pools::Pools;
 use super::record::Record;
 use super::recording::{AllocationWrite, WriteOutcome};
 use super::source::PoolSource;
 use crate::base::clock::{Timer, now, sleep_until};
-use crate::base::keyed::Map;
+use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle, Until};
 use crate::base::vip::{Facts, Grant, Nodes, ObjectName, Tenure};
 use crate::controller::request::pooled;
@@ -52,8 +51,8 @@ pub(crate) struct Allocator {
     pub(crate) source: PoolSource,
     /// API access and the reconciled Services.
     pub(crate) writer: ServiceWriter,
-    /// The last allocation error of each Service.
-    pub(crate) refused: BTreeMap<ObjectName, String>,
+    /// Receives the allocation errors, whether or not this node allocates.
+    pub(crate) errors: publish::Sender<PoolErrors>,
 }
 
 /// What the allocator keeps between rounds.
@@ -92,7 +91,6 @@ impl Allocator {
             listed_in_term: None,
         };
         let mut log_throttle = LogThrottle::default();
-        let mut verdicts = Map::new();
         loop {
             let term = allocation_term(&self.writer.facts.get(), &nodes);
             if term != state.term {
@@ -100,14 +98,17 @@ impl Allocator {
             }
 
             let desired = self.writer.desired.get_and_update();
-            self.forget_refusals(&desired, &verdicts);
-            verdicts = desired.verdicts.clone();
             state.ledger.update(now(), &desired);
 
             let outcome = match term {
                 Some(term) if state.ledger.has_due() => self.run_round(&mut state, term, &desired).await,
+                None if state.ledger.has_due() => {
+                    self.predict_errors(&mut state);
+                    Ok(())
+                }
                 Some(_) | None => Ok(()),
             };
+            self.errors.set(state.ledger.errors.clone());
             let wake_at = match outcome {
                 Ok(()) => state.ledger.next_expiry(),
                 Err(error) => Some(retry_time(&error, &mut log_throttle)),
@@ -159,6 +160,13 @@ impl Allocator {
         self.allocate_due(&mut state.route, term, pools, &mut state.ledger).await
     }
 
+    fn predict_errors(&mut self, state: &mut AllocatorState) {
+        self.update_pools(&mut state.pools, &mut state.ledger);
+        if let Some(pools) = &state.pools {
+            state.ledger.predict_errors(pools);
+        }
+    }
+
     /// Reads the pools. If they have changed, every waiting Service is tried again.
     fn update_pools(&mut self, last_pools: &mut Option<Pools>, ledger: &mut Ledger) {
         let current = self.source.get_and_update();
@@ -200,17 +208,7 @@ impl Allocator {
     ) -> Result<(), CallError> {
         let mut outcome = Ok(());
         for verdict in ledger.due() {
-            let allocation = match ledger.next_write(pools, &verdict) {
-                Ok(allocation) => allocation,
-                Err(error) => {
-                    self.report_refusal(&verdict, error.to_string());
-                    None
-                }
-            };
-            let Some(allocation) = allocation else {
-                ledger.mark_attempted(&verdict);
-                continue;
-            };
+            let Some(allocation) = ledger.attempt(pools, &verdict) else { continue };
 
             // After the term, the remaining Services are left to the next holder.
             let Some(timeout) = self.write_timeout(term) else { break };

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::choice::{Applicant, Occupancy, choose};
 use super::pool::{AddressUsers, Allocation, Pool, PoolError};
 use super::pools::Pools;
-use crate::base::keyed::Change;
+use crate::base::keyed::{Change, Map};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::controller::evidence::Mark;
@@ -28,6 +28,19 @@ use crate::ownership::placement::demand::Age;
 const RESERVATION_TTL: Duration = Duration::from_secs(120);
 /// How long an address that was found occupied on the LAN is not allocated again.
 const OCCUPIED_TTL: Duration = Duration::from_secs(600);
+
+/// Why each waiting Service has got no address.
+pub(crate) type PoolErrors = Map<ObjectName, PoolError>;
+
+/// The errors that an allocator would have for these Services, before it has allocated anything.
+pub(in crate::controller) fn initial_errors(now: Instant, desired: &DesiredServices, pools: &Pools) -> PoolErrors {
+    let mut ledger = Ledger::default();
+    ledger.update(now, desired);
+    for verdict in ledger.due() {
+        ledger.attempt(pools, &verdict);
+    }
+    ledger.errors
+}
 
 /// An allocation that the watch may not show yet.
 #[derive(Clone, Debug)]
@@ -77,6 +90,8 @@ pub(super) struct Ledger {
     waiting: BTreeSet<Age>,
     /// The waiting Services for which an allocation may now be possible.
     due: BTreeSet<Age>,
+    /// The error of the last attempt for each waiting Service.
+    pub(super) errors: PoolErrors,
     /// The UIDs and the addresses that the next update checks.
     dirty_uids: BTreeSet<String>,
     dirty_addresses: BTreeSet<IpAddr>,
@@ -88,7 +103,10 @@ impl Ledger {
         let before = std::mem::replace(&mut self.desired, desired.clone());
         // Whether an address may have become free or shareable, so that a refused Service may get one.
         let mut has_new_room = false;
-        for Change { old, new, .. } in desired.verdicts.changes_since(&before.verdicts) {
+        for Change { key, old, new } in desired.verdicts.changes_since(&before.verdicts) {
+            if new.is_none_or(|verdict| !verdict.needs_address) {
+                self.errors.put(key.clone(), None);
+            }
             if let Some(old) = old {
                 self.remove_service(now, old);
             }
@@ -283,6 +301,29 @@ impl Ledger {
     /// When an address may next become free.
     pub(super) fn next_expiry(&self) -> Option<Instant> {
         self.reservation_ends.next().into_iter().chain(self.occupied_until.next()).min()
+    }
+
+    /// Like [`Self::next_write`], but records the error. Without a result, the Service is no longer due.
+    pub(super) fn attempt(&mut self, pools: &Pools, verdict: &ServiceVerdict) -> Option<Allocation> {
+        let result = self.next_write(pools, verdict);
+        self.errors.put(verdict.name.clone(), result.as_ref().err().cloned());
+        let allocation = result.ok().flatten();
+        if allocation.is_none() {
+            self.mark_attempted(verdict);
+        }
+        allocation
+    }
+
+    /// Finds the errors that the allocator on another node has. It stops at a Service that is about to get an address,
+    /// because that write changes the result for the next ones.
+    pub(super) fn predict_errors(&mut self, pools: &Pools) {
+        while let Some(verdict) = self.due.first().and_then(|age| self.desired.verdicts.get(&age.service)).cloned() {
+            let allocation = self.attempt(pools, &verdict);
+            if allocation.is_some_and(|allocation| allocation.addresses != verdict.addresses) {
+                return;
+            }
+            self.mark_attempted(&verdict);
+        }
     }
 
     /// The allocation to write to a Service, if any.

@@ -93,6 +93,16 @@ impl Pool {
         self.for_namespace(namespace).is_ok_and(|pool| pool.spans(address))
     }
 
+    /// Whether there are pools, all of them are valid, and none contains an address.
+    pub(crate) fn lacks(&self, address: IpAddr) -> bool {
+        let mut entries = self.0.iter().filter(|(key, _)| is_pool_key(key));
+        self.has_pools() && entries.all(|(key, text)| self.pool(key, text).is_ok_and(|pool| !pool.spans(address)))
+    }
+
+    pub(crate) fn has_pools(&self) -> bool {
+        self.0.keys().any(|key| is_pool_key(key))
+    }
+
     /// The stored key and the trimmed value of an entry. The case of a key does not matter: namespaces have none.
     fn get(&self, key: &str) -> Option<(&str, &str)> {
         let exact = self.0.get_key_value(key);
@@ -154,7 +164,6 @@ impl Pool {
 }
 
 /// Whether a key of the ConfigMap declares a pool.
-#[cfg(feature = "daemon")]
 pub(crate) fn is_pool_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     matches!(key.split_once('-'), Some((CIDR | RANGE, _)))

@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
+use tokio::sync::mpsc;
 
 use super::pool::Pool;
 use super::pools::Pools;
+use crate::base::findings::{Finding, Findings, Kind, Publisher};
 use crate::base::publish::{Closed, Receiver, Sender};
+use crate::controller::findings::POOL_MISSING;
 use crate::controller::model::Model;
+use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::follow::ListError;
 use crate::integrations::kube::{Endpoints, Selector, WatchScope, Watcher};
 use crate::settings::PoolName;
@@ -43,26 +47,48 @@ impl PoolSource {
     }
 }
 
-/// Watches the pool ConfigMap. A missing ConfigMap is an empty pool.
-pub(crate) async fn watch_pool(name: PoolName, api: Endpoints, pool: Sender<Pool>) {
-    let scope = WatchScope { namespace: name.namespace, select: Selector::Named(name.name) };
+/// The finding that the pool ConfigMap does not exist.
+pub(crate) fn not_found(PoolName { namespace, name }: &PoolName) -> Finding {
+    let remedy = "create it, or correct --servicesPool; no addresses are allocated until then";
+    Finding::warning(POOL_MISSING, Kind::Pool.named(format!("{namespace}/{name}")), "ConfigMap not found", remedy)
+}
+
+/// Watches the pool ConfigMap, and reports what is wrong with it. A missing ConfigMap is an empty pool.
+pub(crate) async fn watch_pool(
+    name: PoolName,
+    api: Endpoints,
+    pool: Sender<Pool>,
+    mut publisher: Publisher,
+    notices: mpsc::Sender<Notice>,
+) {
+    let scope = WatchScope { namespace: name.namespace.clone(), select: Selector::Named(name.name.clone()) };
     let maps = Watcher::<ConfigMap>::new(api.route("pool"), scope, REQUEST_TIMEOUT);
     let mut updates = maps.into_updates(Some("the address pool cannot be read"));
+    let mut reported = Findings::new();
     while let Some(update) = updates.next().await {
         // Notify even if nothing changed: reconciliation waits for the first result.
-        match update {
-            Ok(update) => {
-                let data = update.only().and_then(|map| map.data).unwrap_or_default();
-                let current = Pool::new(data);
-                let logged = pool.get().warnings();
-                for warning in current.warnings().iter().filter(|warning| !logged.contains(warning)) {
-                    tracing::warn!(event = "service_warning", "{warning}");
+        match update.map(|update| update.only()) {
+            Ok(Some(map)) => {
+                let current = Pool::new(map.data.unwrap_or_default());
+                let findings = current.findings(&name);
+                let uid = map.metadata.uid.unwrap_or_default();
+                let subject = Subject::namespaced("v1", "ConfigMap", &name.namespace, &name.name, &uid);
+                for message in findings.iter().filter(|finding| !reported.contains(*finding)).map(Finding::message) {
+                    tracing::warn!(event = "service_warning", "{message}");
+                    // Drop the Event if the queue is full.
+                    let _ = notices.try_send(Notice::warning(subject.clone(), "InvalidConfiguration", message));
                 }
+                reported = findings.into_iter().collect();
                 pool.send(current);
+            }
+            Ok(None) => {
+                reported = [not_found(&name)].into();
+                pool.send(Pool::default());
             }
             // Without the permission, reconciliation continues with the last known pool.
             Err(ListError::Denied(_)) => pool.send(Pool::clone(&pool.get())),
             Err(ListError::Transient(_)) => {}
         }
+        publisher.set(reported.clone());
     }
 }

@@ -26,10 +26,14 @@ pub(super) struct Candidates<'a> {
     pub(super) overlaps: Vec<Overlap>,
     /// The eligible nodes.
     pub(super) nodes: Vec<(&'a String, Labels)>,
+    /// The nodes that only the exclusion label makes ineligible.
+    pub(super) excluded_nodes: Vec<(&'a String, Labels)>,
 }
 
 /// The pools, nodes and Services that an advertisement of either kind applies to, before its selectors are resolved.
 struct Selection {
+    /// The advertisement, as `KIND NAME`.
+    source: String,
     /// The pools that are listed by name.
     pools: BTreeSet<PoolId>,
     /// Selects further pools by their labels.
@@ -40,12 +44,14 @@ struct Selection {
 
 impl Selection {
     fn new(
+        source: String,
         pools: Vec<String>,
         pool_selectors: Vec<LabelSelector>,
         nodes: Vec<LabelSelector>,
         services: Vec<LabelSelector>,
     ) -> Result<Self, Invalid> {
         Ok(Self {
+            source,
             pools: pools.into_iter().map(PoolId::from).collect(),
             pool_selectors: any_of("ipAddressPoolSelectors", pool_selectors)?,
             nodes: any_of("nodeSelectors", nodes)?,
@@ -79,7 +85,10 @@ impl Selection {
 
     fn resolve(&self, candidates: &Candidates<'_>, previous: Option<&Coverage>) -> Coverage {
         let selected = candidates.nodes.iter().filter(|(_, labels)| self.nodes.matches(labels));
+        let excluded = candidates.excluded_nodes.iter().filter(|(_, labels)| self.nodes.matches(labels));
         Coverage {
+            source: self.source.clone(),
+            excluded_nodes: excluded.map(|(name, _)| (*name).clone()).collect(),
             pools: self.covered_pools(candidates, previous),
             services: self.services.clone(),
             nodes: selected.map(|(name, _)| (*name).clone()).collect(),
@@ -103,7 +112,9 @@ struct NodePreference {
 impl ParsedL2 {
     pub(super) fn parse(object: &Object, warnings: &mut Vec<String>) -> Result<Self, Invalid> {
         let spec: L2Spec = schema::read(&object.spec, warnings)?;
-        let selection = Selection::new(spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
+        let source = format!("L2Advertisement {}", object.name());
+        let selection =
+            Selection::new(source, spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
         let mut preferences = Vec::new();
         for preference in spec.preferences {
             let selector = preference.selector.convert("preferredNodeSelectors")?;
@@ -162,7 +173,9 @@ impl ParsedBgp {
             ));
         }
 
-        let selection = Selection::new(spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
+        let source = format!("BGPAdvertisement {}", object.name());
+        let selection =
+            Selection::new(source, spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
         let parsed = Self { selection, advertisement };
         parsed.check_aggregates(pools, pool_labels, warnings)?;
         Ok(parsed)

@@ -9,6 +9,7 @@ use kube::ResourceExt as _;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
+use crate::controller::model::pool::host_bits_warning;
 use crate::controller::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
 use crate::settings::shortened;
 
@@ -40,6 +41,7 @@ impl ParsedPool {
             if ranges.iter().any(|other| overlaps(&range, other)) {
                 return Err(invalid!("addresses has {}, which overlaps an earlier entry", shortened(text)));
             }
+            warnings.extend(host_bits_warning(text));
             ranges.push(range);
         }
         if ranges.is_empty() {

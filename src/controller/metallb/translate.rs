@@ -17,9 +17,12 @@ use super::peers::ParsedPeer;
 use super::pools::{Overlap, ParsedPool};
 use super::schema::Invalid;
 use super::store::Store;
+use crate::base::findings::{self, Finding, Severity};
 use crate::base::peer::{BfdSettings, DeclaredPeer};
-use crate::controller::model::{AddressPool, BgpAdvertisement, Coverage, L2Advertisement, Model, PoolId};
-use crate::controller::placement::profile::EXCLUDE_LABEL;
+use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message};
+use crate::controller::model::{
+    AddressPool, BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId,
+};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::hints::Labels;
 
@@ -40,6 +43,32 @@ pub(crate) struct Translation {
     pub(crate) model: Model,
     pub(crate) peers: Vec<DeclaredPeer>,
     pub(crate) problems: BTreeSet<Problem>,
+}
+
+impl Translation {
+    /// What is wrong with the objects in `namespace`.
+    pub(crate) fn findings(&self, namespace: &str) -> Vec<Finding> {
+        let mut found: Vec<Finding> = self.problems.iter().map(Problem::finding).collect();
+        if self.model.pools.is_empty() && self.model.rejected_pools.is_empty() {
+            let cause = format!("{namespace} has no valid IPAddressPool");
+            let remedy = "create one, or correct --metallbNamespace; the ConfigMap of MetalLB before 0.13 is not read";
+            found.push(Finding::warning(POOL_MISSING, findings::Kind::Other.named("pools"), cause, remedy));
+        }
+        for pool in &self.model.pools {
+            let admitted_namespaces = pool.scope.as_ref().and_then(|scope| scope.namespaces.as_ref());
+            if admitted_namespaces.is_some_and(BTreeSet::is_empty) {
+                let cause =
+                    "namespaceSelectors matches no namespace, so it admits no Service, where MetalLB admits all";
+                let remedy = "label a namespace, or remove the selectors";
+                found.push(Finding::warning(INVALID_OBJECT, resource(Kind::Pool, &pool.name), cause, remedy));
+            }
+        }
+        found
+    }
+}
+
+fn resource(kind: Kind, name: &str) -> findings::Object {
+    findings::Kind::Resource.named(format!("{} {name}", kind.name()))
 }
 
 /// An error in an object, or a field of it that has no effect. It is logged, and recorded as an Event on the object.
@@ -64,6 +93,14 @@ pub(crate) enum Effect {
 }
 
 impl Problem {
+    pub(super) fn finding(&self) -> Finding {
+        let severity = match self.effect {
+            Effect::Partial => Severity::Warning,
+            Effect::Rejected | Effect::Outdated => Severity::Error,
+        };
+        from_message(severity, INVALID_OBJECT, resource(self.kind, &self.name), &self.to_string())
+    }
+
     pub(super) fn new(kind: Kind, object: &Object, effect: Effect, text: String) -> Self {
         Self { kind, name: object.name().to_owned(), uid: object.uid().unwrap_or_default(), effect, text }
     }
@@ -148,15 +185,32 @@ impl Translator {
         };
         pass.parse_kind(Kind::BgpAdvertisement, &mut self.bgp, parse, no_conflict);
 
-        let candidates =
-            Candidates { pools: &self.pool_labels, overlaps: overlaps(store, &pools), nodes: eligible_nodes(nodes) };
+        let (excluded_nodes, eligible_nodes) = available_nodes(nodes.inventory)
+            .partition(|(_, labels)| nodes.honors_exclude_label && labels.contains_key(EXCLUDE_LABEL));
+        let overlaps = overlaps(store, &pools);
+        let candidates = Candidates { pools: &self.pool_labels, overlaps, nodes: eligible_nodes, excluded_nodes };
         let l2 = self.resolve_l2(&mut pass, &candidates);
         let bgp = self.resolve_bgp(&mut pass, &candidates, &pools);
 
         let peers = self.translate_peers(&mut pass, nodes.local);
         self.specs = pass.specs;
         self.coverages = pass.coverages;
-        Translation { model: Model { pools, l2, bgp }, peers, problems: pass.problems }
+        let mut model = Model { pools, l2, bgp, ..Model::default() };
+        self.note_missing_objects(&mut model, &pass.problems);
+        Translation { model, peers, problems: pass.problems }
+    }
+
+    /// Adds the objects whose absence can explain why a Service is not served.
+    fn note_missing_objects(&self, model: &mut Model, problems: &BTreeSet<Problem>) {
+        for Problem { kind, name, .. } in problems.iter().filter(|problem| problem.effect == Effect::Rejected) {
+            if *kind == Kind::Pool {
+                model.rejected_pools.insert(name.as_str().into());
+            } else if matches!(kind, Kind::L2Advertisement | Kind::BgpAdvertisement) {
+                model.rejected_advertisements.insert(format!("{} {name}", kind.name()));
+            }
+        }
+        let listed_peers = model.bgp.iter().filter_map(|bgp| bgp.peers.as_deref()).flatten();
+        model.unknown_peers = listed_peers.filter(|name| !self.peers.contains_key(&***name)).cloned().collect();
     }
 
     fn translate_pools(&mut self, pass: &mut Pass<'_>) -> Vec<AddressPool> {
@@ -293,16 +347,10 @@ fn overlaps(store: &Store, pools: &[AddressPool]) -> Vec<Overlap> {
     declared.flat_map(|parsed| parsed.overlaps_with(pools)).collect()
 }
 
-/// The nodes that may announce Services, under each name that vipcast may have there, with their labels.
-fn eligible_nodes<'a>(nodes: &NodeView<'a>) -> Vec<(&'a String, Labels)> {
-    let mut eligible = Vec::new();
-    for (name, node) in nodes.inventory.by_any_name() {
-        let is_excluded = nodes.honors_exclude_label && node.labels.contains_key(EXCLUDE_LABEL);
-        if !is_excluded && !node.is_network_unavailable {
-            eligible.push((name, with_speaker_label(&node.labels)));
-        }
-    }
-    eligible
+/// The nodes whose network is available, under each name that vipcast may have there, with their labels.
+fn available_nodes(inventory: &Inventory) -> impl Iterator<Item = (&String, Labels)> {
+    let available = inventory.by_any_name().filter(|(_, node)| !node.is_network_unavailable);
+    available.map(|(name, node)| (name, with_speaker_label(&node.labels)))
 }
 
 fn with_speaker_label(labels: &Labels) -> Labels {

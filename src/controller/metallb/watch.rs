@@ -19,6 +19,7 @@ use super::parent::Parent;
 use super::store::Store;
 use super::translate::{Effect, NodeView, Problem, Translator};
 use crate::base::clock::{now, sleep_until};
+use crate::base::findings::{Findings, Publisher};
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -53,6 +54,7 @@ pub(crate) struct Inputs {
     pub(crate) peers: publish::Sender<Vec<DeclaredPeer>>,
     /// What the speaker cannot honour on this node.
     pub(crate) peer_problems: publish::Receiver<PeerProblems>,
+    pub(crate) findings: publish::Sender<Findings>,
 }
 
 /// Starts the watch. The model is `None` until every kind has been listed.
@@ -60,6 +62,8 @@ pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Opti
     let (model, receiver) = publish::channel(None);
     let watch = ObjectWatch {
         route: inputs.api.route("MetalLB definitions"),
+        object_findings: Publisher::new(&inputs.findings),
+        peer_findings: Publisher::new(&inputs.findings),
         inputs,
         model,
         store: Store::default(),
@@ -83,6 +87,8 @@ struct ObjectWatch {
     unlisted_kinds: BTreeSet<Kind>,
     /// The problems of the last translation.
     reported_problems: BTreeSet<Problem>,
+    object_findings: Publisher,
+    peer_findings: Publisher,
 }
 
 impl ObjectWatch {
@@ -195,18 +201,23 @@ impl ObjectWatch {
             let notice = self.record_event(problem);
             tracing::warn!(kind = problem.kind.name(), event = "metallb_object_warning", "{notice}");
         }
+        self.object_findings.set(translation.findings(&self.inputs.namespace).into_iter().collect());
         self.reported_problems = translation.problems;
         self.inputs.peers.send(translation.peers);
         self.model.set(Some(translation.model));
     }
 
     /// Records Events for the speaker's problems, which it has logged itself.
-    fn report_peer_problems(&self, problems: &PeerProblems) {
+    fn report_peer_problems(&mut self, problems: &PeerProblems) {
+        let mut findings = Findings::new();
         for (name, text) in problems {
             if let Some(object) = self.store.get(Kind::Peer, name) {
-                self.record_event(&Problem::new(Kind::Peer, object, Effect::Partial, text.clone()));
+                let problem = Problem::new(Kind::Peer, object, Effect::Partial, text.clone());
+                self.record_event(&problem);
+                findings.insert(problem.finding());
             }
         }
+        self.peer_findings.set(findings);
     }
 
     /// Queues the Event about a problem, and returns it.

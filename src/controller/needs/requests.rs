@@ -18,7 +18,7 @@ use crate::settings::{Election, ServicesConfig};
 pub(in crate::controller) struct FeatureRequests {
     pub(in crate::controller) egress: Option<Arc<egress::EgressRequest>>,
     pub(in crate::controller) flush: Option<Flush>,
-    vlan: Option<Vlan>,
+    pub(in crate::controller) vlan: Option<Vlan>,
     /// Whether the Service names a VLAN, but no valid one is known.
     pub(in crate::controller) has_invalid_vlan: bool,
 }

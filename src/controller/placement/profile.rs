@@ -7,13 +7,12 @@ use std::sync::Arc;
 
 use super::proxy::Proxy;
 use crate::base::vip::{NodeHealth, Peering};
+use crate::controller::model::EXCLUDE_LABEL;
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::report::{Attachment, Impairment, Profile};
 
-/// Kubernetes' label for nodes that load balancers should avoid.
-pub(in crate::controller) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The maximum number of interfaces in a profile.
 const MAX_LINKS: usize = 64;
 
@@ -46,7 +45,7 @@ fn interfaces_of(demands: Option<&Arc<[Demand]>>) -> impl Iterator<Item = &Arc<s
     demands
         .into_iter()
         .flat_map(|demands| demands.iter())
-        .flat_map(|demand| demand.interface.iter().chain(&demand.listed_interfaces))
+        .flat_map(|demand| demand.interface.iter().chain(&demand.listed_interfaces).chain(&demand.hints.vlan_parent))
 }
 
 /// The inputs of a profile that change at run time.
@@ -110,6 +109,7 @@ impl ProfileInputs<'_> {
         Some(Profile {
             impairments,
             suspected,
+            lacks_session: !uses_bgp && self.sessions == 0,
             peering: self.peering.clone(),
             links: self.attachments(&static_profile.interface),
             ..static_profile.clone()

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use super::ServiceCache;
 use super::unserved::UnservedReason;
 use crate::base::vip::{Claim, Interface, ObjectName, Route};
+use crate::controller::findings::{NOT_ADVERTISED, similar};
 use crate::controller::ipam::choice::Applicant;
-use crate::controller::model::{BgpAdvertisement, L2Advertisement, Model, PoolId};
+use crate::controller::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
 use crate::controller::request::pooled::PoolRequest;
 use crate::controller::vlan::VLAN;
 use crate::controller::{Readiness, ServiceRequest};
-use crate::ownership::placement::hints::{INTERFACE, NodeGroup};
+use crate::ownership::placement::hints::{INTERFACE, Labels, NodeGroup};
+use crate::settings::shortened;
 
 /// The name prefixes of the interfaces that lead to pods, virtual machines and overlays. An L2Advertisement covers one
 /// only by naming it.
@@ -40,6 +42,8 @@ const INTERNAL_INTERFACES: &[&str] = &[
     "vxlan-v6.calico",
     "vxlan.calico",
 ];
+
+const EXCLUSION_REMEDY: &str = "remove the label, or set --servicesHonorExcludeLabel=false";
 
 fn is_internal(interface: &str) -> bool {
     INTERNAL_INTERFACES.iter().any(|prefix| interface.starts_with(prefix))
@@ -88,10 +92,11 @@ impl PoolObjects {
     /// The advertisements for the addresses of a Service.
     pub(super) fn advertised<'a>(&'a self, applicant: &'a Applicant<'a>, node: &'a str) -> Advertisements<'a> {
         let pool = applicant.current_pool(&self.model);
-        let mut advertisements = Advertisements { node, pool, l2: Vec::new(), bgp: Vec::new() };
+        let labels = &applicant.pool_request.labels;
+        let mut advertisements =
+            Advertisements { model: &self.model, labels, node, pool, l2: Vec::new(), bgp: Vec::new() };
         let Some(pool) = pool else { return advertisements };
 
-        let labels = &applicant.pool_request.labels;
         for (advertisement, group) in self.model.l2.iter().zip(&self.groups) {
             if advertisement.coverage.covers(pool, labels) {
                 advertisements.l2.push((advertisement, group));
@@ -110,6 +115,9 @@ fn node_group(advertisement: &L2Advertisement) -> NodeGroup {
 
 /// The advertisements that cover one Service and select any node.
 pub(super) struct Advertisements<'a> {
+    model: &'a Model,
+    /// The labels of the Service.
+    labels: &'a Labels,
     /// This node's name.
     node: &'a str,
     /// `None` if the addresses are from no pool.
@@ -145,24 +153,86 @@ impl Advertisements<'_> {
         base_obstacle: Option<UnservedReason>,
     ) -> Option<UnservedReason> {
         let Some(pool) = self.pool else {
-            return Some(UnservedReason::Everywhere("the address is in no IPAddressPool; add it to one".to_owned()));
+            let reason = "the address is in no IPAddressPool; add it to one";
+            return Some(UnservedReason::Everywhere(NOT_ADVERTISED, reason.to_owned()));
         };
         if self.bgp.is_empty() {
-            return Some(UnservedReason::Everywhere(format!(
-                "no advertisement covers this Service in pool {pool} and selects a node; add an L2Advertisement or a \
-                 BGPAdvertisement"
-            )));
+            return Some(UnservedReason::Everywhere(NOT_ADVERTISED, self.explain_uncovered(pool)));
         }
-
-        let is_selected = |node: &str| self.bgp.iter().any(|advertisement| advertisement.coverage.nodes.contains(node));
-        if request.is_local && !readiness.nodes().iter().any(|node| is_selected(node)) {
-            let reason = "externalTrafficPolicy is Local and no BGPAdvertisement selects a node with an endpoint";
-            return Some(UnservedReason::Everywhere(reason.to_owned()));
+        if request.is_local && !readiness.nodes().iter().any(|node| self.has_route_from(node)) {
+            let reason = "externalTrafficPolicy is Local and no BGPAdvertisement selects a node with an endpoint; \
+                          correct its nodeSelectors, or move the pods";
+            return Some(UnservedReason::Everywhere(NOT_ADVERTISED, reason.to_owned()));
         }
-        if base_obstacle.is_none() && !is_selected(self.node) {
+        if base_obstacle.is_none() && !self.has_route_from(self.node) {
             return Some(UnservedReason::Ineligible("no BGPAdvertisement selects this node".to_owned()));
         }
         base_obstacle
+    }
+
+    pub(super) fn has_bgp(&self) -> bool {
+        !self.bgp.is_empty()
+    }
+
+    pub(super) fn has_route_from(&self, node: &str) -> bool {
+        self.bgp.iter().any(|advertisement| advertisement.coverage.nodes.contains(node))
+    }
+
+    /// The advertisements for the Service's pool and labels, including those that select no node.
+    fn matching(&self) -> impl Iterator<Item = &Coverage> {
+        let for_pool = self.model.coverages().filter(|coverage| self.pool.is_some_and(|pool| coverage.has_pool(pool)));
+        for_pool.filter(|coverage| coverage.services.matches(self.labels))
+    }
+
+    /// Why no advertisement covers the Service, from the one that comes closest.
+    fn explain_uncovered(&self, pool: &PoolId) -> String {
+        if let Some(Coverage { source, .. }) = self.matching().find(|coverage| !coverage.excluded_nodes.is_empty()) {
+            return format!("every node that {source} selects has the label {EXCLUDE_LABEL}; {EXCLUSION_REMEDY}");
+        }
+        if let Some(Coverage { source, .. }) = self.matching().next() {
+            return format!("{source} selects no node whose network is available; correct its nodeSelectors");
+        }
+        if let Some(Coverage { source, .. }) = self.model.coverages().find(|coverage| coverage.has_pool(pool)) {
+            return format!("the serviceSelectors of {source} do not match; correct them, or label the Service");
+        }
+        for Coverage { source, pools, .. } in self.model.coverages() {
+            let listed = pools.iter().flatten();
+            let unknown = listed.filter(|name| self.model.pools.iter().all(|pool| pool.name != **name));
+            if let Some(typo) = similar(pool, unknown.map(|name| &**name)).map(shortened) {
+                return format!("{source} lists the pool {typo}, which does not exist; did you mean {pool}?");
+            }
+        }
+        if let Some(source) = self.model.rejected_advertisements.first() {
+            return format!("no valid advertisement covers pool {pool}, and {source} is invalid; correct it");
+        }
+        let remedy = match self.model.coverages().next() {
+            Some(_) => "list it in the ipAddressPools of one, or add another",
+            None => "add an L2Advertisement or a BGPAdvertisement",
+        };
+        format!("no advertisement covers pool {pool}; {remedy}")
+    }
+
+    /// The reason if only the exclusion label keeps a Service with policy Local from the nodes of its `endpoints`.
+    pub(super) fn explain_excluded(&self, endpoints: &BTreeSet<String>) -> Option<String> {
+        if self.matching().any(|coverage| !coverage.nodes.is_disjoint(endpoints)) {
+            return None;
+        }
+        let node = self.matching().find_map(|coverage| coverage.excluded_nodes.intersection(endpoints).next())?;
+        Some(format!(
+            "externalTrafficPolicy is Local and the endpoint's node {node} has the label {EXCLUDE_LABEL}; \
+             {EXCLUSION_REMEDY}"
+        ))
+    }
+
+    /// The reason if the Service has only BGPAdvertisements, and none of their peers exists.
+    pub(super) fn explain_unknown_peers(&self) -> Option<String> {
+        let unknown = &self.model.unknown_peers;
+        if self.has_l2() || !self.bgp.iter().all(|bgp| bgp.peers.as_ref().is_some_and(|all| all.is_subset(unknown))) {
+            return None;
+        }
+        let BgpAdvertisement { coverage, peers, .. } = self.bgp.first()?;
+        let peer = shortened(peers.as_ref()?.first()?);
+        Some(format!("{} lists the peer {peer}, which is no valid BGPPeer; correct its peers", coverage.source))
     }
 
     /// The L2 advertisements that select this node.

@@ -93,6 +93,15 @@ impl ServiceCache {
         if host.node != before.node || host.peers != before.peers {
             dirty.is_all = true;
         }
+        if host.cluster.node_names != before.cluster.node_names {
+            dirty.services.extend(self.hints.keys().cloned());
+        }
+        if host.cluster.subnets.is_empty() != before.cluster.subnets.is_empty() {
+            dirty.is_all = true;
+        }
+        for subnet in host.cluster.subnets.changed_keys(&before.cluster.subnets) {
+            dirty.addresses.extend(self.by_address.keys().filter(|address| subnet.contains(**address)));
+        }
         for interface in host.interfaces.changed_keys(&before.interfaces) {
             dirty.services.extend(self.by_interface.get(interface.as_str()).iter().cloned());
             if self.pooled.as_ref().is_some_and(|pooled| pooled.names_interface(interface)) {

@@ -10,7 +10,7 @@ use crate::base::vip::{Claim, ObjectName, Vip};
 use crate::controller::ServiceVerdict;
 use crate::controller::needs::ServiceNeeds;
 use crate::controller::needs::table::NeedsTable;
-use crate::controller::reconciled::Reconciled;
+use crate::controller::reconciled::{Reconciled, Remarks};
 use crate::ownership::placement::demand::Demand;
 
 /// The result for one Service.
@@ -23,6 +23,7 @@ pub(super) struct Evaluation {
     /// `None` if the Service needs no lease besides the global one.
     pub(super) eligible: Option<EligibleNodes>,
     pub(super) needs: ServiceNeeds,
+    pub(super) remarks: Remarks,
 }
 
 /// How Services use an address.
@@ -113,7 +114,7 @@ impl Results {
 
     /// Stores the result for one Service, and adds its old and its new lease to `changed_leases`.
     fn put_service(&mut self, evaluation: Evaluation, changed_leases: &mut BTreeSet<ObjectName>) {
-        let Evaluation { verdict, is_outdated, eligible, needs, .. } = evaluation;
+        let Evaluation { verdict, is_outdated, eligible, needs, remarks, .. } = evaluation;
         let name = verdict.name.clone();
         if let Some(previous) = self.reconciled.desired.verdicts.get(&name).cloned() {
             self.leave_lease(&previous, changed_leases);
@@ -129,6 +130,8 @@ impl Results {
         }
         self.needs.put(&verdict.age(), needs);
         self.reconciled.outdated.put(name.clone(), is_outdated);
+        let remarks = if remarks == Remarks::default() { None } else { Some(Arc::new(remarks)) };
+        self.reconciled.remarks.put(name.clone(), remarks);
         self.reconciled.desired.verdicts.put(name, Some(Arc::new(verdict)));
     }
 
@@ -137,6 +140,7 @@ impl Results {
         self.leave_lease(&previous, changed_leases);
         self.needs.put(&previous.age(), ServiceNeeds::default());
         self.reconciled.outdated.remove(name);
+        self.reconciled.remarks.put(name.clone(), None);
         self.reconciled.desired.verdicts.put(name.clone(), None);
     }
 

@@ -11,6 +11,7 @@ use super::ServiceCache;
 use super::advertised::Advertisements;
 use super::unserved::UnservedReason;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
+use crate::controller::findings::INVALID_REQUEST;
 use crate::controller::vlan::VLAN;
 use crate::controller::{Readiness, ServiceRequest};
 use crate::ownership::placement::demand::{Age, Demand, History};
@@ -83,7 +84,7 @@ impl ServiceCache {
         let ServiceContext { name, request, nodes, advertised } = service;
         // The default interface is on another network, so it is no substitute for the VLAN.
         if self.feature_requests.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
-            return Some(UnservedReason::Everywhere(format!("annotation {VLAN} is invalid")));
+            return Some(UnservedReason::Everywhere(INVALID_REQUEST, format!("annotation {VLAN} is invalid")));
         }
         let readiness = self.readiness(name, &[address]);
         let mut obstacle = self.obstacle(&readiness, request, address);
@@ -134,6 +135,9 @@ impl ServiceCache {
         let mut hints = self.placement_hints(name, request, readiness);
         if let Some(advertised) = advertised {
             Arc::make_mut(&mut hints).groups = Some(advertised.node_groups());
+        }
+        if let Some(vlan) = self.feature_requests.get(name).and_then(|requests| requests.vlan.as_ref()) {
+            Arc::make_mut(&mut hints).vlan_parent = Some(vlan.parent.as_str().into());
         }
         Demand {
             service: name.clone(),

@@ -241,42 +241,6 @@ fn local_services_that_share_an_address_have_the_same_pods() {
     assert_eq!((&refusals[..], &desired.verdicts[2].refusals[..]), (&[0, 0, 1][..], &[refused.to_owned()][..]));
 }
 
-#[cfg(feature = "daemon")]
-#[test]
-fn events_name_the_owner_or_the_reason_for_none() {
-    let objects = [
-        object("all", 1, 1, 80, "Cluster"),
-        object("here", 2, 2, 80, "Local"),
-        object("far", 3, 3, 80, "Local"),
-        object("idle", 4, 4, 80, "Cluster"),
-    ];
-    let notices = |election, nodes, term: Option<u64>| -> Vec<String> {
-        let endpoints: [(&str, &[&str]); 3] = [("all", &["n2"]), ("here", &["n1"]), ("far", &["n2"])];
-        let desired = services(election, &objects, &endpoints).desired_for(&host());
-        let terms: Map<Nodes, Option<u64>> = [(nodes, term)].into();
-        let notices = desired
-            .verdicts
-            .iter()
-            .flat_map(|one| crate::controller::events::notices::notices_of(one, &terms, "n1", &Default::default()));
-        notices.map(|notice| format!("{}: {notice}", notice.reason)).collect()
-    };
-    let idle = "NotServed: Service a/idle: no ready IPv4 endpoints";
-    let by_all = [
-        "Served: Service a/all: 10.0.0.1 announced by all nodes",
-        "Served: Service a/here: 10.0.0.2 announced by all nodes with a ready endpoint",
-        idle,
-    ];
-    assert_eq!(notices(Election::None, Nodes::All, None), by_all);
-    let far = "NotServed: Service a/far: node n1 holds the lease but cannot announce the Service: externalTrafficPolicy is Local and the endpoints are on n2";
-    let by_one = [
-        "Served: Service a/all: 10.0.0.1 announced by node n1",
-        "Served: Service a/here: 10.0.0.2 announced by node n1",
-        far,
-        idle,
-    ];
-    assert_eq!(notices(Election::One, Nodes::Holder(lock()), Some(7)), by_one);
-}
-
 #[test]
 fn the_result_is_incomplete_until_all_lists_arrive() {
     let mut services = ServiceCache::new(config(Election::None));

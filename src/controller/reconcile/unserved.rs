@@ -7,7 +7,9 @@ use std::net::IpAddr;
 
 use super::ServiceCache;
 use super::endpoints::EndpointSync;
+use crate::base::findings::Code;
 use crate::base::vip::Interface;
+use crate::controller::findings::{NO_ADDRESS, NO_ELIGIBLE_NODE, NO_ENDPOINTS};
 use crate::controller::readiness::local_policy_reason;
 use crate::controller::request::{ADDRESSES, ANY_NODE, OPTIONS, family_name};
 use crate::controller::{AddressSource, Readiness, ServiceRequest};
@@ -16,7 +18,7 @@ use crate::controller::{AddressSource, Readiness, ServiceRequest};
 #[derive(Clone)]
 pub(super) enum UnservedReason {
     /// No node can.
-    Everywhere(String),
+    Everywhere(Code, String),
     /// The Service has no usable address, for a reason that is temporary or reported elsewhere.
     NoAddress(&'static str),
     /// The Service's BGP options are invalid, which is reported as a refusal.
@@ -30,7 +32,7 @@ pub(super) enum UnservedReason {
 impl UnservedReason {
     /// Whether the reason applies to all nodes and is not reported elsewhere.
     pub(super) const fn is_cluster_wide(&self) -> bool {
-        matches!(self, Self::Everywhere(_))
+        matches!(self, Self::Everywhere(..))
     }
 
     /// The reason, if other nodes cannot see it.
@@ -40,7 +42,7 @@ impl UnservedReason {
 
     pub(super) fn into_reason(self) -> String {
         match self {
-            Self::Everywhere(reason) | Self::Ineligible(reason) | Self::NodeLocal(reason) => reason,
+            Self::Everywhere(_, reason) | Self::Ineligible(reason) | Self::NodeLocal(reason) => reason,
             Self::NoAddress(reason) => reason.to_owned(),
             Self::InvalidOptions => format!("annotation {OPTIONS} is invalid"),
         }
@@ -60,18 +62,21 @@ impl ServiceCache {
         if is_denied && request.is_local && !readiness.has_endpoints() {
             let reason =
                 "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
-            return Some(UnservedReason::Everywhere(reason.to_owned()));
+            return Some(UnservedReason::Everywhere(NO_ELIGIBLE_NODE, reason.to_owned()));
         }
         let needs_endpoints = request.is_local || !request.allows_no_endpoints;
         if !is_denied && needs_endpoints && !readiness.has_endpoints() {
             let family = family_name(address.is_ipv6());
-            return Some(UnservedReason::Everywhere(format!("no ready {family} endpoints")));
+            return Some(UnservedReason::Everywhere(NO_ENDPOINTS, format!("no ready {family} endpoints")));
         }
         if request.is_local && readiness.nodes().is_empty() {
-            return Some(UnservedReason::Everywhere(format!(
-                "externalTrafficPolicy is Local and no ready endpoint names a node; use policy Cluster or, if every \
+            return Some(UnservedReason::Everywhere(
+                NO_ELIGIBLE_NODE,
+                format!(
+                    "externalTrafficPolicy is Local and no ready endpoint names a node; use policy Cluster or, if every \
                  node handles the traffic as with Cilium's Gateway, set the annotation {ANY_NODE} to \"true\""
-            )));
+                ),
+            ));
         }
 
         let host = &self.host;
@@ -109,10 +114,13 @@ impl ServiceCache {
             AddressSource::None if self.has_pools() => {
                 UnservedReason::NoAddress("waiting for an address from the pool")
             }
-            AddressSource::None => UnservedReason::Everywhere(format!(
-                "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool \
+            AddressSource::None => UnservedReason::Everywhere(
+                NO_ADDRESS,
+                format!(
+                    "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool \
                  (svc_pool)"
-            )),
+                ),
+            ),
         }
     }
 }

@@ -38,10 +38,7 @@ impl ServiceCache {
         let (namespace, _) = name.parts();
         let applicant =
             pool_request.map(|pool_request| Applicant { namespace, request, pool_request, admitted: &admitted });
-        let advertised = match (pooled, &applicant) {
-            (Some(pooled), Some(applicant)) => Some(pooled.advertised(applicant, &self.host.node)),
-            (None, _) | (_, None) => None,
-        };
+        let advertised = pooled.zip(applicant.as_ref()).map(|(pooled, one)| pooled.advertised(one, &self.host.node));
 
         // Any node may report on a Service that has no address, and routes need no election.
         if admitted.is_empty() || advertised.as_ref().is_some_and(|advertised| !advertised.has_l2()) {
@@ -63,6 +60,7 @@ impl ServiceCache {
         let warnings = self.add_needs(&mut needs, name, request, &nodes, &addresses);
         refusals.extend(warnings);
 
+        let remarks = self.remarks(context, &addresses, unserved_reason.as_ref());
         let interface = self.interface(context, addresses.first().copied());
         let is_bound = self.are_bound(&interface, &served);
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
@@ -86,7 +84,7 @@ impl ServiceCache {
             interface,
             served,
         };
-        Evaluation { verdict, claims, demands, is_outdated: status != StatusState::Settled, eligible, needs }
+        Evaluation { verdict, claims, demands, is_outdated: status != StatusState::Settled, eligible, needs, remarks }
     }
 
     /// Whether a node has served an address for any of the Services that share it.
@@ -131,7 +129,7 @@ impl ServiceCache {
     }
 
     /// A warning for each address that a Service keeps although no pool object contains it.
-    fn pool_warnings(&self, addresses: &[IpAddr]) -> Vec<String> {
+    pub(super) fn pool_warnings(&self, addresses: &[IpAddr]) -> Vec<String> {
         let Some(pooled) = &self.pooled else { return Vec::new() };
         let outside = addresses.iter().filter(|address| pooled.model.pool_of(**address).is_none());
         outside

@@ -171,7 +171,6 @@ impl Channels {
             other_nodes: services.neighbours.unwrap_or_else(|| elections.other_nodes.clone()),
             services: services.desired,
             placements: services.placements,
-            unannounced: services.unannounced.subscribe(),
             effects: services.effects,
             pool_usage: services.pool_usage.subscribe(),
             findings: self.findings.subscribe(),

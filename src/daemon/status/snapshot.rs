@@ -1,6 +1,6 @@
 //! A snapshot of everything that the node's components publish. Status and events are derived from it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::announcer::ElasticIpStatuses;
@@ -42,8 +42,6 @@ pub(crate) struct Snapshot {
     pub(crate) services: Arc<DesiredServices>,
     /// Which node owns each Service address, if they are spread over the nodes.
     pub(crate) placements: Arc<Placements>,
-    /// The Services without an election that no node announced at the last check.
-    pub(crate) unannounced: Arc<BTreeSet<ObjectName>>,
     /// This node's overall health, which combines the health check, its BGP sessions and its drain state.
     pub(crate) condition: Condition,
     /// This node's health for Services, if they are enabled.
@@ -102,7 +100,6 @@ pub(crate) struct Sources {
     pub(crate) balancers: Arc<[Balancer]>,
     pub(crate) services: publish::Receiver<DesiredServices>,
     pub(crate) placements: publish::Receiver<Placements>,
-    pub(crate) unannounced: publish::Receiver<BTreeSet<ObjectName>>,
     pub(crate) condition: publish::Receiver<Condition>,
     pub(crate) for_services: publish::Receiver<Condition>,
     pub(crate) health: publish::Receiver<Health>,
@@ -131,7 +128,6 @@ impl Sources {
             balancers: self.balancers.clone(),
             services: self.services.get(),
             placements: self.placements.get(),
-            unannounced: self.unannounced.get(),
             condition: copy(&self.condition),
             for_services: copy(&self.for_services),
             health: copy(&self.health),
@@ -232,7 +228,6 @@ impl Snapshot {
             balancers: Arc::default(),
             services: Arc::default(),
             placements: Arc::default(),
-            unannounced: Arc::default(),
             condition: Condition::default(),
             for_services: Condition::default(),
             health: Health::OFF,
@@ -277,7 +272,6 @@ mod tests {
             balancers: Arc::default(),
             services: closed(),
             placements: closed(),
-            unannounced: closed(),
             for_services: condition.clone(),
             condition,
             health: publish::channel(Health::OFF).1,

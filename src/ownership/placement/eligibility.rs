@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::demand::{Demand, History};
 use super::hints::{INTERFACE, Labels, NODE_SELECTOR};
-use super::report::{Attachment, Profile};
+use super::report::{Attachment, Impairment, Profile, Report};
 
 /// How many nodes with an endpoint an explanation names.
 const MAX_NAMED_NODES: usize = 3;
@@ -19,6 +19,8 @@ pub(crate) enum Obstacle {
     NotAdvertised,
     /// The node's labels do not match the Service's node selector.
     NotSelected,
+    /// The node lacks the parent of the VLAN that the Service names.
+    NoVlanParent(String),
     /// The node lacks the interface that the Service names.
     NoInterface(String),
     /// Other nodes are attached to the address's subnet, and this one is not.
@@ -61,7 +63,10 @@ impl Candidate<'_> {
         if service_link.is_none()
             && let Some(name) = &demand.interface
         {
-            return Some(Obstacle::NoInterface(name.to_string()));
+            return Some(match &demand.hints.vlan_parent {
+                Some(parent) if profile.link(parent).is_none() => Obstacle::NoVlanParent(parent.to_string()),
+                Some(_) | None => Obstacle::NoInterface(name.to_string()),
+            });
         }
         if !profile.uses_arp() {
             // BGP delivers the address over any network.
@@ -126,6 +131,14 @@ pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
         Some(Obstacle::NotSelected) => {
             format!("no {nodes} matches {NODE_SELECTOR}; label a node, and allow vipcast to list Nodes")
         }
+        Some(Obstacle::NoVlanParent(name)) => {
+            format!("no {nodes} has {name}, the parent of its VLAN; correct kube-vip.io/serviceVLAN")
+        }
+        Some(Obstacle::NoInterface(name)) if demand.hints.vlan_parent.is_some() => {
+            format!(
+                "no {nodes} could create the VLAN {name}; load the 8021q module, and see the Service's other Events"
+            )
+        }
         Some(Obstacle::NoInterface(name)) => format!("no {nodes} has the interface {name}; correct {INTERFACE}"),
         Some(Obstacle::OtherNetwork) => {
             format!("no available {nodes} is attached to its subnet; restore such a node, or choose another address")
@@ -134,4 +147,18 @@ pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
     };
 
     format!("no node can serve {address}: {reason}")
+}
+
+/// Why the member with `report`, which is the best node for an address, does not announce it.
+pub(crate) fn announcement_problem(report: &Report, address: IpAddr) -> Option<String> {
+    let Report { node, profile, progress, .. } = report;
+    if progress.failed.contains(&address) {
+        let reason = &progress.failure;
+        return Some(format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"));
+    }
+
+    if !profile.uses_arp() && profile.impairments.contains(&Impairment::Disconnected) {
+        return Some(format!("no node that can serve {address} has a BGP session; check the peers"));
+    }
+    None
 }

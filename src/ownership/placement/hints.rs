@@ -42,6 +42,8 @@ pub(crate) struct Hints {
     pub(crate) is_guest: bool,
     /// Whether the interface is chosen by subnet.
     pub(crate) selects_interface: bool,
+    /// The parent of the interface, if that is a VLAN which vipcast creates.
+    pub(crate) vlan_parent: Option<Arc<str>>,
     /// The nodes that each matching advertisement selects. A node has to be in one of the groups. `None` if the Service
     /// needs no advertisement.
     pub(crate) groups: Option<Vec<Arc<NodeGroup>>>,

@@ -101,6 +101,9 @@ pub(crate) struct Profile {
     /// Whether the process can follow a sharded plan.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) reads_shards: bool,
+    /// Whether the node has no BGP session, if that is no impairment because only ARP addresses are placed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_session: bool,
 }
 
 impl Profile {

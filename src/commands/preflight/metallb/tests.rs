@@ -1,6 +1,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::commands::preflight::Verdict;
 use crate::settings::options::OPTIONS;
 use crate::settings::{Command, HostFacts, RawConfig, check};
 

@@ -1,8 +1,14 @@
-//! Names the entries of the pool ConfigMap that were probably meant for vipcast, but have no effect.
+//! Names the entries of the pool ConfigMap that were probably meant for vipcast, but do not work as intended.
 
-use super::{ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, Pool, RANGE, SEARCH_ORDER, SKIP_ENDS, STRICT};
+use super::{
+    ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, InvalidRange, Pool, PoolError, RANGE, SEARCH_ORDER, SKIP_ENDS, STRICT,
+    entries, is_pool_key,
+};
+use crate::base::findings::{Finding, Kind, Severity};
+use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message, similar};
+use crate::controller::model::pool::host_bits_warning;
 use crate::controller::request::spelling::MAX_TYPO_DISTANCE;
-use crate::settings::{distance, shortened};
+use crate::settings::{PoolName, distance, shortened};
 
 /// The keys that apply to all namespaces, with their valid values. Any value of `strict` has an effect.
 const GLOBAL_SETTINGS: [(&str, &[&str]); 3] =
@@ -16,9 +22,68 @@ const BOOLEANS: &[&str] = &["true", "false"];
 const MAX_WARNINGS: usize = 8;
 
 impl Pool {
-    /// A warning for each entry with an invalid value, or with a key that is close to a known one.
+    /// What is wrong with the ConfigMap `name`, which has this data.
+    pub(crate) fn findings(&self, PoolName { namespace, name }: &PoolName) -> Vec<Finding> {
+        let object = Kind::Pool.named(format!("{namespace}/{name}"));
+        let mut findings = Vec::new();
+        for (key, text) in self.0.iter().filter(|(key, _)| is_pool_key(key)) {
+            if let Err(InvalidRange(entry)) = self.pool(key, text) {
+                let message = PoolError::Invalid { key: key.clone(), entry }.to_string();
+                findings.push(from_message(Severity::Error, INVALID_OBJECT, object.clone(), &message));
+            }
+        }
+        findings.truncate(MAX_WARNINGS);
+        for message in self.warnings() {
+            findings.push(from_message(Severity::Warning, INVALID_OBJECT, object.clone(), &message));
+        }
+        if findings.is_empty() && !self.has_pools() {
+            let remedy = "add a key such as range-global=192.168.0.200-192.168.0.220";
+            findings.push(Finding::warning(POOL_MISSING, object, "the ConfigMap declares no pool", remedy));
+        }
+        findings
+    }
+
+    /// A warning for each entry with a doubtful value, or with a key that is close to a known one.
     pub(in crate::controller) fn warnings(&self) -> Vec<String> {
-        self.0.iter().filter_map(|(key, value)| entry_warning(key, value.trim())).take(MAX_WARNINGS).collect()
+        let warning = |(key, value): (&String, &String)| {
+            entry_warning(key, value.trim()).or_else(|| self.pool_warning(key, value))
+        };
+        self.0.iter().filter_map(warning).take(MAX_WARNINGS).collect()
+    }
+
+    /// Warns of a pool that another one hides, or that is larger than it looks.
+    fn pool_warning(&self, key: &str, value: &str) -> Option<String> {
+        if !is_pool_key(key) {
+            return None;
+        }
+        let (_, scope) = key.split_once('-')?;
+        if let Some((winner, _)) = self.setting(scope, CIDR)
+            && winner != key
+        {
+            return Some(format!(
+                "pool key {key} has no effect, because {winner} takes precedence; move its addresses to {CIDR}-{scope}"
+            ));
+        }
+        let warning = entries(value).iter().find_map(|entry| host_bits_warning(entry))?;
+        Some(format!("pool key {key}: {warning}"))
+    }
+
+    /// Why the ConfigMap `name`, which has this data, has no pool for a namespace.
+    pub(in crate::controller) fn explain_missing(&self, name: &PoolName, namespace: &str) -> String {
+        let config_map = format!("ConfigMap {}/{}", name.namespace, name.name);
+        if self.0.is_empty() {
+            return format!(
+                "the pool {config_map} is missing, empty or unreadable; create it, or correct --servicesPool"
+            );
+        }
+        let cause = format!("{config_map} has no pool for namespace {namespace}");
+        for (kind, scope) in [(CIDR, GLOBAL), (RANGE, GLOBAL), (CIDR, namespace), (RANGE, namespace)] {
+            let key = format!("{kind}-{scope}");
+            if let Some(typo) = similar(&key, self.0.keys().map(String::as_str)) {
+                return format!("{cause}, but has the similar key {typo}; add {key}, or correct that key");
+            }
+        }
+        format!("{cause}; add {RANGE}-{namespace} or {RANGE}-{GLOBAL}")
     }
 }
 
@@ -32,6 +97,9 @@ fn entry_warning(stored: &str, value: &str) -> Option<String> {
         return Some(format!("pool key {stored} applies to only one namespace; did you mean {intended}?"));
     }
 
+    if key == STRICT && ["", "0", "no", "off", "disabled"].contains(&value.to_lowercase().as_str()) {
+        return Some(format!("pool key {stored}: {value:?} turns strict mode on; expected true or false"));
+    }
     if values.is_empty() || values.iter().any(|valid| valid.eq_ignore_ascii_case(value)) {
         return None;
     }
@@ -75,6 +143,19 @@ fn intended_key(key: &str) -> Option<String> {
             return Some(format!("{name}-{scope}"));
         }
     }
+
+    // A word was added, left out or moved, as in `strict-mode`, `skip-end-ips` and `global-range`.
+    for word in key.split('-') {
+        match word {
+            "strict" | "strictmode" => return Some(STRICT.to_owned()),
+            "order" => return Some(SEARCH_ORDER.to_owned()),
+            "skip" => return Some(SKIP_ENDS.to_owned()),
+            "share" | "sharing" => return Some(format!("{ALLOW_SHARE}-{GLOBAL}")),
+            CIDR | RANGE | INTERFACE => return Some(format!("{word}-{GLOBAL}")),
+            "addresses" => return Some(format!("{RANGE}-{GLOBAL}")),
+            _ => {}
+        }
+    }
     None
 }
 
@@ -90,6 +171,14 @@ mod tests {
     fn a_misspelled_key_is_recognized() {
         for (key, expected) in [
             ("stict", "strict"),
+            ("strict-mode", "strict"),
+            ("strictmode", "strict"),
+            ("strict-global", "strict"),
+            ("enable_strict", "strict"),
+            ("search-order-shop", "search-order"),
+            ("skip-end-ips", "skip-end-ips-in-cidr"),
+            ("global-range", "range-global"),
+            ("allow-sharing", "allow-share-global"),
             ("searchorder", "search-order"),
             ("cidr_global", "cidr-global"),
             ("cird-my-shop", "cidr-my-shop"),
@@ -98,6 +187,29 @@ mod tests {
         ] {
             assert_eq!(intended_key(key).as_deref(), Some(expected), "{key}");
         }
+    }
+
+    #[test]
+    fn each_mistake_in_the_config_map_is_one_finding() {
+        let name = PoolName { namespace: "kube-system".to_owned(), name: "kubevip".to_owned() };
+        let causes = |data: &[(&str, &str)]| {
+            let pool = Pool::new(data.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect());
+            pool.findings(&name).into_iter().map(|finding| finding.cause).collect::<Vec<_>>()
+        };
+        for (key, value, expected) in [
+            ("cidr-a", "10.77.0.200/24", "10.77.0.200/24 covers 10.77.0.0-10.77.0.255"),
+            ("cidr-a", "10.1.0.0/24,\nfd00::10/120", "fd00::10/120 covers fd00::-fd00::ff"),
+            ("cidr-a", "10.1.0.200-220", "is not a valid range"),
+            ("range-a", "10.1.0.1-10.1.0.9", "cidr-global takes precedence"),
+            ("strict", "off", "turns strict mode on"),
+        ] {
+            let found = causes(&[("cidr-global", "10.0.0.0/24"), (key, value)]);
+            assert!(matches!(&found[..], [cause] if cause.contains(expected)), "{found:?}");
+        }
+        assert_eq!(causes(&[("strict", "true")]), ["the ConfigMap declares no pool"]);
+        let valid =
+            [("cidr-a", "10.0.0.7/32 # not 10.0.0.7/24"), ("cidr-b", "0.0.0.0/32"), ("range-global", "10.0.1.1")];
+        assert_eq!(causes(&valid), [""; 0]);
     }
 
     #[test]

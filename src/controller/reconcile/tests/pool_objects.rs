@@ -15,7 +15,7 @@ fn host() -> HostState {
 
 fn coverage(pool: &str, nodes: &[&str]) -> Coverage {
     let nodes = nodes.iter().map(|node| (*node).to_owned()).collect();
-    Coverage { pools: Some([pool.into()].into()), services: AnyOf::default(), nodes }
+    Coverage { pools: Some([pool.into()].into()), nodes, ..Coverage::default() }
 }
 
 fn l2(pool: &str, nodes: &[&str]) -> L2Advertisement {
@@ -36,7 +36,7 @@ fn bgp(pool: &str, nodes: &[&str]) -> BgpAdvertisement {
 
 /// A model with the pool `lan`, which has 10.0.0.1 to 10.0.0.5.
 pub(super) fn model(l2: Vec<L2Advertisement>, bgp: Vec<BgpAdvertisement>) -> Pools {
-    Pools::Objects(Arc::new(Model { pools: vec![pool("lan", &["10.0.0.1-10.0.0.5"])], l2, bgp }))
+    Pools::Objects(Arc::new(Model { pools: vec![pool("lan", &["10.0.0.1-10.0.0.5"])], l2, bgp, ..Model::default() }))
 }
 
 /// One of several models that differ in how they announce.
@@ -85,8 +85,7 @@ fn announced(cache: &mut ServiceCache, host: &HostState) -> Vec<String> {
 
 #[test]
 fn advertisements_choose_the_mechanisms_and_the_nodes() {
-    let unadvertised = "no advertisement covers this Service in pool lan and selects a node; add an L2Advertisement or \
-                        a BGPAdvertisement";
+    let unadvertised = "no advertisement covers pool lan; add an L2Advertisement or a BGPAdvertisement";
     let cases = [
         (model(vec![l2("lan", &["n1"])], vec![bgp("other", &["n1"])]), vec!["L2 on eth1"], 1),
         (model(vec![l2("lan", &[])], vec![bgp("lan", &["n1"])]), vec!["/24"], 0),

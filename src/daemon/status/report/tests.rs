@@ -2,6 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
+use crate::base::findings::{Code, Finding, Kind};
 use crate::base::keyed::{Map, Set};
 use crate::base::observed::{AnnouncerState, BindFailure};
 use crate::base::time::Until;
@@ -311,24 +312,12 @@ fn vips_and_services_are_listed_oldest_first() {
 }
 
 #[test]
-fn a_service_is_down_only_if_no_other_node_can_be_serving_it() {
-    let placed = |name, created| ServiceVerdict {
-        served: vec![[10, 0, 0, 9].into()],
-        unserved_reason: None,
-        ..verdict(name, created)
-    };
-    let mut node = with_services([
-        verdict("endpoints-elsewhere", 1),
-        ServiceVerdict { is_reason_cluster_wide: true, ..verdict("no-endpoints", 2) },
-        ServiceVerdict { addresses: Vec::new(), ..verdict("pending", 3) },
-        ServiceVerdict { addresses: Vec::new(), refusals: vec!["taken".to_owned()], ..verdict("refused", 4) },
-        placed("owned", 5),
-        placed("ownerless", 6),
-    ]);
-    let services = &mut Arc::make_mut(&mut node.placements).services;
-    services.insert(ObjectName::new("a", "owned"), Some(("n2".into(), 7)));
-    services.insert(ObjectName::new("a", "ownerless"), None);
-    assert_eq!(node.report().services_down, ["a/no-endpoints", "a/refused", "a/ownerless"]);
+fn a_service_is_down_if_it_has_an_error() {
+    let mut node = with_services([verdict("old", 1), verdict("new", 2), verdict("warned", 3), verdict("elsewhere", 4)]);
+    let error = |name, cause| Finding::error(Code::new("test"), Kind::Service.named(name), cause, "");
+    let warning = Finding::warning(Code::new("test"), Kind::Service.named("a/warned"), "", "");
+    node.findings = Arc::new([error("a/new", "first"), error("a/new", "second"), error("a/old", ""), warning].into());
+    assert_eq!(node.report().services_down, ["a/old", "a/new"]);
 }
 
 #[test]

@@ -42,6 +42,7 @@ impl<'a> Chooser<'a> {
                     Obstacle::NoEndpoint
                     | Obstacle::NotAdvertised
                     | Obstacle::NotSelected
+                    | Obstacle::NoVlanParent(_)
                     | Obstacle::NoInterface(_)
                     | Obstacle::OtherNetwork,
                 ) => {

@@ -9,8 +9,8 @@ use std::net::IpAddr;
 
 use super::super::choice::{Choice, Chooser, Load};
 use super::super::demand::Demand;
+use super::super::eligibility::announcement_problem;
 use super::super::plan::{Entry, Node};
-use super::super::report::Impairment;
 use super::super::roster::Member;
 use super::{Planner, Round};
 
@@ -154,7 +154,7 @@ impl Planner {
             let member = round.inputs.roster.get(node);
             for demand in unit.iter().filter(|demand| choice.serves(demand)) {
                 choices.targets.nodes.entry(demand.address).or_insert_with(|| Target { node: node.clone(), demand });
-                if let Some(problem) = member.and_then(|member| announcement_problem(node, member, demand.address)) {
+                if let Some(problem) = member.and_then(|member| announcement_problem(&member.report, demand.address)) {
                     round.unserved.insert(demand.service.clone(), problem);
                 }
             }
@@ -207,17 +207,4 @@ fn addresses_of(unit: &[&Demand]) -> impl Iterator<Item = IpAddr> {
 fn succession_rank(owner: &Member, node: &str) -> usize {
     let mut successors = owner.report.group.iter().flat_map(|group| &group.successors);
     successors.position(|successor| successor.node == node).unwrap_or(usize::MAX)
-}
-
-/// Why the best node for an address does not announce it.
-fn announcement_problem(node: &str, Member { report, .. }: &Member, address: IpAddr) -> Option<String> {
-    if report.progress.failed.contains(&address) {
-        let reason = &report.progress.failure;
-        return Some(format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"));
-    }
-
-    if !report.profile.uses_arp() && report.profile.impairments.contains(&Impairment::Disconnected) {
-        return Some(format!("no node that can serve {address} has a BGP session; check the peers"));
-    }
-    None
 }

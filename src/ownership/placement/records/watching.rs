@@ -46,6 +46,13 @@ impl Records {
         updates.filter_map(move |update| std::future::ready(records.event(scope, update))).boxed()
     }
 
+    /// Lists the member Leases once, from the API server's cache.
+    pub(crate) async fn list_members(self, client: ::kube::Client) -> ::kube::Result<Vec<ObservedLease>> {
+        let params = ::kube::api::ListParams::default().labels(&self.selector(WatchScope::All)).match_any();
+        let leases = ::kube::Api::<Lease>::namespaced(client, &self.namespace).list(&params).await?;
+        Ok(leases.iter().filter_map(|lease| self.observed_lease(lease)).collect())
+    }
+
     /// Decodes a watch update. Returns `None` for a change of a Lease that is no valid placement record.
     pub(super) fn event(&self, scope: WatchScope, update: WatchUpdate<Lease>) -> Option<WatchEvent> {
         match update {

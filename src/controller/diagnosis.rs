@@ -1,0 +1,188 @@
+//! Keeps the findings about each Service current. The status and the Events both show these. Performs no I/O.
+//!
+//! [`checks`] says what is wrong now. This file decides which Services to check, and holds a finding back while it may
+//! be a normal step, such as pods that are starting.
+//!
+//! A node does not watch all others. If it has a *doubt* that any node announces a Service, it asks for a *survey*: one
+//! list of the member Leases.
+
+mod checks;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+pub(super) use self::checks::{Checker, Context, Members, Sessions};
+use super::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
+use super::ipam::ledger::PoolErrors;
+use super::reconciled::Reconciled;
+use super::schedule::Schedule;
+use super::writer::view::View;
+use crate::base::findings::{Finding, Findings, Severity};
+use crate::base::time::Instant;
+use crate::base::vip::ObjectName;
+
+/// How long a fault has to last: pods or sessions may be starting, or an address may be moving.
+const DELAY: Duration = Duration::from_secs(10);
+/// How long a Service may wait for the allocator or a DHCP server without a known cause.
+const ALLOCATION_DELAY: Duration = Duration::from_secs(60);
+/// The time between the surveys of two nodes, which keeps the load on the API linear in the size of the cluster.
+const SURVEY_SPACING: Duration = Duration::from_secs(1);
+/// How long a survey can dispel doubts.
+const SURVEY_LIFETIME: Duration = Duration::from_secs(300);
+
+/// The inputs besides the [`View`].
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    pub(super) reconciled: Reconciled,
+    pub(super) pool_errors: PoolErrors,
+    /// A change of this affects all Services.
+    pub(super) context: Context,
+}
+
+/// A finding that applies now.
+#[derive(Debug)]
+struct Entry {
+    finding: Finding,
+    /// When it has lasted long enough to be reported.
+    due: Instant,
+}
+
+/// The findings about all Services.
+#[derive(Debug, Default)]
+pub(super) struct Diagnosis {
+    observed: Observations,
+    entries: BTreeMap<ObjectName, Box<[Entry]>>,
+    /// The findings that are due.
+    reported: Findings,
+    /// When each Service has to be checked although its inputs have not changed.
+    schedule: Schedule<ObjectName>,
+    /// The Services in doubt, each with the time from which a survey counts against it.
+    doubts: Schedule<ObjectName>,
+    /// The result of the last survey, and when it began.
+    members: Members,
+    surveyed_at: Option<Instant>,
+}
+
+impl Diagnosis {
+    /// Checks the `changed` Services, and adds those to them that `observed` or the time affect.
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        view: &View,
+        observed: Observations,
+        changed: &mut BTreeSet<ObjectName>,
+    ) {
+        let earlier = std::mem::replace(&mut self.observed, observed);
+        let Observations { reconciled, pool_errors, context } = &self.observed;
+        if *context != earlier.context {
+            changed.extend(view.desired.verdicts.keys().cloned());
+        }
+        changed.extend(pool_errors.changed_keys(&earlier.pool_errors).cloned());
+        changed.extend(reconciled.remarks.changed_keys(&earlier.reconciled.remarks).cloned());
+        for change in reconciled.demands.changes_since(&earlier.reconciled.demands) {
+            let demands = change.old.into_iter().chain(change.new).flat_map(|demands| demands.iter());
+            changed.extend(demands.map(|demand| demand.service.clone()));
+        }
+        while let Some(service) = self.schedule.pop_due(now) {
+            changed.insert(service);
+        }
+
+        for service in changed.iter() {
+            let entries = self.check(now, view, service);
+            self.store(now, service, entries);
+        }
+    }
+
+    fn check(&mut self, now: Instant, view: &View, service: &ObjectName) -> Vec<Entry> {
+        let doubted_from = self.doubts.get(service).unwrap_or(now + DELAY);
+        self.doubts.remove(service);
+        let Some(verdict) = view.desired.verdicts.get(service) else { return Vec::new() };
+        let checker = Checker { view, observed: &self.observed, members: &self.members, verdict };
+
+        let mut entries = Vec::new();
+        for finding in checker.findings() {
+            let due = if is_certain(&finding) { now } else { now + DELAY };
+            entries.push(Entry { finding, due });
+        }
+
+        // The remaining findings are less specific, so they apply only if nothing else explains the outage.
+        if entries.iter().any(|entry| entry.finding.severity == Severity::Error) {
+            return entries;
+        }
+        if let Some(finding) = checker.still_waiting() {
+            entries.push(Entry { finding, due: now + ALLOCATION_DELAY });
+        } else if checker.is_in_doubt() {
+            self.doubts.insert(service.clone(), doubted_from);
+            if self.surveyed_at.is_some_and(|at| doubted_from <= at) {
+                entries.extend(checker.explain_outage().map(|finding| Entry { finding, due: now }));
+            }
+        }
+        entries
+    }
+
+    /// Replaces the entries of a Service. A finding that it had before keeps its time.
+    fn store(&mut self, now: Instant, service: &ObjectName, mut entries: Vec<Entry>) {
+        for earlier in self.entries.remove(service).unwrap_or_default() {
+            match entries.iter_mut().find(|entry| entry.finding == earlier.finding) {
+                Some(entry) => entry.due = entry.due.min(earlier.due),
+                None => _ = self.reported.remove(&earlier.finding),
+            }
+        }
+        self.reported.extend(entries.iter().filter(|entry| entry.due <= now).map(|entry| entry.finding.clone()));
+
+        match entries.iter().map(|entry| entry.due).filter(|due| now < *due).min() {
+            Some(due) => self.schedule.insert(service.clone(), due),
+            None => self.schedule.remove(service),
+        }
+        if !entries.is_empty() {
+            self.entries.insert(service.clone(), entries.into());
+        }
+    }
+
+    /// Applies a survey that began `at` this time. The next update checks the Services that it affects.
+    pub(super) fn set_members(&mut self, at: Instant, view: &View, members: Members) {
+        let affected: Vec<&ObjectName> =
+            if members == self.members { self.doubts.keys().collect() } else { view.desired.verdicts.keys().collect() };
+        for service in affected {
+            self.schedule.insert(service.clone(), at);
+        }
+        self.members = members;
+        self.surveyed_at = Some(at);
+    }
+
+    /// When the member Leases have to be listed. `None` if this node has never had a lasting doubt.
+    pub(super) fn next_survey(&self, view: &View) -> Option<Instant> {
+        let spacing = |nodes: usize| SURVEY_SPACING * u32::try_from(nodes).unwrap_or_default();
+        let interval = DELAY.max(spacing(self.observed.context.inventory.len()));
+        let Some(doubted_from) = self.doubts.next() else {
+            return self.surveyed_at.map(|at| at + interval.max(SURVEY_LIFETIME));
+        };
+        let turn = doubted_from + spacing(view.placements.write_position.unwrap_or_default());
+        Some(self.surveyed_at.map_or(turn, |at| turn.max(at + interval)))
+    }
+
+    /// When the next finding is due.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.schedule.next()
+    }
+
+    pub(super) const fn findings(&self) -> &Findings {
+        &self.reported
+    }
+
+    pub(super) fn findings_of(&self, service: &ObjectName) -> impl Iterator<Item = &Finding> {
+        let all = self.entries.get(service).into_iter().flatten().map(|entry| &entry.finding);
+        all.filter(|finding| self.reported.contains(*finding))
+    }
+
+    pub(super) const fn sessions(&self) -> Sessions {
+        self.observed.context.sessions
+    }
+}
+
+/// Whether a finding is never a normal step, so that it is reported at once.
+pub(super) fn is_certain(finding: &Finding) -> bool {
+    [INVALID_REQUEST, OUTSIDE_POOL, POOL_FULL, NO_USABLE_POOL].contains(&finding.code)
+}

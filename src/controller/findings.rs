@@ -1,0 +1,87 @@
+//! The codes of the findings about Services and pools. Performs no I/O.
+
+use crate::base::findings::{Code, Finding, Kind, Object, Severity};
+use crate::base::vip::ObjectName;
+use crate::settings::distance;
+
+/// A setting of a Service is invalid, or an address that it requests is refused.
+pub(super) const INVALID_REQUEST: Code = Code::new("invalid_request");
+/// Nothing has given the Service an address.
+pub(super) const NO_ADDRESS: Code = Code::new("no_address");
+pub(super) const POOL_FULL: Code = Code::new("pool_full");
+/// The pool is missing or invalid, or does not suit the Service.
+pub(super) const NO_USABLE_POOL: Code = Code::new("no_usable_pool");
+pub(super) const NO_ENDPOINTS: Code = Code::new("no_endpoints");
+pub(super) const NOT_ADVERTISED: Code = Code::new("not_advertised");
+pub(super) const NO_ELIGIBLE_NODE: Code = Code::new("no_eligible_node");
+pub(super) const NO_BGP_SESSION: Code = Code::new("service_without_session");
+pub(super) const OUTSIDE_POOL: Code = Code::new("outside_pool");
+pub(super) const OUTSIDE_SUBNET: Code = Code::new("service_outside_subnet");
+pub(super) const WRONG_INTERFACE: Code = Code::new("service_wrong_interface");
+pub(super) const UNKNOWN_NODE: Code = Code::new("unknown_preferred_node");
+/// Egress, a conntrack flush or a VLAN fails on this node.
+pub(super) const FEATURE_FAILED: Code = Code::new("service_feature_failed");
+pub(super) const POOL_MISSING: Code = Code::new("pool_missing");
+/// The pool ConfigMap or one of MetalLB's objects has an error.
+pub(super) const INVALID_OBJECT: Code = Code::new("invalid_object");
+
+/// The finding for a message in the form of an Event, `CAUSE; REMEDY`.
+pub(super) fn from_message(severity: Severity, code: Code, object: Object, message: &str) -> Finding {
+    let default_remedy = match code {
+        _ if code == NO_ENDPOINTS => "check the Service's selector and the readiness of its pods",
+        _ if code == NO_ELIGIBLE_NODE || code == FEATURE_FAILED => "run vipcast check on that node",
+        _ => "correct or remove it",
+    };
+    let (cause, remedy) = split_message(message).unwrap_or((message, default_remedy));
+    Finding::new(severity, code, object, cause, remedy)
+}
+
+/// The finding that no node serves a Service.
+pub(super) fn service_error(code: Code, service: &ObjectName, message: &str) -> Finding {
+    from_message(Severity::Error, code, Kind::Service.named(service), message)
+}
+
+pub(super) fn service_warning(code: Code, service: &ObjectName, message: &str) -> Finding {
+    from_message(Severity::Warning, code, Kind::Service.named(service), message)
+}
+
+/// Splits at the first semicolon outside quoted values and parentheses.
+fn split_message(message: &str) -> Option<(&str, &str)> {
+    let mut closing = None;
+    let mut characters = message.char_indices();
+    while let Some((position, character)) = characters.next() {
+        match (character, closing) {
+            ('\\', _) => _ = characters.next(),
+            ('"', None) => closing = Some('"'),
+            ('(', None) => closing = Some(')'),
+            (';', None) => {
+                let (cause, rest) = message.split_at(position);
+                if let Some(remedy) = rest.strip_prefix("; ") {
+                    return Some((cause, remedy));
+                }
+            }
+            _ if Some(character) == closing => closing = None,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// The known name that `name` is most likely a typo of.
+pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let name = name.to_lowercase();
+    let (edits, closest) = known.map(|known| (distance(&name, known), known)).min()?;
+    if edits <= super::request::spelling::MAX_TYPO_DISTANCE { Some(closest) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quoted_value_never_becomes_the_remedy() {
+        for cause in ["a", r#"key: "x; y" is invalid"#, r#""x\"; y" is invalid"#, "a (b; c)", "a;b"] {
+            assert_eq!(split_message(&format!("{cause}; fix it; or not")), Some((cause, "fix it; or not")));
+        }
+    }
+}
