@@ -15,6 +15,7 @@ mod health;
 mod lan;
 mod lifecycle;
 mod many_addresses;
+mod mistakes;
 mod observe;
 mod permissions;
 mod placement;
@@ -65,6 +66,16 @@ pub(super) const SERVICES: &[Scenario] = &[
         description: "Services are reported if their pods' nodes lack vipcast, their options are invalid or all peers \
              are nodes",
         run: Run::Cluster(problems::unannounced),
+    },
+    Scenario {
+        name: "80-services-mistakes",
+        description: "mistakes with addresses, nodes and the pool ConfigMap reach every node's status, Events and check",
+        run: Run::Cluster(mistakes::with_config_map),
+    },
+    Scenario {
+        name: "82-metallb-mistakes",
+        description: "the same for the exclusion label, a mistyped pool and ECMP without a session",
+        run: Run::Cluster(mistakes::with_objects),
     },
     Scenario {
         name: "80-services-refused",

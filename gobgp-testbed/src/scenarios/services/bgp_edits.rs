@@ -107,7 +107,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     n1.never_logged(&event("route_withdrawn").field("prefix", host_prefix(OTHER_IP)))?;
 
     // Those that were never served report why.
-    idle.wait_event("Warning NotServed: no ready IPv4 endpoints", TIMEOUT)?;
+    let remedy = "check the Service's selector and the readiness of its pods";
+    idle.wait_event(&format!("Warning NotServed: no ready IPv4 endpoints; {remedy}"), TIMEOUT)?;
     let remedy = format!("set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)");
     pending.wait_event(&format!("Warning NoAddress: no address assigned; {remedy}"), TIMEOUT)?;
 

@@ -1,13 +1,12 @@
 //! Services that vipcast cannot serve in BGP mode, and how it reports them.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::observe::{status_document, wait_nodes};
-use super::{OTHER_IP, SPARE_IP, WEB_IP, cluster_ip, lan_address, spec};
+use super::{OTHER_IP, SPARE_IP, WEB_IP, cluster_ip, lan_address, spec, start_bgp_nodes};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, VIP, node_address};
@@ -24,9 +23,6 @@ const OTHER_NODE_HOST: u8 = 90;
 
 /// Services that are down for a reason outside vipcast are reported. Only n1 runs vipcast, and its only peer is n2.
 pub(super) fn unannounced(cluster: &mut Cluster) -> Result<()> {
-    /// Time for two of vipcast's periodic checks, because the first may run before it has listed the objects.
-    const CHECK_TIMEOUT: Duration = Duration::from_secs(75);
-
     let api = cluster.api(1)?;
     api.grant_events()?;
     register_node(&api, "n2", node_address(2))?;
@@ -42,18 +38,20 @@ pub(super) fn unannounced(cluster: &mut Cluster) -> Result<()> {
     let spec = spec(cluster, 1, &[])?.plain_peer(node_address(2), NODE_AS);
     cluster.site.vipcast(1, &spec)?;
 
-    let expected_events = [(&web, "all peers are cluster nodes"), (&local_service, "no vipcast renews a member Lease")];
+    let expected_events = [(&web, "all peers are cluster nodes"), (&local_service, "on n3; run vipcast there")];
     for (service, reason) in expected_events {
-        wait::until(&format!("an Event with {reason:?}"), CHECK_TIMEOUT, || {
+        wait::until(&format!("an Event with {reason:?}"), TIMEOUT, || {
             let events = service.events()?;
             ensure!(events.iter().any(|event| event.contains(reason)), "the Events are {events:#?}");
             Ok(())
         })?;
     }
-    wait_services_down(cluster.site.node(1)?, &["default/invalid", "default/local"])?;
+    wait_services_down(cluster.site.node(1)?, &["default/invalid", "default/local", "default/web"])?;
 
-    // A pod on the node that runs vipcast brings its Service up.
-    local_service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    // A node that has a session and the pod brings both valid Services up, which n1 has to notice.
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    start_bgp_nodes(cluster, &[3], &[&bird])?;
+    wait_nodes(&bird, OTHER_IP, &[3])?;
     wait_services_down(cluster.site.node(1)?, &["default/invalid"])
 }
 
