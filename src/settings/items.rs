@@ -109,6 +109,10 @@ fn parse_item<'a>(number: usize, text: &'a str, scope: Scope, quoting: &mut Quot
                     errors.push(format!("{label}: {key} appears twice"));
                 }
             }
+            Err(_) if pair.contains('\n') => {
+                errors
+                    .push(format!("{label}: a line break separates nothing; put ; between keys, and , between items"));
+            }
             Err(error) => errors.push(format!("{label}: {error}")),
         }
     }

@@ -141,6 +141,10 @@ impl ValueType {
             Self::List { item_type, accepts_scalar: true, .. } => format!("one or a list of {}", item_type.expected()),
             Self::List { item_type, .. } | Self::Patches(item_type) => format!("a list of {}", item_type.expected()),
             Self::TextOr(value_type) => format!("text or {}", value_type.expected()),
+            // The flags take peers as `host:AS`, so that is what gets written here.
+            Self::Keys(_) if self.field("address").is_some() && self.field("as").is_some() => {
+                "a mapping such as {address: 10.0.0.1, as: 65001}".to_owned()
+            }
             Self::Keys(_) if self.fields().count() > MAX_LISTED_KEYS => "a mapping".to_owned(),
             Self::Keys(_) => {
                 let keys: Vec<&str> = self.fields().map(|field| field.key).collect();

@@ -16,6 +16,14 @@ fn settings(text: &str) -> Vec<Setting> {
 }
 
 #[test]
+fn a_line_break_in_place_of_a_separator_is_named_as_the_cause() {
+    for text in ["10.0.0.1;bfd\n10.0.0.2;med=1", "10.0.0.1;med=1\nprepend=2"] {
+        let (_, errors) = parse(text, Scope::Peers);
+        assert_eq!(errors, ["\"10.0.0.1\": a line break separates nothing; put ; between keys, and , between items"]);
+    }
+}
+
+#[test]
 fn every_key_is_read() {
     let communities = "no-export 65000:1".split(' ').map(|one| one.parse().unwrap()).collect();
     let cases = [

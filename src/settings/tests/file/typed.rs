@@ -129,10 +129,10 @@ overrides:
         "/f.yaml:13:36 bgp.peers[2].(not shown): unknown key; expected one of address, interface, as, port, password, \
          passwordFile, multihop, ttlSecurity, connect, families, requireFamilies, extendedNextHop, nextHop, description, \
          shutdownText, gracefulShutdownMilliseconds, bfd, communities, med, localPref, prepend",
-        "/f.yaml:16:7 bgp.peers[5]: is a single value; expected a mapping",
+        "/f.yaml:16:7 bgp.peers[5]: is a single value; expected a mapping such as {address: 10.0.0.1, as: 65001}",
         "/f.yaml:17:34 election.leaseDurationSeconds: \"0\" is not valid; expected a number, 1 to 2147483647",
         "/f.yaml:18:14 log.level: \"loud\" is not valid; expected one of debug, info, warn, error",
-        "/f.yaml:20:18 overrides[0].bgp.peers: is empty; expected a list of a mapping",
+        "/f.yaml:20:18 overrides[0].bgp.peers: is empty; expected a list of a mapping such as {address: 10.0.0.1, as: 65001}",
         "/f.yaml:3:8 vips[0]: \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or \
          2001:db8::40",
         "/f.yaml:3:56 vips[1].communities: \"x\" has \"x\", which is not a community; expected a value such as \
