@@ -9,7 +9,7 @@ use crate::settings::listed;
 /// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
 pub(super) fn entries(text: &str) -> Vec<String> {
     let mut entries = Vec::new();
-    for line in text.lines() {
+    for line in text.split(['\n', '\r']) {
         let without_comment = line.split('#').next().unwrap_or_default().trim();
         let without_marker = without_comment.strip_prefix("- ").unwrap_or(without_comment);
         for item in listed(without_marker) {

@@ -36,9 +36,11 @@ impl Pool {
         for message in self.warnings() {
             findings.push(from_message(Severity::Warning, INVALID_OBJECT, object.clone(), &message));
         }
-        if findings.is_empty() && !self.has_pools() {
-            let remedy = "add a key such as range-global=192.168.0.200-192.168.0.220";
-            findings.push(Finding::warning(POOL_MISSING, object, "the ConfigMap declares no pool", remedy));
+        // An empty pool beside others may be meant to keep a namespace from getting addresses.
+        let has_addresses = self.0.iter().any(|(key, text)| is_pool_key(key) && !entries(text).is_empty());
+        if findings.is_empty() && !has_addresses {
+            let remedy = "set a key such as range-global=192.168.0.200-192.168.0.220";
+            findings.push(Finding::warning(POOL_MISSING, object, "the ConfigMap lists no addresses", remedy));
         }
         findings
     }
@@ -199,6 +201,7 @@ mod tests {
         for (key, value, expected) in [
             ("cidr-a", "10.77.0.200/24", "10.77.0.200/24 covers 10.77.0.0-10.77.0.255"),
             ("cidr-a", "10.1.0.0/24,\nfd00::10/120", "fd00::10/120 covers fd00::-fd00::ff"),
+            ("cidr-a", "# lan\r10.77.0.200/24\r", "10.77.0.200/24 covers"),
             ("cidr-a", "10.1.0.200-220", "is not a valid range"),
             ("range-a", "10.1.0.1-10.1.0.9", "cidr-global takes precedence"),
             ("strict", "off", "turns strict mode on"),
@@ -206,7 +209,8 @@ mod tests {
             let found = causes(&[("cidr-global", "10.0.0.0/24"), (key, value)]);
             assert!(matches!(&found[..], [cause] if cause.contains(expected)), "{found:?}");
         }
-        assert_eq!(causes(&[("strict", "true")]), ["the ConfigMap declares no pool"]);
+        assert_eq!(causes(&[("range-global", "")]), ["the ConfigMap lists no addresses"]);
+        assert_eq!(causes(&[("strict", "true")]), ["the ConfigMap lists no addresses"]);
         let valid =
             [("cidr-a", "10.0.0.7/32 # not 10.0.0.7/24"), ("cidr-b", "0.0.0.0/32"), ("range-global", "10.0.1.1")];
         assert_eq!(causes(&valid), [""; 0]);
