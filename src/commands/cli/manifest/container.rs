@@ -22,6 +22,8 @@ use crate::settings::options::{KUBECONFIG, NODE_NAME};
 const CONTAINER: &str = "kube-vip";
 /// The highest built-in priority class.
 const PRIORITY_CLASS: &str = "system-node-critical";
+/// After a crash, `kubectl describe` shows the end of the log.
+const TERMINATION_MESSAGE: &str = "FallbackToLogsOnError";
 const CPU_REQUEST: &str = "50m";
 const MEMORY_REQUEST: &str = "32Mi";
 
@@ -54,6 +56,7 @@ pub(super) fn pod(
         readiness_probe: probes::readiness(options),
         resources: if options.is_vipcast() { Some(resource_requests()) } else { None },
         security_context: Some(security_context(options, requirements)),
+        termination_message_policy: options.is_vipcast().then(|| TERMINATION_MESSAGE.to_owned()),
         volume_mounts: non_empty(mounts),
         ..Container::default()
     };
