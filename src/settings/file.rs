@@ -135,8 +135,11 @@ impl File {
     pub(crate) fn variants(&self) -> Vec<FileOptions> {
         let count = self.overrides().count();
         let mut variants = vec![self.convert_with_overrides(OverrideFilter::None)];
-        for index in 0..count {
-            variants.push(self.convert_with_overrides(OverrideFilter::Only(index)));
+        // Each override gets a document of its own, so that its cost does not depend on the number of the others.
+        for item in self.overrides() {
+            let root = selection::with_only_override(&self.root, item);
+            let file = Self { source: self.source.clone(), root, is_vipcast_format: self.is_vipcast_format };
+            variants.push(file.convert_with_overrides(OverrideFilter::All));
         }
         // With one override, this would repeat the last variant.
         if count > 1 {

@@ -6,8 +6,8 @@ use super::tree::{Entry, Node, Value};
 /// Merges the overrides that `filter` includes over the document, in order.
 pub(super) fn apply_overrides(root: &Node, filter: OverrideFilter<'_>) -> Node {
     let mut merged = root.clone();
-    for (index, item) in overrides(root).iter().enumerate() {
-        if filter.includes(index, item) {
+    for item in overrides(root) {
+        if filter.includes(item) {
             merged = merge(Some(merged), item);
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::place::Source;
-use super::tree::{Entry, Node};
+use super::tree::{Entry, Node, Value};
 use super::{FileOptions, Place};
 
 /// The key of the list of overrides.
@@ -18,6 +18,19 @@ type Labels = BTreeMap<String, String>;
 /// The overrides of a document, in order.
 pub(super) fn overrides(root: &Node) -> &[Node] {
     root.get(OVERRIDES_KEY).map(Node::items).unwrap_or_default()
+}
+
+/// A copy of the document in which `item` is the only override.
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads a file for all nodes"))]
+pub(super) fn with_only_override(root: &Node, item: &Node) -> Node {
+    let entries = root.entries().iter().map(|entry| {
+        if entry.key != OVERRIDES_KEY {
+            return entry.clone();
+        }
+        let list = Node { at: entry.value.at, path: entry.value.path.clone(), value: Value::List(vec![item.clone()]) };
+        Entry { key: entry.key.clone(), at: entry.at, value: list }
+    });
+    Node { at: root.at, path: root.path.clone(), value: Value::Map(entries.collect()) }
 }
 
 /// A name in an override that does not select the node.
@@ -36,18 +49,15 @@ pub(super) enum OverrideFilter<'a> {
     /// Those that select this node.
     ForNode(&'a Selection<'a>),
     None,
-    /// The one at this index.
-    Only(usize),
     All,
 }
 
 impl OverrideFilter<'_> {
-    /// Whether to apply `patch`, which is the override at `index`.
-    pub(super) fn includes(self, index: usize, patch: &Node) -> bool {
+    /// Whether to apply this override.
+    pub(super) fn includes(self, patch: &Node) -> bool {
         match self {
             Self::ForNode(selection) => selection.includes(patch),
             Self::None => false,
-            Self::Only(only_index) => index == only_index,
             Self::All => true,
         }
     }

@@ -37,9 +37,21 @@ fn read(path: &Path) -> Result<String, ReadError> {
                election: {leaseName: lease-b/cp}\n  \
                services: {namespace: apps-b, metallbNamespace: metallb-b}"
         }
+        "/etc/vipcast/large.yaml" => &large_file(),
         _ => return Err(ReadError::NotFound),
     };
     Ok(format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{body}\n"))
+}
+
+/// A router ID for each of 2,500 nodes. Only one node in the middle uses ARP, and the last override turns it off.
+fn large_file() -> String {
+    let mut text = "vips: [10.0.0.40]\nbgp: {peers: [{address: 10.0.0.1, as: 65001}]}\noverrides:\n".to_owned();
+    for node in 1..=2500 {
+        let id = std::net::Ipv4Addr::from_bits(node);
+        let has_arp = node == 1250;
+        text += &format!("- {{nodes: n{node}, bgp: {{routerID: {id}}}, arp: {{enabled: {has_arp}}}}}\n");
+    }
+    text
 }
 
 fn printed(line: &str) -> Manifest {
@@ -402,6 +414,13 @@ fn capabilities_follow_the_file_and_its_overrides() {
     assert_eq!(added("arp"), json!(["NET_ADMIN", "NET_RAW"]));
     assert_eq!(added("example"), json!(["NET_ADMIN", "NET_RAW", "SYS_NICE"]));
     assert_eq!(added("absent"), json!(["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"]));
+}
+
+#[test]
+fn each_of_thousands_of_overrides_counts_and_none_is_copied() {
+    let container = &spec_for_file("daemonset", "large")["containers"][0];
+    assert_eq!(container["securityContext"]["capabilities"]["add"], json!(["NET_ADMIN", "NET_RAW"]));
+    assert_eq!(column(&container["env"], "name"), json!(["vip_nodename", "config_file"]));
 }
 
 #[test]
