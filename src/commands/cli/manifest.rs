@@ -27,11 +27,14 @@ mod yaml;
 
 pub(super) use command::{commands, request};
 use config_file::ReadFile;
+use image::Image;
 use options::Options;
 use rbac::Scope;
 use requirements::Requirements;
 
-use crate::settings::options::{ADDRESS, CONTROL_PLANE, Spec};
+use crate::settings::options::{
+    ADDRESS, CONTROL_PLANE, LOCAL_PEER, MPBGP_IPV4, MPBGP_IPV6, ROUTER_ID, SOURCE_IP, Spec,
+};
 use crate::settings::{ConfigErrors, Finding, Origin};
 
 /// What to print.
@@ -89,7 +92,7 @@ pub(super) struct Manifest {
 pub(super) fn generate(
     request: &ManifestRequest,
     flags: Vec<(&'static Spec, String)>,
-    variables: Vec<(String, String)>,
+    mut variables: Vec<(String, String)>,
     read: ReadFile<'_>,
 ) -> Result<Manifest, ConfigErrors> {
     match request.what {
@@ -110,10 +113,46 @@ pub(super) fn generate(
             Ok(rbac::manifest(&options, scope, flow_schema.as_deref()))
         }
         ManifestKind::Pod | ManifestKind::DaemonSet => {
+            let note = remove_inherited_router_id(request, &mut variables);
             let options = Options::for_workload(request, flags, variables, read)?;
-            generate_workload(&options)
+            let mut manifest = generate_workload(&options)?;
+            manifest.notes.extend(note);
+            Ok(manifest)
         }
     }
+}
+
+/// Drops the router ID from the environment, and returns a note if there was one. Under `kubectl exec`, it is that of
+/// the pod's node. vipcast derives one on each node, whereas kube-vip needs the option.
+fn remove_inherited_router_id(request: &ManifestRequest, variables: &mut Vec<(String, String)>) -> Option<String> {
+    if !Image::new(request.image.as_deref()).is_vipcast() {
+        return None;
+    }
+    let index =
+        variables.iter().position(|(name, id)| ROUTER_ID.variables.contains(&name.as_str()) && !id.is_empty())?;
+    let (name, id) = variables.remove(index);
+    Some(format!(
+        "note: {name}={id:?} is omitted, because each node needs its own router ID; --bgpRouterID sets a fixed one"
+    ))
+}
+
+/// Warns about the values of one node in a manifest that may run on others. A flag for a static pod is deliberate.
+fn single_node_warnings(options: &Options<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for spec in [&ROUTER_ID, &SOURCE_IP, &MPBGP_IPV4, &MPBGP_IPV6, &LOCAL_PEER] {
+        let value = options.raw.get(spec);
+        let is_static = options.request.what == ManifestKind::Pod;
+        if value.text.is_empty() || (is_static && value.origin == Origin::Flag) {
+            continue;
+        }
+        let remedy = if is_static {
+            "generate a manifest for each node"
+        } else {
+            "remove it, or set it per node in the overrides of --config-file"
+        };
+        warnings.push(format!("warning: {}: {:?} suits only one node; {remedy}", options.raw.name(spec), value.text));
+    }
+    warnings
 }
 
 /// Generates the Pod or the DaemonSet.
@@ -130,6 +169,7 @@ fn generate_workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
         notes.push(format!("warning: {option}: not supported; vipcast will refuse to start with it"));
     }
     notes.extend(usage_notes(options));
+    notes.extend(single_node_warnings(options));
 
     let yaml = if options.request.what == ManifestKind::DaemonSet {
         yaml::document(&objects::daemon_set(options, spec))

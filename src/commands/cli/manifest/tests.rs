@@ -198,6 +198,30 @@ fn variables_take_precedence_over_flags() {
 }
 
 #[test]
+fn the_values_of_one_node_do_not_silently_reach_all() {
+    let run = |command: &str, variables: &[(&str, &str)]| {
+        let line = format!("manifest {command} {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001");
+        generated(&line.split(' ').collect::<Vec<_>>(), variables).unwrap()
+    };
+    let id = [("bgp_routerid", "10.77.0.11")].as_slice();
+    let source = [("bgp_sourceip", "10.77.0.11")].as_slice();
+    for (command, variables, is_copied, note) in [
+        ("pod", id, false, "is omitted"),
+        ("daemonset", id, false, "is omitted"),
+        ("pod --image kube-vip", id, true, "generate a manifest for each node"),
+        ("pod", source, true, "generate a manifest for each node"),
+        ("daemonset", source, true, "set it per node"),
+        ("daemonset --bgpRouterID 10.77.0.11", &[], true, "set it per node"),
+    ] {
+        let Manifest { yaml, notes } = run(command, variables);
+        assert_eq!(yaml.contains("10.77.0.11"), is_copied, "{command}: {yaml}");
+        assert!(notes.concat().contains(note), "{command}: {notes:?}");
+    }
+    let deliberate = run("pod --bgpRouterID 10.77.0.11", &[]);
+    assert!(deliberate.yaml.contains("10.77.0.11") && deliberate.notes.is_empty(), "{deliberate:?}");
+}
+
+#[test]
 fn options_that_fail_on_every_node_are_rejected() {
     assert_eq!(
         errors_of("manifest pod --bgp", &[]),
