@@ -5,6 +5,7 @@
 //!
 //! For a Pod or a DaemonSet, [`options`] collects the inputs, [`requirements`] validates them and derives what the pod
 //! needs, [`container`] builds the pod spec, and [`objects`] wraps it. [`rbac`] generates the service account.
+//! [`services`] combines both with an address pool.
 
 mod command;
 mod config_file;
@@ -21,6 +22,7 @@ mod rbac;
 mod requirements;
 mod sample;
 mod secrets;
+mod services;
 pub(super) mod viewer;
 mod volumes;
 mod yaml;
@@ -44,6 +46,13 @@ pub enum ManifestKind {
     Pod,
     /// `manifest daemonset`.
     DaemonSet,
+    /// `manifest services`: a DaemonSet for Services alone, with its permissions and its pool.
+    Services {
+        /// The values of `--addressRange`.
+        ranges: Vec<String>,
+        /// The API version of the FlowSchema, if one is wanted.
+        flow_schema: Option<String>,
+    },
     /// `manifest rbac`.
     Rbac {
         /// A Role in the namespace instead of a ClusterRole.
@@ -112,10 +121,14 @@ pub(super) fn generate(
             let options = Options::new(request, flags, variables).with_file(read);
             Ok(rbac::manifest(&options, scope, flow_schema.as_deref()))
         }
-        ManifestKind::Pod | ManifestKind::DaemonSet => {
+        ManifestKind::Pod | ManifestKind::DaemonSet | ManifestKind::Services { .. } => {
             let note = remove_inherited_router_id(request, &mut variables);
             let options = Options::for_workload(request, flags, variables, read)?;
-            let mut manifest = generate_workload(&options)?;
+            let mut manifest = if let ManifestKind::Services { ranges, flow_schema } = &request.what {
+                services::manifest(&options, ranges, flow_schema.as_deref())?
+            } else {
+                generate_workload(&options)?
+            };
             manifest.notes.extend(note);
             Ok(manifest)
         }
@@ -171,10 +184,10 @@ fn generate_workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     notes.extend(usage_notes(options));
     notes.extend(single_node_warnings(options));
 
-    let yaml = if options.request.what == ManifestKind::DaemonSet {
-        yaml::document(&objects::daemon_set(options, spec))
-    } else {
+    let yaml = if options.request.what == ManifestKind::Pod {
         yaml::document(&objects::pod(options, spec))
+    } else {
+        yaml::document(&objects::daemon_set(options, spec))
     };
     Ok(Manifest { yaml, notes })
 }
@@ -188,10 +201,9 @@ fn usage_notes(options: &Options<'_>) -> Vec<String> {
     // With MetalLB's objects the pods tolerate the control-plane taint even without `--taint`.
     let tolerates_taints = request.taint || options.has_metallb();
     if is_daemon_set && is_services_only {
-        // Every generated DaemonSet has kube-vip's name.
         notes.push(
             "note: if a DaemonSet already serves the control-plane VIP (k3s, RKE2, Talos), this one replaces it; \
-             generate one for both with --controlplane --services"
+             `manifest services` runs beside it"
                 .to_owned(),
         );
         if options.values(&ADDRESS).is_empty() {

@@ -15,6 +15,8 @@ const COMMON_OPTIONS: &[(&str, &str)] = &[
     ("bgppeers", "BGP peers as host:AS, separated by commas"),
     ("arp", "announce the VIPs with gratuitous ARP and NDP"),
     ("services", "serve LoadBalancer Services"),
+    ("servicesPool", "ConfigMap with their address pools"),
+    ("metallbNamespace", "use MetalLB's pools in this namespace"),
     ("leaderElection", "announce only from the node that holds the lease"),
     ("config-file", "configuration file (YAML or JSON)"),
 ];
@@ -23,7 +25,8 @@ const EXAMPLES: &str = "\
 Examples:
   vipcast manager --bgp --leaderElection --interface lo --address 10.88.0.40 \\
       --localAS 65000 --bgppeers 10.77.0.1:65001
-  vipcast manager --arp --leaderElection --interface ens192 --address 192.168.0.75";
+  vipcast manager --arp --leaderElection --interface ens192 --address 192.168.0.75
+  vipcast manifest services --addressRange 192.168.0.200-192.168.0.220";
 
 /// The argument of `reference`.
 pub(super) const PAGE: &str = "page";

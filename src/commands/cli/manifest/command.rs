@@ -9,6 +9,7 @@ use crate::settings::go_bool;
 const IN_CLUSTER: &str = "inCluster";
 const IMAGE: &str = "image";
 const TAINT: &str = "taint";
+const ADDRESS_RANGE: &str = "addressRange";
 const ROLE: &str = "role";
 const ROLE_BINDING: &str = "rolebinding";
 const FLOW_SCHEMA: &str = "flowSchema";
@@ -32,8 +33,15 @@ pub(in super::super) fn commands() -> [Clap; 3] {
     [
         parent_command("manifest", "Generate a Kubernetes manifest").subcommands([
             pod_command("pod", "Generate a static pod for /etc/kubernetes/manifests"),
-            pod_command("daemonset", "Generate a DaemonSet")
-                .arg(switch_arg(TAINT, "run only on control-plane nodes, and tolerate their taints")),
+            pod_command("daemonset", "Generate a DaemonSet").arg(taint_arg()),
+            leaf_command("services", "Generate a DaemonSet for Services, with its RBAC rules and address pool").args([
+                address_range_arg(),
+                image_arg(),
+                password_arg(),
+                taint_arg(),
+                flow_schema_arg(),
+                in_cluster_arg().default_value("true").hide(true),
+            ]),
             leaf_command("rbac", "Generate the service account and its RBAC rules").args([
                 in_cluster_arg(),
                 image_arg(),
@@ -102,6 +110,15 @@ fn in_cluster_arg() -> Arg {
     switch_arg(IN_CLUSTER, "use the service account kube-vip instead of a kubeconfig")
 }
 
+fn taint_arg() -> Arg {
+    switch_arg(TAINT, "run only on control-plane nodes, and tolerate their taints")
+}
+
+fn address_range_arg() -> Arg {
+    let help = "addresses for Services: FIRST-LAST or CIDRs, separated by commas";
+    value_arg(ADDRESS_RANGE, "RANGE", help).action(ArgAction::Append)
+}
+
 fn image_arg() -> Arg {
     value_arg(IMAGE, "IMAGE", "container image; the tag defaults to this version [default: vipcast]")
 }
@@ -125,6 +142,10 @@ pub(in super::super) fn request<'a>(
     let (leaf, leaf_matches) = group.subcommand()?;
     let what = match (name, leaf) {
         ("manifest", "daemonset") => ManifestKind::DaemonSet,
+        ("manifest", "services") => ManifestKind::Services {
+            ranges: leaf_matches.get_many(ADDRESS_RANGE).into_iter().flatten().cloned().collect(),
+            flow_schema: value_of(leaf_matches, FLOW_SCHEMA),
+        },
         ("manifest", "rbac") => ManifestKind::Rbac {
             role: is_set(leaf_matches, ROLE),
             rolebinding: is_set(leaf_matches, ROLE_BINDING),

@@ -10,7 +10,6 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::options::Options;
-use super::rbac::SERVICE_ACCOUNT;
 use super::requirements::Requirements;
 use super::secrets::Secrets;
 use super::volumes::{self, ADMIN_CONF};
@@ -24,6 +23,8 @@ const CONTAINER: &str = "kube-vip";
 const PRIORITY_CLASS: &str = "system-node-critical";
 /// After a crash, `kubectl describe` shows the end of the log.
 const TERMINATION_MESSAGE: &str = "FallbackToLogsOnError";
+/// The legacy and the current label of control-plane nodes.
+const CONTROL_PLANE_LABELS: [&str; 2] = ["node-role.kubernetes.io/master", "node-role.kubernetes.io/control-plane"];
 const CPU_REQUEST: &str = "50m";
 const MEMORY_REQUEST: &str = "32Mi";
 
@@ -86,13 +87,15 @@ fn pod_spec(options: &Options<'_>, requirements: &Requirements, container: Conta
         ..PodSpec::default()
     };
     if options.request.in_cluster {
-        spec.service_account_name = Some(SERVICE_ACCOUNT.to_owned());
+        spec.service_account_name = Some(options.names().account.to_owned());
     } else {
         spec.host_aliases = Some(vec![local_api_server()]);
     }
 
     if options.request.taint {
         spec.affinity = Some(control_plane_affinity());
+    } else if options.avoids_control_plane() {
+        spec.affinity = Some(worker_affinity());
     }
     if options.is_vipcast() {
         let grace_seconds = i64::try_from(requirements.grace_seconds).unwrap_or(i64::MAX);
@@ -137,7 +140,8 @@ fn resource_requests() -> ResourceRequirements {
 
 fn tolerations(options: &Options<'_>) -> Option<Vec<Toleration>> {
     // MetalLB's speakers may have tolerated any taint, so advertisements and peers may select any node.
-    if options.request.taint || options.has_metallb() {
+    // Likewise, a Service with policy `Local` may have its endpoints on any node.
+    if options.request.taint || options.has_metallb() || options.is_services_bundle() {
         return Some(["NoSchedule", "NoExecute"].map(tolerate).to_vec());
     }
     None
@@ -148,9 +152,17 @@ fn tolerate(effect: &str) -> Toleration {
     Toleration { effect: Some(effect.to_owned()), operator: Some("Exists".to_owned()), ..Toleration::default() }
 }
 
-/// Selects nodes with the legacy or current control-plane label.
 fn control_plane_affinity() -> Affinity {
-    let nodes = NodeSelector { node_selector_terms: vec![role_selector("master"), role_selector("control-plane")] };
+    affinity(CONTROL_PLANE_LABELS.map(|label| term(&[label], "Exists")).to_vec())
+}
+
+fn worker_affinity() -> Affinity {
+    affinity(vec![term(&CONTROL_PLANE_LABELS, "DoesNotExist")])
+}
+
+/// Selects the nodes that match any of the terms.
+fn affinity(node_selector_terms: Vec<NodeSelectorTerm>) -> Affinity {
+    let nodes = NodeSelector { node_selector_terms };
     let node_affinity = Some(NodeAffinity {
         required_during_scheduling_ignored_during_execution: Some(nodes),
         ..NodeAffinity::default()
@@ -158,11 +170,12 @@ fn control_plane_affinity() -> Affinity {
     Affinity { node_affinity, ..Affinity::default() }
 }
 
-fn role_selector(role: &str) -> NodeSelectorTerm {
-    let requirement = NodeSelectorRequirement {
-        key: format!("node-role.kubernetes.io/{role}"),
-        operator: "Exists".to_owned(),
+/// Matches if `operator` holds for all labels.
+fn term(labels: &[&str], operator: &str) -> NodeSelectorTerm {
+    let requirements = labels.iter().map(|&label| NodeSelectorRequirement {
+        key: label.to_owned(),
+        operator: operator.to_owned(),
         values: None,
-    };
-    NodeSelectorTerm { match_expressions: Some(vec![requirement]), ..NodeSelectorTerm::default() }
+    });
+    NodeSelectorTerm { match_expressions: Some(requirements.collect()), ..NodeSelectorTerm::default() }
 }

@@ -7,8 +7,6 @@ use k8s_openapi::api::core::v1::{
     SecretVolumeSource, Volume, VolumeMount, VolumeProjection,
 };
 
-use super::secrets::OBJECT_NAME;
-
 /// The file mode of mounted Secrets.
 const OWNER_READ_ONLY: i32 = 0o400;
 
@@ -88,11 +86,10 @@ impl Mounts {
     }
 
     /// Mounts the ConfigMap. If a Secret is mounted at the same path, one projected volume holds both.
-    pub(super) fn add_config_map(&mut self, path: &str) {
+    pub(super) fn add_config_map(&mut self, name: &str, path: &str) {
         let mut volume = Volume { name: "configuration".to_owned(), ..Volume::default() };
         if let Some(SecretVolumeSource { secret_name, default_mode, .. }) = self.take_secret(path) {
-            let config_map =
-                Some(ConfigMapProjection { name: OBJECT_NAME.to_owned(), ..ConfigMapProjection::default() });
+            let config_map = Some(ConfigMapProjection { name: name.to_owned(), ..ConfigMapProjection::default() });
             // Optional, because the ConfigMap may hold these files instead.
             let secret = secret_name.map(|name| SecretProjection { name, optional: Some(true), items: None });
             let sources = vec![
@@ -102,7 +99,7 @@ impl Mounts {
             volume.projected = Some(ProjectedVolumeSource { default_mode, sources: Some(sources) });
         } else {
             volume.config_map =
-                Some(ConfigMapVolumeSource { name: OBJECT_NAME.to_owned(), ..ConfigMapVolumeSource::default() });
+                Some(ConfigMapVolumeSource { name: name.to_owned(), ..ConfigMapVolumeSource::default() });
         }
         self.add(volume, path);
     }

@@ -1,4 +1,4 @@
-//! The Pod and DaemonSet objects, named as in kube-vip.
+//! The Pod and DaemonSet objects, and the names of all objects.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,44 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use super::image::Image;
 use super::options::Options;
 
-/// The name of kube-vip's DaemonSet, so that applying the manifest replaces it.
-const DAEMON_SET: &str = "kube-vip-ds";
+/// The names of a DaemonSet and its objects. A Role's binding has the name of the Role.
+pub(super) struct Names {
+    pub daemon_set: &'static str,
+    /// The ConfigMap with the configuration file.
+    pub configuration: &'static str,
+    /// The service account, and its Roles with `--role`.
+    pub account: &'static str,
+    pub cluster_role: &'static str,
+    pub cluster_binding: &'static str,
+    /// The Role in MetalLB's namespace.
+    pub metallb_role: &'static str,
+    /// The Role in each namespace with Leases, and the FlowSchema.
+    pub lease_access: &'static str,
+}
+
+impl Names {
+    /// Applying objects with these names replaces an installation of kube-vip.
+    pub const KUBE_VIP: Self = Self {
+        daemon_set: "kube-vip-ds",
+        configuration: "vipcast",
+        account: "kube-vip",
+        cluster_role: "system:kube-vip-role",
+        cluster_binding: "system:kube-vip-binding",
+        metallb_role: "kube-vip-metallb",
+        lease_access: "kube-vip-leases",
+    };
+    /// Those of `manifest services`, and of the chart with `servicesOnly`.
+    pub const SERVICES: Self = Self {
+        daemon_set: "vipcast-services",
+        configuration: "vipcast-services",
+        account: "vipcast-services",
+        cluster_role: "vipcast-services",
+        cluster_binding: "vipcast-services",
+        metallb_role: "vipcast-services-metallb",
+        lease_access: "vipcast-services-leases",
+    };
+}
+
 /// The DaemonSet's selector label, which is immutable.
 const SELECTOR_LABEL: &str = "app.kubernetes.io/name";
 
@@ -26,11 +62,12 @@ pub(super) fn pod(options: &Options<'_>, spec: PodSpec) -> Pod {
 
 /// Builds the DaemonSet.
 pub(super) fn daemon_set(options: &Options<'_>, spec: PodSpec) -> DaemonSet {
-    let selector_labels = BTreeMap::from([(SELECTOR_LABEL.to_owned(), DAEMON_SET.to_owned())]);
+    let name = options.names().daemon_set;
+    let selector_labels = BTreeMap::from([(SELECTOR_LABEL.to_owned(), name.to_owned())]);
     let mut labels = selector_labels.clone();
     labels.insert("app.kubernetes.io/version".to_owned(), version_label(&options.image));
     let metadata = ObjectMeta {
-        name: Some(DAEMON_SET.to_owned()),
+        name: Some(name.to_owned()),
         namespace: Some(options.namespace().to_owned()),
         labels: Some(labels.clone()),
         ..ObjectMeta::default()

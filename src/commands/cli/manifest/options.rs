@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 
 use super::config_file::{self, ReadFile};
 use super::image::Image;
-use super::{ManifestRequest, option_error};
+use super::objects::Names;
+use super::{ManifestKind, ManifestRequest, option_error, services};
 use crate::commands::cli::args::Flags;
 use crate::commands::cli::processes::SERVICES_SOCKET;
 use crate::settings::options::{
-    ADDRESS, ANNOTATIONS, CONFIG_FILE, CONTROL_PLANE, CONTROL_SOCKET, Class, HTTP, Kind, METAL, METALLB_NAMESPACE,
+    ADDRESS, ANNOTATIONS, BGP, CONFIG_FILE, CONTROL_PLANE, CONTROL_SOCKET, Class, HTTP, Kind, METAL, METALLB_NAMESPACE,
     OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, VIP,
 };
 use crate::settings::{ConfigErrors, Origin, RawConfig, go_bool};
@@ -106,7 +107,7 @@ impl<'a> Options<'a> {
         if self.is_on(&CONTROL_PLANE) {
             return Vec::new();
         }
-        if !self.has_services() {
+        if !self.has_services() && !self.is_services_bundle() {
             // A variable would override the file, which may enable only Services on some or all nodes.
             if self.has_unread_file() && !self.raw.implies_control_plane() {
                 return Vec::new();
@@ -119,8 +120,25 @@ impl<'a> Options<'a> {
         if !self.is_vipcast() {
             return Vec::new();
         }
-        let defaults = [(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)];
+        let mut defaults = vec![(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)];
+        if let ManifestKind::Services { ranges, .. } = &self.request.what {
+            defaults.extend(services::default_flags(self, ranges));
+        }
         defaults.into_iter().filter(|(spec, _)| self.values(spec).is_empty()).collect()
+    }
+
+    /// Whether the command is `manifest services`.
+    pub const fn is_services_bundle(&self) -> bool {
+        matches!(self.request.what, ManifestKind::Services { .. })
+    }
+
+    pub const fn names(&self) -> &'static Names {
+        if self.is_services_bundle() { &Names::SERVICES } else { &Names::KUBE_VIP }
+    }
+
+    /// Whether the pods leave the BGP sessions of control-plane nodes to the process that serves their VIP.
+    pub fn avoids_control_plane(&self) -> bool {
+        self.is_services_bundle() && self.is_on(&BGP) && !self.request.taint
     }
 
     /// Every configuration that a pod may run with.

@@ -1,4 +1,4 @@
-//! The service account and the minimal RBAC rules for a configuration, named as in kube-vip.
+//! The service account and the minimal RBAC rules for a configuration.
 //!
 //! [`rules`] decides what the account may do, and in which namespaces. This module turns that into roles and bindings.
 
@@ -20,17 +20,6 @@ use rules::{
     rules_by_namespace,
 };
 
-/// The name of the service account, and of its Roles and RoleBindings.
-pub(super) const SERVICE_ACCOUNT: &str = "kube-vip";
-/// kube-vip's ClusterRole.
-const CLUSTER_ROLE: &str = "system:kube-vip-role";
-/// kube-vip's ClusterRoleBinding.
-const CLUSTER_BINDING: &str = "system:kube-vip-binding";
-/// The Role and RoleBinding in MetalLB's namespace.
-const METALLB_ROLE: &str = "kube-vip-metallb";
-/// The Role and RoleBinding in each namespace with Leases, and the FlowSchema.
-const LEASE_ACCESS: &str = "kube-vip-leases";
-
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// Where the service account gets its permissions.
@@ -46,14 +35,13 @@ pub(super) enum Scope {
 
 /// The service account with its roles and bindings, and a FlowSchema of the given API version.
 pub(super) fn manifest(options: &Options<'_>, scope: Scope, flow_schema_version: Option<&str>) -> Manifest {
-    let account = ServiceAccount {
-        metadata: object_meta(SERVICE_ACCOUNT, Some(options.namespace())),
-        ..ServiceAccount::default()
-    };
+    let names = options.names();
+    let account =
+        ServiceAccount { metadata: object_meta(names.account, Some(options.namespace())), ..ServiceAccount::default() };
     let mut documents = vec![yaml::document(&account)];
     for namespace in options.metallb_namespaces() {
         // These rules include Secrets, so they are never part of the ClusterRole.
-        documents.extend(bound_role(options, METALLB_ROLE, namespace, metallb_rules()));
+        documents.extend(bound_role(options, names.metallb_role, namespace, metallb_rules()));
     }
     let mut notes = Vec::from_iter(options.file_warning.clone());
 
@@ -64,33 +52,29 @@ pub(super) fn manifest(options: &Options<'_>, scope: Scope, flow_schema_version:
             if let Some(namespaces) = confined_lease_namespaces(options) {
                 rules.retain(|rule| *rule != LEASES);
                 for namespace in namespaces {
-                    documents.extend(bound_role(options, LEASE_ACCESS, namespace, vec![LEASES]));
+                    documents.extend(bound_role(options, names.lease_access, namespace, vec![LEASES]));
                 }
             }
             documents.push(yaml::document(&cluster_role(options, rules)));
-            documents.push(yaml::document(&cluster_binding(options.namespace())));
+            documents.push(yaml::document(&cluster_binding(options)));
         }
         Scope::RoleBindings => {
             documents.push(yaml::document(&cluster_role(options, cluster_rules(options))));
             for NamespaceRules { namespace, .. } in rules_by_namespace(options) {
-                let binding = role_binding(
-                    SERVICE_ACCOUNT,
-                    namespace,
-                    options.namespace(),
-                    role_ref("ClusterRole", CLUSTER_ROLE),
-                );
+                let binding =
+                    role_binding(names.account, namespace, options, role_ref("ClusterRole", names.cluster_role));
                 documents.push(yaml::document(&binding));
             }
         }
         Scope::Roles => {
             for NamespaceRules { namespace, rules } in rules_by_namespace(options) {
-                documents.extend(bound_role(options, SERVICE_ACCOUNT, namespace, rules));
+                documents.extend(bound_role(options, names.account, namespace, rules));
             }
             notes.extend(role_notes(options));
         }
     }
     if let Some(version) = flow_schema_version {
-        documents.push(yaml::document(&flow_schema(version, options.namespace())));
+        documents.push(yaml::document(&flow_schema(version, options)));
     } else if options.namespace() != "kube-system" {
         let note =
             "note: outside kube-system, the account's Lease renewals have a low API priority; add --flowSchema v1";
@@ -102,16 +86,17 @@ pub(super) fn manifest(options: &Options<'_>, scope: Scope, flow_schema_version:
 /// A Role and its RoleBinding.
 fn bound_role(options: &Options<'_>, name: &str, namespace: &str, rules: Vec<Rule>) -> [String; 2] {
     let role = Role { metadata: object_meta(name, Some(namespace)), rules: Some(policy_rules(options, rules)) };
-    let binding = role_binding(name, namespace, options.namespace(), role_ref("Role", name));
+    let binding = role_binding(name, namespace, options, role_ref("Role", name));
     [yaml::document(&role), yaml::document(&binding)]
 }
 
 /// Gives Lease renewals the priority of Kubernetes' own elections. The fields are the same in all API versions.
-fn flow_schema(version: &str, account_namespace: &str) -> Value {
+fn flow_schema(version: &str, options: &Options<'_>) -> Value {
+    let account = json!({"name": options.names().account, "namespace": options.namespace()});
     json!({
         "apiVersion": format!("flowcontrol.apiserver.k8s.io/{version}"),
         "kind": "FlowSchema",
-        "metadata": {"name": LEASE_ACCESS},
+        "metadata": {"name": options.names().lease_access},
         "spec": {
             // All nodes are one flow, so they cannot crowd out the scheduler and the controller manager.
             "distinguisherMethod": {"type": "ByUser"},
@@ -126,7 +111,7 @@ fn flow_schema(version: &str, account_namespace: &str) -> Value {
                     "verbs": ["get", "create", "update"],
                 }],
                 "subjects": [
-                    {"kind": "ServiceAccount", "serviceAccount": {"name": SERVICE_ACCOUNT, "namespace": account_namespace}},
+                    {"kind": "ServiceAccount", "serviceAccount": account},
                     // Static pods use kubeadm's admin.conf.
                     {"group": {"name": "kubeadm:cluster-admins"}, "kind": "Group"},
                 ],
@@ -154,14 +139,18 @@ fn role_notes(options: &Options<'_>) -> Vec<String> {
 
 fn cluster_role(options: &Options<'_>, rules: Vec<Rule>) -> ClusterRole {
     let rules = policy_rules(options, rules);
-    ClusterRole { metadata: object_meta(CLUSTER_ROLE, None), rules: Some(rules), aggregation_rule: None }
+    ClusterRole {
+        metadata: object_meta(options.names().cluster_role, None),
+        rules: Some(rules),
+        aggregation_rule: None,
+    }
 }
 
-fn cluster_binding(account_namespace: &str) -> ClusterRoleBinding {
+fn cluster_binding(options: &Options<'_>) -> ClusterRoleBinding {
     ClusterRoleBinding {
-        metadata: object_meta(CLUSTER_BINDING, None),
-        role_ref: role_ref("ClusterRole", CLUSTER_ROLE),
-        subjects: Some(vec![account_subject(account_namespace)]),
+        metadata: object_meta(options.names().cluster_binding, None),
+        role_ref: role_ref("ClusterRole", options.names().cluster_role),
+        subjects: Some(vec![account_subject(options)]),
     }
 }
 
@@ -172,7 +161,7 @@ fn pool_names(options: &Options<'_>) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-fn object_meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
+pub(super) fn object_meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
     ObjectMeta { name: Some(name.to_owned()), namespace: namespace.map(str::to_owned), ..ObjectMeta::default() }
 }
 
@@ -199,9 +188,9 @@ fn policy_rules(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
 }
 
 /// A RoleBinding in `namespace` for the service account.
-fn role_binding(name: &str, namespace: &str, account_namespace: &str, role_ref: RoleRef) -> RoleBinding {
+fn role_binding(name: &str, namespace: &str, options: &Options<'_>, role_ref: RoleRef) -> RoleBinding {
     let metadata = object_meta(name, Some(namespace));
-    RoleBinding { metadata, role_ref, subjects: Some(vec![account_subject(account_namespace)]) }
+    RoleBinding { metadata, role_ref, subjects: Some(vec![account_subject(options)]) }
 }
 
 fn role_ref(kind: &str, name: &str) -> RoleRef {
@@ -209,11 +198,11 @@ fn role_ref(kind: &str, name: &str) -> RoleRef {
 }
 
 /// The service account subject. The API server requires the namespace, which kube-vip's manifest omits.
-fn account_subject(namespace: &str) -> Subject {
+fn account_subject(options: &Options<'_>) -> Subject {
     Subject {
         api_group: None,
         kind: "ServiceAccount".to_owned(),
-        name: SERVICE_ACCOUNT.to_owned(),
-        namespace: Some(namespace.to_owned()),
+        name: options.names().account.to_owned(),
+        namespace: Some(options.namespace().to_owned()),
     }
 }

@@ -21,7 +21,7 @@ use crate::settings::{ConfigErrors, with_password_file, without_passwords};
 
 /// The directory of the secret files, on the node and in the container.
 pub(super) const SECRET_DIRECTORY: &str = "/etc/kubernetes/vipcast";
-/// The name of the Secret, of its volume, and of the ConfigMap that holds the configuration file.
+/// The name of the Secret and of its volume.
 pub(super) const OBJECT_NAME: &str = "vipcast";
 /// The Equinix Metal token file.
 const TOKEN_FILE: &str = "metal-token";

@@ -43,15 +43,14 @@ fn read(path: &Path) -> Result<String, ReadError> {
     Ok(format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{body}\n"))
 }
 
-/// A router ID for each of 2,500 nodes. Only one node in the middle uses ARP, and the last override turns it off.
+/// A router ID for each of 2,500 nodes. One more node uses ARP, and the last override turns it off.
 fn large_file() -> String {
     let mut text = "vips: [10.0.0.40]\nbgp: {peers: [{address: 10.0.0.1, as: 65001}]}\noverrides:\n".to_owned();
     for node in 1..=2500 {
         let id = std::net::Ipv4Addr::from_bits(node);
-        let has_arp = node == 1250;
-        text += &format!("- {{nodes: n{node}, bgp: {{routerID: {id}}}, arp: {{enabled: {has_arp}}}}}\n");
+        text += &format!("- {{nodes: n{node}, bgp: {{routerID: {id}}}}}\n");
     }
-    text
+    text + "- {nodes: a, arp: {}}\n- {nodes: b, arp: null}"
 }
 
 fn printed(line: &str) -> Manifest {
@@ -118,6 +117,7 @@ const GOLDEN: &[(&str, &str)] = &[
          server2:192.168.0.71:10000,server3:192.168.0.72:10000 --memberKeyFile /etc/vipcast.key --loadBalancers \
          443;backends=192.168.0.70:6443",
     ),
+    ("services", "manifest services --addressRange 192.168.0.200-192.168.0.220"),
     ("rbac", "manifest rbac"),
     ("rbac-flowschema", "manifest rbac --flowSchema v1"),
     ("rbac-role", "manifest rbac --role"),
@@ -376,6 +376,82 @@ fn daemonset_notes_cover_taints_and_replacement() {
     assert!(printed(services).notes.concat().contains("set --address to the control-plane VIP"));
 }
 
+fn objects_of(line: &str) -> Vec<Value> {
+    serde_saphyr::from_multiple(&printed(line).yaml).unwrap()
+}
+
+#[test]
+fn the_services_bundle_replaces_no_object_of_the_other_commands() {
+    let flags = "--metallbNamespace lb --flowSchema v1";
+    let others =
+        [objects_of(&format!("manifest rbac {flags}")), objects_of("manifest daemonset --services --arp")].concat();
+    let bundle = objects_of(&format!("manifest services {flags}"));
+    assert_eq!(bundle.len(), others.len());
+    for other in others {
+        assert!(bundle.iter().all(|object| object["metadata"]["name"] != other["metadata"]["name"]), "{other}");
+    }
+    assert_eq!(
+        spec_of_bundle("--config-file /etc/vipcast/services.yaml")["volumes"][1]["configMap"]["name"],
+        "vipcast-services"
+    );
+}
+
+fn spec_of_bundle(flags: &str) -> Value {
+    objects_of(&format!("manifest services {flags}")).pop().unwrap()["spec"]["template"]["spec"].take()
+}
+
+#[test]
+fn the_defaults_of_the_services_bundle_yield_to_its_options() {
+    for (flags, arp, interface, affinity) in [
+        ("--arp", Some("true"), Some("auto"), None),
+        ("--interface eth1", Some("true"), None, None),
+        ("--serviceInterface eth1", Some("true"), Some("eth1"), None),
+        ("--table", Some("false"), None, None),
+        ("--bgp --bgppeers 10.77.0.1:65001", Some("false"), None, Some("DoesNotExist")),
+        ("--bgp --bgppeers 10.77.0.1:65001 --taint", Some("false"), None, Some("Exists")),
+        ("--config-file /etc/vipcast/absent.yaml", None, None, None),
+    ] {
+        let spec = spec_of_bundle(flags);
+        let variables = spec["containers"][0]["env"].as_array().unwrap();
+        let value = |name: &str| variables.iter().find(|variable| variable["name"] == name)?["value"].as_str();
+        let nodes = &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+        let operator = nodes["nodeSelectorTerms"][0]["matchExpressions"][0]["operator"].as_str();
+        assert_eq!((value("vip_arp"), value("vip_servicesinterface"), operator), (arp, interface, affinity), "{flags}");
+    }
+}
+
+#[test]
+fn all_ranges_go_into_the_named_pool() {
+    let objects =
+        objects_of("manifest services --addressRange 10.0.0.8/29 --addressRange fd00::1-fd00::9 --servicesPool lb/a");
+    let pool = objects.iter().find(|object| object["kind"] == "ConfigMap").unwrap();
+    assert_eq!(pool["metadata"], json!({"name": "a", "namespace": "lb"}));
+    assert_eq!(pool["data"], json!({"range-global": "10.0.0.8/29,fd00::1-fd00::9"}));
+}
+
+#[test]
+fn a_range_with_host_bits_causes_a_warning() {
+    let notes = printed("manifest services --addressRange 10.0.1.0/24,10.0.0.200/24").notes;
+    assert!(matches!(&notes[..], [note] if note.contains("10.0.0.200/24")), "{notes:?}");
+}
+
+#[test]
+fn the_services_bundle_rejects_what_could_not_work() {
+    for (flags, subject) in [
+        ("--addressRange=", "--addressRange"),
+        ("--addressRange 10.0.0.200-220", "--addressRange"),
+        ("--addressRange 10.0.0.9-10.0.0.1", "--addressRange"),
+        ("--addressRange 10.0.0.1-fd00::1", "--addressRange"),
+        ("--addressRange 10.0.0.8/29`", "--addressRange"),
+        ("--addressRange 10.0.0.8/29 --metallbNamespace lb", "--metallbNamespace"),
+        ("--controlplane --address 10.0.0.40", "--controlplane"),
+        ("--image kube-vip", "--image"),
+    ] {
+        let errors = errors_of(&format!("manifest services {flags}"), &[]);
+        assert!(matches!(&errors[..], [error] if error.starts_with(subject)), "{flags}: {errors:?}");
+    }
+}
+
 /// A DaemonSet also mounts the operator's own files from the Secret.
 #[test]
 fn notes_add_the_operators_files_to_the_secret() {
@@ -579,8 +655,26 @@ const PACKAGE_ADDITIONS: &[(&str, &str)] = &[
 ];
 
 /// Copies the configuration schema into the chart's. The socket is omitted, because the probes use the default path.
-const REGENERATE: &str = "jq -c --slurpfile ours docs/config.schema.json '.properties.config.properties = ($ours[0].properties | \
-                     del(.apiVersion, .kind, .control.properties.socket))' docs/chart/values.schema.json >new && mv new docs/chart/values.schema.json";
+/// Helm reads an unquoted `off` as false, so the keys with that keyword also accept false.
+const REGENERATE: &str = r#"jq -c --slurpfile ours docs/config.schema.json '.properties.config.properties = ($ours[0].properties |
+    del(.apiVersion, .kind, .control.properties.socket) |
+    walk(if (.description? | strings | test("or off") and (test("socket") | not)) // false then {anyOf: [., {const: false}]} else . end))
+    ' docs/chart/values.schema.json >new && mv new docs/chart/values.schema.json"#;
+
+/// Does to a schema what [`REGENERATE`] does, and checks that the chart turns each such false back into `off`.
+fn accept_false_for_off(schema: &mut Value) {
+    if let Value::Array(items) = schema {
+        items.iter_mut().for_each(accept_false_for_off);
+    }
+    for (key, child) in schema.as_object_mut().into_iter().flatten() {
+        accept_false_for_off(child);
+        if key != "socket" && child["description"].as_str().is_some_and(|text| text.contains("or off")) {
+            let helpers = include_str!("../../../../docs/chart/templates/_helpers.tpl");
+            assert!(helpers.contains(&format!("{key:?}")), "add {key} to $mayBeOff in the chart");
+            *child = json!({"anyOf": [child.take(), {"const": false}]});
+        }
+    }
+}
 
 #[test]
 fn the_chart_schema_matches_the_configuration_schema() {
@@ -593,6 +687,7 @@ fn the_chart_schema_matches_the_configuration_schema() {
         config["properties"].as_object_mut().unwrap().remove(known);
     }
     config["properties"]["control"]["properties"].as_object_mut().unwrap().remove("socket");
+    accept_false_for_off(&mut config);
     let of_values = &values["properties"]["config"];
     assert!(of_values["properties"] == config["properties"], "regenerate it: {REGENERATE}");
 }

@@ -182,11 +182,12 @@ fn mount_config_file(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec
             mounts.add_host_path("configuration", directory, HostPathType::Directory, directory)
         }
         Some(directory) => {
-            mounts.add_config_map(directory);
+            let name = options.names().configuration;
+            mounts.add_config_map(name, directory);
             let namespace = options.namespace();
             notes.push(format!(
                 "note: the configuration file is mounted from a ConfigMap: kubectl -n {namespace} create configmap \
-                 {OBJECT_NAME} --from-file={path}"
+                 {name} --from-file={path}"
             ));
         }
         // A single-file mount keeps the old content if the file is replaced.

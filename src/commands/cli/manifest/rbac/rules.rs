@@ -123,7 +123,9 @@ pub(super) fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
 fn has_service_leases(options: &Options<'_>) -> bool {
     let is_requested = options.is_on(&SERVICES_ELECTION) || options.is_on(&ON_DEMAND_ELECTION);
     // `--services` alone suffices for pods with any election, so only an explicit `false` rules them out.
-    let is_unspecified = options.values(&SERVICES_ELECTION).is_empty() && !options.has_metallb();
+    // `manifest services` generates the pods too, so it knows their election.
+    let is_unspecified =
+        options.values(&SERVICES_ELECTION).is_empty() && !options.has_metallb() && !options.is_services_bundle();
     options.has_services() && (is_requested || is_unspecified)
 }
 

@@ -1,0 +1,106 @@
+//! `manifest services`: everything that Services of type LoadBalancer need, in one document stream.
+//!
+//! No object shares its name with those of the other commands, so applying them cannot disturb a control-plane VIP.
+
+use k8s_openapi::api::core::v1::ConfigMap;
+
+use super::options::Options;
+use super::rbac::{self, Scope, object_meta};
+use super::{Manifest, generate_workload, option_error, yaml};
+use crate::controller::ipam::pool::Pool;
+use crate::controller::model::pool::host_bits_warning;
+use crate::settings::options::{
+    ARP, BGP, CONTROL_PLANE, INTERFACE, METALLB_NAMESPACE, SERVICES, SERVICES_INTERFACE, SERVICES_POOL, Spec, TABLE,
+};
+use crate::settings::{ConfigErrors, Finding, PoolName};
+
+/// It differs from `kubevip`, which the operator may have written for kube-vip-cloud-provider.
+const DEFAULT_POOL: &str = "vipcast-pool";
+/// The pool for all namespaces. Its value may also list CIDRs.
+const POOL_KEY: &str = "range-global";
+
+/// The defaults that make an address range sufficient.
+pub(super) fn default_flags(options: &Options<'_>, ranges: &[String]) -> Vec<(&'static Spec, &'static str)> {
+    // MetalLB's objects choose the pools, the mode and the interfaces.
+    if options.has_metallb() {
+        return Vec::new();
+    }
+    let mut flags = vec![(&SERVICES, "true")];
+    if !ranges.is_empty() {
+        flags.push((&SERVICES_POOL, DEFAULT_POOL));
+    }
+
+    let may_be_routed =
+        options.is_on(&BGP) || options.is_on(&TABLE) || options.has_provider() || options.has_unread_file();
+    if options.is_on(&ARP) || !may_be_routed {
+        flags.push((&ARP, "true"));
+        if options.values(&INTERFACE).is_empty() {
+            flags.push((&SERVICES_INTERFACE, "auto"));
+        }
+    }
+    flags
+}
+
+/// The permissions, the pool and the DaemonSet, in the order in which they must be applied.
+///
+/// # Errors
+/// If the options are invalid, or describe more than Services.
+pub(super) fn manifest(
+    options: &Options<'_>,
+    ranges: &[String],
+    flow_schema: Option<&str>,
+) -> Result<Manifest, ConfigErrors> {
+    if options.is_on(&CONTROL_PLANE) {
+        return Err(option_error(
+            &CONTROL_PLANE,
+            "these pods serve only Services; remove it, or use `manifest daemonset`",
+        ));
+    }
+    if !options.is_vipcast() {
+        let text = format!("{:?} is kube-vip; use vipcast's image, or `manifest daemonset`", options.image.reference());
+        return Err(flag_error("--image", text));
+    }
+    let workload = generate_workload(options)?;
+    let Manifest { yaml: permissions, mut notes } = rbac::manifest(options, Scope::Cluster, flow_schema);
+    notes.retain(|note| !workload.notes.contains(note));
+    notes.extend(workload.notes);
+
+    let mut documents = vec![permissions];
+    if !ranges.is_empty() {
+        documents.push(yaml::document(&pool(options, ranges.join(","))?));
+        let entries = ranges.iter().flat_map(|text| text.split([',', ' ']));
+        notes.extend(entries.filter_map(host_bits_warning).map(|text| format!("warning: --addressRange: {text}")));
+    } else if options.values(&SERVICES_POOL).is_empty() && !options.has_metallb() {
+        notes.push("note: without --addressRange, a Service stays pending unless it requests an address".to_owned());
+    }
+    documents.push(workload.yaml);
+
+    if options.avoids_control_plane() {
+        let note = "note: with BGP these pods run only on workers, because a router accepts one session per node; \
+                    without workers, see \"Combined DaemonSet\" in docs/services.md";
+        notes.push(note.to_owned());
+    }
+    Ok(Manifest { yaml: documents.join("---\n"), notes })
+}
+
+/// The ConfigMap that `--servicesPool` names.
+fn pool(options: &Options<'_>, ranges: String) -> Result<ConfigMap, ConfigErrors> {
+    if options.has_metallb() {
+        let text = "takes addresses from IPAddressPools; remove it or --addressRange";
+        return Err(option_error(&METALLB_NAMESPACE, text));
+    }
+    let is_valid = Pool::default().pool(POOL_KEY, &ranges).is_ok_and(|pool| !pool.ranges.is_empty());
+    if !is_valid {
+        let text = format!("{ranges:?} is not valid; expected a value such as 10.0.0.10-10.0.0.20 or 10.0.0.0/28");
+        return Err(flag_error("--addressRange", text));
+    }
+
+    let (namespace, name) = PoolName::split(options.first_value(&SERVICES_POOL).unwrap_or(DEFAULT_POOL));
+    let data = Some([(POOL_KEY.to_owned(), ranges)].into());
+    Ok(ConfigMap { metadata: object_meta(name, Some(namespace)), data, ..ConfigMap::default() })
+}
+
+/// An error about a flag that the daemon does not have.
+fn flag_error(flag: &str, text: String) -> ConfigErrors {
+    ConfigErrors(vec![Finding { subject: flag.to_owned(), text }])
+}
