@@ -190,7 +190,7 @@ assemble_artifacts() {
     cp -r docs/chart docs/kustomize "$sources"
     sed -i -E "s/^(version|appVersion): .*/\1: $version/" "$sources/chart/Chart.yaml"
     if [ -n "$2" ]; then
-        sed -i "s,^image: .*,image: $2," "$sources/chart/values.yaml"
+        sed -i "s,^  repository: .*,  repository: ${2%:*}," "$sources/chart/values.yaml"
         sed -i "s,image: vipcast:.*,image: $2," "$sources/kustomize/daemonset.yaml"
     fi
     for part in chart kustomize; do
@@ -211,7 +211,7 @@ publish() (
     chart=$directory/vipcast-chart-$(version).tgz
     [ -f "$directory/SHA256SUMS" ] || die "$directory has no release; run gobgp-testbed/run release ${image%:*}"
     (cd "$directory" && sha256sum --check --quiet SHA256SUMS) || die "files in $directory have changed since the build"
-    grep -qxF "image: $image" <<<"$("$bin/helm" show values "$chart")" ||
+    grep -qF "image: \"$image\"" <<<"$("$bin/helm" template "$chart")" ||
         die "the chart does not use the image $image; run gobgp-testbed/run release ${image%:*}"
 
     scratch=$(mktemp -d)

@@ -1,20 +1,27 @@
-# vipcast configuration; see docs/configuration.md. Running pods reload it when it changes.
+# The addresses for Services: a range such as 192.168.0.200-192.168.0.220, a CIDR, or a list of them.
+addressRange: ""
+
+# Name the objects vipcast-services, so that they can run beside any control-plane VIP. Set it only when you install.
+servicesOnly: false
+
+# vipcast configuration; see docs/configuration.md. The pods reload a change, or are replaced if it needs a restart.
 config:
   # Announce Services of type LoadBalancer with ARP and NDP. Helm merges your values with these defaults;
   # set `services: {enabled: false}` or `arp: {enabled: false}` to disable one.
   services: {}
   arp: {}
 
-# If static pods serve the control-plane VIP, set this to that VIP. The chart's pods then serve only Services. They use
-# port 2113 and their own control socket, and no Service can claim the VIP.
+# A control-plane VIP that no Service may claim. Those of vipcast's own pods are reserved without it.
 staticPodVIP: ""
 
 metallb:
   # Serve Services from the MetalLB objects in this namespace; see docs/metallb.md. The chart does not install their CRDs.
   namespace: ""
 
-# Container image. Defaults to vipcast:VERSION.
-image: ""
+# A string with the whole reference works too. The tag defaults to the chart's appVersion.
+image:
+  repository: vipcast
+  tag: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -30,7 +37,8 @@ rbac:
   leaseNamespaces: []
 serviceAccount:
   create: true
-  name: kube-vip
+  # Defaults to kube-vip, or to vipcast-services with servicesOnly.
+  name: ""
 
 resources:
   requests:

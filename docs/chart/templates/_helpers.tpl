@@ -41,13 +41,141 @@
 {{- (.Values.metallb).namespace | default ((.Values.config).services).metallbNamespace | default "" }}
 {{- end }}
 
-{{- define "vipcast.serviceAccount" -}}
-{{- (.Values.serviceAccount).name | default "kube-vip" }}
+{{/* An object's name. Takes a list of the root context, the name from kube-vip, and the suffix with `servicesOnly`. */}}
+{{- define "vipcast.name" -}}
+{{- if (first .).Values.servicesOnly }}vipcast-services{{ last . }}{{ else }}{{ index . 1 }}{{ end }}
 {{- end }}
 
-{{/* The listen address for metrics. Static pods use the default one. */}}
+{{- define "vipcast.daemonSet" -}}
+{{- include "vipcast.name" (list . "kube-vip-ds" "") }}
+{{- end }}
+
+{{- define "vipcast.serviceAccount" -}}
+{{- (.Values.serviceAccount).name | default (include "vipcast.name" (list . "kube-vip" "")) }}
+{{- end }}
+
+{{- define "vipcast.image" -}}
+{{- $image := .Values.image | default dict }}
+{{- if kindIs "string" $image }}
+{{- $image }}
+{{- else }}
+{{- $repository := $image.repository | default "vipcast" }}
+{{- if regexMatch "[:@]" (base $repository) }}
+{{- fail (printf "image.repository is %q; move the tag to image.tag, or set image to the whole reference" $repository) }}
+{{- end }}
+{{- if kindIs "float64" $image.tag }}
+{{- fail (printf "image.tag is the number %v, which may have lost digits; put it in quotes" $image.tag) }}
+{{- end }}
+{{- $repository }}:{{ $image.tag | default .Chart.AppVersion }}
+{{- end }}
+{{- end }}
+
+{{/* "true" if any node may serve a control-plane VIP. */}}
+{{- define "vipcast.hasControlPlane" -}}
+{{- $found := or (.Values.config).vips (include "vipcast.mayBeOn" (list . "cp_enable")) (not (include "vipcast.readsServices" .)) }}
+{{- range (.Values.config).overrides }}
+{{- $found = or $found .vips }}
+{{- end }}
+{{- if $found }}true{{ end }}
+{{- end }}
+
+{{/* "true" if any node may use a mode. Takes a list of the root context, the mode's variable and its section. */}}
+{{- define "vipcast.hasMode" -}}
+{{- $config := (first .).Values.config | default dict }}
+{{- $found := include "vipcast.mayBeOn" (initial .) }}
+{{- range prepend ($config.overrides | default list) $config }}
+{{- $found = or $found (include "vipcast.isEnabled" (get . (last $))) }}
+{{- end }}
+{{- $found }}
+{{- end }}
+
+{{/* "true" if the pods leave port 2112 to a control-plane process. A probe or an override that relies on it keeps it. */}}
+{{- define "vipcast.yieldsPort" -}}
+{{- $keeps := or (include "vipcast.hasControlPlane" .) (list .Values.livenessProbe .Values.readinessProbe | toJson | contains "2112") }}
+{{- range (.Values.config).overrides }}
+{{- $keeps = or $keeps (hasKey (.control | default dict) "http") }}
+{{- end }}
+{{- if or .Values.staticPodVIP (not $keeps) }}true{{ end }}
+{{- end }}
+
+{{/* The listen address for metrics. */}}
 {{- define "vipcast.http" -}}
-{{- ((.Values.config).control).http | default (empty .Values.staticPodVIP | ternary ":2112" ":2113") }}
+{{- ((include "vipcast.config" . | fromYaml).control).http | default (include "vipcast.yieldsPort" . | empty | ternary ":2112" ":2113") }}
+{{- end }}
+
+{{/* `config` with the settings that the other values imply. */}}
+{{- define "vipcast.config" -}}
+{{- $config := deepCopy (.Values.config | default dict) }}
+{{- /* Helm reads an unquoted `off` as false. */}}
+{{- $mayBeOff := dict "bgp" "asPathFence" "control" "http" "election" "failbackDelaySeconds" "health" "url" "services" "kubeProxyHealthAddress" }}
+{{- range $part := prepend ($config.overrides | default list) $config }}
+{{- range $name, $key := $mayBeOff }}
+{{- $section := get $part $name | default dict }}
+{{- if kindIs "bool" (get $section $key) }}
+{{- $_ := set $section $key "off" }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if include "vipcast.isEnabled" $config.services }}
+{{- with include "vipcast.metallbNamespace" . }}
+{{- $_ := set $config.services "metallbNamespace" . }}
+{{- /* MetalLB's objects choose the mode of Services, so the default mode is only for a control-plane VIP. */}}
+{{- if not (or $config.vips $config.arp) }}
+{{- $_ := unset $config "arp" }}
+{{- end }}
+{{- end }}
+{{- if .Values.addressRange }}
+{{- $_ := set $config.services "pool" (include "vipcast.pool" .) }}
+{{- end }}
+{{- $hasInterface := or $config.interface $config.services.interface (include "vipcast.option" (list . "vip_interface")) }}
+{{- range $config.overrides }}
+{{- $hasInterface = or $hasInterface .interface }}
+{{- end }}
+{{- if and (or .Values.addressRange .Values.servicesOnly) (include "vipcast.isEnabled" $config.arp) (not $hasInterface) }}
+{{- $_ := set $config.services "interface" "auto" }}
+{{- end }}
+{{- end }}
+{{- toYaml $config }}
+{{- end }}
+
+{{/* The ConfigMap for `addressRange`, as [NAMESPACE/]NAME. */}}
+{{- define "vipcast.pool" -}}
+{{- if .Values.addressRange }}
+{{- include "vipcast.option" (list . "svc_pool") | default ((.Values.config).services).pool | default (print .Release.Namespace "/vipcast-pool") }}
+{{- end }}
+{{- end }}
+
+{{/* A hash of the settings that vipcast cannot reload. A key that is not listed here restarts the pods. */}}
+{{- define "vipcast.restartChecksum" -}}
+{{- $config := include "vipcast.config" . | fromYaml }}
+{{- $parts := list }}
+{{- range $index, $source := prepend ($config.overrides | default list) $config }}
+{{- $part := omit . "overrides" "log" }}
+{{- with omit (.log | default dict) "level" }}
+{{- $_ := set $part "log" . }}
+{{- end }}
+{{- if .bgp }}
+{{- $_ := set $part "bgp" (omit .bgp "peers" "peerDefaults" "routerID" "sourceAddress" "sourceInterface" "listenPort" "holdTimeSeconds" "keepaliveSeconds") }}
+{{- /* Even an empty section enables BGP, unless it only overrides another. */}}
+{{- if and $index $config.bgp (not $part.bgp) }}
+{{- $_ := unset $part "bgp" }}
+{{- end }}
+{{- end }}
+{{- /* Elastic IPs, DNS names, DHCP and separate leases are set up at startup. */}}
+{{- if and .vips (not $config.provider) (not (regexMatch `"lease":|"(0\.0\.0\.0|::)"` (toJson .vips))) }}
+{{- $names := list }}
+{{- range kindIs "slice" .vips | ternary .vips (list .vips) }}
+{{- if and (kindIs "string" .) (not (regexMatch `^[0-9./]+$|:` (toString .))) }}
+{{- $names = append $names . }}
+{{- end }}
+{{- end }}
+{{- $_ := set $part "vips" $names }}
+{{- end }}
+{{- if omit $part "nodes" }}
+{{- $parts = append $parts $part }}
+{{- end }}
+{{- end }}
+{{- toJson $parts | sha256sum }}
 {{- end }}
 
 {{/* A probe. Takes a list of the built-in fields and the user's. */}}

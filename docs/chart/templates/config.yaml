@@ -5,26 +5,23 @@
 {{- if and .Values.staticPodVIP (not (include "vipcast.isEnabled" $config.services)) }}
 {{- fail "staticPodVIP is set and config.services is disabled, so the pods would have nothing to serve; enable config.services" }}
 {{- end }}
-{{- with include "vipcast.metallbNamespace" . }}
-{{- if not (include "vipcast.isEnabled" $config.services) }}
-{{- fail "metallb.namespace is set and config.services is disabled; enable config.services" }}
+{{- range $name, $value := dict "metallb.namespace" (include "vipcast.metallbNamespace" .) "addressRange" .Values.addressRange "servicesOnly" .Values.servicesOnly }}
+{{- if and $value (not (include "vipcast.isEnabled" $config.services)) }}
+{{- fail (printf "%s is set and config.services is disabled; enable config.services" $name) }}
 {{- end }}
-{{- $config = deepCopy $config }}
-{{- $_ := set $config.services "metallbNamespace" . }}
-{{- /* MetalLB's objects choose the mode of Services, so the default mode is only for a control-plane VIP. */}}
-{{- if not (or $config.vips $config.arp) }}
-{{- $_ := unset $config "arp" }}
 {{- end }}
+{{- if and .Values.servicesOnly (include "vipcast.hasControlPlane" .) }}
+{{- fail "servicesOnly is set together with a control-plane VIP; remove one of them" }}
 {{- end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: vipcast
+  name: {{ include "vipcast.name" (list $ "vipcast" "") }}
   namespace: {{ .Release.Namespace }}
 data:
   config.yaml: |
     apiVersion: vipcast.io/v1alpha1
     kind: Config
-    {{- with $config }}
+    {{- with include "vipcast.config" . | fromYaml }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -1,27 +1,27 @@
+{{- $name := include "vipcast.daemonSet" . -}}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   labels:
-    app.kubernetes.io/name: kube-vip-ds
+    app.kubernetes.io/name: {{ $name }}
     app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-  name: kube-vip-ds
+  name: {{ $name }}
   namespace: {{ .Release.Namespace }}
 spec:
   selector:
     matchLabels:
-      app.kubernetes.io/name: kube-vip-ds
+      app.kubernetes.io/name: {{ $name }}
   {{- with .Values.updateStrategy }}
   updateStrategy:
     {{- toYaml . | nindent 4 }}
   {{- end }}
   template:
     metadata:
-      {{- with .Values.podAnnotations }}
       annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- $annotations := dict "vipcast.io/config-checksum" (include "vipcast.restartChecksum" .) }}
+        {{- toYaml (merge $annotations (.Values.podAnnotations | default dict)) | nindent 8 }}
       labels:
-        {{- $labels := dict "app.kubernetes.io/name" "kube-vip-ds" "app.kubernetes.io/version" .Chart.AppVersion }}
+        {{- $labels := dict "app.kubernetes.io/name" $name "app.kubernetes.io/version" .Chart.AppVersion }}
         {{- toYaml (merge $labels (.Values.podLabels | default dict)) | nindent 8 }}
     spec:
       containers:
@@ -37,15 +37,23 @@ spec:
         {{- with .Values.staticPodVIP }}
         - name: address
           value: {{ . | quote }}
+        {{- end }}
+        {{- $extraEnv := dict }}
+        {{- range .Values.extraEnv }}
+        {{- $_ := set $extraEnv .name true }}
+        {{- end }}
+        {{- if and (or .Values.staticPodVIP (not (include "vipcast.hasControlPlane" .))) (not $extraEnv.control_socket) }}
         - name: control_socket
           value: /run/vipcast/services.sock
+        {{- end }}
+        {{- if and (include "vipcast.yieldsPort" .) (not $extraEnv.prometheus_server) }}
         - name: prometheus_server
           value: {{ include "vipcast.http" $ | quote }}
         {{- end }}
         {{- with .Values.extraEnv }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-        image: {{ .Values.image | default (printf "vipcast:%s" .Chart.AppVersion) | quote }}
+        image: {{ include "vipcast.image" . | quote }}
         imagePullPolicy: {{ .Values.imagePullPolicy | default "IfNotPresent" }}
         name: kube-vip
         {{- if (.Values.podMonitor).enabled }}
@@ -114,6 +122,17 @@ spec:
             - matchExpressions:
               - key: node-role.kubernetes.io/control-plane
                 operator: Exists
+      {{- else if and .Values.servicesOnly (include "vipcast.hasMode" (list . "bgp_enable" "bgp")) (not (include "vipcast.selectsNodes" .)) }}
+      {{- /* A router accepts one session per node, and the control-plane VIP may need it. */}}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: node-role.kubernetes.io/master
+                operator: DoesNotExist
+              - key: node-role.kubernetes.io/control-plane
+                operator: DoesNotExist
       {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
@@ -132,7 +151,7 @@ spec:
           type: DirectoryOrCreate
         name: control
       - configMap:
-          name: vipcast
+          name: {{ include "vipcast.name" (list $ "vipcast" "") }}
         name: configuration
       - name: secrets
         secret:

@@ -15,7 +15,7 @@
 apiVersion: {{ $api }}
 kind: FlowSchema
 metadata:
-  name: kube-vip-leases
+  name: {{ include "vipcast.name" (list $ "kube-vip-leases" "-leases") }}
 spec:
   distinguisherMethod:
     type: ByUser

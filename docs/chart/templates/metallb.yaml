@@ -4,7 +4,7 @@
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: kube-vip-metallb
+  name: {{ include "vipcast.name" (list $ "kube-vip-metallb" "-metallb") }}
   namespace: {{ $namespace | quote }}
 rules:
 - apiGroups: [metallb.io]
@@ -23,12 +23,12 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: kube-vip-metallb
+  name: {{ include "vipcast.name" (list $ "kube-vip-metallb" "-metallb") }}
   namespace: {{ $namespace | quote }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: kube-vip-metallb
+  name: {{ include "vipcast.name" (list $ "kube-vip-metallb" "-metallb") }}
 subjects:
 - kind: ServiceAccount
   name: {{ include "vipcast.serviceAccount" . }}

@@ -14,7 +14,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: vipcast
+  name: {{ include "vipcast.name" (list $ "vipcast" "") }}
   namespace: {{ .Release.Namespace }}
   {{- with .Values.podMonitor.labels }}
   labels:
@@ -23,7 +23,7 @@ metadata:
 spec:
   selector:
     matchLabels:
-      app.kubernetes.io/name: kube-vip-ds
+      app.kubernetes.io/name: {{ include "vipcast.daemonSet" . }}
   podMetricsEndpoints:
   - port: metrics
     # vipcast's own `namespace` and `service` labels name the Service that a series describes.

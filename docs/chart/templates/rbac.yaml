@@ -12,7 +12,7 @@ metadata:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: kube-vip-leases
+  name: {{ include "vipcast.name" (list $ "kube-vip-leases" "-leases") }}
   namespace: {{ quote . }}
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -22,12 +22,12 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: kube-vip-leases
+  name: {{ include "vipcast.name" (list $ "kube-vip-leases" "-leases") }}
   namespace: {{ quote . }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: kube-vip-leases
+  name: {{ include "vipcast.name" (list $ "kube-vip-leases" "-leases") }}
 subjects:
 - kind: ServiceAccount
   name: {{ include "vipcast.serviceAccount" $ }}
@@ -37,7 +37,7 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: system:kube-vip-role
+  name: {{ include "vipcast.name" (list $ "system:kube-vip-role" "") }}
 rules:
 {{- if not $leaseNamespaces }}
 - apiGroups: [coordination.k8s.io]
@@ -124,11 +124,11 @@ rules:
   resources: [endpoints]
   verbs: [list, watch]
 {{- end }}
-{{- with include "vipcast.option" (list . "svc_pool" "services" "pool") }}
+{{- with cat (include "vipcast.option" (list . "svc_pool" "services" "pool")) (include "vipcast.pool" .) | trim }}
 - apiGroups:
   - ""
   resourceNames:
-  {{- range replace "?" "kubevip" . | splitList " " }}
+  {{- range replace "?" "kubevip" . | splitList " " | uniq }}
   - {{ base . | quote }}
   {{- end }}
   resources:
@@ -142,11 +142,11 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: system:kube-vip-binding
+  name: {{ include "vipcast.name" (list $ "system:kube-vip-binding" "") }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
-  name: system:kube-vip-role
+  name: {{ include "vipcast.name" (list $ "system:kube-vip-role" "") }}
 subjects:
 - kind: ServiceAccount
   name: {{ include "vipcast.serviceAccount" . }}

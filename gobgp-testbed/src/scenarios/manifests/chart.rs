@@ -59,6 +59,9 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
     check_defaults(host, &chart, base)?;
     check_invalid_values(host, &chart)?;
     check_permissions(host, &chart)?;
+    check_services_only(host, &chart)?;
+    check_container(host, &chart)?;
+    check_restarts(host, &chart)?;
     check_flow_schema(host, &chart)?;
     check_affinity(host, &chart)?;
     check_liveness_probe(host, &chart)?;
@@ -71,8 +74,16 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
 fn check_defaults(host: &Host, chart: &Path, base: &[Value]) -> Result<()> {
     // The base has no liveness probe, because it cannot tell whether its configuration file will delay start-up.
     // For the same reason it may always read the usual pool, and write per-Service Leases.
-    let defaults =
-        render(host, chart, "livenessProbe.enabled=false,config.services.pool=kubevip,config.services.spread=true")?;
+    // It may serve a control-plane VIP, so it has that port and socket.
+    let values =
+        format!("{WITH_VIP},livenessProbe.enabled=false,config.services.pool=kubevip,config.services.spread=true");
+    let mut defaults = render(host, chart, &values)?;
+    // Only Helm can compute the checksum.
+    for metadata in
+        defaults.iter_mut().filter_map(|object| object.pointer_mut("/spec/template/metadata")?.as_object_mut())
+    {
+        metadata.remove("annotations");
+    }
     for kind in ["DaemonSet", "ServiceAccount", "ClusterRole", "ClusterRoleBinding"] {
         let object = find_kind(&defaults, kind)?;
         ensure!(object == find_kind(base, kind)?, "the chart's {kind} differs from that of kustomize: {object:#}");
@@ -86,6 +97,10 @@ fn check_invalid_values(host: &Host, chart: &Path) -> Result<()> {
     let cases = [
         ("config.vipz[0]=192.0.2.75", "additional properties 'vipz' not allowed"),
         ("config.vips={192.0.2.75},staticPodVIP=192.0.2.75", "remove config.vips"),
+        ("config.vips={192.0.2.75},servicesOnly=true", "remove one of them"),
+        ("addressRange=192.0.2.200-220", "is not valid"),
+        ("addressRange=192.0.2.0/28,metallb.namespace=lb", "in an IPAddressPool"),
+        ("image.repository=vipcast:1", "move the tag"),
         ("podMonitor.enabled=true,config.control.http=off", "needs a port to scrape"),
         ("podMonitor.enabled=true,config.control.http=127.0.0.1:2112", "cannot scrape a loopback address"),
         ("podMonitor.enabled=true,extraEnv[0].name=prometheus_server", "set config.control.http instead"),
@@ -129,6 +144,61 @@ fn check_permissions(host: &Host, chart: &Path) -> Result<()> {
         let generated = documents(&yaml)?;
         let is_equal = rendered.len() == generated.len() && generated.iter().all(|object| rendered.contains(object));
         ensure!(is_equal, "with {values}, the chart renders {:#} instead of\n{yaml}", json!(rendered));
+    }
+    Ok(())
+}
+
+/// With `servicesOnly`, the chart has the objects of `vipcast manifest services`, and its pods run on the same nodes.
+fn check_services_only(host: &Host, chart: &Path) -> Result<()> {
+    let values = "servicesOnly=true,addressRange={192.0.2.1 - 192.0.2.9,fd00::/120},config.bgp.localAS=65000";
+    let rendered = render(host, chart, values)?;
+    let line = "manifest services --addressRange 192.0.2.1-192.0.2.9,fd00::/120 --bgp --bgppeers 10.77.0.1:65001 --flowSchema v1";
+    let (yaml, _) = run(host, &Vec::from_iter(line.split(' ')))?;
+    let mut generated = documents(&yaml)?;
+
+    let daemon_set = generated.pop().context("no objects")?;
+    for pointer in ["/metadata", "/spec/selector", AFFINITY, "/spec/template/spec/tolerations"] {
+        let field = find_kind(&rendered, "DaemonSet")?.pointer(pointer);
+        ensure!(field == daemon_set.pointer(pointer), "the chart's {pointer} is {field:?}");
+    }
+    for object in generated {
+        ensure!(rendered.contains(&object), "the chart lacks {object:#}");
+    }
+    Ok(())
+}
+
+/// Each form of the image, the socket and the listen address reaches the container.
+fn check_container(host: &Host, chart: &Path) -> Result<()> {
+    for (values, field, expected) in [
+        ("image=lab:5000/vipcast:1", "image", "lab:5000/vipcast:1"),
+        ("image.repository=lab:5000/vipcast,image.tag=20260101", "image", "lab:5000/vipcast:20260101"),
+        ("config.arp.enabled=true", "env/2/value", "/run/vipcast/services.sock"),
+        ("extraEnv[0].name=control_socket,extraEnv[0].value=/run/vipcast/a", "env/2/name", "prometheus_server"),
+        // This is how Helm reads an unquoted `off`.
+        ("config.control.http=false", "env/3/value", "off"),
+    ] {
+        let actual = daemon_set_field(host, chart, values, &format!("{CONTAINER}/{field}"))?;
+        ensure!(actual == Some(json!(expected)), "with {values}, {field} is {actual:?}");
+    }
+    Ok(())
+}
+
+/// A change replaces the pods only if vipcast cannot reload it.
+fn check_restarts(host: &Host, chart: &Path) -> Result<()> {
+    let base = format!("{WITH_VIP},config.bgp.localAS=65000,addressRange=192.0.2.0/28");
+    let before = daemon_set_field(host, chart, &base, "/spec/template")?;
+    for (change, expected) in [
+        ("config.log.level=debug,config.bgp.peers[0].address=10.0.0.1,addressRange=192.0.2.0/27", false),
+        ("config.vips={192.0.2.76,fd00::1}", false),
+        ("config.overrides[0].nodes=n1,config.overrides[0].bgp.routerID=10.0.0.1", false),
+        ("config.overrides[0].nodes=n1,config.overrides[0].apiPort=443", true),
+        ("config.vips={api.example}", true),
+        ("config.bgp.localAS=65001", true),
+        ("config.log.format=json", true),
+        ("config.services.spread=true", true),
+    ] {
+        let restarts = daemon_set_field(host, chart, &format!("{base},{change}"), "/spec/template")? != before;
+        ensure!(restarts == expected, "{change} restarts the pods: {restarts}");
     }
     Ok(())
 }
@@ -207,8 +277,14 @@ fn daemon_set_field(host: &Host, chart: &Path, values: &str, pointer: &str) -> R
 
 /// The PodMonitor scrapes the port that vipcast listens on, and Helm leaves the rules' own templates alone.
 fn check_monitoring(host: &Host, chart: &Path) -> Result<()> {
-    // Beside static pods, which have the default port, the chart's pods use the next one.
-    for (values, port) in [("staticPodVIP=192.0.2.75", 2113), ("config.control.http=[::]:9100", 9100)] {
+    // Pods for Services alone leave the default port to the control plane, unless a probe relies on it.
+    for (values, port) in [
+        ("config.arp.enabled=true", 2113),
+        (WITH_VIP, 2112),
+        ("livenessProbe.httpGet.port=2112", 2112),
+        ("staticPodVIP=192.0.2.75", 2113),
+        ("config.control.http=[::]:9100", 9100),
+    ] {
         let objects = render(host, chart, &format!("podMonitor.enabled=true,prometheusRule.enabled=true,{values}"))?;
         let name = find_kind(&objects, "PodMonitor")?.pointer("/spec/podMetricsEndpoints/0/port");
         let ports = find_kind(&objects, "DaemonSet")?.pointer(&format!("{CONTAINER}/ports"));
