@@ -12,6 +12,16 @@ use crate::lab::Net;
 /// The router that the adapted commands peer with. It is also the client's gateway.
 pub const ROUTER: RouterKind = RouterKind::Bird;
 
+/// The host number at which the documented pools start.
+pub const FIRST_POOL_HOST: u8 = 200;
+
+/// Moves the documented pool for ARP into the lab's LAN.
+#[must_use]
+pub fn adapt_range(text: &str) -> String {
+    let range = format!("{}-{}", Net::Data.v4(FIRST_POOL_HOST), Net::Data.v4(220));
+    text.replace("192.168.0.200-192.168.0.220", &range)
+}
+
 /// Reads a file, given its path from the repository root.
 ///
 /// # Errors
@@ -57,6 +67,7 @@ fn adapt_value(flag: &str, value: &str, vip: IpAddr) -> String {
         // The loopback interface exists everywhere, while the name of a LAN interface is only an example.
         "--interface" if value != "lo" => Net::Data.device().to_owned(),
         "--bgppeers" => format!("{}:{}", ROUTER.address(), ROUTER.asn()),
+        "--addressRange" => adapt_range(value),
         _ => value.to_owned(),
     }
 }

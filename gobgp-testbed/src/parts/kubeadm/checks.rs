@@ -45,7 +45,7 @@ impl Kubeadm {
     pub fn vipcast_warnings(&self, expected_count: usize) -> Result<BTreeSet<String>> {
         // Prints the log file of each running vipcast container. The file is named after its restart count.
         let list_log_files = "for id in $(ctr -n k8s.io tasks list -q); do
-            find /var/log/containers -name \"kube-vip*-$id.log\" -printf '%l\\n'
+            find /var/log/containers -name \"*_kube-vip-$id.log\" -printf '%l\\n'
         done";
 
         let mut container_count = 0;

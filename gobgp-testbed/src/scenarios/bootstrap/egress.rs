@@ -24,6 +24,10 @@ const MAIL_PORT: u16 = 25;
 /// Starts a pod behind an egress Service, and checks that its connections leave with the Service's address. The pod
 /// never becomes ready, and connects to the server every 20 ms.
 pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
+    // The address may be on another node than the pod. The example firewall has this rule as a comment.
+    for node in cluster.nodes() {
+        node.run("nft add rule inet host input udp dport 7480 accept")?;
+    }
     let source_server = SourceServer::start(&site.lab.client)?;
     let vip = IpAddr::V4(Net::Data.v4(SERVICE_HOST));
     cluster.apply(&json!({

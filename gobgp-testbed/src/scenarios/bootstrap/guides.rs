@@ -55,7 +55,7 @@ pub(super) fn upgrade(node: &Node, section: &str) -> Result<()> {
 /// Removes the Leases as documented, and checks that no object of vipcast remains.
 pub(super) fn remove_leases(node: &Node) -> Result<()> {
     follow(node, UNINSTALL, "Leases")?;
-    let kinds = "daemonsets,pods,configmaps,leases,serviceaccounts,clusterroles,clusterrolebindings";
+    let kinds = "daemonsets,pods,configmaps,leases,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings";
     let objects = node.run(&format!("kubectl get {kinds} --all-namespaces -o name"))?;
     // The objects are named after vipcast or kube-vip, except for the Leases with kube-vip's prefix "plndr".
     let leftovers: Vec<&str> = objects.lines().filter(|name| name.contains("vip") || name.contains("plndr")).collect();

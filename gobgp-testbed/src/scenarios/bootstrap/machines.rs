@@ -10,6 +10,7 @@ use crate::outcome::{SetupFailed, timing};
 use crate::parts::apiserver;
 use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
+use crate::parts::readme::adapt_range;
 use crate::parts::router::RouterKind;
 use crate::scenarios::expect::print_timing;
 use crate::scenarios::{TIMEOUT, readme};
@@ -19,7 +20,7 @@ use crate::{clock, lan, wait};
 const PAGE: &str = "docs/getting-started.md";
 /// How many control-plane nodes the guides set up.
 pub(super) const CONTROL_PLANE_SIZE: u8 = 3;
-const PING_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const PING_INTERVAL: Duration = Duration::from_millis(10);
 /// The example address and interface in the documentation.
 const ADDRESS: &str = "192.168.0.75";
 const INTERFACE: &str = "ens192";
@@ -89,7 +90,7 @@ pub(super) fn probe_vip(site: &Site) -> Result<Probe> {
 
 /// A document's text with this lab's address and interface.
 fn adapt_to_lab(text: &str) -> String {
-    text.replace(ADDRESS, &lan::vip().to_string()).replace(INTERFACE, Net::Data.device())
+    adapt_range(text).replace(ADDRESS, &lan::vip().to_string()).replace(INTERFACE, Net::Data.device())
 }
 
 /// Runs `kubeadm init` with these arguments, and returns the join command for control-plane nodes.

@@ -18,9 +18,8 @@ use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::apiserver;
 use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
-use crate::parts::readme::{ROUTER, manifest_command};
+use crate::parts::readme::{FIRST_POOL_HOST, ROUTER, manifest_command};
 use crate::parts::router::{Router, RouterConfig};
-use crate::parts::service::ADDRESSES;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::STATUS_PORT;
 use crate::site::{Site, step};
@@ -36,12 +35,12 @@ const OBSERVATION: Duration = Duration::from_secs(12);
 /// The status port of a DaemonSet that serves only Services.
 const SERVICES_STATUS_PORT: u16 = 2113;
 /// The web Service's address in BGP mode, outside the LAN.
-const ROUTED_SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 88, 0, 80));
-/// The host number of the web Service's address in ARP mode.
-const LAN_SERVICE_HOST: u8 = 80;
-/// The vipcast pods that run: the static pod alone, and later with one pod of the DaemonSet.
+const ROUTED_SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 88, 0, FIRST_POOL_HOST));
+/// The vipcast pods that run: the static pod, and those of the DaemonSet. With BGP it runs only on the worker.
 const PODS_AT_BOOTSTRAP: usize = 1;
-const PODS_WITH_SERVICES: usize = 2;
+const PODS_WITH_ARP: usize = 3;
+const PODS_WITH_BGP: usize = 2;
+const ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
 
 /// Bootstraps a cluster with the static pod in ARP mode, and runs one step for each guide on it.
 pub(super) fn run(site: &mut Site) -> Result<()> {
@@ -54,13 +53,12 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     expect_own_etcd_address(&cluster)?;
     expect_firewall(site)?;
     cluster.start_web_pod("web")?;
-    cluster.control_plane.run(&manifest_command(&["rbac", "--services"], vip)?)?;
 
-    let lan_service = IpAddr::from(Net::Data.v4(LAN_SERVICE_HOST));
+    let lan_service = IpAddr::from(Net::Data.v4(FIRST_POOL_HOST));
     step("ARP", || {
-        expose_web_pod(&cluster, "--arp", lan_service)?;
+        expose_web_pod(&cluster, &["services"], lan_service)?;
         egress::run(site, &cluster)?;
-        expect_stable_service(site, &cluster, lan_service, &bootstrap_warnings)
+        expect_stable_service(site, &cluster, lan_service, PODS_WITH_ARP, &bootstrap_warnings)
     })?;
     step("Helm", || move_to_helm(site, &cluster, lan_service))?;
     step("BGP", || move_to_bgp(site, &cluster, &router))?;
@@ -71,23 +69,22 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 fn move_to_bgp(site: &Site, cluster: &Kubeadm, router: &Router) -> Result<()> {
     let vip = lan::vip();
     cluster.wait("delete service web")?;
-    cluster.control_plane.run(&manifest_command(&["rbac", "--services"], vip)?)?;
     cluster.control_plane.run(&manifest_command(&["pod", "--bgp"], vip)?)?;
     router.wait_best(&format!("{vip}/32"), node_address(CONTROL_PLANE), POD_TIMEOUT)?;
     // The pod in ARP mode has not left the VIP on the uplink.
     site.node(CONTROL_PLANE)?.expect_unbound(Net::Data.device(), vip)?;
 
-    expose_web_pod(cluster, "--bgp", ROUTED_SERVICE)?;
+    expose_web_pod(cluster, &["services", "--bgp"], ROUTED_SERVICE)?;
     router.wait_best(&format!("{ROUTED_SERVICE}/32"), node_address(WORKER), TIMEOUT)?;
     // These pods have started after the API server, so no warning is tolerated.
-    expect_stable_service(site, cluster, ROUTED_SERVICE, &BTreeSet::new())
+    expect_stable_service(site, cluster, ROUTED_SERVICE, PODS_WITH_BGP, &BTreeSet::new())
 }
 
 /// Removes the DaemonSet, upgrades the static pod, and removes that too. Nothing may remain on the nodes.
 fn upgrade_and_uninstall(site: &Site, cluster: &Kubeadm, router: &Router) -> Result<()> {
     let vip = lan::vip();
     let prefix = format!("{vip}/32");
-    guides::follow(&cluster.control_plane, UNINSTALL, "Generated DaemonSet")?;
+    guides::follow(&cluster.control_plane, UNINSTALL, "Generated Services")?;
     guides::upgrade(&cluster.control_plane, "Static pods")?;
     router.wait_best(&prefix, node_address(CONTROL_PLANE), TIMEOUT)?;
 
@@ -102,6 +99,10 @@ fn upgrade_and_uninstall(site: &Site, cluster: &Kubeadm, router: &Router) -> Res
 fn move_to_helm(site: &Site, cluster: &Kubeadm, service: IpAddr) -> Result<()> {
     guides::prepare(&cluster.control_plane)?;
     guides::follow(&cluster.control_plane, HELM, "Replacing a generated DaemonSet")?;
+    cluster.wait(ROLLOUT)?;
+    // A variable of the generated DaemonSet would override the chart's configuration.
+    let variables = cluster.kubectl("-n kube-system get daemonset vipcast-services -o jsonpath={..env[*].name}")?;
+    ensure!(variables.contains("config_file") && !variables.contains("svc_pool"), "the variables are {variables}");
 
     // The chart's pod on the control-plane node has its own socket and port.
     let status = cluster.control_plane.run("vipcast status --json")?;
@@ -139,12 +140,13 @@ fn expect_firewall(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Installs the README's DaemonSet for `mode`, and exposes the web pod at `address`.
-fn expose_web_pod(cluster: &Kubeadm, mode: &str, address: IpAddr) -> Result<()> {
-    cluster.control_plane.run(&manifest_command(&["daemonset", "--services", mode], lan::vip())?)?;
+/// Runs the README's command with these arguments, and exposes the web pod, which must get `address` from the pool.
+fn expose_web_pod(cluster: &Kubeadm, arguments: &[&str], address: IpAddr) -> Result<()> {
+    cluster.control_plane.run(&manifest_command(arguments, lan::vip())?)?;
+    cluster.wait(ROLLOUT)?;
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Service",
-        "metadata": {"name": "web", "annotations": {ADDRESSES: address.to_string()}},
+        "metadata": {"name": "web"},
         "spec": {"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]},
     }))?;
     cluster.wait(&format!("wait service/web --for=jsonpath='{{.status.loadBalancer.ingress[0].ip}}'={address}"))
@@ -155,6 +157,7 @@ fn expect_stable_service(
     site: &Site,
     cluster: &Kubeadm,
     service: IpAddr,
+    pod_count: usize,
     tolerated_warnings: &BTreeSet<String>,
 ) -> Result<()> {
     let client = &site.lab.client;
@@ -163,7 +166,7 @@ fn expect_stable_service(
     wait::until("both VIPs to answer", TIMEOUT, || expect_both_answer(client, &ca, service))?;
     wait::holds("both VIPs answering", OBSERVATION, || expect_both_answer(client, &ca, service))?;
     cluster.expect_own_node_addresses()?;
-    let warnings = &cluster.vipcast_warnings(PODS_WITH_SERVICES)? - tolerated_warnings;
+    let warnings = &cluster.vipcast_warnings(pod_count)? - tolerated_warnings;
     ensure!(warnings.is_empty(), "vipcast logged warnings: {warnings:#?}");
     Ok(())
 }

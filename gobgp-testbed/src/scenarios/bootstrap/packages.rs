@@ -1,17 +1,19 @@
 //! The guides for installing, upgrading and uninstalling vipcast on a running kubeadm cluster.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
 use super::FIRST_NODE;
 use super::guides::{self, HELM, UNINSTALL};
-use super::machines::{blocks, probe_vip, start_machines};
+use super::machines::{PING_INTERVAL, blocks, probe_vip, start_machines};
 use crate::lab::Net;
 use crate::parts::apiserver;
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
+use crate::parts::readme::FIRST_POOL_HOST;
 use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
@@ -28,9 +30,6 @@ const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {ap
 /// A minimal CNI configuration, which makes the node ready for host-network pods.
 const INSTALL_CNI_CONFIG: &str = r#"mkdir -p /etc/cni/net.d
     echo '{"cniVersion": "0.4.0", "name": "none", "plugins": [{"type": "loopback"}]}' >/etc/cni/net.d/none.conflist"#;
-
-/// The address of the Service in docs/services.md.
-const DOCUMENTED_SERVICE_ADDRESS: &str = "192.168.0.80";
 
 /// A way to install the control-plane VIP.
 struct Package {
@@ -60,10 +59,21 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         install_upgrade_and_uninstall(site, machine, &probe, package)?;
     }
 
-    expose_documented_service(machine, &probe)?;
+    add_services_beside_k3s_daemon_set(site, machine, &probe)?;
     guides::upgrade(machine, "Generated DaemonSet")?;
+    expect_crash_reason(machine)?;
     guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
     guides::remove_leases(machine)
+}
+
+/// Breaks the DaemonSet's configuration. `kubectl describe` must then show vipcast's error.
+fn expect_crash_reason(machine: &Node) -> Result<()> {
+    machine.run("kubectl -n kube-system set env daemonset/kube-vip-ds address=10.0.0.400")?;
+    wait::until("the reason for the crash", POD_TIMEOUT, || {
+        let pods = machine.run("kubectl -n kube-system describe pods -l app.kubernetes.io/name=kube-vip-ds")?;
+        ensure!(pods.contains("is not an IP address"), "the description is {pods}");
+        Ok(())
+    })
 }
 
 /// Does the guides' manual steps: sets the VIP, and adds it to the API server's certificate.
@@ -105,36 +115,48 @@ fn wait_for_kubernetes(machine: &Node, arguments: &str) -> Result<()> {
     machine.run(&format!("kubectl {arguments} --timeout={}s", POD_TIMEOUT.as_secs())).map(drop)
 }
 
-/// Runs the first two commands of docs/services.md and applies its Service, which must then answer at its address.
-fn expose_documented_service(machine: &Node, probe: &Probe) -> Result<()> {
-    let commands = services_block("sh")?;
-    let service = services_block("yaml")?;
-    let (commands, _) = commands.split_once("# Or with BGP").context("no BGP variant in docs/services.md")?;
-
-    // The control-plane VIP has been removed, and the Service reuses its address.
-    let commands = commands.replace(&format!(" --address {}", lan::vip()), "");
-
+/// Follows the k3s guide, and then each guide for Services. None may touch the objects of the control-plane VIP.
+fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe) -> Result<()> {
+    let variables = format!("vipAddress={} vipInterface={}", lan::vip(), Net::Data.device());
+    machine.run(&format!("{variables} sh docs/examples/k3s.sh >vip.yaml; kubectl apply -f vip.yaml"))?;
     machine.run(INSTALL_CNI_CONFIG)?;
     wait_for_kubernetes(machine, "wait --for=condition=Ready node --all")?;
-
-    // Allow workloads on the only node.
+    // As on k3s, workloads run on the control-plane node.
     machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
-    let started = clock::now();
-    machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
-    wait_for_kubernetes(machine, ROLLOUT)?;
+    machine.run(&format!("echo '{POD}' | kubectl apply -f -"))?;
     wait_for_kubernetes(machine, "wait --for=condition=Ready pod/web")?;
-    let first_reply = probe.wait_reply(FIRST_NODE, started, TIMEOUT)?;
-    print_timing("the documented Service", first_reply.saturating_sub(started));
-    wait::until("the Service's status", TIMEOUT, || {
-        let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;
-        ensure!(status.contains(&format!("\"ip\":\"{}\"", lan::vip())), "the status is {status}");
-        Ok(())
-    })
+    wait_for_kubernetes(machine, ROLLOUT)?;
+
+    let takeover = machine.run("helm install vipcast docs/chart -n kube-system --take-ownership");
+    let error = takeover.err().context("the chart replaced the DaemonSet of the control-plane VIP")?;
+    ensure!(error.to_string().contains("set servicesOnly=true"), "unexpected error: {error}");
+
+    for (page, uninstall_section) in [("docs/getting-started.md", "Generated Services"), (HELM, "Helm")] {
+        guides::follow(machine, page, "Services")?;
+        wait_for_kubernetes(machine, "-n kube-system rollout status daemonset vipcast-services")?;
+        expose_documented_service(site, machine)?;
+        guides::follow(machine, UNINSTALL, uninstall_section)?;
+
+        machine.run("kubectl diff -f vip.yaml")?;
+        probe.wait_reply(FIRST_NODE, clock::now(), TIMEOUT)?;
+    }
+    Ok(())
 }
 
-/// The first code block of docs/services.md in this language, with this lab's address for the Service.
-fn services_block(language: &str) -> Result<String> {
-    let all_blocks = blocks("docs/services.md", "# ", language)?;
-    let first = all_blocks.first().context("no code block in docs/services.md")?;
-    Ok(first.replace(DOCUMENTED_SERVICE_ADDRESS, &lan::vip().to_string()))
+/// The Service of docs/services.md gets the pool's first address, and answers there. It is deleted afterwards.
+fn expose_documented_service(site: &Site, machine: &Node) -> Result<()> {
+    let services = blocks("docs/services.md", "# ", "yaml")?;
+    machine.write("web.yaml", services.first().context("no Service in docs/services.md")?)?;
+    let address = IpAddr::from(Net::Data.v4(FIRST_POOL_HOST));
+    let probe = Probe::start(&site.lab.client, address, PING_INTERVAL)?;
+
+    let started = clock::now();
+    machine.run("kubectl apply -f web.yaml")?;
+    wait_for_kubernetes(
+        machine,
+        &format!("wait service/web --for=jsonpath='{{.status.loadBalancer.ingress[0].ip}}'={address}"),
+    )?;
+    let first_reply = probe.wait_reply(FIRST_NODE, started, TIMEOUT)?;
+    print_timing("the documented Service", first_reply.saturating_sub(started));
+    wait_for_kubernetes(machine, "delete service web")
 }
