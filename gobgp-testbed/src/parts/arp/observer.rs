@@ -93,23 +93,28 @@ impl Observer {
     /// # Errors
     /// If the socket fails.
     pub fn sweep(&self, addresses: &[Ipv4Addr]) -> Result<RepliesByNode> {
+        self.sweep_within(addresses, REPLY_TIMEOUT)
+    }
+
+    /// Like [`Self::sweep`], and waits up to `timeout` for each reply.
+    pub(crate) fn sweep_within(&self, addresses: &[Ipv4Addr], timeout: Duration) -> Result<RepliesByNode> {
         let mut replies = RepliesByNode::new();
         // Discard earlier packets.
         self.take_packets()?;
         for batch in addresses.chunks(BATCH_SIZE) {
             self.request(batch)?;
-            self.collect_replies(batch, &mut replies)?;
+            self.collect_replies(batch, &mut replies, timeout)?;
         }
         Ok(replies)
     }
 
-    /// Adds the replies that arrive to `replies`, until all of `batch` are answered or [`REPLY_TIMEOUT`] has passed.
-    fn collect_replies(&self, batch: &[Ipv4Addr], replies: &mut RepliesByNode) -> Result<()> {
+    /// Adds the replies that arrive to `replies`, until all of `batch` are answered or `timeout` has passed.
+    fn collect_replies(&self, batch: &[Ipv4Addr], replies: &mut RepliesByNode, timeout: Duration) -> Result<()> {
         let sent_at = clock::now();
         while !are_answered(batch, replies) {
             sleep(POLL_INTERVAL);
             // The clock is read before the socket, so that a stall of this thread loses no reply.
-            let has_timed_out = clock::since(sent_at) > REPLY_TIMEOUT;
+            let has_timed_out = clock::since(sent_at) > timeout;
             for Packet { node, kind } in self.take_packets()? {
                 if let Kind::Reply(address) = kind {
                     replies.entry(node).or_default().insert(address);

@@ -69,6 +69,8 @@ const AFTER_ENDPOINT_EDIT: Duration = Duration::from_millis(500);
 const AFTER_POOL_DELETION: Duration = Duration::from_secs(1);
 const AFTER_CRD_DELETION: Duration = Duration::from_secs(2);
 const AFTER_API_OUTAGE: Duration = Duration::from_secs(2);
+/// How long a client waits for a reply. The process answers, and competes for the CPU with reconnecting watches.
+const ARP_RETRANSMISSION: Duration = Duration::from_secs(1);
 const AFTER_PARTITION: Duration = Duration::from_secs(3);
 
 /// Runs the steps in order, because each starts from the state that the previous one left.
@@ -204,7 +206,7 @@ impl Fixture {
         expect_routes(&self.near_leaf, ROUTED_IP, NEAR_NODES)?;
         expect_routes(&self.far_leaf, ROUTED_IP, &[FAR_NODE])?;
         expect_routes(&self.spine, ROUTED_IP, ALL_NODES)?;
-        let owners = l2_owners(&self.observer, WEB_IP)?;
+        let owners = self.observer.sweep_within(&[WEB_IP], ARP_RETRANSMISSION)?;
         ensure!(owners.len() == 1, "{owners:?} answer ARP for {WEB_IP}");
         Ok(())
     }
