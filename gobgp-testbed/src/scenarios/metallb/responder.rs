@@ -290,7 +290,12 @@ impl Fixture {
 
     /// Of two allowed interfaces on one LAN, only the primary one attracts traffic.
     fn check_second_link(&self, cluster: &Cluster, lan: &BareLan) -> Result<()> {
-        let owner = wait_l2_owner(&lan.observer, BARE)?;
+        // The address may still move while the nodes report their new links, so only one node keeps its link.
+        let owner = 1;
+        for other in node_numbers().filter(|number| *number != owner) {
+            lan.host.ip(&format!("link set n{other} down"))?;
+        }
+        lan.observer.wait_owner(owner, &[BARE], TIMEOUT)?;
         // To the observer, the second link looks like another node.
         let alias = next_node(owner);
         let mac = Net::Client.mac(node_host_number(alias));
