@@ -38,6 +38,7 @@ mod routing;
 mod step;
 pub(crate) mod tcp_sockets;
 pub(crate) mod vlan;
+pub(crate) mod vxlan;
 
 pub use crate::wire::arp::Mac;
 pub use address::{Addresses, Binding, Form};

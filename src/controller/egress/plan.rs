@@ -224,12 +224,7 @@ impl Cluster<'_> {
     fn find_hop(&self, node: &str) -> Option<Hop> {
         // A Node may list an address that is on none of its interfaces, which cannot be a source.
         let sources = self.nodes.get(self.node)?.iter().filter(|address| self.own_addresses.contains(address));
-        for &to in self.nodes.get(node)? {
-            if let Some(&from) = sources.clone().find(|from| from.is_ipv4() == to.is_ipv4()) {
-                return Some(Hop { from, to });
-            }
-        }
-        None
+        Hop::between(sources, self.nodes.get(node)?)
     }
 
     /// Describes a policy for the status.

@@ -26,7 +26,8 @@ use self::tunnel::Tunnel;
 use super::step::StepError;
 use super::{Firewall, MarkMask, conntrack};
 
-pub(crate) use plan::{Hop, Peer, Plan, Policy, Route};
+pub(crate) use super::vxlan::Hop;
+pub(crate) use plan::{Peer, Plan, Policy, Route};
 pub(super) use tunnel::ADDRESS as TUNNEL_ADDRESS;
 
 /// The name of the tunnel interface, of the guard table, and of the socket that reserves them.

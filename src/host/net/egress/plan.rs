@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use crate::host::net::conntrack::Flow;
+use crate::host::net::vxlan::Hop;
 
 /// The desired state on this node. The default is no state at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,13 +60,6 @@ pub(crate) enum Route {
     Elsewhere,
     /// No node owns it at the moment.
     Nowhere,
-}
-
-/// The outer addresses of tunnelled packets, of one family.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Hop {
-    pub(crate) from: IpAddr,
-    pub(crate) to: IpAddr,
 }
 
 /// A node that this one exchanges tunnelled packets with.

@@ -1,10 +1,5 @@
-//! The VXLAN-GPE interface between pods' nodes and owners, and the routes through it.
-//!
-//! The interface carries IP packets without an Ethernet header, and each route names its remote node. There are no
-//! neighbor or forwarding entries, so a failover replaces one route.
-
-mod link;
-mod route;
+//! The VXLAN-GPE interface between pods' nodes and owners, and the routes through it. A failover replaces one
+//! route.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,20 +9,18 @@ use ipnetwork::IpNetwork;
 use rtnetlink::packet_route::RouteNetlinkMessage::{DelRoute, NewRoute};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-use self::route::{RouteKey, encapsulated_route, selector};
 use super::policy_rules::{self, REPLY_TABLE};
 use super::{Hop, NAME, Plan, Route};
 use crate::host::net::netlink::Socket;
 use crate::host::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
 use crate::host::net::step::{StepError, ignore_missing};
+use crate::host::net::vxlan::{Device, REQUIRES, RouteKey, encapsulated_route, path_mtu, selector};
 use crate::host::net::{IpVersion, MarkMask};
 
 /// Below this MTU the kernel disables IPv6 on an interface.
 pub(super) const MIN_MTU: u16 = 1280;
-/// `rp_filter` drops all packets on an interface without an IPv4 address. This one is never a source or a node IP.
 pub(in crate::host::net) const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 118, 0, 2);
-/// What the kernel needs for the tunnel, as shown in errors.
-const REQUIRES: &str = "the module vxlan and CONFIG_LWTUNNEL";
+const DEVICE: Device = Device { name: NAME, address: ADDRESS };
 
 /// What this process has installed of the tunnel. All methods block.
 #[derive(Debug, Default)]
@@ -52,7 +45,7 @@ impl Tunnel {
 
         // All routes share the interface, so its MTU must fit the path to every node.
         let hops: BTreeSet<Hop> = routes.values().copied().collect();
-        let smallest_mtu = hops.into_iter().filter_map(|hop| link::path_mtu(&mut socket, hop)).min();
+        let smallest_mtu = hops.into_iter().filter_map(|hop| path_mtu(&mut socket, hop)).min();
         let mtu = smallest_mtu.unwrap_or(MIN_MTU).max(MIN_MTU);
 
         let index = self.set_up(&mut socket, port, mtu).map_err(|error| {
@@ -101,7 +94,7 @@ impl Tunnel {
     pub(super) fn remove(&mut self) -> Result<(), StepError> {
         let mut socket = open_socket()?;
         *self = Self::default();
-        link::delete(&mut socket).map_err(StepError::of(format!("remove the interface {NAME}"), REQUIRES))?;
+        DEVICE.delete(&mut socket).map_err(StepError::of(format!("remove the interface {NAME}"), REQUIRES))?;
         policy_rules::synchronize(&mut socket, &BTreeSet::new())
     }
 
@@ -145,13 +138,13 @@ impl Tunnel {
     /// replaced, because its port and routes are unknown.
     fn set_up(&mut self, socket: &mut Socket, port: u16, mtu: u16) -> io::Result<u32> {
         let is_first_setup = self.mtu.is_none();
-        if is_first_setup || !link::exists(socket) {
-            link::delete(socket)?;
-            link::create(socket, port)?;
+        if is_first_setup || !DEVICE.exists(socket, port) {
+            DEVICE.delete(socket)?;
+            DEVICE.create(socket, port)?;
         }
 
         self.mtu = Some(mtu);
-        link::configure(socket, mtu)
+        DEVICE.configure(socket, mtu)
     }
 }
 
