@@ -97,6 +97,14 @@ fn completes_handshake(line: &str) -> bool {
     field(line, "to").is_some_and(|state| state == "OpenConfirm" || state == "Established")
 }
 
+/// Fails if the API has denied a request of this process. Its log also has the processes of earlier scenarios.
+pub(in crate::scenarios) fn expect_not_denied(vipcast: &Process) -> Result<()> {
+    let output = vipcast.output();
+    let denial = output.lines().find(|line| line.contains("(403 "));
+    ensure!(denial.is_none(), "a request was denied: {denial:?}");
+    Ok(())
+}
+
 /// Fails if the log contains one of the secrets. The command line, which the testbed writes to the log, is ignored.
 pub(in crate::scenarios) fn expect_not_logged(vipcast: &Process, secrets: &[&str]) -> Result<()> {
     let text = vipcast.log().text();

@@ -10,7 +10,7 @@ use crate::parts::metallb::{Crds, Installation, collection, object};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{SLICES, Service};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{expect_not_logged, policy_local, wait_warning};
+use crate::scenarios::expect::{expect_not_denied, policy_local, wait_warning};
 use crate::wait;
 
 const ANY_NODE: &str = "vipcast.io/announce-from-any-node";
@@ -50,7 +50,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     // The first write has shown that the pool's status holds nothing.
     let writes = pool_status_writes(cluster)? - writes_before;
     ensure!(writes == 1, "the pool's status was written {writes} times");
-    expect_not_logged(&vipcast, &["(403 "])?;
+    expect_not_denied(&vipcast)?;
     vipcast.terminate(TIMEOUT)?;
     gateways.iter().try_for_each(Service::delete)
 }

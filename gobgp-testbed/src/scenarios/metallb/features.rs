@@ -31,7 +31,7 @@ use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{
-    MAIN_SLICE, NetworkChange, expect_not_logged, neighbor_host, print_timing, wait_warning,
+    MAIN_SLICE, NetworkChange, expect_not_denied, expect_not_logged, neighbor_host, print_timing, wait_warning,
 };
 use crate::scenarios::monitoring::expect_metrics;
 use crate::{clock, wait};
@@ -89,7 +89,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     fixture.check_deletions()?;
 
     // No log has the password, or a request that the API server denied.
-    fixture.vipcasts.iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[PASSWORD, "(403 "]))
+    fixture.vipcasts.iter().try_for_each(|vipcast| expect_not_denied(vipcast))?;
+    fixture.vipcasts.iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[PASSWORD]))
 }
 
 /// Three routers and three nodes, which serve the Service `web` by ARP and the Service `routed` by BGP.
@@ -444,6 +445,7 @@ impl Fixture {
         wait_warning(|| pending_service.events(), "lan")?;
         for vipcast in &self.vipcasts {
             vipcast.terminate(TIMEOUT)?;
+            expect_not_denied(vipcast)?;
         }
         self.start_vipcast(cluster)?;
         for vipcast in &self.vipcasts {
