@@ -31,6 +31,8 @@ use crate::{clock, wait};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many lines of each log a failed run prints.
 const LOG_TAIL_LINES: usize = 25;
+/// After a start or a node's return, the fence is at rest again within this time. Each run measures a single failure.
+const FENCE_RECOVERY: Duration = Duration::from_secs(12);
 
 /// One subject running on three nodes, with its routers.
 pub(super) struct FailoverFixture<'a> {
@@ -90,6 +92,9 @@ impl<'a> FailoverFixture<'a> {
         // Without named successors, vipcast would wait for the lease to expire.
         if self.subject.has_heartbeats {
             heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
+        }
+        if matches!(self.routers, Routers::Fabric(_)) && self.subject.has_heartbeats {
+            sleep(FENCE_RECOVERY);
         }
         // Each run fails the leader at another point between two renewals.
         sleep(PHASE * run);
