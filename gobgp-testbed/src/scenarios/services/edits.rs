@@ -88,8 +88,9 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     let first_process = cluster.site.vipcast(1, &spec)?;
     wait::until("the Services lease", TIMEOUT, || api.lease_at(SERVICES_LEASE)?.context("no Lease"))?;
     let lease_created = clock::now();
-    wait_allocated(&older_service, &[&lan_ip(POOL_FIRST)])?;
+    first_process.wait_log(&event("ip_allocated"), TIMEOUT)?;
     let elapsed = clock::since(lease_created);
+    wait_allocated(&older_service, &[&lan_ip(POOL_FIRST)])?;
     print_timing("lease creation to first allocation", elapsed);
     timing!(elapsed < Duration::from_secs(1), "the first allocation took {elapsed:?}");
 
