@@ -31,6 +31,7 @@ mod netlink;
 mod owner;
 mod pacer;
 mod packet_socket;
+pub(crate) mod relay;
 mod removals;
 pub(crate) mod return_path;
 mod routes;

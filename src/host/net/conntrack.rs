@@ -1,4 +1,4 @@
-//! Deletes selected entries from the kernel's connection tracking table.
+//! Lists and deletes selected entries of the kernel's connection tracking table.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -8,16 +8,22 @@ use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProto
 use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NlasIterator, Parseable as _};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
-use super::netlink::Socket;
+use super::netlink::{Socket, nested_attribute};
 use super::step::{StepError, ignore_missing};
 
 // From linux/netfilter/nfnetlink_conntrack.h.
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
+/// `CTA_PROTOINFO`, `CTA_PROTOINFO_TCP` and `CTA_PROTOINFO_TCP_STATE`.
+const TCP_STATE: [u16; 3] = [4, 1, 1];
+/// From `SYN_RECV` to `CLOSE_WAIT`: at least one side can still send.
+const OPEN_STATES: std::ops::RangeInclusive<u8> = 2..=5;
+const IPS_SEEN_REPLY: u8 = 2;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 /// The length of `struct nfgenmsg`, which precedes the attributes.
-const HEADER_LENGTH: usize = 4;
+pub(super) const HEADER_LENGTH: usize = 4;
 /// The acknowledgements of this many requests fit into the socket's receive buffer.
 const BATCH_SIZE: usize = 100;
 
@@ -36,6 +42,22 @@ pub(crate) struct Flow {
 /// Deletes the entries that `is_stale` selects and returns their number. Blocks while it reads the whole table.
 pub(crate) fn delete(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
     try_delete(is_stale).map_err(StepError::of("delete conntrack entries", "the module nf_conntrack_netlink"))
+}
+
+/// The destination of each open TCP connection that `is_wanted` selects. Blocks while it reads the whole table.
+pub(crate) fn open_connections(is_wanted: impl Fn(&Flow) -> bool) -> Result<Vec<IpAddr>, StepError> {
+    let select = |entry: &[u8]| {
+        let attributes = entry.get(HEADER_LENGTH..)?;
+        let state = nested_attribute(attributes, &TCP_STATE)?.first()?;
+        let status = nested_attribute(attributes, &[CTA_STATUS])?.last()?;
+        if !OPEN_STATES.contains(state) || status & IPS_SEEN_REPLY == 0 {
+            return None;
+        }
+        parse_flow(entry).filter(&is_wanted).map(|flow| flow.destination.ip())
+    };
+    let request = message(NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()));
+    let result = Socket::open(NETLINK_NETFILTER).and_then(|mut socket| socket.dump(request, select));
+    result.map_err(StepError::of("list conntrack entries", "the module nf_conntrack_netlink"))
 }
 
 fn try_delete(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {

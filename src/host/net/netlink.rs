@@ -159,6 +159,16 @@ pub(super) fn skip_message(datagram: &[u8], length: u32) -> &[u8] {
     datagram.get(padded_length..).unwrap_or_default()
 }
 
+/// The value of the attribute that `path` leads to through nested attributes.
+pub(super) fn nested_attribute<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
+    path.iter().try_fold(attributes, |attributes, kind| {
+        let mut all = rtnetlink::packet_core::NlasIterator::new(attributes).map_while(Result::ok);
+        let attribute = all.find(|attribute| attribute.kind() == *kind)?;
+        let length = usize::from(attribute.length());
+        attribute.into_inner().get(rtnetlink::packet_core::NLA_HEADER_SIZE..length)
+    })
+}
+
 /// Runs blocking requests on their own thread. `operation` and `object` describe them in an error.
 pub(super) async fn blocking<T: Send + 'static>(
     operation: &'static str,

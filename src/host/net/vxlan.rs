@@ -78,7 +78,7 @@ impl Device {
     ///
     /// The main table routes no packet's source through the tunnel, so a strict reverse-path filter would drop them all.
     pub(super) fn configure(self, socket: &mut Socket, mtu: u16) -> io::Result<u32> {
-        let index = find(socket, link_lookup(self.name))?.header.index;
+        let index = self.index(socket)?;
 
         let mut address = AddressMessage::default();
         address.header.family = AddressFamily::Inet;
@@ -94,6 +94,20 @@ impl Device {
         link.attributes.push(LinkAttribute::Mtu(mtu.into()));
         socket.execute(SetLink(link))?;
         Ok(index)
+    }
+
+    pub(super) fn index(self, socket: &mut Socket) -> io::Result<u32> {
+        Ok(find(socket, link_lookup(self.name))?.header.index)
+    }
+
+    /// Tests whether the kernel has VXLAN, by a request that lacks the mandatory settings.
+    pub(super) fn check(socket: &mut Socket) -> io::Result<()> {
+        let mut link = LinkMessage::default();
+        link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Vxlan)]));
+        match socket.create(NewLink(link)) {
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
+            result => result,
+        }
     }
 
     /// Whether the interface exists and uses this UDP port.

@@ -50,6 +50,18 @@ impl KeyType {
         }
     }
 
+    /// `ipv4_addr . inet_service`, or the same for IPv6.
+    pub(super) const fn socket_address(family: IpVersion) -> Self {
+        let address = Self::address(family);
+        Self { datatype: (address.datatype << TYPE_BITS) | TYPE_INET_SERVICE, length: address.length + 4 }
+    }
+
+    /// Two socket addresses.
+    pub(super) const fn connection(family: IpVersion) -> Self {
+        let end = Self::socket_address(family);
+        Self { datatype: (end.datatype << (2 * TYPE_BITS)) | end.datatype, length: 2 * end.length }
+    }
+
     /// `inet_proto . inet_service`. Each part is padded to four bytes.
     pub(super) const PROTOCOL_AND_PORT: Self =
         Self { datatype: (TYPE_INET_PROTOCOL << TYPE_BITS) | TYPE_INET_SERVICE, length: 8 };
@@ -120,6 +132,20 @@ impl Batch {
     fn add_table_with(&mut self, flags: TableFlags) {
         let attributes = vec![TableAttribute::Name(self.table.clone()), TableAttribute::Flags(flags)];
         self.push_request(NfTablesMessage::NewTable(TableMessage { attributes }), NLM_F_CREATE);
+    }
+
+    /// Deletes all rules, and the anonymous sets. Unlike with a new table, no packet can miss both versions of a chain.
+    pub(super) fn flush_table(&mut self) {
+        let attributes = vec![RuleAttribute::Table(self.table.clone())];
+        self.push_request(NfTablesMessage::DeleteRule(RuleMessage { attributes }), 0);
+    }
+
+    /// Adds a set that exactly one rule must use, and that is deleted with it. Returns its name.
+    pub(super) fn add_anonymous_set(&mut self, key: KeyType, elements: impl Iterator<Item = Vec<u8>>) -> String {
+        let name = format!("__set{}", rand::random::<u32>());
+        let flags = SetAttribute::Flags(SetFlags::Anonymous | SetFlags::Constant);
+        self.add_set_with(&name, key, [flags], elements.map(|key| vec![element_key(&key)]));
+        name
     }
 
     pub(super) fn add_chain(&mut self, name: &str, kind: ChainType, hook: InetHookNumber, priority: i32) {
@@ -244,6 +270,13 @@ pub(super) fn element_lookup(table: &str, set: &str, key: &[u8]) -> NetfilterMes
         SetElementList::Elements(vec![ListAttribute::Element(vec![element_key(key)])]),
     ];
     let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, NFNETLINK_V0, 0);
+    NetfilterMessage::new(header, NfTablesMessage::GetSetElement(SetElementMessage { attributes }))
+}
+
+/// The request that dumps the elements of a set.
+pub(super) fn element_dump(family: NetfilterProtoFamily, table: &str, set: &str) -> NetfilterMessage {
+    let attributes = vec![SetElementList::Table(table.to_owned()), SetElementList::Set(set.to_owned())];
+    let header = NetfilterHeader::new(family, NFNETLINK_V0, 0);
     NetfilterMessage::new(header, NfTablesMessage::GetSetElement(SetElementMessage { attributes }))
 }
 

@@ -33,7 +33,7 @@ const BEFORE_MASQUERADING: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
 /// Only the confirmation of conntrack entries comes later.
 const AFTER_ALL_FILTERS: i32 = libc::NF_IP_PRI_LAST - 1;
 /// `IPS_DST_NAT`: the conntrack status bit of a connection whose destination was translated.
-const DNAT: u32 = 0x20;
+pub(super) const DNAT: u32 = 0x20;
 
 // The names of the chains that only this table has.
 const INPUT: &str = "input";
@@ -190,23 +190,18 @@ fn record_senders(batch: &mut Batch, port: u16) {
     for family in IpVersion::ALL {
         let set = family_set_name(SENDERS, family);
         batch.add_dynamic_set(&set, KeyType::address(family), SENDER_LIFETIME);
-        batch.add_rule(ACCEPTED, [to_tunnel_port(family, port), update_set(&set, Field::Source(family))]);
+        batch.add_rule(ACCEPTED, [to_tunnel_port(family, port), update_set(&set, &[Field::Source(family)])]);
     }
 }
 
-fn to_tunnel_port(family: IpVersion, port: u16) -> Statement {
+pub(super) fn to_tunnel_port(family: IpVersion, port: u16) -> Statement {
     [Field::Protocol.is(&[UDP]), Field::DestinationPort.is(&port.to_be_bytes()), family.matches()].concat()
 }
 
 fn from_tunnel() -> Statement {
-    Field::InputName.is(&padded_tunnel_name())
+    Field::InputName.is_interface(NAME)
 }
 
 fn into_tunnel() -> Statement {
-    Field::OutputName.is(&padded_tunnel_name())
-}
-
-/// The tunnel's name, padded as the kernel compares it.
-fn padded_tunnel_name() -> Vec<u8> {
-    NAME.bytes().chain(std::iter::repeat(0)).take(libc::IFNAMSIZ).collect()
+    Field::OutputName.is_interface(NAME)
 }

@@ -20,7 +20,7 @@ pub(super) use self::routing::{Mark, arrived_on, is_for_this_host, leaves_throug
 
 pub(super) const IPPROTO_TCP: u8 = 6;
 
-// netlink-packet-netfilter has no types for `nat`, `ct`, `dynset` and `exthdr`. These attributes are from
+// netlink-packet-netfilter has no types for `nat`, `ct`, `dynset` and others. These attributes are from
 // linux/netfilter/nf_tables.h.
 const NFTA_NAT_TYPE: u16 = 1;
 const NFTA_NAT_FAMILY: u16 = 2;
@@ -35,6 +35,9 @@ const NFTA_EXTHDR_LEN: u16 = 4;
 const NFTA_EXTHDR_OP: u16 = 6;
 const NFTA_EXTHDR_SREG: u16 = 7;
 const NFT_EXTHDR_OP_TCPOPT: u32 = 1;
+const NFTA_DUP_SREG_ADDR: u16 = 1;
+const NFTA_DUP_SREG_DEV: u16 = 2;
+const NFTA_REJECT_TYPE: u16 = 1;
 const NFTA_CT_DREG: u16 = 1;
 const NFTA_CT_KEY: u16 = 2;
 const NFTA_CT_DIRECTION: u16 = 3;
@@ -49,7 +52,12 @@ const IPV6_DESTINATION_OFFSET: u32 = 24;
 const DESTINATION_PORT_OFFSET: u32 = 2;
 const TCP_CHECKSUM_OFFSET: u32 = 16;
 const TCP_FLAGS_OFFSET: u32 = 13;
-const TCP_SYN: u8 = 2;
+pub(super) const TCP_FIN: u8 = 1;
+pub(super) const TCP_SYN: u8 = 2;
+pub(super) const TCP_RST: u8 = 4;
+const IPV4_TTL_OFFSET: u32 = 8;
+const IPV4_CHECKSUM_OFFSET: u32 = 10;
+const IPV6_HOP_LIMIT_OFFSET: u32 = 7;
 const TCP_OPTION_MSS: u8 = 2;
 /// The value follows the option's kind and length.
 const MSS_VALUE_OFFSET: u32 = 2;
@@ -102,6 +110,12 @@ pub(super) enum Field {
     TranslatedSource(IpVersion),
     /// `ct status`
     Status,
+    /// `ct state`
+    State,
+    /// `ip ttl` or `ip6 hoplimit`
+    Ttl(IpVersion),
+    /// `th sport`
+    SourcePort,
     /// `tcp flags`
     TcpFlags,
     /// `ip daddr` or `ip6 daddr`
@@ -142,6 +156,19 @@ impl Field {
         vec![self.load(REGISTER.into()), and_xor(bits, 0), compare_u32(Operator::Equal, 0)]
     }
 
+    /// `FIELD & BITS != 0`
+    pub(super) fn has_any(self, bits: &[u8]) -> Statement {
+        let zero = vec![0; bits.len()];
+        let value = Cmp::Data(DataAttribute::Value(zero.clone()));
+        let is_set = Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(Operator::NotEqual), value]);
+        vec![self.load(REGISTER.into()), bitwise(bits.to_vec(), zero), is_set]
+    }
+
+    /// `FIELD NAME`
+    pub(super) fn is_interface(self, name: &str) -> Statement {
+        self.is(&padded_name(name))
+    }
+
     fn compare(self, operator: Operator, value: &[u8]) -> Statement {
         let value = Cmp::Data(DataAttribute::Value(value.to_vec()));
         vec![
@@ -172,6 +199,12 @@ impl Field {
             Self::TranslatedSource(IpVersion::V4) => conntrack(libc::NFT_CT_DST_IP, Some(IP_CT_DIR_REPLY)),
             Self::TranslatedSource(IpVersion::V6) => conntrack(libc::NFT_CT_DST_IP6, Some(IP_CT_DIR_REPLY)),
             Self::Status => conntrack(libc::NFT_CT_STATUS, None),
+            Self::State => conntrack(libc::NFT_CT_STATE, None),
+            Self::Ttl(IpVersion::V4) => load_payload(register, libc::NFT_PAYLOAD_NETWORK_HEADER, IPV4_TTL_OFFSET, 1),
+            Self::Ttl(IpVersion::V6) => {
+                load_payload(register, libc::NFT_PAYLOAD_NETWORK_HEADER, IPV6_HOP_LIMIT_OFFSET, 1)
+            }
+            Self::SourcePort => transport(0, PORT_LENGTH),
             Self::TcpFlags => transport(TCP_FLAGS_OFFSET, TCP_FLAGS_LENGTH),
             Self::Destination(IpVersion::V4) => address(IPV4_DESTINATION_OFFSET),
             Self::Destination(IpVersion::V6) => address(IPV6_DESTINATION_OFFSET),
@@ -181,6 +214,11 @@ impl Field {
             Self::TranslatedPort => conntrack(libc::NFT_CT_PROTO_SRC, Some(IP_CT_DIR_REPLY)),
         }
     }
+}
+
+/// An interface's name, as the kernel compares it.
+pub(super) fn padded_name(name: &str) -> Vec<u8> {
+    name.bytes().chain(std::iter::repeat(0)).take(libc::IFNAMSIZ).collect()
 }
 
 fn load_meta(register: u32, key: MetaKey) -> Expressions {
@@ -204,14 +242,20 @@ fn load_conntrack(register: u32, key: i32, direction: Option<u8>) -> Expressions
     Expressions::Other { expression_type: "ct".to_owned(), attributes }
 }
 
-/// `FIELD . FIELD … @SET`
-pub(super) fn in_set(fields: &[Field], set: &str) -> Statement {
+/// `FIELD . FIELD …`
+fn load_all(fields: &[Field]) -> Statement {
     let mut expressions = Vec::new();
     let mut register = u32::from(REGISTER);
     for field in fields {
         expressions.push(field.load(register));
         register += field.padded_length() / REGISTER_LENGTH;
     }
+    expressions
+}
+
+/// `FIELD . FIELD … @SET`
+pub(super) fn in_set(fields: &[Field], set: &str) -> Statement {
+    let mut expressions = load_all(fields);
     expressions.push(Expressions::Lookup(vec![Lookup::Set(set.to_owned()), Lookup::SourceRegister(REGISTER)]));
     expressions
 }
@@ -223,14 +267,50 @@ pub(super) fn not_in_set(field: Field, set: &str) -> Statement {
     vec![field.load(REGISTER.into()), Expressions::Lookup(lookup)]
 }
 
-/// `update @SET { FIELD }`
-pub(super) fn update_set(set: &str, field: Field) -> Statement {
+/// `update @SET { FIELD . FIELD … }`
+pub(super) fn update_set(set: &str, fields: &[Field]) -> Statement {
     let attributes = vec![
         DefaultNla::new(NFTA_DYNSET_SET_NAME, [set.as_bytes(), b"\0"].concat()),
         be32(NFTA_DYNSET_OP, libc::NFT_DYNSET_OP_UPDATE.cast_unsigned()),
         be32(NFTA_DYNSET_SREG_KEY, REGISTER.into()),
     ];
-    vec![field.load(REGISTER.into()), Expressions::Other { expression_type: "dynset".to_owned(), attributes }]
+    [load_all(fields), vec![Expressions::Other { expression_type: "dynset".to_owned(), attributes }]].concat()
+}
+
+/// `dup to GATEWAY device INDEX`, in a table of the gateway's family. In prerouting it decrements the copy's TTL.
+pub(super) fn duplicate_to(gateway: IpAddr, index: u32) -> Statement {
+    let device = u32::from(REGISTER) + IPV6_ADDRESS_LENGTH / REGISTER_LENGTH;
+    let attributes = vec![be32(NFTA_DUP_SREG_ADDR, REGISTER.into()), be32(NFTA_DUP_SREG_DEV, device)];
+    vec![
+        immediate(REGISTER, DataAttribute::Value(octets(gateway))),
+        immediate(device.into(), data(index)),
+        Expressions::Other { expression_type: "dup".to_owned(), attributes },
+    ]
+}
+
+/// `reject with tcp reset`
+pub(super) fn reset() -> Statement {
+    let attributes = vec![be32(NFTA_REJECT_TYPE, libc::NFT_REJECT_TCP_RST.cast_unsigned())];
+    vec![Expressions::Other { expression_type: "reject".to_owned(), attributes }]
+}
+
+/// `ip ttl set TTL` or `ip6 hoplimit set TTL`, for a TCP segment.
+pub(super) fn set_tcp_ttl(family: IpVersion, ttl: u8) -> Statement {
+    let mut write =
+        vec![Payload::SourceRegister(REGISTER), Payload::Base(libc::NFT_PAYLOAD_NETWORK_HEADER.cast_unsigned())];
+    let value = match family {
+        // The checksum is updated in 16-bit words, so the protocol is written too.
+        IpVersion::V4 => {
+            write.extend([Payload::Offset(IPV4_TTL_OFFSET), Payload::Len(2)]);
+            write.extend([Payload::CsumType(ChecksumType::Inet), Payload::CsumOffset(IPV4_CHECKSUM_OFFSET)]);
+            vec![ttl, IPPROTO_TCP]
+        }
+        IpVersion::V6 => {
+            write.extend([Payload::Offset(IPV6_HOP_LIMIT_OFFSET), Payload::Len(1)]);
+            vec![ttl]
+        }
+    };
+    vec![immediate(REGISTER, DataAttribute::Value(value)), Expressions::Payload(write)]
 }
 
 /// `accept` for `NF_ACCEPT`, `drop` for `NF_DROP`
@@ -275,15 +355,8 @@ pub(super) fn clamp_mss(mss: u16) -> Statement {
         be32(NFTA_EXTHDR_SREG, REGISTER.into()),
     ];
     let mut expressions = Field::Protocol.is(&[IPPROTO_TCP]);
+    expressions.extend(Field::TcpFlags.has_any(&[TCP_SYN]));
     expressions.extend([
-        // `tcp flags & syn != 0`
-        Field::TcpFlags.load(REGISTER.into()),
-        bitwise(vec![TCP_SYN], vec![0]),
-        Expressions::Cmp(vec![
-            Cmp::SourceRegister(REGISTER),
-            Cmp::Op(Operator::NotEqual),
-            Cmp::Data(DataAttribute::Value(vec![0])),
-        ]),
         // The `exthdr` expression writes the register to the option.
         immediate(REGISTER, DataAttribute::Value(mss.to_be_bytes().to_vec())),
         Expressions::Other { expression_type: "exthdr".to_owned(), attributes },

@@ -15,7 +15,7 @@ use crate::host::net::ip_version::IpVersion;
 use crate::host::net::routing::Uplinks;
 
 /// Runs before kube-proxy's DNAT changes the destination.
-const BEFORE_KUBE_PROXY: i32 = libc::NF_IP_PRI_MANGLE;
+pub(super) const BEFORE_KUBE_PROXY: i32 = libc::NF_IP_PRI_MANGLE;
 /// Runs before the `raw`, `mangle` and `filter` priorities.
 const BEFORE_HOST_FIREWALL: i32 = libc::NF_IP_PRI_RAW - 10;
 /// Runs after the `filter` and `security` priorities, but before IPVS and source NAT, which must see the translated
@@ -54,10 +54,6 @@ fn accept_allowed_ports(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet
 
 fn drop_other_traffic(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<Allowed>, accepts_replies: bool) {
     let set = &family_set_name("addresses", family);
-    let icmp = match family {
-        IpVersion::V4 => IPPROTO_ICMP,
-        IpVersion::V6 => IPPROTO_ICMPV6,
-    };
     let entries = allowed.iter().filter(|entry| IpVersion::of(entry.address) == family);
     let mut addresses: Vec<_> = entries.map(|entry| octets(entry.address)).collect();
     // The entries are sorted by address, so duplicates are adjacent.
@@ -70,7 +66,7 @@ fn drop_other_traffic(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<A
         let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
         batch.add_rule(SERVICES, [family.matches(), is_for_service.clone(), is_reply, verdict(libc::NF_ACCEPT)]);
     }
-    let not_icmp = Field::Protocol.is_not(&[icmp]);
+    let not_icmp = Field::Protocol.is_not(&[icmp(family)]);
     batch.add_rule(SERVICES, [family.matches(), is_for_service, not_icmp, verdict(libc::NF_DROP)]);
 }
 
@@ -123,6 +119,13 @@ pub(super) fn original_port(batch: &mut Batch, from: u16, to: u16) {
 
     batch.add_chain(AFTER_FIREWALL_CHAIN, ChainType::Filter, LocalIn, AFTER_HOST_FIREWALL);
     batch.add_rule(AFTER_FIREWALL_CHAIN, [is_to_tcp_port(from), is_redirected, set_tcp_port(to)]);
+}
+
+pub(super) const fn icmp(family: IpVersion) -> u8 {
+    match family {
+        IpVersion::V4 => IPPROTO_ICMP,
+        IpVersion::V6 => IPPROTO_ICMPV6,
+    }
 }
 
 /// `tcp dport PORT`

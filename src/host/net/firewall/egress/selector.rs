@@ -4,12 +4,14 @@
 
 use netlink_packet_netfilter::nftables::InetHookNumber::PreRouting;
 
-use super::{DNAT, padded_tunnel_name};
-use crate::host::net::egress::{GUARD_LIFETIME, Plan, Policy};
+use super::DNAT;
+use crate::host::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy};
 use crate::host::net::firewall::AFTER_DNAT;
 use crate::host::net::firewall::batch::{Batch, ChainType};
 use crate::host::net::firewall::expr::Mark::Packet;
-use crate::host::net::firewall::expr::{Field, IP_CT_DIR_ORIGINAL, Statement, in_set, is_for_this_host, not_in_set};
+use crate::host::net::firewall::expr::{
+    Field, IP_CT_DIR_ORIGINAL, Statement, in_set, is_for_this_host, not_in_set, padded_name,
+};
 use crate::host::net::firewall::sets::{add_addresses, add_networks, add_ports, family_set_name};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
@@ -128,7 +130,7 @@ impl<'a> SelectorBuilder<'a> {
 fn exclude_ipvs(batch: &mut Batch, mask: MarkMask, family: IpVersion, pods: &str) -> Statement {
     let mark = mask.egress(EgressMark::ToService);
     let rule = [
-        Field::InputName.is_not(&padded_tunnel_name()),
+        Field::InputName.is_not(&padded_name(NAME)),
         Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
         family.matches(),
         in_set(&[Field::OriginalSource(family)], pods),
