@@ -24,7 +24,7 @@ use crate::daemon::{app, telemetry};
 use crate::settings::{Checked, Config, ConfigErrors, Finding, RuntimeInputs, describe_outages, schema};
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
-use control::{Caller, ControlRequest, Outcome};
+use control::{Caller, ConnectionWait, ControlRequest, Outcome};
 use invocation::{Invocation, environment};
 use manifest::{Manifest, ManifestRequest};
 
@@ -45,11 +45,11 @@ pub fn main() -> ExitCode {
         Action::Check(args, flags) => run_preflight(args_to_check(args), flags),
         Action::Manifest(request, flags) => print_manifest(&request, flags),
         Action::Cluster(request) => cluster::run(request),
-        Action::Control(request) => run_control(&request),
+        Action::Control(request, wait) => run_control(&request, wait),
     }
 }
 
-fn run_control(request: &ControlRequest) -> ExitCode {
+fn run_control(request: &ControlRequest, wait: Option<ConnectionWait>) -> ExitCode {
     let caller = Caller { socket_variable: socket_variable(), is_in_image: is_in_image() };
     let Outcome { text, notes, errors } = match control::send(request, &caller) {
         Ok(outcome) => outcome,
@@ -59,7 +59,14 @@ fn run_control(request: &ControlRequest) -> ExitCode {
     for message in notes.iter().chain(&errors) {
         report(message);
     }
-    if errors.is_empty() { code } else { ExitCode::FAILURE }
+    if !errors.is_empty() {
+        return ExitCode::FAILURE;
+    }
+    match wait.map(|wait| control::wait_for_connections(request, &caller, wait)) {
+        Some(Ok(())) => print("no open connections remain\n"),
+        Some(Err(error)) => fail(error),
+        None => code,
+    }
 }
 
 /// Whether this process runs in vipcast's container rather than on the host.

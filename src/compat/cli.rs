@@ -44,7 +44,10 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Request, S
         Action::Schema => Ok(Request::Schema),
         Action::Run(daemon) => Ok(Request::Run(daemon.command, daemon.flags)),
         Action::Check(daemon, check) => Ok(Request::Check(daemon.flags, check)),
-        Action::Control(request) => Ok(Request::Ask(request)),
+        Action::Control(request, None) => Ok(Request::Ask(request)),
+        Action::Control(_, Some(_)) => {
+            Err("error: `drain --wait` is available only in the vipcast program\n".to_owned())
+        }
         Action::Manifest(request, flags) => Ok(Request::Manifest(request, flags)),
         Action::Cluster(_) => Err("error: `status --cluster` is available only in the vipcast program\n".to_owned()),
     }

@@ -16,11 +16,12 @@ use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::host::net::StepError;
 use crate::integrations::kube::events::{Notice, Subject};
+use crate::ownership::placement::plan::Node;
 
 /// The delay before a failed kernel change is retried.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The state of the three features on this node.
+/// The state of these features on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Effects {
     pub(crate) egress: Vec<EgressState>,
@@ -28,8 +29,20 @@ pub(crate) struct Effects {
     pub(crate) vlans: Vec<String>,
     /// The number of conntrack entries deleted since startup.
     pub(crate) flushed: u64,
+    pub(crate) connections: OpenConnections,
     /// The current problems of each feature, as lines for the status.
     pub(crate) problems: BTreeMap<Feature, Vec<String>>,
+}
+
+/// The connections that have outlasted a move.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OpenConnections {
+    /// Their number on this node, for each address that has left it.
+    pub(crate) carried: BTreeMap<IpAddr, usize>,
+    /// The nodes to which this one forwards those of each address.
+    pub(crate) forwarded: BTreeMap<IpAddr, Vec<Node>>,
+    /// Whether other nodes may forward to this one.
+    pub(crate) is_carrier: bool,
 }
 
 /// One address of an egress Service.

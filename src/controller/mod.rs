@@ -11,6 +11,8 @@
 mod admission;
 mod annotations;
 #[cfg(feature = "daemon")]
+pub(crate) mod connections;
+#[cfg(feature = "daemon")]
 mod diagnosis;
 #[cfg(feature = "daemon")]
 pub(crate) mod effects;

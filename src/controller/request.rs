@@ -19,6 +19,7 @@ use self::dhcp::extract_dhcp_requests;
 pub(super) use self::object::or_default;
 pub use self::object::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
 pub(super) use self::object::{PROTOCOLS, TCP};
+pub(crate) use self::options::KeepConnections;
 use self::options::{annotation_warnings, parse_bgp_options, parse_interface, parse_lease};
 use super::evidence::Mark;
 use super::ipam::record::Record;
@@ -40,6 +41,8 @@ const WITHOUT_ENDPOINTS: &str = "kube-vip.io/allow-reconcile-without-endpoints";
 pub(super) const ANY_NODE: &str = "vipcast.io/announce-from-any-node";
 /// Exempts the Service from port filtering.
 const SKIP_PORT_FILTER: &str = "kube-vip.io/ignore-service-security";
+/// Overrides `--servicesKeepConnections`.
+const KEEP_CONNECTIONS: &str = "vipcast.io/keep-connections";
 /// BGP attributes in the syntax of `--vipOptions`.
 pub(super) const OPTIONS: &str = "vipcast.io/options";
 /// Weights the route of each node by its number of ready endpoints.
@@ -137,6 +140,7 @@ pub(crate) struct ServiceRequest {
     pub(crate) vip_host: Option<String>,
     /// Whether the Service is exempt from port filtering.
     pub(crate) skips_port_filter: bool,
+    pub(crate) keep_connections: KeepConnections,
     /// The errors in its settings. Each becomes an Event.
     pub(crate) errors: Vec<String>,
 }
@@ -224,6 +228,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
         awaits_cleanup: false,
         vip_host: annotations.get(VIP_HOST).cloned(),
         skips_port_filter: object.is_enabled(SKIP_PORT_FILTER),
+        keep_connections: KeepConnections::parse(object, &mut errors),
         errors,
     })
 }

@@ -111,7 +111,7 @@ pub(super) fn publish_host(
 
             let owner = owners.get_and_update().get(&name).cloned();
             if stored.as_ref() != Some(&record) || stored_owner != owner || now() >= renew_at {
-                if let Err(error) = write(&mut store, &name, &record).await {
+                if let Err(error) = write_record(&mut store, &name, RESERVED, serde_json::json!(record)).await {
                     // The route logs the failures of API servers.
                     let reason = error.to_string();
                     if !matches!(error, CallError::Failed(_)) && log_throttle.should_log(now(), &reason) {
@@ -141,13 +141,19 @@ pub(super) fn publish_host(
     }
 }
 
-async fn write(store: &mut dyn LeaseStore, name: &ObjectName, record: &HostRecord) -> Result<(), CallError> {
+/// Stores a record in the annotation `key` of a Lease, which also gets a label of that name.
+pub(super) async fn write_record(
+    store: &mut dyn LeaseStore,
+    name: &ObjectName,
+    key: &str,
+    record: serde_json::Value,
+) -> Result<(), CallError> {
     let mut lease = store.get(name.clone(), REQUEST_TIMEOUT).await?.unwrap_or_default();
     let (namespace, name) = name.parts();
     lease.metadata.namespace = Some(namespace.to_owned());
     lease.metadata.name = Some(name.to_owned());
-    lease.labels_mut().insert(RESERVED.to_owned(), "true".to_owned());
-    lease.annotations_mut().insert(RESERVED.to_owned(), serde_json::json!(record).to_string());
+    lease.labels_mut().insert(key.to_owned(), "true".to_owned());
+    lease.annotations_mut().insert(key.to_owned(), record.to_string());
     lease.spec = Some(LeaseSpec { renew_time: Some(MicroTime(Timestamp::now())), ..LeaseSpec::default() });
     store.put(lease, REQUEST_TIMEOUT).await.map(drop)
 }

@@ -19,6 +19,7 @@ use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Nodes, ObjectName};
+use crate::controller::connections;
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
 use crate::controller::host::HostWatch;
@@ -151,7 +152,7 @@ pub(crate) fn start(
     let writer = controller.writer(&outputs, &notices);
     let reconciled = controller.spawn_reconciler(tasks, initial, pool.clone(), &outputs.placements, &writer);
 
-    let reporter = Reporter::new(config.node_name.clone(), effects, notices, inputs.findings.clone());
+    let reporter = Reporter::new(config.node_name.clone(), effects.clone(), notices, inputs.findings.clone());
     controller.spawn_feature_tasks(tasks, &reconciled, &outputs, reporter);
 
     let lease = services_lease(config, services);
@@ -160,7 +161,26 @@ pub(crate) fn start(
     // Placement is only prepared here, because it needs the elections, which start later.
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
+    if config.keeps_connections() {
+        tokio::spawn(connections::report_kernel(Publisher::new(&inputs.findings)));
+    }
+    let connections_lease = Records::new(&lease, services).connections(&config.node_name);
+    let connections = connections::Inputs {
+        config: config.keep_connections,
+        node: config.node_name.clone(),
+        api: api.clone(),
+        lease: connections_lease.clone(),
+        store: store.clone(),
+        reconciled: reconciled.clone(),
+        announcer: inputs.announcer.clone(),
+        links: inputs.links.clone(),
+        nodes: nodes.addresses(&api),
+        inventory: inventory.clone(),
+        effects,
+        findings: Publisher::new(&inputs.findings),
+    };
     let channels = Channels {
+        connections: connections::Handle::start(tasks, connections),
         reconciled,
         inventory: inventory.clone(),
         desired,
@@ -173,7 +193,8 @@ pub(crate) fn start(
         liveness: inputs.liveness.clone(),
     };
     let setup = PlacementSetup::new(config, services, &lease, interface, store, channels);
-    let node_leases = vec![setup.member_lease(), reservations::lease_name(&lease, &config.node_name)];
+    let node_leases =
+        vec![setup.member_lease(), connections_lease, reservations::lease_name(&lease, &config.node_name)];
     tasks.spawn("Lease owners", owners::follow(config, node_leases, inventory, outputs.desired.clone(), owners));
     outputs.placement = Some(setup);
     outputs

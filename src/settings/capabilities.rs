@@ -31,6 +31,11 @@ impl Capability {
 }
 
 impl Config {
+    /// Whether the open connections of a Service without annotations outlast a planned move.
+    pub(crate) fn keeps_connections(&self) -> bool {
+        self.places_services() && self.keep_connections.port != 0 && !self.keep_connections.limit.is_zero()
+    }
+
     /// The required capabilities, with one entry per purpose.
     pub(crate) fn capabilities(&self) -> Vec<Capability> {
         let peers = &self.bgp.peers;
@@ -56,6 +61,9 @@ impl Config {
         let has_metallb = self.metallb_namespace.is_some();
         if self.arp.is_some() || has_metallb {
             needed.push(NET_RAW.needed_for("ARP and NDP"));
+        }
+        if self.keeps_connections() && self.arp.is_none() && !has_metallb {
+            needed.push(Capability { is_vital: false, ..NET_RAW.needed_for("keeping open connections") });
         }
         if by_dhcp {
             needed.push(NET_RAW.needed_for("DHCP"));

@@ -177,6 +177,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let heartbeat_port = reader.number(&HEARTBEAT_PORT);
     let preserves_vip = reader.switch(&PRESERVE_VIP);
     let services_holdover = reader.switch(&SERVICES_HOLDOVER);
+    let keep_connections = egress::parse_keep_connections(reader);
     let services_lease = valid_services.and_then(|services| services::lease_without_election(reader, services));
     let priority = priority::parse_priority(reader, node_name.as_deref().unwrap_or_default());
     let hooks = hooks::parse_hooks(reader);
@@ -223,6 +224,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         heartbeat_port: heartbeat_port?,
         preserves_vip: preserves_vip?,
         services_holdover: services_holdover?,
+        keep_connections: keep_connections?,
         services_lease,
         priority: priority?,
         hooks: hooks?,

@@ -1,6 +1,8 @@
 //! The node's settings for egress, which gives the outgoing connections of a Service's pods its VIP as their source.
 //! Services turn it on by annotation.
 
+use std::time::Duration;
+
 use ipnetwork::IpNetwork;
 
 /// The settings that apply to the egress of all Services on this node.
@@ -35,4 +37,19 @@ impl Default for EgressConfig {
             fwmark_mask: 0x101e,
         }
     }
+}
+
+/// How open connections outlast a planned move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeepConnectionsConfig {
+    /// How long they are kept, unless their Service says otherwise.
+    pub(crate) limit: Duration,
+    /// The UDP port of their tunnel. With 0, none is kept.
+    pub(crate) port: u16,
+}
+
+impl KeepConnectionsConfig {
+    pub(crate) const DEFAULT: Self = Self { limit: Duration::from_secs(300), port: 7481 };
+    /// After a day, kube-proxy's conntrack setting has removed an idle connection anyway.
+    pub(crate) const MAX_SECONDS: u64 = 86_400;
 }

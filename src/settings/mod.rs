@@ -38,7 +38,7 @@ pub(crate) use bfd::{INTERVALS as BFD_INTERVALS, MULTIPLIERS as BFD_MULTIPLIERS}
 pub use capabilities::Capability;
 pub use check::Command;
 pub(crate) use check::{Checked, HostFacts, check, is_valid_vip, virtual_ip};
-pub(crate) use egress::EgressConfig;
+pub(crate) use egress::{EgressConfig, KeepConnectionsConfig};
 pub use file::{File, FileOptions, Place, schema};
 pub use finding::{ConfigErrors, Finding};
 pub use health::{HealthConfig, HealthTarget};

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use super::hooks::Hooks;
 use super::scalar::host_port;
-use super::{EgressConfig, HealthConfig, MetalConfig, ProviderConfig, RuntimeInputs, ServicesConfig};
+use super::{
+    EgressConfig, HealthConfig, KeepConnectionsConfig, MetalConfig, ProviderConfig, RuntimeInputs, ServicesConfig,
+};
 use crate::base::peer::PeerSettings;
 use crate::base::vip::{Attributes, ObjectName, Vip};
 use crate::wire::bgp::Origin;
@@ -97,6 +99,7 @@ pub(crate) struct Config {
     pub(crate) preserves_vip: bool,
     /// Whether elected Service addresses stay while the lease store is down.
     pub(crate) services_holdover: bool,
+    pub(crate) keep_connections: KeepConnectionsConfig,
     /// The Services lease if `services` has none. It is never acquired, but names the Lease in which each node reports
     /// its health.
     pub(crate) services_lease: Option<LeaseConfig>,

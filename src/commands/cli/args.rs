@@ -45,7 +45,7 @@ pub(crate) enum Action {
     /// Validate the configuration and run the preflight checks.
     Check(DaemonArgs, CheckFlags),
     /// Send a request to the running daemon.
-    Control(ControlRequest),
+    Control(ControlRequest, Option<control::ConnectionWait>),
     /// Query all nodes.
     Cluster(ClusterRequest),
     Manifest(ManifestRequest, Flags),
@@ -122,7 +122,7 @@ fn select_action(matches: &ArgMatches) -> Action {
         return Action::Cluster(request);
     }
     if let Some(request) = control::request(matches) {
-        return Action::Control(request);
+        return Action::Control(request, control::connection_wait(matches));
     }
 
     match matches.subcommand() {

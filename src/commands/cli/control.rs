@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
 use crate::settings::options::CONTROL_SOCKET;
-pub(super) use run::{Caller, Outcome, send};
+pub(super) use run::{Caller, Outcome, send, wait_for_connections};
 
 /// The names of the subcommands.
 pub(super) const NAMES: [&str; 4] = ["status", "drain", "undrain", "log"];
@@ -21,6 +21,7 @@ pub(super) const READY: &str = "ready";
 /// The flags of `drain`.
 const PERSISTENT: &str = "persistent";
 const TIMEOUT: &str = "timeout";
+const WAIT: &str = "wait";
 /// The footer of each help text.
 const EXIT_STATUS_HELP: &str = "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
 
@@ -92,10 +93,14 @@ fn drain_command() -> Clap {
         .default_value("60")
         .value_parser(clap::value_parser!(u32))
         .help("how long to wait for completion; 0 returns immediately");
+    let wait = Arg::new(WAIT).long(WAIT).action(ArgAction::SetTrue).help(
+        "then wait until the open connections of Services have ended; an explicit --timeout limits this wait too",
+    );
     Clap::new("drain").about("Move all VIPs off this node and wait for completion").args([
         socket_arg(),
         persistent,
         timeout,
+        wait,
     ])
 }
 
@@ -127,6 +132,19 @@ pub(super) fn request(global: &ArgMatches) -> Option<ControlRequest> {
     // As for the daemon, the flag may also precede the subcommand.
     let socket = [matches, global].into_iter().find_map(|level| level.get_one::<String>(CONTROL_SOCKET.flag));
     Some(ControlRequest { socket: socket.map(PathBuf::from), what: operation })
+}
+
+/// The wait that `drain --wait` adds to its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ConnectionWait {
+    timeout: Option<Duration>,
+}
+
+pub(super) fn connection_wait(global: &ArgMatches) -> Option<ConnectionWait> {
+    let matches = global.subcommand_matches("drain").filter(|matches| matches.get_flag(WAIT))?;
+    let is_explicit = matches.value_source(TIMEOUT) == Some(clap::parser::ValueSource::CommandLine);
+    let seconds = matches.get_one::<u32>(TIMEOUT).filter(|_| is_explicit);
+    Some(ConnectionWait { timeout: seconds.map(|seconds| Duration::from_secs((*seconds).into())) })
 }
 
 /// Whether `status` is to print JSON.

@@ -259,7 +259,7 @@ fn an_offline_check_ignores_the_local_host() {
 #[test]
 fn control_commands_are_parsed() {
     let requested = |line: &str| match parse(std::iter::once("vipcast").chain(line.split(' ')).map(OsString::from)) {
-        Ok(Action::Control(request)) => Some(request),
+        Ok(Action::Control(request, _)) => Some(request),
         Ok(_) | Err(_) => None,
     };
     let send = |socket: Option<&str>, what| Some(ControlRequest { socket: socket.map(Into::into), what });

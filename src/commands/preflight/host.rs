@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use super::{Check, Verdict};
+use crate::controller::connections;
 use crate::daemon::checks::host::{self, read_proc_status};
 use crate::daemon::checks::network;
 use crate::daemon::control::location;
@@ -23,6 +24,10 @@ pub(super) fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
         checks.push(Check::unknown("user", text).remedy("run this check as root"));
     }
     checks.extend([check_capabilities(config, &status, is_root), check_kernel_version()]);
+    if is_root && config.keeps_connections() {
+        let text = format!("the kernel can forward them after a move, on UDP port {}", config.keep_connections.port);
+        checks.push(Check::pass("open connections", text).unless(connections::check_kernel()));
+    }
     if let Some(name) = &config.interface {
         checks.push(Check::pass(format!("interface {name}"), "state up").unless(network::check_link(links, name)));
     }

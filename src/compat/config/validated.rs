@@ -10,9 +10,9 @@ use std::time::Duration;
 use crate::base::vip::{Attributes, Vip};
 use crate::compat::convert::Released;
 use crate::settings::{
-    self, ArpConfig, BalancerConfig, BgpConfig, Capability, EgressConfig, Finding, HealthConfig, LeaseConfig,
-    LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PrefixLengths, Priority, ProviderConfig, RuntimeInputs,
-    ServicesConfig, TableConfig,
+    self, ArpConfig, BalancerConfig, BgpConfig, Capability, EgressConfig, Finding, HealthConfig, KeepConnectionsConfig,
+    LeaseConfig, LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PrefixLengths, Priority, ProviderConfig,
+    RuntimeInputs, ServicesConfig, TableConfig,
 };
 
 // Defaults of the options that the released type lacks. A test compares them with the option table.
@@ -209,6 +209,7 @@ impl Released for Config {
             heartbeat_port: HEARTBEAT_PORT,
             preserves_vip: false,
             services_holdover: true,
+            keep_connections: KeepConnectionsConfig::DEFAULT,
             services_lease: None,
             priority: Priority::default(),
             hooks: None,

@@ -195,6 +195,7 @@ impl Released for Wanted {
             awaits_cleanup: self.awaits_cleanup,
             vip_host: self.vip_host.clone(),
             skips_port_filter: self.is_open,
+            keep_connections: Default::default(),
             errors: self.refusals.clone(),
         }
     }

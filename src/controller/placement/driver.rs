@@ -172,7 +172,9 @@ impl Driver {
             // A task whose inputs are always ready keeps its worker. Renewals need it for I/O and for the announcer.
             tokio::task::yield_now().await;
 
-            let Channels { reconciled, inventory, announcer, links, peers, .. } = &mut self.setup.channels;
+            let Channels { reconciled, inventory, announcer, links, peers, connections, .. } = &mut self.setup.channels;
+            // The next event may start a move, which needs the rules for open connections first.
+            let watch = self.watch.as_mut().filter(|_| !connections.is_waiting());
             is_node_changed = tokio::select! {
                 response = self.member.result() => {
                     self.update_evidence();
@@ -184,10 +186,11 @@ impl Driver {
                     self.placer.agent.handle_result(now(), result);
                     false
                 }
-                Some(Some(event)) = OptionFuture::from(self.watch.as_mut().map(|(_, events)| events.next())) => {
+                Some(Some(event)) = OptionFuture::from(watch.map(|(_, events)| events.next())) => {
                     self.placer.agent.handle_event(moment(), event);
                     false
                 }
+                () = connections.wait() => true,
                 // Each step finds out what has changed in these.
                 Ok(()) = self.heartbeats.evidence.changed(), if uses_plan => false,
                 Ok(()) = reconciled.changed() => false,
@@ -233,6 +236,10 @@ impl Driver {
         let inventory = inventory.as_deref().unwrap_or(&no_nodes);
         let lease = self.services_lease();
         let actions = self.poll(inventory, lease);
+        self.setup.channels.connections.follow(self.placer.agent.plan(), self.placer.profile());
+        if matches!(stage, ShutdownStage::Stop | ShutdownStage::Release) {
+            self.setup.channels.connections.exit();
+        }
         let deadline = actions.deadline;
         let is_holder = lease.term.is_some();
 
@@ -261,8 +268,11 @@ impl Driver {
         self.update_evidence();
         self.placer.agent.set_synced(*self.setup.is_synced.get_and_update());
         let uses_plan = self.uses_plan();
-        let Channels { reconciled, announcer, peers, .. } = &mut self.setup.channels;
-        let affects_profile = self.placer.set_services(&reconciled.get_and_update());
+        let Channels { reconciled, announcer, peers, connections, .. } = &mut self.setup.channels;
+        let services = reconciled.get_and_update();
+        connections.join(&services);
+        let is_joining = self.placer.is_loading() && connections.is_waiting();
+        let affects_profile = !is_joining && self.placer.set_services(&services);
         if !uses_plan {
             return affects_profile;
         }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish::{self, Receiver, Sender};
 use crate::base::vip::{Facts, Interface, ObjectName, Peering};
-use crate::controller::DesiredServices;
 use crate::controller::reconciled::Reconciled;
+use crate::controller::{DesiredServices, connections};
 use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::groups::Leases;
@@ -42,6 +42,7 @@ pub(crate) struct Channels {
     pub(crate) links: Receiver<Links>,
     pub(crate) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
     pub(crate) liveness: Liveness,
+    pub(crate) connections: connections::Handle,
 }
 
 /// Placement before the elections and the health monitor have started.

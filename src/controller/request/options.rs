@@ -1,14 +1,18 @@
 //! Reads the annotations that change how a Service is announced. An invalid one adds a message to `errors`, and
 //! affects only its own setting.
 
+use std::time::Duration;
+
 use super::{
-    ANY_NODE, AUTO_INTERFACE, IGNORE, LEASE, OPTIONS, OWN_ELECTION, SKIP_PORT_FILTER, ServiceObject, WITHOUT_ENDPOINTS,
-    spelling,
+    ANY_NODE, AUTO_INTERFACE, IGNORE, KEEP_CONNECTIONS, LEASE, OPTIONS, OWN_ELECTION, SKIP_PORT_FILTER, ServiceObject,
+    WITHOUT_ENDPOINTS, spelling,
 };
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::controller::annotations::Annotations;
 use crate::ownership::placement::hints::INTERFACE;
-use crate::settings::{ServicesConfig, attributes, is_dns_subdomain, is_interface_name, shortened};
+use crate::settings::{
+    KeepConnectionsConfig, ServicesConfig, attributes, is_dns_subdomain, is_interface_name, shortened,
+};
 
 /// Unsupported kube-vip annotations, each with an explanation.
 const UNSUPPORTED: [(&str, &str); 1] = [("kube-vip.io/forwardUPNP", "UPnP port forwarding is not supported")];
@@ -19,6 +23,42 @@ const SHARED_LEASE_PREFIX: &str = "kubevip.";
 const MAX_OPTION_ERRORS: usize = 16;
 /// Maximum length of an error about the BGP options, in characters.
 const MAX_ERROR_CHARS: usize = 200;
+
+/// What a Service asks for its open connections in a planned move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum KeepConnections {
+    #[default]
+    Unspecified,
+    Yes,
+    For(Duration),
+}
+
+impl KeepConnections {
+    pub(super) fn parse(object: &ServiceObject, errors: &mut Vec<String>) -> Self {
+        let mut annotations = Annotations { object, errors };
+        let text = annotations.text(KEEP_CONNECTIONS);
+        match (text, text.parse()) {
+            ("", _) => Self::Unspecified,
+            ("true", _) => Self::Yes,
+            ("false", _) => Self::For(Duration::ZERO),
+            (_, Ok(seconds @ ..=KeepConnectionsConfig::MAX_SECONDS)) => Self::For(Duration::from_secs(seconds)),
+            _ => {
+                let expected = format!("true, false, or 0 to {} seconds", KeepConnectionsConfig::MAX_SECONDS);
+                annotations.invalid(KEEP_CONNECTIONS, text, &expected).unwrap_or_default()
+            }
+        }
+    }
+
+    /// How long they are kept, given the `configured` limit.
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) const fn limit(self, configured: Duration) -> Duration {
+        match self {
+            Self::Yes if configured.is_zero() => KeepConnectionsConfig::DEFAULT.limit,
+            Self::Unspecified | Self::Yes => configured,
+            Self::For(limit) => limit,
+        }
+    }
+}
 
 /// A warning for each annotation that is unsupported, misspelled, or a switch that is neither on nor off.
 pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<String> {

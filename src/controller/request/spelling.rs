@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    ADDRESSES, ANY_NODE, DHCP_HOSTNAME, IGNORE, LEASE, LEASED, MAC_ADDRESS, OPTIONS, OWN_ELECTION, REQUESTED_IP,
-    SKIP_PORT_FILTER, VIP_HOST, WEIGHTED, WITHOUT_ENDPOINTS, pooled,
+    ADDRESSES, ANY_NODE, DHCP_HOSTNAME, IGNORE, KEEP_CONNECTIONS, LEASE, LEASED, MAC_ADDRESS, OPTIONS, OWN_ELECTION,
+    REQUESTED_IP, SKIP_PORT_FILTER, VIP_HOST, WEIGHTED, WITHOUT_ENDPOINTS, pooled,
 };
 use crate::controller::ipam::record::{ALLOCATED, PINNED};
 use crate::controller::{admission, egress, flush, hints, vlan};
@@ -31,8 +31,9 @@ const ADDRESS_KEYS: [&str; 7] =
 const NODE_KEYS: [&str; 7] =
     [VIP_HOST, ANY_NODE, LEASE, OWN_ELECTION, NODE_SELECTOR, hints::PREFERRED_NODES, hints::FAIL_BACK];
 /// Those that change how it is announced.
-const ANNOUNCEMENT_KEYS: [&str; 9] = [
+const ANNOUNCEMENT_KEYS: [&str; 10] = [
     IGNORE,
+    KEEP_CONNECTIONS,
     SKIP_PORT_FILTER,
     OPTIONS,
     WEIGHTED,

@@ -151,3 +151,18 @@ fn a_dhcp_request_uses_the_leased_address() {
     let wrong = "kube-vip.io/hwaddr: \"00:00\" is not a valid MAC address; using a generated one".to_owned();
     assert_eq!(of(&[any, (MAC_ADDRESS, "00:00")]).2, [wrong]);
 }
+
+#[test]
+fn the_annotation_overrides_how_long_connections_are_kept() {
+    // The limits with a setting of 60 s and of 0, and the number of errors.
+    let read = |text| {
+        let request = balanced(&[(KEEP_CONNECTIONS, text)]);
+        let limit = |seconds| request.keep_connections.limit(std::time::Duration::from_secs(seconds)).as_secs();
+        (limit(60), limit(0), request.errors.len())
+    };
+    assert_eq!(
+        ["", "true", "false", "0", " 900 "].map(read),
+        [(60, 0, 0), (60, 300, 0), (0, 0, 0), (0, 0, 0), (900, 900, 0)]
+    );
+    assert_eq!(["yes", "5m", "-1", "1.5", "86401"].map(read), [(60, 0, 1); 5]);
+}

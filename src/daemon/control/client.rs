@@ -97,6 +97,27 @@ pub(crate) fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<
     Ok(status)
 }
 
+/// Waits until no other node forwards open connections to this one. The limit of their Services bounds the wait.
+pub(crate) fn wait_for_connections(path: &Path, timeout: Option<Duration>) -> Result<(), Error> {
+    let start = now();
+    loop {
+        let status = send(path, &Request::new(Command::Status))?;
+        let features = status.service_features.unwrap_or_default();
+        if !status.drain.drained {
+            return Err(Error::Refused("wait for open connections: the drain was cancelled".to_owned()));
+        }
+        if status.drain.done && !features.keeps_connections {
+            return Ok(());
+        }
+        if let Some(timeout) = timeout.filter(|timeout| now() >= start + *timeout) {
+            let count: usize = features.kept_connections.values().sum();
+            return Err(Error::NotDrained(timeout, format!("open connections remain: {count}")));
+        }
+        // The daemon counts them once a second.
+        thread::sleep(Duration::from_secs(1));
+    }
+}
+
 /// Why the drain has not finished. A missing successor comes first, because it causes the other conditions.
 fn drain_blocker(status: &NodeStatus) -> String {
     if let Some(leadership) = &status.leadership

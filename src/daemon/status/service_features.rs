@@ -1,4 +1,7 @@
-//! The `service_features` object of the status: egress, VLANs and conntrack flushes on this node. Pure.
+//! The `service_features` object of the status: egress, VLANs, conntrack flushes and open connections on this node. Pure.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +21,12 @@ pub(crate) struct ServiceFeatures {
     pub(crate) vlans: Vec<String>,
     pub(crate) conntrack_entries_deleted: u64,
     pub(crate) problems: Vec<String>,
+    /// The number of connections that this node still has to each address that has left it.
+    pub(crate) kept_connections: BTreeMap<IpAddr, usize>,
+    /// The nodes to which this one forwards the open connections of each address.
+    pub(crate) forwarded_connections: BTreeMap<IpAddr, Vec<String>>,
+    /// Whether other nodes may forward connections to this one.
+    pub(crate) keeps_connections: bool,
 }
 
 /// One address of a Service with egress.
@@ -59,6 +68,12 @@ impl ServiceFeatures {
         if self.conntrack_entries_deleted > 0 {
             lines.push(("flush", format!("conntrack entries deleted: {}", self.conntrack_entries_deleted)));
         }
+        let kept = self.kept_connections.iter().map(|(address, count)| format!("{address}: open connections: {count}"));
+        lines.extend(truncated_lines("kept", kept));
+        let forwarded = self.forwarded_connections.iter();
+        let forwarded =
+            forwarded.map(|(address, nodes)| format!("{address}: open connections go to {}", nodes.join(", ")));
+        lines.extend(truncated_lines("relay", forwarded));
         lines.extend(truncated_lines("issues", self.problems.iter().cloned()));
         lines
     }
@@ -86,7 +101,12 @@ impl ServiceFeatures {
             state: egress.treatment.name().to_owned(),
             pods: egress.pods,
         });
+        let forwarded = effects.connections.forwarded.iter();
+        let forwarded = forwarded.map(|(address, nodes)| (*address, nodes.iter().map(ToString::to_string).collect()));
         let features = Self {
+            kept_connections: effects.connections.carried.clone(),
+            forwarded_connections: forwarded.collect(),
+            keeps_connections: effects.connections.is_carrier,
             egress: egress.collect(),
             vlans: effects.vlans.clone(),
             conntrack_entries_deleted: effects.flushed,

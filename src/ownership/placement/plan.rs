@@ -124,6 +124,16 @@ impl Entry {
         }
     }
 
+    /// The node that is handing the address over in a planned move.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn yielding(&self) -> Option<&Node> {
+        match &self.phase {
+            Phase::Offered { .. } => Some(&self.owner),
+            Phase::Moving { from, .. } => Some(from),
+            Phase::Starting { .. } | Phase::Settled | Phase::Releasing { .. } => None,
+        }
+    }
+
     /// Whether the address is being withdrawn, and gets no next owner.
     pub(crate) const fn is_releasing(&self) -> bool {
         matches!(self.phase, Phase::Releasing { .. })

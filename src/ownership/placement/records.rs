@@ -118,6 +118,11 @@ impl Records {
         self.lease_name(MEMBER_KIND, node)
     }
 
+    /// The name of the Lease that lists the addresses to which a node still has connections.
+    pub(crate) fn connections(&self, node: &str) -> ObjectName {
+        self.lease_name("connections", node)
+    }
+
     /// The name of the Lease that holds the plan's head.
     fn plan(&self) -> ObjectName {
         self.lease_name(PLAN_KIND, "plan")

@@ -33,6 +33,8 @@ pub(crate) enum ShutdownProgress {
         /// Whether addresses without a successor stay bound until they expire.
         stays_bound: bool,
     },
+    /// Addresses stay bound, so nothing is released, and the other nodes know the open connections.
+    Lingering,
     Released,
 }
 
@@ -63,8 +65,12 @@ impl ShutdownHandle {
     /// Returns whether addresses without a successor stay bound for their remaining lifetime, so that a restart causes
     /// no outage. If so, no lease that covers them may be released.
     pub(crate) async fn stop(&mut self) -> bool {
-        self.enter(ShutdownStage::Stop, STEP_TIMEOUT, |reply| matches!(reply, ShutdownProgress::Stopped { .. })).await;
-        *self.reply.get() == ShutdownProgress::Stopped { stays_bound: true }
+        use ShutdownProgress::{Lingering, Stopped};
+        self.enter(ShutdownStage::Stop, STEP_TIMEOUT, |reply| {
+            matches!(reply, Stopped { stays_bound: false } | Lingering)
+        })
+        .await;
+        matches!(*self.reply.get(), Stopped { stays_bound: true } | Lingering)
     }
 
     /// Ends this node's epoch. Call it after unbinding.

@@ -1,14 +1,16 @@
 //! Validates the egress options.
 
+use std::time::Duration;
+
 use ipnetwork::IpNetwork;
 
 use super::reader::{Reader, Validated};
-use crate::settings::EgressConfig;
 use crate::settings::options::{
     EGRESS_CLEAN, EGRESS_EXCLUDE_CLUSTER, EGRESS_POD_NETWORKS, EGRESS_SERVICE_NETWORKS, EGRESS_TUNNEL_PORT,
-    FWMARK_MASK, INSTANCE_NAME, Spec,
+    FWMARK_MASK, INSTANCE_NAME, KEEP_CONNECTIONS, KEEP_CONNECTIONS_PORT, Spec,
 };
 use crate::settings::scalar::{go_integer, listed, shortened};
+use crate::settings::{EgressConfig, KeepConnectionsConfig};
 
 /// Two flags, and two bits that number the networks and the egress marks.
 const MIN_MARK_BITS: u32 = 4;
@@ -32,6 +34,12 @@ pub(super) fn parse_egress(reader: &mut Reader<'_>) -> Validated<EgressConfig> {
         tunnel_port: port?,
         fwmark_mask: fwmark_mask?,
     })
+}
+
+pub(super) fn parse_keep_connections(reader: &mut Reader<'_>) -> Validated<KeepConnectionsConfig> {
+    let seconds = reader.number(&KEEP_CONNECTIONS);
+    let port = reader.number(&KEEP_CONNECTIONS_PORT);
+    Ok(KeepConnectionsConfig { limit: Duration::from_secs(seconds?), port: port? })
 }
 
 fn parse_fwmark_mask(reader: &mut Reader<'_>) -> Validated<u32> {

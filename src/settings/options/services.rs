@@ -118,6 +118,30 @@ options! { SERVICE_ROWS:
         .file_key("services.holdover")
         .restart_if(|old, new| old.services_holdover != new.services_holdover);
 
+        KEEP_CONNECTIONS = value(
+            "servicesKeepConnections",
+            &["svc_keep_connections"],
+            "SECONDS",
+            "how long open TCP connections outlast a planned move of their Service; 0 resets them",
+        )
+        .default("300")
+        .extension()
+        .number(0..=crate::settings::KeepConnectionsConfig::MAX_SECONDS, "a number of seconds")
+        .file_key("services.keepConnectionsSeconds")
+        .restart_if(|old, new| old.keep_connections.limit != new.keep_connections.limit);
+
+        KEEP_CONNECTIONS_PORT = value(
+            "servicesKeepConnectionsPort",
+            &["svc_keep_connections_port"],
+            "PORT",
+            "UDP port on which nodes forward these connections, the same on all nodes; 0 forbids it for every Service",
+        )
+        .default("7481")
+        .extension()
+        .number(0..=65535, "a UDP port")
+        .file_key("services.keepConnectionsPort")
+        .restart_if(|old, new| old.keep_connections.port != new.keep_connections.port);
+
         KUBE_PROXY_HEALTH = value(
             "kubeProxyHealthAddress",
             &["svc_kube_proxy_health"],

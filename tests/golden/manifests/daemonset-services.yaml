@@ -74,6 +74,7 @@ spec:
           capabilities:
             add:
             - NET_ADMIN
+            - NET_RAW
             drop:
             - ALL
           readOnlyRootFilesystem: true

@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 
 use serde::Serialize;
 
-use super::{ControlRequest, Operation};
+use super::{ConnectionWait, ControlRequest, Operation};
 use crate::base::text::{escape, escape_json};
 use crate::commands::cli::processes::{SOCKET_OFF, other_sockets};
 use crate::daemon::control::client;
@@ -102,9 +102,7 @@ impl Reply {
 
 /// Sends the request to the processes that it concerns.
 pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) -> Result<Outcome, Error> {
-    // Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
-    let default = caller.socket_variable.as_deref().unwrap_or(CONTROL_SOCKET.default);
-    let own = request.socket.clone().unwrap_or_else(|| default.into());
+    let own = selected_socket(request, caller);
     if own.as_os_str() == SOCKET_OFF {
         return Err(Error::Disabled);
     }
@@ -119,6 +117,28 @@ pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) 
         return drain_selected_process(operation, &own, &other_sockets(&own));
     }
     send_to_all(operation, own, Vec::new())
+}
+
+/// Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
+fn selected_socket(request: &ControlRequest, caller: &Caller) -> PathBuf {
+    let default = caller.socket_variable.as_deref().unwrap_or(CONTROL_SOCKET.default);
+    request.socket.clone().unwrap_or_else(|| default.into())
+}
+
+/// Waits until the processes that `request` has drained have no open connections.
+pub(in crate::commands::cli) fn wait_for_connections(
+    request: &ControlRequest,
+    caller: &Caller,
+    wait: ConnectionWait,
+) -> Result<(), Error> {
+    let own = selected_socket(request, caller);
+    let others = if concerns_whole_node(request, caller) { other_sockets(&own) } else { Vec::new() };
+    let query = Operation::Status { json: false, ready: false };
+    let replies = others.into_iter().chain([own]).map(|socket| Reply::request(&query, socket));
+    for Reply { socket, .. } in Vec::from_iter(replies.filter(Reply::has_process)) {
+        client::wait_for_connections(&socket, wait.timeout)?;
+    }
+    Ok(())
 }
 
 /// Whether the request goes to all processes of the node instead of the selected one.
@@ -283,7 +303,12 @@ fn format_json(document: &impl Serialize) -> Result<String, serde_json::Error> {
 fn drain_message(status: &NodeStatus, result: &str) -> String {
     let persistently = if status.drain.persistent { ", persistently" } else { "" };
     if status.drain.done {
-        return format!("{} is drained{persistently}: {result}\n", status.node);
+        let count: usize = status.service_features.iter().flat_map(|all| all.kept_connections.values()).sum();
+        let connections = match count {
+            0 => String::new(),
+            _ => format!("; open connections still pass through it ({count}), and --wait waits for them"),
+        };
+        return format!("{} is drained{persistently}: {result}{connections}\n", status.node);
     }
     format!("{} is draining{persistently}; see vipcast status for progress\n", status.node)
 }

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::options::Options;
-use crate::settings::options::{ARP, BGP, CONFIG_FILE, DDNS, LB_METHOD, METAL_KEY_FILE, PROVIDER_CONFIG, TABLE};
+use crate::settings::options::{
+    ARP, BGP, CONFIG_FILE, DDNS, LB_METHOD, METAL_KEY_FILE, PROVIDER_CONFIG, SERVICES, TABLE,
+};
 use crate::settings::{
     Checked, Command, Config, ConfigErrors, Finding, GRACE_PERIOD, HostFacts, LeaseStoreKind, SHUTDOWN_ALLOWANCE,
     check, shutdown,
@@ -45,8 +47,8 @@ impl Requirements {
             grace_seconds: GRACE_PERIOD.as_secs(),
             warnings: Vec::new(),
         };
-        // ARP and DHCP use packet sockets. kube-vip's own manifests grant this capability in every mode.
-        if options.is_on(&ARP) || options.is_on(&DDNS) || !options.is_vipcast() {
+        // ARP, DHCP and the open connections of Services use raw sockets. kube-vip's manifests always grant this.
+        if options.is_on(&ARP) || options.is_on(&DDNS) || options.is_on(&SERVICES) || !options.is_vipcast() {
             requirements.capabilities.insert("NET_RAW");
         }
 

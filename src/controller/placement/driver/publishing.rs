@@ -82,6 +82,9 @@ impl Driver {
         let progress = match stage {
             ShutdownStage::HandOver if self.placer.is_handed_over(now()) => ShutdownProgress::HandedOver,
             ShutdownStage::Release if self.is_released() => ShutdownProgress::Released,
+            ShutdownStage::Stop if stays_bound && !self.setup.channels.connections.is_waiting() => {
+                ShutdownProgress::Lingering
+            }
             ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { stays_bound },
             ShutdownStage::Run | ShutdownStage::HandOver => return,
         };
@@ -94,6 +97,7 @@ impl Driver {
         let agent = &self.placer.agent;
         let membership = agent.membership();
         let cannot_write = agent.failure().is_some() || self.placer.profile().is_none() || membership.is_taken();
-        membership.stored_state() == Some(MemberState::Revoked) || cannot_write
+        let is_revoked = membership.stored_state() == Some(MemberState::Revoked);
+        (is_revoked && !self.setup.channels.connections.is_waiting()) || cannot_write
     }
 }

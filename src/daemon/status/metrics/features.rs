@@ -79,6 +79,11 @@ fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
     let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
     scrape.scalar_gauge("vipcast_service_feature_problems", help, from_usize(features.problems.len()));
 
+    let help = "Number of open connections that this node still has to addresses that have left it.";
+    scrape.scalar_gauge("vipcast_kept_connections", help, from_usize(features.kept_connections.values().sum()));
+    let help = "Number of addresses whose open connections this node forwards to other nodes.";
+    scrape.scalar_gauge("vipcast_forwarded_addresses", help, from_usize(features.forwarded_connections.len()));
+
     let help = "Number of stale conntrack entries deleted.";
     let deleted = from_u64(features.conntrack_entries_deleted);
     scrape.scalar_counter("vipcast_conntrack_entries_deleted_total", help, deleted);

@@ -1,0 +1,190 @@
+//! Applies the rules, probes the carriers, and prompts the clients of a carrier that is gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+
+use super::ledger::Routing;
+use crate::base::clock::now;
+use crate::base::time::Instant;
+use crate::host::net::StepError;
+use crate::host::net::relay::{Connection, Plan, Probe, Relay, prompt};
+use crate::host::net::vxlan::Hop;
+use crate::ownership::placement::plan::Node;
+
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// A carrier is gone after this many probes without a reply. They are counted, so a stall of this process ends nothing.
+const MAX_MISSES: u8 = 4;
+/// The same at first, when the carrier may still be creating its tunnel.
+const MAX_FIRST_MISSES: u8 = 7;
+/// How often the state is restored, in case another program has removed it.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+/// A prompt is repeated, because another carrier may notice later. Linux ignores a second one within 0.5 s.
+const PROMPT_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(550), Duration::from_secs(2)];
+
+#[derive(Debug)]
+struct Peer {
+    /// `None` while no socket can be opened, as when there is no route to the node.
+    probe: Option<Probe>,
+    /// How many more probes it may miss.
+    credit: u8,
+}
+
+#[derive(Debug)]
+pub(super) struct Kernel {
+    port: u16,
+    relay: Option<Relay>,
+    /// `None` until the first call has dealt with the state of the previous process.
+    plan: Option<Plan>,
+    refresh_at: Instant,
+    created_at: Instant,
+    /// Why the last plan with rules has failed.
+    error: Option<StepError>,
+    peers: BTreeMap<Hop, Peer>,
+    carriers: BTreeMap<IpAddr, Vec<Node>>,
+    prompts: BTreeMap<Instant, Vec<Connection>>,
+}
+
+impl Kernel {
+    pub(super) fn new(port: u16) -> Self {
+        Self {
+            port,
+            relay: None,
+            plan: None,
+            refresh_at: now(),
+            created_at: now(),
+            error: None,
+            peers: BTreeMap::new(),
+            carriers: BTreeMap::new(),
+            prompts: BTreeMap::new(),
+        }
+    }
+
+    pub(super) const fn error(&self) -> Option<&StepError> {
+        self.error.as_ref()
+    }
+
+    /// Whether the current plan has rules that the kernel lacks.
+    pub(super) fn has_failed(&self) -> bool {
+        self.relay.is_none() && self.plan.as_ref().is_some_and(|plan| !plan.received.is_empty())
+    }
+
+    pub(super) fn has_prompts(&self) -> bool {
+        !self.prompts.is_empty()
+    }
+
+    pub(super) fn silent(&self) -> BTreeSet<Hop> {
+        self.peers.iter().filter(|(_, peer)| peer.credit == 0).map(|(hop, _)| *hop).collect()
+    }
+
+    /// Evaluates the last probes and sends the next.
+    pub(super) fn probe(&mut self) {
+        for (hop, peer) in &mut self.peers {
+            let has_reply = peer.probe.as_ref().is_some_and(Probe::take_reply);
+            peer.credit = if has_reply { MAX_MISSES } else { peer.credit.saturating_sub(1) };
+            // The fault may be on this side, where a network manager removes unknown routes.
+            if peer.credit == MAX_MISSES / 2 {
+                self.refresh_at = now();
+            }
+            peer.probe = peer.probe.take().or_else(|| Probe::open(*hop).ok());
+            // A probe that cannot be sent is missed.
+            let _ = peer.probe.as_ref().map(Probe::send);
+        }
+    }
+
+    /// Makes the kernel follow `routing`. With `outlives_process`, the receiving side stays after an exit.
+    pub(super) async fn apply(&mut self, routing: &Routing, outlives_process: bool) -> io::Result<()> {
+        self.peers.retain(|hop, _| routing.plan.peers.contains(hop));
+        for hop in &routing.plan.peers {
+            self.peers.entry(*hop).or_insert(Peer { probe: None, credit: MAX_FIRST_MISSES });
+        }
+
+        let bereft = self.take_losses(routing);
+        let is_due = !routing.plan.received.is_empty() && now() >= self.refresh_at;
+        if is_due || !bereft.is_empty() || self.plan.as_ref() != Some(&routing.plan) {
+            self.change(&routing.plan, bereft).await?;
+        }
+        if let Some(relay) = &mut self.relay {
+            relay.outlives_process = outlives_process;
+        }
+
+        while let Some(due) = self.prompts.first_entry().filter(|entry| *entry.key() <= now()) {
+            let connections = due.remove();
+            if let Err(error) = spawn_blocking(move || prompt(&connections)).await? {
+                let impact = "clients that only receive are not reset";
+                tracing::warn!(event = "connection_reset_failed", "failed to send TCP segments: {error}; {impact}");
+            }
+        }
+        Ok(())
+    }
+
+    /// The addresses that have lost a carrier since the last call.
+    fn take_losses(&mut self, routing: &Routing) -> BTreeSet<IpAddr> {
+        let mut previous = std::mem::replace(&mut self.carriers, routing.carriers.clone());
+        let nodes_of = |carriers: &BTreeMap<_, Vec<Node>>| BTreeSet::from_iter(carriers.values().flatten().cloned());
+        let nodes = nodes_of(&self.carriers);
+        if nodes != nodes_of(&previous) {
+            let nodes = Vec::from_iter(nodes).join(",");
+            tracing::info!(
+                nodes,
+                event = "connections_forwarded",
+                "the nodes that open connections go to have changed"
+            );
+        }
+        previous.retain(|address, nodes| {
+            let remaining = self.carriers.get(address).map(Vec::as_slice).unwrap_or_default();
+            nodes.iter().any(|node| !remaining.contains(node))
+        });
+        previous.into_keys().collect()
+    }
+
+    async fn change(&mut self, plan: &Plan, bereft: BTreeSet<IpAddr>) -> io::Result<()> {
+        let relay = self.relay.take();
+        if relay.is_none() && self.error.is_none() {
+            self.created_at = now();
+        }
+        let port = self.port;
+        let new_plan = plan.clone();
+        let work = spawn_blocking(move || {
+            let listed = relay.as_ref().filter(|_| !bereft.is_empty()).map(Relay::connections);
+            let mut connections = listed.and_then(Result::ok).unwrap_or_default();
+            connections.retain(|connection| bereft.contains(&connection.service.ip()));
+            (connections, replace(relay, port, &new_plan))
+        });
+        let (connections, result) = work.await?;
+        match result {
+            Ok(None) => {}
+            Ok(relay) => {
+                self.relay = relay;
+                self.error = None;
+            }
+            Err(error) => self.error = Some(error),
+        }
+        self.plan = Some(plan.clone());
+        // udev may apply a strict `rp_filter` just after the interface is created, so the first refreshes come sooner.
+        self.refresh_at = now() + ((now() - self.created_at) * 2).clamp(PROBE_INTERVAL, REFRESH_INTERVAL);
+        if !connections.is_empty() {
+            self.prompts.extend(PROMPT_DELAYS.map(|delay| (now() + delay, connections.clone())));
+        }
+        Ok(())
+    }
+}
+
+/// Applies a plan. After an error nothing remains, so that connections are reset instead of hanging.
+fn replace(relay: Option<Relay>, port: u16, plan: &Plan) -> Result<Option<Relay>, StepError> {
+    if plan.received.is_empty() {
+        relay.map_or_else(Relay::remove_leftovers, Relay::discard);
+        return Ok(None);
+    }
+    let relay = relay.map_or_else(|| Relay::claim(port), Ok)?;
+    match relay.apply(plan) {
+        Ok(()) => Ok(Some(relay)),
+        Err(error) => {
+            relay.discard();
+            Err(error)
+        }
+    }
+}
