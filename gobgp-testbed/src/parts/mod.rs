@@ -51,6 +51,7 @@ pub mod rtnl;
 pub mod scripted;
 pub mod service;
 pub mod source_server;
+pub mod streams;
 pub mod tcp_traffic;
 pub mod update_monitor;
 pub mod vipcast;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::api::NODES;
 use super::kubeproxy;
-use super::service::{Endpoint, Service, not_ready_on, ready_on};
+use super::service::{Endpoint, Service, not_ready_on, ready_on, terminating_on};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::lab::{node_address, node_address6, node_ipv4, node_numbers};
@@ -179,7 +179,7 @@ impl Drop for PodNetwork {
 /// # Errors
 /// If the API server rejects a slice.
 pub fn set_ready_endpoints(service: &Service, port: u16, pods: &[&Pod]) -> Result<()> {
-    set_endpoints(service, port, pods, ready_on)
+    set_endpoints(service, port, pods, &ready_on)
 }
 
 /// Like [`set_ready_endpoints`], but the endpoints are neither ready nor serving.
@@ -187,11 +187,25 @@ pub fn set_ready_endpoints(service: &Service, port: u16, pods: &[&Pod]) -> Resul
 /// # Errors
 /// If the API server rejects a slice.
 pub fn set_not_ready_endpoints(service: &Service, port: u16, pods: &[&Pod]) -> Result<()> {
-    set_endpoints(service, port, pods, not_ready_on)
+    set_endpoints(service, port, pods, &not_ready_on)
+}
+
+/// Like [`set_ready_endpoints`], but only the pods on these nodes are ready. The others are terminating.
+///
+/// # Errors
+/// If the API server rejects a slice.
+pub fn set_rollout_endpoints(service: &Service, port: u16, pods: &[&Pod], ready_nodes: &[u8]) -> Result<()> {
+    let is_ready = |node: &str| ready_nodes.iter().any(|number| node == format!("n{number}"));
+    set_endpoints(service, port, pods, &|node| if is_ready(node) { ready_on(node) } else { terminating_on(node) })
 }
 
 /// Writes one EndpointSlice per family. `endpoint_on` gives the conditions of a pod on the named node.
-fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], endpoint_on: fn(&str) -> Endpoint<'_>) -> Result<()> {
+fn set_endpoints(
+    service: &Service,
+    port: u16,
+    pods: &[&Pod],
+    endpoint_on: &dyn Fn(&str) -> Endpoint<'_>,
+) -> Result<()> {
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
     let endpoints: Vec<_> = nodes.iter().map(|node| endpoint_on(node)).collect();
 

@@ -15,6 +15,7 @@ mod capabilities;
 mod coexistence;
 mod commandline;
 mod conformance;
+mod connections;
 mod contenders;
 mod control;
 mod crashes;
@@ -160,6 +161,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(coexistence::COEXISTENCE)
         .chain(services::SERVICES)
         .chain(metallb::METALLB)
+        .chain(connections::CONNECTIONS)
         .chain([&graceful_restart::GRACEFUL_RESTART, &return_path::RETURN_PATH])
         .chain(monitoring::MONITORING)
 }

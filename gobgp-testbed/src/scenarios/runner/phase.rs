@@ -32,6 +32,7 @@ const ONE_PER_CPU: &[&str] = &[
     "82-metallb-features",
     "82-metallb-responder",
     "82-metallb-upgrade",
+    "83-connections",
 ];
 
 /// Name prefixes of the scenarios that start whole machines. Each keeps one CPU busy on average and both at times, but

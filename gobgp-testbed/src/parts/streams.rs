@@ -1,0 +1,160 @@
+//! Long-lived TCP connections, and their server. Each connection records whether it advances or was reset.
+
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::{self, JoinHandle, sleep};
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use socket2::SockRef;
+
+use crate::host::Host;
+use crate::wait;
+
+/// The server's port.
+pub const PORT: u16 = 8090;
+const INTERVAL: Duration = Duration::from_millis(50);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The sizes of successive writes: a full segment of IPv6 and of IPv4, and several segments.
+const SIZES: [usize; 3] = [1428, 1448, 5000];
+/// The first octet of a connection on which only the server sends. On any other, it echoes.
+const DOWNLOAD: u8 = 1;
+
+/// Serves until it is dropped.
+#[derive(Debug)]
+pub struct StreamServer(TcpListener);
+
+impl StreamServer {
+    /// Listens on all addresses of `host`.
+    ///
+    /// # Errors
+    /// If the port is in use.
+    pub fn start(host: &Host) -> Result<Self> {
+        let listener = host.in_namespace(|| Ok(TcpListener::bind((Ipv6Addr::UNSPECIFIED, PORT))?))?;
+        let accepting = listener.try_clone()?;
+        thread::spawn(move || {
+            for stream in accepting.incoming().map_while(Result::ok) {
+                thread::spawn(move || serve(stream));
+            }
+        });
+        Ok(Self(listener))
+    }
+}
+
+impl Drop for StreamServer {
+    fn drop(&mut self) {
+        // This ends `accept`.
+        let _ = SockRef::from(&self.0).shutdown(Shutdown::Both);
+    }
+}
+
+fn serve(mut stream: TcpStream) -> io::Result<u64> {
+    /// Ends the thread of a client that was reset by another host.
+    const IDLE_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
+    stream.set_read_timeout(IDLE_TIMEOUT)?;
+    stream.set_write_timeout(IDLE_TIMEOUT)?;
+    stream.set_nodelay(true)?;
+    let mut kind = [0];
+    stream.read_exact(&mut kind)?;
+    if kind != [DOWNLOAD] {
+        return io::copy(&mut &stream, &mut &stream);
+    }
+    loop {
+        stream.write_all(&[0; 3000])?;
+        sleep(INTERVAL);
+    }
+}
+
+#[derive(Debug)]
+struct Stream {
+    socket: TcpStream,
+    /// The number of completed reads.
+    progress: Arc<AtomicU64>,
+    client: JoinHandle<io::Result<()>>,
+}
+
+/// Open connections. Half of them are downloads, whose client sends nothing but acknowledgements.
+#[derive(Debug)]
+pub struct Streams(Vec<Stream>);
+
+impl Streams {
+    /// Opens `count` connections from `host`, to each of the `addresses` in turn.
+    ///
+    /// # Errors
+    /// If one cannot be opened.
+    pub fn open(host: &Host, addresses: &[IpAddr], port: u16, count: usize) -> Result<Self> {
+        let mut streams = Self(Vec::new());
+        for (number, address) in addresses.iter().cycle().take(count).enumerate() {
+            let target = SocketAddr::new(*address, port);
+            let socket = host.in_namespace(|| Ok(TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)?))?;
+            let progress = Arc::<AtomicU64>::default();
+            let stream = socket.try_clone()?;
+            let counter = Arc::clone(&progress);
+            let client = thread::spawn(move || run_client(stream, number < count / 2, &counter));
+            streams.0.push(Stream { socket, progress, client });
+        }
+        Ok(streams)
+    }
+
+    /// Waits until each connection has ended or has carried every size of write. Returns how many have not ended.
+    ///
+    /// # Errors
+    /// If a connection hangs.
+    pub fn survivors(&self, within: Duration) -> Result<usize> {
+        let goals: Vec<u64> =
+            self.0.iter().map(|stream| stream.progress.load(Relaxed) + 2 * SIZES.len() as u64).collect();
+        wait::until("each connection to advance or end", within, || {
+            let open = self.0.iter().zip(&goals).filter(|(stream, _)| !stream.client.is_finished());
+            let hanging = open.clone().filter(|(stream, goal)| stream.progress.load(Relaxed) < **goal);
+            let hanging: Vec<_> = hanging.map(|(stream, _)| stream.socket.local_addr().ok()).collect();
+            ensure!(hanging.is_empty(), "these hang: {hanging:?}");
+            Ok(open.count())
+        })
+    }
+
+    /// Waits until all connections have been reset.
+    ///
+    /// # Errors
+    /// If one stays open or ends in another way.
+    pub fn wait_reset(mut self, within: Duration) -> Result<()> {
+        wait::until("the connections to be reset", within, || {
+            let open: Vec<_> = (0..)
+                .zip(&self.0)
+                .filter(|(_, stream)| !stream.client.is_finished())
+                .map(|(number, _)| number)
+                .collect();
+            ensure!(open.is_empty(), "these are open: {open:?}");
+            Ok(())
+        })?;
+        self.0.drain(..).try_for_each(|stream| match stream.client.join() {
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionReset => Ok(()),
+            other => bail!("a connection has ended with {other:?}"),
+        })
+    }
+}
+
+impl Drop for Streams {
+    fn drop(&mut self) {
+        for stream in &self.0 {
+            let _ = stream.socket.shutdown(Shutdown::Both);
+        }
+    }
+}
+
+fn run_client(mut stream: TcpStream, is_download: bool, progress: &AtomicU64) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    stream.write_all(&[if is_download { DOWNLOAD } else { 0 }])?;
+    for size in SIZES.into_iter().cycle() {
+        let mut buffer = vec![0; size];
+        if !is_download {
+            sleep(INTERVAL);
+            stream.write_all(&buffer)?;
+        }
+        stream.read_exact(&mut buffer)?;
+        progress.fetch_add(1, Relaxed);
+    }
+    Ok(())
+}
