@@ -69,7 +69,12 @@ impl Checks {
                 peers = sources.peers.get();
                 routes.set(state::check_routes(&peers).into_iter().collect());
             }
-            let mut findings = state::check_all(&self.config.get(), &sources.snapshot(), now());
+            let snapshot = sources.snapshot();
+            let mut findings = state::check_all(&self.config.get(), &snapshot, now());
+            if let Some(member) = &sources.member {
+                findings.extend(state::check_members(&snapshot, &member.link_errors()));
+            }
+            drop(snapshot);
             if let Some(hooks) = &sources.hooks {
                 findings.extend(state::check_hooks(&hooks.get()));
             }

@@ -11,7 +11,7 @@ use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::snapshot::{Snapshot, has_no_api_server};
 use crate::ownership::election::Leadership;
 use crate::protocols::bgp::adj_out::Unsendable;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::protocols::bgp::{CONFLICT_REMEDY, PeerKey, PeerStatus};
 use crate::settings::{Config, LeaseConfig};
 
 const CONFIG_WARNING: Code = Code::new("config_warning");
@@ -105,12 +105,17 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
             findings.push(mismatch.finding(&key.to_string()));
             continue;
         }
-        let (code, remedy) = match (peer.established_count, has_session) {
-            (0, false) => (PEER_UNREACHABLE, "check the address, and configure this node as a neighbour on the router"),
-            (0, true) => (PEER_UNREACHABLE, "configure this node on the router, unless that serves another rack"),
-            (1.., _) => (SESSION_DOWN, "check the link to the router, and the router's log"),
+        let error = peer.last_error.as_deref().unwrap_or("waiting for a connection");
+        let code = if peer.established_count == 0 { PEER_UNREACHABLE } else { SESSION_DOWN };
+        let (error, remedy) = match error.strip_suffix(CONFLICT_REMEDY) {
+            Some(conflict) => (conflict.trim_end_matches([';', ':', ' ']), CONFLICT_REMEDY),
+            None if code == SESSION_DOWN => (error, "check the link to the router, and the router's log"),
+            None if has_session => {
+                (error, "compare the peer's settings with the router's, unless it serves another rack")
+            }
+            None => (error, "check that the router has this node as a neighbour, with the same port and password"),
         };
-        let cause = format!("no session: {}", peer.last_error.as_deref().unwrap_or("waiting for a connection"));
+        let cause = format!("no session: {error}");
         findings.push(Finding::new(severity, code, Kind::Peer.named(key), cause, remedy));
     }
     findings
@@ -222,6 +227,17 @@ pub(crate) fn check_lease_duration(config: &LeaseConfig, holder: &str, stored: D
     Some(Finding::warning(LEASE_DURATION, Kind::Lease.named(config.lease()), cause, remedy))
 }
 
+/// Only a leader sends requests to all members regularly, so a follower's errors may be out of date.
+pub(super) fn check_members(snapshot: &Snapshot, errors: &[String]) -> Option<Finding> {
+    let (lease, election) = snapshot.elections.main()?;
+    if errors.is_empty() || !matches!(election.leadership, Leadership::Held { .. }) {
+        return None;
+    }
+    let cause = format!("members are unreachable: {}", errors.join("; "));
+    let remedy = "start vipcast on them, with synchronised clocks and the same --memberKeyFile";
+    Some(Finding::warning(LEASE_FAILING, Kind::Lease.named(lease), cause, remedy))
+}
+
 fn check_balancers(snapshot: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     for balancer in snapshot.balancers.iter() {
@@ -253,6 +269,8 @@ pub(super) fn check_hooks(progress: &Progress) -> impl Iterator<Item = Finding> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::vip::ObjectName;
+    use crate::ownership::election::groups::ElectionState;
     use crate::ownership::health::{Failure, Health};
     use crate::protocols::bgp::fsm::StateName;
     use crate::protocols::bgp::{Mismatch, PeerHost};
@@ -291,6 +309,13 @@ mod tests {
     }
 
     #[test]
+    fn a_conflict_with_another_speaker_keeps_its_own_remedy() {
+        let blocked = PeerStatus { last_error: Some(format!("bird has a session; {CONFLICT_REMEDY}")), ..down() };
+        let finding = check_sessions(&peers([blocked])).remove(0);
+        assert_eq!([finding.cause, finding.remedy], ["no session: bird has a session", CONFLICT_REMEDY]);
+    }
+
+    #[test]
     fn a_route_needs_only_one_peer_of_its_family() {
         let without = |reason| PeerStatus { unsendable: [("fd00::9/128".parse().unwrap(), reason)].into(), ..up() };
         let ipv4_only = without(Unsendable::FamilyNotNegotiated);
@@ -298,6 +323,20 @@ mod tests {
         assert_eq!(codes(check_routes(&peers([ipv4_only]))), [(Severity::Error, ROUTE_NOT_SENT)]);
         let broken = without(Unsendable::NoNextHop);
         assert_eq!(codes(check_routes(&peers([broken, up()]))), [(Severity::Warning, ROUTE_NOT_SENT)]);
+    }
+
+    #[test]
+    fn only_the_leader_reports_an_unreachable_member() {
+        let check = |leadership| {
+            let lease = ObjectName::new("kube-system", "lock");
+            let mut snapshot = Snapshot::empty(NOW);
+            snapshot.elections.all.insert(lease.clone(), ElectionState { leadership, ..ElectionState::default() });
+            snapshot.elections.main = Some(lease);
+            codes(check_members(&snapshot, &["n3: timed out".to_owned()]))
+        };
+        let held = Leadership::Held { until: NOW, term: 1, prepend: 0, successor: None };
+        assert_eq!(check(held), [(Severity::Warning, LEASE_FAILING)]);
+        assert_eq!(check(Leadership::UNKNOWN), []);
     }
 
     #[test]

@@ -153,15 +153,14 @@ impl Member {
         matches!(&*self.0.state.get(), VotingState::Open(_))
     }
 
+    /// Describes each member to which the last request failed.
+    pub(crate) fn link_errors(&self) -> Vec<String> {
+        self.0.links.iter().filter_map(|link| Some(format!("{}: {}", link.member.id, link.last_error()?))).collect()
+    }
+
     /// Describes the missing quorum, if too few members are reachable.
     pub(crate) fn quorum_error(&self) -> Option<String> {
-        let mut link_errors = Vec::new();
-        for link in &self.0.links {
-            if let Some(error) = link.last_error() {
-                link_errors.push(format!("{}: {error}", link.member.id));
-            }
-        }
-
+        let link_errors = self.link_errors();
         let members = self.members();
         let needed = self.quorum();
         if members - link_errors.len() >= needed {
