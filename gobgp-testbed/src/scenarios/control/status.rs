@@ -50,7 +50,7 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
     let control = Control::of(site.node(NODE)?);
 
     // Wait for FRR's failure, which comes last, and compare with the routers' own view.
-    let mut document = control.wait(started, &format!("{FRR_STATUS}/last_error"), &json!(MD5_TIMEOUT))?;
+    let mut document = control.wait(started, "/findings/0/cause", &json!(format!("no session: {MD5_TIMEOUT}")))?;
     expect_router_view(&gobgpd, &[PREFIX, PREFIX6])?;
     expect_router_view(&bird, &[PREFIX])?;
     expect_router_view(&frr, &[])?;
@@ -71,6 +71,7 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
     expect_status_table(
         &control,
         &[
+            "WARNING peer 10.77.0.3:179: no session: connection timed out",
             "10.77.0.1:179 spine 1",
             "none: every node announces (anycast)",
             "fd88::40/128 is not sent",
@@ -101,7 +102,14 @@ fn expected_status(frr_state: &str) -> Value {
         sent_attributes(RouterKind::Gobgpd, PREFIX6, node_address6(NODE)),
         sent_attributes(RouterKind::Bird, PREFIX, node_address(NODE)),
     ];
-    with(anycast("n1"), json!({"vips": vips, "peers": peers, "sent_attributes": sent}))
+    let finding = json!({
+        "severity": "warning",
+        "object": {"kind": "peer", "name": peer_name(RouterKind::Frr.address())},
+        "code": "peer_unreachable",
+        "cause": format!("no session: {MD5_TIMEOUT}"),
+        "remedy": "compare the peer's settings with the router's, unless it serves another rack",
+    });
+    with(anycast("n1"), json!({"findings": [finding], "vips": vips, "peers": peers, "sent_attributes": sent}))
 }
 
 /// Checks that the router has exactly the routes to `prefixes`. A router without routes must have no session either.

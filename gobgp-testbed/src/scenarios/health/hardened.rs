@@ -86,7 +86,10 @@ fn expect_quiet_worker(cluster: &mut Cluster, bird: &Router, kubeconfig: &Path) 
 
 fn expect_no_warning(vipcast: &Process) -> Result<()> {
     let log = vipcast.output();
-    ensure!(!log.contains(" WARN ") && !log.contains("ERROR"), "a healthy start logged a warning:\n{log}");
+    // n1's server does not listen at the VIP. Only a slow start lasts long enough to log that.
+    let mut lines = log.lines().filter(|line| !event("finding").field("code", "api_port_closed").matches(line));
+    let has_warning = lines.any(|line| line.contains(" WARN ") || line.contains("ERROR"));
+    ensure!(!has_warning, "a healthy start logged a warning:\n{log}");
     Ok(())
 }
 

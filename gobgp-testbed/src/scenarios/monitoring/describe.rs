@@ -116,7 +116,9 @@ fn wait_reported(api: &Api, leader: &Process, events: &[&str], candidates: &[&st
 /// Waits until an object has exactly these Events, sorted as text.
 fn wait_events(api: &Api, path: &str, kind: &str, name: &str, expected: &[&str]) -> Result<()> {
     wait::until(&format!("the Events on the {kind} {name}"), TIMEOUT, || {
-        let events = api.events(path, kind, name)?;
+        let mut events = api.events(path, kind, name)?;
+        // A router that is slow to accept the first session causes a finding.
+        events.retain(|event| !event.starts_with("Warning NodeProblem: peer "));
         let masked: Vec<String> = events.iter().map(|event| mask_term(event)).collect();
         ensure!(masked == expected, "the Events are {masked:#?}");
         Ok(())

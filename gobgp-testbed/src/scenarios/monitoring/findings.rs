@@ -73,6 +73,11 @@ fn false_alarms(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let vipcast = cluster.site.vipcast(2, &services::spec(cluster, 2, &[&bird])?)?;
     expect_event(cluster, "n2", "Normal Fit")?;
+    wait::until("the API to reject the Event", TIMEOUT, || {
+        let series = ["apiserver_request_total{", r#"code="403""#, r#"resource="events""#];
+        ensure!(cluster.api(2)?.metric::<u64>(&series)? > 0, "it has rejected none");
+        Ok(())
+    })?;
     // Events are written in order, so this one follows the rejected one.
     let later = Service::at(&api, "later", "127.0.0.1")?;
     wait::until("an Event on the later Service", TIMEOUT, || later.events()?.pop().context("it has none"))?;

@@ -115,6 +115,11 @@ fn expect_status(fixture: &Fixture<'_>, started: Duration, view: NodeView<'_>) -
     });
     let kind = fixture.router.kind();
     control.wait(started, "/vips/0", &vip(&VIP.to_string(), &[kind]))?;
+    wait::until("the findings of the start to resolve", TIMEOUT, || {
+        let status = control.status(started)?;
+        ensure!(status.get("findings").is_none(), "the status is {status:#}");
+        Ok(())
+    })?;
     let mut document = control.wait(started, "/leadership", &leadership)?;
     // The recent events are not compared.
     take_events(&mut document)?;
