@@ -128,6 +128,7 @@ pub(crate) struct Pool {
 
 impl NodeStatus {
     /// The most severe finding in one line, or `None` if nothing is wrong.
+    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon serves the page"))]
     pub(crate) fn headline(&self) -> Option<(Severity, String)> {
         let (first, others) = self.findings.split_first()?;
         let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
