@@ -169,7 +169,7 @@ mod tests {
         ]);
         status.standby = vec!["fd88::a".to_owned()];
         status.services = vec![
-            unserved("shop/admin", &["10.90.0.10"], "no ready IPv4 endpoints"),
+            unserved("shop/admin", &["10.90.0.10"], "not served"),
             unserved("shop/new", &[], "waiting for a DHCP lease"),
         ];
         status.pools = vec![

@@ -33,9 +33,9 @@ struct Row {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Error,
+    /// No node announces it, or this node should and does not. The finding may be about the cause, such as a peer.
+    Unannounced,
     Warning,
-    /// No node announces it, or this node should and does not.
-    Waiting,
     /// This node announces it, but not everywhere.
     Partial,
     Announced,
@@ -49,9 +49,9 @@ pub(super) fn write(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     add_unserved(&mut rows, status);
     add_findings(&mut rows, &status.findings);
 
-    // The rows without a problem form one group, which the control plane leads.
+    // The red rows form one group, and so do those without a problem. The control plane leads each group.
     let mut rows: Vec<_> = rows.into_iter().enumerate().collect();
-    rows.sort_by_key(|(_, (key, row))| (row.state.min(State::Announced), key.service.is_some()));
+    rows.sort_by_key(|(_, (key, row))| (row.state.clamp(State::Unannounced, State::Announced), key.service.is_some()));
     let cells = rows.into_iter().map(|(rank, (key, row))| {
         let address = Cell::text(key.address).ranked(rank);
         [address, row.state.cell(), Cell::text(key.service.unwrap_or("control plane")), Cell::lines(row.details)]
@@ -98,15 +98,15 @@ fn add_unserved<'a>(rows: &mut BTreeMap<Key<'a>, Row>, status: &'a NodeStatus) {
     let down: BTreeSet<&String> = status.services_down.iter().collect();
     for service in &status.services {
         let mut addresses: Vec<&str> = service.addresses.iter().map(String::as_str).collect();
-        let is_waiting = addresses.is_empty() || down.contains(&service.name);
+        let is_down = addresses.is_empty() || down.contains(&service.name);
         if addresses.is_empty() {
             addresses.push(NO_ADDRESS);
         }
         for address in addresses {
             let key = Key::new(address, Some(&service.name));
             let row = rows.entry(key).or_insert(Row { state: State::NotHere, details: Vec::new() });
-            if is_waiting && row.state == State::NotHere {
-                row.state = State::Waiting;
+            if is_down && row.state == State::NotHere {
+                row.state = State::Unannounced;
             }
             row.details.extend(service.why_not.iter().chain(&service.refused).cloned());
         }
@@ -139,10 +139,14 @@ impl Row {
             Severity::Error => State::Error,
             Severity::Warning => State::Warning,
         };
+        // An error says more than the status does, as in "waiting for an address".
+        if state == State::Error && self.state != State::Error {
+            self.details.clear();
+        }
         self.state = self.state.min(state);
         // The status may repeat the cause, with its remedy.
         self.details.retain(|line| !line.contains(&finding.cause));
-        self.details.insert(0, finding.cause.clone());
+        self.details.push(finding.cause.clone());
     }
 }
 
@@ -151,7 +155,7 @@ impl State {
         if !vip.wanted {
             Self::NotHere
         } else if !vip.is_served() {
-            Self::Waiting
+            Self::Unannounced
         } else if vip.is_incomplete() {
             Self::Partial
         } else if is_standby {
@@ -165,7 +169,7 @@ impl State {
         let (tone, label) = match self {
             Self::Error => (Tone::Bad, "error"),
             Self::Warning => (Tone::Warning, "warning"),
-            Self::Waiting => (Tone::Warning, "waiting"),
+            Self::Unannounced => (Tone::Bad, "unannounced"),
             Self::Partial => (Tone::Warning, "partial"),
             Self::Announced => (Tone::Good, "announced"),
             Self::Standby => (Tone::Neutral, "standby"),

@@ -20,7 +20,7 @@ pub(super) fn write(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     writeln!(f, r#"<div id="tables" data-live>"#)?;
     let peers = status.peers.iter().map(|peer| peer_row(peer, &status.findings));
     Table::new(["Peer", "State", "Session", "Details"], peers).write_section(f, "BGP peers")?;
-    let pools = status.pools.iter().map(|pool| pool_row(pool, &status.findings));
+    let pools = status.pools.iter().map(pool_row);
     Table::new(["Pool", "Family", "Assigned", "Usage"], pools).write_section(f, "Pools")?;
     let backends = status.balancers.iter().flat_map(backend_rows);
     Table::new(["Backend", "State", "For", "Details"], backends).write_section(f, "Load balancer")?;
@@ -66,10 +66,9 @@ fn peer_row(peer: &Peer, findings: &[Finding]) -> [Cell; 4] {
     [name, Cell::state(tone, &peer.state), Cell::lines(session), Cell::lines(details)]
 }
 
-fn pool_row(pool: &Pool, findings: &[Finding]) -> [Cell; 4] {
+fn pool_row(pool: &Pool) -> [Cell; 4] {
     let Pool { name, ip_version, assigned, size } = pool;
-    let usual_tone = if assigned < size { Tone::Neutral } else { Tone::Warning };
-    let tone = tone_of(&Kind::Pool.named(name), findings).unwrap_or(usual_tone);
+    let tone = if assigned < size { Tone::Neutral } else { Tone::Warning };
     let usage = if *size > BILLION {
         format!("{assigned} of over a billion")
     } else {
