@@ -10,19 +10,34 @@ use crate::host::Host;
 use crate::paths;
 use crate::process::Process;
 
+/// kube-proxy's `--proxy-mode`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ProxyMode {
+    Iptables,
+    Nftables,
+}
+
 /// Starts kube-proxy in nftables mode with an administrator's kubeconfig, and enables forwarding on the node. Flushing
 /// the node's ruleset removes its rules.
 ///
 /// # Errors
 /// If the program is missing.
 pub fn start(node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Process> {
+    start_in(ProxyMode::Nftables, node, address, kubeconfig)
+}
+
+pub(super) fn start_in(mode: ProxyMode, node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Process> {
+    let mode = match mode {
+        ProxyMode::Iptables => "iptables",
+        ProxyMode::Nftables => "nftables",
+    };
     node.sysctl(&["net.ipv4.ip_forward=1"])?;
     node.spawn("kubeproxy", &paths::cached("kube-proxy")?, |command| {
         command.args([
             format!("--kubeconfig={}", kubeconfig.display()),
             format!("--hostname-override={}", node.name()),
             format!("--bind-address={address}"),
-            "--proxy-mode=nftables".to_owned(),
+            format!("--proxy-mode={mode}"),
             format!("--cluster-cidr={POD_NETWORK}"),
             // Leave the conntrack settings alone, because all namespaces share them.
             "--conntrack-max-per-core=0".to_owned(),

@@ -8,7 +8,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::api::NODES;
-use super::kubeproxy;
+use super::kubeproxy::{self, ProxyMode};
 use super::service::{Endpoint, Service, not_ready_on, ready_on, terminating_on};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
@@ -35,7 +35,7 @@ const POD_NETWORK6: &str = "fd00:244::/32";
 pub struct PodNetwork {
     nodes: Vec<Host>,
     /// kube-proxy on each node.
-    _proxies: Vec<Process>,
+    pub(crate) proxies: Vec<Process>,
 }
 
 /// A pod.
@@ -80,7 +80,7 @@ fn node_object(name: &str, number: u8) -> Value {
         {"type": "InternalIP", "address": node_address6(number)},
     ]);
     json!({
-        "apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
+        "apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
         "spec": {"podCIDRs": subnets(number)}, "status": {"addresses": addresses},
     })
 }
@@ -91,6 +91,10 @@ impl PodNetwork {
     /// # Errors
     /// If a program is missing or a network command fails.
     pub fn start(cluster: &Cluster) -> Result<Self> {
+        Self::start_in(ProxyMode::Nftables, cluster)
+    }
+
+    pub(crate) fn start_in(mode: ProxyMode, cluster: &Cluster) -> Result<Self> {
         let api = cluster.api(1)?;
         let nodes = cluster.site.lab.nodes.clone();
         let mut proxies = Vec::new();
@@ -98,11 +102,11 @@ impl PodNetwork {
             api.create(NODES, &node_object(node.name(), number))?;
             node.sysctl(&["net.ipv6.conf.all.forwarding=1", "net.ipv4.conf.all.rp_filter=1"])?;
             let kubeconfig = cluster.admin_kubeconfig(number)?;
-            let proxy = kubeproxy::start(node, node_ipv4(number), &kubeconfig)?;
+            let proxy = kubeproxy::start_in(mode, node, node_ipv4(number), &kubeconfig)?;
             proxies.push(proxy);
         }
 
-        let network = Self { nodes, _proxies: proxies };
+        let network = Self { nodes, proxies };
         network.add_routes()?;
         Ok(network)
     }

@@ -20,8 +20,17 @@ const INTERVAL: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The sizes of successive writes: a full segment of IPv6 and of IPv4, and several segments.
 const SIZES: [usize; 3] = [1428, 1448, 5000];
-/// The first octet of a connection on which only the server sends. On any other, it echoes.
+/// How long an [`IdleStream`] waits for the server.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+// The client's requests, of one octet each. The first three last for the rest of the connection.
+const ECHO: u8 = 0;
 const DOWNLOAD: u8 = 1;
+const HOST_NAME: u8 = 2;
+const GET_BLOCK: u8 = 3;
+const PUT_BLOCK: u8 = 4;
+/// The size of one transfer of an [`IdleStream`].
+pub(crate) const BLOCK_OCTETS: u32 = 4 << 20;
 
 /// Serves until it is dropped.
 #[derive(Debug)]
@@ -35,9 +44,11 @@ impl StreamServer {
     pub fn start(host: &Host) -> Result<Self> {
         let listener = host.in_namespace(|| Ok(TcpListener::bind((Ipv6Addr::UNSPECIFIED, PORT))?))?;
         let accepting = listener.try_clone()?;
+        let name = host.name().to_owned();
         thread::spawn(move || {
             for stream in accepting.incoming().map_while(Result::ok) {
-                thread::spawn(move || serve(stream));
+                let name = name.clone();
+                thread::spawn(move || serve(stream, &name));
             }
         });
         Ok(Self(listener))
@@ -51,20 +62,70 @@ impl Drop for StreamServer {
     }
 }
 
-fn serve(mut stream: TcpStream) -> io::Result<u64> {
+fn serve(mut stream: TcpStream, host_name: &str) -> io::Result<()> {
     /// Ends the thread of a client that was reset by another host.
     const IDLE_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
     stream.set_read_timeout(IDLE_TIMEOUT)?;
     stream.set_write_timeout(IDLE_TIMEOUT)?;
     stream.set_nodelay(true)?;
-    let mut kind = [0];
-    stream.read_exact(&mut kind)?;
-    if kind != [DOWNLOAD] {
-        return io::copy(&mut &stream, &mut &stream);
-    }
+    let mut block = vec![0; BLOCK_OCTETS as usize];
     loop {
-        stream.write_all(&[0; 3000])?;
-        sleep(INTERVAL);
+        let mut request = [0];
+        stream.read_exact(&mut request)?;
+        match request {
+            [ECHO] => return io::copy(&mut &stream, &mut &stream).map(drop),
+            [DOWNLOAD] => loop {
+                stream.write_all(&[0; 3000])?;
+                sleep(INTERVAL);
+            },
+            [HOST_NAME] => return stream.write_all(host_name.as_bytes()),
+            [GET_BLOCK] => stream.write_all(&block)?,
+            [PUT_BLOCK] => {
+                stream.read_exact(&mut block)?;
+                stream.write_all(&request)?;
+            }
+            _ => return Err(ErrorKind::InvalidData.into()),
+        }
+    }
+}
+
+pub(crate) fn connect(host: &Host, target: SocketAddr) -> Result<TcpStream> {
+    let socket = host.in_namespace(|| Ok(TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)?))?;
+    socket.set_nodelay(true)?;
+    Ok(socket)
+}
+
+/// The name of the host that serves a new connection from `client`.
+pub(crate) fn server_name(client: &Host, target: SocketAddr) -> Result<String> {
+    let mut socket = connect(client, target)?;
+    socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+    socket.write_all(&[HOST_NAME])?;
+    Ok(io::read_to_string(socket)?)
+}
+
+/// A connection that is silent except during a call, which transfers one block at full speed.
+pub(crate) struct IdleStream {
+    socket: TcpStream,
+    block: Vec<u8>,
+}
+
+impl IdleStream {
+    pub(crate) fn open(host: &Host, target: SocketAddr) -> Result<Self> {
+        let socket = connect(host, target)?;
+        socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
+        Ok(Self { socket, block: vec![0; BLOCK_OCTETS as usize] })
+    }
+
+    pub(crate) fn download(&mut self) -> io::Result<()> {
+        self.socket.write_all(&[GET_BLOCK])?;
+        self.socket.read_exact(&mut self.block)
+    }
+
+    pub(crate) fn upload(&mut self) -> io::Result<()> {
+        self.socket.write_all(&[PUT_BLOCK])?;
+        self.socket.write_all(&self.block)?;
+        self.socket.read_exact(&mut [0])
     }
 }
 
@@ -88,8 +149,7 @@ impl Streams {
     pub fn open(host: &Host, addresses: &[IpAddr], port: u16, count: usize) -> Result<Self> {
         let mut streams = Self(Vec::new());
         for (number, address) in addresses.iter().cycle().take(count).enumerate() {
-            let target = SocketAddr::new(*address, port);
-            let socket = host.in_namespace(|| Ok(TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)?))?;
+            let socket = connect(host, SocketAddr::new(*address, port))?;
             let progress = Arc::<AtomicU64>::default();
             let stream = socket.try_clone()?;
             let counter = Arc::clone(&progress);
@@ -104,8 +164,7 @@ impl Streams {
     /// # Errors
     /// If a connection hangs.
     pub fn survivors(&self, within: Duration) -> Result<usize> {
-        let goals: Vec<u64> =
-            self.0.iter().map(|stream| stream.progress.load(Relaxed) + 2 * SIZES.len() as u64).collect();
+        let goals = self.goals();
         wait::until("each connection to advance or end", within, || {
             let open = self.0.iter().zip(&goals).filter(|(stream, _)| !stream.client.is_finished());
             let hanging = open.clone().filter(|(stream, goal)| stream.progress.load(Relaxed) < **goal);
@@ -113,6 +172,25 @@ impl Streams {
             ensure!(hanging.is_empty(), "these hang: {hanging:?}");
             Ok(open.count())
         })
+    }
+
+    /// Like [`Streams::survivors`], but a connection that hangs counts as lost.
+    pub(crate) fn count_advancing(&self, within: Duration) -> usize {
+        let goals = self.goals();
+        self.survivors(within).unwrap_or_else(|_| {
+            let open = self.0.iter().zip(goals).filter(|(stream, _)| !stream.client.is_finished());
+            open.filter(|(stream, goal)| stream.progress.load(Relaxed) >= *goal).count()
+        })
+    }
+
+    /// The progress at which each connection will have carried every size of write.
+    fn goals(&self) -> Vec<u64> {
+        self.0.iter().map(|stream| stream.progress.load(Relaxed) + 2 * SIZES.len() as u64).collect()
+    }
+
+    /// Sends a FIN on each connection. The downloads go on, and the others end.
+    pub(crate) fn half_close(&self) -> io::Result<()> {
+        self.0.iter().try_for_each(|stream| stream.socket.shutdown(Shutdown::Write))
     }
 
     /// Waits until all connections have been reset.
@@ -145,8 +223,7 @@ impl Drop for Streams {
 }
 
 fn run_client(mut stream: TcpStream, is_download: bool, progress: &AtomicU64) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    stream.write_all(&[if is_download { DOWNLOAD } else { 0 }])?;
+    stream.write_all(&[if is_download { DOWNLOAD } else { ECHO }])?;
     for size in SIZES.into_iter().cycle() {
         let mut buffer = vec![0; size];
         if !is_download {

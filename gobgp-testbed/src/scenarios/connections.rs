@@ -3,28 +3,31 @@
 //! The nodes filter reverse paths strictly, and the client receives no ICMP errors.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::control::Control;
+use super::control::{BOOT, Control};
 use super::expect::{NetworkChange, host_prefix, print_timing, start_multipath_router};
 use super::monitoring::expect_metrics;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
+use crate::fabric::{Fabric, Layout};
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::{Net, node_address, node_numbers};
+use crate::lab::{NODE_AS, Net, management_address, node_address, node_numbers};
 use crate::outcome::timing;
 use crate::parts::api::NODES;
+use crate::parts::kubeproxy::ProxyMode;
 use crate::parts::metallb::{Crds, Installation, object};
-use crate::parts::pods::{Pod, PodNetwork, set_rollout_endpoints};
+use crate::parts::pods::{Pod, PodNetwork, set_ready_endpoints, set_rollout_endpoints};
 use crate::parts::router::{Router, RouterKind};
 use crate::parts::service::{ADDRESSES, Service};
-use crate::parts::streams::{self, StreamServer, Streams};
+use crate::parts::streams::{self, IdleStream, StreamServer, Streams};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::{clock, wait};
@@ -47,12 +50,28 @@ pub(super) const CONNECTIONS: &[Scenario] = &[
     },
     Scenario {
         name: "83-connections-metallb",
-        description: "open connections survive a move of an L2 address that is not bound",
+        description: "open connections survive a move of an L2 address that is not bound, while kube-proxy (iptables) lags",
         run: Run::Cluster(metallb),
+    },
+    Scenario {
+        name: "83-connections-racks",
+        description: "open connections survive the termination of the only pod, and a drain to another rack",
+        run: Run::Cluster(racks),
+    },
+    Scenario {
+        name: "83-connections-metallb-ecmp",
+        description: "the annotation keeps open connections with a BGPAdvertisement too",
+        run: Run::Cluster(metallb_ecmp),
+    },
+    Scenario {
+        name: "83-connections-link",
+        description: "connections are reset if their node loses the Service's link, although the tunnel works",
+        run: Run::Cluster(link_loss),
     },
 ];
 
 const KEEP: &str = "vipcast.io/keep-connections";
+const NODE_SELECTOR: &str = "vipcast.io/node-selector";
 const COUNT: usize = 30;
 const LAN_VIPS: [&str; 2] = ["10.77.0.100", "fd77::100"];
 const ROUTED_VIPS: [&str; 2] = ["10.90.0.1", "fd90::1"];
@@ -62,9 +81,9 @@ const RESET_BOUND: Duration = Duration::from_secs(2);
 const DOWNTIME: Duration = Duration::from_millis(1500);
 
 fn arp(cluster: &mut Cluster) -> Result<()> {
-    let mut fixture = Fixture::start(cluster, LAN_VIPS, |cluster, number, _| {
-        Ok(for_services(cluster.lan_spec(number, Net::Data.device())?).switch("servicesElection"))
-    })?;
+    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
+    fixture.start(cluster, arp_spec)?;
     expect_no_state(cluster)?;
     let on_n1 = fixture.open()?;
     fixture.roll_out(2)?;
@@ -73,8 +92,10 @@ fn arp(cluster: &mut Cluster) -> Result<()> {
     wait_metric(cluster.site.node(2)?, "vipcast_forwarded_addresses 2")?;
 
     let on_n2 = fixture.open()?;
+    let idle = fixture.open_idle()?;
     fixture.roll_out(3)?;
     let on_n3 = fixture.open()?;
+    expect_usable(idle)?;
     fixture.roll_out(2)?;
     expect_alive("a move on and back", &[&on_n1, &on_n2, &on_n3])?;
 
@@ -92,10 +113,12 @@ fn arp(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn bgp(cluster: &mut Cluster) -> Result<()> {
-    let fixture = Fixture::start(cluster, ROUTED_VIPS, |cluster, number, router| {
-        Ok(for_services(cluster.spec(number, &[router])?).switch("servicesElection"))
+    let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &ROUTED_VIPS, ProxyMode::Nftables)?;
+    fixture.start(cluster, |cluster, number| {
+        Ok(for_services(cluster.spec(number, &[&router])?).switch("servicesElection"))
     })?;
-    let _racks = route_between_nodes(cluster)?;
+    let _racks = route_between_nodes(cluster, &router)?;
     // With policy Cluster, the first node also masquerades the connections.
     fixture.service.patch(&json!({"spec": {"externalTrafficPolicy": "Cluster"}}))?;
     fixture.set_ready(&[1, 2, 3])?;
@@ -106,52 +129,66 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
     expect_alive("a drain", &[&streams])?;
     let error = control.run_ok(&["drain", "--wait", "--timeout", "1"]).err().context("the drain has not waited")?;
     ensure!(format!("{error:#}").contains("open connections remain: 30"), "{error:#}");
+    streams.half_close()?;
+    wait_metric(cluster.site.node(1)?, "vipcast_kept_connections 15")?;
+    let downloads = streams.survivors(TIMEOUT)?;
+    ensure!(downloads == COUNT / 2, "{downloads} half-closed downloads go on");
     drop(streams);
     let output = control.run(&["drain", "--wait", "--timeout", "30"])?;
     ensure!(output.out.ends_with("no open connections remain\n"), "{output:?}");
     wait::until("the tunnels to be removed", TIMEOUT, || expect_no_state(cluster))?;
     control.undrain()?;
 
-    fixture.prefer(1, "false")?;
+    fixture.select(1, "false")?;
     let streams = fixture.open()?;
-    fixture.prefer(2, "false")?;
+    fixture.select(2, "false")?;
     streams.wait_reset(TIMEOUT)?;
     expect_no_state(cluster)?;
 
     let streams = fixture.open()?;
-    fixture.prefer(3, "true")?;
+    fixture.fail_back(3)?;
     expect_alive("a fail-back", &[&streams])?;
-    fixture.prefer(3, "1")?;
+    fixture.select(3, "1")?;
     streams.wait_reset(TIMEOUT)?;
 
     let _firewall = NetworkChange::input_filter(cluster.site.node(3)?, "udp dport 7481 drop")?;
     let streams = fixture.open()?;
-    fixture.prefer(1, "true")?;
+    fixture.select(1, "true")?;
+    wait::until("the finding", TIMEOUT, || {
+        let status = control.status(BOOT)?;
+        let findings = status.items_at("/findings");
+        let finding = findings.iter().find(|finding| finding.text_at("/code") == "connections_unreachable");
+        let text = finding.with_context(|| format!("the findings are {findings:?}"))?.to_string();
+        ensure!(text.contains("n3") && text.contains("UDP port 7481"), "the finding is {text}");
+        Ok(())
+    })?;
     streams.wait_reset(TIMEOUT)
 }
 
 fn ecmp(cluster: &mut Cluster) -> Result<()> {
-    let mut fixture = Fixture::start(cluster, ROUTED_VIPS, |cluster, number, router| {
-        Ok(for_services(cluster.spec(number, &[router])?).without("leaderElection"))
+    let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &ROUTED_VIPS, ProxyMode::Nftables)?;
+    fixture.start(cluster, |cluster, number| {
+        Ok(for_services(cluster.spec(number, &[&router])?).without("leaderElection"))
     })?;
-    fixture.router.host().sysctl(&["net.ipv4.fib_multipath_hash_policy=1", "net.ipv6.fib_multipath_hash_policy=1"])?;
+    router.host().sysctl(&["net.ipv4.fib_multipath_hash_policy=1", "net.ipv6.fib_multipath_hash_policy=1"])?;
     expect_no_state(cluster)?;
     fixture.service.patch(&json!({"metadata": {"annotations": {KEEP: "true"}}}))?;
     wait_metric(cluster.site.node(2)?, "vipcast_forwarded_addresses 2")?;
     wait_metric(cluster.site.node(3)?, "vipcast_forwarded_addresses 2")?;
     let on_n1 = fixture.open()?;
     fixture.set_ready(&[1, 2, 3])?;
-    fixture.wait_paths(3)?;
+    fixture.wait_paths(&router, 3)?;
     expect_alive("two joins", &[&on_n1])?;
 
     wait_metric(cluster.site.node(1)?, "vipcast_forwarded_addresses 2")?;
     let spread = fixture.open()?;
     fixture.restart(cluster, 2, &[&on_n1, &spread])?;
-    fixture.wait_paths(3)?;
+    fixture.wait_paths(&router, 3)?;
     expect_alive("a new process", &[&on_n1, &spread])?;
 
     Control::of(cluster.site.node(1)?).run_ok(&["drain"])?;
-    fixture.wait_paths(2)?;
+    fixture.wait_paths(&router, 2)?;
     expect_alive("a drain", &[&on_n1, &spread])?;
     expect_reset_by_failure(cluster, 1, on_n1)
 }
@@ -162,11 +199,16 @@ fn metallb(cluster: &mut Cluster) -> Result<()> {
     cluster.delete_all(NODES)?;
     installation.api.apply(&object("IPAddressPool", "lan", json!({"addresses": LAN_VIPS.map(host_prefix)})))?;
     installation.api.apply(&object("L2Advertisement", "lan", json!({})))?;
-    let mut fixture = Fixture::start(cluster, LAN_VIPS, |cluster, number, _| installation.spec(cluster, number))?;
+    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Iptables)?;
+    fixture.start(cluster, |cluster, number| installation.spec(cluster, number))?;
 
+    // Segments that reach the new owner before kube-proxy's rules must leave no conntrack entry that traps them.
     let on_n1 = fixture.open()?;
+    fixture.network.proxies.iter().try_for_each(Process::freeze)?;
     fixture.roll_out(2)?;
-    expect_alive("a rollout", &[&on_n1])?;
+    expect_alive("a rollout ahead of kube-proxy", &[&on_n1])?;
+    fixture.network.proxies.iter().try_for_each(Process::thaw)?;
     let on_n2 = fixture.open()?;
     fixture.set_ready(&[2, 3])?;
     fixture.restart(cluster, 2, &[&on_n1, &on_n2])?;
@@ -174,14 +216,95 @@ fn metallb(cluster: &mut Cluster) -> Result<()> {
     expect_alive("the failure of another node", &[&on_n1])
 }
 
+fn racks(cluster: &mut Cluster) -> Result<()> {
+    // The fabric forwards only IPv4.
+    let mut fixture = Fixture::new(cluster, &ROUTED_VIPS[..1], ProxyMode::Nftables)?;
+    let fabric = Fabric::start(&mut cluster.site, Layout::THREE_RACKS)?;
+    for number in node_numbers() {
+        set_node_address(cluster, number, fabric.layout.node_address(number))?;
+    }
+    fixture.start(cluster, |cluster, number| {
+        Ok(for_services(fabric.peered(cluster.spec(number, &[])?, number)).switch("servicesElection"))
+    })?;
+
+    let earlier = fixture.open()?;
+    set_rollout_endpoints(&fixture.service, streams::PORT, &[fixture.first_pod()?], &[])?;
+    wait::holds("the connections", DOWNTIME, || expect_alive("the termination of the only pod", &[&earlier]))?;
+    let later = fixture.open()?;
+    let idle = fixture.open_idle()?;
+
+    fixture.set_ready(&[1, 2])?;
+    Control::of(cluster.site.node(1)?).run_ok(&["drain"])?;
+    fixture.wait_only(2)?;
+    expect_alive("a drain", &[&earlier, &later])?;
+    expect_usable(idle)
+}
+
+fn metallb_ecmp(cluster: &mut Cluster) -> Result<()> {
+    let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    router.host().sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
+    let mut installation = Installation::new(cluster, Crds::Vipcast)?;
+    cluster.delete_all(NODES)?;
+    let peer = json!({"myASN": NODE_AS, "peerASN": router.asn(), "peerAddress": router.kind().address()});
+    installation.api.apply(&object("BGPPeer", "router", peer))?;
+    installation.api.apply(&object("IPAddressPool", "routed", json!({"addresses": ROUTED_VIPS.map(host_prefix)})))?;
+    installation.api.apply(&object("BGPAdvertisement", "routed", json!({})))?;
+    // An IPv4 BGPPeer gets only IPv4 routes.
+    let mut fixture = Fixture::new(cluster, &ROUTED_VIPS[..1], ProxyMode::Nftables)?;
+    fixture.service.patch(&json!({"metadata": {"annotations": {KEEP: "true"}}}))?;
+    fixture.start(cluster, |cluster, number| installation.spec(cluster, number))?;
+    wait_metric(cluster.site.node(2)?, "vipcast_forwarded_addresses 1")?;
+    wait_metric(cluster.site.node(3)?, "vipcast_forwarded_addresses 1")?;
+
+    let on_n1 = fixture.open()?;
+    fixture.set_ready(&[1, 2, 3])?;
+    fixture.wait_paths(&router, 3)?;
+    expect_alive("two joins", &[&on_n1])?;
+    Control::of(cluster.site.node(1)?).run_ok(&["drain"])?;
+    fixture.wait_paths(&router, 2)?;
+    expect_alive("a drain", &[&on_n1])
+}
+
+fn link_loss(cluster: &mut Cluster) -> Result<()> {
+    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
+    node_numbers().try_for_each(|number| set_node_address(cluster, number, management_address(number)))?;
+    fixture.start(cluster, arp_spec)?;
+    let on_n1 = fixture.open()?;
+    fixture.roll_out(2)?;
+    expect_alive("a rollout with the tunnel on another link", &[&on_n1])?;
+
+    let _on_n2 = fixture.open()?;
+    let idle = fixture.open_idle()?;
+    fixture.set_ready(&[2, 3])?;
+    cluster.site.lab.drop_carrier(cluster.site.node(2)?, Net::Data)?;
+    fixture.wait_only(3)?;
+    // As after any failure, only a client that sends can be reset.
+    for mut stream in idle {
+        let result = stream.download().map_err(|error| error.kind());
+        ensure!(result == Err(ErrorKind::ConnectionReset), "a request to the unplugged node ended with {result:?}");
+    }
+    Ok(())
+}
+
+fn set_node_address(cluster: &Cluster, number: u8, address: Ipv4Addr) -> Result<()> {
+    let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
+    cluster.api(1)?.merge(&format!("{NODES}/n{number}/status"), &json!({"status": status}))
+}
+
+fn arp_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
+    Ok(for_services(cluster.lan_spec(number, Net::Data.device())?).switch("servicesElection"))
+}
+
 fn for_services(spec: VipcastSpec) -> VipcastSpec {
     spec.without("address").without("controlplane").switch("services")
 }
 
 /// Sends the traffic between the nodes through the router, as between racks.
-fn route_between_nodes(cluster: &Cluster) -> Result<Vec<NetworkChange>> {
+fn route_between_nodes(cluster: &Cluster, router: &Router) -> Result<Vec<NetworkChange>> {
     const ROUTER_HOST: u8 = 2;
-    let mut changes = Vec::new();
+    let no_redirects = "chain out { type filter hook output priority 0; icmp type redirect drop; }";
+    let mut changes = vec![NetworkChange::table(router.host(), no_redirects)?];
     for (node, number) in cluster.site.lab.nodes.iter().zip(1..) {
         // Only the tunnel is routed, so that the pod network keeps its next hops.
         let route = format!("default via {} table 83", Net::Data.v4(ROUTER_HOST));
@@ -196,6 +319,14 @@ fn expect_alive(event: &str, all: &[&Streams]) -> Result<()> {
     for (index, streams) in all.iter().enumerate() {
         let survivors = streams.survivors(TIMEOUT).with_context(|| format!("after {event}, set {index}"))?;
         ensure!(survivors == COUNT, "{survivors} of {COUNT} connections of set {index} have survived {event}");
+    }
+    Ok(())
+}
+
+fn expect_usable(idle: Vec<IdleStream>) -> Result<()> {
+    for mut stream in idle {
+        stream.upload().context("failed to send on a connection that was idle during the move")?;
+        stream.download().context("failed to receive on a connection that was idle during the move")?;
     }
     Ok(())
 }
@@ -222,7 +353,7 @@ fn wait_metric(node: &Host, line: &str) -> Result<()> {
     wait::until(line, TIMEOUT, || expect_metrics(node, &[line]))
 }
 
-/// Three nodes, and a Service with policy Local whose only ready pod is at first on n1.
+/// Three nodes, and a Service with policy Local whose only endpoint is at first on n1.
 struct Fixture {
     vipcasts: BTreeMap<u8, (VipcastSpec, Rc<Process>)>,
     service: Service,
@@ -230,52 +361,54 @@ struct Fixture {
     port: u16,
     client: Host,
     nodes: Vec<Host>,
-    router: Rc<Router>,
     _servers: Vec<StreamServer>,
     pods: Vec<Pod>,
-    _filters: [NetworkChange; 2],
-    _network: PodNetwork,
+    _filter: NetworkChange,
+    network: PodNetwork,
 }
 
 impl Fixture {
-    fn start(
-        cluster: &mut Cluster,
-        vips: [&str; 2],
-        mut spec_of: impl FnMut(&Cluster, u8, &Router) -> Result<VipcastSpec>,
-    ) -> Result<Self> {
-        let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    fn new(cluster: &Cluster, vips: &[&str], mode: ProxyMode) -> Result<Self> {
         let client = cluster.site.lab.client.clone();
         let no_errors = "icmp type destination-unreachable drop; icmpv6 type packet-too-big drop";
-        let no_redirects = "chain out { type filter hook output priority 0; icmp type redirect drop; }";
-        let filters =
-            [NetworkChange::input_filter(&client, no_errors)?, NetworkChange::table(router.host(), no_redirects)?];
+        let filter = NetworkChange::input_filter(&client, no_errors)?;
 
-        let network = PodNetwork::start(cluster)?;
+        let network = PodNetwork::start_in(mode, cluster)?;
         let pods = node_numbers().map(|number| network.pod(cluster, number, 5)).collect::<Result<Vec<_>>>()?;
         // The conntrack entries of earlier scenarios must not count as this Service's.
         let port = 10_000 + u16::try_from(clock::now().as_secs() % 20_000)?;
         let ports = json!([{"name": "http", "port": port}]);
-        let spec = json!({"ports": ports, "ipFamilyPolicy": "RequireDualStack", "externalTrafficPolicy": "Local"});
-        let mut fixture = Self {
+        let families = if vips.len() > 1 { "RequireDualStack" } else { "SingleStack" };
+        let spec = json!({"ports": ports, "ipFamilyPolicy": families, "externalTrafficPolicy": "Local"});
+        Ok(Self {
             vipcasts: BTreeMap::new(),
             service: Service::create(&cluster.api(1)?, "web", &[(ADDRESSES, &vips.join(","))], &spec)?,
             vips: vips.iter().map(|vip| vip.parse()).collect::<Result<_, _>>()?,
             port,
             client,
             nodes: cluster.site.lab.nodes.clone(),
-            router,
             _servers: pods.iter().map(|pod| StreamServer::start(&pod.host)).collect::<Result<_>>()?,
             pods,
-            _filters: filters,
-            _network: network,
-        };
-        fixture.set_ready(&[1])?;
+            _filter: filter,
+            network,
+        })
+    }
+
+    fn start(
+        &mut self,
+        cluster: &mut Cluster,
+        mut spec_of: impl FnMut(&Cluster, u8) -> Result<VipcastSpec>,
+    ) -> Result<()> {
+        set_ready_endpoints(&self.service, streams::PORT, &[self.first_pod()?])?;
         for number in node_numbers() {
-            let spec = spec_of(cluster, number, &fixture.router)?.flag("kubeProxyHealthAddress", "off");
-            fixture.start_vipcast(cluster, number, spec)?;
+            let spec = spec_of(cluster, number)?.flag("kubeProxyHealthAddress", "off");
+            self.start_vipcast(cluster, number, spec)?;
         }
-        fixture.wait_only(1)?;
-        Ok(fixture)
+        self.wait_only(1)
+    }
+
+    fn first_pod(&self) -> Result<&Pod> {
+        self.pods.first().context("there is no pod")
     }
 
     fn start_vipcast(&mut self, cluster: &mut Cluster, number: u8, spec: VipcastSpec) -> Result<()> {
@@ -301,6 +434,10 @@ impl Fixture {
         Ok(streams)
     }
 
+    fn open_idle(&self) -> Result<Vec<IdleStream>> {
+        self.vips.iter().map(|vip| IdleStream::open(&self.client, SocketAddr::new(*vip, self.port))).collect()
+    }
+
     fn set_ready(&self, nodes: &[u8]) -> Result<()> {
         set_rollout_endpoints(&self.service, streams::PORT, &Vec::from_iter(&self.pods), nodes)
     }
@@ -312,9 +449,17 @@ impl Fixture {
     }
 
     /// Moves the addresses by an edit, which also sets the annotation.
-    fn prefer(&self, number: u8, keep: &str) -> Result<()> {
-        let annotations =
-            json!({"vipcast.io/preferred-nodes": format!("n{number}"), "vipcast.io/fail-back": "true", KEEP: keep});
+    fn select(&self, number: u8, keep: &str) -> Result<()> {
+        let annotations = json!({NODE_SELECTOR: format!("kubernetes.io/hostname=n{number}"), KEEP: keep});
+        self.service.patch(&json!({"metadata": {"annotations": annotations}}))?;
+        self.wait_only(number)
+    }
+
+    fn fail_back(&self, number: u8) -> Result<()> {
+        let annotations = json!({
+            "vipcast.io/preferred-nodes": format!("n{number}"), "vipcast.io/fail-back": "true",
+            NODE_SELECTOR: null, KEEP: "true",
+        });
         self.service.patch(&json!({"metadata": {"annotations": annotations}}))?;
         self.wait_only(number)
     }
@@ -335,10 +480,10 @@ impl Fixture {
         })
     }
 
-    fn wait_paths(&self, count: usize) -> Result<()> {
+    fn wait_paths(&self, router: &Router, count: usize) -> Result<()> {
         wait::until(&format!("{count} next hops"), TIMEOUT, || {
             for (family, vip) in ["-4", "-6"].iter().zip(&self.vips) {
-                let route = self.router.host().ip(&format!("{family} route show {vip}"))?;
+                let route = router.host().ip(&format!("{family} route show {vip}"))?;
                 ensure!(route.matches("via").count() == count, "the route is {route}");
             }
             Ok(())
