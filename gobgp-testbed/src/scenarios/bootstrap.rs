@@ -9,6 +9,7 @@ mod members;
 mod ordinary;
 mod packages;
 mod rbac;
+mod rollouts;
 mod startup;
 
 use std::fs;

@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::egress;
 use super::guides::{self, HELM, UNINSTALL};
+use super::{egress, rollouts};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::apiserver;
@@ -60,6 +60,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         egress::run(site, &cluster)?;
         expect_stable_service(site, &cluster, lan_service, PODS_WITH_ARP, &bootstrap_warnings)
     })?;
+    step("rollouts", || rollouts::run(site, &cluster))?;
     step("Helm", || move_to_helm(site, &cluster, lan_service))?;
     step("BGP", || move_to_bgp(site, &cluster, &router))?;
     step("upgrade and uninstall", || upgrade_and_uninstall(site, &cluster, &router))
