@@ -7,6 +7,7 @@ pub mod balancer;
 mod baseline;
 pub mod bfd;
 mod collector;
+pub mod connections;
 mod egress;
 pub mod failover;
 mod idle;

@@ -34,6 +34,7 @@ Benchmarks (reports go to target/bench/; published results are in docs/benchmark
   bench failover --redraw       Regenerate the report and chart from target/bench/failover.csv
   bench lan [--speaker NAME] [--case NAME] [--runs N]
                                 Compare ARP failover with keepalived, kube-vip and MetalLB (70 minutes)
+  bench connections             Count the connections that survive planned moves, beside MetalLB and kube-vip (3 minutes)
   bench balancer                Compare the load balancer with HAProxy (4 minutes)
   bench bfd                     Measure BFD detection time and overhead (2 minutes)
   bench bfd-soak                Run BFD under CPU load, with and without real-time scheduling (10 minutes)
@@ -71,6 +72,7 @@ fn run_command(args: &[String]) -> Result<ExitCode> {
         ["test", arguments @ ..] => return scenarios::run_tests(arguments),
         ["bench", "failover", options @ ..] => bench::failover::run(options)?,
         ["bench", "lan", options @ ..] => bench::lan::run(options)?,
+        ["bench", "connections"] => bench::connections::run()?,
         ["bench", "balancer"] => bench::balancer::run()?,
         ["bench", "scale", parts @ ..] => bench::scale::run(parts)?,
         ["bench", "bfd"] => bench::bfd::detection()?,

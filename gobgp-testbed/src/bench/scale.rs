@@ -23,7 +23,7 @@ use crate::site::{Site, check_tools};
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// Turns streaming lists off in the API servers. The feature needs a newer etcd than Debian's, and kube-vip's watches
 /// would otherwise deliver nothing.
-const API_FLAGS: [&str; 1] = ["--feature-gates=WatchList=false"];
+pub(super) const API_FLAGS: [&str; 1] = ["--feature-gates=WatchList=false"];
 
 /// One part of `bench scale`.
 struct Part {

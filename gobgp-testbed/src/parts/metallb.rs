@@ -46,7 +46,7 @@ fn running_pod_status(number: u8) -> Value {
 
 /// Starts a speaker with the native BGP backend. Its Pod must exist, with the label by which the speakers find each
 /// other's memberlist (`ML`) addresses.
-fn spawn_speaker(cluster: &Cluster, number: u8, args: &[String]) -> Result<Process> {
+pub(crate) fn spawn_speaker(cluster: &Cluster, number: u8, args: &[String]) -> Result<Process> {
     let node = cluster.site.node(number)?;
     let kubeconfig = cluster.admin_kubeconfig(number)?;
     node.spawn("metallb", &paths::cached("metallb-speaker")?, |command| {
