@@ -90,6 +90,9 @@ fn arp(cluster: &mut Cluster) -> Result<()> {
     expect_alive("a rollout", &[&on_n1])?;
     wait_metric(cluster.site.node(1)?, "vipcast_kept_connections 30")?;
     wait_metric(cluster.site.node(2)?, "vipcast_forwarded_addresses 2")?;
+    // No other node has a ready pod, so the addresses stay.
+    fixture.restart(cluster, 2, &[&on_n1])?;
+    fixture.wait_only(2)?;
 
     let on_n2 = fixture.open()?;
     let idle = fixture.open_idle()?;

@@ -44,7 +44,7 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
     let client = &site.lab.client;
     let mut downloads = Vec::new();
     for node in ["n2", "n1"] {
-        roll_out(cluster, "files", node)?;
+        roll_out(cluster, node)?;
         // Only this pod has the file, so a response shows that the address has moved.
         let start = || Download::start(client, vip, node);
         downloads.push((node, wait::until(&format!("the pod on {node} to answer"), TIMEOUT, start)?));
@@ -52,15 +52,13 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
             downloads.push((node, start()?));
         }
     }
-    // A node forwards only while its process runs, so the address needs another node to move to.
-    roll_out(cluster, "spare", "n2")?;
     cluster.kubectl(&format!("rollout restart {DAEMONSET}"))?;
     cluster.wait(&format!("rollout status {DAEMONSET}"))?;
     for (node, download) in downloads {
         download.finish().with_context(|| format!("a download from the pod on {node} has failed"))?;
     }
 
-    cluster.wait("delete service/files deployment/files deployment/spare")?;
+    cluster.wait("delete service/files deployment/files")?;
     cluster.kubectl("delete pods -l app=files --now --wait=false")?;
     wait::until("the tunnels to be removed", TIMEOUT, || {
         for node in cluster.nodes() {
@@ -72,18 +70,18 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
 }
 
 /// Runs the Deployment's pod on `node`, with a file of that name. It ignores SIGTERM, like a server that drains.
-fn roll_out(cluster: &Kubeadm, name: &str, node: &str) -> Result<()> {
+fn roll_out(cluster: &Kubeadm, node: &str) -> Result<()> {
     let script = format!("/busybox truncate -s {FILE_OCTETS} /{node} && exec /busybox httpd -f -p {PORT}");
     let pod = json!({
         "nodeName": node, "terminationGracePeriodSeconds": 300,
         "containers": [{"name": "files", "image": BUSYBOX, "args": ["sh", "-c", script]}],
     });
-    let labels = json!({"app": "files", "deployment": name});
+    let labels = json!({"app": "files"});
     cluster.apply(&json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "files"},
         "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}},
     }))?;
-    cluster.wait(&format!("rollout status deployment/{name}"))
+    cluster.wait("rollout status deployment/files")
 }
 
 /// A download that is slow until it is finished or dropped.
