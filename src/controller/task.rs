@@ -115,10 +115,8 @@ pub(crate) fn start(
     interface: &str,
 ) -> ControllerOutputs {
     // The outputs exist even if Services are disabled, and then stay empty.
-    let initial = DesiredServices {
-        is_incomplete: config.services.is_some() && kubernetes.is_some(),
-        ..DesiredServices::default()
-    };
+    let is_incomplete = config.services.is_some() && kubernetes.is_some();
+    let initial = DesiredServices { is_incomplete, ..DesiredServices::default() };
     let desired = publish::Sender::new(initial.clone());
     let placements = publish::Sender::default();
     let leases = publish::Sender::default();
@@ -142,8 +140,7 @@ pub(crate) fn start(
         return outputs;
     };
 
-    let has_election = config.election.is_some() || services.lease.is_some();
-    if !has_election {
+    if config.election.is_none() && services.lease.is_none() {
         outputs.neighbours = Some(watch_neighbours(config, nodes.addresses(&api)));
     }
 
@@ -161,26 +158,10 @@ pub(crate) fn start(
     // Placement is only prepared here, because it needs the elections, which start later.
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
-    if config.keeps_connections() {
-        tokio::spawn(connections::report_kernel(Publisher::new(&inputs.findings)));
-    }
     let connections_lease = Records::new(&lease, services).connections(&config.node_name);
-    let connections = connections::Inputs {
-        config: config.keep_connections,
-        node: config.node_name.clone(),
-        api: api.clone(),
-        lease: connections_lease.clone(),
-        store: store.clone(),
-        reconciled: reconciled.clone(),
-        announcer: inputs.announcer.clone(),
-        links: inputs.links.clone(),
-        nodes: nodes.addresses(&api),
-        inventory: inventory.clone(),
-        effects,
-        findings: Publisher::new(&inputs.findings),
-    };
+    let connections = controller.keep_connections(tasks, &connections_lease, store.clone(), &reconciled, effects);
     let channels = Channels {
-        connections: connections::Handle::start(tasks, connections),
+        connections,
         reconciled,
         inventory: inventory.clone(),
         desired,
@@ -220,6 +201,36 @@ impl Controller<'_> {
             facts: self.inputs.facts.subscribe(),
             notices: notices.clone(),
         }
+    }
+
+    /// Starts the tasks that keep open connections through a move. `lease` holds this node's record of them.
+    fn keep_connections(
+        &self,
+        tasks: &mut Tasks,
+        lease: &ObjectName,
+        store: SharedStore,
+        reconciled: &publish::Receiver<Reconciled>,
+        effects: publish::Sender<Effects>,
+    ) -> connections::Handle {
+        let Self { config, api, nodes, inputs, .. } = *self;
+        if config.keeps_connections() {
+            tokio::spawn(connections::report_kernel(Publisher::new(&inputs.findings)));
+        }
+        let inputs = connections::Inputs {
+            config: config.keep_connections,
+            node: config.node_name.clone(),
+            api: api.clone(),
+            lease: lease.clone(),
+            store,
+            reconciled: reconciled.clone(),
+            announcer: inputs.announcer.clone(),
+            links: inputs.links.clone(),
+            nodes: nodes.addresses(api),
+            inventory: nodes.inventory(api),
+            effects,
+            findings: Publisher::new(&inputs.findings),
+        };
+        connections::Handle::start(tasks, inputs)
     }
 
     /// Starts the watch of the address pools, if there are any.

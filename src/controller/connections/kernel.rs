@@ -95,7 +95,7 @@ impl Kernel {
         }
     }
 
-    /// Makes the kernel follow `routing`. With `outlives_process`, the receiving side stays after an exit.
+    /// Makes the kernel follow `routing`. With `outlives_process`, the rules stay after an exit.
     pub(super) async fn apply(&mut self, routing: &Routing, outlives_process: bool) -> io::Result<()> {
         self.peers.retain(|hop, _| routing.plan.peers.contains(hop));
         for hop in &routing.plan.peers {
@@ -179,7 +179,7 @@ fn replace(relay: Option<Relay>, port: u16, plan: &Plan) -> Result<Option<Relay>
         relay.map_or_else(Relay::remove_leftovers, Relay::discard);
         return Ok(None);
     }
-    let relay = relay.map_or_else(|| Relay::claim(port), Ok)?;
+    let mut relay = relay.map_or_else(|| Relay::claim(port), Ok)?;
     match relay.apply(plan) {
         Ok(()) => Ok(Some(relay)),
         Err(error) => {

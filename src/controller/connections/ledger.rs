@@ -178,8 +178,9 @@ impl Ledger {
         let recorded =
             self.records.values().flatten().filter(|(_, period)| now < period.until).map(|(address, _)| address);
         let moved = self.handovers.keys().map(|(address, _)| address);
-        let is_involved = |entry: &Entry| entry.nodes().any(|node| *node == self.node);
-        let owned = recorded.chain(moved).filter(|address| self.entries.get(*address).is_some_and(is_involved));
+        // Any node may be the next to get an address that has no owner, or whose owner it does not know yet.
+        let is_involved = |entry: &Entry| entry.is_releasing() || entry.nodes().any(|node| *node == self.node);
+        let owned = recorded.chain(moved).filter(|address| self.entries.get(*address).is_none_or(is_involved));
         owned.chain(self.own.keys()).copied().collect()
     }
 
@@ -269,13 +270,16 @@ impl Ledger {
         recorded.map(|(address, tenancy)| (*address, tenancy.period)).take(MAX_RECORDED).collect()
     }
 
-    /// Whether segments will come through the tunnel even if the process exits now.
+    /// Whether segments will need the tunnel even if the process exits now.
     pub(super) fn is_relied_on(&self, now: WallTime) -> bool {
         let is_recorded_elsewhere = |address| self.recorded(now, address).next().is_some();
         // The new owner sends to this node first, whether or not it has connections.
         let is_on_the_way =
             self.handovers.keys().any(|(address, node)| *node == self.node && is_recorded_elsewhere(*address));
-        is_on_the_way || !self.carried(now).is_empty()
+        let is_owned = |address| self.entries.get(&address).is_some_and(|entry| entry.owner == self.node);
+        let still_forwards =
+            self.addresses(now).into_iter().any(|address| is_owned(address) && is_recorded_elsewhere(address));
+        is_on_the_way || still_forwards || !self.carried(now).is_empty()
     }
 
     /// Derives the kernel's rules. `silent` has the hops whose probes get no reply.

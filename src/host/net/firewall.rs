@@ -1,7 +1,7 @@
 //! nftables tables for the Service port filter, the load balancer's redirect, the return path, egress and the relay.
 //!
 //! Each table is owned by a netlink socket (`NFT_TABLE_F_OWNER`, Linux 5.12), so the kernel removes it when the process
-//! exits and `nft flush ruleset` leaves it alone. Only the egress guard and the relay's receiver have no owner.
+//! exits and `nft flush ruleset` leaves it alone. Only the egress guard and parts of the relay have no owner.
 
 mod batch;
 mod egress;

@@ -29,6 +29,8 @@ use super::{Firewall, IpVersion, conntrack};
 
 /// The name of the tunnel interface, of the receiver's tables, and of the socket that reserves them.
 pub(crate) const NAME: &str = "vipcast-relay";
+/// The tables with the sender of a process that has exited.
+pub(super) const RESTART_TABLE: &str = "vipcast-relay-restart";
 const DEVICE: Device = Device { name: NAME, address: Ipv4Addr::new(127, 118, 0, 3) };
 /// An open connection has chosen its segment size, so the tunnel takes any packet and fragments the outer one.
 const MTU: u16 = 65_000;
@@ -67,7 +69,9 @@ pub(crate) struct Start {
 pub(crate) struct Relay {
     port: u16,
     firewall: Firewall,
-    /// Whether the tunnel and the receiver stay when this value is dropped.
+    /// The last plan that was applied, with the index of the tunnel.
+    applied: Option<(Plan, u32)>,
+    /// Whether the state stays when this value is dropped.
     pub(crate) outlives_process: bool,
     /// An abstract Unix socket, which disappears with the process.
     _claim: UnixDatagram,
@@ -79,7 +83,13 @@ impl Relay {
         let claim = unix::SocketAddr::from_abstract_name(NAME).and_then(|name| UnixDatagram::bind_addr(&name));
         let step = format!("reserve the interface {NAME}, which only one vipcast on a node can use");
         let claim = claim.map_err(StepError::of(step, "Unix sockets"))?;
-        Ok(Self { port, firewall: Firewall::new().map_err(nftables_error)?, outlives_process: false, _claim: claim })
+        Ok(Self {
+            port,
+            firewall: Firewall::new().map_err(nftables_error)?,
+            applied: None,
+            outlives_process: false,
+            _claim: claim,
+        })
     }
 
     /// Removes what an earlier process has left, unless a running one uses it.
@@ -98,7 +108,7 @@ impl Relay {
     }
 
     /// Makes the kernel state match `plan`, and restores what another program has removed.
-    pub(crate) fn apply(&self, plan: &Plan) -> Result<(), StepError> {
+    pub(crate) fn apply(&mut self, plan: &Plan) -> Result<(), StepError> {
         packets::check().map_err(StepError::of("open a raw socket, which needs CAP_NET_RAW", "IPv4"))?;
         let tunnel_error = || StepError::of(format!("set up the interface {NAME} on UDP port {}", self.port), REQUIRES);
         let mut socket = Socket::open(NETLINK_ROUTE).map_err(tunnel_error())?;
@@ -107,7 +117,12 @@ impl Relay {
         self.firewall.receive_from_relay(plan, self.port, index).map_err(nftables_error)?;
         DEVICE.configure(&mut socket, MTU).map_err(tunnel_error())?;
         add_routes(&mut socket, plan, index).map_err(StepError::routing(format!("add the routes through {NAME}")))?;
-        self.firewall.send_to_relay(plan, index).map_err(nftables_error)
+        self.firewall.send_to_relay(plan, index).map_err(nftables_error)?;
+        if self.applied.is_none() {
+            self.firewall.remove_relay_table(RESTART_TABLE).map_err(nftables_error)?;
+        }
+        self.applied = Some((plan.clone(), index));
+        Ok(())
     }
 
     /// The connections whose segments this node has recently passed on.
@@ -135,16 +150,18 @@ impl Relay {
             // The rule or its whole family may be missing, and without the interface it has no effect.
             let _ = socket.execute(DelRule(policy_rule(family)));
         }
-        self.firewall.remove_relay_receiver()
+        [RESTART_TABLE, NAME].into_iter().try_for_each(|name| self.firewall.remove_relay_table(name))
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        if !self.outlives_process
-            && let Err(error) = self.remove()
-        {
-            tracing::debug!(event = "relay_cleanup_failed", "failed to remove {NAME}: {error}");
+        let result = match &self.applied {
+            Some((plan, index)) if self.outlives_process => self.firewall.leave_relay_sender(plan, *index),
+            Some(_) | None => self.remove(),
+        };
+        if let Err(error) = result {
+            tracing::debug!(event = "relay_cleanup_failed", "failed to release {NAME}: {error}");
         }
     }
 }

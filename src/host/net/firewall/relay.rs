@@ -1,6 +1,6 @@
 //! The nftables rules of the relay. `dup` exists only in the families `ip` and `ip6`, so each table exists twice.
 //!
-//! The *sender* passes the segments of clients into the tunnel, and disappears with the process. The *receiver*
+//! The *sender* passes the segments of clients into the tunnel, and ends soon after the process. The *receiver*
 //! handles only what comes out of the tunnel, and stays while the process restarts.
 
 use std::collections::BTreeSet;
@@ -19,11 +19,12 @@ use super::expr::{
     set_tcp_ttl, update_set, verdict,
 };
 use super::rules::{BEFORE_KUBE_PROXY, icmp};
+use super::sets::add_addresses;
 use super::{Firewall, POSTROUTING, PREROUTING};
 use crate::host::net::conntrack::HEADER_LENGTH;
 use crate::host::net::ip_version::IpVersion;
 use crate::host::net::netlink::{Socket, nested_attribute};
-use crate::host::net::relay::{Connection, NAME, Plan, gateway};
+use crate::host::net::relay::{Connection, NAME, Plan, RESTART_TABLE, gateway};
 use crate::host::net::step::ignore_missing;
 
 /// The TTL with which a segment arrives at the last node that it may visit.
@@ -31,6 +32,8 @@ const LAST_TTL: u8 = 64;
 /// The set of the connections whose segments have entered the tunnel. The kernel limits it to 65,535 elements.
 const CONNECTIONS: &str = "connections";
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(300);
+/// How long the sender works without a process, which would notice a dead node.
+const RESTART_TIME: Duration = Duration::from_secs(60);
 const INPUT: &str = "input";
 const FORWARD: &str = "forward";
 
@@ -48,7 +51,23 @@ impl Firewall {
     pub(in crate::host::net) fn send_to_relay(&self, plan: &Plan, index: u32) -> io::Result<()> {
         IpVersion::ALL.into_iter().try_for_each(|family| {
             let mut batch = Batch::begin_in(family.nfproto().into(), &self.name);
-            add_sender(&mut batch, family, plan, index);
+            batch.add_table();
+            batch.flush_table();
+            add_sender(&mut batch, family, plan, index, Statement::new());
+            record_connections(&mut batch, family);
+            self.commit(batch)
+        })
+    }
+
+    /// Leaves a copy of the sender for [`RESTART_TIME`], because an address without another eligible node stays here.
+    pub(in crate::host::net) fn leave_relay_sender(&self, plan: &Plan, index: u32) -> io::Result<()> {
+        const ADDRESSES: &str = "addresses";
+        let addresses: BTreeSet<IpAddr> = plan.received.iter().map(SocketAddr::ip).collect();
+        IpVersion::ALL.into_iter().try_for_each(|family| {
+            let mut batch = Batch::begin_in(family.nfproto().into(), RESTART_TABLE);
+            batch.add_persistent_table();
+            add_addresses(&mut batch, ADDRESSES, family, addresses.iter(), Some(RESTART_TIME));
+            add_sender(&mut batch, family, plan, index, in_set(&[Field::Destination(family)], ADDRESSES));
             self.commit(batch)
         })
     }
@@ -65,9 +84,9 @@ impl Firewall {
         })
     }
 
-    pub(in crate::host::net) fn remove_relay_receiver(&self) -> io::Result<()> {
+    pub(in crate::host::net) fn remove_relay_table(&self, name: &str) -> io::Result<()> {
         IpVersion::ALL.into_iter().try_for_each(|family| {
-            let mut batch = Batch::begin_in(family.nfproto().into(), NAME);
+            let mut batch = Batch::begin_in(family.nfproto().into(), name);
             batch.delete_table();
             ignore_missing(self.commit(batch))
         })
@@ -77,7 +96,9 @@ impl Firewall {
     pub(in crate::host::net) fn check_relay(&self) -> io::Result<()> {
         IpVersion::ALL.into_iter().try_for_each(|family| {
             let mut batch = Batch::begin_in(family.nfproto().into(), &self.name);
-            add_sender(&mut batch, family, &Plan::default(), 0);
+            batch.add_table();
+            add_sender(&mut batch, family, &Plan::default(), 0, Statement::new());
+            record_connections(&mut batch, family);
             batch.add_rule(PREROUTING, [has_state(NEW), duplicate_to(family.unspecified(), 0), reset()]);
             self.socket.send(&batch.dry_run())?;
             self.drain_replies()
@@ -96,9 +117,8 @@ impl Firewall {
     }
 }
 
-fn add_sender(batch: &mut Batch, family: IpVersion, plan: &Plan, index: u32) {
-    batch.add_table();
-    batch.flush_table();
+/// Passes the unknown segments that meet `condition` into the tunnel.
+fn add_sender(batch: &mut Batch, family: IpVersion, plan: &Plan, index: u32, condition: Statement) {
     batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, BEFORE_KUBE_PROXY + 2);
     batch.add_rule(PREROUTING, [is_not_tcp(), accept()]);
     batch.add_rule(PREROUTING, [Field::TcpFlags.has_any(&[TCP_SYN]), accept()]);
@@ -108,10 +128,12 @@ fn add_sender(batch: &mut Batch, family: IpVersion, plan: &Plan, index: u32) {
             let Some(is_selected) = is_for_any(batch, family, destinations) else { continue };
             let ttl = set_tcp_ttl(family, LAST_TTL + start.visits);
             let copy = duplicate_to(gateway(start.hop, family), index);
-            batch.add_rule(PREROUTING, [is_unknown.clone(), is_selected, ttl, copy, discard()]);
+            batch.add_rule(PREROUTING, [is_unknown.clone(), condition.clone(), is_selected, ttl, copy, discard()]);
         }
     }
+}
 
+fn record_connections(batch: &mut Batch, family: IpVersion) {
     batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, libc::NF_IP_PRI_FILTER);
     batch.add_dynamic_set(CONNECTIONS, KeyType::connection(family), CONNECTION_LIFETIME);
     let key = [Field::Source(family), Field::SourcePort, Field::Destination(family), Field::DestinationPort];
