@@ -5,7 +5,7 @@
 {{- $release := dig "annotations" "meta.helm.sh/release-name" "" .metadata }}
 {{- $variables := dict }}
 {{- range (first .spec.template.spec.containers).env }}
-{{- if not (has (.value | default "" | lower) (list "" "false" "f" "0" "lo" "auto")) }}
+{{- if not (has (.value | default "" | lower) (list "" "false" "f" "0" "lo" "auto" "plndr-svcs-lock" "plndr-cp-lock" "kube-vip.io/kube-vip-class")) }}
 {{- $_ := set $variables .name .value }}
 {{- end }}
 {{- end }}
@@ -28,12 +28,40 @@
   (list "vip_interface" "config.interface" (or $config.interface ($config.services).interface))
   (list "vip_servicesinterface" "config.services.interface" ($config.services).interface)
   (list "svc_pool" "addressRange or config.services.pool" ($config.services).pool)
+  (list "svc_election" "config.services.spread" ($config.services).spread)
+  (list "svc_leasename" "config.services.leaseName" ($config.services).leaseName)
+  (list "vip_leasename" "config.election.leaseName" ($config.election).leaseName)
+  (list "svc_namespace" "config.services.namespace" ($config.services).namespace)
+  (list "lb_class_name" "config.services.className" ($config.services).className)
+  (list "lb_class_only" "config.services.classOnly" ($config.services).classOnly)
+  (list "address" "config.vips, or staticPodVIP to reserve it" (or $config.vips $.Values.staticPodVIP))
   (list "metallb_namespace" "metallb.namespace" ($config.services).metallbNamespace)
 }}
 {{- if and (get $variables (first .)) (not (last .)) (not (include "vipcast.option" (list $ (first .)))) }}
 {{- fail (printf "the DaemonSet %s has %s=%q, which these values would drop; set %s" $name (first .) (get $variables (first .)) (index . 1)) }}
 {{- end }}
 {{- end }}
+{{- range $address := regexSplit "," (get $variables "address") -1 | compact }}
+{{- if and $config.vips (not (contains (trim $address | quote) (toJson $config.vips))) }}
+{{- fail (printf "the DaemonSet %s serves %s; add it to config.vips" $name $address) }}
 {{- end }}
+{{- end }}
+{{- if and $variables.svc_pool $.Values.addressRange (ne (base (get $variables "svc_pool")) "vipcast-pool") }}
+{{- fail (printf "the DaemonSet %s reads the pool %s, which addressRange would replace; omit it, and set config.services.pool" $name $variables.svc_pool) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- if and .Values.servicesOnly (include "vipcast.hasMode" (list . "bgp_enable" "bgp")) (not (include "vipcast.selectsNodes" .)) (not .Values.affinity) }}
+{{- $nodes := (lookup "v1" "Node" "" "").items }}
+{{- $hasWorker := false }}
+{{- range $nodes }}
+{{- if not (pick (.metadata.labels | default dict) "node-role.kubernetes.io/control-plane" "node-role.kubernetes.io/master") }}
+{{- $hasWorker = true }}
+{{- end }}
+{{- end }}
+{{- if and $nodes (not $hasWorker) }}
+{{- fail "servicesOnly with BGP runs only on workers, and this cluster has none; set nodeSelector if the control-plane VIP does not use BGP, or see \"Combined DaemonSet\" in docs/services.md" }}
 {{- end }}
 {{- end }}
