@@ -129,7 +129,7 @@ groups:
           summary: "configuration reload failed on {{ $labels.instance }}"
           description: 'The previous configuration is still active. Run `sudo vipcast status` on the node to list the errors.'
       - alert: VipcastFinding
-        expr: max by (cluster, code, severity) (vipcast_findings) > 0
+        expr: max by (cluster, code, severity) (vipcast_findings unless vipcast_findings{code=~"kernel_old|peer_unreachable",severity="warning"}) > 0
         for: 10m
         labels: {severity: '{{ if eq $labels.severity "error" }}warning{{ else }}info{{ end }}'}
         annotations:
