@@ -163,6 +163,10 @@ impl Diagnosis {
         Some(self.surveyed_at.map_or(turn, |at| turn.max(at + interval)))
     }
 
+    pub(super) const fn members(&self) -> &Members {
+        &self.members
+    }
+
     /// When the next finding is due.
     pub(super) fn next(&self) -> Option<Instant> {
         self.schedule.next()

@@ -90,11 +90,11 @@ impl DiagnosisInputs {
         }
     }
 
-    /// Lists the members. They are unknown if that fails, which placement reports.
-    async fn survey(&self, route: &mut Route) -> Members {
-        let Some(records) = &self.records else { return Members::default() };
+    /// Lists the members. `None` if that fails, which placement reports.
+    async fn survey(&self, route: &mut Route) -> Option<Members> {
+        let records = self.records.as_ref()?;
         let leases = route.call(REQUEST_TIMEOUT, |client| records.clone().list_members(client)).await;
-        Members::new(leases.unwrap_or_default(), wall())
+        Some(Members::new(leases.ok()?, wall()))
     }
 }
 
@@ -125,7 +125,7 @@ impl ServiceWriter {
         loop {
             let started_at = now();
             if diagnosis.next_survey(&watch.view).is_some_and(|at| at <= started_at) {
-                let members = inputs.survey(&mut route).await;
+                let members = inputs.survey(&mut route).await.unwrap_or_else(|| diagnosis.members().clone());
                 diagnosis.set_members(started_at, &watch.view, members);
             }
 

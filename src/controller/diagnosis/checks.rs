@@ -76,7 +76,7 @@ impl Sessions {
 }
 
 /// The nodes that run vipcast. Empty if they are unknown.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::controller) struct Members(pub(super) Vec<Report>);
 
 impl Members {
@@ -281,13 +281,16 @@ impl Checker<'_> {
 
     fn members_for(&self, demand: &Demand) -> Result<Vec<&Report>, String> {
         let mut links = self.members.0.iter().flat_map(|report| &report.profile.links);
-        let is_on_a_lan = links.any(|link| link.contains(demand.address));
+        let is_on_a_lan = std::cell::LazyCell::new(|| links.any(|link| link.contains(demand.address)));
         let mut eligible = Vec::new();
         let mut furthest_obstacle = None;
         for report in self.members.running() {
-            let labels = self.observed.context.inventory.get(&report.node).map(|node| &node.labels);
+            // Most nodes of a large cluster have no endpoint, and need no lookup.
+            let node =
+                if demand.allows(&report.node) { self.observed.context.inventory.get(&report.node) } else { None };
+            let labels = node.map(|node| &node.labels);
             let candidate = Candidate { name: &report.node, profile: &report.profile, labels };
-            match candidate.obstacle(demand, || is_on_a_lan) {
+            match candidate.obstacle(demand, || *is_on_a_lan) {
                 None => eligible.push(report),
                 obstacle => furthest_obstacle = furthest_obstacle.max(obstacle),
             }
