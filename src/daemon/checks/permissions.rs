@@ -228,7 +228,9 @@ impl Missing {
             format!("{rules}; or repeat the `helm upgrade` or `vipcast manifest` command that installed vipcast");
         let object = Kind::Setting.named("permissions");
         let finding = Finding::new(self.severity?, PERMISSION_MISSING, object, self.impacts.join("; "), remedy);
-        Some(finding.with_command(grant_command(config)))
+        // A separate DaemonSet for Services can have its own account, and the command would replace the other's role.
+        let is_separate = config.control_socket.as_ref().is_some_and(|path| path.ends_with("services.sock"));
+        Some(if is_separate { finding } else { finding.with_command(grant_command(config)) })
     }
 }
 
