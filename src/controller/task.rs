@@ -222,6 +222,7 @@ impl Controller<'_> {
             api: api.clone(),
             lease: lease.clone(),
             store,
+            peers: inputs.peers.clone(),
             reconciled: reconciled.clone(),
             announcer: inputs.announcer.clone(),
             links: inputs.links.clone(),

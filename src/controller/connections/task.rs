@@ -34,6 +34,7 @@ use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::NodeAddresses;
 use crate::ownership::election::store::SharedStore;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::KeepConnectionsConfig;
 
 const UNREACHABLE: Code = Code::new("connections_unreachable");
@@ -55,6 +56,7 @@ pub(in crate::controller) struct Inputs {
     pub(in crate::controller) store: SharedStore,
     pub(in crate::controller) reconciled: Receiver<Reconciled>,
     pub(in crate::controller) announcer: Receiver<AnnouncerState>,
+    pub(in crate::controller) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
     pub(in crate::controller) links: Receiver<Links>,
     pub(in crate::controller) nodes: Receiver<NodeAddresses>,
     pub(in crate::controller) inventory: Receiver<Option<Arc<Inventory>>>,
@@ -233,15 +235,21 @@ impl Task {
         );
         let announcer = self.inputs.announcer.get();
         addresses.retain(|address| !moves.is_cut_off(&self.inputs.node, *address, &announcer));
-        let is_advertised = |address| !moves.is_exiting && announcer.backend.outstanding.contains(&Vip::new(address));
-        addresses
-            .into_iter()
-            .filter_map(|address| Some((address, self.kept(address, is_advertised(address))?)))
-            .collect()
+        addresses.into_iter().filter_map(|address| Some((address, self.kept(address, moves.is_exiting)?))).collect()
+    }
+
+    /// Whether a router may send the address's traffic here. A BGPAdvertisement can cover it with a shorter prefix.
+    fn is_advertised(&self, address: IpAddr) -> bool {
+        let vip = Vip::new(address);
+        let peers = self.inputs.peers.get();
+        let covering = |length| IpNetwork::new(IpNetwork::new(address, length).ok()?.network(), length).ok();
+        let mut prefixes = (0..=vip.network().prefix()).rev().filter_map(covering);
+        self.inputs.announcer.get().backend.outstanding.contains(&vip)
+            || prefixes.any(|prefix| peers.values().any(|peer| peer.outstanding.contains(&prefix)))
     }
 
     /// Only the TCP ports of Services are kept, so the API server's clients are reset even at a shared address.
-    fn kept(&self, address: IpAddr, is_advertised_here: bool) -> Option<Kept> {
+    fn kept(&self, address: IpAddr, is_exiting: bool) -> Option<Kept> {
         let mut kept = Kept { ports: BTreeSet::new(), limit: Duration::ZERO, announcement: Announcement::Placed };
         let names =
             self.by_address.range((address, ObjectName::new("", ""))..).take_while(|(other, _)| *other == address);
@@ -256,6 +264,7 @@ impl Task {
             kept.ports.extend(tcp_ports.map(|port| port.port));
             kept.limit = kept.limit.max(limit);
             if is_ecmp {
+                let is_advertised_here = !is_exiting && self.is_advertised(address);
                 kept.announcement = Announcement::Ecmp { is_advertised_here };
             }
         }
