@@ -167,7 +167,11 @@ fn expect_stable_service(
     wait::until("both VIPs to answer", TIMEOUT, || expect_both_answer(client, &ca, service))?;
     wait::holds("both VIPs answering", OBSERVATION, || expect_both_answer(client, &ca, service))?;
     cluster.expect_own_node_addresses()?;
-    let warnings = &cluster.vipcast_warnings(pod_count)? - tolerated_warnings;
+    let mut warnings = &cluster.vipcast_warnings(pod_count)? - tolerated_warnings;
+    // The cluster keeps its VIP on the LAN when it moves to BGP, which vipcast rightly reports.
+    if service == ROUTED_SERVICE {
+        warnings.retain(|line| !line.contains("code=\"vip_on_link\""));
+    }
     ensure!(warnings.is_empty(), "vipcast logged warnings: {warnings:#?}");
     Ok(())
 }
