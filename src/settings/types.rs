@@ -123,7 +123,6 @@ impl Config {
     }
 
     /// Whether Service addresses are placed on nodes one by one. With other lease stores they follow their leases.
-    #[cfg(feature = "daemon")]
     pub(crate) fn places_services(&self) -> bool {
         let has_election = self.services.as_ref().is_some_and(|services| services.election != super::Election::None);
         has_election && self.lease_store == LeaseStoreKind::Kubernetes
