@@ -425,6 +425,8 @@ impl Fixture {
     fn restart(&mut self, cluster: &mut Cluster, number: u8, streams: &[&Streams]) -> Result<()> {
         let (spec, vipcast) = self.vipcasts.remove(&number).context("no such process")?;
         vipcast.terminate(TIMEOUT)?;
+        // kube-proxy depends on `nft`, which aborts on some rules that the kernel accepts.
+        cluster.site.lab.nodes.iter().try_for_each(|node| node.exec("nft", &["list", "ruleset"]).map(drop))?;
         wait::holds("the connections", DOWNTIME, || expect_alive(&format!("the exit on n{number}"), streams))?;
         self.start_vipcast(cluster, number, spec)?;
         expect_alive(&format!("the restart on n{number}"), streams)

@@ -194,7 +194,7 @@ fn record_senders(batch: &mut Batch, port: u16) {
     }
 }
 
-pub(super) fn to_tunnel_port(family: IpVersion, port: u16) -> Statement {
+fn to_tunnel_port(family: IpVersion, port: u16) -> Statement {
     [Field::Protocol.is(&[UDP]), Field::DestinationPort.is(&port.to_be_bytes()), family.matches()].concat()
 }
 

@@ -13,7 +13,7 @@ use rtnetlink::packet_core::NlasIterator;
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use super::batch::{Batch, ChainType, KeyType, element_dump};
-use super::egress::{DNAT, to_tunnel_port};
+use super::egress::DNAT;
 use super::expr::{
     Field, IPPROTO_TCP, Statement, TCP_FIN, TCP_RST, TCP_SYN, duplicate_to, in_set, not_in_set, octets, reset,
     set_tcp_ttl, update_set, verdict,
@@ -26,6 +26,7 @@ use crate::host::net::ip_version::IpVersion;
 use crate::host::net::netlink::{Socket, nested_attribute};
 use crate::host::net::relay::{Connection, NAME, Plan, RESTART_TABLE, gateway};
 use crate::host::net::step::ignore_missing;
+use crate::wire::udp::UDP;
 
 /// The TTL with which a segment arrives at the last node that it may visit.
 const LAST_TTL: u8 = 64;
@@ -174,7 +175,9 @@ fn add_receiver(batch: &mut Batch, family: IpVersion, plan: &Plan, index: u32) {
 fn restrict_to_nodes(batch: &mut Batch, family: IpVersion, plan: &Plan, port: u16) {
     batch.add_chain(INPUT, ChainType::Filter, LocalIn, libc::NF_IP_PRI_FILTER);
     let is_foreign = not_in_set(Field::Source(family), &nodes(batch, family, plan));
-    batch.add_rule(INPUT, [to_tunnel_port(family, port), is_foreign, discard()]);
+    // `meta nfproto` must not be used here: in an `ip` table it makes `nft list` abort.
+    let is_tunnel = [Field::Protocol.is(&[UDP]), Field::DestinationPort.is(&port.to_be_bytes())].concat();
+    batch.add_rule(INPUT, [is_tunnel, is_foreign, discard()]);
 }
 
 /// Conntrack never adopts a connection by a FIN or RST. Other invalid segments are outside the window of a known
