@@ -8,7 +8,7 @@ use super::{Api, VIPCAST_USER};
 const GROUP: &str = "rbac.authorization.k8s.io";
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const KUBE_VIP_ROLE: &str = "system:kube-vip-role";
-const EVENTS_ROLE: &str = "vipcast-services";
+const EVENTS_ROLE: &str = "testbed-events";
 
 impl Api {
     /// Creates kube-vip's `ClusterRole`, which cannot patch or delete Leases, and binds [`VIPCAST_USER`] to it.
