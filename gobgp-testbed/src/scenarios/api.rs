@@ -105,6 +105,9 @@ fn fixture(cluster: &mut Cluster, leader: u8) -> Result<Fixture> {
 
 /// Sets up a cluster led by `leader`, applying `configure` to each vipcast's configuration.
 fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<Fixture> {
+    // After an earlier outage, a listed server can still be removed until it has registered again, within 10 s.
+    // vipcast would then not see it for minutes.
+    std::thread::sleep(Duration::from_secs(10));
     cluster.wait_all_servers_listed()?;
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
