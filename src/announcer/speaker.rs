@@ -1,17 +1,23 @@
 //! Configures the BGP speaker, with the peers from the settings and those that MetalLB's objects declare.
 
-mod hold_time;
-mod links;
-
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
-pub(crate) use self::hold_time::warn_of_long_holds;
-pub(crate) use self::links::watch_links;
+use tokio::time::sleep;
+
+use crate::base::clock::now;
 use crate::base::peer::DeclaredPeer;
 use crate::base::publish;
-use crate::protocols::bgp::{SpeakerConfig, SpeakerHandle};
-use crate::settings::Config;
+use crate::base::tasks::Tasks;
+use crate::base::time::LogThrottle;
+use crate::host::net::{LinkWatch, Links};
+use crate::protocols::bgp::{HostAddresses, PeerKey, PeerStatus, SpeakerConfig, SpeakerHandle};
+use crate::settings::{Config, LeaseConfig, ROUTER_SLACK};
+
+/// The pause after the kernel did not list the links.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The speaker's configuration. No session may use a VIP as its source, because the VIP can move to another node.
 pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
@@ -51,5 +57,175 @@ pub(crate) async fn follow_declared_peers(
             Ok(()) = vips.changed() => {}
             else => std::future::pending().await,
         }
+    }
+}
+
+// Compares the negotiated hold times with the lease duration.
+//
+// A router keeps the route of an unreachable leader until its hold timer expires. If another node can take the lease
+// before that, the router has both routes, and only their attributes make it choose the new one.
+
+/// The minimum hold time, in seconds (RFC 4271 §4.2).
+const MIN_HOLD_TIME: u64 = 3;
+
+/// Logs once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
+///
+/// With the default lease that is true of every hold time, so it is a warning only if routes never expire
+/// (hold time 0).
+pub(crate) fn warn_of_long_holds(
+    mut status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    lease: LeaseConfig,
+    config: &Config,
+) -> impl Future<Output = ()> + Send + use<> {
+    let has_path_fence = config.bgp.as_path_fence.is_some();
+    async move {
+        let mut reported_peers: BTreeSet<PeerKey> = BTreeSet::new();
+        loop {
+            let hold_times = hold_times(&status.get_and_update());
+            // A peer that is removed and added again is reported again.
+            reported_peers.retain(|peer| status.get().contains_key(peer));
+            for (peer, hold_time) in hold_times {
+                // With the AS-path fence, a new leader's route has a shorter AS path, so failover does not depend on MED.
+                // Routes that never expire are reported regardless.
+                let do_routes_expire = hold_time.is_some();
+                let is_fenced = has_path_fence && do_routes_expire;
+                if is_fenced || reported_peers.contains(&peer) {
+                    continue;
+                }
+                let Some(text) = hold_time_warning(hold_time, &lease) else { continue };
+                if do_routes_expire {
+                    tracing::info!(%peer, event = "hold_time_long", "{text}");
+                } else {
+                    tracing::warn!(%peer, event = "hold_time_long", "{text}");
+                }
+                reported_peers.insert(peer);
+            }
+
+            if status.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The negotiated hold time of each established session. `None` stands for 0, which never expires.
+fn hold_times(statuses: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<PeerKey, Option<Duration>> {
+    statuses.iter().filter_map(|(peer, status)| Some((peer.clone(), status.session()?.hold_time))).collect()
+}
+
+/// Explains why routes can outlast the lease with this hold time, if they can.
+fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option<String> {
+    // A leader may fail just before a renewal, when one retry period of its lease has passed.
+    let earliest_takeover = lease.duration.saturating_sub(lease.retry_period);
+    let Some(hold) = hold_time else {
+        return Some(
+            "hold time 0 was negotiated, so this router never removes the route of an unreachable leader and \
+             failover depends on MED; set a hold time of at least 3 s on both sides"
+                .to_owned(),
+        );
+    };
+    // Some routers take a multiple of the hold time to remove the routes.
+    let max_route_lifetime = hold * ROUTER_SLACK;
+    if max_route_lifetime <= earliest_takeover {
+        return None;
+    }
+
+    let max_hold_seconds = (earliest_takeover / ROUTER_SLACK).as_secs();
+    let remedy = if max_hold_seconds < MIN_HOLD_TIME {
+        "increase --leaseDuration (vip_leaseduration)".to_owned()
+    } else {
+        format!("set --bgpHoldTimer (bgp_hold_time) to {max_hold_seconds} or less")
+    };
+    Some(format!(
+        "this router keeps the route of an unreachable leader for {} to {} s (hold time {} s), but another node \
+             can take the lease after {} s, so failover depends on MED; {remedy} if this router does not compare MED",
+        hold.as_secs(),
+        max_route_lifetime.as_secs(),
+        hold.as_secs(),
+        earliest_takeover.as_secs(),
+    ))
+}
+
+/// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
+pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>, publish::Receiver<HostAddresses>) {
+    let (watch, links_rx) = open_link_watch().await;
+    tasks.spawn("link watch", watch.run());
+
+    let mut links = links_rx.clone();
+    let (sender, addresses) = publish::channel(host_addresses(&links.get_and_update()));
+    tasks.spawn("address watch", async move {
+        while links.changed().await.is_ok() {
+            let current = host_addresses(&links.get_and_update());
+            sender.set(current);
+        }
+    });
+    (links_rx, addresses)
+}
+
+/// Retries until the kernel lists the links.
+async fn open_link_watch() -> (LinkWatch, publish::Receiver<Links>) {
+    let mut log_throttle = LogThrottle::default();
+    loop {
+        let error = match LinkWatch::new().await {
+            Ok(opened) => return opened,
+            Err(error) => error,
+        };
+        if log_throttle.should_log(now(), &error.to_string()) {
+            tracing::warn!(
+                reason = %error,
+                event = "link_watch_failed",
+                "failed to list network interfaces; retrying every second"
+            );
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// The addresses that may be next hops. `links` does not list this node's VIPs. In IPVS mode, kube-proxy binds every
+/// Service address to one interface, which is left out so that a new Service does not make each peer reselect its next
+/// hops.
+fn host_addresses(links: &Links) -> HostAddresses {
+    let eligible = links.values().filter(|link| !link.is_for_ipvs());
+    eligible.map(|link| (link.name.clone(), link.addresses())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::net::Link;
+
+    fn lease() -> LeaseConfig {
+        LeaseConfig {
+            name: "plndr-cp-lock".to_owned(),
+            namespace: "kube-system".to_owned(),
+            duration: Duration::from_secs(5),
+            renew_deadline: Duration::from_secs(3),
+            retry_period: Duration::from_secs(1),
+        }
+    }
+
+    #[test]
+    fn a_hold_time_that_outlasts_the_lease_is_reported_with_a_remedy() {
+        let long_lease = LeaseConfig { duration: Duration::from_secs(15), ..lease() };
+        assert_eq!(hold_time_warning(Some(Duration::from_secs(7)), &long_lease), None);
+        assert_eq!(
+            hold_time_warning(Some(Duration::from_secs(9)), &long_lease).as_deref(),
+            Some(
+                "this router keeps the route of an unreachable leader for 9 to 18 s (hold time 9 s), but another node \
+             can take the lease after 14 s, so failover depends on MED; set --bgpHoldTimer (bgp_hold_time) to 7 or less \
+             if this router does not compare MED"
+            )
+        );
+        let short_lease_warning = hold_time_warning(Some(Duration::from_secs(3)), &lease());
+        assert!(short_lease_warning.is_some_and(|text| text.contains("increase --leaseDuration (vip_leaseduration)")));
+        assert!(hold_time_warning(None, &lease()).is_some_and(|text| text.starts_with("hold time 0")));
+    }
+
+    #[test]
+    fn the_service_addresses_of_ipvs_are_no_host_addresses() {
+        let own = "10.0.0.1/24".parse().unwrap();
+        let ipvs = Link::new("kube-ipvs0", false, &["10.96.0.1/32".parse().unwrap()]);
+        let links = [(1, Link::new("eth0", true, &[own])), (2, ipvs)].into();
+        assert_eq!(host_addresses(&links), [("eth0".to_owned(), vec![own])].into());
     }
 }

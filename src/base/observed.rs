@@ -2,14 +2,12 @@
 //!
 //! A *backend* is one mechanism that announces VIPs: BGP, ARP and NDP, a routing table or Elastic IPs.
 
-mod combined;
-
+use std::collections::BTreeSet;
 use std::fmt;
 
-use super::keyed::{Map, Set};
-use super::time::Instant;
-use super::vip::Vip;
-pub(crate) use combined::{Agreement, CombinedStatus};
+use crate::base::keyed::{Map, Set};
+use crate::base::time::Instant;
+use crate::base::vip::Vip;
 
 /// The current state of this node's VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,5 +78,194 @@ impl BackendStatus {
             .chain(self.recipients.changed_keys(&earlier.recipients))
             .chain(self.lan_errors.changed_keys(&earlier.lan_errors))
             .chain(self.warnings.changed_keys(&earlier.warnings))
+    }
+}
+
+/// How many of several backends must report a VIP as advertised, or as contested, for it to count.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Agreement {
+    /// Each backend handles every VIP.
+    All,
+    /// Each VIP is handled by one backend.
+    Any,
+}
+
+/// The state of several backends together. An update visits only the VIPs whose state has changed.
+#[derive(Debug)]
+pub(crate) struct CombinedStatus {
+    agreement: Agreement,
+    /// The state of each backend at the last update.
+    backends: Vec<BackendStatus>,
+    /// The result of the last update.
+    combined: BackendStatus,
+}
+
+impl CombinedStatus {
+    pub(crate) fn new(agreement: Agreement) -> Self {
+        Self { agreement, backends: Vec::new(), combined: BackendStatus::default() }
+    }
+
+    /// Combines the current states of the enabled backends. Returns `None` if there are none.
+    pub(crate) fn update(&mut self, backends: impl IntoIterator<Item = BackendStatus>) -> Option<BackendStatus> {
+        let mut backends: Vec<BackendStatus> = backends.into_iter().collect();
+        // Earlier states are matched by position, which is lost when a backend is enabled or disabled.
+        if backends.len() != self.backends.len() {
+            self.backends = vec![BackendStatus::default(); backends.len()];
+            self.combined = BackendStatus::default();
+        }
+        // A single backend needs no combining.
+        if backends.len() < 2 {
+            return backends.pop();
+        }
+
+        let pairs = backends.iter().zip(&self.backends);
+        let changed: BTreeSet<Vip> =
+            pairs.flat_map(|(backend, earlier)| backend.changed_vips(earlier)).copied().collect();
+        self.backends = backends;
+        for vip in changed {
+            self.combine(vip);
+        }
+        Some(self.combined.clone())
+    }
+
+    /// Computes the combined state of one VIP.
+    fn combine(&mut self, vip: Vip) {
+        let backends = &self.backends;
+        let combined = &mut self.combined;
+
+        // Under `All`, a VIP is advertised only if every backend reports it in the same term.
+        let first_term = backends.iter().find_map(|backend| backend.advertised.get(&vip));
+        let term = match self.agreement {
+            Agreement::All if backends.iter().any(|backend| backend.advertised.get(&vip) != first_term) => None,
+            Agreement::All | Agreement::Any => first_term,
+        };
+        let is_contested = match self.agreement {
+            Agreement::All => backends.iter().all(|backend| backend.contested.contains(&vip)),
+            Agreement::Any => backends.iter().any(|backend| backend.contested.contains(&vip)),
+        };
+        combined.advertised.put(vip, term.copied());
+        combined.contested.put(vip, is_contested);
+
+        // One backend that may still attract traffic is enough to keep the VIP bound.
+        let is_outstanding = backends.iter().any(|backend| backend.outstanding.contains(&vip));
+        combined.outstanding.put(vip, is_outstanding);
+
+        let recipients = backends.iter().filter_map(|backend| backend.recipients.get(&vip));
+        let recipients: Vec<_> = recipients.map(Vec::as_slice).collect();
+        let all_recipients = if recipients.is_empty() { None } else { Some(recipients.concat()) };
+        combined.recipients.put(vip, all_recipients);
+
+        let last_error = backends.iter().rev().find_map(|backend| backend.lan_errors.get(&vip));
+        combined.lan_errors.put(vip, last_error.cloned());
+
+        let warnings = backends.iter().filter_map(|backend| backend.warnings.get(&vip));
+        let warnings: Vec<_> = warnings.map(String::as_str).collect();
+        let all_warnings = if warnings.is_empty() { None } else { Some(warnings.join("; ")) };
+        combined.warnings.put(vip, all_warnings);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+    use crate::base::time::Instant;
+
+    fn vip(last: u8) -> Vip {
+        Vip::new([192, 0, 2, last].into())
+    }
+
+    #[test]
+    fn backends_of_the_same_vips_must_agree_but_interfaces_need_not() {
+        let first = BackendStatus {
+            outstanding: [vip(1)].into(),
+            advertised: [(vip(1), 7), (vip(2), 7), (vip(3), 7)].into(),
+            contested: [vip(1), vip(2)].into(),
+            warnings: [(vip(1), "a".to_owned())].into(),
+            ..BackendStatus::default()
+        };
+        let second = BackendStatus {
+            advertised: [(vip(1), 7), (vip(2), 8)].into(),
+            contested: [vip(1)].into(),
+            warnings: [(vip(1), "b".to_owned())].into(),
+            ..BackendStatus::default()
+        };
+        let combine = |agreement| CombinedStatus::new(agreement).update([first.clone(), second.clone()]);
+        let any = BackendStatus { warnings: [(vip(1), "a; b".to_owned())].into(), ..first.clone() };
+        let all = BackendStatus { advertised: [(vip(1), 7)].into(), contested: [vip(1)].into(), ..any.clone() };
+        assert_eq!([Agreement::Any, Agreement::All].map(combine), [Some(any), Some(all)]);
+    }
+
+    const MAX_BACKENDS: usize = 3;
+
+    /// What a step of the property test changes: a field of one backend, or the number of enabled backends.
+    #[derive(Clone, Copy, Debug)]
+    enum Target {
+        Outstanding,
+        Advertised,
+        Contested,
+        Recipients,
+        LanErrors,
+        Warnings,
+        BackendCount,
+    }
+
+    const TARGETS: &[Target] = &[
+        Target::Outstanding,
+        Target::Advertised,
+        Target::Contested,
+        Target::Recipients,
+        Target::LanErrors,
+        Target::Warnings,
+        Target::BackendCount,
+    ];
+
+    #[derive(Debug)]
+    struct Edit {
+        /// The index of the backend to edit, or of the last one to enable.
+        position: usize,
+        target: Target,
+        vip: Vip,
+        /// `None` removes the VIP from the field.
+        value: Option<u64>,
+    }
+
+    fn edit() -> impl Strategy<Value = Edit> {
+        let fields = (0..MAX_BACKENDS, prop::sample::select(TARGETS), 0..3_u8, prop::option::of(0..2_u64));
+        fields.prop_map(|(position, target, last, value)| Edit { position, target, vip: vip(last), value })
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 32, ..ProptestConfig::default() })]
+
+        #[test]
+        fn updates_agree_with_a_fresh_combination(edits in prop::collection::vec(edit(), 1..100)) {
+            let mut backends = vec![BackendStatus::default(); MAX_BACKENDS];
+            let mut enabled_count = 2;
+            let mut combined = [Agreement::All, Agreement::Any].map(CombinedStatus::new);
+            for Edit { position, target, vip, value } in edits {
+                let backend = &mut backends[position];
+                let text = value.map(|value| value.to_string());
+                let since = Instant::from_boot(std::time::Duration::ZERO);
+                let recipients = text.clone().map(|name| vec![Recipient { name, since }]);
+                match target {
+                    Target::Outstanding => _ = backend.outstanding.put(vip, value.is_some()),
+                    Target::Advertised => _ = backend.advertised.put(vip, value),
+                    Target::Contested => _ = backend.contested.put(vip, value.is_some()),
+                    Target::Recipients => _ = backend.recipients.put(vip, recipients),
+                    Target::LanErrors => _ = backend.lan_errors.put(vip, text),
+                    Target::Warnings => _ = backend.warnings.put(vip, text),
+                    Target::BackendCount => enabled_count = position + 1,
+                }
+
+                let enabled_backends = &backends[..enabled_count];
+                for combined in &mut combined {
+                    let fresh = CombinedStatus::new(combined.agreement).update(enabled_backends.to_vec());
+                    prop_assert_eq!(combined.update(enabled_backends.to_vec()), fresh);
+                }
+            }
+        }
     }
 }

@@ -4,28 +4,24 @@
 //! [`Settings`] to `EndpointSettings`.
 
 pub(super) mod adapter;
-mod etcd;
 pub mod leases;
-mod probes;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use etcd::Etcd;
-pub use probes::{Asker, Pulse, Question};
 use tokio::sync::watch;
 
-use super::channel;
+use crate::compat::channel;
 pub use crate::integrations::http::json::{
     JsonClient as Https, JsonError as HttpsError, JsonRequest as HttpsRequest, JsonResponse as HttpsAnswer,
 };
+use crate::integrations::kube::{BackendProber, EndpointSettings, HttpProber, ProbeTarget, initial_endpoints};
 pub use crate::integrations::kube::{
     CallError, CredentialsError, Endpoint, EndpointUpdater as Keeper, Endpoints, ProbeError as Trouble,
     Rejection as Refusal, Route, Selector as Select, Validity, WATCH_IDLE_TIMEOUT as QUIET, WatchScope as Scope,
     WatchUpdate as Seen, Watcher as Follow, validity,
 };
-use crate::integrations::kube::{EndpointSettings, initial_endpoints};
 
 /// Records Kubernetes Events through a rate-limited queue.
 pub mod events {
@@ -102,5 +98,87 @@ impl Https {
     /// If there is no response. An error status is a response.
     pub async fn ask(&self, request: HttpsRequest<'_>, limit: Duration) -> Result<HttpsAnswer, HttpsError> {
         self.request(request, limit).await
+    }
+}
+
+// Preserves the released `vipcast::kube::Etcd`, which its deprecated `endpoints` converts to the daemon's
+// `EtcdConfig`.
+
+/// etcd's endpoints and the certificate files for them.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Etcd {
+    /// The client URLs.
+    pub urls: Vec<String>,
+    /// The CA certificate. `None` uses the system's CAs.
+    pub authority: Option<PathBuf>,
+    /// The client certificate and its key.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+}
+
+// HTTP health checks.
+//
+// Preserves these parts of the released `vipcast::kube`. [`Asker`] wraps the daemon's `HttpProber`, [`Pulse`] wraps
+// `BackendProber`, and [`Question`] converts to `ProbeTarget`.
+//
+// The released names cannot change. To *ask*, or to *take* a pulse, is to send one probe.
+
+/// The URL to check and how to verify its server.
+#[derive(Clone, Debug)]
+pub struct Question {
+    /// The URL, http or https; never one of `vips`.
+    pub url: String,
+    /// The name that the certificate must carry, and that is sent (SNI); `None`: the host of the URL.
+    pub server_name: Option<String>,
+    /// The CA file for the server's certificate.
+    pub ca: Option<PathBuf>,
+    /// The kubeconfig (or else the service account). It supplies the CA if `ca` is unset, and credentials after a 401
+    /// or 403. `None`: use the system's CAs and send no credentials.
+    pub kubeconfig: Option<PathBuf>,
+    /// The current VIPs, which are never checked.
+    pub vips: Vips,
+}
+
+/// An HTTP health check that reuses its connection.
+#[derive(Debug)]
+pub struct Asker(pub(super) HttpProber);
+
+impl Asker {
+    /// Creates the check without any I/O.
+    #[must_use]
+    pub fn new(question: Question) -> Self {
+        let Question { url, server_name, ca, kubeconfig, vips } = question;
+        let vips = channel::import(vips, Clone::clone);
+        Self(HttpProber::new(ProbeTarget { url, server_name, ca, kubeconfig, vips, kubernetes_addr: None }))
+    }
+
+    /// Runs one check. Cancel-safe.
+    ///
+    /// # Errors
+    /// If the status is not 200.
+    pub async fn ask(&mut self) -> Result<(), Trouble> {
+        self.0.check().await
+    }
+}
+
+/// A backend probe that reuses its connection.
+#[derive(Clone, Debug)]
+pub struct Pulse(BackendProber);
+
+impl Pulse {
+    /// Creates a probe for `url`, whose host name never resolves to one of `vips`.
+    ///
+    /// # Errors
+    /// If the URL is invalid.
+    pub async fn new(url: &str, vips: Vips) -> Result<Self, Trouble> {
+        BackendProber::new(url, channel::import(vips, Clone::clone)).map(Self)
+    }
+
+    /// Requests `path` and returns the status.
+    ///
+    /// # Errors
+    /// If there is no HTTP response.
+    pub async fn take(&self, path: &str) -> Result<http::StatusCode, Trouble> {
+        self.0.status(path).await
     }
 }

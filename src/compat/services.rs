@@ -6,25 +6,27 @@
 //! The released names cannot change. `Wanted` is the request of one Service, `Asked` is the desired state of all, and
 //! to *see* an object is to apply it.
 
-mod request;
-mod state;
 #[cfg(feature = "daemon")]
 mod tasks;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub use self::request::{ByDhcp, Origin, Wanted, read};
-pub use self::state::{Asked, Host, Verdict};
-#[cfg(feature = "daemon")]
-pub use self::tasks::{Assigner, Leaser, Writer, follow, follow_nodes, follow_pool};
-use super::convert::Released as _;
-use crate::base::vip::ObjectName;
+use crate::base::vip::{Attributes, Interface, ObjectName, PeerHost, Vip};
+use crate::compat::convert::Released;
+use crate::compat::vip::{Claim, Nodes};
+use crate::controller::evidence::Evidence;
 use crate::controller::ipam::pool::{AddressUsers, Allocation, Pool};
+use crate::controller::{self, AddressSource, DesiredServices, DhcpRequest, HostState, ServiceRequest, ServiceVerdict};
 pub use crate::controller::{
     Ingress, LoadBalancer, Port, Readiness, ReservedBy as Whose, ServiceCache as Services, ServiceObject as Object,
     ServiceSpec as Spec, ServiceStatus as Status, StatusCondition as Condition,
 };
+use crate::settings::ServicesConfig;
+
+#[cfg(feature = "daemon")]
+pub use tasks::{Assigner, Leaser, Writer, follow, follow_nodes, follow_pool};
 
 /// IP address management for Services.
 pub mod ipam {
@@ -95,5 +97,394 @@ impl Pool {
         let current_addresses: &[IpAddr] = &[];
         let allocation = self.allocate(namespace, &wanted.to_internal(), current_addresses, &address_users, |_| false);
         allocation.map_err(|error| error.to_string())
+    }
+}
+
+// The parsed request of one Service.
+//
+// Preserves these parts of the released `vipcast::services`, whose names cannot change. [`Wanted`] converts to the
+// daemon's `ServiceRequest`, [`Origin`] to `AddressSource`, and [`ByDhcp`] to `DhcpRequest`.
+
+/// The source of a Service's addresses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Origin {
+    /// The annotation or `loadBalancerIP`.
+    Words,
+    /// A status written by another controller.
+    Status,
+    /// The Service requests no address and is eligible for allocation.
+    #[default]
+    None,
+    /// The Service is being deleted or is ignored.
+    Over,
+}
+
+/// A request for an address by DHCP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ByDhcp {
+    /// Whether to use DHCPv6.
+    pub is_v6: bool,
+    /// The hostname to send.
+    pub host: String,
+    /// The MAC address, if configured.
+    pub mac: Option<[u8; 6]>,
+    /// The leased or requested address.
+    pub known: Option<IpAddr>,
+}
+
+/// The validated request of a Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Wanted {
+    /// Distinguishes the Service from a later one with the same name.
+    pub uid: String,
+    /// The creation time. The older Service wins an address conflict.
+    pub created: i64,
+    /// The valid addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The addresses to lease by DHCP.
+    pub by_dhcp: Vec<ByDhcp>,
+    /// The source of the addresses.
+    pub origin: Origin,
+    /// Whether each of its families is IPv6, starting with the primary one.
+    pub families: Vec<bool>,
+    /// Whether a dual-stack Service accepts a single family.
+    pub one_is_enough: bool,
+    /// The ports.
+    pub ports: BTreeSet<Port>,
+    /// Whether only nodes with an endpoint serve it.
+    pub is_local: bool,
+    /// The pod selector, kept only for policy Local, where it restricts address sharing.
+    pub selector: BTreeMap<String, String>,
+    /// Whether the Service is announced without endpoints.
+    pub without_endpoints: bool,
+    /// The interface to bind to; `None` for the default.
+    pub interface: Option<Interface>,
+    /// The lease whose holder serves the Service, if it names one.
+    pub lease: Option<ObjectName>,
+    /// Whether the Service requests a dedicated lease.
+    pub own_election: bool,
+    /// The BGP attributes; `None` if the annotation is invalid.
+    pub attributes: Option<Attributes>,
+    /// The addresses in its status.
+    pub ingress: Vec<IpAddr>,
+    /// Whether vipcast wrote the ingress addresses.
+    pub is_assigned: bool,
+    /// Whether it is being deleted, and waits for a cloud provider.
+    pub awaits_cleanup: bool,
+    /// The node named by the `vipHost` annotation.
+    pub vip_host: Option<String>,
+    /// Whether the Service is exempt from port filtering.
+    pub is_open: bool,
+    /// Validation errors.
+    pub refusals: Vec<String>,
+}
+
+/// Parses a Service. Returns `None` if vipcast does not manage it.
+#[must_use]
+pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
+    Released::from_internal(&controller::read(object, config))
+}
+
+impl Wanted {
+    /// Whether a node has already served the Service at this address. A status alone does not show that: another load
+    /// balancer may have written it, and may still be answering.
+    #[must_use]
+    pub fn was_served_at(&self, address: IpAddr) -> bool {
+        self.ingress.contains(&address) && self.vip_host.is_some()
+    }
+
+    /// Whether both Services can share an address: their ports differ and the same nodes serve them.
+    #[must_use]
+    pub fn goes_with(&self, other: &Self) -> bool {
+        self.to_internal().can_share_with(&other.to_internal())
+    }
+}
+
+impl Released for Origin {
+    type Internal = AddressSource;
+
+    fn from_internal(internal: &AddressSource) -> Self {
+        match internal {
+            AddressSource::Explicit => Self::Words,
+            AddressSource::Status => Self::Status,
+            AddressSource::None => Self::None,
+            AddressSource::Withdrawn => Self::Over,
+        }
+    }
+
+    fn to_internal(&self) -> AddressSource {
+        match self {
+            Self::Words => AddressSource::Explicit,
+            Self::Status => AddressSource::Status,
+            Self::None => AddressSource::None,
+            Self::Over => AddressSource::Withdrawn,
+        }
+    }
+}
+
+impl Released for ByDhcp {
+    type Internal = DhcpRequest;
+
+    fn from_internal(internal: &DhcpRequest) -> Self {
+        let DhcpRequest { is_v6, hostname, mac, preferred_address } = internal.clone();
+        Self { is_v6, host: hostname, mac, known: preferred_address }
+    }
+
+    fn to_internal(&self) -> DhcpRequest {
+        let Self { is_v6, host, mac, known } = self.clone();
+        DhcpRequest { is_v6, hostname: host, mac, preferred_address: known }
+    }
+}
+
+impl Released for Wanted {
+    type Internal = ServiceRequest;
+
+    fn from_internal(internal: &ServiceRequest) -> Self {
+        Self {
+            uid: internal.uid.clone(),
+            created: internal.created,
+            addresses: internal.addresses.clone(),
+            by_dhcp: Released::from_internal(&internal.dhcp_requests),
+            origin: Released::from_internal(&internal.address_source),
+            families: internal.families.clone(),
+            one_is_enough: internal.allows_single_stack,
+            ports: internal.ports.clone(),
+            is_local: internal.is_local,
+            selector: internal.selector.clone(),
+            without_endpoints: internal.allows_no_endpoints,
+            interface: internal.interface.clone(),
+            lease: internal.lease.clone(),
+            own_election: internal.wants_dedicated_lease,
+            attributes: internal.attributes.clone(),
+            ingress: internal.ingress.clone(),
+            is_assigned: internal.is_status_ours,
+            awaits_cleanup: internal.awaits_cleanup,
+            vip_host: internal.vip_host.clone(),
+            is_open: internal.skips_port_filter,
+            refusals: internal.errors.clone(),
+        }
+    }
+
+    fn to_internal(&self) -> ServiceRequest {
+        ServiceRequest {
+            uid: self.uid.clone(),
+            created: self.created,
+            addresses: self.addresses.clone(),
+            dhcp_requests: self.by_dhcp.to_internal(),
+            address_source: self.origin.to_internal(),
+            families: self.families.clone(),
+            allows_single_stack: self.one_is_enough,
+            ports: self.ports.clone(),
+            is_local: self.is_local,
+            selector: self.selector.clone(),
+            allows_no_endpoints: self.without_endpoints,
+            interface: self.interface.clone(),
+            lease: self.lease.clone(),
+            wants_dedicated_lease: self.own_election,
+            attributes: self.attributes.clone(),
+            ingress: self.ingress.clone(),
+            is_status_ours: self.is_assigned,
+            marks: BTreeSet::new(),
+            awaits_cleanup: self.awaits_cleanup,
+            vip_host: self.vip_host.clone(),
+            skips_port_filter: self.is_open,
+            keep_connections: Default::default(),
+            errors: self.refusals.clone(),
+        }
+    }
+}
+
+// The input and the result of reconciliation.
+//
+// Preserves these parts of the released `vipcast::services`. [`Host`] converts to the daemon's `HostState`,
+// [`Verdict`] to `ServiceVerdict`, and [`Asked`] to `DesiredServices`.
+
+/// The host state that reconciliation depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Host {
+    /// The node name.
+    pub node: String,
+    /// All addresses on the host, including those bound for Services.
+    pub addresses: BTreeSet<IpAddr>,
+    /// Addresses that another program may have added as VIPs.
+    pub floating: BTreeSet<IpAddr>,
+    /// Addresses bound for Services.
+    pub bound: BTreeSet<IpAddr>,
+    /// The BGP peers.
+    pub peers: BTreeSet<PeerHost>,
+    /// The names of its interfaces.
+    pub interfaces: BTreeSet<String>,
+    /// Addresses that no Service can have.
+    pub reserved: BTreeMap<IpAddr, Whose>,
+    /// The addresses of all nodes; `None` until the Nodes are listed.
+    pub nodes: Option<BTreeSet<IpAddr>>,
+    /// Address conflicts detected on the LAN while binding, each with its error message.
+    pub answered_elsewhere: BTreeMap<IpAddr, String>,
+}
+
+/// The result of reconciling one Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    /// The namespace and name.
+    pub name: ObjectName,
+    /// The parsed request.
+    pub wanted: Arc<Wanted>,
+    /// The accepted addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The interface that they are bound to.
+    pub interface: Interface,
+    /// Which nodes serve it.
+    pub nodes: Nodes,
+    /// The addresses that this node is eligible to serve, before leader election.
+    pub served: Vec<IpAddr>,
+    /// Why some or all addresses are not served.
+    pub why_not: Option<String>,
+    /// Whether `why_not` applies to all nodes and is not reported elsewhere.
+    pub is_general: bool,
+    /// Validation errors.
+    pub refusals: Vec<String>,
+    /// Whether the status needs an update.
+    pub is_status_wrong: bool,
+    /// Whether all `served` addresses are bound on this node, or need no binding.
+    pub is_here: bool,
+    /// Whether the allocator has to create or update its allocation.
+    pub needs_address: bool,
+    /// Whether it is being deleted, and waits for the cloud provider that vipcast replaces.
+    pub awaits_cleanup: bool,
+}
+
+/// The desired state of all Services on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Asked {
+    /// The VIPs that this node serves if it is elected.
+    pub claims: Vec<Claim>,
+    /// The leases besides the global one, each with its eligible nodes; `None` if all nodes are eligible.
+    pub leases: BTreeMap<ObjectName, Option<BTreeSet<String>>>,
+    /// The result for each Service.
+    pub verdicts: Vec<Verdict>,
+    /// Addresses that no Service can have, as this host sees it.
+    pub reserved: BTreeMap<IpAddr, Whose>,
+    /// Whether an initial list is still outstanding.
+    pub is_incomplete: bool,
+}
+
+impl Host {
+    fn to_internal(&self) -> HostState {
+        HostState {
+            node: self.node.clone(),
+            addresses: self.addresses.iter().copied().collect(),
+            floating: self.floating.iter().copied().collect(),
+            bound: self.bound.iter().copied().map(Vip::new).collect(),
+            peers: self.peers.clone(),
+            interfaces: self.interfaces.iter().cloned().collect(),
+            reserved: self.reserved.clone().into_iter().collect(),
+            nodes: self.nodes.as_ref().map(|nodes| nodes.iter().copied().collect()),
+            answered_elsewhere: self.answered_elsewhere.clone().into_iter().collect(),
+            ..HostState::default()
+        }
+    }
+}
+
+impl Released for Verdict {
+    type Internal = ServiceVerdict;
+
+    fn from_internal(internal: &ServiceVerdict) -> Self {
+        let ServiceVerdict {
+            request,
+            pool_request: _,
+            evidence: _,
+            name,
+            addresses,
+            interface,
+            nodes,
+            served,
+            unserved_reason: why_not,
+            is_reason_cluster_wide: is_general,
+            refusals,
+            is_status_wrong,
+            is_served_here: is_here,
+            needs_address,
+            awaits_cleanup,
+        } = internal.clone();
+        Self {
+            wanted: Arc::new(Wanted::from_internal(&request)),
+            nodes: Nodes::from_internal(&nodes),
+            name,
+            addresses,
+            interface,
+            served,
+            why_not,
+            is_general,
+            refusals,
+            is_status_wrong,
+            is_here,
+            needs_address,
+            awaits_cleanup,
+        }
+    }
+
+    fn to_internal(&self) -> ServiceVerdict {
+        let Self {
+            wanted,
+            name,
+            addresses,
+            interface,
+            nodes,
+            served,
+            why_not,
+            is_general,
+            refusals,
+            is_status_wrong,
+            is_here,
+            needs_address,
+            awaits_cleanup,
+        } = self.clone();
+        ServiceVerdict {
+            request: Arc::new(wanted.to_internal()),
+            pool_request: None,
+            evidence: Evidence::default(),
+            nodes: nodes.to_internal(),
+            name,
+            addresses,
+            interface,
+            served,
+            unserved_reason: why_not,
+            is_reason_cluster_wide: is_general,
+            refusals,
+            is_status_wrong,
+            is_served_here: is_here,
+            needs_address,
+            awaits_cleanup,
+        }
+    }
+}
+
+impl Released for Asked {
+    type Internal = DesiredServices;
+
+    fn from_internal(internal: &DesiredServices) -> Self {
+        let verdicts = internal.by_age();
+        Self {
+            claims: verdicts.iter().flat_map(|verdict| internal.claims_of(verdict)).map(Claim::from_internal).collect(),
+            leases: internal.leases.clone().into_iter().collect(),
+            verdicts: verdicts.iter().map(|verdict| Verdict::from_internal(verdict)).collect(),
+            reserved: internal.reserved.clone().into_iter().collect(),
+            is_incomplete: internal.is_incomplete,
+        }
+    }
+
+    fn to_internal(&self) -> DesiredServices {
+        let mut claims = BTreeMap::<Vip, Vec<_>>::new();
+        for claim in &self.claims {
+            claims.entry(claim.vip).or_default().push(claim.to_internal());
+        }
+        let verdicts = self.verdicts.iter().map(|verdict| (verdict.name.clone(), Arc::new(verdict.to_internal())));
+        DesiredServices {
+            claims: claims.into_iter().map(|(vip, claims)| (vip, claims.into())).collect(),
+            leases: self.leases.clone().into_iter().collect(),
+            verdicts: verdicts.collect(),
+            reserved: self.reserved.clone().into_iter().collect(),
+            is_incomplete: self.is_incomplete,
+        }
     }
 }

@@ -6,22 +6,34 @@
 //! A node does not watch all others. If it has a *doubt* that any node announces a Service, it asks for a *survey*: one
 //! list of the member Leases.
 
-mod checks;
-#[cfg(test)]
-mod tests;
-
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use self::checks::{Checker, Context, Members, Sessions};
-use super::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
-use super::ipam::ledger::PoolErrors;
-use super::reconciled::Reconciled;
-use super::schedule::Schedule;
-use super::writer::view::View;
 use crate::base::findings::{Finding, Findings, Severity};
 use crate::base::time::Instant;
-use crate::base::vip::ObjectName;
+use crate::base::vip::{Interface, Nodes, ObjectName};
+use crate::controller::findings::{
+    INVALID_REQUEST, NO_ADDRESS, NO_BGP_SESSION, NO_ELIGIBLE_NODE, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL,
+    service_error, service_warning, similar,
+};
+use crate::controller::ipam::ledger::PoolErrors;
+use crate::controller::ipam::pool::PoolError;
+use crate::controller::ipam::pools::Pools;
+use crate::controller::model::Model;
+use crate::controller::readiness::local_policy_reason;
+use crate::controller::reconciled::Reconciled;
+use crate::controller::request::pooled::RequestedAddresses;
+use crate::controller::schedule::Schedule;
+use crate::controller::writer::view::View;
+use crate::controller::{AddressSource, ServiceVerdict};
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::eligibility::{Candidate, announcement_problem, explain};
+use crate::ownership::placement::report::{Impairment, MemberState, Report};
+use crate::ownership::placement::roster::ObservedLease;
+use crate::settings::{PoolName, shortened};
 
 /// How long a fault has to last: pods or sessions may be starting, or an address may be moving.
 const DELAY: Duration = Duration::from_secs(10);
@@ -31,6 +43,9 @@ const ALLOCATION_DELAY: Duration = Duration::from_secs(60);
 const SURVEY_SPACING: Duration = Duration::from_secs(1);
 /// How long a survey can dispel doubts.
 const SURVEY_LIFETIME: Duration = Duration::from_secs(300);
+
+/// A member Lease of this age has no running writer, even if the clocks differ by minutes.
+const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 
 /// The inputs besides the [`View`].
 #[derive(Debug, Default)]
@@ -190,3 +205,301 @@ impl Diagnosis {
 pub(super) fn is_certain(finding: &Finding) -> bool {
     [INVALID_REQUEST, OUTSIDE_POOL, POOL_FULL, NO_USABLE_POOL].contains(&finding.code)
 }
+
+/// The inputs that all Services share.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Context {
+    pub(super) pools: Option<Pools>,
+    pub(super) pool_name: Option<PoolName>,
+    pub(super) inventory: Arc<Inventory>,
+    pub(super) sessions: Sessions,
+    /// Whether this node has no BGP session or carrier, and needs one for elected addresses.
+    pub(super) is_disconnected: bool,
+}
+
+/// The BGP sessions of this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Sessions {
+    #[default]
+    NoPeers,
+    Established,
+    Down,
+    /// None is established, and none can be: all peers are nodes, and not only this one, which may run a router.
+    NoRouter,
+}
+
+impl Sessions {
+    /// The state of a node without a session. An unnumbered peer has no address.
+    pub(super) fn down(peers: &[Option<IpAddr>], nodes: &BTreeMap<String, Vec<IpAddr>>, own_name: &str) -> Self {
+        let mut state = Self::NoPeers;
+        for peer in peers {
+            match nodes.iter().find(|(_, addresses)| peer.is_some_and(|peer| addresses.contains(&peer))) {
+                None => return Self::Down,
+                Some((node, _)) if node != own_name => state = Self::NoRouter,
+                Some(_) if state == Self::NoPeers => state = Self::Down,
+                Some(_) => {}
+            }
+        }
+        state
+    }
+
+    pub(super) const fn are_down(self) -> bool {
+        matches!(self, Self::Down | Self::NoRouter)
+    }
+}
+
+/// The nodes that run vipcast. Empty if they are unknown.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Members(Vec<Report>);
+
+impl Members {
+    /// `now` is the time since 1970.
+    pub(super) fn new(leases: Vec<ObservedLease>, now: Duration) -> Self {
+        let oldest = now.saturating_sub(ABANDONED_AFTER).as_secs();
+        let renewed = leases.into_iter().filter(|lease| lease.renewed.is_none_or(|time| oldest < time.seconds()));
+        Self(renewed.map(|lease| lease.report.value).collect())
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Report> {
+        self.0.iter().filter(|report| report.state != MemberState::Revoked)
+    }
+}
+
+/// One Service, and all that this node knows about it.
+pub(super) struct Checker<'a> {
+    pub(super) view: &'a View,
+    pub(super) observed: &'a Observations,
+    pub(super) members: &'a Members,
+    pub(super) verdict: &'a ServiceVerdict,
+}
+
+impl Checker<'_> {
+    /// The findings that need no survey.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let ServiceVerdict { name, request, refusals, .. } = self.verdict;
+        if request.address_source == AddressSource::Withdrawn {
+            return Vec::new();
+        }
+        let remarks = self.observed.reconciled.remarks.get(name);
+        let mut findings = remarks.map(|remarks| remarks.findings.clone()).unwrap_or_default();
+
+        // A remark that the request is invalid only refers to the refusals.
+        let is_invalid = findings.extract_if(.., |finding| finding.code == INVALID_REQUEST).count() > 0;
+        let refusal = if is_invalid || self.is_refused() { service_error } else { service_warning };
+        for message in refusals {
+            if findings.iter().all(|finding| finding.message() != *message) {
+                findings.push(refusal(INVALID_REQUEST, name, message));
+            }
+        }
+        findings.extend(self.pool_finding());
+
+        if findings.iter().all(|finding| finding.severity != Severity::Error) {
+            findings.extend(self.placement_reason().map(|reason| service_error(NO_ELIGIBLE_NODE, name, &reason)));
+        }
+        findings
+    }
+
+    /// Whether the Service is down because of its refusals.
+    fn is_refused(&self) -> bool {
+        let ServiceVerdict { request, pool_request, addresses, needs_address, .. } = self.verdict;
+        // With MetalLB's objects, the allocator leaves a refused address in the status.
+        let is_final = pool_request.as_ref().is_some_and(|pool_request| {
+            pool_request.addresses == RequestedAddresses::Invalid || !request.addresses.is_empty()
+        });
+        let awaits_address = (*needs_address && !is_final) || !request.dhcp_requests.is_empty();
+        (addresses.is_empty() && !awaits_address) || request.attributes.is_none()
+    }
+
+    fn pool_finding(&self) -> Option<Finding> {
+        let ServiceVerdict { name, addresses, needs_address, .. } = self.verdict;
+        let error = if *needs_address { self.observed.pool_errors.get(name)? } else { return None };
+        let Context { pools, pool_name, .. } = &self.observed.context;
+        let detailed = match (error, pools, pool_name) {
+            (PoolError::Missing { namespace }, Some(Pools::ConfigMap(pool)), Some(pool_name)) => {
+                Some(pool.explain_missing(pool_name, namespace))
+            }
+            (_, Some(Pools::Objects(model)), _) => explain_missing_object(error, model),
+            _ => None,
+        };
+        let message = detailed.unwrap_or_else(|| error.to_string());
+        let is_full = matches!(error, PoolError::NoFreeAddress { .. } | PoolError::Exhausted { .. });
+        let code = if is_full { POOL_FULL } else { NO_USABLE_POOL };
+        let finding = if addresses.is_empty() { service_error } else { service_warning };
+        Some(finding(code, name, &message))
+    }
+
+    /// Why the Service is not served, if placement or the election on this node knows that.
+    fn placement_reason(&self) -> Option<String> {
+        let Self { view, verdict, .. } = self;
+        let reason = verdict.unserved_reason.as_ref()?;
+        if verdict.is_reason_cluster_wide {
+            return Some(reason.clone());
+        }
+        let is_leader = view.terms.get(&verdict.nodes).is_some_and(Option::is_some);
+        if !is_leader || verdict.addresses.is_empty() || view.placements.services.contains_key(&verdict.name) {
+            return None;
+        }
+        let remedy = "set --servicesElection, or drain that node";
+        Some(format!("node {} holds the lease but cannot announce the Service: {reason}; {remedy}", view.node))
+    }
+
+    /// The finding for a Service that waits for its first address.
+    fn still_waiting(&self) -> Option<Finding> {
+        let ServiceVerdict { name, request, addresses, needs_address, .. } = self.verdict;
+        let message = if !addresses.is_empty() {
+            return None;
+        } else if !request.dhcp_requests.is_empty() {
+            "no DHCP server has leased an address; check the server, and see the Service's Events"
+        } else if *needs_address {
+            "no address has been allocated; see the Service's Events, and the log of the holder of the Services lease"
+        } else {
+            return None;
+        };
+        Some(service_error(NO_ADDRESS, name, message))
+    }
+
+    /// Whether this node has no evidence that any node announces the Service.
+    fn is_in_doubt(&self) -> bool {
+        let Self { view, verdict, observed, members } = self;
+        if let Some(owner) = view.placements.services.get(&verdict.name) {
+            return !verdict.served.is_empty() && (owner.is_none() || observed.context.is_disconnected);
+        }
+        if verdict.nodes != Nodes::All || verdict.addresses.is_empty() {
+            return false;
+        }
+        let relies_on_others = verdict.unserved_reason.is_some();
+        observed.context.sessions.are_down()
+            || (relies_on_others && (members.is_empty() || self.explain_outage().is_some()))
+    }
+
+    /// Why no member announces the Service, if that is so.
+    pub(super) fn explain_outage(&self) -> Option<Finding> {
+        let Self { view, verdict, .. } = self;
+        if let Some(finding) = verdict.addresses.iter().find_map(|address| self.explain_address(*address)) {
+            return Some(finding);
+        }
+
+        // Only the coordinator knows the reasons that involve other Services.
+        view.placements.services.get(&verdict.name)?;
+        let unplaced = verdict.served.iter().find(|address| !view.placements.owners.contains_key(*address))?;
+        let message =
+            format!("{unplaced} is assigned to no node; run vipcast status on the holder of the Services lease");
+        Some(service_error(NO_ELIGIBLE_NODE, &verdict.name, &message))
+    }
+
+    fn explain_address(&self, address: IpAddr) -> Option<Finding> {
+        let ServiceVerdict { name, nodes, interface, .. } = self.verdict;
+        self.members.running().next()?;
+        let eligible = match self.eligible_members(address)? {
+            Ok(eligible) => eligible,
+            Err(reason) => return Some(service_error(NO_ELIGIBLE_NODE, name, &reason)),
+        };
+
+        if *nodes != Nodes::All {
+            let problems = eligible.iter().map(|report| announcement_problem(report, address));
+            let problems: Vec<String> = problems.collect::<Option<_>>()?;
+            return Some(service_error(NO_ELIGIBLE_NODE, name, problems.first()?));
+        }
+
+        let has_advertisements = self.verdict.pool_request.is_some();
+        let lacks_session = |Report { profile, .. }: &Report| match profile.asn {
+            Some(_) => profile.impairments.contains(&Impairment::Disconnected),
+            None => has_advertisements && profile.lacks_session,
+        };
+        if !eligible.into_iter().all(lacks_session) {
+            return None;
+        }
+        let cause = format!("no node that can serve {address} has a BGP session");
+        let message = match self.observed.context.sessions {
+            _ if has_advertisements => {
+                format!("{cause}; check that a BGPPeer selects them, and the peers in vipcast status")
+            }
+            // Without a router, a bound address is meant for the LAN.
+            Sessions::NoRouter if *interface != Interface::None => return None,
+            Sessions::NoRouter => format!(
+                "{cause}, and all peers are cluster nodes; peer with a router, or set --bgpAttachIPToInterface to \
+                 serve the address on the LAN as kube-vip did before v1.2.2"
+            ),
+            Sessions::NoPeers | Sessions::Established | Sessions::Down => format!("{cause}; check the peers"),
+        };
+        Some(service_error(NO_BGP_SESSION, name, &message))
+    }
+
+    /// The members that can serve an address, or why there is none. `None` if the address needs none.
+    fn eligible_members(&self, address: IpAddr) -> Option<Result<Vec<&Report>, String>> {
+        let mut demands = self.observed.reconciled.demands.get(&address).into_iter().flat_map(|all| all.iter());
+        if let Some(demand) = demands.find(|demand| demand.service == self.verdict.name) {
+            return Some(self.members_for(demand));
+        }
+
+        // An address that has only BGPAdvertisements has no demand.
+        let remarks = self.observed.reconciled.remarks.get(&self.verdict.name);
+        let local_nodes = remarks.and_then(|remarks| remarks.local_advertisers.as_ref());
+        let selections = local_nodes.map_or_else(|| self.advertising_nodes(address), |nodes| vec![nodes]);
+        selections.first()?;
+        let is_selected = |report: &&Report| selections.iter().any(|nodes| nodes.contains(&report.node));
+        let eligible: Vec<&Report> = self.members.running().filter(is_selected).collect();
+        Some(match local_nodes {
+            _ if !eligible.is_empty() => Ok(eligible),
+            Some(nodes) => Err(format!("{}; run vipcast there, or move the pods", local_policy_reason(nodes))),
+            None => {
+                Err("no node that its BGPAdvertisements select runs vipcast; correct their nodeSelectors".to_owned())
+            }
+        })
+    }
+
+    fn members_for(&self, demand: &Demand) -> Result<Vec<&Report>, String> {
+        let mut links = self.members.0.iter().flat_map(|report| &report.profile.links);
+        let is_on_a_lan = std::cell::LazyCell::new(|| links.any(|link| link.contains(demand.address)));
+        let mut eligible = Vec::new();
+        let mut furthest_obstacle = None;
+        for report in self.members.running() {
+            // Most nodes of a large cluster have no endpoint, and need no lookup.
+            let node =
+                if demand.allows(&report.node) { self.observed.context.inventory.get(&report.node) } else { None };
+            let labels = node.map(|node| &node.labels);
+            let candidate = Candidate { name: &report.node, profile: &report.profile, labels };
+            match candidate.obstacle(demand, || *is_on_a_lan) {
+                None => eligible.push(report),
+                obstacle => furthest_obstacle = furthest_obstacle.max(obstacle),
+            }
+        }
+        if eligible.is_empty() { Err(explain(demand, furthest_obstacle.as_ref())) } else { Ok(eligible) }
+    }
+
+    /// The nodes of each BGPAdvertisement that covers an address.
+    fn advertising_nodes(&self, address: IpAddr) -> Vec<&BTreeSet<String>> {
+        let Some(Pools::Objects(model)) = &self.observed.context.pools else { return Vec::new() };
+        let (Some(pool), Some(request)) = (model.pool_of(address), &self.verdict.pool_request) else {
+            return Vec::new();
+        };
+        let covering = model.bgp.iter().filter(|bgp| bgp.coverage.covers(&pool.name, &request.labels));
+        covering.map(|bgp| &bgp.coverage.nodes).collect()
+    }
+}
+
+/// Names the invalid or misspelled IPAddressPool behind an error that only says that none was found.
+fn explain_missing_object(error: &PoolError, model: &Model) -> Option<String> {
+    if let PoolError::Unknown { named } = error {
+        if model.rejected_pools.contains(named.as_str()) {
+            return Some(format!("IPAddressPool {named} is invalid; correct it"));
+        }
+        let intended = similar(named, model.pools.iter().map(|pool| &*pool.name))?;
+        return Some(format!(
+            "metallb.io/address-pool: pool {} does not exist; did you mean {intended}?",
+            shortened(named)
+        ));
+    }
+    if !matches!(error, PoolError::NoCandidate | PoolError::OutsidePools { .. }) {
+        return None;
+    }
+    let rejected = model.rejected_pools.first()?;
+    Some(format!("no valid pool suits this Service, and IPAddressPool {rejected} is invalid; correct it"))
+}
+
+#[cfg(test)]
+mod tests;

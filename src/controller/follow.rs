@@ -3,30 +3,32 @@
 //!
 //! Updates of Services and endpoints come in bursts, so they are reconciled in batches. Other inputs apply at once.
 
-mod watches;
-
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt as _, TryStreamExt as _};
 use ipnetwork::IpNetwork;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
-use self::watches::{Update, start_watches, watch_names};
-use super::egress::Pods;
-use super::ipam::pool::Pool;
-use super::ipam::source::PoolSource;
-use super::metrics::Metrics;
-use super::objects::endpoints::EndpointObject;
-use super::reconcile::LanInterface;
-use super::reconciled::Reconciled;
-use super::{HostState, ServiceCache};
 use crate::base::clock::{Timer, now};
 use crate::base::{memory, publish};
+use crate::controller::egress::Pods;
+use crate::controller::ipam::pool::Pool;
+use crate::controller::ipam::source::PoolSource;
+use crate::controller::metrics::Metrics;
+use crate::controller::names::Lookup;
+use crate::controller::objects::{EndpointObject, WatchedService};
+use crate::controller::reconcile::LanInterface;
+use crate::controller::reconciled::Reconciled;
+use crate::controller::{HostState, Service, ServiceCache};
 use crate::host::net::Links;
-use crate::integrations::kube::{Endpoints, WatchUpdate};
+use crate::integrations::kube::follow::{Fallback, ListError, Source, Updates};
+use crate::integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
+use crate::protocols::dns;
 
 /// Minimum interval between two results of watch updates, so that a series shares BGP updates and writes of the plan.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
@@ -34,6 +36,11 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 const RELEASE_DELAY: Duration = Duration::from_secs(3);
 /// Capacity of the update queue. The watches block when it is full.
 const QUEUE_DEPTH: usize = 256;
+
+/// Time after which an unresponsive API server is given up.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Leaves out the endpoints of headless Services, which have no load balancer and are the majority in some clusters.
+const NOT_HEADLESS: &str = "!service.kubernetes.io/headless";
 
 /// Reconciles Services until the process exits. The last known state is kept during an API outage.
 pub(crate) async fn run_reconciler(
@@ -189,5 +196,171 @@ fn apply_endpoints(services: &mut ServiceCache, update: WatchUpdate<Option<Endpo
     for EndpointObject { service, summary, pods } in upserted.into_iter().flatten() {
         services.apply_pods(&service, &summary.name, || pods.into_iter().collect());
         services.apply_slice(service, summary);
+    }
+}
+
+/// An update from one of the watches.
+enum Update {
+    Services(Box<WatchUpdate<WatchedService>>),
+    /// `None` stands for an object that belongs to no Service.
+    Endpoints(WatchUpdate<Option<EndpointObject>>),
+    /// The account can list neither EndpointSlices nor Endpoints.
+    EndpointsDenied,
+    /// A round of DNS lookups.
+    Names(Vec<(String, Lookup)>),
+}
+
+impl Update {
+    fn is_list(&self) -> bool {
+        match self {
+            Self::Services(update) => matches!(**update, WatchUpdate::All { .. }),
+            Self::Endpoints(update) => matches!(update, WatchUpdate::All { .. }),
+            Self::EndpointsDenied | Self::Names(_) => false,
+        }
+    }
+}
+
+/// Starts the watches of Services and endpoints. A change of `relist` restarts the latter.
+fn start_watches(
+    services: &ServiceCache,
+    api: &Endpoints,
+    queue: &mpsc::Sender<Update>,
+    mut relist: publish::Receiver<()>,
+) -> JoinSet<()> {
+    let config = services.config();
+    let mut tasks = JoinSet::new();
+    let namespace = config.namespace.clone().unwrap_or_default();
+    let scope = WatchScope { namespace: namespace.clone(), select: Selector::All };
+    let convert = if services.needs_labels() { WatchedService::with_labels } else { WatchedService::without_labels };
+    tasks.spawn(watch_services(api.clone(), scope, convert, queue.clone()));
+
+    let scope = WatchScope { namespace, select: Selector::Labels(NOT_HEADLESS.to_owned()) };
+    let order = if config.reads_endpoints {
+        [EndpointApi::Endpoints, EndpointApi::Slices]
+    } else {
+        [EndpointApi::Slices, EndpointApi::Endpoints]
+    };
+    let api = api.clone();
+    let queue = queue.clone();
+    tasks.spawn(async move {
+        loop {
+            tokio::select! {
+                () = watch_endpoints(api.clone(), scope.clone(), order, queue.clone()) => return,
+                Ok(()) = relist.changed() => {}
+            }
+        }
+    });
+    tasks
+}
+
+/// Resolves the DNS names of Services, while there are any.
+async fn watch_names(mut names: publish::Receiver<Vec<String>>, queue: mpsc::Sender<Update>) {
+    loop {
+        let current_names = names.get_and_update();
+        let report = |results: Vec<io::Result<Vec<IpAddr>>>| {
+            // If the queue is full, the next round delivers the answers.
+            let _ = queue.try_send(Update::Names(current_names.iter().cloned().zip(results).collect()));
+        };
+        tokio::select! {
+            () = dns::watch(&current_names, report), if !current_names.is_empty() => {}
+            changed = names.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+async fn watch_services(
+    api: Endpoints,
+    scope: WatchScope,
+    convert: fn(Service) -> WatchedService,
+    queue: mpsc::Sender<Update>,
+) {
+    let services = Watcher::new(api.route("services"), scope, REQUEST_TIMEOUT);
+    let mut updates = services.into_converted(Some("LoadBalancer Services are not reconciled"), convert);
+    while let Some(update) = updates.next().await {
+        // The watcher logs its errors and lists again.
+        let Ok(update) = update else { continue };
+        if queue.send(Update::Services(Box::new(update))).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The two APIs that report the endpoints of a Service.
+#[derive(Clone, Copy)]
+enum EndpointApi {
+    Slices,
+    Endpoints,
+}
+
+impl EndpointApi {
+    const fn resource(self) -> &'static str {
+        match self {
+            Self::Slices => "endpointslices",
+            Self::Endpoints => "endpoints",
+        }
+    }
+
+    fn watch(self, api: &Endpoints, scope: &WatchScope) -> Updates<Update> {
+        let route = api.route(self.resource());
+        let scope = scope.clone();
+        let updates = match self {
+            Self::Slices => Watcher::new(route, scope, REQUEST_TIMEOUT).into_converted(None, EndpointObject::of_slice),
+            Self::Endpoints => {
+                Watcher::new(route, scope, REQUEST_TIMEOUT).into_converted(None, EndpointObject::of_endpoints)
+            }
+        };
+        updates.map_ok(Update::Endpoints).boxed()
+    }
+}
+
+/// Watches the first API that the account can list. kube-vip's ClusterRole before 1.0 grants only Endpoints.
+async fn watch_endpoints(
+    api: Endpoints,
+    scope: WatchScope,
+    [preferred, alternative]: [EndpointApi; 2],
+    queue: mpsc::Sender<Update>,
+) {
+    let mut updates = Fallback::new(preferred.watch(&api, &scope), || Some(alternative.watch(&api, &scope)));
+    let kind = preferred.resource();
+    let other = alternative.resource();
+    let mut active = Some(Source::Preferred);
+    // Why the preferred API was last denied.
+    let mut reason = String::new();
+    loop {
+        // The source is `None` if both APIs are denied.
+        let (source, update) = match updates.next().await {
+            (source, Ok(update)) => (Some(source), update),
+            (Source::Alternative, Err(ListError::Denied(_))) => (None, Update::EndpointsDenied),
+            (Source::Preferred, Err(ListError::Denied(error))) => {
+                reason = error.to_string();
+                continue;
+            }
+            (_, Err(ListError::Transient(_))) => continue,
+        };
+
+        if active != source {
+            active = source;
+            log_endpoint_source(source, kind, other, &reason);
+        }
+        if queue.send(update).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Logs which API is watched now. `source` is `None` if neither the preferred `kind` nor the `other` can be listed.
+fn log_endpoint_source(source: Option<Source>, kind: &str, other: &str, reason: &str) {
+    match source {
+        Some(Source::Preferred) => tracing::info!(kind, event = "endpoints_restored", "now watching {kind}"),
+        Some(Source::Alternative) => {
+            tracing::info!(kind, reason, event = "endpoints_fallback", "cannot list {kind}; watching {other} instead");
+        }
+        None => tracing::warn!(
+            kind,
+            reason,
+            event = "endpoints_denied",
+            "cannot list {kind} or {other}; Services with externalTrafficPolicy Cluster are announced without \
+             checking their endpoints, and Services with Local cannot follow their pods"
+        ),
     }
 }

@@ -3,17 +3,14 @@
 //! Every node resolves the names, and their caches expire at different times. The Service's status keeps them in
 //! agreement: a node keeps an address that is in the status while the name has it, and adopts a new one from there.
 
-mod answer;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use self::answer::{Answer, LookupState};
-use super::request::{ADDRESSES, MAX_ADDRESSES, ServiceObject, family_name};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
-use crate::settings::{is_dns_subdomain, listed, shortened};
+use crate::controller::request::{ADDRESSES, MAX_ADDRESSES, ServiceObject, family_name};
+use crate::settings::{is_dns_subdomain, is_valid_vip, listed, shortened};
 
 /// The maximum number of names in all Services. Each is checked every 3 s.
 const MAX_NAMES: usize = 256;
@@ -219,6 +216,62 @@ fn parse_dns_name(item: &str) -> Option<String> {
     let starts_with_letter = name.rsplit('.').next()?.starts_with(|c: char| c.is_ascii_alphabetic());
     let is_name = starts_with_letter && is_dns_subdomain(&name.to_lowercase());
     if is_name { Some(item.to_lowercase()) } else { None }
+}
+
+/// The result of all lookups of a name so far. A failure keeps the earlier addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Answer {
+    /// The last known addresses of each family, in ascending order.
+    addresses: BTreeSet<IpAddr>,
+    state: LookupState,
+}
+
+/// The result of the last lookup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum LookupState {
+    #[default]
+    Pending,
+    Resolved,
+    Failed(String),
+}
+
+impl Answer {
+    /// Stands for a name that is not resolved, because there are too many.
+    fn beyond_limit() -> Self {
+        let state = LookupState::Failed(format!("more than {MAX_NAMES} names are in use"));
+        Self { state, ..Self::default() }
+    }
+
+    /// The address of one family for this name. `in_status` are the addresses in the status that are not used yet.
+    fn choose(&self, is_v6: bool, in_status: &[IpAddr], adoption: Adoption) -> Option<IpAddr> {
+        let mut in_status = in_status.iter().copied().filter(|address| address.is_ipv6() == is_v6);
+        if let Some(address) = in_status.clone().find(|address| self.addresses.contains(address)) {
+            return Some(address);
+        }
+
+        // The node that wrote the status may have a newer answer than this one.
+        let follows_status = adoption != Adoption::None || self.state != LookupState::Resolved;
+        if follows_status && let Some(address) = in_status.next() {
+            return Some(address);
+        }
+        self.addresses.iter().copied().find(|address| address.is_ipv6() == is_v6)
+    }
+
+    /// Returns whether anything changed. A lookup succeeds if one of its two queries does, so a missing family keeps
+    /// its addresses.
+    fn update(&mut self, lookup: Lookup) -> bool {
+        let before = self.clone();
+        match lookup {
+            Ok(mut resolved) => {
+                resolved.retain(|address| is_valid_vip(*address));
+                self.addresses.retain(|earlier| resolved.iter().all(|address| address.is_ipv6() != earlier.is_ipv6()));
+                self.addresses.extend(resolved);
+                self.state = LookupState::Resolved;
+            }
+            Err(error) => self.state = LookupState::Failed(error.to_string()),
+        }
+        *self != before
+    }
 }
 
 #[cfg(test)]

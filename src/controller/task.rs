@@ -23,7 +23,7 @@ use crate::controller::connections;
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
 use crate::controller::host::HostWatch;
-use crate::controller::host::prober::Prober;
+use crate::controller::host::Prober;
 use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::source::{PoolSource, watch_pool};

@@ -1,7 +1,7 @@
 use std::sync::{Arc, Mutex};
 
 use super::*;
-use crate::announcer::backend::{Backend as _, Directive};
+use crate::announcer::backend::Directive;
 use crate::base::clock::sleep_until;
 use crate::base::time::Until;
 use crate::base::vip::Announcement;

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 use super::nodes::NodeError;
-use super::nodes::fallback::{Attempt, first_success};
+use super::nodes::{Attempt, first_success};
 use super::*;
 use crate::daemon::status::document::NodeStatus;
 

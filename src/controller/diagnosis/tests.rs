@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::base::vip::{Interface, Nodes};
-use crate::controller::events::notices::notices_of;
+use crate::controller::events::notices_of;
 use crate::controller::ipam::ledger::initial_errors;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::pools::Pools;
@@ -262,7 +262,7 @@ fn a_change_checks_only_its_service() {
 
 #[test]
 fn a_router_among_the_peers_or_on_this_node_is_not_missed() {
-    let ip = |last| std::net::IpAddr::from([10, 0, 0, last]);
+    let ip = |last| IpAddr::from([10, 0, 0, last]);
     let nodes = [("n1".to_owned(), vec![ip(1)]), ("n2".to_owned(), vec![ip(2)])].into();
     assert_eq!(Sessions::down(&[Some(ip(2)), Some(ip(1))], &nodes, "n1"), Sessions::NoRouter);
     for peers in [&[Some(ip(1))][..], &[Some(ip(2)), Some(ip(9))], &[Some(ip(2)), None]] {

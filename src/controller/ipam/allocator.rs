@@ -4,8 +4,6 @@
 //! The watch may not show the last writes of the previous holder, so each term begins with a list of all Services from
 //! the API.
 
-mod events;
-
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +21,12 @@ use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle, Until};
 use crate::base::vip::{Facts, Grant, Nodes, ObjectName, Tenure};
+use crate::controller::events::REFUSED;
 use crate::controller::request::pooled;
 use crate::controller::service_api::REQUEST_TIMEOUT;
 use crate::controller::writer::ServiceWriter;
 use crate::controller::{DesiredServices, Service, ServiceObject, ServiceRequest, ServiceVerdict, object, read};
+use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::election::record::RESUMED;
@@ -292,6 +292,31 @@ impl Allocator {
         match self.source {
             PoolSource::ConfigMap(_) => read(object, &self.config),
             PoolSource::Objects(_) => pooled::read(object, Labels::new(), &self.config).map(|service| service.request),
+        }
+    }
+
+    /// Reports the addresses that are new to the Service.
+    fn report_allocation(&self, verdict: &ServiceVerdict, allocation: &Allocation) {
+        let new = allocation.addresses.iter().filter(|address| !verdict.assigned().contains(address));
+        let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
+        if !names.is_empty() {
+            tracing::info!(
+                service = %verdict.name,
+                addresses = names,
+                event = "ip_allocated",
+                "allocated addresses from the pool"
+            );
+            let text = format!("allocated {names} from the pool");
+            self.writer.notice(Notice::normal(verdict.subject(), "AddressAssigned", text));
+            self.report_pool_warnings(verdict);
+        }
+    }
+
+    /// Reports the errors in the pool ConfigMap to a Service whose allocation they may have affected.
+    fn report_pool_warnings(&self, verdict: &ServiceVerdict) {
+        let PoolSource::ConfigMap(pool) = &self.source else { return };
+        for warning in pool.get().warnings() {
+            self.writer.notice(Notice::warning(verdict.subject(), REFUSED, warning));
         }
     }
 }

@@ -410,7 +410,7 @@ fn shares_alike(a: &ServiceRequest, b: &ServiceRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::model::pool::tests::pool;
+    use crate::controller::model::tests::pool;
     use crate::controller::reconcile::tests::{host, name, object, pooled, services};
     use crate::controller::{Ingress, ServiceCache, ServiceObject};
     use crate::settings::Election;

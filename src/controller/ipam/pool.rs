@@ -4,21 +4,17 @@
 //! or addresses of either family. IPv4 addresses that end in 0 or 255 are never allocated, and
 //! `skip-end-ips-in-cidr` also excludes the first and last address of each CIDR.
 
-mod allocate;
-mod error;
-mod ranges;
 #[cfg(feature = "daemon")]
 mod spelling;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-pub(crate) use self::error::PoolError;
-use self::ranges::{entries, parse_cidr, parse_range};
-use crate::controller::model::{AddressPool, Range};
-use crate::controller::request::ServiceRequest;
+use crate::controller::model::{AddressPool, Range, address, number};
+use crate::controller::request::{AddressSource, ServiceRequest, family_name};
+use crate::settings::{listed, shortened};
 
 // The keys that apply to all namespaces.
 const STRICT: &str = "strict";
@@ -161,12 +157,221 @@ impl Pool {
         }
         Ok(ranges)
     }
+
+    /// Chooses addresses for a Service that already has the `assigned` ones. In strict mode, it shares an address only
+    /// with Services for which `is_in_namespace` is true.
+    pub(crate) fn allocate(
+        &self,
+        namespace: &str,
+        request: &ServiceRequest,
+        assigned: &[IpAddr],
+        taken: &AddressUsers,
+        is_in_namespace: impl Fn(&ServiceRequest) -> bool,
+    ) -> Result<Allocation, PoolError> {
+        // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
+        let is_update = request.address_source == AddressSource::Explicit && !assigned.is_empty();
+        if is_update && assigned.len() >= request.families.len() {
+            return Ok(Allocation { addresses: assigned.to_vec(), interface: None });
+        }
+
+        let interface =
+            if is_update { None } else { self.setting(namespace, INTERFACE).map(|(_, name)| name.to_owned()) };
+        let pool = self.for_namespace(namespace)?;
+        let is_v6_primary = request.families.first() == Some(&true);
+        if pool.ranges == [BY_DHCP] && !is_update && !is_v6_primary {
+            // The unspecified IPv4 address makes the Service request one from a DHCP server.
+            let (unspecified, _) = BY_DHCP;
+            return Ok(Allocation { addresses: vec![unspecified], interface });
+        }
+
+        // A Service that lists no family gets that of the pool's first range.
+        let families = match &request.families[..] {
+            [] => vec![pool.ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
+            families => families.to_vec(),
+        };
+        let search = AddressSearch {
+            pool: &pool,
+            request,
+            assigned,
+            taken,
+            is_update,
+            may_share: self.may_share(namespace),
+            is_allowed_user: &|other| !self.is_strict() || is_in_namespace(other),
+        };
+        let mut addresses = search.find_for_families(&families)?;
+
+        // The first address selects the lease, so the families keep their order.
+        addresses.sort_by_key(|address| family_position(&request.addresses, *address));
+        Ok(Allocation { addresses, interface })
+    }
 }
 
 /// Whether a key of the ConfigMap declares a pool.
 pub(crate) fn is_pool_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     matches!(key.split_once('-'), Some((CIDR | RANGE, _)))
+}
+
+/// The position of an address's family among the `earlier` addresses. A new family comes last.
+fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
+    earlier.iter().position(|old| old.is_ipv6() == address.is_ipv6()).unwrap_or(earlier.len())
+}
+
+/// The search for the addresses of one Service in one pool.
+struct AddressSearch<'a> {
+    pool: &'a AddressPool,
+    request: &'a ServiceRequest,
+    /// The addresses that the Service has already.
+    assigned: &'a [IpAddr],
+    taken: &'a AddressUsers,
+    /// Whether the assigned addresses stay even if they are outside the pool.
+    is_update: bool,
+    /// Whether the ConfigMap lets Services share addresses.
+    may_share: bool,
+    /// Whether strict mode lets the Service share an address with this one.
+    is_allowed_user: &'a dyn Fn(&ServiceRequest) -> bool,
+}
+
+impl AddressSearch<'_> {
+    /// One address for each of the `families`, in which `true` stands for IPv6.
+    fn find_for_families(&self, families: &[bool]) -> Result<Vec<IpAddr>, PoolError> {
+        let may_lack_family = self.request.allows_single_stack && families.len() > 1;
+        let key = self.pool.name.to_string();
+        let mut addresses = Vec::new();
+        for &is_v6 in families {
+            let family = family_name(is_v6);
+            match self.find_for_family(is_v6) {
+                Some(address) => addresses.push(address),
+                None if may_lack_family => {}
+                None if !self.pool.has_family(is_v6) => return Err(PoolError::NoRange { key, family }),
+                None => return Err(PoolError::NoFreeAddress { key, family }),
+            }
+        }
+        if addresses.is_empty() {
+            return Err(PoolError::Exhausted { key });
+        }
+        Ok(addresses)
+    }
+
+    /// In order of preference: the assigned address, the one in the status, a shared one, and a free one.
+    fn find_for_family(&self, is_v6: bool) -> Option<IpAddr> {
+        self.find_assigned(is_v6)
+            .or_else(|| self.find_in_status(is_v6))
+            .or_else(|| self.find_shareable(is_v6))
+            .or_else(|| self.pool.find(is_v6, |address| !self.taken.contains_key(&address)))
+    }
+
+    fn find_assigned(&self, is_v6: bool) -> Option<IpAddr> {
+        let mut assigned = self.assigned.iter().copied().filter(|address| address.is_ipv6() == is_v6);
+        assigned.find(|address| self.is_update || self.pool.spans(*address))
+    }
+
+    /// A free address in the status. The annotation may have been lost when the Service was replaced.
+    fn find_in_status(&self, is_v6: bool) -> Option<IpAddr> {
+        let mut in_status = self.request.ingress.iter().copied();
+        in_status.find(|address| self.is_in_pool(*address, is_v6) && !self.taken.contains_key(address))
+    }
+
+    /// An address that the Service can share with all of its users.
+    fn find_shareable(&self, is_v6: bool) -> Option<IpAddr> {
+        if !self.may_share {
+            return None;
+        }
+        for (&address, users) in self.taken {
+            // An empty list means that the users are unknown.
+            if !self.is_in_pool(address, is_v6) || users.is_empty() {
+                continue;
+            }
+            if users.iter().all(|user| self.request.can_share_with(user) && (self.is_allowed_user)(user)) {
+                return Some(address);
+            }
+        }
+        None
+    }
+
+    fn is_in_pool(&self, address: IpAddr, is_v6: bool) -> bool {
+        address.is_ipv6() == is_v6 && self.pool.spans(address)
+    }
+}
+
+/// Why a pool cannot supply an address. `key` is the pool's name, and `named` is the one that the Service requests.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PoolError {
+    #[error("no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or cidr-global")]
+    Missing { namespace: String },
+    #[error(
+        "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
+        shortened(.entry)
+    )]
+    Invalid { key: String, entry: String },
+    #[error("pool {key} has no {family} range; add one")]
+    NoRange { key: String, family: &'static str },
+    #[error("pool {key} has no free {family} address; extend it")]
+    NoFreeAddress { key: String, family: &'static str },
+    #[error("pool {key} is exhausted; extend it")]
+    Exhausted { key: String },
+    #[error(
+        "no IPAddressPool assigns addresses to this Service automatically; add one, or request a pool with \
+         metallb.io/address-pool"
+    )]
+    NoCandidate,
+    #[error("pool {} does not exist; create it, or correct metallb.io/address-pool", shortened(.named))]
+    Unknown { named: String },
+    #[error("pool {key} does not admit this Service; change its serviceAllocation, or use another pool")]
+    NotAdmitted { key: String },
+    #[error("no pool contains {addresses}; extend a pool, or request other addresses")]
+    OutsidePools { addresses: String },
+    #[error("the requested address is in pool {key}, not in {}; correct metallb.io/address-pool", shortened(.named))]
+    OtherPool { key: String, named: String },
+    #[error(
+        "{address} is in use; request another address, or share it with metallb.io/allow-shared-ip and different ports"
+    )]
+    InUse { address: IpAddr },
+}
+
+/// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
+fn entries(text: &str) -> Vec<String> {
+    let mut entries = Vec::new();
+    for line in text.split(['\n', '\r']) {
+        let without_comment = line.split('#').next().unwrap_or_default().trim();
+        let without_marker = without_comment.strip_prefix("- ").unwrap_or(without_comment);
+        for item in listed(without_marker) {
+            // `first - last` must not be split at its spaces.
+            let bounds: Vec<&str> = item.split('-').map(str::trim).collect();
+            entries.extend(bounds.join("-").split_whitespace().map(str::to_owned));
+        }
+    }
+    entries
+}
+
+/// Parses a CIDR. For IPv4, `skips_ends` excludes the first and the last address.
+fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
+    let (address_text, length) = text.split_once('/')?;
+    let base = address_text.parse::<IpAddr>().ok()?;
+    let length = length.parse::<u32>().ok()?;
+
+    let is_v6 = base.is_ipv6();
+    let bits = if is_v6 { Ipv6Addr::BITS } else { Ipv4Addr::BITS };
+    let host_bits = bits.checked_sub(length)?;
+    // The shift overflows for `::/0`, in which all bits are host bits.
+    let mask = 1_u128.checked_shl(host_bits).map_or(u128::MAX, |size| size - 1);
+    let first = number(base) & !mask;
+    let last = number(base) | mask;
+
+    // Both addresses of a /31 are usable (RFC 3021).
+    if skips_ends && !is_v6 && host_bits >= 2 {
+        return Some((address(first + 1, is_v6), address(last - 1, is_v6)));
+    }
+    Some((address(first, is_v6), address(last, is_v6)))
+}
+
+/// Parses `first-last`, or a single address.
+fn parse_range(text: &str) -> Option<Range> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first: IpAddr = first.trim().parse().ok()?;
+    let last: IpAddr = last.trim().parse().ok()?;
+    let is_valid = first.is_ipv6() == last.is_ipv6() && first <= last;
+    if is_valid { Some((first, last)) } else { None }
 }
 
 #[cfg(test)]

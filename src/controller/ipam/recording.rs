@@ -22,7 +22,7 @@ use crate::controller::objects::WatchedService;
 use crate::controller::request::pooled::{self, PoolRequest};
 use crate::controller::request::{ADDRESSES, VIP_HOST};
 use crate::controller::service_api::{Part, edit_service};
-use crate::controller::status::ingress::set_marks;
+use crate::controller::status::set_marks;
 use crate::controller::{AddressSource, Service, ServiceRequest, ServiceVerdict, read};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::placement::hints::INTERFACE;

@@ -101,7 +101,7 @@ impl UsageTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::model::pool::tests::pool;
+    use crate::controller::model::tests::pool;
     use crate::controller::reconcile::tests::{host, name, object, pooled};
 
     #[test]

@@ -16,7 +16,7 @@ use crate::base::peer::{PeerName, PeerSettings};
 use crate::base::vip::{ObjectName, Route};
 use crate::controller::ipam::pools::Pools;
 use crate::controller::model::{Coverage, EXCLUDE_LABEL, Model};
-use crate::controller::objects::endpoints::{EndpointObject, Slice};
+use crate::controller::objects::{EndpointObject, Slice};
 use crate::controller::objects::{Service, WatchedService};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::request::pooled::allocated_from_keys;

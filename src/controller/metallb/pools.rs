@@ -9,7 +9,7 @@ use kube::ResourceExt as _;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
-use crate::controller::model::pool::host_bits_warning;
+use crate::controller::model::host_bits_warning;
 use crate::controller::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
 use crate::settings::shortened;
 

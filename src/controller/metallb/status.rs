@@ -3,29 +3,28 @@
 //! The objects are listed periodically and not watched. A MetalLB speaker on the same node deletes them at once, and
 //! restoring them at once would make the two programs loop.
 
-mod client;
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Value, json};
 
-use self::client::{StatusClient, WRITER_LABEL};
-use super::object::Kind;
-use super::report::{StatusKey, StatusReconciler, StatusUpdate};
+use super::object::{Kind, Object};
+use super::report::{ObservedStatus, StatusKey, StatusReconciler, StatusUpdate};
+use super::watch::REQUEST_TIMEOUT;
 use crate::base::clock::{now, sleep_until};
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::DeclaredPeer;
 use crate::base::publish;
+use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::ipam::usage::PoolUsage;
 use crate::controller::model::PoolId;
 use crate::controller::writer::ServiceWriter;
 use crate::controller::writer::terms::Terms;
-use crate::integrations::kube::CallError;
 use crate::integrations::kube::inventory::Inventory;
+use crate::integrations::kube::{CallError, Endpoints, Rejection, Route};
 
 /// How often the objects are listed, which repairs failed writes and foreign changes.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
@@ -35,6 +34,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// Kubernetes' limit for the value of a label.
 const MAX_LABEL_LENGTH: usize = 63;
+
+/// Marks the objects of one node with a hash of its name, which itself may be too long for a label.
+const WRITER_LABEL: &str = "vipcast.io/writer";
 
 /// The task that writes the status objects, and its inputs.
 pub(crate) struct StatusWriter {
@@ -172,5 +174,244 @@ impl StatusWriter {
                 "ownerReferences": Vec::from_iter(owner),
             },
         })
+    }
+}
+
+/// Reads and writes the status objects of one node.
+struct StatusClient {
+    route: Route,
+    namespace: String,
+    /// The value of [`WRITER_LABEL`].
+    writer_id: String,
+    /// What the responses have shown about the installed CRDs.
+    support: CrdSupport,
+}
+
+impl StatusClient {
+    fn new(api: &Endpoints, namespace: String, node: &str) -> Self {
+        // `hash_with` is the same in every process. With an empty object name it depends on the node alone.
+        let node_hash = ObjectName::new("", "").hash_with(node);
+        Self {
+            route: api.route("MetalLB status"),
+            namespace,
+            writer_id: format!("{node_hash:x}"),
+            support: CrdSupport::default(),
+        }
+    }
+
+    /// Sends one request, and returns `None` for any 404. A route would take the 404 for a missing CRD as a failure of
+    /// the server, and fail over.
+    async fn call<T, F>(&mut self, kind: Kind, request: impl Fn(kube::Api<Object>) -> F) -> Result<Option<T>, CallError>
+    where
+        T: Send + 'static,
+        F: Future<Output = kube::Result<T>> + Send + 'static,
+    {
+        let namespace = &self.namespace;
+        let call = self.route.call(REQUEST_TIMEOUT, |client| {
+            let response = request(kind.api(client, namespace));
+            async move {
+                match response.await {
+                    Err(kube::Error::Api(status)) if status.code == http::StatusCode::NOT_FOUND.as_u16() => Ok(None),
+                    result => result.map(Some),
+                }
+            }
+        });
+        call.await
+    }
+
+    /// Tells `reconciler` which of this node's objects exist.
+    async fn list(&mut self, reconciler: &mut StatusReconciler) -> Result<(), CallError> {
+        let own_objects = ListParams::default().labels(&format!("{WRITER_LABEL}={}", self.writer_id));
+        let mut queries = vec![(Kind::L2Status, own_objects.clone()), (Kind::BgpStatus, own_objects)];
+        if reconciler.has_pools() {
+            queries.push((Kind::Pool, ListParams::default()));
+        }
+
+        for (kind, params) in queries {
+            let list = self.call(kind, |api| {
+                // The watch cache spares etcd a scan of the objects of all nodes.
+                let params = params.clone().match_any();
+                async move { api.list(&params).await }
+            });
+            let list = list.await?;
+            self.support.set_installed(kind, list.is_some());
+            let Some(list) = list else { continue };
+            let objects = list.items.into_iter().map(|object| (object.name().to_owned(), observed_status(object)));
+            reconciler.replace_observed(kind, objects);
+        }
+        Ok(())
+    }
+
+    /// Deletes an object. With `uid`, one that another node has created under the same name since is left alone.
+    async fn delete(&mut self, StatusKey { kind, name }: &StatusKey, uid: Option<String>) -> Result<(), CallError> {
+        let preconditions = Some(Preconditions { uid, resource_version: None });
+        let params = DeleteParams { preconditions, ..DeleteParams::default() };
+        let deletion = self.call(*kind, |api| {
+            let name = name.clone();
+            let params = params.clone();
+            async move { api.delete(&name, &params).await.map(drop) }
+        });
+        match deletion.await {
+            // A 409 means that the UID differs, so the object is gone already. It is `Doubled` for a hedged request.
+            Ok(_) | Err(CallError::Answer(Rejection::Conflict | Rejection::Doubled)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates an object. If an earlier owner has left one of the same name, that is deleted first.
+    async fn create(&mut self, key: &StatusKey, object: Value) -> Result<(), CallError> {
+        match self.post(key.kind, &object).await {
+            // `Doubled` is the same 409 for a hedged request.
+            Err(CallError::Answer(Rejection::AlreadyExists | Rejection::Doubled)) => {
+                self.delete(key, None).await?;
+                self.post(key.kind, &object).await
+            }
+            result => result,
+        }
+    }
+
+    /// Sends one creation. `Api::create` would need an [`Object`] that can be serialized.
+    async fn post(&mut self, kind: Kind, object: &Value) -> Result<(), CallError> {
+        let creation = self.call(kind, |api| {
+            let body = object.to_string().into_bytes();
+            let request = kube::core::Request::new(api.resource_url()).create(&PostParams::default(), body);
+            async move {
+                let request = request.map_err(kube::Error::BuildRequest)?;
+                api.into_client().request::<Object>(request).await
+            }
+        });
+        creation.await.map(drop)
+    }
+
+    /// Patches the status subresource, and returns the object as it is afterwards.
+    async fn set_status(
+        &mut self,
+        StatusKey { kind, name }: &StatusKey,
+        status: Value,
+    ) -> Result<ObservedStatus, CallError> {
+        let patch = Patch::Merge(json!({"status": status}));
+        let patched = self.call(*kind, |api| {
+            let name = name.clone();
+            let patch = patch.clone();
+            async move { api.patch_status(&name, &PatchParams::default(), &patch).await }
+        });
+        match patched.await? {
+            Some(object) => {
+                self.support.record_write(now(), *kind, &status, &object.status);
+                Ok(observed_status(object))
+            }
+            None => Err(CallError::Answer(Rejection::NotFound(name.clone()))),
+        }
+    }
+}
+
+fn observed_status(object: Object) -> ObservedStatus {
+    ObservedStatus { uid: object.metadata.uid, status: object.status }
+}
+
+// Learns what the installed CRDs can store, so that a write without effect is not repeated. Performs no I/O.
+//
+// MetalLB 0.14 has no ServiceBGPStatus and no fields in a pool's status. The ServiceL2Status of 0.14.5 lacks the name
+// of the Service. The API server drops unknown fields, so such an object never equals the desired one.
+
+/// After this time, one write tests whether an upgrade of the CRD has added the dropped fields.
+const RETEST_INTERVAL: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+struct CrdSupport {
+    /// The kinds that had no CRD at the last list.
+    missing: BTreeSet<Kind>,
+    pruned: BTreeMap<Kind, Pruned>,
+}
+
+/// The status fields that the API server dropped from the last write.
+struct Pruned {
+    fields: BTreeSet<String>,
+    until: Instant,
+}
+
+impl CrdSupport {
+    fn set_installed(&mut self, kind: Kind, is_installed: bool) {
+        if is_installed {
+            self.missing.remove(&kind);
+        } else {
+            self.missing.insert(kind);
+        }
+    }
+
+    fn record_write(&mut self, now: Instant, kind: Kind, sent: &Value, stored: &Value) {
+        let sent_fields = sent.as_object().into_iter().flat_map(|status| status.keys());
+        let fields = sent_fields.filter(|field| stored.get(field).is_none()).cloned().collect();
+        self.pruned.insert(kind, Pruned { fields, until: now + RETEST_INTERVAL });
+    }
+
+    /// Whether the update would change what is stored. Fields that vipcast does not write are not compared.
+    fn has_effect(&self, now: Instant, StatusUpdate { key, observed, desired }: &StatusUpdate) -> bool {
+        if self.missing.contains(&key.kind) {
+            return false;
+        }
+        let Some(Value::Object(desired)) = desired else { return true };
+        let stored = observed.as_ref().map_or(&Value::Null, |object| &object.status);
+        let pruned = self.pruned.get(&key.kind).filter(|pruned| now < pruned.until);
+        let mut differences = desired.iter().filter(|(field, value)| stored.get(field) != Some(value));
+        differences.any(|(field, _)| pruned.is_none_or(|pruned| !pruned.fields.contains(field)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::controller::metallb::report::{ObservedStatus, StatusKey};
+
+    const START: Instant = Instant::from_boot(Duration::ZERO);
+
+    fn update(kind: Kind, observed: Option<&Value>, desired: Option<&Value>) -> StatusUpdate {
+        let observed = observed.map(|status| ObservedStatus { uid: None, status: status.clone() });
+        StatusUpdate { key: StatusKey { kind, name: "a".to_owned() }, observed, desired: desired.cloned() }
+    }
+
+    #[test]
+    fn only_the_fields_that_the_crd_stores_cause_a_write() {
+        let sent = json!({"node": "n1", "serviceName": "web"});
+        let stored = json!({"node": "n1"});
+        let mut support = CrdSupport::default();
+        support.record_write(START, Kind::L2Status, &sent, &stored);
+        for (update, has_effect) in [
+            (update(Kind::L2Status, Some(&stored), Some(&sent)), false),
+            (update(Kind::L2Status, Some(&json!({"node": "n1", "defaulted": 1})), Some(&sent)), false),
+            (update(Kind::L2Status, Some(&json!({"node": "n2"})), Some(&sent)), true),
+            (update(Kind::L2Status, None, Some(&sent)), true),
+            (update(Kind::L2Status, Some(&stored), None), true),
+            (update(Kind::BgpStatus, Some(&stored), Some(&sent)), true),
+        ] {
+            assert_eq!(support.has_effect(START, &update), has_effect, "{update:?}");
+        }
+    }
+
+    #[test]
+    fn an_upgraded_crd_is_noticed() {
+        let sent = json!({"assignedIPv4": 1});
+        let pool = update(Kind::Pool, Some(&Value::Null), Some(&sent));
+        let mut support = CrdSupport::default();
+        support.record_write(START, Kind::Pool, &sent, &json!({}));
+        assert!(!support.has_effect(START, &pool));
+
+        let later = START + RETEST_INTERVAL;
+        assert!(support.has_effect(later, &pool));
+        // The other pools follow once a write has kept its fields.
+        support.record_write(later, Kind::Pool, &sent, &sent);
+        assert!(support.has_effect(later, &pool));
+    }
+
+    #[test]
+    fn a_kind_is_written_only_while_it_has_a_crd() {
+        let creation = update(Kind::BgpStatus, None, Some(&json!({"node": "n1"})));
+        let mut support = CrdSupport::default();
+        for is_installed in [false, true] {
+            support.set_installed(Kind::BgpStatus, is_installed);
+            assert_eq!(support.has_effect(START, &creation), is_installed);
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Counts the addresses of a pool without visiting them. The ranges of a ConfigMap's pool may overlap.
 
-use super::pool::number;
+use super::number;
 use super::{AddressPool, Range};
 
 /// The size of a /24.
@@ -45,7 +45,7 @@ fn merged(mut all: Vec<Range>) -> Vec<Range> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::model::pool::tests::pool;
+    use crate::controller::model::tests::pool;
 
     #[test]
     fn the_size_is_the_number_of_addresses_that_a_search_finds() {

@@ -4,19 +4,15 @@
 //! renewals of this node's member Lease, and the writes of the *coordinator*, which is the holder of the Services
 //! lease. Renewals and the coordinator's writes have separate sessions, so that a slow write never delays a renewal.
 
-mod publishing;
-mod slot;
-
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 
-use self::slot::Slot;
 use super::log::{self, StateLogger};
 use super::placer::{Placer, PlacerInputs};
 use super::profile::ProfileInputs;
@@ -26,7 +22,7 @@ use crate::base::clock::{Timer, now};
 use crate::base::publish::{self, Receiver, Sender};
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::Condition;
+use crate::base::vip::{Condition, Grant, NodeHealth, Nodes, ObjectName, Preference, Tenure};
 use crate::integrations::kube::WATCH_IDLE_TIMEOUT;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::candidates::GONE_AFTER;
@@ -34,6 +30,7 @@ use crate::ownership::election::groups::{ElectionState, Elections, ElectionsHand
 use crate::ownership::election::store::{LeaseStore, RENEWALS};
 use crate::ownership::election::{Leadership, moment};
 use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::placement::Placements;
 use crate::ownership::placement::agent::{Actions, PlacementMode, WatchEvent, WatchScope};
 use crate::ownership::placement::heartbeats::Heartbeats;
 use crate::ownership::placement::membership::{RequestFailure, Response};
@@ -389,5 +386,123 @@ impl Driver {
             });
             self.placer.agent.restart_watch(scope);
         }
+    }
+
+    /// Passes the claims and grants to the announcer.
+    fn publish_facts(&self) {
+        let standby = self.standby_grant();
+        self.setup.channels.facts.update(|facts| self.placer.write_facts(now(), standby, facts));
+    }
+
+    /// Publishes what the elections and the writers read.
+    fn publish_output(&mut self) {
+        self.logger.log_changes(&self.placer.agent);
+        self.publish_leases();
+
+        let Channels { desired, placements, .. } = &self.setup.channels;
+        let output = self.placer.output();
+        let problem = log::problem(&self.placer.agent);
+        let have_placements_changed = placements.set(Placements { problem, ..output.placements.clone() });
+        // The writers read the placements whenever the verdicts change. Unlike `set`, `send` always notifies them.
+        if have_placements_changed {
+            desired.send(output.desired.clone());
+        } else {
+            desired.set(output.desired.clone());
+        }
+    }
+
+    /// Publishes the leases whose elections this node takes part in.
+    fn publish_leases(&mut self) {
+        let desired = self.placer.output().desired.leases.clone();
+        let previous_leases = std::mem::replace(&mut self.service_leases, desired.clone());
+        let permanent = self.permanent_leases();
+        self.setup.channels.leases.update(|leases| {
+            for lease in desired.changed_keys(&previous_leases).chain(&permanent) {
+                let mut eligible = desired.get(lease).cloned();
+                if eligible.is_none() && permanent.contains(lease) {
+                    // An entry without a set of nodes makes all nodes eligible.
+                    eligible = Some(None);
+                }
+                leases.put(lease.clone(), eligible);
+            }
+        });
+    }
+
+    /// The leases that are needed whatever Services exist.
+    fn permanent_leases(&self) -> Vec<ObjectName> {
+        let services = &self.setup.services;
+        let coordinator = if self.uses_plan() { services.lease.as_ref() } else { None };
+        coordinator.into_iter().chain(services.for_all()).map(|lease| lease.lease()).collect()
+    }
+
+    /// The grant for standby routes. They last as long as those of the Services lease would.
+    fn standby_grant(&self) -> Option<Grant> {
+        let prepend = self.placer.agent.standby_prepend(now(), self.setup.standby?);
+        if self.condition.get().health != NodeHealth::Healthy {
+            return None;
+        }
+        let services_grant = self.setup.channels.facts.get().grant(&Nodes::Holder(self.setup.settings.lease.lease()));
+        let Grant::Advertise { until, .. } = services_grant else { return None };
+        Some(Grant::Advertise { until, term: None, tenure: Tenure::Settled, preference: Preference::worst(prepend) })
+    }
+
+    /// Decides, once, whether the addresses without a successor stay bound after the process exits.
+    fn decide_lingering(&mut self, stage: ShutdownStage) {
+        let is_undecided =
+            matches!(*self.shutdown_progress.get(), ShutdownProgress::Running | ShutdownProgress::HandedOver);
+        if stage == ShutdownStage::Stop && is_undecided {
+            self.placer.decide_lingering(now());
+        }
+    }
+
+    /// Reports how far the shutdown has come.
+    fn report_shutdown(&self, stage: ShutdownStage) {
+        let stays_bound = self.placer.stays_bound();
+        let progress = match stage {
+            ShutdownStage::HandOver if self.placer.is_handed_over(now()) => ShutdownProgress::HandedOver,
+            ShutdownStage::Release if self.is_released() => ShutdownProgress::Released,
+            ShutdownStage::Stop if stays_bound && !self.setup.channels.connections.is_waiting() => {
+                ShutdownProgress::Lingering
+            }
+            ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { stays_bound },
+            ShutdownStage::Run | ShutdownStage::HandOver => return,
+        };
+        self.shutdown_progress.set(progress);
+    }
+
+    /// Whether this node's member Lease is stored as revoked, or the node cannot write it, so that waiting is
+    /// pointless.
+    fn is_released(&self) -> bool {
+        let agent = &self.placer.agent;
+        let membership = agent.membership();
+        let cannot_write = agent.failure().is_some() || self.placer.profile().is_none() || membership.is_taken();
+        let is_revoked = membership.stored_state() == Some(MemberState::Revoked);
+        (is_revoked && !self.setup.channels.connections.is_waiting()) || cannot_write
+    }
+}
+
+/// A store session that is either idle or busy with one request.
+enum Slot<S, R> {
+    Idle(S),
+    Busy(BoxFuture<'static, (S, R)>),
+}
+
+impl<S: Send + 'static, R: 'static> Slot<S, R> {
+    /// Starts a request. The agent never issues one while another is in flight.
+    fn start(&mut self, request: impl FnOnce(S) -> BoxFuture<'static, (S, R)>) {
+        // The request takes ownership of the session, so the slot needs another value meanwhile.
+        let placeholder = Self::Busy(Box::pin(std::future::pending()));
+        *self = match std::mem::replace(self, placeholder) {
+            Self::Idle(session) => Self::Busy(request(session)),
+            busy @ Self::Busy(_) => busy,
+        };
+    }
+
+    /// Waits for the result, or forever if there is no request. Cancel-safe.
+    async fn result(&mut self) -> R {
+        let Self::Busy(request) = self else { return std::future::pending().await };
+        let (session, result) = request.await;
+        *self = Self::Idle(session);
+        result
     }
 }

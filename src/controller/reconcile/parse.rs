@@ -8,7 +8,7 @@ use super::ServiceCache;
 use crate::base::vip::ObjectName;
 use crate::controller::annotations::Annotations;
 use crate::controller::hints;
-use crate::controller::needs::requests::FeatureRequests;
+use crate::controller::needs::FeatureRequests;
 use crate::controller::request::pooled::{self, PooledService};
 use crate::controller::request::{AddressSource, ServiceObject, ServiceRequest, WEIGHTED, read};
 use crate::ownership::placement::hints::{Hints, Labels};

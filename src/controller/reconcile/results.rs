@@ -8,8 +8,8 @@ use super::leases::{EligibleNodes, LeaseUsers};
 use super::pass::Dirty;
 use crate::base::vip::{Claim, ObjectName, Vip};
 use crate::controller::ServiceVerdict;
+use crate::controller::needs::NeedsTable;
 use crate::controller::needs::ServiceNeeds;
-use crate::controller::needs::table::NeedsTable;
 use crate::controller::reconciled::{Reconciled, Remarks};
 use crate::ownership::placement::demand::Demand;
 

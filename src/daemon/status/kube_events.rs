@@ -3,22 +3,30 @@
 //! Each change between two observations of the node becomes a [`Notice`], which is an Event that has yet to be
 //! written. Notices are rate-limited by [`Topic`], and then queued for the Event writer.
 
-mod limiter;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::mpsc;
 
-use super::history::messages::{SessionMessages, address_problems, health_message, leadership_message};
+use super::history::{SessionMessages, address_problems, health_message, leadership_message};
+use super::snapshot::Observation;
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{NodeHealth, ObjectName, Vip};
-use crate::daemon::status::snapshot::Observation;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::election::Leadership;
 use crate::ownership::election::groups::ElectionState;
 use crate::ownership::liveness::Incident;
 use crate::protocols::bgp::PeerKey;
-use limiter::RateLimiter;
+
+/// The number of Events per topic and window that are sent immediately. After that only the latest is sent, following a
+/// quiet period or at the end of the window. A flapping session thus reports its final state without a flood.
+const BURST: u32 = 5;
+/// The length of a window. The text of a deferred notice names it.
+const WINDOW: Duration = Duration::from_secs(600);
+/// How long a topic must be quiet before its deferred notice is sent.
+const QUIET_PERIOD: Duration = Duration::from_secs(30);
 
 /// What a notice is about. Each topic has its own rate limit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,12 +160,86 @@ fn lease_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(
     notices
 }
 
+/// The rate limit state of each topic.
+#[derive(Debug, Default)]
+struct RateLimiter {
+    windows: BTreeMap<Topic, Window>,
+    /// When each window ends. All have the same length, so they end in the order in which they began.
+    ends: VecDeque<(Instant, Topic)>,
+    /// When each deferred notice is due.
+    deferred: BTreeSet<(Instant, Topic)>,
+}
+
+/// The rate limit of one topic, which starts with its first notice.
+#[derive(Debug)]
+struct Window {
+    end: Instant,
+    /// The number of notices in this window, whether or not they were sent.
+    count: u32,
+    /// The latest deferred notice and its due time.
+    deferred: Option<(Instant, Notice)>,
+}
+
+impl RateLimiter {
+    /// When the next deferred notice is due.
+    fn next_due(&self) -> Option<Instant> {
+        self.deferred.first().map(|(due_at, _)| *due_at)
+    }
+
+    /// Returns the notice if the rate limit allows it, and defers it otherwise.
+    fn admit(&mut self, now: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
+        let window = self.windows.entry(topic.clone()).or_insert_with(|| {
+            self.ends.push_back((now + WINDOW, topic.clone()));
+            Window { end: now + WINDOW, count: 0, deferred: None }
+        });
+        window.count += 1;
+        if window.count <= BURST {
+            return Some(notice);
+        }
+
+        // Only the latest notice is kept, and each one restarts the quiet period.
+        let due_at = window.end.min(now + QUIET_PERIOD);
+        let superseded = window.deferred.replace((due_at, notice));
+        if let Some((previous_due_at, _)) = superseded {
+            self.deferred.remove(&(previous_due_at, topic.clone()));
+        }
+        self.deferred.insert((due_at, topic));
+        None
+    }
+
+    /// Returns the deferred notices that are due, and removes expired windows.
+    fn take_due(&mut self, now: Instant) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        while self.deferred.first().is_some_and(|(due_at, _)| *due_at <= now)
+            && let Some((_, topic)) = self.deferred.pop_first()
+        {
+            if let Some(window) = self.windows.get_mut(&topic) {
+                notices.extend(window.take_deferred());
+            }
+        }
+        // No notice is due after the end of its window, so these have none left.
+        while let Some((_, topic)) = self.ends.pop_front_if(|(end, _)| *end <= now) {
+            self.windows.remove(&topic);
+        }
+        notices
+    }
+}
+
+impl Window {
+    fn take_deferred(&mut self) -> Option<Notice> {
+        let (_, notice) = self.deferred.take()?;
+        let text = format!("{} ({} similar events in ten minutes)", notice.text, self.count);
+        Some(Notice { text, ..notice })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use super::*;
     use crate::base::vip::Condition;
+    use crate::integrations::kube::events::Subject;
     use crate::ownership::election::groups::Elections;
     use crate::ownership::election::history::History;
 
@@ -203,5 +285,30 @@ mod tests {
         let healthy = observation(NodeHealth::Healthy, "");
         let unhealthy = observation(NodeHealth::Unhealthy, "503");
         assert_eq!(derive_notices(&healthy, &unhealthy, "n1"), [(Topic::Health, notice)]);
+    }
+
+    #[test]
+    fn flapping_is_rate_limited() {
+        let notice = |n: u64| Notice::normal(Subject::node("n1"), "Fit", n.to_string());
+        let mut limiter = RateLimiter::default();
+
+        // Of nine notices in seconds 0 to 8, only the first `BURST` are sent at once.
+        let sent = (0..9).filter_map(|n| limiter.admit(at(n), Topic::Health, notice(n))).collect::<Vec<_>>();
+        assert_eq!(sent, (0..5).map(notice).collect::<Vec<_>>());
+
+        // The last one follows after `QUIET_PERIOD`.
+        assert_eq!(limiter.take_due(at(37)), []);
+        let deferred = |n, count| Notice { text: format!("{n} ({count} similar events in ten minutes)"), ..notice(n) };
+        assert_eq!(limiter.take_due(at(38)), [deferred(8, 9)]);
+
+        // The end of the window, at second 600, cuts the quiet period short.
+        assert_eq!(limiter.admit(at(590), Topic::Health, notice(9)), None);
+        assert_eq!(limiter.take_due(at(599)), []);
+        assert_eq!(limiter.take_due(at(600)), [deferred(9, 10)]);
+
+        // The next window allows a new burst, and leaves no state behind when it ends.
+        assert_eq!(limiter.admit(at(601), Topic::Health, notice(10)), Some(notice(10)));
+        assert_eq!(limiter.take_due(at(1201)), []);
+        assert!(limiter.windows.is_empty() && limiter.ends.is_empty() && limiter.deferred.is_empty());
     }
 }

@@ -3,29 +3,27 @@
 //! Nothing is kept between scrapes: each one fills a new registry from the status document. docs/monitoring.md lists
 //! the metrics.
 
-mod balancers;
-mod features;
-mod leases;
-mod node;
-mod peers;
-mod vips;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, Result, TextEncoder};
 
-use super::document::NodeStatus;
+use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, NodeStatus, Peer, Role, Vip};
+use super::events::EventKind;
+use super::failover::{Detection, Failover};
+use super::features::{Hooks, Priority};
 use super::process;
-use balancers::add_balancers;
-use features::{add_failover, add_features};
-use leases::{add_leases, reported_leases};
-use node::{add_dropped_lines, add_findings, add_node};
-use peers::add_peers;
-use vips::{add_active_services, add_served, add_vips};
+use super::service_features::ServiceFeatures;
+use crate::daemon::telemetry;
 
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
 const MAX_SERIES: usize = 1000;
 
 /// The value of a series whose information is in its labels.
 const INFO: f64 = 1.0;
+
+/// The prefixes of kube-vip's session state labels. Older releases use none.
+const SESSION_STATE_PREFIXES: [&str; 2] = ["", "SESSION_STATE_"];
+const SESSION_STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM", "ESTABLISHED"];
 
 /// Renders the Prometheus text format.
 pub(crate) fn render(status: &NodeStatus) -> String {
@@ -118,6 +116,387 @@ pub(super) fn from_usize(number: usize) -> f64 {
 #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
 pub(super) fn from_u64(number: u64) -> f64 {
     number as f64
+}
+
+fn add_balancers(scrape: &Scrape, balancers: &[Balancer]) {
+    let labels = ["port", "server"];
+
+    let ready = backend_samples(balancers, |server| from_bool(server.ready));
+    scrape.gauge("vipcast_balancer_server_ready", "Whether the backend is ready for connections.", &labels, ready);
+
+    let open = backend_samples(balancers, |server| from_u64(server.open));
+    scrape.gauge("vipcast_balancer_connections", "Open connections to the backend.", &labels, open);
+
+    let connections = backend_samples(balancers, |server| from_u64(server.total));
+    let help = "Total connections forwarded to the backend.";
+    scrape.counter("vipcast_balancer_connections_total", help, &labels, connections);
+
+    let failures = backend_samples(balancers, |server| from_u64(server.failures));
+    let help = "Failed connection attempts to the backend.";
+    scrape.counter("vipcast_balancer_failures_total", help, &labels, failures);
+}
+
+fn backend_samples(balancers: &[Balancer], value: fn(&BalancerServer) -> f64) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for balancer in balancers {
+        for server in &balancer.servers {
+            samples.push((vec![balancer.port.to_string(), server.address.clone()], value(server)));
+        }
+    }
+    samples
+}
+
+fn add_failover(scrape: &Scrape, failover: &Failover) {
+    // With heartbeats disabled, the lease timer is the intended detection.
+    let is_degraded = failover.leases > 0 && failover.mode == Detection::LeaseTimer && failover.heartbeats;
+    let help = "Whether this node holds a lease that no successor monitors, although heartbeats are on.";
+    scrape.scalar_gauge("vipcast_failover_degraded", help, from_bool(is_degraded));
+    let help = "Number of nodes that monitor this node by heartbeats.";
+    scrape.scalar_gauge("vipcast_failover_successors", help, from_usize(failover.successors.len()));
+    scrape.scalar_gauge(
+        "vipcast_holdover",
+        "Whether this node serves addresses without a valid lease.",
+        from_bool(failover.holdover),
+    );
+
+    let counts = failover.counts.iter().map(|(kind, number)| (vec![kind.clone()], from_u64(*number)));
+    scrape.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
+}
+
+fn add_features(scrape: &Scrape, status: &NodeStatus) {
+    if let Some(features) = &status.service_features {
+        add_service_features(scrape, features);
+    }
+    if let Some(priority) = &status.priority {
+        add_priority(scrape, priority);
+    }
+    if let Some(hooks) = &status.hooks {
+        add_hooks(scrape, hooks);
+    }
+}
+
+fn add_priority(scrape: &Scrape, priority: &Priority) {
+    scrape.scalar_gauge(
+        "vipcast_node_priority",
+        "This node's priority for the control-plane VIP.",
+        priority.value.into(),
+    );
+    let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
+    scrape.scalar_gauge("vipcast_failback_pending", help, from_bool(priority.failback.is_some()));
+}
+
+fn add_hooks(scrape: &Scrape, hooks: &Hooks) {
+    let attempts = hooks.attempts.iter().flat_map(|(event, counts)| {
+        counts.iter().map(move |(result, number)| (vec![event.clone(), result.clone()], from_u64(*number)))
+    });
+    let help = "Number of attempts to run a hook, by event and result.";
+    scrape.counter("vipcast_hook_attempts_total", help, &["event", "result"], attempts);
+    scrape.scalar_gauge(
+        "vipcast_hooks_pending",
+        "Number of hooks that are running or waiting.",
+        from_usize(hooks.pending),
+    );
+    scrape.scalar_gauge(
+        "vipcast_hooks_failing",
+        "Number of VIPs whose hook failed at its last attempt.",
+        from_usize(hooks.failing.len()),
+    );
+}
+
+fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
+    let pods = features.egress.iter().take(MAX_SERIES).map(|egress| {
+        let labels = vec![egress.service.clone(), egress.address.clone().unwrap_or_default(), egress.state.clone()];
+        (labels, from_usize(egress.pods))
+    });
+    let help = "Number of pods whose egress this node handles, by Service, address and state.";
+    scrape.gauge("vipcast_egress_pods", help, &["service", "address", "state"], pods);
+    scrape.scalar_gauge(
+        "vipcast_service_vlans",
+        "Number of requested VLAN interfaces that this node has.",
+        from_usize(features.vlans.len()),
+    );
+
+    let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
+    scrape.scalar_gauge("vipcast_service_feature_problems", help, from_usize(features.problems.len()));
+
+    let help = "Number of open connections that this node still has to addresses that have left it.";
+    scrape.scalar_gauge("vipcast_kept_connections", help, from_usize(features.kept_connections.values().sum()));
+    let help = "Number of addresses whose open connections this node forwards to other nodes.";
+    scrape.scalar_gauge("vipcast_forwarded_addresses", help, from_usize(features.forwarded_connections.len()));
+
+    let help = "Number of stale conntrack entries deleted.";
+    let deleted = from_u64(features.conntrack_entries_deleted);
+    scrape.scalar_counter("vipcast_conntrack_entries_deleted_total", help, deleted);
+}
+
+/// The leases that get their own series.
+fn reported_leases(status: &NodeStatus) -> Vec<&Leadership> {
+    let mut leases: Vec<&Leadership> = status.leadership.iter().chain(&status.other_leases).collect();
+    // Held leases come first, because only the leader reports the term.
+    leases.sort_by_key(|lease| lease.role != Role::Holder);
+    leases.truncate(MAX_SERIES);
+    leases
+}
+
+fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
+    let is_leader =
+        leases.iter().map(|lease| (vec![node.to_owned(), lease_name(lease)], from_bool(lease.role == Role::Holder)));
+    scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], is_leader);
+
+    let changes = leases.iter().map(|lease| (vec![lease_name(lease)], from_u64(lease.changes)));
+    let help = "Number of leader changes observed.";
+    scrape.counter("kube_vip_leader_election_transitions_total", help, &["lease_name"], changes);
+
+    let handovers = leases.iter().map(|lease| (vec![lease.lease.clone()], from_u64(lease.handovers)));
+    let help = "Number of times this node acquired the lease by handover.";
+    scrape.counter("vipcast_lease_handovers_total", help, &["lease"], handovers);
+
+    let holders = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone(), lease.holder.clone()?], INFO)));
+    scrape.gauge(
+        "vipcast_lease_holder",
+        "The current lease holder, as seen by this node.",
+        &["lease", "holder"],
+        holders,
+    );
+
+    add_lease_gauges(scrape, leases);
+}
+
+/// The name without the namespace, as in kube-vip's metrics.
+fn lease_name(lease: &Leadership) -> String {
+    lease.lease.rsplit('/').next().unwrap_or_default().to_owned()
+}
+
+fn add_lease_gauges(scrape: &Scrape, leases: &[&Leadership]) {
+    let terms = lease_samples(leases, |lease| lease.term.map(from_u64));
+    scrape.gauge("vipcast_lease_term", "The current term, reported by the leader.", &["lease"], terms);
+
+    let healthy_candidates = lease_samples(leases, |lease| Some(from_usize(lease.fit_others.len())));
+    let help = "Number of other healthy candidates for the lease.";
+    scrape.gauge("vipcast_lease_fit_others", help, &["lease"], healthy_candidates);
+
+    let seconds_left = lease_samples(leases, |lease| lease.seconds_left);
+    let help = "Seconds until this node must withdraw unless it renews the lease.";
+    scrape.gauge("vipcast_lease_left_seconds", help, &["lease"], seconds_left);
+
+    let renewal_ages = lease_samples(leases, |lease| lease.renewed.as_ref().map(|at| at.seconds_ago));
+    let help = "Seconds since this node last renewed the lease.";
+    scrape.gauge("vipcast_lease_renewed_seconds", help, &["lease"], renewal_ages);
+}
+
+/// One sample for each lease that has a value.
+fn lease_samples(leases: &[&Leadership], value: fn(&Leadership) -> Option<f64>) -> Vec<Sample> {
+    leases.iter().filter_map(|lease| Some((vec![lease.lease.clone()], value(lease)?))).collect()
+}
+
+fn add_node(scrape: &Scrape, status: &NodeStatus) {
+    let NodeStatus { vipcast, node, health, drain, configuration, services, event_counts, netlink_failures, .. } =
+        status;
+    let build = [vipcast.as_str(), BUILD, node].map(str::to_owned).to_vec();
+    scrape.gauge(
+        "kube_vip_build_info",
+        "Version and build information.",
+        &["version", "build", "node"],
+        [(build, INFO)],
+    );
+
+    let state = (vec![health.state.clone()], INFO);
+    scrape.gauge("vipcast_node_state", "1 for the node's current health state.", &["state"], [state]);
+    scrape.scalar_gauge("vipcast_node_drained", "Whether this node is drained or draining.", from_bool(drain.drained));
+
+    let reload_failed = from_bool(configuration.refused.is_some());
+    scrape.scalar_gauge(
+        "vipcast_configuration_refused",
+        "Whether the last configuration reload failed.",
+        reload_failed,
+    );
+    let refused = services.iter().filter(|service| !service.refused.is_empty()).count();
+    scrape.scalar_gauge(
+        "vipcast_services_refused",
+        "Number of Services with a rejected address or setting.",
+        from_usize(refused),
+    );
+
+    let failures = from_u64(*netlink_failures);
+    scrape.scalar_counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", failures);
+
+    // Export zeros from the start, so that the first event of each kind shows as an increase.
+    let events = EventKind::ALL.map(|kind| {
+        let number = event_counts.get(&kind).copied().unwrap_or_default();
+        (vec![kind.name().to_owned()], from_u64(number))
+    });
+    scrape.counter("vipcast_events_total", "Number of status events, by kind.", &["kind"], events);
+}
+
+/// The objects are no label, because a tenant could create any number of series.
+fn add_findings(scrape: &Scrape, status: &NodeStatus) {
+    let mut counts = BTreeMap::new();
+    for finding in &status.findings {
+        let labels = vec![finding.code.as_str().to_owned(), finding.severity.name().to_owned()];
+        *counts.entry(labels).or_default() += 1.0;
+    }
+    scrape.gauge("vipcast_findings", "Number of findings, by code and severity.", &["code", "severity"], counts);
+}
+
+fn add_dropped_lines(scrape: &Scrape) {
+    let help = "Log lines dropped because stderr was not writable.";
+    scrape.scalar_counter("vipcast_log_lines_dropped_total", help, from_u64(telemetry::dropped_lines()));
+}
+
+fn add_peers(scrape: &Scrape, peers: &[Peer]) {
+    let states = peers.iter().flat_map(session_state_samples);
+    let help = "1 for the current state of the BGP session.";
+    scrape.gauge("kube_vip_manager_bgp_session_info", help, &["state", "peer"], states);
+
+    let names = peers.iter().filter_map(|peer| Some((vec![peer.peer.clone(), peer.description.clone()?], INFO)));
+    scrape.gauge("vipcast_bgp_peer_info", "The configured description of the peer.", &["peer", "description"], names);
+
+    let establishments = peer_samples(peers, |peer| Some(from_u64(peer.times_up)));
+    scrape.counter(
+        "vipcast_bgp_sessions_total",
+        "Number of times the BGP session was established.",
+        &["peer"],
+        establishments,
+    );
+
+    let routes = peer_samples(peers, |peer| Some(from_usize(peer.announced.len())));
+    scrape.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
+
+    let hold_times_left = peer_samples(peers, hold_seconds_left);
+    scrape.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], hold_times_left);
+
+    add_bfd(scrape, peers);
+    add_messages(scrape, peers);
+}
+
+fn add_bfd(scrape: &Scrape, peers: &[Peer]) {
+    let is_up = peer_samples(peers, |peer| Some(from_bool(peer.bfd.as_ref()?.state == "Up")));
+    scrape.gauge("vipcast_bfd_up", "Whether the BFD session is up.", &["peer"], is_up);
+
+    let failures = peer_samples(peers, |peer| Some(from_u64(peer.bfd.as_ref()?.failures)));
+    scrape.counter("vipcast_bfd_failures_total", "Number of path failures detected by BFD.", &["peer"], failures);
+}
+
+fn add_messages(scrape: &Scrape, peers: &[Peer]) {
+    let messages = peers.iter().flat_map(|peer| message_samples(peer, &peer.messages));
+    let labels = ["peer", "direction", "type"];
+    scrape.counter("vipcast_bgp_messages_total", "Messages sent to the peer and received from it.", &labels, messages);
+
+    let notifications = peers.iter().flat_map(|peer| message_samples(peer, &peer.notifications));
+    let labels = ["peer", "direction", "code"];
+    scrape.counter("vipcast_bgp_notifications_total", "NOTIFICATIONs by code and subcode.", &labels, notifications);
+}
+
+/// One sample for each peer that has a value.
+fn peer_samples(peers: &[Peer], value: fn(&Peer) -> Option<f64>) -> Vec<Sample> {
+    peers.iter().filter_map(|peer| Some((vec![peer.peer.clone()], value(peer)?))).collect()
+}
+
+/// As in kube-vip, each state has a series, which is 1 for the current state and 0 for the others.
+fn session_state_samples(peer: &Peer) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for prefix in SESSION_STATE_PREFIXES {
+        for state in SESSION_STATES {
+            let is_current = peer.state.eq_ignore_ascii_case(state);
+            samples.push((vec![format!("{prefix}{state}"), peer.peer.clone()], from_bool(is_current)));
+        }
+    }
+    samples
+}
+
+fn hold_seconds_left(peer: &Peer) -> Option<f64> {
+    // A hold time of 0 disables the timer.
+    let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
+    let last_received = peer.heard.as_ref()?;
+    Some((from_u64(hold) - last_received.seconds_ago).max(0.0))
+}
+
+fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for (direction, counts) in [("sent", sent), ("received", received)] {
+        for (kind, number) in counts {
+            samples.push((vec![peer.peer.clone(), direction.to_owned(), kind.clone()], from_u64(*number)));
+        }
+    }
+    samples
+}
+
+fn add_vips(scrape: &Scrape, vips: &[Vip]) {
+    let states = [
+        vip_count(vips, "wanted", |vip| vip.wanted),
+        vip_count(vips, "bound", |vip| vip.bound),
+        vip_count(vips, "announced", |vip| !vip.announced_to.is_empty()),
+        vip_count(vips, "incomplete", Vip::is_incomplete),
+    ];
+    let help = "Number of VIPs on this node, by state.";
+    scrape.gauge("vipcast_virtual_ips", help, &["state"], states);
+
+    let vips_with_series = vips.get(..MAX_SERIES).unwrap_or(vips);
+    let announced = vips_with_series.iter().flat_map(|vip| {
+        let recipients = vip.announced_to.iter();
+        recipients.map(move |to| (vec![vip.address.clone(), to.peer.clone()], to.since.seconds_ago))
+    });
+    let help = "Seconds for which this node has announced the VIP to a peer or LAN.";
+    scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
+
+    let desired_vips = vips_with_series.iter().filter(|vip| vip.wanted);
+    let incomplete = desired_vips.map(|vip| (vec![vip.address.clone()], from_bool(vip.is_incomplete())));
+    let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
+    scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
+
+    // Control-plane VIPs are few, so a frequently changing label is affordable.
+    let control_plane_vips = vips.iter().filter(|vip| vip.services.is_empty());
+    let reasons = control_plane_vips.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], INFO)));
+    let help = "The reason why this node does not fully announce a control-plane VIP.";
+    scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], reasons);
+}
+
+/// The number of VIPs in one state.
+fn vip_count(vips: &[Vip], state: &str, is_in_state: fn(&Vip) -> bool) -> Sample {
+    let number = vips.iter().filter(|vip| is_in_state(vip)).count();
+    (vec![state.to_owned()], from_usize(number))
+}
+
+/// Reports every address that this node knows, because an alert cannot see a series that has disappeared.
+fn add_served(scrape: &Scrape, status: &NodeStatus) {
+    let mut samples = Vec::new();
+    // Whether this node serves each Service address. The map has the same order on all nodes.
+    let mut service_addresses = BTreeMap::new();
+    // `status.services` lists what this node does not serve. An entry in `status.vips` takes precedence below.
+    for address in status.services.iter().flat_map(|service| &service.addresses) {
+        service_addresses.insert(address, false);
+    }
+    for vip in &status.vips {
+        // Control-plane VIPs come first, so that the limit on series omits Service addresses first.
+        if vip.services.is_empty() {
+            samples.push((vec![vip.address.clone()], from_bool(vip.is_served())));
+        } else {
+            service_addresses.insert(&vip.address, vip.is_served());
+        }
+    }
+
+    // All nodes must omit the same addresses. If only its owner omitted one, the others' zeros would raise an alert.
+    samples.extend(
+        service_addresses.into_iter().map(|(address, is_served)| (vec![address.clone()], from_bool(is_served))),
+    );
+    samples.truncate(MAX_SERIES);
+    let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
+    scrape.gauge("vipcast_virtual_ip_served", help, &["address"], samples);
+
+    let help = "Number of Services that no node serves in full.";
+    scrape.scalar_gauge("vipcast_services_down", help, from_usize(status.services_down.len()));
+}
+
+/// Counts the served Services by namespace, as kube-vip does. A Service with several VIPs counts once.
+fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
+    let services: BTreeSet<&String> = vips.iter().filter(|vip| vip.wanted).flat_map(|vip| &vip.services).collect();
+    let mut by_namespace = BTreeMap::<String, f64>::new();
+    for service in services {
+        let namespace = service.split('/').next().unwrap_or_default();
+        *by_namespace.entry(namespace.to_owned()).or_default() += 1.0;
+    }
+    let samples = by_namespace.into_iter().map(|(namespace, count)| (vec![namespace], count));
+    scrape.gauge("kube_vip_active_services", "Number of Services that this node serves.", &["namespace"], samples);
 }
 
 #[cfg(test)]

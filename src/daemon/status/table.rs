@@ -1,16 +1,31 @@
 //! Renders the status as text for `vipcast status`: a header, followed by one table for each part. Pure.
 
-pub(super) mod header;
-mod peers;
-mod text;
-
-use super::document::{Balancer, BalancerServer, Event, NodeStatus, Peer, Service, Since, Vip};
-use header::add_header;
-use peers::add_peers;
-pub(crate) use text::Text;
+use super::document::{
+    Balancer, BalancerServer, Bfd, Configuration, Drain, Event, HealthReport, Leadership, Mode, NodeStatus, Peer, Role,
+    Service, Since, TimedMessage, Vip, health_state, state_label,
+};
+use super::failover::Failover;
+use super::features::{self, CONTINUATION};
+use super::sent_attributes::SentAttributes;
+use crate::base::findings::Finding;
+use crate::base::text::escape;
 
 /// The number of events shown. The JSON document has all of them.
 const MAX_EVENTS: usize = 12;
+
+/// The number of attribute sets that are listed for each peer.
+const MAX_ATTRIBUTE_SETS: usize = 5;
+
+/// The column at which lines wrap.
+const WIDTH: usize = 100;
+/// The number of findings shown. The JSON document has all of them.
+const MAX_FINDINGS: usize = 20;
+/// The width of the label column of [`Text::field`].
+const LABEL_WIDTH: usize = 8;
+/// The spacing between the columns of a table.
+const COLUMN_GAP: &str = "  ";
+/// The units of durations, which stay on the same line as their number.
+const UNITS: [&str; 5] = ["ms", "s", "min", "h", "d"];
 
 /// Renders the output of `vipcast status`.
 pub(crate) fn render(status: &NodeStatus) -> String {
@@ -157,6 +172,324 @@ pub(crate) fn age(since: &Since) -> String {
         HOUR..DAY => format!("{} h {} min", seconds / HOUR, seconds % HOUR / MINUTE),
         DAY.. => format!("{} d {} h", seconds / DAY, seconds % DAY / HOUR),
     }
+}
+
+fn add_header(text: &mut Text, status: &NodeStatus) {
+    let uptime = age(&status.started);
+    text.line("", &format!("vipcast {} on {}, up {uptime}, {}", status.vipcast, status.node, status.time));
+    text.findings(status.findings.iter().map(|finding| (finding, String::new())));
+
+    add_leases(text, status);
+    add_health(text, &status.health);
+    text.field("drain", &describe_drain(&status.drain));
+    for (label, line) in features::describe(status) {
+        text.field(label, &line);
+    }
+    add_configuration(text, &status.configuration);
+    text.blank();
+}
+
+fn add_leases(text: &mut Text, status: &NodeStatus) {
+    match (&status.leadership, status.mode) {
+        (Some(leadership), _) => add_main_lease(text, leadership, status),
+        (None, Mode::Anycast) => text.field("lease", "none: every node announces (anycast)"),
+        (None, Mode::Lease) if status.other_leases.is_empty() => text.field("lease", "election not started"),
+        (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
+    }
+    for leadership in &status.other_leases {
+        text.field(CONTINUATION, &lease_line(leadership, &status.node));
+    }
+
+    if let Some(line) = status.failover.as_ref().and_then(Failover::describe) {
+        text.field(CONTINUATION, &format!("failover {line}"));
+    }
+}
+
+fn add_main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, peers, .. }: &NodeStatus) {
+    let Leadership { role, last_holder, fit_others, handover, .. } = leadership;
+    text.field("lease", &lease_line(leadership, node));
+    if let Some(last) = last_holder {
+        // Routes are fenced if routers prefer those of later leaders. That concerns only BGP.
+        let fence = if peers.is_empty() {
+            ""
+        } else if last.fenced {
+            " (its routes are fenced)"
+        } else {
+            " (not vipcast, so its routes are not fenced)"
+        };
+        text.field(CONTINUATION, &format!("previous leader: {}{fence}", last.node));
+    }
+    if !fit_others.is_empty() {
+        text.field(CONTINUATION, &format!("healthy candidates: {}", fit_others.join(", ")));
+    } else if *role == Role::Holder {
+        text.field(CONTINUATION, "no other healthy candidate");
+    }
+    if let Some(handover) = handover {
+        text.field(CONTINUATION, handover);
+    }
+}
+
+fn lease_line(leadership: &Leadership, node: &str) -> String {
+    format!("{}: {}", leadership.lease, describe_lease(leadership, node))
+}
+
+/// Describes who holds a lease, and for how long.
+pub(crate) fn describe_lease(leadership: &Leadership, node: &str) -> String {
+    let Leadership { role, holder, term, seconds_left, since, .. } = leadership;
+    let time_left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
+    let term = term.map(|term| format!(", term {term}")).unwrap_or_default();
+    let holder = holder.as_deref().unwrap_or("no known node");
+    let message = match role {
+        Role::Holder => format!("held by this node, {node}{term}{time_left}"),
+        Role::Follower => format!("held by {holder}"),
+        Role::Standby => format!("held by {holder}; this node is its standby{time_left}"),
+        Role::Twin => format!("held by another process with this node's name, {node}: stop one of them"),
+    };
+    format!("{message}, for {}", age(since))
+}
+
+fn add_health(text: &mut Text, health: &HealthReport) {
+    let state = if health.state == health_state::UNCHECKED {
+        "not checked".to_owned()
+    } else {
+        format!("{} for {}", state_label(&health.state), age(&health.since))
+    };
+    match &health.reason {
+        Some(reason) => text.field("health", &format!("{state}: {reason}")),
+        None => text.field("health", &state),
+    }
+
+    if let Some(TimedMessage { at, text: error }) = &health.last_error {
+        text.field(CONTINUATION, &format!("last failure {} ago: {error}", age(at)));
+    }
+}
+
+/// Describes who has drained the node, and whether the drain is complete.
+pub(crate) fn describe_drain(drain: &Drain) -> String {
+    if !drain.drained {
+        return "no".to_owned();
+    }
+    let cause = match (drain.by_hand, drain.cordoned) {
+        (true, true) => "manual and cordoned",
+        (false, true) => "cordoned",
+        (_, false) => "manual",
+    };
+    let persistence = if drain.persistent { ", persistent" } else { "" };
+    let since = drain.since.as_ref().map(|since| format!(" for {}", age(since))).unwrap_or_default();
+    let progress = if drain.done { "complete" } else { "in progress" };
+    format!("{cause}{since}{persistence}; {progress}")
+}
+
+/// Reports a failed reload or a required restart, if any.
+fn add_configuration(text: &mut Text, configuration: &Configuration) {
+    let Configuration { since, refused: rejection, needs_restart } = configuration;
+    // Only the first line has the label.
+    let mut label = "config";
+    if let Some(rejection) = rejection {
+        let config_age = age(since);
+        let failure_age = age(&rejection.since);
+        text.field(
+            label,
+            &format!("reload failed {failure_age} ago; keeping the configuration loaded {config_age} ago"),
+        );
+        for error in &rejection.mistakes {
+            text.field(CONTINUATION, error);
+        }
+        label = CONTINUATION;
+    }
+    if !needs_restart.is_empty() {
+        text.field(label, &format!("a restart is needed for {}", needs_restart.join(", ")));
+    }
+}
+
+/// Adds one row for each peer, followed by the remarks on all of them.
+fn add_peers(text: &mut Text, peers: &[Peer], sent: &[SentAttributes]) {
+    text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], peers.iter().map(peer_row));
+    for peer in peers {
+        add_sent_attributes(text, peer, sent);
+        add_peer_remarks(text, peer);
+    }
+}
+
+fn add_sent_attributes(text: &mut Text, peer: &Peer, sent: &[SentAttributes]) {
+    let mut sets = sent.iter().filter(|set| set.peer == peer.peer);
+    for set in sets.by_ref().take(MAX_ATTRIBUTE_SETS) {
+        text.line("  ", &format!("{}: {}", peer.peer, set.describe()));
+    }
+    let hidden: usize = sets.map(|set| set.routes.len()).sum();
+    if hidden > 0 {
+        text.line("  ", &format!("{}: {hidden} more sent with other attributes; use --json for all", peer.peer));
+    }
+}
+
+fn peer_row(peer: &Peer) -> Vec<String> {
+    let hold = match peer.hold_time_seconds {
+        None => "-".to_owned(),
+        // A hold time of 0 disables the timer.
+        Some(0) => "none".to_owned(),
+        Some(seconds) => format!("{seconds} s"),
+    };
+    let bfd = match &peer.bfd {
+        None => "-".to_owned(),
+        Some(Bfd { state, detection_ms: None, .. }) => state.clone(),
+        Some(Bfd { state, detection_ms: Some(ms), .. }) => format!("{state} {ms} ms"),
+    };
+    let name = peer.description.clone().unwrap_or_default();
+    let since = age(&peer.since);
+    vec![peer.peer.clone(), peer.state.clone(), since, hold, bfd, peer.announced.len().to_string(), name]
+}
+
+/// Adds the peer details that are not in its table row.
+fn add_peer_remarks(text: &mut Text, peer: &Peer) {
+    let mut remarks: Vec<String> = Vec::new();
+    // The error of an earlier attempt no longer matters once the session is up.
+    let error = if peer.is_established() { None } else { peer.last_error.as_ref() };
+    if let Some(error) = error {
+        remarks.push(format!("last failure: {error}"));
+    }
+    if let Some(down) = &peer.last_down {
+        let remark = timed_remark("last down", down);
+        let repeats_error = error.is_some_and(|error| remark.ends_with(error.as_str()));
+        if !repeats_error {
+            remarks.push(remark);
+        }
+    }
+
+    if let Some(notification) = &peer.last_sent {
+        remarks.push(timed_remark("sent", notification));
+    }
+    if let Some(notification) = &peer.last_received {
+        remarks.push(timed_remark("received", notification));
+    }
+
+    if let Some(bfd) = &peer.bfd {
+        if let Some(reason) = &bfd.last_failure {
+            remarks.push(format!("BFD failed {}, last: {reason}", format_occurrences(bfd.failures)));
+        }
+        if let Some(error) = &bfd.trouble {
+            remarks.push(format!("BFD: {error}"));
+        }
+    }
+    for route in &peer.unsendable {
+        remarks.push(format!("{} is not sent: {}", route.route, route.why));
+    }
+
+    for remark in remarks {
+        text.line("  ", &format!("{}: {remark}", peer.peer));
+    }
+}
+
+fn timed_remark(label: &str, message: &TimedMessage) -> String {
+    format!("{label} {} ago: {}", age(&message.at), message.text)
+}
+
+fn format_occurrences(count: u64) -> String {
+    if count == 1 { "once".to_owned() } else { format!("{count} times") }
+}
+
+/// Builds terminal output from tables and wrapped lines. Cells and values are escaped.
+#[derive(Default)]
+pub(crate) struct Text(pub(crate) String);
+
+impl Text {
+    pub(crate) fn blank(&mut self) {
+        self.0.push('\n');
+    }
+
+    /// Adds a table whose columns are as wide as their widest cell.
+    pub(crate) fn rows(&mut self, head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
+        let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
+        let rows = rows.into_iter().map(|row| row.iter().map(|cell| escape(cell)).collect());
+        let table: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
+
+        let columns = table.iter().map(Vec::len).max().unwrap_or_default();
+        let mut widths = vec![0_usize; columns];
+        for row in &table {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
+        }
+
+        for row in &table {
+            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+            let line = cells.collect::<Vec<_>>().join(COLUMN_GAP);
+            self.push_line(&line);
+        }
+    }
+
+    /// Adds a value with a label of at most [`LABEL_WIDTH`] characters.
+    pub(crate) fn field(&mut self, name: &str, value: &str) {
+        self.wrap_hanging(&format!("{name:LABEL_WIDTH$}"), value);
+    }
+
+    /// Adds wrapped text, indenting continuation lines by two more spaces.
+    pub(crate) fn line(&mut self, indent: &str, sentence: &str) {
+        self.wrap(indent, &format!("{indent}  "), sentence);
+    }
+
+    /// Adds findings, each with a note after its cause, and its remedy below.
+    pub(crate) fn findings<'a>(&mut self, findings: impl ExactSizeIterator<Item = (&'a Finding, String)>) {
+        let hidden = findings.len().saturating_sub(MAX_FINDINGS);
+        for (Finding { severity, object, cause, remedy, .. }, note) in findings.take(MAX_FINDINGS) {
+            self.field(&severity.name().to_uppercase(), &format!("{object}: {cause}{note}"));
+            self.field("", &format!("→ {remedy}"));
+        }
+        if hidden > 0 {
+            self.field("", &format!("{hidden} more findings; use --json for all"));
+        }
+    }
+
+    /// Adds indented lines below a table.
+    pub(crate) fn remarks(&mut self, remarks: impl IntoIterator<Item = String>) {
+        for remark in remarks {
+            self.line("  ", &remark);
+        }
+    }
+
+    /// Adds wrapped text after `head`, with a hanging indent.
+    fn wrap_hanging(&mut self, head: &str, sentence: &str) {
+        self.wrap(head, &" ".repeat(head.chars().count()), sentence);
+    }
+
+    /// Wraps at [`WIDTH`]. The first line starts with `first`, and the others with `continuation`.
+    fn wrap(&mut self, first: &str, continuation: &str, sentence: &str) {
+        let mut line = first.to_owned();
+        let mut has_text = false;
+        for word in split_words(&escape(sentence)) {
+            let width_with_word = line.chars().count() + " ".len() + word.chars().count();
+            // A word that is longer than a line is not split.
+            if has_text && width_with_word > WIDTH {
+                self.push_line(&line);
+                continuation.clone_into(&mut line);
+                has_text = false;
+            }
+            if has_text {
+                line.push(' ');
+            }
+            line.push_str(&word);
+            has_text = true;
+        }
+        self.push_line(&line);
+    }
+
+    fn push_line(&mut self, line: &str) {
+        self.0.push_str(line.trim_end());
+        self.0.push('\n');
+    }
+}
+
+/// Splits text into words, keeping each number with its unit.
+fn split_words(sentence: &str) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    for word in sentence.split(' ') {
+        let without_punctuation = word.trim_end_matches(|c: char| !c.is_alphanumeric());
+        let is_unit = UNITS.contains(&without_punctuation);
+        match words.last_mut() {
+            Some(number) if is_unit => *number += &format!(" {word}"),
+            Some(_) | None => words.push(word.to_owned()),
+        }
+    }
+    words
 }
 
 #[cfg(all(test, feature = "daemon"))]

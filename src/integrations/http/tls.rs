@@ -3,26 +3,37 @@
 //! Clusters are set up with Go tools, so this accepts what Go accepts beyond the rustls defaults: P-521 keys, X.509 v1
 //! client certificates, CA bundles with unusable entries, and a server certificate that is itself in the CA bundle.
 
-mod provider;
-mod verifier;
-
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use p521::ecdsa::signature::Signer as _;
+use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
+use p521::ecdsa::{Signature, VerifyingKey};
+use p521::pkcs8::EncodePublicKey as _;
+use ring::digest;
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use tokio_rustls::rustls::crypto::{self, CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms};
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
+use tokio_rustls::rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm,
+    SubjectPublicKeyInfoDer, UnixTime, alg_id,
+};
+use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
+use tokio_rustls::rustls::{
+    self, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureAlgorithm, SignatureScheme,
+};
 use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Encode as _};
 
 use crate::base::files;
-use provider::PROVIDER;
-use verifier::Verifier;
 
 /// Size limit of a certificate or key file. A distribution's whole CA bundle is about 250 kB.
 const MAX_PEM_BYTES: u64 = 4 << 20;
+
+const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
 /// Why a certificate or key cannot be used. The message starts with the path, if there is one.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +49,7 @@ pub(crate) enum TlsError {
     #[error("{} and {}: {reason}", .certificate.display(), .key.display())]
     Identity { certificate: PathBuf, key: PathBuf, reason: PemError },
     #[error(transparent)]
-    Config(#[from] rustls::Error),
+    Config(#[from] Error),
 }
 
 /// What is wrong with the content of a certificate or key.
@@ -171,6 +182,184 @@ pub(super) fn with_identity(mut config: ClientConfig, identity: Option<&Identity
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::clone(key)));
     }
     config
+}
+
+/// A CA may sign with any of these digests. A handshake uses SHA-512 only.
+static P521_SHA256: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA256, digest: &digest::SHA256 };
+static P521_SHA384: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA384, digest: &digest::SHA384 };
+static P521_SHA512: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA512, digest: &digest::SHA512 };
+static FOR_CERTIFICATES: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA256, &P521_SHA384, &P521_SHA512];
+static FOR_HANDSHAKES: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA512];
+
+/// The provider that every TLS configuration uses.
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    let ring = crypto::ring::default_provider();
+    let WebPkiSupportedAlgorithms { all, mapping } = ring.signature_verification_algorithms;
+    // rustls requires static slices. They are leaked once per process.
+    let signature_verification_algorithms = WebPkiSupportedAlgorithms {
+        all: [all, FOR_CERTIFICATES].concat().leak(),
+        mapping: [mapping, &[(SCHEME, FOR_HANDSHAKES)]].concat().leak(),
+    };
+    Arc::new(CryptoProvider { signature_verification_algorithms, key_provider: &KeyLoader, ..ring })
+});
+
+/// Verifies ECDSA signatures on P-521 that use one digest.
+#[derive(Debug)]
+struct P521Verifier {
+    algorithm: AlgorithmIdentifier,
+    digest: &'static digest::Algorithm,
+}
+
+impl SignatureVerificationAlgorithm for P521Verifier {
+    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
+        let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
+        let hash = digest::digest(self.digest, message);
+        key.verify_prehash(hash.as_ref(), &signature).map_err(|_| InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ECDSA_P521
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm
+    }
+}
+
+/// Loads a private key with ring, or else as a P-521 key.
+#[derive(Debug)]
+struct KeyLoader;
+
+impl KeyProvider for KeyLoader {
+    fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
+        match crypto::ring::sign::any_supported_type(&der) {
+            Ok(key) => Ok(key),
+            Err(error) => {
+                let key = p521::SecretKey::from_der(der.secret_der()).map_err(|_| error)?;
+                Ok(Arc::new(P521Key(key)))
+            }
+        }
+    }
+}
+
+/// A client's private key on P-521, which signs the TLS handshake.
+#[derive(Clone, Debug)]
+struct P521Key(p521::SecretKey);
+
+impl SigningKey for P521Key {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        if offered.contains(&SCHEME) { Some(Box::new(self.clone())) } else { None }
+    }
+
+    fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
+        Some(self.0.public_key().to_public_key_der().ok()?.into_vec().into())
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::ECDSA
+    }
+}
+
+impl Signer for P521Key {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        let signed = p521::ecdsa::SigningKey::from(&self.0).try_sign(message);
+        let signature: Signature = signed.map_err(|error| Error::General(error.to_string()))?;
+        Ok(signature.to_der().as_bytes().to_vec())
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        SCHEME
+    }
+}
+
+/// Verifies a server like the default verifier of rustls, but also accepts a pinned certificate and alias names.
+#[derive(Debug)]
+struct Verifier {
+    trust: Trust,
+    /// The CAs that `trust` selects.
+    roots: RootCertStore,
+    /// Names accepted in addition to the one the client connects to.
+    aliases: Vec<ServerName<'static>>,
+}
+
+impl Verifier {
+    /// Blocks if it reads the system's CAs.
+    fn new(trust: &Trust, aliases: Vec<ServerName<'static>>) -> Self {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match trust {
+            Trust::System => system_cas(),
+            Trust::Cas(cas) => cas.clone(),
+            Trust::Insecure => Vec::new(),
+        });
+        Self { trust: trust.clone(), roots, aliases }
+    }
+
+    /// Whether the configured bundle contains this exact certificate, and it is valid at `now`.
+    fn is_pinned(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> bool {
+        let Trust::Cas(cas) = &self.trust else { return false };
+        let is_listed = cas.iter().any(|ca| ca.as_ref() == leaf.as_ref());
+        is_listed && validity_period(leaf).is_some_and(|(from, to)| (from..=to).contains(&now.as_secs()))
+    }
+}
+
+/// The system's CAs, or the built-in ones if it has none. Blocks.
+fn system_cas() -> Vec<CertificateDer<'static>> {
+    let native = rustls_native_certs::load_native_certs().certs;
+    if native.is_empty() { webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec() } else { native }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.trust == Trust::Insecure {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        // As in Go, a certificate that is itself in the CA bundle needs no chain.
+        if !self.is_pinned(leaf, now) {
+            let algorithms = PROVIDER.signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
+        }
+        if !self.aliases.iter().any(|alias| verify_server_name(&parsed, alias).is_ok()) {
+            verify_server_name(&parsed, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.trust == Trust::Insecure {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        crypto::verify_tls12_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.trust == Trust::Insecure {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        crypto::verify_tls13_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
 }
 
 #[cfg(test)]

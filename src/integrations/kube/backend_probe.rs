@@ -3,7 +3,7 @@
 use http::StatusCode;
 
 use super::health_check::ProbeError;
-use super::health_check::request::{origin, send};
+use super::health_check::{origin, send};
 use crate::integrations::http::tls::Trust;
 use crate::integrations::http::{Client, ClientOptions, Vips};
 

@@ -5,24 +5,30 @@
 //!
 //! A check starts anonymously. It sends the kubeconfig's credentials only after a 401 or 403.
 
-pub(super) mod request;
-mod settings;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
+use http::header::CONTENT_LENGTH;
+use http::uri::PathAndQuery;
+use http::{Request, StatusCode, Uri};
+use hyper::body::Bytes;
 use tokio::task::JoinHandle;
 
+use super::credentials::{self, CredentialsError};
+use super::local::{self, SERVER_NAME};
 use super::startup;
 use crate::base::clock;
 use crate::base::time::Instant;
-use crate::integrations::http::url::BaseUrl;
-use crate::integrations::http::{Client, ClientOptions, Vips};
-use request::send;
-use settings::{ProbeSettings, load};
+use crate::integrations::http::response::{MAX_TEXT_BYTES, Response};
+use crate::integrations::http::tls::{TlsError, Trust};
+use crate::integrations::http::url::{BaseUrl, UrlError, server_name};
+use crate::integrations::http::{Client, ClientOptions, RequestError, Vips, is_certificate_error};
 
 /// How often the files are reloaded while checks succeed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How many of the failed checks in a response are reported.
+const MAX_REPORTED_CHECKS: usize = 3;
 
 /// The URL to check and how to verify its server.
 #[derive(Clone, Debug)]
@@ -188,6 +194,159 @@ async fn build_client(options: ClientOptions, vips: Vips) -> Result<Client, Prob
     let task = tokio::task::spawn_blocking(move || Client::avoiding(options, vips));
     let client = task.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
     client.map_err(|error| ProbeError::Fault(format!("failed to create the HTTP client: {error}")))
+}
+
+/// The response to a probe, whatever its status.
+pub(crate) struct ProbeResponse {
+    pub(crate) status: StatusCode,
+    /// The failed checks that an API server lists in the body.
+    details: Option<String>,
+}
+
+impl ProbeResponse {
+    /// Whether the server rejected the client's identity.
+    const fn is_unauthorized(&self) -> bool {
+        matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    }
+
+    /// Passes the check only if the status is 200.
+    fn into_result(self) -> Result<(), ProbeError> {
+        match self.status {
+            StatusCode::OK => Ok(()),
+            status if status.is_redirection() => {
+                Err(ProbeError::Failed(format!("{status}: redirects are not followed; configure the final URL")))
+            }
+            status => Err(ProbeError::Failed(match self.details {
+                Some(details) => format!("{status}: {details}"),
+                None => status.to_string(),
+            })),
+        }
+    }
+}
+
+/// The URL without its path.
+pub(crate) fn origin(url: &str) -> Result<BaseUrl, ProbeError> {
+    BaseUrl::server(url, "https").map(BaseUrl::origin).map_err(|error| ProbeError::Fault(error.to_string()))
+}
+
+/// Requests the path of `url` from the client's server.
+pub(crate) async fn send(client: &Client, url: &str) -> Result<ProbeResponse, ProbeError> {
+    let request = build_request(url).map_err(|error| ProbeError::Fault(format!("{url}: {error}")))?;
+    let response = client.stream(request).await.map_err(|error| classify_error(&RequestError::Send(error)))?;
+    let status = response.status();
+
+    // Only a body that is known to be short is worth waiting for. Dropping any other closes the connection.
+    let length = response.headers().get(CONTENT_LENGTH);
+    let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    if length.is_none_or(|length| length > MAX_TEXT_BYTES) {
+        return Ok(ProbeResponse { status, details: None });
+    }
+    let response = Response::read(response, MAX_TEXT_BYTES).await.map_err(|error| classify_error(&error))?;
+    Ok(ProbeResponse { status, details: summarize_failed_checks(&String::from_utf8_lossy(&response.body)) })
+}
+
+fn build_request(url: &str) -> http::Result<Request<Bytes>> {
+    let uri: Uri = url.parse()?;
+    let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
+    Request::get(path).body(Bytes::new())
+}
+
+/// The first failed checks in a `/readyz` or `/livez` response.
+fn summarize_failed_checks(text: &str) -> Option<String> {
+    let failed: Vec<&str> = startup::failed_checks(text).take(MAX_REPORTED_CHECKS).collect();
+    if failed.is_empty() { None } else { Some(failed.join(", ")) }
+}
+
+/// Separates a refused connection and configuration errors from other failures, and adds the remedy.
+fn classify_error(error: &RequestError) -> ProbeError {
+    let text = error.details();
+    if error.is_connection_refused() {
+        return ProbeError::Refused(text);
+    }
+    if error.resolves_to_vip() {
+        return ProbeError::Fault(format!(
+            "{text}: --controlPlaneHealthCheckAddress (control_plane_health_check_address)"
+        ));
+    }
+    if is_certificate_error(&text) {
+        return ProbeError::Fault(format!(
+            "{text} (configuration error: set --controlPlaneHealthCheckCAPath to the CA that signed the certificate, \
+             and --controlPlaneHealthCheckServerName to a name in it)"
+        ));
+    }
+    ProbeError::Failed(text)
+}
+
+/// Why the settings of a check are unusable.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error("failed to read --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) {0}")]
+    CaFile(TlsError),
+    #[error(
+        "failed to {0}; or set --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) to the API \
+         server's CA (kubeadm: /etc/kubernetes/pki/ca.crt); or disable the check with \
+         --controlPlaneHealthCheckAddress off"
+    )]
+    NoCa(CredentialsError),
+    #[error(transparent)]
+    ServerName(#[from] UrlError),
+}
+
+/// The client options that result from the files.
+#[derive(Debug)]
+struct ProbeSettings {
+    options: ClientOptions,
+    /// Changes when the files or the server's address do.
+    fingerprint: u64,
+}
+
+/// Locates the server and reads the files.
+async fn load(target: ProbeTarget) -> Result<ProbeSettings, ProbeError> {
+    let mut url = origin(&target.url)?;
+    // The local API server may listen only at the address that `kubernetes_addr` names.
+    if target.kubeconfig.is_some() && local::is_loopback_api(&target.url, url.port()) {
+        let address = local::api_address(url.port(), target.kubernetes_addr.as_ref(), &target.vips).await;
+        // This is the default result, which must not replace `localhost` or `[::1]` in the URL.
+        if address.ip() != std::net::Ipv4Addr::LOCALHOST {
+            url = origin(&address.to_string())?;
+        }
+    }
+
+    let task = tokio::task::spawn_blocking(move || read_files(&target, url));
+    let settings = task.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
+    settings.map_err(|error| ProbeError::Fault(error.to_string()))
+}
+
+/// Reads the CA and the kubeconfig. Blocks.
+fn read_files(target: &ProbeTarget, url: BaseUrl) -> Result<ProbeSettings, LoadError> {
+    let ca = target.ca.as_deref().map(Trust::from_file).transpose().map_err(LoadError::CaFile)?;
+    let configured_name = target.server_name.as_deref();
+    let credentials = match target.kubeconfig.as_deref().map(credentials::load_cluster) {
+        Some(Ok(credentials)) => Some(credentials),
+        // The kubeconfig was the only source of the CA, because no public CA issues a certificate for this name.
+        Some(Err(error)) if ca.is_none() && configured_name == Some(SERVER_NAME) => return Err(LoadError::NoCa(error)),
+        // Any other check can run anonymously without the kubeconfig.
+        Some(Err(_)) | None => None,
+    };
+    let cluster_fingerprint = credentials.as_ref().map(|credentials| credentials.fingerprint);
+    let cluster = credentials.map(|credentials| credentials.options);
+
+    // The configured CA file takes precedence over the kubeconfig's CA, and both over the system's.
+    let cluster_trust = cluster.as_ref().map(|cluster| cluster.trust.clone());
+    let trust = ca.or(cluster_trust).unwrap_or(Trust::System);
+    let fingerprint = credentials::hash((cluster_fingerprint, &trust, url.uri()));
+
+    let mut options = ClientOptions::new(url, trust);
+    // Distributions differ in which of these names they put into the API server's certificate.
+    let has_custom_name = configured_name.is_some_and(|name| name != SERVER_NAME);
+    if target.kubeconfig.is_some() && !has_custom_name {
+        let kubeconfig_name = cluster.as_ref().and_then(ClientOptions::verified_name);
+        let names = [server_name(SERVER_NAME).ok(), options.verified_name(), kubeconfig_name];
+        options.aliases = names.into_iter().flatten().collect();
+    }
+    options.server_name = configured_name.map(server_name).transpose()?;
+    options.auth = cluster.and_then(|cluster| cluster.auth);
+    Ok(ProbeSettings { options, fingerprint })
 }
 
 #[cfg(test)]

@@ -3,22 +3,21 @@
 //! The watch starts with its first subscriber and covers only the local Node, unless a subscriber needs the addresses
 //! of all nodes or the local Node has to be found by its hostname label.
 
-mod all;
-mod finder;
-mod object;
-
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::NodeAddress;
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
+use serde::Deserialize;
+
 use super::Endpoints;
 use super::follow::{Fallback, ListError, Selector, Source, Updates, WatchUpdate, Watcher};
-use super::inventory::Inventory;
+use super::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
+use super::partial::{metadata, resource};
 use crate::base::publish;
-use all::AllNodes;
-use finder::LocalNodeFinder;
-pub(crate) use object::Node;
 
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -226,6 +225,239 @@ impl WatchTask {
 /// Watches the selected Nodes. A denied list is logged with `denial_impact`, if there is one.
 fn open_watch(api: &Endpoints, select: Selector, denial_impact: Option<&'static str>) -> Updates<WatchUpdate<Node>> {
     Watcher::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(denial_impact)
+}
+
+// Publishes the addresses and the inventory of all Nodes.
+//
+// The inventory is always published first, because the reconciliation of Services waits for the addresses and needs
+// the inventory by then.
+
+/// The channels for the state of all Nodes. Both hold `None` until the first list has succeeded or been denied.
+#[derive(Default)]
+struct AllNodes {
+    addresses: publish::Sender<NodeAddresses>,
+    inventory: publish::Sender<Option<Arc<Inventory>>>,
+}
+
+impl AllNodes {
+    fn update(&self, change: &WatchUpdate<Node>) {
+        self.update_inventory(change);
+        self.update_addresses(change);
+    }
+
+    /// Lets subscribers go on without the other nodes instead of waiting for a permission.
+    fn publish_without_other_nodes(&self) {
+        self.inventory.update(|nodes| {
+            nodes.get_or_insert_default();
+        });
+        self.addresses.update(|nodes| {
+            nodes.get_or_insert_default();
+        });
+    }
+
+    fn update_inventory(&self, change: &WatchUpdate<Node>) {
+        match change {
+            WatchUpdate::All { items, .. } => {
+                let by_name = items.iter().map(|node| (inventory_key(node), node.info())).collect();
+                self.inventory.set(Some(Arc::new(by_name)));
+            }
+            WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
+                let name = inventory_key(node);
+                let info = node.info();
+                self.inventory.update_if(|nodes| {
+                    let nodes = nodes.get_or_insert_default();
+                    // Most updates change nothing here, and must not copy the shared map.
+                    if nodes.get(&name) == Some(&info) {
+                        return false;
+                    }
+                    Arc::make_mut(nodes).insert(name, info);
+                    true
+                });
+            }
+            WatchUpdate::Gone(node) => {
+                let name = inventory_key(node);
+                self.inventory.update_if(|nodes| {
+                    let nodes = Arc::make_mut(nodes.get_or_insert_default());
+                    nodes.remove(&name).is_some()
+                });
+            }
+        }
+    }
+
+    fn update_addresses(&self, change: &WatchUpdate<Node>) {
+        match change {
+            WatchUpdate::All { items, .. } => {
+                let by_name = items.iter().map(|node| (node.name_any(), node.addresses())).collect();
+                self.addresses.set(Some(by_name));
+            }
+            WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
+                let addresses = node.addresses();
+                self.addresses.update_if(|nodes| {
+                    let previous = nodes.get_or_insert_default().insert(node.name_any(), addresses.clone());
+                    previous != Some(addresses)
+                });
+            }
+            WatchUpdate::Gone(node) => {
+                let name = node.name_any();
+                self.addresses.update_if(|nodes| nodes.get_or_insert_default().remove(&name).is_some());
+            }
+        }
+    }
+}
+
+/// Elections and placement identify nodes by their lowercase names.
+fn inventory_key(node: &Node) -> String {
+    node.name_any().to_lowercase()
+}
+
+// Identifies the Node that vipcast runs on.
+//
+// The configured node name is usually the host name, which need not be the name of the Node. The Node is then found by
+// its hostname label.
+
+/// Picks the local Node from the updates of a watch.
+struct LocalNodeFinder {
+    /// The configured node name.
+    name: String,
+    /// The name of the Node that was last identified as the local one.
+    resolved_name: String,
+    /// The Nodes that match by name or by hostname label.
+    candidates: BTreeMap<String, LocalNode>,
+}
+
+impl LocalNodeFinder {
+    fn new(name: String) -> Self {
+        Self { resolved_name: name.clone(), name, candidates: BTreeMap::new() }
+    }
+
+    /// The name of the local Node, or the configured name until that has been identified.
+    fn node_name(&self) -> &str {
+        &self.resolved_name
+    }
+
+    /// Applies an update and picks the local Node. Once identified, a Node stays the local one until it is deleted.
+    fn identify(&mut self, change: WatchUpdate<Node>) -> Lookup {
+        match change {
+            WatchUpdate::All { items, .. } => {
+                self.candidates.clear();
+                for node in items {
+                    self.update_candidate(node);
+                }
+            }
+            WatchUpdate::New(node) | WatchUpdate::Changed(node) => self.update_candidate(node),
+            WatchUpdate::Gone(node) => {
+                self.candidates.remove(&node.name_any());
+            }
+        }
+
+        self.select_local()
+    }
+
+    /// Picks the Node that was identified before, or else the one with the configured name, or else the only candidate.
+    fn select_local(&mut self) -> Lookup {
+        let Self { name, resolved_name, candidates } = self;
+        let sole_candidate = if candidates.len() == 1 { candidates.values().next() } else { None };
+        let Some(node) = candidates.get(resolved_name).or_else(|| candidates.get(name)).or(sole_candidate) else {
+            let candidate_names: Vec<&str> = candidates.keys().map(String::as_str).collect();
+            let problem = match candidate_names.as_slice() {
+                [] => format!("no Node is named {name} or has the label {HOSTNAME_LABEL}={name}"),
+                several => format!("several Nodes have the label {HOSTNAME_LABEL}={name}: {}", several.join(", ")),
+            };
+            return Lookup::Failed(format!("{problem}; set --nodeName (vip_nodename) to the name of this Node"));
+        };
+
+        if node.name != *resolved_name && node.name != *name {
+            tracing::info!(
+                node = node.name,
+                host = name.as_str(),
+                event = "node_found_by_hostname",
+                "found this node by its hostname label"
+            );
+        }
+        resolved_name.clone_from(&node.name);
+        Lookup::Found(node.clone())
+    }
+
+    /// Records the Node if it matches by name or label, and otherwise forgets it.
+    fn update_candidate(&mut self, node: Node) {
+        let name = node.name_any();
+        let is_cordoned = node.is_cordoned();
+        let labels = node.metadata.labels.unwrap_or_default();
+        let has_label = labels.get(HOSTNAME_LABEL).is_some_and(|label| label.eq_ignore_ascii_case(&self.name));
+        if has_label || name == self.name || name == self.resolved_name {
+            let annotations = node.metadata.annotations.unwrap_or_default();
+            self.candidates.insert(name.clone(), LocalNode { name, labels, annotations, is_cordoned });
+        } else {
+            self.candidates.remove(&name);
+        }
+    }
+}
+
+/// The fields of a Node that vipcast reads.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Node {
+    #[serde(deserialize_with = "metadata")]
+    metadata: ObjectMeta,
+    spec: Option<NodeSpec>,
+    status: Option<NodeStatus>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct NodeSpec {
+    unschedulable: Option<bool>,
+    #[serde(rename = "podCIDRs")]
+    pod_networks: Option<Vec<String>>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct NodeStatus {
+    addresses: Option<Vec<NodeAddress>>,
+    conditions: Option<Vec<NodeCondition>>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct NodeCondition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
+}
+
+resource!(Node, ClusterResourceScope, "Node", "", "nodes");
+
+impl Node {
+    /// Its IP addresses, without the hostnames in the same list. InternalIPs come first, because other nodes may
+    /// have no route to an ExternalIP.
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
+        let all = self.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        let (internal, others): (Vec<_>, Vec<_>) = all.partition(|entry| entry.type_ == "InternalIP");
+        internal.into_iter().chain(others).filter_map(|entry| entry.address.parse().ok()).collect()
+    }
+
+    /// Whether a condition is true. `None` if the Node does not report it.
+    fn condition(&self, kind: &str) -> Option<bool> {
+        let conditions = self.status.as_ref()?.conditions.as_ref()?;
+        let condition = conditions.iter().find(|condition| condition.kind == kind)?;
+        Some(condition.status == "True")
+    }
+
+    fn is_cordoned(&self) -> bool {
+        self.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or_default()
+    }
+
+    pub(crate) fn info(&self) -> NodeInfo {
+        let is_network_unavailable = self.condition("NetworkUnavailable") == Some(true);
+        // A Node that does not report the condition counts as ready.
+        let is_ready = self.condition("Ready") != Some(false) && !is_network_unavailable;
+        let pod_networks = self.spec.iter().flat_map(|spec| spec.pod_networks.iter().flatten());
+        let pod_networks = pod_networks.filter_map(|text| text.parse().ok()).collect();
+        NodeInfo {
+            uid: self.uid().unwrap_or_default(),
+            labels: self.labels().clone(),
+            is_ready,
+            is_network_unavailable,
+            pod_networks,
+        }
+    }
 }
 
 #[cfg(test)]

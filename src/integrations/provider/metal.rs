@@ -15,5 +15,5 @@ pub use client::Metal;
 pub use error::{MetalError, Retry, retry_delay};
 #[cfg(feature = "daemon")]
 pub(super) use poller::MetalProvider;
-pub use responses::devices::Device;
-pub use responses::reservations::Assignment;
+pub use responses::Assignment;
+pub use responses::Device;

@@ -3,22 +3,40 @@
 //! [`super::candidates`] explains candidate Leases, and `document` has their format. The `writer` and the
 //! `watcher` open their own sessions on the lease store, so they never block the election or wait for it.
 
-mod annotations;
-mod document;
-mod watcher;
-mod writer;
-
+use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
+use futures::StreamExt as _;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::ObjectMeta;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::candidates::{
+    self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, PERIOD, PERIOD_JITTER, REASON, SESSIONS,
+};
+use super::directory::{CandidateReport, Directory, Rivals, WithdrawnTerms};
+use super::lease::moment;
+use super::record::{INSTANCE, MicroTime, Version};
+use super::store::{LeaseStore, SharedStore};
+use super::{Candidate, OtherCandidates, OtherNode, names};
+use crate::base::clock::{self, Timer};
 use crate::base::publish;
-use crate::base::vip::{Condition, Peering};
-use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
-use crate::ownership::election::store::SharedStore;
-use crate::ownership::election::{OtherCandidates, OtherNode};
+use crate::base::vip::{Condition, ObjectName, Peering};
+use crate::integrations::kube::{CallError, Rejection, Selector, WatchScope, WatchUpdate};
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{Client, Contact, Liveness};
 use crate::settings::{LeaseConfig, Priority};
-use writer::Writer;
+
+/// The annotation with the candidate's instance ID and peering, as JSON. It is absent without BGP.
+const PEERING: &str = "vipcast.io/peering";
+/// The annotation with the candidate's instance ID and confirmed withdrawals, as JSON. It is absent if there are none.
+const WITHDRAWN: &str = "vipcast.io/withdrawn";
+/// The annotation with a [`StoredPriority`]. It is absent for the default priority without fail-back.
+const PRIORITY: &str = "vipcast.io/priority";
 
 /// What the candidacy for the Services lease shares with Service placement, which needs to know whether any
 /// candidate is too old to take part in it (the *census*).
@@ -138,6 +156,164 @@ impl Candidacy {
         tokio::try_join!(self.watch_while_enabled(outputs), writer.run(&self, condition))?;
         Ok(())
     }
+
+    /// The name of a node's own Lease.
+    fn lease_name(&self, node: &str) -> String {
+        names::candidate_lease(&self.config.name, node)
+    }
+
+    /// Parses a candidate Lease. Returns `None` for any other Lease with the same label.
+    fn parse_lease(&self, lease: Lease) -> Option<CandidateReport> {
+        let spec = lease.spec?;
+        let mut annotations = lease.metadata.annotations?;
+        let instance = annotations.remove(INSTANCE)?;
+        // The object name may be a digest, so the node name comes from the instance ID.
+        let (node, _) = instance.rsplit_once('/')?;
+        let node = node.to_owned();
+        if lease.metadata.name? != self.lease_name(&node) {
+            return None;
+        }
+
+        let contact = decode_for(&instance, annotations.get(HEARTBEAT));
+        let peering = decode_for(&instance, annotations.get(PEERING));
+        let withdrawn = decode_for(&instance, annotations.get(WITHDRAWN)).unwrap_or_default();
+        let priority = annotations.get(PRIORITY).and_then(|text| StoredPriority::decode(&instance, text));
+        let record = CandidateRecord {
+            candidate: Candidate { node, instance },
+            health: candidates::parse_health(annotations.get(HEALTH)?),
+            reason: annotations.remove(REASON).unwrap_or_default(),
+            established_sessions: annotations.get(SESSIONS).and_then(|text| text.parse().ok()).unwrap_or_default(),
+            page: annotations.remove(PAGE),
+            renewed: spec.renew_time.map(|time| MicroTime(time.0.as_microsecond())),
+            version: Version(lease.metadata.resource_version.unwrap_or_default()),
+        };
+        Some(CandidateReport { record, contact, peering, withdrawn, priority: priority.unwrap_or_default() })
+    }
+
+    /// Builds the candidate Lease for `condition`, keeping foreign metadata from `stored`.
+    fn build_lease(&self, stored: Option<&Lease>, condition: &Condition) -> Lease {
+        let mut lease = stored.cloned().unwrap_or_default();
+        let metadata = lease.metadata;
+        let mut labels = metadata.labels.unwrap_or_default();
+        labels.insert(LEASE.to_owned(), names::label_value(&self.config.name));
+
+        let mut annotations = metadata.annotations.unwrap_or_default();
+        self.annotate(&mut annotations, condition);
+
+        lease.metadata = ObjectMeta {
+            name: Some(self.lease_name(&self.node)),
+            namespace: Some(self.config.namespace.clone()),
+            labels: Some(labels),
+            annotations: Some(annotations),
+            managed_fields: None,
+            ..metadata
+        };
+        lease.spec = Some(LeaseSpec {
+            // A holder here would look like a leader in `kubectl get leases`.
+            holder_identity: None,
+            lease_duration_seconds: i32::try_from(GONE_AFTER.as_secs()).ok(),
+            renew_time: Timestamp::from_microsecond(moment().wall.0).ok().map(meta::MicroTime),
+            ..LeaseSpec::default()
+        });
+        lease
+    }
+
+    /// Sets vipcast's annotations, and leaves all others unchanged.
+    fn annotate(&self, annotations: &mut BTreeMap<String, String>, condition: &Condition) {
+        annotations.insert(INSTANCE.to_owned(), self.instance.clone());
+        annotations.insert(HEALTH.to_owned(), candidates::encode_health(condition.health).to_owned());
+        annotations.insert(REASON.to_owned(), condition.reason.clone());
+        annotations.insert(SESSIONS.to_owned(), condition.established_sessions.to_string());
+
+        let contact = encode_for(&self.instance, self.contact().as_ref());
+        let peering = encode_for(&self.instance, (*self.peering.get()).as_ref());
+        let terms = self.withdrawn.get();
+        let withdrawn = if terms.is_empty() { None } else { encode_for(&self.instance, Some(&*terms)) };
+        let priority = StoredPriority::encode(&self.instance, self.priority);
+        let optional = [
+            (PAGE, self.page.clone()),
+            (HEARTBEAT, contact),
+            (PEERING, peering),
+            (WITHDRAWN, withdrawn),
+            (PRIORITY, priority),
+        ];
+        for (key, value) in optional {
+            match value {
+                Some(value) => annotations.insert(key.to_owned(), value),
+                None => annotations.remove(key),
+            };
+        }
+    }
+
+    /// Watches the other candidates for as long as that is enabled. In a large cluster only the holder watches them.
+    async fn watch_while_enabled(&self, outputs: CandidateOutputs) -> io::Result<()> {
+        let mut is_enabled = self.watches_others.clone();
+        loop {
+            let wait_result = is_enabled.wait_for(|is_enabled| *is_enabled).await;
+            if wait_result.is_err() {
+                // Placement has stopped, so nothing will enable the watch again.
+                return Ok(());
+            }
+            let disabled = async { is_enabled.wait_for(|is_enabled| !*is_enabled).await.is_ok() };
+            tokio::select! {
+                result = self.watch_candidates(&outputs) => return result,
+                true = disabled => {}
+            }
+
+            // Without the watch, what is known about the candidates would go stale.
+            outputs.others.set(OtherCandidates::default());
+            outputs.all.set(Vec::new());
+            self.census.set(Census::Unknown);
+        }
+    }
+
+    /// Publishes the other candidates whenever one of their Leases changes or expires.
+    async fn watch_candidates(&self, outputs: &CandidateOutputs) -> io::Result<()> {
+        let store = self.store.session("candidates' watch");
+        let select = Selector::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
+        let scope = WatchScope { namespace: self.config.namespace.clone(), select };
+        // Every running candidate writes within this time, so a longer silence suggests a stalled watch.
+        let idle_timeout = publish::constant(GONE_AFTER);
+        let mut events = store.watch(scope, self.config.renew_deadline, idle_timeout);
+
+        let mut directory = Directory::new(clock::now(), &self.node);
+        let mut timer = Timer::new()?;
+        loop {
+            tokio::select! {
+                Some(event) = events.next() => self.handle_event(&mut directory, event),
+                () = timer.until(directory.table().next_deadline(clock::now())) => {}
+            }
+            outputs.publish(&directory);
+            self.census.set(directory.table().census(moment()));
+        }
+    }
+
+    /// Applies a watch event to `directory`, and passes a change of the rivals to the elections and the detector.
+    fn handle_event(&self, directory: &mut Directory, event: WatchUpdate<Lease>) {
+        let now = clock::now();
+        match event {
+            WatchUpdate::All { version, items } => {
+                let reports = items.into_iter().filter_map(|lease| self.parse_lease(lease)).collect();
+                directory.replace(now, &Version(version), reports);
+            }
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
+                if let Some(report) = self.parse_lease(lease) {
+                    directory.set(now, report);
+                }
+            }
+            WatchUpdate::Gone(lease) => {
+                if let Some(report) = self.parse_lease(lease) {
+                    directory.remove(&report.record.candidate.node);
+                }
+            }
+        }
+
+        // Most writes are periodic and change nothing, so they must not wake the elections.
+        if *self.rivals.get() != *directory.rivals() {
+            self.rivals.send(directory.rivals().clone());
+            self.heartbeats.set_interest(directory.interest());
+        }
+    }
 }
 
 /// Outputs that describe the other candidates.
@@ -147,6 +323,169 @@ pub(crate) struct CandidateOutputs {
     pub(crate) others: publish::Sender<OtherCandidates>,
     /// All recently seen candidates.
     pub(crate) all: publish::Sender<Vec<OtherNode>>,
+}
+
+// The annotations of a candidate Lease that are valid for one process only.
+//
+// An older release preserves annotations that it does not know. Each value therefore includes the instance ID of its
+// writer, and is ignored if the Lease names another instance.
+
+/// The annotation with the candidate's instance ID and heartbeat addresses, as JSON.
+const HEARTBEAT: &str = "vipcast.io/heartbeat";
+
+/// The JSON form of a [`Priority`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredPriority {
+    /// The process that it applies to.
+    instance: String,
+    priority: u8,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    failback_seconds: Option<u32>,
+}
+
+impl StoredPriority {
+    /// The annotation's value. `None` for the default priority, which is not stored.
+    fn encode(instance: &str, priority: Priority) -> Option<String> {
+        if priority == Priority::default() {
+            return None;
+        }
+        let failback_seconds = priority.failback.and_then(|delay| delay.as_secs().try_into().ok());
+        let stored = Self { instance: instance.to_owned(), priority: priority.value, failback_seconds };
+        serde_json::to_string(&stored).ok()
+    }
+
+    /// Parses the annotation, unless a process other than `instance` wrote it.
+    fn decode(instance: &str, text: &str) -> Option<Priority> {
+        let stored = serde_json::from_str::<Self>(text).ok()?;
+        if stored.instance != instance {
+            return None;
+        }
+        let failback = stored.failback_seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        Some(Priority { value: stored.priority, failback })
+    }
+}
+
+/// Encodes `value` as the JSON pair `[instance, value]`. Returns `None` if there is no value.
+fn encode_for(instance: &str, value: Option<&impl Serialize>) -> Option<String> {
+    serde_json::to_string(&(instance, value?)).ok()
+}
+
+/// Decodes an annotation, unless a process other than `instance` wrote it.
+fn decode_for<T: DeserializeOwned>(instance: &str, text: Option<&String>) -> Option<T> {
+    let (author, value): (String, T) = serde_json::from_str(text?).ok()?;
+    (author == instance).then_some(value)
+}
+
+impl CandidateOutputs {
+    /// Publishes the current candidates, and logs a change of the healthy ones.
+    fn publish(&self, directory: &Directory) {
+        let now = clock::now();
+        let others = directory.others(now);
+        if self.others.get().healthy != others.healthy {
+            let nodes: Vec<&str> = others.healthy.iter().map(|candidate| candidate.node.as_str()).collect();
+            tracing::info!(
+                nodes = nodes.join(","),
+                event = "candidates_changed",
+                "healthy candidates changed (most preferred first)"
+            );
+        }
+        self.others.set(others);
+        self.all.set(directory.table().statuses(now));
+    }
+}
+
+/// Writes this node's candidate Lease.
+struct Writer {
+    store: Box<dyn LeaseStore>,
+    /// The last stored version, if known.
+    stored: Option<Lease>,
+    /// The last rejection, to log it only once.
+    rejection: Option<Rejection>,
+}
+
+impl Writer {
+    const fn new(store: Box<dyn LeaseStore>) -> Self {
+        Self { store, stored: None, rejection: None }
+    }
+
+    /// Writes this node's candidate Lease periodically, and when its content changes.
+    async fn run(mut self, candidacy: &Candidacy, mut conditions: publish::Receiver<Condition>) -> io::Result<()> {
+        let mut timer = Timer::new()?;
+        let mut evidence = candidacy.heartbeats.liveness.evidence.clone();
+        let mut peering = candidacy.peering.clone();
+        let mut withdrawn = candidacy.withdrawn.clone();
+        loop {
+            // `Candidacy::build_lease` reads these two again.
+            peering.get_and_update();
+            let terms = withdrawn.get_and_update();
+            let condition = conditions.get_and_update();
+            let contact = candidacy.contact();
+            let is_written = self.write(candidacy, &condition).await;
+            if is_written {
+                candidacy.stored_withdrawn.set(WithdrawnTerms::clone(&terms));
+            }
+
+            // The jitter keeps nodes that started together from writing together.
+            let period = PERIOD.mul_f64(rand::random_range(PERIOD_JITTER));
+            let pause = if is_written { period } else { candidacy.config.retry_period };
+            let next_write_at = clock::now() + pause;
+            let contact_changed = async { evidence.wait_for(|evidence| evidence.own != contact).await.is_ok() };
+            tokio::select! {
+                Ok(()) = conditions.changed() => {}
+                Ok(()) = peering.changed() => {}
+                Ok(()) = withdrawn.changed() => {}
+                true = contact_changed => {}
+                () = timer.until(Some(next_write_at)) => {}
+            }
+        }
+    }
+
+    /// Writes the Lease once. Returns whether that succeeded.
+    async fn write(&mut self, candidacy: &Candidacy, condition: &Condition) -> bool {
+        match self.try_write(candidacy, condition).await {
+            Ok(stored) => {
+                self.stored = Some(stored);
+                self.rejection = None;
+                true
+            }
+            Err(error) => {
+                // The stored version may have changed, so the next attempt reads it again.
+                self.stored = None;
+                self.log_rejection(candidacy, error);
+                false
+            }
+        }
+    }
+
+    /// Reads the Lease if its version is unknown, and then replaces or creates it.
+    async fn try_write(&mut self, candidacy: &Candidacy, condition: &Condition) -> Result<Lease, CallError> {
+        let timeout = candidacy.config.renew_deadline;
+        let name = candidacy.lease_name(&candidacy.node);
+        let stored = match self.stored.take() {
+            Some(stored) => Some(stored),
+            None => self.store.get(ObjectName::new(&candidacy.config.namespace, &name), timeout).await?,
+        };
+        self.store.put(candidacy.build_lease(stored.as_ref(), condition), timeout).await
+    }
+
+    /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
+    fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
+        let CallError::Answer(rejection) = error else { return };
+        // `Doubled` is a conflict after a request was sent to several servers.
+        let is_conflict = matches!(rejection, Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled);
+        if !is_conflict && self.rejection.as_ref() != Some(&rejection) {
+            let lease = format!("{}/{}", candidacy.config.namespace, candidacy.lease_name(&candidacy.node));
+            tracing::warn!(
+                lease,
+                reason = %rejection,
+                event = "candidate_lease_denied",
+                "failed to write this node's candidate lease; retrying. The node cannot receive a handover until the \
+                 write succeeds"
+            );
+            self.rejection = Some(rejection);
+        }
+    }
 }
 
 #[cfg(test)]

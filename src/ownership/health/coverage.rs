@@ -5,8 +5,6 @@
 //!
 //! Only the addresses that a change affects are evaluated again. A renewal affects none.
 
-mod active_grants;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnetwork::IpNetwork;
@@ -15,10 +13,9 @@ use super::Coverage;
 use crate::base::keyed::Map;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Claim, Facts, Interface, Nodes, Owner, Vip};
+use crate::base::vip::{Claim, Facts, Grant, Interface, Nodes, Owner, Vip};
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
-use active_grants::ActiveGrants;
 
 /// Follows the VIPs of one kind of owner that this node should advertise.
 pub(super) struct CoverageTracker {
@@ -238,6 +235,51 @@ impl CoverageTracker {
 fn owned_claims(facts: &Facts, selects_owner: fn(&Owner) -> bool, vip: Vip) -> impl Iterator<Item = &Claim> {
     let claims = facts.claims_of(vip).filter(move |claim| selects_owner(&claim.owner));
     claims.filter(|claim| !claim.nodes.is_placed() && !claim.via.is_routes())
+}
+
+// Follows which grants allow this node to advertise, and finds those that run out without a search of all.
+//
+// A *grant* is the permission, for example from a lease, to serve some addresses until a deadline. It is identified by
+// the [`Nodes`] that may serve under it.
+
+/// The grants that allow advertising. One that allows only binding does not count, because no other node could take its
+/// addresses over.
+#[derive(Default)]
+struct ActiveGrants {
+    /// When each ends, if ever.
+    ends: BTreeMap<Nodes, Option<Instant>>,
+    /// The grants that have an end, ordered by it.
+    by_end: BTreeSet<(Instant, Nodes)>,
+}
+
+impl ActiveGrants {
+    fn contains(&self, nodes: &Nodes) -> bool {
+        self.ends.contains_key(nodes)
+    }
+
+    /// The grants that have run out since they were set.
+    fn ended(&self, now: Instant) -> Vec<Nodes> {
+        let ended_grants = self.by_end.iter().take_while(|(end, _)| *end <= now);
+        ended_grants.map(|(_, nodes)| nodes.clone()).collect()
+    }
+
+    /// Applies the current `grant` for `nodes`. Returns whether it has become active or inactive.
+    fn set(&mut self, now: Instant, nodes: &Nodes, grant: Grant) -> bool {
+        let was_active = self.contains(nodes);
+        let old_end = self.ends.remove(nodes).flatten();
+        if let Some(end) = old_end {
+            self.by_end.remove(&(end, nodes.clone()));
+        }
+
+        let is_active = matches!(grant, Grant::Advertise { .. }) && grant.is_active(now);
+        if is_active {
+            self.ends.insert(nodes.clone(), grant.end());
+            if let Some(end) = grant.end() {
+                self.by_end.insert((end, nodes.clone()));
+            }
+        }
+        is_active != was_active
+    }
 }
 
 #[cfg(test)]

@@ -6,25 +6,27 @@
 //!
 //! `lan` finds the path in ARP mode, and `bgp` otherwise.
 
-mod bgp;
-mod lan;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnetwork::IpNetwork;
+
 use super::announce_mode::AnnounceMode;
+use super::contact::MAX_ADDRESSES;
 use super::evidence::Unreachable;
 use super::rack::Rack;
 use crate::base::publish::{Receiver, Sender};
-use crate::host::net::{Identity, Links};
+use crate::host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::Config;
-use bgp::bgp_path;
-use lan::lan_path;
 
 /// How often a node without an address looks for one. Changes of the default route cause no event.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of node addresses in one family. The others on `lo` are usually anycast addresses.
+const MAX_NODE_ADDRESSES: usize = 2;
+/// A subnet with at most this many host bits connects a single node to its router.
+const POINT_TO_POINT_BITS: u8 = 2;
 
 pub(super) type PeerStatuses = BTreeMap<PeerKey, PeerStatus>;
 
@@ -91,5 +93,314 @@ impl PathFinder {
             }
             path.set(self.find(Some(&previous)));
         }
+    }
+}
+
+// The data path with BGP: the addresses for heartbeats, the witnesses and the rack, from the node's sessions.
+//
+// | Term | Meaning |
+// |---|---|
+// | anchor | An address that attaches the node to the data path, normally the local address of a session |
+// | node address | An address that only routing can reach, usually on `lo` |
+// | witness | A router or gateway, whose answers to ARP or NDP show that the node's own link works |
+//
+// Heartbeats use the anchors and the node addresses. All are of one family, IPv4 if any peer has it, so that all nodes
+// choose alike.
+
+/// The maximum number of routers that serve as witnesses.
+const MAX_ROUTERS: usize = 2;
+
+/// The path over the links of the BGP sessions. `default_source` is the source address of the default route.
+fn bgp_path(links: &Links, peers: &PeerStatuses, default_source: Identity, previous: Option<&DataPath>) -> DataPath {
+    let session_addresses = local_addresses(peers);
+    let source_by_family = [default_source.v4.map(IpAddr::V4), default_source.v6.map(IpAddr::V6)];
+    let default_sources: Vec<IpAddr> = source_by_family.into_iter().flatten().collect();
+    let node_addresses = find_node_addresses(links, &default_sources);
+
+    let mut anchors = session_anchors(links, peers, &session_addresses, previous);
+    // An unnumbered session, or one with a daemon on this host, has no address that other nodes could reach.
+    if anchors.is_empty() && session_addresses.iter().any(|ip| !is_routable(ip)) {
+        // A router on this host hides the uplinks, so the default route is the best guess at the data path.
+        let has_local_router = session_addresses.iter().any(IpAddr::is_loopback);
+        let fallback = if has_local_router { default_sources.first() } else { None };
+        anchors.extend(node_addresses.first().or(fallback));
+    }
+    let anchors = distinct_of_one_family(anchors);
+
+    let addresses = heartbeat_addresses(&anchors, &node_addresses);
+    let witnesses = select_witnesses(peers, previous);
+    let rack = identify_rack(links, peers, &addresses);
+    let addresses = if addresses.is_empty() { Err(Unreachable::NoRoutableAddress) } else { Ok(addresses) };
+    DataPath { addresses, anchors, link: None, witnesses, rack }
+}
+
+/// The local addresses of the established sessions.
+fn local_addresses(peers: &PeerStatuses) -> Vec<IpAddr> {
+    let sessions = peers.values().filter(|peer| peer.established());
+    sessions.filter_map(|session| session.local).map(|local| local.ip().to_canonical()).collect()
+}
+
+/// The addresses to publish, in order of preference.
+fn heartbeat_addresses(anchors: &[IpAddr], node_addresses: &[IpAddr]) -> Vec<IpAddr> {
+    // Node addresses alone do not attach the node to the data path.
+    let Some(first_anchor) = anchors.first() else { return Vec::new() };
+    // Older releases use only the first address, so that is an anchor.
+    let mut addresses = vec![*first_anchor];
+    addresses.extend(node_addresses);
+    addresses.extend(anchors);
+    distinct_of_one_family(addresses)
+}
+
+/// The previous anchors and the routable local addresses of the established sessions, as long as a link has them. An
+/// anchor outlasts its session, because other nodes know the address.
+fn session_anchors(
+    links: &Links,
+    peers: &PeerStatuses,
+    session_addresses: &[IpAddr],
+    previous: Option<&DataPath>,
+) -> Vec<IpAddr> {
+    let routers = peers.keys().filter_map(|key| key.host.address());
+    let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
+
+    let mut anchors: Vec<IpAddr> = previous.map(|path| path.anchors.clone()).unwrap_or_default();
+    let routable_addresses = session_addresses.iter().filter(|ip| is_routable(ip));
+    // An IPv6 session that comes up first must not decide the family.
+    anchors.extend(routable_addresses.filter(|ip| ip.is_ipv4() || !has_v4_router));
+    anchors.retain(|ip| links.values().any(|link| link.has(*ip)));
+    anchors
+}
+
+/// The addresses that only routing can reach: those on `lo`, and a default source that belongs to no subnet.
+fn find_node_addresses(links: &Links, default_sources: &[IpAddr]) -> Vec<IpAddr> {
+    let mut candidates = default_sources.to_vec();
+    candidates.retain(|ip| {
+        let host_prefix = IpNetwork::from(*ip);
+        links.values().flat_map(Link::addresses).any(|network| network == host_prefix)
+    });
+    let loopback = links.values().filter(|link| link.name == "lo");
+    candidates.extend(loopback.flat_map(Link::own).filter(is_routable));
+
+    // IPv4 comes first, so that all nodes choose the same family.
+    candidates.sort_by_key(IpAddr::is_ipv6);
+    let mut node_addresses: Vec<IpAddr> = Vec::new();
+    for ip in candidates {
+        let family_count = node_addresses.iter().filter(|other| other.is_ipv4() == ip.is_ipv4()).count();
+        if family_count < MAX_NODE_ADDRESSES && !node_addresses.contains(&ip) {
+            node_addresses.push(ip);
+        }
+    }
+    node_addresses
+}
+
+/// Removes duplicates and the addresses of another family than the first, and limits their number.
+fn distinct_of_one_family(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+    let mut distinct_addresses: Vec<IpAddr> = Vec::new();
+    for ip in addresses {
+        let is_same_family = distinct_addresses.first().is_none_or(|first| first.is_ipv4() == ip.is_ipv4());
+        if is_same_family && !distinct_addresses.contains(&ip) && distinct_addresses.len() < MAX_ADDRESSES {
+            distinct_addresses.push(ip);
+        }
+    }
+    distinct_addresses
+}
+
+/// The routers, or the gateway in place of a router on this host. They stay when the last session goes down.
+fn select_witnesses(peers: &PeerStatuses, previous: Option<&DataPath>) -> BTreeSet<IpAddr> {
+    let sessions = peers.iter().filter(|(_, peer)| peer.established());
+    let routers = sessions.filter_map(|(key, _)| key.host.address());
+    let mut witnesses = BTreeSet::new();
+    for router in routers.take(MAX_ROUTERS) {
+        if router.is_loopback() {
+            witnesses.extend(BEYOND_THE_GATEWAY);
+        } else {
+            witnesses.insert(router);
+        }
+    }
+    match previous {
+        Some(previous) if witnesses.is_empty() => previous.witnesses.clone(),
+        Some(_) | None => witnesses,
+    }
+}
+
+/// Identifies this node's rack by the ASes of its routers and the subnets that it shares with other nodes.
+fn identify_rack(links: &Links, peers: &PeerStatuses, addresses: &[IpAddr]) -> Rack {
+    // A router on this host says nothing about the rack.
+    let external_peers = peers.iter().filter(|(key, _)| !key.host.is_loopback());
+    let router_as = external_peers.filter_map(|(_, peer)| peer.remote_as()).collect();
+
+    let networks = links.values().flat_map(Link::subnet_addresses).filter(|net| addresses.contains(&net.ip()));
+    let shared_networks = networks.filter(|net| !is_point_to_point(*net));
+    let subnets = shared_networks.map(|net| (net.network(), net.prefix())).collect();
+    Rack { router_as, subnets }
+}
+
+fn is_point_to_point(network: IpNetwork) -> bool {
+    let host_prefix = IpNetwork::from(network.ip()).prefix();
+    network.prefix() + POINT_TO_POINT_BITS >= host_prefix
+}
+
+// The data path in ARP mode: the node's own address on the interface of the VIPs.
+//
+// The default gateway is the *witness*, whose answers to ARP or NDP show that the link works. The address family never
+// changes, so that losing the address counts as a failure.
+
+/// The path over the interface `name`. `prefers_v6` selects the family, unless the `previous` path had one.
+fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataPath>) -> DataPath {
+    let link = links.iter().find(|(_, link)| link.is_named(name));
+    let networks = link.into_iter().flat_map(|(_, link)| link.subnet_addresses());
+    let own_addresses: Vec<IpAddr> = networks.map(|network| network.ip()).collect();
+
+    // The witnesses remember the family while the node has no address.
+    let was_v6 = previous.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
+    let previous_address = previous.and_then(|path| path.anchors.first().copied());
+    let address = match (previous_address, was_v6) {
+        // Other nodes know this address.
+        (Some(previous_address), _) if own_addresses.contains(&previous_address) => Some(previous_address),
+        (_, Some(was_v6)) => first_of_family(&own_addresses, was_v6),
+        // The node has never had an address, so either family will do.
+        (_, None) => first_of_family(&own_addresses, prefers_v6).or(own_addresses.first().copied()),
+    };
+
+    let is_v6 = address.map(|ip| ip.is_ipv6()).or(was_v6);
+    // The witness is the default gateway of that family.
+    let witnesses = BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(ip.is_ipv6()) == is_v6).collect();
+    let addresses = match address {
+        Some(address) => Ok(vec![address]),
+        None => Err(Unreachable::NoLanAddress { interface: name.to_owned() }),
+    };
+    DataPath {
+        anchors: address.into_iter().collect(),
+        // All nodes are on one LAN, so no racks are told apart.
+        rack: Rack::default(),
+        addresses,
+        link: link.map(|(index, _)| *index),
+        witnesses,
+    }
+}
+
+fn first_of_family(addresses: &[IpAddr], is_v6: bool) -> Option<IpAddr> {
+    addresses.iter().copied().find(|ip| ip.is_ipv6() == is_v6)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::time::Duration;
+
+    use ipnetwork::IpNetwork;
+
+    use super::*;
+    use crate::base::peer::BGP_PORT;
+    use crate::base::time::Instant;
+    use crate::host::net::Link;
+    use crate::protocols::bgp::PeerStatus;
+    use crate::protocols::bgp::fsm::StateName;
+
+    fn ips(addresses: &[&str]) -> Vec<IpAddr> {
+        addresses.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    /// Links that have carrier, each given as its name and its one address.
+    fn links(interfaces: &[(&str, &str)]) -> Links {
+        let has_carrier = true;
+        let links = interfaces.iter().map(|(name, network)| Link::new(name, has_carrier, &[network.parse().unwrap()]));
+        (1..).zip(links).collect()
+    }
+
+    /// Established sessions, each given as its local address and its router.
+    fn sessions(endpoints: &[(&str, &str)]) -> PeerStatuses {
+        let socket_address = |ip: &str| SocketAddr::new(ip.parse().unwrap(), BGP_PORT);
+        let mut peers = PeerStatuses::new();
+        for (local, router) in endpoints {
+            let mut status = PeerStatus::unknown(Instant::from_boot(Duration::ZERO), false);
+            status.state = StateName::Established;
+            status.local = Some(socket_address(local));
+            peers.insert(socket_address(router).into(), status);
+        }
+        peers
+    }
+
+    #[test]
+    fn a_dual_homed_node_publishes_both_links_and_its_node_address() {
+        let loopback = ("lo", "10.9.0.1/32");
+        let second_uplink = ("up2", "10.2.0.1/31");
+        let all_links = links(&[loopback, ("up1", "10.1.0.1/31"), second_uplink, ("mgmt", "10.3.0.1/24")]);
+        // The default route leads to the management LAN, which heartbeats must not use.
+        let default_source = Identity { v4: Some([10, 3, 0, 1].into()), v6: None };
+        let peers = sessions(&[("10.1.0.1", "10.1.0.0"), ("10.2.0.1", "10.2.0.0")]);
+        let initial_path = bgp_path(&all_links, &peers, default_source, None);
+        assert_eq!(initial_path.addresses, Ok(ips(&["10.1.0.1", "10.9.0.1", "10.2.0.1"])));
+        assert_eq!(initial_path.rack, Rack::default());
+
+        // An address stays without its session, but not without its link.
+        let no_peers = sessions(&[]);
+        assert_eq!(bgp_path(&all_links, &no_peers, default_source, Some(&initial_path)), initial_path);
+        let one_uplink = bgp_path(&links(&[loopback, second_uplink]), &no_peers, default_source, Some(&initial_path));
+        assert_eq!(one_uplink.addresses, Ok(ips(&["10.2.0.1", "10.9.0.1"])));
+        let no_uplink = bgp_path(&links(&[loopback]), &no_peers, default_source, Some(&one_uplink));
+        assert!(no_uplink.addresses.is_err());
+    }
+
+    #[test]
+    fn an_ipv6_session_that_comes_up_first_does_not_decide_the_family() {
+        let links = links(&[("bond0", "10.66.0.1/31"), ("bond0", "2001:db8::1/127")]);
+        let mut peers = sessions(&[("2001:db8::1", "2001:db8::"), ("10.66.0.1", "169.254.255.1")]);
+        assert_eq!(bgp_path(&links, &peers, Identity::default(), None).addresses, Ok(ips(&["10.66.0.1"])));
+
+        // IPv4 peers sort first.
+        let mut v4_peer = peers.first_entry().unwrap();
+        v4_peer.get_mut().state = StateName::Connect;
+        assert!(bgp_path(&links, &peers, Identity::default(), None).addresses.is_err());
+    }
+
+    #[test]
+    fn with_a_router_on_the_host_heartbeats_use_the_node_address_or_the_default_route() {
+        let peers = sessions(&[("127.0.0.2", "127.0.0.1")]);
+        let default_source = Identity { v4: Some([10, 1, 0, 5].into()), v6: None };
+
+        let without_node_address = links(&[("lo", "127.0.0.1/8"), ("eth0", "10.1.0.5/24")]);
+        let path = bgp_path(&without_node_address, &peers, default_source, None);
+        assert_eq!(path.addresses, Ok(ips(&["10.1.0.5"])));
+        assert_eq!(path.rack.subnets, [([10, 1, 0, 0].into(), 24)].into());
+        assert_eq!(path.witnesses, BEYOND_THE_GATEWAY.into());
+
+        let with_node_address = links(&[("lo", "10.9.0.1/32"), ("eth0", "10.1.0.5/31")]);
+        let path = bgp_path(&with_node_address, &peers, default_source, None);
+        assert_eq!(path.addresses, Ok(ips(&["10.9.0.1"])));
+    }
+
+    const INTERFACE: &str = "eth0";
+    const INTERFACE_INDEX: u32 = 2;
+    const V6_NETWORK: &str = "2001:db8::1/64";
+
+    /// The path of a node with an IPv4 VIP, whose interface has these addresses.
+    fn path_with(networks: &[&str], previous: Option<&DataPath>) -> DataPath {
+        let networks: Vec<IpNetwork> = networks.iter().map(|text| text.parse().unwrap()).collect();
+        let has_carrier = true;
+        let links = [(INTERFACE_INDEX, Link::new(INTERFACE, has_carrier, &networks))].into();
+        let prefers_v6 = false;
+        lan_path(&links, INTERFACE, prefers_v6, previous)
+    }
+
+    fn only(address: &str) -> Vec<IpAddr> {
+        vec![address.parse().unwrap()]
+    }
+
+    #[test]
+    fn the_other_family_does_not_replace_a_lost_address() {
+        // Neither a link-local address nor a host prefix, as a VIP has, is chosen.
+        let initial_path = path_with(&["fe80::1/64", V6_NETWORK, "10.0.0.9/32", "10.0.0.1/24"], None);
+        assert_eq!(initial_path.addresses, Ok(only("10.0.0.1")));
+
+        let lost_path = path_with(&[V6_NETWORK], Some(&initial_path));
+        assert!(lost_path.addresses.is_err());
+        assert!(path_with(&[V6_NETWORK], Some(&lost_path)).addresses.is_err());
+        assert_eq!(path_with(&["10.0.0.2/24"], Some(&lost_path)).addresses, Ok(only("10.0.0.2")));
+    }
+
+    #[test]
+    fn a_node_that_never_had_an_address_takes_either_family() {
+        let empty_path = path_with(&[], None);
+        assert_eq!(path_with(&[V6_NETWORK], Some(&empty_path)).addresses, Ok(only("2001:db8::1")));
     }
 }

@@ -1,11 +1,10 @@
 //! The client for one other member. It pools connections, and logs when the member is unreachable or its clock is
 //! skewed.
 
-mod diagnostics;
-
 use std::io::{Error, ErrorKind, Result};
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -13,17 +12,22 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::message::{Connection, MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed};
+use super::message::{Connection, MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed, wall_micros};
 use super::secret::MemberTls;
+use crate::base::clock::now;
+use crate::base::time::LogThrottle;
 use crate::protocols::dns::Directory;
 use crate::settings::MemberConfig;
-use diagnostics::{Diagnostics, check_clock_skew};
 
 /// The size of the connection pool for each member, which accepts twice as many. Further requests wait, because a TLS
 /// handshake for each would slow a busy member down even more.
 const MAX_CONNECTIONS: usize = 8;
 /// How many addresses of a member can be tried before a request times out.
 const ADDRESSES_PER_REQUEST: u32 = 3;
+
+/// Larger skew is logged. It affects the election only beyond
+/// [`crate::ownership::paxos::member::MAX_CLOCK_LEAD_MICROS`], when the member's ballots are ignored.
+const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(5);
 
 /// The connections to one other member.
 pub(super) struct Link {
@@ -161,4 +165,71 @@ fn bind_source(socket: &TcpSocket, source: IpAddr) -> Result<()> {
         }
         result => result,
     }
+}
+
+/// What is known and has been logged about one member. Concurrent requests share it.
+#[derive(Default)]
+struct Diagnostics {
+    reachability: Mutex<Reachability>,
+    /// Rate-limits clock skew warnings.
+    skew_throttle: Mutex<LogThrottle>,
+}
+
+/// Whether the member responds, and what has been logged about that.
+#[derive(Default)]
+struct Reachability {
+    /// The error of the last request, if it failed.
+    last_error: Option<String>,
+    /// Whether the current outage has been logged, so that its end must be too.
+    is_logged: bool,
+    throttle: LogThrottle,
+}
+
+impl Diagnostics {
+    /// Logs reachability changes, rate-limited because a lossy link can flap with every request.
+    fn record_result(&self, member: &MemberConfig, error: Option<&Error>) {
+        let Ok(mut reachability) = self.reachability.lock() else { return };
+        let Reachability { last_error, is_logged, throttle } = &mut *reachability;
+        *last_error = error.map(ToString::to_string);
+
+        if let Some(reason) = last_error.as_deref() {
+            let should_log = throttle.should_log(now(), reason);
+            if should_log {
+                tracing::warn!(%member, reason, event = "member_unreachable", "election member is unreachable");
+                *is_logged = true;
+            }
+        } else if *is_logged {
+            tracing::info!(%member, event = "member_reachable", "election member is reachable again");
+            throttle.settle();
+            *is_logged = false;
+        }
+    }
+
+    /// The error of the last request, if it failed.
+    fn last_error(&self) -> Option<String> {
+        self.reachability.lock().ok()?.last_error.clone()
+    }
+
+    /// Warns if the member's wall clock, in Unix microseconds, is too far from the local one.
+    fn log_clock_skew(&self, member: &MemberConfig, member_micros: u64) {
+        let Err(skew) = check_clock_skew(member_micros) else { return };
+        let should_log =
+            self.skew_throttle.lock().is_ok_and(|mut throttle| throttle.should_log(now(), &skew.to_string()));
+        if should_log {
+            tracing::warn!(%member, reason = %skew, event = "clock_skew", "clock skew detected");
+        }
+    }
+}
+
+/// Fails if the other member's wall clock, in Unix microseconds, is skewed.
+fn check_clock_skew(member_micros: u64) -> Result<()> {
+    let local_micros = wall_micros();
+    let skew = Duration::from_micros(local_micros.abs_diff(member_micros));
+    if skew < CLOCK_SKEW_WARNING {
+        return Ok(());
+    }
+
+    let seconds = skew.as_secs();
+    let direction = if member_micros > local_micros { "ahead of" } else { "behind" };
+    Err(Error::other(format!("the member's clock is {seconds} s {direction} this node's; synchronise both with NTP")))
 }

@@ -11,25 +11,21 @@
 //! [`Chooser::choose`] narrows the nodes down in three steps, each in a module of its own: `eligible` finds those that
 //! can serve the unit, `health` compares their faults, and `moves` decides whether a move is worth its interruption.
 
-mod eligible;
-mod health;
-mod moves;
-
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use super::demand::Demand;
-use super::eligibility::{Candidate, Obstacle};
+use super::eligibility::{Candidate, Obstacle, explain};
 use super::hints::Hints;
 use super::plan::Node;
 use super::planner::PlannerInputs;
-use super::report::Penalty;
+use super::recovery;
+use super::report::{Impairment, Penalty};
 use super::roster::Member;
 use crate::base::time::Instant;
-use moves::CurrentPlacement;
-#[cfg(test)]
-pub(crate) use moves::FAIL_BACK_DELAY;
 
 /// How addresses without a preference are distributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -249,4 +245,253 @@ impl<'a> Chooser<'a> {
             *self.load.entry(node.clone()).or_default() += count;
         }
     }
+
+    /// The nodes that can serve the unit, and the demands that they cannot serve. A demand that would leave no node is
+    /// skipped, so that it cannot take down the older Services that it shares an address with.
+    fn find_eligible<'d>(
+        &self,
+        unit: &[&'d Demand],
+        current: Option<&Node>,
+    ) -> (Members<'a>, Vec<(&'d Demand, String)>) {
+        let mut nodes = self.candidates.clone();
+        // A node that is shutting down gets no new unit, but keeps one that no other node can serve.
+        nodes.retain(|(node, member)| !member.report.profile.is_leaving() || Some(*node) == current);
+
+        let mut unserved = Vec::new();
+        for demand in unit {
+            let check = DemandCheck { chooser: self, demand, is_on_a_lan: OnceCell::new() };
+            let mut remaining_nodes = nodes.clone();
+            remaining_nodes.retain(|(node, member)| check.obstacle(node, member).is_none());
+            if remaining_nodes.is_empty() {
+                unserved.push((*demand, check.explain_unserved()));
+            } else {
+                nodes = remaining_nodes;
+            }
+        }
+
+        // No demand has narrowed the list, but there is nothing to place.
+        if unserved.len() == unit.len() {
+            nodes.clear();
+        }
+        (nodes, unserved)
+    }
+
+    /// The unit's owner, if its health or its carrier is about to cost it the unit.
+    fn impaired_owner(
+        &self,
+        node: &Node,
+        unit: &[&Demand],
+        eligible_nodes: &Members<'a>,
+        unserved: &[(&Demand, String)],
+    ) -> Option<ImpairedOwner<'a>> {
+        if !self.is_candidate(node) {
+            return None;
+        }
+        let member = self.inputs.roster.get(node)?;
+        let lowest_penalty = eligible_nodes.iter().map(|(_, other)| self.penalty(other, unit)).min()?;
+
+        let mut lacks_carrier = false;
+        for demand in unit.iter().filter(|demand| !is_unserved(unserved, demand)) {
+            match self.obstacle(node, member, demand) {
+                None => {}
+                Some(Obstacle::NoCarrier(_)) => lacks_carrier = true,
+                // The owner is no longer eligible, so the unit has to move whatever the other nodes' health.
+                Some(
+                    Obstacle::NoEndpoint
+                    | Obstacle::NotAdvertised
+                    | Obstacle::NotSelected
+                    | Obstacle::NoVlanParent(_)
+                    | Obstacle::NoInterface(_)
+                    | Obstacle::OtherNetwork,
+                ) => {
+                    return None;
+                }
+            }
+        }
+        let is_outranked = lacks_carrier || lowest_penalty < self.penalty(member, unit);
+        if is_outranked { Some(ImpairedOwner { member, lacks_carrier }) } else { None }
+    }
+
+    /// Whether `other` is healthier than `owner`, apart from the faults that they share.
+    fn is_healthier_than(&self, other: &Member, owner: &ImpairedOwner<'_>, unit: &[&Demand]) -> bool {
+        // Until the grace period ends, reports may have been delayed by an API outage.
+        let shared_faults = recovery::shared(owner.member, other, self.inputs.grace.until());
+        // An owner without carrier serves nothing, so any node is better that has not just lost its connection too.
+        if owner.lacks_carrier && !shared_faults.contains(&Impairment::Disconnected) {
+            return true;
+        }
+
+        // Doubt favors the owner: the other node's suspicions count as faults, and the owner's shared faults do not.
+        let suspicions = other.report.profile.suspected.iter().copied();
+        let other_penalty = suspicions.fold(self.penalty(other, unit), Penalty::with);
+        let owner_penalty = shared_faults.into_iter().fold(self.penalty(owner.member, unit), Penalty::without);
+        other_penalty < owner_penalty
+    }
+
+    /// Whether the member has failed to announce the whole unit, or an address of its oldest Service.
+    fn has_failed_to_announce(&self, member: &Member, unit: &[&Demand]) -> bool {
+        let failed_addresses = &member.report.progress.failed;
+        if unit.iter().all(|demand| failed_addresses.contains(&demand.address)) {
+            return true;
+        }
+
+        // Otherwise a move also interrupts the working addresses of the unit, so it is tried only once. If a second
+        // node fails too, the fault is probably not the node's.
+        let Some(oldest) = unit.first() else { return false };
+        let mut oldest_service_demands = unit.iter().filter(|demand| demand.service == oldest.service);
+        oldest_service_demands
+            .any(|demand| failed_addresses.contains(&demand.address) && !self.fails_on_several_nodes(demand))
+    }
+
+    /// The member's penalty as the owner of `unit`.
+    fn penalty(&self, member: &Member, unit: &[&Demand]) -> Penalty {
+        let penalty = member.report.profile.penalty();
+        if self.has_failed_to_announce(member, unit) { penalty.with(Impairment::Failed) } else { penalty }
+    }
+
+    fn fails_on_several_nodes(&self, demand: &Demand) -> bool {
+        let failing_nodes =
+            self.candidates.iter().filter(|(_, member)| member.report.progress.failed.contains(&demand.address));
+        failing_nodes.count() > 1
+    }
+
+    /// The `nodes` that justify moving a unit whose node is as healthy. Notes in `choice` what could change that.
+    fn filter_improvements(
+        &self,
+        nodes: Members<'a>,
+        placement: &CurrentPlacement<'_>,
+        choice: &mut Choice<'_>,
+    ) -> Members<'a> {
+        let mut improvements = Vec::new();
+        for (node, member) in nodes {
+            let is_improvement = match self.judge_move(node, member, placement) {
+                MoveVerdict::Move => true,
+                MoveVerdict::Stay => false,
+                MoveVerdict::ByLoad { evens_out } => {
+                    choice.depends_on_load = true;
+                    evens_out
+                }
+                MoveVerdict::FailBackAt(fail_back_at) => {
+                    let earliest = choice.deadline.map_or(fail_back_at, |deadline| deadline.min(fail_back_at));
+                    choice.deadline = Some(earliest);
+                    false
+                }
+            };
+            if is_improvement {
+                improvements.push((node, member));
+            }
+        }
+        improvements
+    }
+
+    /// Decides whether `node` justifies a move away from the current node, which is as healthy.
+    fn judge_move(&self, node: &Node, member: &Member, placement: &CurrentPlacement<'_>) -> MoveVerdict {
+        // A node that suspects a fault may be about to lose the unit again.
+        let suspects_fault = !member.report.profile.suspected.is_empty();
+        if node == placement.node || suspects_fault {
+            return MoveVerdict::Stay;
+        }
+
+        let order = placement.hints.preference(node).cmp(&placement.hints.preference(placement.node));
+        let is_preferred = order.is_lt();
+        let is_newcomer = placement.newcomers.is_some_and(|newcomers| newcomers.contains(node));
+        if is_newcomer {
+            // The load decides only between equally preferred nodes, and only if addresses are spread.
+            if order.is_ne() || self.strategy == Strategy::Pack {
+                return if is_preferred { MoveVerdict::Move } else { MoveVerdict::Stay };
+            }
+            // A move must even out the load, so the owner keeps at least the average.
+            let remaining_load = self.load(placement.node).saturating_sub(placement.size);
+            let evens_out = remaining_load >= self.average_load && self.load(node) < remaining_load;
+            return MoveVerdict::ByLoad { evens_out };
+        }
+        if !is_preferred || !placement.hints.fails_back() {
+            return MoveVerdict::Stay;
+        }
+
+        // The delay keeps a flapping node from attracting the address each time.
+        let fail_back_at = member.steady_since + FAIL_BACK_DELAY;
+        if self.inputs.at.now >= fail_back_at { MoveVerdict::Move } else { MoveVerdict::FailBackAt(fail_back_at) }
+    }
+}
+
+// Finds the nodes that can serve a unit, the demands that must be served by one node, and explains why a demand cannot
+// be served. `eligibility` has the rules for one node and one demand.
+
+/// Tests one demand against many nodes.
+struct DemandCheck<'a> {
+    chooser: &'a Chooser<'a>,
+    demand: &'a Demand,
+    /// Whether any node is attached to the address's subnet. That takes a search of all nodes, which runs at most once.
+    is_on_a_lan: OnceCell<bool>,
+}
+
+impl DemandCheck<'_> {
+    fn obstacle(&self, node: &Node, member: &Member) -> Option<Obstacle> {
+        self.chooser.candidate(node, member).obstacle(self.demand, || self.is_on_a_lan())
+    }
+
+    fn is_on_a_lan(&self) -> bool {
+        *self.is_on_a_lan.get_or_init(|| self.chooser.is_on_a_lan(self.demand.address))
+    }
+
+    /// Why none of the nodes that the earlier demands of the unit have left can serve this one.
+    fn explain_unserved(&self) -> String {
+        let candidates = &self.chooser.candidates;
+        let mut staying_nodes = candidates.iter().filter(|(_, member)| !member.report.profile.is_leaving());
+        let is_servable_alone = staying_nodes.any(|(node, member)| self.obstacle(node, member).is_none());
+        if is_servable_alone {
+            return format!(
+                "no node can serve {} together with the addresses that it is grouped with; align the endpoints and \
+                 node selectors of their Services",
+                self.demand.address
+            );
+        }
+
+        // Obstacles are ordered as they are checked, so the greatest is that of the node that came closest.
+        let furthest_obstacle = candidates.iter().filter_map(|(node, member)| self.obstacle(node, member)).max();
+        explain(self.demand, furthest_obstacle.as_ref())
+    }
+}
+
+// Compares the health of nodes as owners of one unit, the demands that must be served by one node.
+//
+// A node's [`Penalty`] sums up the impairments that it reports, and a failure to announce the unit. An impaired owner
+// loses the unit only to a node that does not share its fault; see [`recovery`].
+
+/// An owner that is less healthy than another eligible node, or has lost its carrier.
+struct ImpairedOwner<'a> {
+    member: &'a Member,
+    lacks_carrier: bool,
+}
+
+// Decides whether a unit, the demands that must be served by one node, leaves a node that is as healthy as any other.
+//
+// A move interrupts clients, so only two things justify it. A Service can ask to *fail back* to a node that it
+// prefers. And a unit that was placed recently may go to a *newcomer*, a node that has only just joined, because the
+// first pod of a new DaemonSet would otherwise keep every address.
+
+/// How long a preferred node must have been healthy before an address fails back to it.
+pub(crate) const FAIL_BACK_DELAY: Duration = Duration::from_secs(10);
+
+/// A unit that may stay on its node.
+struct CurrentPlacement<'a> {
+    node: &'a Node,
+    hints: UnitHints<'a>,
+    /// The number of its demands.
+    size: usize,
+    /// The nodes that have just joined. `None` unless the unit was placed recently.
+    newcomers: Option<&'a BTreeSet<Node>>,
+}
+
+/// Whether a node justifies moving a unit away from an equally healthy one.
+enum MoveVerdict {
+    Move,
+    Stay,
+    /// The node is a newcomer, and the load decides.
+    ByLoad {
+        evens_out: bool,
+    },
+    /// The unit fails back to the node once that has been healthy for long enough.
+    FailBackAt(Instant),
 }

@@ -5,23 +5,22 @@
 //! version goes into a free slot, and has no effect until a head names it. Every change therefore takes effect by one
 //! compare-and-swap. See "Stored plan" in docs/design/placement.md.
 
-mod format;
-#[cfg(test)]
-mod tests;
-mod writing;
-
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
+use serde::{Deserialize, Serialize};
+
+use super::plan::{Document, ENTRY_BUDGET, Entry, Lines, Node, Phase, Plan, entry_size};
 use super::report::Stored;
+use crate::base::keyed::Map;
 use crate::ownership::election::record::Version;
-use format::Digest;
-pub(crate) use format::{Head, Shard, shard_of};
-pub(crate) use writing::{Form, PlanWrite, SLOTS};
-#[cfg(test)]
-pub(crate) use {format::SHARDS, writing::ShardWrite};
+
+/// Listed in `Plan::stranded` of a placeholder. No node has this name, so an older coordinator removes it.
+const PLACEHOLDER_NODE: &str = "(sharded)";
+/// How many shards one command writes merely to shorten the head. A revocation or a change may have to wait for them.
+const COMPACTION_BATCH: usize = 8;
 
 /// The sizes that decide how a plan is stored.
 #[derive(Clone, Copy, Debug)]
@@ -282,4 +281,378 @@ impl PlanStore {
     fn is_stored(&self, shard: &Shard) -> bool {
         self.stored_shards().any(|stored| stored.digest == shard.digest)
     }
+
+    /// The form in which to store `plan`. `prefers_whole` is set if an older release may have to read it.
+    pub(crate) fn form_for(&self, plan: &Plan, prefers_whole: bool) -> Form {
+        let limit = match self.form() {
+            Form::Whole => self.limits.max_whole_entries,
+            // The margin keeps one Service that comes and goes from converting the plan each time.
+            Form::Sharded => self.limits.max_whole_entries / 2,
+        };
+        let is_small = plan.entries.len() <= limit;
+        if is_small || (prefers_whole && self.limits.fits_whole(plan)) { Form::Whole } else { Form::Sharded }
+    }
+
+    /// Whether the Leases hold `plan` in this form, and need no maintenance.
+    pub(crate) fn is_up_to_date(&self, plan: &Plan, form: Form) -> bool {
+        let is_intact = self.head.as_ref().is_some_and(|lease| lease.is_valid) && self.lost_shards.is_empty();
+        let is_current = self.incomplete_head.is_none() && self.form() == form && self.plan.as_ref() == Some(plan);
+        is_intact && is_current && !self.is_head_full
+    }
+
+    /// The writes that store `plan`, which continues [`Self::base`], as `revision`.
+    pub(crate) fn write(&self, plan: &Plan, revision: u64, form: Form) -> PlanWrite {
+        let is_unchanged = self.plan.as_ref() == Some(plan);
+        let mut plan = Plan { revision, ..plan.clone() };
+        let version = self.version().cloned();
+        if form == Form::Whole {
+            // While the plan was sharded, an older release saw only an empty placeholder. It has acknowledged those
+            // revisions without carrying anything out, so the changes in progress need a new acknowledgement.
+            if self.form() == Form::Sharded {
+                plan.reissue();
+            }
+            return PlanWrite { head: Head::whole(plan.clone()), plan, shards: Vec::new(), version };
+        }
+
+        // Move some differences into new shards. The head carries the rest.
+        let mut differences = self.differences(&plan);
+        let mut digests: [Option<Digest>; SHARDS] = std::array::from_fn(|index| self.layout.digest(index));
+        let rewritten_indexes = self.shards_to_write(&differences, is_unchanged);
+        let mut texts = Vec::new();
+        for (index, digest) in digests.iter_mut().enumerate() {
+            if !rewritten_indexes.contains(&index) {
+                continue;
+            }
+            let outdated_addresses = differences.remove(&index).unwrap_or_default();
+            let entries = shard_entries(&self.layout, index, &outdated_addresses, &plan);
+            // An empty shard needs no Lease.
+            if entries.is_empty() {
+                *digest = None;
+                continue;
+            }
+            let text = Shard::encode(revision, &entries);
+            *digest = Some(Digest::of(&text));
+            texts.push(text);
+        }
+
+        let head = sharded_head(&plan, &differences, digests);
+        PlanWrite { plan, shards: self.assign_slots(texts), head, version }
+    }
+
+    /// The writes that put each of the encoded shards into a free slot.
+    fn assign_slots(&self, texts: Vec<String>) -> Vec<ShardWrite> {
+        let mut writes = Vec::new();
+        for (slot, text) in self.free_slots().into_iter().zip(texts) {
+            let version = self.slots.get(&slot).map(|lease| lease.version.clone());
+            writes.push(ShardWrite { slot, version, text });
+        }
+        writes
+    }
+
+    /// Where `plan` differs from the shards. That can only be in an entry that has changed or that the head lists.
+    fn differences(&self, plan: &Plan) -> Differences {
+        let stored = self.plan.as_ref().map(|plan| plan.entries.clone()).unwrap_or_default();
+        let mut differences = Differences::new();
+        for &address in plan.entries.changed_keys(&stored).chain(self.layout.overrides.keys()) {
+            if plan.entries.get(&address) != self.layout.in_shard(address) {
+                differences.entry(shard_of(address)).or_default().insert(address);
+            }
+        }
+        differences
+    }
+
+    /// The indexes of the shards to write. A change of the plan waits only for those that it cannot do without.
+    fn shards_to_write(&self, differences: &Differences, is_unchanged: bool) -> BTreeSet<usize> {
+        let mut chosen_indexes: BTreeSet<usize> = self.lost_shards.iter().copied().collect();
+        let mut other_shards: Vec<_> =
+            differences.iter().filter(|(index, _)| !chosen_indexes.contains(*index)).collect();
+        other_shards.sort_by_key(|(_, addresses)| Reverse(addresses.len()));
+
+        // The shards that relieve the head most are written until it fits its budget. If the plan is unchanged and the
+        // head is full, a batch of further shards is written to compact it.
+        let mut head_bytes: usize = other_shards.iter().map(|(_, addresses)| entries_size(addresses)).sum();
+        let mut head_entries: usize = other_shards.iter().map(|(_, addresses)| addresses.len()).sum();
+        let may_compact = is_unchanged && self.is_head_full;
+        // Compacting to half the limit leaves room, so that the next change does not fill the head again.
+        let compacted_entries = self.limits.max_completed_changes / 2;
+        for (index, addresses) in other_shards {
+            let is_compacting =
+                may_compact && chosen_indexes.len() < COMPACTION_BATCH && head_entries > compacted_entries;
+            if head_bytes <= self.limits.budget && !is_compacting {
+                break;
+            }
+            chosen_indexes.insert(*index);
+            head_bytes -= entries_size(addresses);
+            head_entries -= addresses.len();
+        }
+        chosen_indexes
+    }
+
+    /// The slots whose shard the plan does not use, best first. A shard that was written for a later revision may be
+    /// about to be named by another coordinator's head, so it is overwritten only as a last resort.
+    fn free_slots(&self) -> Vec<usize> {
+        let revision = self.base().map_or(0, |plan| plan.revision);
+
+        // Failed attempts leave copies of a shard. Only the first is kept, so that every shard always has a free slot.
+        let used_slots: BTreeSet<usize> =
+            self.layout.shards.values().filter_map(|shard| self.first_slot_with(shard.digest)).collect();
+
+        let mut free_slots: Vec<usize> = (0..SLOTS).filter(|slot| !used_slots.contains(slot)).collect();
+        // `false` sorts first, so the slots with a shard for a later revision come last.
+        free_slots.sort_by_key(|slot| self.shard_in(*slot).is_some_and(|shard| shard.revision > revision));
+        free_slots
+    }
+
+    fn first_slot_with(&self, digest: Digest) -> Option<usize> {
+        (0..SLOTS).find(|slot| self.shard_in(*slot).is_some_and(|shard| shard.digest == digest))
+    }
+
+    fn shard_in(&self, slot: usize) -> Option<&Shard> {
+        self.slots.get(&slot)?.value.as_deref()
+    }
 }
+
+// The stored form of a plan: the JSON of its head and its shards.
+//
+// A small plan is stored whole in the head. The entries of a large one are divided over shards by a hash of the
+// address; the head then names each shard by its digest, and lists only the entries that have changed since.
+
+/// The number of shards. With the most addresses, one takes about 10 kB.
+pub(crate) const SHARDS: usize = 32;
+
+/// The index of the shard that holds `address`. It is part of the stored format.
+pub(crate) fn shard_of(address: IpAddr) -> usize {
+    let hash = match address {
+        IpAddr::V4(address) => fnv(&address.octets()),
+        IpAddr::V6(address) => fnv(&address.octets()),
+    };
+    // The low bits of the hash depend only on the low bits of each byte, so all its bytes are folded into one.
+    let folded = hash.to_be_bytes().into_iter().fold(0, |folded, byte| folded ^ byte);
+    usize::from(folded) % SHARDS
+}
+
+/// The 64-bit FNV-1a hash.
+fn fnv(bytes: &[u8]) -> u64 {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0100_0000_01b3;
+    bytes.iter().fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(PRIME))
+}
+
+/// Identifies the text of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Digest(u64);
+
+impl Digest {
+    fn of(text: &str) -> Self {
+        Self(fnv(text.as_bytes()))
+    }
+}
+
+/// The entries of some addresses, as of one revision.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Shard {
+    digest: Digest,
+    /// The revision of the head that it was written for.
+    revision: u64,
+    entries: BTreeMap<IpAddr, Entry>,
+}
+
+/// The JSON of a shard. Its lines have the same form as in the head, and refer to the shard's own list of nodes.
+#[derive(Serialize, Deserialize)]
+struct ShardDocument {
+    revision: u64,
+    nodes: Vec<String>,
+    #[serde(flatten)]
+    lines: Lines,
+}
+
+impl Shard {
+    fn encode(revision: u64, entries: &BTreeMap<IpAddr, &Entry>) -> String {
+        let nodes: BTreeSet<&Node> = entries.values().flat_map(|entry| entry.nodes()).collect();
+        let document = ShardDocument {
+            revision,
+            nodes: nodes.iter().map(ToString::to_string).collect(),
+            lines: Lines::of(entries.iter().map(|(address, entry)| (address, *entry)), nodes.iter().copied()),
+        };
+        serde_json::to_string(&document).unwrap_or_default()
+    }
+
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        let document: ShardDocument = serde_json::from_str(text).ok()?;
+        let nodes: Vec<Node> = document.nodes.into_iter().map(Node::from).collect();
+        let entries = document.lines.decode(&nodes)?;
+        Some(Self { digest: Digest::of(text), revision: document.revision, entries })
+    }
+}
+
+/// The content of the plan's Lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    /// The plan, without the entries that the shards supply.
+    plan: Plan,
+    /// `None` if the plan is stored whole.
+    sharding: Option<Sharding>,
+}
+
+/// How a head refers to its shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Sharding {
+    /// The addresses whose entry in a shard no longer applies.
+    removed: BTreeSet<IpAddr>,
+    /// The digest of each shard, by its index. `None` for an empty shard.
+    shards: [Option<Digest>; SHARDS],
+}
+
+/// The JSON of the head.
+#[derive(Serialize, Deserialize)]
+struct HeadDocument {
+    /// What older releases read: the whole plan, or a placeholder.
+    #[serde(flatten)]
+    whole: Document,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sharded: Option<ShardedDocument>,
+}
+
+/// The part of a sharded head that older releases ignore: the recently changed entries, and the references to the
+/// shards.
+#[derive(Serialize, Deserialize)]
+struct ShardedDocument {
+    #[serde(flatten)]
+    recent: Document,
+    #[serde(flatten)]
+    sharding: Sharding,
+}
+
+impl Head {
+    /// The head of a plan that is stored whole.
+    pub(crate) const fn whole(plan: Plan) -> Self {
+        Self { plan, sharding: None }
+    }
+
+    pub(crate) const fn form(&self) -> Form {
+        if self.sharding.is_some() { Form::Sharded } else { Form::Whole }
+    }
+
+    /// The plan for a process that lacks the shards. It assigns nothing, and no node can pass its barrier. A follower
+    /// therefore serves nothing, and a coordinator first has to replace it with an empty plan that all nodes
+    /// acknowledge.
+    fn placeholder(&self) -> Plan {
+        Plan {
+            revision: self.plan.revision,
+            barrier: self.plan.revision.saturating_add(1),
+            is_large: self.plan.is_large,
+            stranded: [PLACEHOLDER_NODE.into()].into(),
+            ..Plan::default()
+        }
+    }
+
+    /// The shards that are not empty, each with its index.
+    fn digests(&self) -> impl Iterator<Item = (usize, Digest)> {
+        let digests = self.sharding.iter().flat_map(|sharding| sharding.shards);
+        digests.enumerate().filter_map(|(index, digest)| Some((index, digest?)))
+    }
+
+    /// The entries that take precedence over the shards. `None` removes an entry.
+    fn overrides(&self) -> BTreeMap<IpAddr, Option<Entry>> {
+        let removed = self.sharding.iter().flat_map(|sharding| &sharding.removed).map(|address| (*address, None));
+        let changed = self.plan.entries.iter().map(|(address, entry)| (*address, Some(entry.clone())));
+        removed.chain(changed).collect()
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        let plan_document = Document::of(&self.plan);
+        let document = match self.sharding.clone() {
+            None => HeadDocument { whole: plan_document, sharded: None },
+            Some(sharding) => {
+                let sharded = Some(ShardedDocument { recent: plan_document, sharding });
+                HeadDocument { whole: Document::of(&self.placeholder()), sharded }
+            }
+        };
+        serde_json::to_string(&document).unwrap_or_default()
+    }
+
+    /// `None` if any part is invalid, because a partial plan would leave addresses without a known owner.
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        let document: HeadDocument = serde_json::from_str(text).ok()?;
+        Some(match document.sharded {
+            None => Self::whole(document.whole.into_plan()?),
+            Some(ShardedDocument { recent, sharding }) => Self { plan: recent.into_plan()?, sharding: Some(sharding) },
+        })
+    }
+}
+
+// Decides which Leases the coordinator writes to store a plan.
+//
+// A change of a sharded plan normally writes only the head, which lists the entries that differ from the shards.
+// Shards are rewritten if one is lost, if the head would outgrow its Lease, or to compact the head while nothing else
+// changes. A new version of a shard goes into a free *slot*, one of the Leases that the head does not refer to.
+
+/// The number of Leases that can hold a shard: enough for the shards of the current plan and of two attempts to replace
+/// it.
+pub(crate) const SLOTS: usize = SHARDS * 3;
+
+/// How a plan is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// In the head alone, as older releases do.
+    #[default]
+    Whole,
+    Sharded,
+}
+
+/// The writes that store a plan. The shards come first, and a failure of any write ends the attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PlanWrite {
+    /// The complete plan.
+    pub(crate) plan: Plan,
+    pub(crate) shards: Vec<ShardWrite>,
+    pub(crate) head: Head,
+    /// The version of the head that it replaces. `None` creates the Lease.
+    pub(crate) version: Option<Version>,
+}
+
+/// The write of one shard into the Lease of a free slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ShardWrite {
+    pub(crate) slot: usize,
+    /// The version that it replaces. `None` creates the Lease.
+    pub(crate) version: Option<Version>,
+    pub(crate) text: String,
+}
+
+/// For each shard, the addresses whose entries differ from those that it holds.
+type Differences = BTreeMap<usize, BTreeSet<IpAddr>>;
+
+/// The longest stored form of the entries for `addresses`, in bytes.
+fn entries_size(addresses: &BTreeSet<IpAddr>) -> usize {
+    addresses.iter().map(entry_size).sum()
+}
+
+/// The entries of `plan` that belong in the shard with this index. `outdated_addresses` are those in which the stored
+/// shard differs from the plan.
+fn shard_entries<'a>(
+    layout: &Layout,
+    index: usize,
+    outdated_addresses: &BTreeSet<IpAddr>,
+    plan: &'a Plan,
+) -> BTreeMap<IpAddr, &'a Entry> {
+    let stored = layout.shards.get(&index).into_iter().flat_map(|shard| shard.entries.keys());
+    stored.chain(outdated_addresses).filter_map(|address| Some((*address, plan.entries.get(address)?))).collect()
+}
+
+/// The head that names `shards`, and lists the entries in which `plan` differs from them.
+fn sharded_head(plan: &Plan, differences: &Differences, shards: [Option<Digest>; SHARDS]) -> Head {
+    let mut entries = Map::new();
+    let mut removed = BTreeSet::new();
+    for &address in differences.values().flatten() {
+        if let Some(entry) = plan.entries.get(&address) {
+            entries.insert(address, entry.clone());
+        } else {
+            removed.insert(address);
+        }
+    }
+    Head { plan: Plan { entries, ..plan.clone() }, sharding: Some(Sharding { removed, shards }) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -10,7 +10,6 @@
 //! A *stream offset* counts the bytes queued on the connection. An update is *delivered* once the peer's TCP has
 //! acknowledged its offset. Only then is a withdrawn route known to be gone.
 
-mod deadline_counts;
 mod desired;
 mod path;
 
@@ -19,10 +18,6 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use self::deadline_counts::DeadlineCounts;
-use self::desired::{DesiredRoute, DesiredRoutes, Policy};
-pub(crate) use self::path::Path;
-pub use self::path::{Profile, Unsendable};
 use super::RouteSet;
 use super::next_hops::NextHops;
 use crate::base::keyed::{Map, Set};
@@ -30,6 +25,10 @@ use crate::base::peer::PeerNames;
 use crate::base::time::Instant;
 use crate::base::vip::{Attributes, Deadline, Deadlines};
 use crate::wire::bgp::{Family, Update};
+
+use desired::{DesiredRoute, DesiredRoutes, Policy};
+pub(crate) use path::Path;
+pub use path::{Profile, Unsendable};
 
 /// An update to send to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -448,6 +447,42 @@ impl AdjOut {
         });
         self.announced.put(prefix, advertised);
         self.paths.put(prefix, current.map(|sent| sent.path.clone()));
+    }
+}
+
+/// The number of routes that have each deadline.
+#[derive(Clone, Debug, Default)]
+struct DeadlineCounts(BTreeMap<Deadline, usize>);
+
+impl DeadlineCounts {
+    fn add(&mut self, deadline: &Deadline) {
+        *self.0.entry(deadline.clone()).or_default() += 1;
+    }
+
+    fn remove(&mut self, deadline: &Deadline) {
+        match self.0.get_mut(deadline) {
+            Some(count) if *count > 1 => *count -= 1,
+            Some(_) | None => {
+                self.0.remove(deadline);
+            }
+        }
+    }
+
+    /// Gives a counted route another deadline.
+    fn replace(&mut self, current: &mut Deadline, next: Deadline) {
+        self.remove(current);
+        self.add(&next);
+        *current = next;
+    }
+
+    /// The deadlines that at least one route has.
+    fn in_use(&self) -> impl Iterator<Item = &Deadline> {
+        self.0.keys()
+    }
+
+    /// When the first route expires.
+    fn earliest(&self, deadlines: &Deadlines) -> Option<Instant> {
+        self.in_use().filter_map(|deadline| deadlines.resolve(deadline).end()).min()
     }
 }
 

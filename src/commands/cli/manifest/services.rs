@@ -8,7 +8,7 @@ use super::options::Options;
 use super::rbac::{self, Scope, object_meta};
 use super::{Manifest, generate_workload, option_error, yaml};
 use crate::controller::ipam::pool::Pool;
-use crate::controller::model::pool::host_bits_warning;
+use crate::controller::model::host_bits_warning;
 use crate::settings::options::{
     ARP, BGP, CONTROL_PLANE, INTERFACE, METALLB_NAMESPACE, SERVICES, SERVICES_INTERFACE, SERVICES_POOL, Spec, TABLE,
 };

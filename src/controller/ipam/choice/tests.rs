@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::controller::Port;
 use crate::controller::model::PoolScope;
-use crate::controller::model::pool::tests::pool;
+use crate::controller::model::tests::pool;
 
 /// A Service in the namespace `shop`.
 #[derive(Clone)]

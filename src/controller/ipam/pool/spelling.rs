@@ -6,7 +6,7 @@ use super::{
 };
 use crate::base::findings::{Finding, Kind, Severity};
 use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message, similar};
-use crate::controller::model::pool::host_bits_warning;
+use crate::controller::model::host_bits_warning;
 use crate::controller::request::spelling::MAX_TYPO_DISTANCE;
 use crate::settings::{PoolName, distance, shortened};
 

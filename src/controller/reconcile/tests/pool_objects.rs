@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::vip::Via;
 use crate::controller::Ingress;
-use crate::controller::model::pool::tests::pool;
+use crate::controller::model::tests::pool;
 use crate::controller::model::{AnyOf, BgpAdvertisement, Coverage, L2Advertisement, Model};
 use crate::controller::reconcile::advertised::LanInterface;
 use crate::ownership::placement::hints::Selector;

@@ -1,7 +1,6 @@
 use super::*;
 use crate::daemon::status::document::tests::example;
 use crate::daemon::status::document::{Drain, LastHolder, Leadership, Mode, Role};
-use crate::daemon::status::table::text::WIDTH;
 
 /// The value of the line with this label.
 fn field(status: &NodeStatus, name: &str) -> String {

@@ -3,29 +3,27 @@
 //! On the node that owns an address, SNAT gives it to the selected connections. A *guarded* policy's connections must
 //! not leave with any other address, so other nodes mark them for the tunnel to the owner, or drop them.
 
-mod guard;
-mod selector;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
+use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalIn, PostRouting, PreRouting};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
-use self::selector::{Selector, SelectorBuilder, Table};
 use super::batch::{Batch, ChainType, KeyType, element_lookup};
 use super::expr::Mark::Packet;
 use super::expr::{
-    Field, IP_CT_DIR_ORIGINAL, Statement, clamp_mss, in_set, not_in_set, octets, snat_to, snat_to_itself, update_set,
-    verdict,
+    Field, IP_CT_DIR_ORIGINAL, Statement, clamp_mss, in_set, is_for_this_host, not_in_set, octets, padded_name,
+    snat_to, snat_to_itself, update_set, verdict,
 };
-use super::sets::{add_addresses, family_set_name};
+use super::sets::{add_addresses, add_networks, add_ports, family_set_name};
 use super::{AFTER_DNAT, Firewall, POSTROUTING, PREROUTING};
-use crate::host::net::egress::{NAME, Plan, Route, SENDER_LIFETIME};
+use crate::host::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route, SENDER_LIFETIME};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
 use crate::host::net::netlink::Socket;
+use crate::host::net::step::ignore_missing;
 use crate::wire::udp::UDP;
 
 /// The first NAT chain that translates a connection wins, and CNI plugins masquerade at the standard priority.
@@ -42,6 +40,10 @@ const ACCEPTED: &str = "accepted";
 const FORWARD: &str = "forward";
 /// The sets of nodes whose tunnel packets have recently arrived.
 const SENDERS: &str = "senders";
+/// The sets of destinations that are never translated.
+const EXEMPT: &str = "exempt";
+/// The sets of pod and Service networks.
+const CLUSTER: &str = "cluster";
 
 impl Firewall {
     /// Translates, marks or drops the connections of the plan's pods. `mtu` is that of the tunnel.
@@ -96,6 +98,48 @@ impl Firewall {
         batch.add_rule(POSTROUTING, [Field::Status.lacks(DNAT), snat_to_itself(IpVersion::V4)]);
         firewall.socket.send(&batch.dry_run())?;
         firewall.drain_replies()
+    }
+
+    /// Replaces the guard. It drops what would leave with another address than the Service's, and what comes out of the
+    /// tunnel without having been admitted. No socket owns the table, so its pods expire instead.
+    pub(in crate::host::net) fn guard_egress(plan: &Plan, mask: MarkMask) -> io::Result<()> {
+        let mut batch = Batch::begin(NAME);
+        // Adding the table first lets the deletion succeed whether or not it exists.
+        batch.add_persistent_table();
+        batch.delete_table();
+        batch.add_persistent_table();
+        let selectors = SelectorBuilder::new(&mut batch, plan, mask, Table::Guard);
+
+        // Runs just after the chain of `add_steering_rules`, which marks the admitted packets.
+        batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT + 1);
+        let is_not_admitted = Packet.is_not(mask.egress(EgressMark::Admitted));
+        batch.add_rule(PREROUTING, [from_tunnel(), is_not_admitted, verdict(libc::NF_DROP)]);
+
+        batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, AFTER_SNAT);
+        batch.add_rule(POSTROUTING, [into_tunnel(), verdict(libc::NF_ACCEPT)]);
+        for (number, policy) in plan.policies.iter().enumerate().filter(|(_, policy)| policy.is_guarded) {
+            let selector = selectors.add(&mut batch, number, policy);
+            let is_leak = Field::Source(IpVersion::of(policy.address)).is_not(&octets(policy.address));
+            batch.add_rule(POSTROUTING, [selector.matches, is_leak, verdict(libc::NF_DROP)]);
+        }
+
+        Self::new()?.commit(batch)
+    }
+
+    pub(in crate::host::net) fn remove_egress_guard() -> io::Result<()> {
+        Self::remove_table(NetfilterProtoFamily::Inet, NAME)
+    }
+
+    /// Removes kube-vip's egress tables, whose names start with `prefix`.
+    pub(in crate::host::net) fn remove_kube_vip_tables(prefix: &str) -> io::Result<()> {
+        Self::remove_table(NetfilterProtoFamily::IPv4, &format!("{prefix}_v4"))?;
+        Self::remove_table(NetfilterProtoFamily::IPv6, &format!("{prefix}_v6"))
+    }
+
+    fn remove_table(family: NetfilterProtoFamily, name: &str) -> io::Result<()> {
+        let mut batch = Batch::begin_in(family, name);
+        batch.delete_table();
+        ignore_missing(Self::new()?.commit(batch))
     }
 }
 
@@ -204,4 +248,137 @@ fn from_tunnel() -> Statement {
 
 fn into_tunnel() -> Statement {
     Field::OutputName.is_interface(NAME)
+}
+
+// The egress guard, and the removal of tables that outlive their process.
+//
+// The translating table disappears with the process, after which the pods' packets would leave with the node's
+// address. The guard is a second table that stays and drops them.
+
+/// Runs after all source NAT, so that it sees the address with which a packet leaves.
+const AFTER_SNAT: i32 = libc::NF_IP_PRI_NAT_SRC + 10;
+
+// Builds the matches that select the connections of an egress policy, and the sets that they refer to.
+//
+// The translating table and the guard need the same matches, but sets cannot be shared between tables.
+
+/// The chain that marks the packets that IPVS may handle.
+const IPVS: &str = "ipvs";
+
+/// The table that a selector is for.
+#[derive(Clone, Copy)]
+enum Table {
+    /// Selects local and forwarded pods.
+    Translation,
+    /// Selects local pods, which expire after [`GUARD_LIFETIME`].
+    Guard,
+}
+
+/// Adds the selectors of one table.
+struct SelectorBuilder<'a> {
+    plan: &'a Plan,
+    mask: MarkMask,
+    table: Table,
+}
+
+/// The connections of one policy.
+struct Selector<'a> {
+    /// The policy's position in the plan, which is the suffix of its set names.
+    number: usize,
+    policy: &'a Policy,
+    /// The matches that select the connections. They are valid in any chain that runs after DNAT.
+    matches: Statement,
+}
+
+impl Selector<'_> {
+    /// The name of the set with the selected pods.
+    fn pods_set(&self) -> String {
+        self.set_name("pods")
+    }
+
+    fn set_name(&self, prefix: &str) -> String {
+        format!("{prefix}{}", self.number)
+    }
+}
+
+impl<'a> SelectorBuilder<'a> {
+    /// Adds what the selectors of all policies share.
+    fn new(batch: &mut Batch, plan: &'a Plan, mask: MarkMask, table: Table) -> Self {
+        if plan.has_ipvs {
+            // Runs just before the chains that test its mark.
+            batch.add_chain(IPVS, ChainType::Filter, PreRouting, AFTER_DNAT - 1);
+        }
+        for family in IpVersion::ALL {
+            add_networks(batch, &family_set_name(EXEMPT, family), family, &plan.exempt);
+            add_networks(batch, &family_set_name(CLUSTER, family), family, &plan.cluster);
+        }
+        Self { plan, mask, table }
+    }
+
+    /// Adds the sets of the policy at position `number` of the plan.
+    fn add(&self, batch: &mut Batch, number: usize, policy: &'a Policy) -> Selector<'a> {
+        let mut selector = Selector { number, policy, matches: Statement::new() };
+        let family = IpVersion::of(policy.address);
+        let destination = Field::Destination(family);
+
+        let pods = selector.pods_set();
+        match self.table {
+            Table::Translation => {
+                add_addresses(batch, &pods, family, policy.local_pods.iter().chain(policy.remote_pods.keys()), None)
+            }
+            Table::Guard => add_addresses(batch, &pods, family, policy.local_pods.iter(), Some(GUARD_LIFETIME)),
+        }
+
+        // The pods' requests to destinations that are not exempt. Each option of the policy narrows this further.
+        let mut matches = vec![
+            Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
+            family.matches(),
+            in_set(&[Field::OriginalSource(family)], &pods),
+            not_in_set(destination, &family_set_name(EXEMPT, family)),
+        ];
+
+        if !policy.includes_cluster {
+            // A destination that was translated belongs to a Service.
+            matches.extend([Field::Status.lacks(DNAT), not_in_set(destination, &family_set_name(CLUSTER, family))]);
+            if self.plan.has_ipvs {
+                matches.push(exclude_ipvs(batch, self.mask, family, &pods));
+            }
+        }
+        if !policy.allowed.is_empty() {
+            let set = selector.set_name("allowed");
+            add_networks(batch, &set, family, &policy.allowed);
+            matches.push(in_set(&[destination], &set));
+        }
+        if !policy.denied.is_empty() {
+            let set = selector.set_name("denied");
+            add_networks(batch, &set, family, &policy.denied);
+            matches.push(not_in_set(destination, &set));
+        }
+        if !policy.ports.is_empty() {
+            let set = selector.set_name("ports");
+            add_ports(batch, &set, &policy.ports);
+            matches.push(in_set(&[Field::Protocol, Field::DestinationPort], &set));
+        }
+
+        selector.matches = matches.concat();
+        selector
+    }
+}
+
+/// Marks the packets that `pods` send to this node, and returns the match for all others.
+///
+/// IPVS binds Service addresses to the node and translates them after routing, without the DNAT status. Before routing
+/// such a packet is known by its local destination, and afterwards only by this mark.
+fn exclude_ipvs(batch: &mut Batch, mask: MarkMask, family: IpVersion, pods: &str) -> Statement {
+    let mark = mask.egress(EgressMark::ToService);
+    let rule = [
+        Field::InputName.is_not(&padded_name(NAME)),
+        Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
+        family.matches(),
+        in_set(&[Field::OriginalSource(family)], pods),
+        is_for_this_host(),
+        Packet.set(mark),
+    ];
+    batch.add_rule(IPVS, rule);
+    Packet.is_not(mark)
 }

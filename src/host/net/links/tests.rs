@@ -2,7 +2,6 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, Add
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::watch::apply_notification;
 use super::*;
 
 fn message(family: AddressFamily, has_carrier: bool) -> LinkMessage {

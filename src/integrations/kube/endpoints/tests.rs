@@ -4,7 +4,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointPort, E
 
 use super::order::{Candidates, Origin};
 use super::*;
-use crate::integrations::http::url::BaseUrl;
+use crate::integrations::http::BaseUrl;
 use crate::integrations::kube::local::{Resolved, is_own};
 
 fn candidates(server: &str, resolved: &[&str], discovered: &[&str]) -> Candidates {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::responses::neighbors::SOURCE;
+use super::responses::SOURCE;
 use super::{Metal, retry_delay};
 use crate::base::clock::{now, sleep_until};
 use crate::integrations::provider::publisher::Publisher;

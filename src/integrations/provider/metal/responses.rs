@@ -2,18 +2,21 @@
 //!
 //! The types follow the published API schema. Fields that vipcast does not need are ignored.
 
-pub(super) mod devices;
-pub(super) mod neighbors;
-pub(super) mod reservations;
-
 use std::net::IpAddr;
 
+use ipnetwork::IpNetwork;
+use secrecy::SecretString;
 use serde::Deserialize;
+
+use crate::settings::{MetalDevice, Provided, ProvidedPeer, password_rules};
 
 /// The maximum number of names listed in a "not found" error.
 const MAX_LISTED: usize = 10;
 /// IDs are UUIDs, which have 36 characters.
 const MAX_ID_LENGTH: usize = 64;
+
+/// The provider's name in messages.
+pub const SOURCE: &str = "Equinix Metal's API";
 
 /// Why a response does not contain what vipcast needs. `available` lists what it has instead.
 #[derive(Debug, thiserror::Error)]
@@ -103,6 +106,312 @@ fn summarize_names<'a>(names: impl Iterator<Item = Option<&'a str>>) -> String {
     } else {
         format!("{list} and {omitted_count} more")
     }
+}
+
+/// An entry of `GET /projects`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Project {
+    id: String,
+    name: Option<String>,
+}
+
+/// An entry of `GET /projects/{id}/devices`.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
+pub struct Device {
+    /// Its ID.
+    pub id: String,
+    /// Its host name, not normalized.
+    pub hostname: Option<String>,
+}
+
+/// Finds a project's ID by name.
+///
+/// # Errors
+/// If no project or several projects match.
+pub fn find_project(projects: &[Project], name: &str) -> Result<String, ResponseError> {
+    let matches: Vec<&Project> = projects.iter().filter(|project| project.name.as_deref() == Some(name)).collect();
+    match matches.as_slice() {
+        [project] if is_id(&project.id) => Ok(project.id.clone()),
+        [] => {
+            let available = summarize_names(projects.iter().map(|project| project.name.as_deref()));
+            Err(ResponseError::NoProject { name: name.to_owned(), available })
+        }
+        // A single match with an ID that is unsafe in a URL path also ends here, so that the operator sets the ID.
+        _ => Err(ResponseError::AmbiguousProject { name: name.to_owned(), count: matches.len() }),
+    }
+}
+
+/// Finds this node's device by ID, by full host name, or else by short host name.
+///
+/// # Errors
+/// If no device or several devices match.
+pub fn find_device<'a>(devices: &'a [Device], selector: &MetalDevice) -> Result<&'a Device, ResponseError> {
+    let names = match selector {
+        MetalDevice::Id(id) => {
+            let device = devices.iter().find(|device| device.id.eq_ignore_ascii_case(id));
+            return device.ok_or_else(|| ResponseError::NoDeviceWithId(id.clone()));
+        }
+        MetalDevice::Names(names) => names,
+    };
+
+    // Full names are tried first, so that devices in different domains can share a first label.
+    for form in [NameForm::Full, NameForm::Short] {
+        let matches: Vec<&Device> = devices.iter().filter(|device| has_any_name(device, names, form)).collect();
+        match matches.as_slice() {
+            [] => {}
+            [device] if is_id(&device.id) => return Ok(device),
+            // As for a project, a single match with an unsafe ID also ends here.
+            several => {
+                let ids: Vec<&str> = several.iter().map(|device| device.id.as_str()).collect();
+                return Err(ResponseError::AmbiguousDevice { names: names.join(" or "), ids: ids.join(", ") });
+            }
+        }
+    }
+
+    let available = summarize_names(devices.iter().map(|device| device.hostname.as_deref()));
+    Err(ResponseError::NoDeviceWithName { names: names.join(" or "), available })
+}
+
+/// Which part of a host name is compared.
+#[derive(Clone, Copy)]
+enum NameForm {
+    Full,
+    /// The first label.
+    Short,
+}
+
+impl NameForm {
+    fn of(self, name: &str) -> &str {
+        match self {
+            Self::Full => name,
+            Self::Short => name.split('.').next().unwrap_or_default(),
+        }
+    }
+}
+
+fn has_any_name(device: &Device, names: &[String], form: NameForm) -> bool {
+    let hostname = device.hostname.as_deref().unwrap_or_default();
+    names.iter().any(|name| is_same_host(name, hostname, form))
+}
+
+/// Compares host names case-insensitively.
+fn is_same_host(name: &str, hostname: &str, form: NameForm) -> bool {
+    !hostname.is_empty() && form.of(name).eq_ignore_ascii_case(form.of(hostname))
+}
+
+/// `GET /devices/{id}/bgp/neighbors`.
+#[derive(Debug, Deserialize)]
+pub struct Neighbors {
+    bgp_neighbors: Vec<Neighbor>,
+}
+
+/// A device's BGP settings for one address family. The *customer* is the device, and the *peers* are the routers.
+#[derive(Debug, Deserialize)]
+struct Neighbor {
+    customer_as: Option<u32>,
+    customer_ip: Option<IpAddr>,
+    #[serde(default)]
+    md5_enabled: Option<bool>,
+    md5_password: Option<String>,
+    #[serde(default)]
+    multihop: Option<bool>,
+    peer_as: Option<u32>,
+    #[serde(default)]
+    peer_ips: Option<Vec<IpAddr>>,
+}
+
+impl Neighbors {
+    /// Converts the neighbours to BGP settings.
+    ///
+    /// # Errors
+    /// If BGP is not enabled for the device, or the data is incomplete or inconsistent.
+    pub fn into_settings(self, device: &str) -> Result<Provided, ResponseError> {
+        let Some(first) = self.bgp_neighbors.first() else {
+            return Err(ResponseError::NoNeighbors { device: device.to_owned() });
+        };
+
+        let local_as = first.require_asn("customer_as", first.customer_as)?;
+        // The router ID is the device's first IPv4 address.
+        let router_id = self.bgp_neighbors.iter().find_map(|neighbor| match neighbor.customer_ip {
+            Some(IpAddr::V4(address)) if !address.is_unspecified() => Some(address),
+            Some(_) | None => None,
+        });
+        let mut peers = Vec::new();
+        for neighbor in &self.bgp_neighbors {
+            let customer_as = neighbor.require_asn("customer_as", neighbor.customer_as)?;
+            // The settings have one local AS number for all peers.
+            if customer_as != local_as {
+                return Err(ResponseError::ConflictingAs {
+                    device: device.to_owned(),
+                    first: local_as,
+                    other: customer_as,
+                });
+            }
+            peers.extend(neighbor.peers()?);
+        }
+        Ok(Provided { source: SOURCE.to_owned(), local_as: Some(local_as), router_id, source_ip: None, peers })
+    }
+}
+
+impl Neighbor {
+    fn peers(&self) -> Result<Vec<ProvidedPeer>, ResponseError> {
+        let addresses = self.peer_ips.as_deref().unwrap_or_default();
+        if addresses.is_empty() {
+            return Err(self.missing_field_error("peer_ips"));
+        }
+
+        let asn = self.require_asn("peer_as", self.peer_as)?;
+        let password = self.password()?;
+        let peers = addresses.iter().map(|address| ProvidedPeer {
+            address: *address,
+            asn,
+            password: password.clone(),
+            multihop: self.multihop == Some(true),
+            source_ip: self.customer_ip,
+            label: format!("neighbour {address}"),
+        });
+        Ok(peers.collect())
+    }
+
+    fn password(&self) -> Result<Option<SecretString>, ResponseError> {
+        if self.md5_enabled != Some(true) {
+            return Ok(None);
+        }
+        let password = self.md5_password.as_deref().unwrap_or_default();
+        if password.is_empty() {
+            return Err(ResponseError::MissingPassword { neighbor: self.name() });
+        }
+        if let Err(reason) = password_rules(password.as_bytes()) {
+            return Err(ResponseError::InvalidPassword { neighbor: self.name(), reason: reason.to_string() });
+        }
+        Ok(Some(SecretString::from(password)))
+    }
+
+    /// Validates the AS number in `field`. Zero counts as missing.
+    fn require_asn(&self, field: &'static str, number: Option<u32>) -> Result<u32, ResponseError> {
+        number.filter(|number| *number != 0).ok_or_else(|| self.missing_field_error(field))
+    }
+
+    fn missing_field_error(&self, field: &'static str) -> ResponseError {
+        ResponseError::MissingField { neighbor: self.name(), field }
+    }
+
+    /// Identifies the neighbour in error messages by the device's address.
+    fn name(&self) -> String {
+        self.customer_ip.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string())
+    }
+}
+
+/// A reserved address block: an entry of `GET /projects/{id}/ips`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Reservation {
+    id: String,
+    address: Option<IpAddr>,
+    /// The first address of the block. If it is missing, `address` is used.
+    network: Option<IpAddr>,
+    /// The prefix length. If it is missing, the block is a single address.
+    cidr: Option<u8>,
+    #[serde(default)]
+    assignments: Vec<AssignmentEntry>,
+}
+
+/// An assignment, either embedded or as a link.
+#[derive(Clone, Debug, Deserialize)]
+pub struct AssignmentEntry {
+    id: Option<String>,
+    href: Option<String>,
+    address: Option<IpAddr>,
+    /// The link to the device, whose last segment is its ID.
+    assigned_to: Option<Href>,
+}
+
+/// A link to another resource.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Href {
+    href: Option<String>,
+}
+
+/// The assignment of an address to a device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// The assignment's ID, which changes on reassignment.
+    pub id: String,
+    /// The device's ID.
+    pub device: String,
+}
+
+/// What is known of one of a reservation's assignments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// The address and its assignment.
+    Complete(IpAddr, Assignment),
+    /// Only the ID. The details need another request.
+    IdOnly(String),
+}
+
+/// Finds the reservation that contains `address`.
+///
+/// # Errors
+/// If there is none. The message lists the project's reservations.
+pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result<&Reservation, ResponseError> {
+    let mut blocks = Vec::new();
+    for reservation in reservations {
+        let Some(block) = reservation.block() else { continue };
+        if block.contains(address) {
+            return Ok(reservation);
+        }
+        blocks.push(block.to_string());
+    }
+    let reserved_blocks = summarize_names(blocks.iter().map(|block| Some(block.as_str())));
+    Err(ResponseError::NoReservation { address, available: reserved_blocks })
+}
+
+impl Reservation {
+    fn block(&self) -> Option<IpNetwork> {
+        let address = self.network.or(self.address)?;
+        match self.cidr {
+            Some(prefix_length) => IpNetwork::new(address, prefix_length).ok(),
+            None => Some(IpNetwork::from(address)),
+        }
+    }
+
+    /// The assignments. An entry with the reservation's own ID is skipped, because deleting it would release the block.
+    #[must_use]
+    pub fn entries(&self) -> Vec<Entry> {
+        let entries = self.assignments.iter().filter_map(AssignmentEntry::interpret);
+        entries.filter(|entry| entry.id() != self.id).collect()
+    }
+}
+
+impl Entry {
+    fn id(&self) -> &str {
+        match self {
+            Self::Complete(_, Assignment { id, .. }) | Self::IdOnly(id) => id,
+        }
+    }
+}
+
+impl AssignmentEntry {
+    /// Extracts what the API has included. Returns `None` if the entry has no valid ID.
+    #[must_use]
+    pub fn interpret(&self) -> Option<Entry> {
+        // A link has only `href`, which ends with the ID.
+        let id = self.id.clone().or_else(|| last_segment(self.href.as_deref()?))?;
+        if !is_id(&id) {
+            return None;
+        }
+        let device_link = self.assigned_to.as_ref().and_then(|device| device.href.as_deref());
+        let device = device_link.and_then(last_segment).filter(|id| is_id(id));
+        Some(match (self.address, device) {
+            (Some(address), Some(device)) => Entry::Complete(address, Assignment { id, device }),
+            (None, _) | (_, None) => Entry::IdOnly(id),
+        })
+    }
+}
+
+/// The last path segment of a link.
+fn last_segment(href: &str) -> Option<String> {
+    href.trim_end_matches('/').rsplit('/').next().map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::annotations::StoredPriority;
 use super::*;
 use crate::base::vip::NodeHealth;
 use crate::integrations::kube::Endpoints;

@@ -9,9 +9,8 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::base::clock::now;
-use crate::ownership::paxos::Operation;
 use crate::ownership::paxos::voting::founders;
-use crate::ownership::paxos::{Reply, Request};
+use crate::ownership::paxos::{Operation, Reply, Request};
 
 const LEASE: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_secs(5);

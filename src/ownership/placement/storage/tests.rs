@@ -7,14 +7,14 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::super::demand::MAX_ELECTED_ADDRESSES;
-use super::super::plan::{Entry, Node, Phase, Plan, WHOLE_PLAN_ADDRESSES};
-use super::super::report::{Epoch, Stored};
-use super::super::tests::address;
-use super::super::tests::shards::read_as_older_release;
 use super::{Form, Head, PlanStore, PlanWrite, SHARDS, Shard, StorageLimits, shard_of};
 use crate::base::vip::FenceAttributes;
 use crate::ownership::election::record::Version;
+use crate::ownership::placement::demand::MAX_ELECTED_ADDRESSES;
+use crate::ownership::placement::plan::{Entry, Node, Phase, Plan, WHOLE_PLAN_ADDRESSES};
+use crate::ownership::placement::report::{Epoch, Stored};
+use crate::ownership::placement::tests::address;
+use crate::ownership::placement::tests::shards::read_as_older_release;
 use crate::wire::bgp::Origin;
 
 const MAX_ANNOTATION: usize = 255 * 1024;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use super::deadline_counts::DeadlineCounts;
+use super::DeadlineCounts;
 use super::path::{Path, Profile, Unsendable, with_graceful_shutdown};
 use crate::base::peer::PeerNames;
 use crate::base::time::Instant;

@@ -3,27 +3,24 @@
 //! A change that needs a new session ends the peer's task. When a task exits, the supervisor starts a replacement with
 //! the current settings, or forgets the peer if it was removed.
 
-mod peer_task;
-mod reconfigure;
-
 use std::collections::BTreeMap;
 
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
 
-use self::peer_task::PeerTask;
 use crate::base::clock::now;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::protocols::bfd;
 use crate::protocols::bgp::RouteSet;
+use crate::protocols::bgp::changes::{Changes, Effect, classify_change};
 use crate::protocols::bgp::declared::{SessionOptions, Sessions};
 use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::listener::Listener;
 use crate::protocols::bgp::next_hops::HostAddresses;
 use crate::protocols::bgp::peer::{
-    DesiredPeer, GracefulRestart, Peer, PeerContext, PeerStatus, StatusWriter, Statuses, StopRequest,
+    DesiredPeer, ExitReason, GracefulRestart, Peer, PeerContext, PeerStatus, StatusWriter, Statuses, StopRequest,
 };
 use crate::protocols::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use crate::protocols::bgp::watchdog::Watchdog;
@@ -305,6 +302,209 @@ pub(super) fn with_passwords(config: SpeakerConfig, passwords: &Passwords) -> Sp
 
 fn initial_status(peer: &PeerSettings) -> PeerStatus {
     PeerStatus::unknown(now(), peer.password.is_some())
+}
+
+/// A running or prepared peer task.
+#[derive(Debug)]
+struct PeerTask {
+    /// Sends new settings, or the request to exit, to the task.
+    desired: publish::Sender<DesiredPeer>,
+    /// The speaker configuration that the task started with, against which changes are compared.
+    initial_config: SpeakerConfig,
+    /// The peer settings that the task started with.
+    initial_settings: PeerSettings,
+    initial_options: SessionOptions,
+    /// `None` until the task is spawned.
+    id: Option<Id>,
+    /// The queue of incoming connections for the replacement task.
+    incoming: Option<mpsc::Receiver<TcpStream>>,
+}
+
+impl PeerTask {
+    /// Updates the task's desired state. It is asked to exit if the new settings need a new session.
+    fn update(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
+        let options = sessions.options_of(&settings.key());
+        let config = options.speaker_config(&sessions.config);
+        let effect = classify_change(&self.initial_config, &self.initial_settings, &config, settings);
+        let needs_reset = effect == Effect::Restarted || self.initial_options.needs_reset(&options);
+        // A task that was asked to exit has lost its connection queue, so it cannot resume.
+        let has_lost_queue = self.desired.get().exit_reason.is_some() && settings.accepts_incoming();
+        let must_exit = needs_reset || has_lost_queue;
+
+        if must_exit {
+            self.redirect_incoming(settings, listener);
+        }
+        let exit_reason = if must_exit { Some(ExitReason::Changed) } else { None };
+        self.desired.send(DesiredPeer { settings: settings.clone(), options, exit_reason });
+    }
+
+    /// Takes incoming connections away from the exiting task: they are queued for its replacement, or else rejected.
+    fn redirect_incoming(&mut self, settings: &PeerSettings, listener: &Listener) {
+        if settings.accepts_incoming() {
+            self.incoming = Some(listener.register(settings));
+        } else {
+            listener.unregister(&settings.key());
+            self.incoming = None;
+        }
+    }
+
+    /// Asks the task to withdraw its routes and exit, because its peer is no longer configured.
+    fn remove(&mut self, listener: &Listener) {
+        let key = self.initial_settings.key();
+        listener.unregister(&key);
+        self.incoming = None;
+        self.desired.update_if(|desired| {
+            let has_changed = desired.exit_reason != Some(ExitReason::Removed);
+            desired.exit_reason = Some(ExitReason::Removed);
+            has_changed
+        });
+    }
+}
+
+// Applies a reload of the flags, or a change of the declared peers, to the running speaker.
+//
+// ```text
+// validate ─► prepare new peers ─► update the listener ─► spawn new tasks ─► update existing tasks ─► publish
+// ```
+//
+// Every step that can fail comes before the first task is touched, so an error changes nothing.
+
+impl Supervisor {
+    /// Applies a new configuration of the flags, and returns how their peers change. Nothing changes on error.
+    pub(super) async fn configure(&mut self, mut flags: SpeakerConfig) -> Result<Changes, Error> {
+        flags.check()?;
+        let changes = Changes::between(&self.flags, &flags);
+        self.apply(flags).await?;
+        Ok(changes)
+    }
+
+    /// Replaces the declared peers.
+    pub(super) async fn declare(&mut self, peers: Vec<DeclaredPeer>) {
+        self.declared = peers;
+        // A password file may be newer than the flags.
+        let flags = with_passwords(self.flags.clone(), &self.passwords.get());
+        if let Err(error) = self.apply(flags).await {
+            // Nothing was applied, so the error concerns every declaration.
+            let problem = format!("failed to {error}");
+            let problems = self.declared.iter().map(|peer| (peer.name.clone(), problem.clone())).collect();
+            self.publish_problems(problems);
+        }
+    }
+
+    /// Makes the tasks match valid flags and the declared peers. Nothing changes on error.
+    async fn apply(&mut self, flags: SpeakerConfig) -> Result<(), Error> {
+        let before = self.config.get();
+        let mut sessions = self.sessions.merged(flags.clone(), &self.declared, self.declared_restart.is_some());
+        let after = sessions.config.clone();
+
+        // New peers take the BFD service from `self`, so install it first and roll it back on error.
+        let service = self.bfd_service_for(&after)?;
+        let previous_bfd = std::mem::replace(&mut self.bfd, service);
+        if let Err(error) = self.start_new_peers(&before, &mut sessions).await {
+            self.bfd = previous_bfd;
+            return Err(error);
+        }
+
+        for (key, task) in &mut self.peers {
+            match after.peers.iter().find(|peer| peer.key() == *key) {
+                Some(settings) => task.update(&sessions, settings, &self.listener),
+                None => task.remove(&self.listener),
+            }
+        }
+
+        self.publish_passwords(&before, &after);
+        self.flags = flags;
+        self.sessions = sessions;
+        self.statuses.update(|statuses| self.reconcile_statuses(statuses));
+        self.publish_problems(self.sessions.problems.clone());
+        self.config.send(after);
+        Ok(())
+    }
+
+    /// Starts the peers that have no task yet. After an error, none of them is registered with the listener.
+    async fn start_new_peers(&mut self, before: &SpeakerConfig, after: &mut Sessions) -> Result<(), Error> {
+        let mut added = after.config.peers.clone();
+        added.retain(|peer| !self.peers.contains_key(&peer.key()));
+        let result = self.prepare_and_spawn(before, after, &added).await;
+        if result.is_err() {
+            // Preparing a peer registers its connection queue.
+            for peer in added {
+                self.listener.unregister(&peer.key());
+            }
+        }
+        result
+    }
+
+    /// Prepares the `added` peers, updates the listener, and spawns them only if that succeeds.
+    async fn prepare_and_spawn(
+        &mut self,
+        before: &SpeakerConfig,
+        after: &mut Sessions,
+        added: &[PeerSettings],
+    ) -> Result<(), Error> {
+        let mut prepared = Vec::new();
+        for settings in added {
+            match self.prepare(after, settings, None) {
+                Ok(peer) => prepared.push(peer),
+                // A declared peer affects only itself. The next change tries it again.
+                Err(error) if after.options_of(&settings.key()).is_declared() => {
+                    after.reject(&settings.key(), &format!("failed to {error}"));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+
+        // After an error the listener restores the keys of `before`, which must be the current ones.
+        let before = with_passwords(before.clone(), &self.passwords.get());
+        self.listener.reconfigure(&before, &after.config).await?;
+
+        for (task, peer) in prepared {
+            self.spawn(task, peer);
+        }
+        Ok(())
+    }
+
+    /// Keeps a status for exactly the peers that have a task, a configuration or a rejected declaration.
+    fn reconcile_statuses(&self, statuses: &mut BTreeMap<PeerKey, PeerStatus>) {
+        let Sessions { config, rejected, .. } = &self.sessions;
+        let is_configured = |key: &PeerKey| config.peers.iter().any(|peer| peer.key() == *key);
+        statuses.retain(|key, _| self.peers.contains_key(key) || is_configured(key) || rejected.contains_key(key));
+
+        // A rejected declaration has no task, but the operator must still see why its session is down.
+        for (key, reason) in rejected.iter().filter(|(key, _)| !self.peers.contains_key(*key)) {
+            let has_password = false;
+            let status = statuses.entry(key.clone()).or_insert_with(|| PeerStatus::unknown(now(), has_password));
+            status.last_error = Some(reason.clone());
+        }
+        for (key, status) in statuses {
+            let options = self.sessions.options_of(key);
+            status.local_as = options.overrides.map(|overrides| overrides.local_as);
+            status.names = options.names;
+        }
+    }
+
+    /// Publishes the problems of the declared peers, and logs the new ones.
+    fn publish_problems(&self, problems: PeerProblems) {
+        let previous = self.problems.get();
+        for (name, reason) in problems.iter().filter(|(name, reason)| previous.get(*name) != Some(*reason)) {
+            tracing::warn!(peer = %name, reason, event = "peer_not_honoured", "a BGPPeer is not applied as declared");
+        }
+        self.problems.set(problems);
+    }
+
+    /// Publishes the new passwords. Each peer handles its own rotation.
+    fn publish_passwords(&self, before: &SpeakerConfig, after: &SpeakerConfig) {
+        let mut passwords = Passwords::new();
+        for peer in &after.peers {
+            // A first password resets the session, so only an existing one is rotated.
+            let had_password = before.peers.iter().any(|old| old.key() == peer.key() && old.password.is_some());
+            if had_password && let Some(password) = &peer.password {
+                passwords.insert(peer.key(), password.clone());
+            }
+        }
+        // Peers without an entry use the password from their settings, if any.
+        self.passwords.send(passwords);
+    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
+use std::net::IpAddr;
+
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
-use std::net::IpAddr;
-
 use super::*;
-use crate::integrations::provider::metal::responses::reservations::Assignment;
+use crate::integrations::provider::metal::responses::Assignment;
 
 fn metal(api: &str) -> Metal {
     let project = MetalProject::Id("p".to_owned());

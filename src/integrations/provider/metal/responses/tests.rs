@@ -3,9 +3,6 @@ use std::net::Ipv4Addr;
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::integrations::provider::metal::responses::devices::{Device, Project, find_device, find_project};
-use crate::integrations::provider::metal::responses::neighbors::Neighbors;
-use crate::integrations::provider::metal::responses::reservations::{Assignment, Entry, Reservation, find_reservation};
 use crate::settings::{MetalDevice, Provided, ProvidedPeer};
 
 fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {

@@ -1,7 +1,7 @@
-use super::super::tests::{config, listen, settings};
 use super::*;
 use crate::host::sockopt;
 use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
+use crate::protocols::bgp::speaker::tests::{config, listen, settings};
 
 #[tokio::test]
 async fn a_password_change_during_peer_setup_is_not_missed() {
