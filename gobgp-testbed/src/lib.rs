@@ -9,16 +9,21 @@
 //! The testbed never changes the machine's own network. It treats vipcast as a black box with flags, a log and an exit
 //! code.
 
+#![cfg_attr(not(feature = "suite"), allow(dead_code, unused_imports, reason = "the demo uses only some helpers"))]
+
+#[cfg(feature = "suite")]
 pub mod bench;
 pub mod clock;
 pub mod cluster;
 pub mod demo;
 pub mod events;
 pub mod fabric;
+#[cfg(feature = "suite")]
 pub mod fixtures;
 pub mod heartbeats;
 pub mod host;
 mod http_status;
+#[cfg(feature = "suite")]
 pub mod interop;
 mod json;
 pub mod lab;
@@ -30,7 +35,9 @@ pub mod paths;
 pub mod process;
 mod random;
 pub mod run;
+#[cfg(feature = "suite")]
 pub mod scenarios;
 pub mod site;
+#[cfg(feature = "suite")]
 pub mod soak;
 pub mod wait;

@@ -1,13 +1,13 @@
 //! The `testbed` program; see `testbed help`.
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use gobgp_testbed::{bench, demo, fixtures, interop, parts, run, scenarios, soak};
+use gobgp_testbed::{demo, parts, run};
 
 /// The default COUNT of `testbed handover`, which the help states too.
+#[cfg(feature = "suite")]
 const DEFAULT_HANDOVERS: u32 = 20;
 
 const HELP: &str = "\
@@ -69,6 +69,23 @@ fn run_command(args: &[String]) -> Result<ExitCode> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args.as_slice() {
         ["demo", arguments @ ..] => demo::run(arguments)?,
+        ["clean"] => run::clean()?,
+        ["help" | "--help" | "-h"] | [] => println!("{HELP}"),
+        #[cfg(feature = "suite")]
+        other => return run_suite_command(other),
+        #[cfg(not(feature = "suite"))]
+        other => run_internal_command(other)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(feature = "suite")]
+fn run_suite_command(args: &[&str]) -> Result<ExitCode> {
+    use std::path::Path;
+
+    use gobgp_testbed::{bench, fixtures, interop, scenarios, soak};
+
+    match args {
         ["test", arguments @ ..] => return scenarios::run_tests(arguments),
         ["bench", "failover", options @ ..] => bench::failover::run(options)?,
         ["bench", "lan", options @ ..] => bench::lan::run(options)?,
@@ -85,8 +102,7 @@ fn run_command(args: &[String]) -> Result<ExitCode> {
         ["interop", names @ ..] => interop::run(names)?,
         ["soak", arguments @ ..] => soak::run(arguments)?,
         ["list"] => scenarios::list(),
-        ["clean"] => run::clean()?,
-        ["help" | "--help" | "-h"] | [] => println!("{HELP}"),
+        ["work", dir] => scenarios::work(Path::new(dir))?,
         other => run_internal_command(other)?,
     }
     Ok(ExitCode::SUCCESS)
@@ -95,7 +111,6 @@ fn run_command(args: &[String]) -> Result<ExitCode> {
 /// Runs one of the commands with which the testbed starts its own child processes. The help does not list them.
 fn run_internal_command(args: &[&str]) -> Result<()> {
     match args {
-        ["work", dir] => scenarios::work(Path::new(dir)),
         ["reap", id] => run::reap(id),
         ["healthz", control_file] => parts::healthz::helper(control_file),
         ["delay-proxy", control_file] => parts::delay_proxy::helper(control_file),

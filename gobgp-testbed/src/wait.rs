@@ -10,6 +10,8 @@ use anyhow::{Result, anyhow};
 use crate::clock;
 use crate::outcome::timing;
 
+/// A generous deadline that only detects hangs. The benchmarks measure latency.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// Limits of the polling interval. A check (a router's CLI, an API call) costs 2 to 20 ms of CPU time, and many
 /// scenarios poll at once.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);

@@ -12,7 +12,6 @@ use anyhow::{Context, Result, ensure};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
 use crate::wait;
 
 /// The time after which clients renew a lease, which RFC 2131 calls T1.
@@ -96,7 +95,7 @@ impl Server {
 
 /// Waits until a new host can use its link-local address, which DHCPv6 clients and servers need.
 pub(crate) fn wait_link_local(host: &Host) -> Result<()> {
-    wait::until(&format!("a link-local address on {}", host.name()), TIMEOUT, || {
+    wait::until(&format!("a link-local address on {}", host.name()), wait::TIMEOUT, || {
         // `-tentative` omits an address whose duplicate address detection is still running.
         let addresses = host.ip(&format!("-6 address show dev {} scope link -tentative", Net::Data.device()))?;
         ensure!(addresses.contains("fe80:"), "the address is missing or tentative");

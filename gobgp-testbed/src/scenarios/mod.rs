@@ -89,9 +89,7 @@ pub use worker::work;
 use crate::cluster::Cluster;
 use crate::parts::router::BGP_PORT;
 use crate::site::Site;
-
-/// A generous deadline that only detects hangs. The benchmarks measure latency.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) use crate::wait::TIMEOUT;
 
 /// One scenario.
 #[derive(Debug, Clone, Copy)]
