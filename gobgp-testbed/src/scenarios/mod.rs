@@ -78,8 +78,6 @@ mod unnumbered;
 mod without_kubernetes;
 mod worker;
 
-use std::time::Duration;
-
 use anyhow::Result;
 
 pub use handover::handovers;
