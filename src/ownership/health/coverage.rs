@@ -18,7 +18,7 @@ use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
 
 /// Follows the VIPs of one kind of owner that this node should advertise.
-pub(super) struct CoverageTracker {
+pub(crate) struct CoverageTracker {
     /// Selects the claims: those of the control plane, or those of Services.
     selects_owner: fn(&Owner) -> bool,
 
@@ -49,7 +49,7 @@ struct SessionRoutes {
 }
 
 impl CoverageTracker {
-    pub(super) fn new(selects_owner: fn(&Owner) -> bool) -> Self {
+    pub(crate) fn new(selects_owner: fn(&Owner) -> bool) -> Self {
         Self {
             selects_owner,
             facts: Facts::default(),
@@ -64,7 +64,7 @@ impl CoverageTracker {
     }
 
     /// Applies the current inputs, and returns how many addresses were evaluated.
-    pub(super) fn update(
+    pub(crate) fn update(
         &mut self,
         now: Instant,
         facts: &Facts,
@@ -85,7 +85,7 @@ impl CoverageTracker {
     }
 
     /// How many of its VIPs the node serves. `None` while binding is in progress.
-    pub(super) fn coverage(&self) -> Option<Coverage> {
+    pub(crate) fn coverage(&self) -> Option<Coverage> {
         let first_error = self.errors.values().next().cloned();
         match first_error {
             Some(error) if self.served.is_empty() => Some(Coverage::Failed(error)),

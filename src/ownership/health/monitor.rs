@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::coverage::CoverageTracker;
+pub(crate) use super::coverage::CoverageTracker;
 use super::path::PathTracker;
 use super::vip_port::{VipCheck, VipPort};
 use super::{CheckPolicy, CheckResult, ConditionTracker, Coverage, Failure, Health, HealthCheck, Observation, probe};
