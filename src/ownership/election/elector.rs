@@ -9,15 +9,15 @@
 //!   succeeded and counts from its send time.
 //! - A conflicting record ends the leadership. A watch event that may be stale is first confirmed by a read.
 //! - A leader that shuts down or becomes unhealthy offers the lease to a healthy candidate (`handover`), and keeps
-//!   announcing until the successor has advertised its routes (`overlap`).
-//! - A leader that has named successors in the record stops serving when they no longer acknowledge its heartbeats
-//!   (`protection`). They may then claim the lease before it expires (`failover`).
-//! - Processes on one host that serve different VIPs are *siblings*, and hold the lease together (`sharing`).
+//!   announcing until the successor has advertised its routes.
+//! - A leader that has named successors in the record stops serving when they no longer acknowledge its heartbeats.
+//!   They may then claim the lease before it expires (`failover`).
+//! - Processes on one host that serve different VIPs are *siblings*, and hold the lease together.
 //! - A healthy leader offers the lease to a candidate with a higher priority that asks for fail-back.
-//! - An unhealthy leader that knows no other vipcast withdraws and releases the lease (`yielding`).
+//! - An unhealthy leader that knows no other vipcast withdraws and releases the lease.
 //!
-//! Two different things are called a fence. The *route fence* ([`Fence`], `fencing`) makes routers prefer a new
-//! leader's routes. A leader is *fenced* (`protection`) while its successors may take over.
+//! Two different things are called a fence. The *route fence* ([`Fence`]) makes routers prefer a new
+//! leader's routes. A leader is *fenced* while its successors may take over.
 //!
 //! Every input is processed in three steps: [`Elector::apply_elapsed_time`], the input itself (`responses`), and
 //! [`Elector::advance`], which queues the next request (`requests`).
@@ -25,52 +25,40 @@
 //! The elector does no I/O and reads no clock. After losing the lease it campaigns again. Early or repeated calls have
 //! no effect.
 
-mod confirmation;
 mod damping;
 mod draft;
-mod eligibility;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
 mod failover;
-mod failover_notice;
-mod fencing;
-mod following;
 mod handover;
-mod leadership;
-mod overlap;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
-mod protection;
 mod requests;
 mod responses;
-mod sharing;
-mod shutdown;
 mod types;
-mod yielding;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
+use self::damping::Damping;
+#[cfg(feature = "daemon")]
+pub(crate) use self::damping::Fault;
+use self::draft::Author;
+use self::failover::Failover;
+pub use self::handover::DWELL;
+use self::handover::{Offers, Overlap, Shutdown};
+pub(crate) use self::types::{Action, Event, Input, Loss, ReadFailed, WriteError};
+pub use self::types::{Attempt, Moment};
+use self::types::{Freshness, Holding, Write};
 use crate::base::time::Instant;
-use crate::base::vip::NodeHealth;
-use crate::ownership::election::OtherCandidates;
+use crate::base::vip::{Grant, NodeHealth, Tenure};
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::{Record, Version};
-use crate::ownership::liveness::AnnounceMode;
+use crate::ownership::election::{Leadership, OtherCandidates};
+use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Interest, Protection};
 use crate::ownership::session::{HoldoverPolicy, Session};
 use crate::settings::LeaseConfig;
 
-use damping::Damping;
-#[cfg(feature = "daemon")]
-pub(crate) use damping::Fault;
-use draft::Author;
-use failover::Failover;
-pub use handover::DWELL;
-use handover::Offers;
-use overlap::Overlap;
-use shutdown::{ReleaseOutcome, Shutdown};
-pub(crate) use types::{Action, Event, Input, Loss, ReadFailed, WriteError};
-pub use types::{Attempt, Moment};
-use types::{Freshness, Holding, Write};
+/// Why a leader names no successors while a sibling serves under the same lease.
+const SHARED_REASON: &str = "another process on this node shares the lease";
 
 /// The number of immediate retries after rejected requests before rate limiting starts.
 const IMMEDIATE_RETRIES: u8 = 4;
@@ -100,7 +88,7 @@ enum Provenance {
     RolledBack,
     /// Held by a previous process on this node, whose lease this process resumes.
     Predecessor,
-    /// A sibling holds it, and this process may join: see [`sharing`].
+    /// A sibling holds it, and this process may join.
     Sibling,
 }
 
@@ -261,6 +249,94 @@ impl Elector {
         self.actions.pop_front()
     }
 
+    /// Updates this node's health. The elector claims nothing before the first call.
+    pub(crate) fn set_health(&mut self, at: Moment, health: NodeHealth) {
+        self.apply_elapsed_time(at.now);
+        self.health = health;
+        // A leader that has recovered is no longer a last resort, and yields again after its next failure.
+        if let View::Ours(holding) = &mut self.view
+            && health != NodeHealth::Unhealthy
+        {
+            holding.is_last_resort = false;
+        }
+        self.advance(at);
+    }
+
+    /// Records whether this node runs no API server. It takes effect with the next input.
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) const fn set_worker(&mut self, is_worker: bool) {
+        self.is_worker = is_worker;
+    }
+
+    /// Sets the fence. Call it before the first input; otherwise no fencing state is recorded and nothing is prepended.
+    pub(crate) fn set_fence(&mut self, fence: Fence) {
+        self.fence = fence;
+    }
+
+    /// Sets how long routers may keep this node's routes after it fails. The next write records the value.
+    pub(crate) const fn set_stale_bound(&mut self, stale_bound: Duration) {
+        self.fence.set_stale_bound(stale_bound);
+    }
+
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn fence(&self) -> &Fence {
+        &self.fence
+    }
+
+    /// For the caller to update before the next input.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn fence_mut(&mut self) -> &mut Fence {
+        &mut self.fence
+    }
+
+    /// The current term, if its leader still has to beat an earlier route of this node.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn awaited_withdrawal(&self) -> Option<u64> {
+        if self.is_holder() { None } else { self.fence.awaited_withdrawal(&self.author.identity) }
+    }
+
+    /// This node's leadership state at `now`.
+    pub(crate) fn leadership(&self, now: Instant) -> Leadership {
+        // During a handover the record names the successor, but this node still announces in its own term.
+        if let Some(overlap) = &self.overlap
+            && now < overlap.until
+        {
+            let successor = Some(overlap.to.node.clone());
+            let prepend = self.fence.attributes().prepend;
+            return Leadership::Held { until: overlap.until, term: overlap.term, prepend, successor };
+        }
+
+        match &self.view {
+            View::Ours(holding) => self.own_leadership(now, holding),
+            View::Theirs { record, .. } if !self.is_own_leftover(record) => {
+                let holder = self.holder_of(record);
+                Leadership::Follower { holder, standby_until: self.standby_until }
+            }
+            View::Absent { .. } => Leadership::Follower { holder: None, standby_until: self.standby_until },
+            // This node's own name is not reported as the holder, because it would mean another process on this node.
+            View::Unknown | View::Theirs { .. } => Leadership::UNKNOWN,
+        }
+    }
+
+    /// The role of the stored holder. It leads only while its entitlement lasts and no release has begun.
+    fn own_leadership(&self, now: Instant, holding: &Holding) -> Leadership {
+        let is_withdrawing = holding.release_at.is_some() || self.shutdown.has_withdrawn();
+        match self.session.until() {
+            Some(until) if now < until && !is_withdrawing => Leadership::Held {
+                until,
+                term: holding.term,
+                prepend: self.fence.attributes().prepend,
+                successor: None,
+            },
+            Some(_) | None => Leadership::UNKNOWN,
+        }
+    }
+
+    /// Whether the record was left by this node, rather than by a running process with the same name.
+    fn is_own_leftover(&self, record: &Record) -> bool {
+        self.last_duplicate.is_none() && record.spec.holder() == Some(&self.author.identity)
+    }
+
     /// When this node must stop announcing, if it is the leader or is completing a handover.
     fn leadership_ends_at(&self) -> Option<Instant> {
         if let Some(overlap) = &self.overlap {
@@ -317,6 +393,112 @@ impl Elector {
 
     fn report(&mut self, event: Event) {
         self.actions.push_back(Action::Report(event));
+    }
+
+    /// Ends the entitlement of a leader that is fenced, and extends the ownership of one in holdover.
+    fn update_failover(&mut self, now: Instant) {
+        if !self.is_holder() {
+            self.session.relinquish();
+            return;
+        }
+
+        // Followers need not publish a candidate Lease, so a leader never knows that it is alone.
+        let is_alone = false;
+        self.session.hold_over(now, is_alone);
+        if self.session.is_fenced() {
+            self.session.expire(now);
+            self.step_down(Loss::Expired);
+        }
+    }
+
+    /// Applies the passage of time to the fence, which restores its margin as stale routes disappear.
+    fn update_fence(&mut self, now: Instant) {
+        if !self.is_holder() {
+            return;
+        }
+        // A holder whose entitlement has lapsed has no route to report on.
+        if let Some(notice) = self.fence.handle_timeout(now)
+            && self.is_leader
+        {
+            self.report(Event::Fence(notice));
+        }
+    }
+
+    /// The fence's next deadline, while this node holds the lease.
+    fn fence_deadline(&self) -> Option<Instant> {
+        if self.is_holder() { self.fence.next_deadline() } else { None }
+    }
+}
+
+/// Early takeover and holdover. The [`Session`] has the leader's rules, and [`Failover`] has a follower's.
+///
+/// A leader that names successors in its record must stop serving (*fence* itself) once they no longer acknowledge its
+/// heartbeats. In *holdover*, a leader keeps serving beyond its entitlement while the lease store is down.
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
+impl Elector {
+    /// Enables the head start and, if requested, holdover. Call it before the first input.
+    pub(crate) fn set_announce_mode(&mut self, announce_mode: AnnounceMode, wants_holdover: bool) {
+        let policy = if wants_holdover { HoldoverPolicy::ArpOnly } else { HoldoverPolicy::Off };
+        self.session = Session::new(self.config.clone(), announce_mode, policy);
+        self.failover.grants_head_start = true;
+    }
+
+    /// Updates the detector's evidence, and the candidates that receive heartbeats, best first.
+    pub(crate) fn set_evidence(&mut self, at: Moment, evidence: Arc<Evidence>, candidates: Vec<Contact>) {
+        self.session.set_candidates(candidates);
+        self.session.set_evidence(at.now, evidence);
+        self.apply_elapsed_time(at.now);
+        self.detect_failed_leader(at.now);
+        self.advance(at);
+    }
+
+    /// Which heartbeats this election needs from the failure detector. A follower passes on the leader's group.
+    pub(crate) fn interest(&self, now: Instant) -> Interest {
+        if self.is_holder() {
+            return self.session.interest(now);
+        }
+
+        let mut interest = Interest { is_store_failing: self.session.store().is_failing(now), ..Interest::default() };
+        if let (View::Theirs { .. }, Some(leader)) = (&self.view, &self.failover.leader) {
+            interest.groups.extend(leader.group.clone());
+        }
+        interest
+    }
+
+    /// Whether the current term began with an early takeover. It is reported once.
+    pub(crate) fn take_early_takeover(&mut self) -> bool {
+        std::mem::take(&mut self.failover.was_early_takeover)
+    }
+
+    /// The grant of a leader that serves beyond its entitlement.
+    pub(crate) fn holdover(&self, now: Instant) -> Option<Grant> {
+        let View::Ours(holding) = &self.view else { return None };
+        if self.shutdown != Shutdown::Running || holding.release_at.is_some() {
+            return None;
+        }
+
+        let tenure = if self.is_ending() { Tenure::Ending } else { Tenure::Settled };
+        self.session.holdover_grant(now, tenure, holding.term)
+    }
+
+    /// How the lease is protected, for the status. `None` unless the last known record is this process's.
+    pub(crate) fn protection(&self, now: Instant) -> Option<Protection> {
+        if !self.is_holder() {
+            return None;
+        }
+        let is_holding_over = !self.is_leader && self.holdover(now).is_some();
+        let obstacle = if self.is_shared(now) { Some(SHARED_REASON.to_owned()) } else { None };
+        Some(self.session.protection(is_holding_over, obstacle))
+    }
+
+    /// Records whether any VIP of the lease is on this node. The Services lease may only elect a coordinator.
+    pub(crate) const fn set_has_addresses(&mut self, has_addresses: bool) {
+        self.session.set_has_addresses(has_addresses);
+    }
+
+    /// When [`Self::interest`] or [`Self::holdover`] next changes, if [`Self::handle_timeout`] is called then.
+    pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
+        self.session.deadline(now)
     }
 }
 

@@ -5,29 +5,68 @@
 //!   and a successor claims at once. See [`crate::ownership::liveness`].
 //! - **Later.** If the lease store was down, the leader could not renew either. It then gets a *head start* after the
 //!   store has recovered, so that an outage does not move the lease. A follower detects an outage by a read of its own.
-//!
-//! The leader's side is in `protection`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::failover_notice::FailoverNotice;
+use serde::{Deserialize, Serialize};
+
 use super::requests::Request;
-use super::types::Moment;
 use super::{Elector, Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::Record;
-use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Group, Interest};
-use crate::ownership::session::{HoldoverPolicy, Session};
+use crate::ownership::liveness::Group;
+
+const FAILOVER: &str = "vipcast.io/failover";
+
+/// What a leader tells its followers about how it may be replaced. It is stored as JSON in each record.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct FailoverNotice {
+    /// The record's `renewTime` in Unix microseconds. kube-vip and older releases copy the annotation but change the
+    /// time, so they are never preempted.
+    renewed: i64,
+    /// The successors, which may take over once their heartbeats show that the leader has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) group: Option<Group>,
+    /// Whether the leader keeps serving while the lease store is down.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) holdover: bool,
+}
+
+impl FailoverNotice {
+    /// Parses the notice in `record`. Returns an empty notice if the annotation is absent, invalid, or was written for
+    /// another record.
+    pub(super) fn of(record: &Record) -> Self {
+        let Some(text) = record.annotations.get(FAILOVER) else { return Self::default() };
+        let Ok(notice) = serde_json::from_str::<Self>(text) else { return Self::default() };
+
+        let is_current = record.spec.renew_time.is_some_and(|time| time.0 == notice.renewed);
+        if is_current && record.is_of_vipcast() { notice } else { Self::default() }
+    }
+
+    /// Stores a notice that is valid for `record` only. Removes the annotation if there is nothing to announce.
+    pub(super) fn write(record: &mut Record, group: Option<Group>, holdover: bool) {
+        if !holdover && group.is_none() {
+            record.annotations.remove(FAILOVER);
+            return;
+        }
+
+        let renewed = record.spec.renew_time.map_or(0, |time| time.0);
+        match serde_json::to_string(&Self { renewed, group, holdover }) {
+            Ok(text) => record.annotations.insert(FAILOVER.to_owned(), text),
+            Err(_) => record.annotations.remove(FAILOVER),
+        };
+    }
+}
 
 /// What is known about another leader's record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct WatchedLeader {
+pub(super) struct WatchedLeader {
     /// When this node first saw the record.
     seen_at: Instant,
     /// The successors that the record names.
-    group: Option<Group>,
+    pub(super) group: Option<Group>,
     /// What a claim against this record still has to wait for.
     gate: ClaimGate,
     /// Whether this node had a fault when it saw the record.
@@ -55,32 +94,16 @@ enum ClaimGate {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Failover {
     /// Whether a leader gets time to renew after an outage of the lease store.
-    grants_head_start: bool,
+    pub(super) grants_head_start: bool,
     /// The other process's record that this node follows. `None` before the first one, and after this node's claim.
-    leader: Option<WatchedLeader>,
+    pub(super) leader: Option<WatchedLeader>,
     /// Whether the current term began with an early takeover.
-    was_early_takeover: bool,
+    pub(super) was_early_takeover: bool,
 }
 
 impl Elector {
-    /// Enables the head start and, if requested, holdover. Call it before the first input.
-    pub(crate) fn set_announce_mode(&mut self, announce_mode: AnnounceMode, wants_holdover: bool) {
-        let policy = if wants_holdover { HoldoverPolicy::ArpOnly } else { HoldoverPolicy::Off };
-        self.session = Session::new(self.config.clone(), announce_mode, policy);
-        self.failover.grants_head_start = true;
-    }
-
-    /// Updates the detector's evidence, and the candidates that receive heartbeats, best first.
-    pub(crate) fn set_evidence(&mut self, at: Moment, evidence: Arc<Evidence>, candidates: Vec<Contact>) {
-        self.session.set_candidates(candidates);
-        self.session.set_evidence(at.now, evidence);
-        self.apply_elapsed_time(at.now);
-        self.detect_failed_leader(at.now);
-        self.advance(at);
-    }
-
     /// Lets the leader's record expire early if this process is its successor and all promises have ended.
-    fn detect_failed_leader(&mut self, now: Instant) {
+    pub(super) fn detect_failed_leader(&mut self, now: Instant) {
         // A rolled-back record is outdated, and one of a predecessor or a sibling needs no takeover.
         let View::Theirs { free_at, provenance: Provenance::Regular, .. } = &mut self.view else { return };
         let Some(leader) = &mut self.failover.leader else { return };
@@ -101,24 +124,6 @@ impl Elector {
         let is_first_successor = group.rank(own_contact.key) == Some(0);
         *free_at = if is_first_successor { now } else { now + evidence.interval };
         leader.gate = ClaimGate::LeaderFailed;
-    }
-
-    /// Which heartbeats this election needs from the failure detector. A follower passes on the leader's group.
-    pub(crate) fn interest(&self, now: Instant) -> Interest {
-        if self.is_holder() {
-            return self.session.interest(now);
-        }
-
-        let mut interest = Interest { is_store_failing: self.session.store().is_failing(now), ..Interest::default() };
-        if let (View::Theirs { .. }, Some(leader)) = (&self.view, &self.failover.leader) {
-            interest.groups.extend(leader.group.clone());
-        }
-        interest
-    }
-
-    /// Whether the current term began with an early takeover. It is reported once.
-    pub(crate) fn take_early_takeover(&mut self) -> bool {
-        std::mem::take(&mut self.failover.was_early_takeover)
     }
 
     /// Records that this process's claim was stored, which ends the previous leader's term.

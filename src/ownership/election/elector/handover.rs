@@ -1,5 +1,6 @@
-//! Planned handover: the leader offers the lease in a renewal, and the successor acquires it, so the lease always has a
-//! holder. This module decides when to make an offer, to whom, and whether to accept one. `overlap` has the rest.
+//! How a leader gives the lease up: by a handover, by yielding, or at shutdown.
+//!
+//! In a handover, the leader offers the lease in a renewal and the successor acquires it, so it always has a holder.
 //!
 //! A leader hands over if it shuts down, is drained or unhealthy, or is outranked in BGP sessions or priority.
 //!
@@ -12,18 +13,25 @@ use std::time::Duration;
 #[cfg(feature = "daemon")]
 use super::damping::Fault;
 use super::damping::STALL_THRESHOLD;
-use super::types::{Event, Holding, Moment, WriteKind};
-use super::{Elector, Provenance, Shutdown, View};
+use super::types::{Event, Holding, Loss, Moment, WriteKind};
+use super::{Elector, Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::priority::Failback;
 #[cfg(any(feature = "daemon", test))]
 use crate::ownership::election::priority::Ranking;
+use crate::ownership::election::record::Record;
 use crate::ownership::election::{Candidate, OtherCandidates};
+use crate::ownership::session::{is_same_holder, overlap_end};
 
 /// The minimum time that a leader holds the lease before a health-related handover, if the lease has moved repeatedly.
 /// It damps flapping when all nodes are unstable.
 pub const DWELL: Duration = Duration::from_secs(10);
+
+/// How long to wait for withdrawal and unbinding before releasing the lease anyway.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of retry periods allowed for writing an offer during shutdown.
+const OFFER_WRITE_PERIODS: u32 = 2;
 
 /// The handover offers made so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -34,6 +42,57 @@ pub(super) struct Offers {
     retry_at: Option<Instant>,
     /// The deadline for writing an offer during shutdown.
     pub(super) give_up_at: Option<Instant>,
+}
+
+/// The old leader's state during the overlap.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Overlap {
+    /// This node's term, in which it still announces.
+    pub(super) term: u64,
+    /// When this node stops announcing. The successor's acknowledgement brings that forward.
+    pub(super) until: Instant,
+    /// The successor.
+    pub(super) to: Candidate,
+    /// Whether the successor has confirmed that its routes are advertised.
+    acknowledged: bool,
+}
+
+impl Overlap {
+    fn is_held_by_successor(&self, record: &Record) -> bool {
+        let is_same_process = record.instance().is_some_and(|instance| is_same_holder(instance, &self.to.instance));
+        record.spec.holder() == Some(&self.to.node) && is_same_process
+    }
+}
+
+/// The shutdown phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Shutdown {
+    /// No shutdown has been requested.
+    Running,
+    /// Holding the lease until a successor accepts it.
+    HandingOver,
+    /// The handover succeeded, or no candidate is left.
+    HandedOver,
+    /// The VIPs are withdrawn, and the lease is to be released.
+    Releasing,
+    /// The election has ended.
+    Done,
+}
+
+impl Shutdown {
+    /// Whether this node has stopped announcing for good. A successful write then confers no leadership.
+    pub(super) const fn has_withdrawn(self) -> bool {
+        matches!(self, Self::Releasing | Self::Done)
+    }
+}
+
+/// How the release at shutdown has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReleaseOutcome {
+    /// The record now has no holder.
+    Stored,
+    /// This process did not hold the lease, or has left it to a sibling.
+    Skipped,
 }
 
 impl Elector {
@@ -114,7 +173,7 @@ impl Elector {
     }
 
     /// The most preferred healthy candidate that has not received an offer.
-    pub(super) fn next_untried_successor(&self) -> Option<&Candidate> {
+    fn next_untried_successor(&self) -> Option<&Candidate> {
         self.successors().find(|successor| !self.offers.tried.contains(&successor.instance))
     }
 
@@ -216,5 +275,201 @@ impl Elector {
             }
             View::Unknown | View::Absent { .. } | View::Ours(_) => false,
         }
+    }
+}
+
+/// The second half of a handover. The successor holds the lease, but the old leader keeps announcing, so that the VIPs
+/// are never without a route. That time is the *overlap*.
+///
+/// The successor acknowledges in a renewal that it advertises the VIPs, and the old leader stops shortly afterwards.
+impl Elector {
+    /// Records that the VIPs are bound and advertised to every established peer in `term`, so that the previous leader
+    /// can withdraw.
+    pub(crate) fn record_announcement(&mut self, at: Moment, term: u64) {
+        self.apply_elapsed_time(at.now);
+        if let View::Ours(holding) = &mut self.view
+            && holding.term == term
+        {
+            holding.announced = true;
+        }
+        self.advance(at);
+    }
+
+    /// Whether `record` accepts the offer that this leader, or a sibling, made in `term`.
+    pub(super) fn accepts_own_offer(&self, record: &Record, term: u64) -> bool {
+        let names_successor = record.spec.holder().is_some() && record.instance().is_some();
+        let is_later_term = record.term().is_some_and(|their_term| their_term > term);
+        let predecessor = record.predecessor_in(term);
+        let is_own_offer = predecessor.is_some_and(|instance| is_same_holder(instance, &self.author.instance));
+        self.is_leader && names_successor && is_later_term && is_own_offer
+    }
+
+    /// Keeps announcing in `term` until the successor in `record` advertises, or the entitlement expires.
+    pub(super) fn begin_overlap(&mut self, now: Instant, record: &Record, term: u64) {
+        let node = record.spec.holder().unwrap_or_default().to_owned();
+        let instance = record.instance().unwrap_or_default().to_owned();
+        self.report(Event::HandingOver { to: node.clone() });
+
+        // This node can no longer renew, so the last entitlement is the limit.
+        let until = self.session.until().unwrap_or(now);
+        self.overlap = Some(Overlap { term, until, to: Candidate { node, instance }, acknowledged: false });
+        self.follow_overlap(now, Some(record));
+    }
+
+    /// Applies a newer record during a handover. Any record but the successor's ends the old term immediately.
+    pub(super) fn follow_overlap(&mut self, now: Instant, record: Option<&Record>) {
+        let Some(overlap) = &mut self.overlap else { return };
+        let Some(record) = record.filter(|record| overlap.is_held_by_successor(record)) else {
+            self.end_overlap();
+            return;
+        };
+
+        // The successor advertises, so this node stays only until routers have selected its routes.
+        if record.is_acknowledged() && !overlap.acknowledged {
+            overlap.acknowledged = true;
+            overlap.until = overlap.until.min(overlap_end(now));
+        }
+    }
+
+    /// Ends the old term if the overlap has run out.
+    pub(super) fn expire_overlap(&mut self, now: Instant) {
+        if self.overlap.as_ref().is_some_and(|overlap| now >= overlap.until) {
+            self.end_overlap();
+        }
+    }
+
+    /// Ends the old term at once, and lets a shutdown that waits for the handover continue.
+    pub(super) fn end_overlap(&mut self) {
+        if let Some(overlap) = self.overlap.take() {
+            self.step_down(Loss::HandedOver { to: overlap.to.node.clone(), acknowledged: overlap.acknowledged });
+            self.resume_shutdown(Some(overlap.to.node));
+        }
+    }
+}
+
+/// *Yielding*: an unhealthy leader that knows no successor withdraws its VIPs and releases the lease.
+///
+/// A handover needs a candidate Lease. kube-vip publishes none, nor does a vipcast without the permission to, so such
+/// nodes can take over only after a release. This node remains a candidate, and claims the lease again when it
+/// recovers or if no other node does.
+impl Elector {
+    /// Records that all VIPs are withdrawn and unbound, so that a pending release need not wait for its timeout.
+    pub(crate) fn record_withdrawal(&mut self, at: Moment) {
+        self.apply_elapsed_time(at.now);
+        if let View::Ours(Holding { release_at: Some(release_at), .. }) = &mut self.view {
+            *release_at = at.now.min(*release_at);
+        }
+        self.advance(at);
+    }
+
+    /// Whether the release waits for [`Self::record_withdrawal`].
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn awaits_withdrawal(&self) -> bool {
+        matches!(self.view, View::Ours(Holding { release_at: Some(_), .. }))
+    }
+
+    /// When [`Self::yield_if_due`] ends the leadership. An outage of the lease store silences the other candidates too,
+    /// so they get the dwell time to reappear.
+    pub(super) fn yield_at(&self) -> Option<Instant> {
+        let View::Ours(holding) = &self.view else { return None };
+        // Only a failed health check is a reason to yield. A drain or lost BGP sessions are not.
+        if !self.is_leader || self.shutdown != Shutdown::Running || self.health != NodeHealth::Unhealthy {
+            return None;
+        }
+        // A known candidate gets an offer instead. A last resort stays, because no other node wanted the lease.
+        let knows_no_candidate = self.others.are_unknown && self.others.healthy.is_empty();
+        if !knows_no_candidate || holding.offer.is_some() || holding.is_last_resort {
+            return None;
+        }
+        Some(holding.entitled_since + DWELL)
+    }
+
+    /// Steps down if this node must yield. The lease is released after the VIPs are withdrawn.
+    pub(super) fn yield_if_due(&mut self, now: Instant) {
+        if self.yield_at().is_none_or(|at| now < at) {
+            return;
+        }
+        self.step_down(Loss::Yielding);
+        if let View::Ours(holding) = &mut self.view {
+            holding.release_at = Some(now + WITHDRAWAL_TIMEOUT);
+        }
+    }
+
+    /// Records a release after which this node remains a candidate.
+    pub(super) fn finish_yielding(&mut self) {
+        // The lease has no holder now, and the next one is reported as a change.
+        self.last_holder = None;
+        self.report(Event::Yielded);
+    }
+}
+
+/// The elector's shutdown, which the caller drives in two steps.
+///
+/// [`Elector::hand_over`] offers the lease to each healthy candidate in turn. The caller then withdraws the VIPs, and
+/// calls [`Elector::release`], which gives the lease up if no successor has taken it.
+impl Elector {
+    /// Stops campaigning and offers a held lease to a healthy candidate, renewing it meanwhile. Reports
+    /// [`Event::HandedOver`] when the successor is announcing or no candidate is left.
+    pub(crate) fn hand_over(&mut self, at: Moment) {
+        self.apply_elapsed_time(at.now);
+        if self.shutdown == Shutdown::Running {
+            self.shutdown = Shutdown::HandingOver;
+            // A candidate that declined an earlier offer gets another one.
+            self.offers.tried.clear();
+            self.offers.give_up_at = Some(at.now + self.config.retry_period * OFFER_WRITE_PERIODS);
+        }
+        self.advance(at);
+    }
+
+    /// When a node that shuts down stops trying to store an offer. `None` while an offer is stored.
+    pub(super) fn give_up_at(&self) -> Option<Instant> {
+        match &self.view {
+            View::Ours(Holding { offer: None, .. }) if self.shutdown == Shutdown::HandingOver => self.offers.give_up_at,
+            View::Unknown | View::Absent { .. } | View::Theirs { .. } | View::Ours(_) => None,
+        }
+    }
+
+    /// Ends the shutdown handover if it timed out, or if the last offer was retracted and no candidate is left.
+    pub(super) fn abandon_handover_if_due(&mut self, now: Instant) {
+        if !self.awaits_successor(now) {
+            self.resume_shutdown(None);
+        }
+    }
+
+    /// Whether a successor is taking over, or may still accept an offer.
+    fn awaits_successor(&self, now: Instant) -> bool {
+        if self.overlap.is_some() {
+            return true;
+        }
+        let View::Ours(holding) = &self.view else { return false };
+        let has_timed_out = self.give_up_at().is_some_and(|at| now >= at);
+        let has_candidate = holding.offer.is_some() || self.next_untried_successor().is_some();
+        self.is_leader && !has_timed_out && has_candidate
+    }
+
+    /// Reports the end of the handover to a shutdown that waits for it. `to` is the successor, if there is one.
+    fn resume_shutdown(&mut self, to: Option<String>) {
+        if self.shutdown == Shutdown::HandingOver {
+            self.shutdown = Shutdown::HandedOver;
+            self.report(Event::HandedOver { to });
+        }
+    }
+
+    /// Stops campaigning and announcing, and releases the lease if it is held. Reports [`Event::Released`] when done.
+    pub(crate) fn release(&mut self, at: Moment) {
+        self.apply_elapsed_time(at.now);
+        if !self.shutdown.has_withdrawn() {
+            self.shutdown = Shutdown::Releasing;
+            // The VIPs are already withdrawn, so there is nothing left to overlap with a successor.
+            self.overlap = None;
+            self.step_down(Loss::Released);
+        }
+        self.advance(at);
+    }
+
+    /// Ends the election, which completes [`Self::release`].
+    pub(super) fn finish_release(&mut self, outcome: ReleaseOutcome) {
+        self.shutdown = Shutdown::Done;
+        self.report(Event::Released { was_held: outcome == ReleaseOutcome::Stored });
     }
 }

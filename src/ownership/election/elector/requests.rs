@@ -2,12 +2,25 @@
 //!
 //! Requests are not scheduled in advance. The next one is derived from the elector's state after every input.
 
+use std::time::Duration;
+
 use super::draft::{Author, Origin, next_renew_time};
+use super::failover::FailoverNotice;
+use super::handover::{ReleaseOutcome, Shutdown};
 use super::types::{Action, Attempt, Moment, Write, WriteKind};
-use super::{Elector, InFlight, MAX_UNCONFIRMED, Provenance, ReleaseOutcome, Shutdown, View};
+use super::{Elector, InFlight, MAX_UNCONFIRMED, Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{LAST_TERM, MicroTime, Record};
+
+/// The number of retry periods that a node without a BGP session waits before it claims a vacant lease.
+const DISCONNECTED_PERIODS: u32 = 2;
+/// The same delay for a drained node, which ranks lower.
+const DRAINED_PERIODS: u32 = 4;
+/// The delay for an unhealthy node. As a last resort, one node serves even if all API servers are slow.
+const UNHEALTHY_DELAY: Duration = Duration::from_secs(30);
+/// A node waits this fraction of a retry period for each candidate that outranks it, so that the best one claims first.
+const PRIORITY_STEPS: u32 = 3;
 
 /// The kind of request to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +36,7 @@ pub(super) enum Request {
 
 impl Elector {
     /// The next request and the earliest time to send it.
-    pub(super) fn next_request(&self) -> Option<(Instant, Request)> {
+    fn next_request(&self) -> Option<(Instant, Request)> {
         let at_once = self.not_before;
         match (self.shutdown, &self.view) {
             (Shutdown::Done, _) => None,
@@ -193,5 +206,90 @@ impl Elector {
         let next_term = self.highest_term.saturating_add(1);
         let clock_term = at.wall.seconds();
         if clock_term <= LAST_TERM - TERM_HEADROOM { next_term.max(clock_term) } else { next_term }
+    }
+
+    /// Adds fencing annotations that are valid both before and after the write.
+    fn annotate_fence(&self, now: Instant, record: &mut Record, kind: &WriteKind) {
+        let stored = match kind {
+            WriteKind::Claim { .. } => self.fence.claim(now),
+            // A shutdown closes the sessions first. The node stays synced only if it had withdrawn its routes by then.
+            WriteKind::Release if self.shutdown.has_withdrawn() && self.fence.is_synced() => {
+                self.fence.clean_release(now)
+            }
+            WriteKind::Renewal { .. } | WriteKind::Release => self.fence.renewal(now),
+        };
+        stored.write(record);
+    }
+
+    /// Keeps a sibling's longer lease duration in `draft`. Other nodes would otherwise take over while it still serves.
+    fn keep_shared_duration(&self, now: Instant, draft: &mut Record) {
+        let Some(record) = self.known_record() else { return };
+        let is_release = draft.spec.holder().is_none();
+        if self.is_shared(now) && !is_release {
+            draft.spec.duration_seconds = draft.spec.duration_seconds.max(record.spec.duration_seconds);
+        }
+    }
+
+    /// Adds the annotation to a record that is sent now, and registers the write with the session.
+    fn annotate_failover(&mut self, now: Instant, record: &mut Record, kind: &WriteKind) {
+        // Another process that shares the lease would keep serving when this one fences itself.
+        let is_sole_holder = kind.term().is_some() && !self.is_shared(now);
+        // Heartbeats start with the leadership, so no successor has acknowledged one at the time of a claim.
+        let is_renewal = matches!(kind, WriteKind::Renewal { .. });
+        let group = if is_sole_holder && is_renewal { self.session.group(now) } else { None };
+        self.session.sending_write(now, group.clone());
+
+        let holdover = is_sole_holder && self.session.allows_holdover();
+        FailoverNotice::write(record, group, holdover);
+    }
+}
+
+/// Decides whether this node may claim a free lease, and how long it first waits for better candidates.
+///
+/// The delay grows as a node's health gets worse, so the best node claims first without any agreement among the nodes.
+impl Elector {
+    /// How much longer a worker waits than other unhealthy nodes. It refuses all clients, while a node whose API server
+    /// is merely slow still serves them.
+    const fn worker_delay(&self) -> Duration {
+        if self.is_worker { self.config.duration } else { Duration::ZERO }
+    }
+
+    /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period
+    /// for which standby routes outlast the lease.
+    fn priority_delay(&self) -> Duration {
+        let candidates_ahead = match &self.view {
+            // Successors claim in the order that the leader gave them.
+            View::Theirs { .. } if self.is_claim_early() => 0,
+            View::Theirs { record, provenance: Provenance::Regular | Provenance::RolledBack, .. } => {
+                self.ranking.count_ahead(record.spec.holder())
+            }
+            View::Absent { .. } => self.ranking.count_ahead(None),
+            // This node already has the lease, or there is nothing to claim.
+            View::Theirs { provenance: Provenance::Predecessor | Provenance::Sibling, .. }
+            | View::Unknown
+            | View::Ours(_) => 0,
+        };
+        let steps = u32::try_from(candidates_ahead).unwrap_or(u32::MAX).min(PRIORITY_STEPS - 1);
+        self.config.retry_period / PRIORITY_STEPS * steps
+    }
+
+    /// When this node may claim a lease that is vacant from `free_at`. `None` if it is not eligible.
+    fn claim_at(&self, free_at: Instant) -> Option<Instant> {
+        let period = self.config.retry_period;
+        let has_healthy_candidate = !self.others.healthy.is_empty();
+        let delay = match self.health {
+            NodeHealth::Healthy | NodeHealth::Starting => self.priority_delay(),
+            // Nothing shows yet that this node could serve.
+            NodeHealth::Unknown => return None,
+            // These states are last resorts, which leave the lease to any healthy candidate.
+            NodeHealth::Disconnected | NodeHealth::Drained | NodeHealth::Unhealthy if has_healthy_candidate => {
+                return None;
+            }
+            NodeHealth::Disconnected => period * DISCONNECTED_PERIODS,
+            NodeHealth::Drained => period * DRAINED_PERIODS,
+            // With a long retry period, an unhealthy node must still rank behind a drained one.
+            NodeHealth::Unhealthy => UNHEALTHY_DELAY.max(period * (DRAINED_PERIODS + 1)),
+        };
+        Some(free_at + delay)
     }
 }

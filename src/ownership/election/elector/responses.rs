@@ -1,13 +1,17 @@
 //! Applies responses and watch events to the elector's view of the Lease.
 //!
-//! A record that matches one of this process's unconfirmed writes goes to `confirmation`, and another process's record
-//! to `following`. This module tells the two apart, discards stale versions, and recognizes an etcd restore.
+//! Stale versions are discarded, and an etcd restore is recognized. Any other record confirms a write of this process,
+//! or is another candidate's or a sibling's.
 
-use super::types::{Attempt, Freshness, Holding, Loss, ReadFailed, WriteError};
-use super::{Elector, InFlight, Provenance, View};
+use super::draft::Origin;
+use super::failover::FailoverNotice;
+use super::handover::ReleaseOutcome;
+use super::types::{Attempt, Event, Freshness, Holding, Loss, ReadFailed, Write, WriteError, WriteKind};
+use super::{Duplicate, Elector, IMMEDIATE_RETRIES, InFlight, Provenance, View, damping};
 use crate::base::time::Instant;
+use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{Record, Version};
-use crate::ownership::session::Relation;
+use crate::ownership::session::{Relation, overlap_end};
 
 impl Elector {
     /// Applies the response to a read. `Ok(None)` means that the Lease does not exist.
@@ -230,8 +234,344 @@ impl Elector {
     }
 
     /// Keeps only the write in flight, whose response is still to come.
-    pub(super) fn forget_unconfirmed(&mut self) {
+    fn forget_unconfirmed(&mut self) {
         let in_flight = self.in_flight.as_ref().map(|request| request.attempt);
         self.unconfirmed.retain(|write| Some(write.attempt) == in_flight);
+    }
+}
+
+/// Applies a write of this process once a response, a read or a watch event shows that it was stored.
+///
+/// This is the only place where a node becomes the leader.
+impl Elector {
+    /// Applies a write that is known to be stored as `record`.
+    fn confirm_write(&mut self, now: Instant, write: &Write, record: Record) {
+        // All other writes expected an earlier version, so they can no longer succeed.
+        self.forget_unconfirmed();
+        self.needs_read = false;
+        self.retries_left = IMMEDIATE_RETRIES;
+        self.not_before = now;
+
+        // This must be read first, because the session starts a new entitlement with this write.
+        let was_entitled = self.session.is_entitled(now);
+        self.confirm_in_session(now, write);
+
+        // Only a release has no term.
+        let Some(term) = write.kind.term() else {
+            self.confirm_release(now, record);
+            return;
+        };
+
+        // If the watch confirmed this write before the response, keep the state, which may have advanced since.
+        if let View::Ours(holding) = &mut self.view
+            && holding.record.is_result_of(&write.record)
+        {
+            holding.record = record;
+            self.update_failover(now);
+            return;
+        }
+
+        self.record_own_term(now, term, &write.kind);
+        self.confirm_in_fence(now, term, &record);
+        let holding = self.holding_after(now, write, record, term, was_entitled);
+        let is_yielding = holding.release_at.is_some();
+        self.view = View::Ours(holding);
+        self.update_failover(now);
+
+        // A write that is confirmed too late, or while this node is fenced, confers no leadership.
+        let may_lead = self.session.is_entitled(now) && !self.shutdown.has_withdrawn() && !is_yielding;
+        if may_lead && !self.is_leader {
+            self.become_leader(term, &write.kind);
+        }
+    }
+
+    /// Applies a stored release. It ends the election during shutdown, and otherwise this node has yielded.
+    fn confirm_release(&mut self, now: Instant, record: Record) {
+        self.view = View::Theirs { record, free_at: now, provenance: Provenance::Regular };
+        if self.shutdown.has_withdrawn() {
+            self.finish_release(ReleaseOutcome::Stored);
+        } else {
+            self.finish_yielding();
+        }
+    }
+
+    /// Records that the stored holder is this process, after a write of this kind.
+    fn record_own_term(&mut self, now: Instant, term: u64, kind: &WriteKind) {
+        self.highest_term = self.highest_term.max(term);
+        self.last_holder = Some(self.author.identity.clone());
+        self.damping.record_holder(now, &self.author.identity);
+        self.last_duplicate = None;
+
+        match kind {
+            WriteKind::Renewal { offer: Some(to), .. } => self.record_offer(now, to),
+            // The lease may have returned to this node before its handover finished.
+            WriteKind::Claim { .. } => self.end_overlap(),
+            WriteKind::Renewal { offer: None, .. } | WriteKind::Release => {}
+        }
+    }
+
+    fn become_leader(&mut self, term: u64, kind: &WriteKind) {
+        self.is_leader = true;
+        self.report(Event::BecameHolder { term });
+        if let WriteKind::Claim { origin: Origin::Offer { instance, .. }, .. } = kind {
+            self.report(Event::TookOver { from: instance.clone() });
+        }
+    }
+
+    /// The leader's state after `write` was stored as `record`. `was_entitled` is whether the previous entitlement
+    /// lasted until now.
+    fn holding_after(&self, now: Instant, write: &Write, record: Record, term: u64, was_entitled: bool) -> Holding {
+        let mut holding = Holding {
+            record,
+            term,
+            renew_at: write.sent + self.config.retry_period,
+            acquired_at: now,
+            entitled_since: now,
+            // Routers need as long to switch as at the end of a handover.
+            settled_at: overlap_end(now),
+            is_last_resort: false,
+            ack_pending: false,
+            announced: false,
+            offer: None,
+            release_at: None,
+        };
+
+        match (&write.kind, &self.view) {
+            (WriteKind::Claim { origin, is_last_resort, .. }, _) => {
+                // The node may have recovered while the claim was in flight.
+                holding.is_last_resort = *is_last_resort && self.health == NodeHealth::Unhealthy;
+                if matches!(origin, Origin::Offer { .. }) {
+                    // The previous leader keeps serving until this one acknowledges that it advertises.
+                    holding.ack_pending = true;
+                    holding.settled_at = now + damping::MAX_SETTLE_TIME;
+                }
+            }
+            (WriteKind::Renewal { offer, acknowledges, .. }, View::Ours(previous)) => {
+                // A renewal continues the term.
+                holding.acquired_at = previous.acquired_at;
+                holding.is_last_resort = previous.is_last_resort;
+                holding.announced = previous.announced;
+                holding.release_at = previous.release_at;
+                holding.offer.clone_from(offer);
+                // A gap between two entitlements restarts the time for which the store counts as available.
+                if was_entitled {
+                    holding.entitled_since = previous.entitled_since;
+                }
+                if *acknowledges {
+                    // The predecessor withdraws one overlap after the acknowledgement.
+                    holding.settled_at = holding.settled_at.min(previous.settled_at);
+                } else {
+                    holding.settled_at = previous.settled_at;
+                    holding.ack_pending = previous.ack_pending;
+                }
+            }
+            // A renewal without a previous state counts as an acquisition. A release never gets here.
+            (WriteKind::Renewal { .. } | WriteKind::Release, _) => {}
+        }
+        holding
+    }
+
+    /// Passes a confirmed write to the session.
+    fn confirm_in_session(&mut self, now: Instant, write: &Write) {
+        let notice = FailoverNotice::of(&write.record);
+        let waited = self.session.confirm(now, write.sent, notice.group);
+        self.damping.record_write(now, waited);
+
+        if write.kind.term().is_some() {
+            self.session.renew(now, write.sent);
+        }
+        // Followers allow for holdover only if the record announces it.
+        if !notice.holdover {
+            self.session.forgo_holdover();
+        }
+
+        if matches!(write.kind, WriteKind::Claim { .. }) {
+            self.finish_takeover();
+        }
+    }
+
+    /// Updates the fence after a confirmed write.
+    fn confirm_in_fence(&mut self, now: Instant, term: u64, record: &Record) {
+        for notice in self.fence.confirm(now, term, record) {
+            self.report(Event::Fence(notice));
+        }
+    }
+}
+
+/// Interprets records written by other candidates: their holder and their expiry.
+///
+/// Timestamps in a record come from another clock, so its expiry counts from when this node first sees it.
+impl Elector {
+    /// Applies a changed record that this process does not hold: restarts the timers that depend on it, and reports a
+    /// new holder or a duplicate process. `is_rolled_back` is whether an etcd restore has brought the record back.
+    fn follow_record(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
+        self.fence.observe(now, &record);
+        self.watch_leader(now, &record);
+        let holder = record.spec.holder();
+        if let Some(holder) = holder {
+            self.damping.record_holder(now, holder);
+        }
+
+        let provenance = self.classify(&record, is_rolled_back);
+        let expires_at = now + self.lifetime_of(&record);
+        let free_at = self.free_at(now, &record, provenance);
+        self.sibling_serves_until = if provenance == Provenance::Sibling { Some(expires_at) } else { None };
+
+        // Standby routes must last until a claim sent at expiry has completed. A release or deletion keeps the
+        // deadline.
+        let names_this_node = holder == Some(&self.author.identity);
+        if names_this_node {
+            self.standby_until = None;
+        } else if holder.is_some() {
+            self.standby_until = Some(expires_at + self.config.retry_period);
+        }
+
+        // A record with this node's name reveals a duplicate process, with exceptions: the first record may be a
+        // previous process's, a rolled-back one may be this process's own, and siblings are legitimate.
+        if !names_this_node {
+            self.last_duplicate = None;
+            self.report_holder(&record);
+        } else if self.view != View::Unknown && provenance == Provenance::Regular {
+            self.report_duplicate(record.instance().map(str::to_owned));
+        }
+
+        self.last_holder = holder.map(str::to_owned);
+        self.retries_left = IMMEDIATE_RETRIES;
+        self.view = View::Theirs { record, free_at, provenance };
+    }
+
+    /// Determines who wrote a record that this process does not hold.
+    fn classify(&self, record: &Record, is_rolled_back: bool) -> Provenance {
+        if is_rolled_back {
+            return Provenance::RolledBack;
+        }
+
+        // At startup, a record with this node's name was left by a crashed process. Its lease is resumed, unless that
+        // process had only just resumed it too, because a crash loop must not retain the lease.
+        let is_leftover = self.view == View::Unknown && record.spec.holder() == Some(&self.author.identity);
+        match self.relation(record) {
+            Some(Relation::Sibling) => Provenance::Sibling,
+            None if is_leftover && !record.is_resumed() => Provenance::Predecessor,
+            // Another host with this node's name counts as another node.
+            Some(Relation::OtherHost) | None => Provenance::Regular,
+        }
+    }
+
+    /// From when a record that is first seen at `now` may be replaced.
+    fn free_at(&self, now: Instant, record: &Record, provenance: Provenance) -> Instant {
+        if record.spec.holder().is_none() {
+            // A released lease is free at once. One that was recreated or restored may still have a leader.
+            let is_rolled_back = provenance == Provenance::RolledBack;
+            let previous_expiry = self.previous_expiry(record, is_rolled_back);
+            return previous_expiry.map_or(now, |expiry| expiry.max(now));
+        }
+        match provenance {
+            Provenance::Predecessor => now,
+            Provenance::Sibling => self.writable_at(now, record),
+            Provenance::Regular | Provenance::RolledBack => now + self.lifetime_of(record),
+        }
+    }
+
+    /// The previous holder's expiry, if the vacant `record` results from recreation or rollback rather than a release.
+    fn previous_expiry(&self, record: &Record, is_rolled_back: bool) -> Option<Instant> {
+        match &self.view {
+            View::Absent { free_at, .. } => Some(*free_at),
+            View::Theirs { record: previous, free_at, .. } if is_rolled_back || previous.uid != record.uid => {
+                Some(*free_at)
+            }
+            View::Unknown | View::Theirs { .. } | View::Ours(_) => None,
+        }
+    }
+
+    /// The holder to report. Another host with this node's name is qualified, so that it counts as another node and the
+    /// VIPs are unbound here.
+    pub(super) fn holder_of(&self, record: &Record) -> Option<String> {
+        let suffix = if self.relation(record) == Some(Relation::OtherHost) { " (another host)" } else { "" };
+        record.spec.holder().map(|holder| format!("{holder}{suffix}"))
+    }
+
+    /// Reports another process with this node's name, once for each instance.
+    fn report_duplicate(&mut self, instance: Option<String>) {
+        let duplicate = Duplicate { instance };
+        if self.last_duplicate.as_ref() != Some(&duplicate) {
+            self.report(Event::DuplicateIdentity { instance: duplicate.instance.clone() });
+            self.last_duplicate = Some(duplicate);
+        }
+    }
+
+    /// Reports a new holder and a new mismatch of the lease duration.
+    fn report_holder(&mut self, record: &Record) {
+        let holder = record.spec.holder();
+        if self.last_holder.as_deref() != holder {
+            self.report(Event::NewHolder { holder: holder.map(str::to_owned) });
+        }
+
+        let ours = self.author.duration_seconds;
+        let Some(theirs) = record.spec.duration_seconds else { return };
+        // A released record has a nominal duration, which is no mismatch.
+        if holder.is_some() && theirs != ours && self.reported_duration != Some(theirs) {
+            self.reported_duration = Some(theirs);
+            self.report(Event::DurationMismatch { theirs, ours });
+        }
+    }
+}
+
+/// Several processes that run for one lease under one node name.
+///
+/// The instance ID, `node/nonce.host.workload`, tells them apart. Processes on one host that serve different VIPs are
+/// siblings and hold the lease together, as kube-vip pods do. Each renews it and serves on the strength of its own
+/// writes only, so each stops by itself when it loses the API.
+impl Elector {
+    /// How the holder in `record` is related to this process.
+    fn relation(&self, record: &Record) -> Option<Relation> {
+        // kube-vip leaves the previous holder's instance ID in the record.
+        if !record.is_of_vipcast() {
+            return None;
+        }
+        Relation::between(&self.author.instance, record.instance()?)
+    }
+
+    /// Adopts a sibling's renewal of the lease that this process holds. Returns whether `record` was one.
+    fn adopt_sibling_renewal(&mut self, now: Instant, record: &Record) -> bool {
+        if self.relation(record) != Some(Relation::Sibling) {
+            return false;
+        }
+        let writable_at = self.writable_at(now, record);
+        let expires_at = now + self.lifetime_of(record);
+        let View::Ours(holding) = &mut self.view else { return false };
+
+        // If the Lease was recreated or has changed its holder, another node may have held it in between.
+        let is_continuous =
+            record.uid == holding.record.uid && record.spec.transitions == holding.record.spec.transitions;
+        if !is_continuous {
+            return false;
+        }
+
+        holding.record = record.clone();
+        // A sibling that restarts begins a new term.
+        holding.term = holding.term.max(record.term().unwrap_or_default());
+        holding.renew_at = holding.renew_at.max(writable_at);
+        self.sibling_serves_until = Some(expires_at);
+        true
+    }
+
+    /// When a sibling's record may be overwritten. A write cancels a handover offer, so the successor gets time first.
+    fn writable_at(&self, now: Instant, record: &Record) -> Instant {
+        let time_to_accept = self.config.retry_period / 2;
+        if record.offered_to().is_some() { now + time_to_accept } else { now }
+    }
+
+    /// Whether a sibling may still be serving under the lease, which must then not be released.
+    pub(super) fn is_shared(&self, now: Instant) -> bool {
+        self.sibling_serves_until.is_some_and(|until| now < until)
+    }
+
+    /// Yields a shared lease without releasing it. It expires unless a sibling renews it, and this process joins again
+    /// when it recovers.
+    pub(super) fn leave_to_sibling(&mut self, now: Instant) {
+        if let View::Ours(Holding { record, .. }) = &self.view {
+            let free_at = self.writable_at(now, record);
+            self.view = View::Theirs { record: record.clone(), free_at, provenance: Provenance::Sibling };
+        }
     }
 }
