@@ -31,9 +31,10 @@ mod failover;
 mod handover;
 mod requests;
 mod responses;
+mod tracker;
 mod types;
+mod view;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,9 +45,11 @@ use self::draft::Author;
 use self::failover::Failover;
 pub use self::handover::DWELL;
 use self::handover::{Offers, Overlap, Shutdown};
+use self::tracker::RequestTracker;
 pub(crate) use self::types::{Action, Event, Input, Loss, ReadFailed, WriteError};
 pub use self::types::{Attempt, Moment};
-use self::types::{Freshness, Holding, Write};
+use self::types::{Freshness, Outbox};
+use self::view::{Holding, View};
 use crate::base::time::Instant;
 use crate::base::vip::{Grant, NodeHealth, Tenure};
 use crate::ownership::election::fence::Fence;
@@ -59,54 +62,6 @@ use crate::settings::LeaseConfig;
 
 /// Why a leader names no successors while a sibling serves under the same lease.
 const SHARED_REASON: &str = "another process on this node shares the lease";
-
-/// The number of immediate retries after rejected requests before rate limiting starts.
-const IMMEDIATE_RETRIES: u8 = 4;
-
-/// The maximum number of unconfirmed writes to track. Dropping the oldest is safe: at worst the lease is lost.
-const MAX_UNCONFIRMED: usize = 64;
-
-/// The last known state of the Lease. `free_at` is the time from which the lease may be claimed.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum View {
-    /// No record or list has arrived.
-    Unknown,
-    /// The Lease does not exist. Its previous holder expires at `free_at`.
-    Absent { version: Version, free_at: Instant },
-    /// Held by another process, possibly a previous one on this node, or vacant.
-    Theirs { record: Record, free_at: Instant, provenance: Provenance },
-    /// The record names this process as the holder.
-    Ours(Holding),
-}
-
-/// Classifies a record that this process does not hold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Provenance {
-    /// Any other record, such as a vacant one or another node's.
-    Regular,
-    /// Rolled back by an etcd restore. Any offer in it is invalid.
-    RolledBack,
-    /// Held by a previous process on this node, whose lease this process resumes.
-    Predecessor,
-    /// A sibling holds it, and this process may join.
-    Sibling,
-}
-
-/// The request that awaits its response.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct InFlight {
-    attempt: Attempt,
-    sent: Instant,
-    /// The version of the Lease that was known when the request was sent.
-    known_version: Version,
-}
-
-/// Another process that holds the lease under this node's name.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Duplicate {
-    /// The instance ID in its record, if there is one.
-    instance: Option<String>,
-}
 
 /// The state machine of one candidate for one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -153,34 +108,16 @@ pub(crate) struct Elector {
     sibling_serves_until: Option<Instant>,
 
     // Requests to the lease store.
-    /// Writes that were sent and are not known to have failed.
-    unconfirmed: Vec<Write>,
-    /// The request that awaits its response. No other request is sent meanwhile.
-    in_flight: Option<InFlight>,
+    requests: RequestTracker,
     /// Whether the next request must be a consistent read.
     needs_read: bool,
-    /// The earliest time for the next request. It is in the future only during the pause after a failed request.
-    /// Otherwise it is in the past, initially at boot, so a request scheduled for this time is sent at once.
-    not_before: Instant,
-    /// How many of the [`IMMEDIATE_RETRIES`] are left.
-    retries_left: u8,
     /// The highest term in any record so far.
     highest_term: u64,
     /// The highest version seen before an etcd restore. API server caches may keep serving such records for a long
     /// time.
     pre_restore_version: Option<Version>,
-    /// The ID of the last request.
-    last_attempt: u64,
 
-    // Outputs. Each event is reported only once.
-    /// The holder that was last reported.
-    last_holder: Option<String>,
-    /// The process in the last [`Event::DuplicateIdentity`], while it holds the lease.
-    last_duplicate: Option<Duplicate>,
-    /// The duration in the last [`Event::DurationMismatch`].
-    reported_duration: Option<i32>,
-    /// The requests and events that [`Elector::poll_action`] has yet to return.
-    actions: VecDeque<Action>,
+    outbox: Outbox,
 }
 
 impl Elector {
@@ -205,18 +142,11 @@ impl Elector {
             ranking: Ranking::default(),
             standby_until: None,
             sibling_serves_until: None,
-            unconfirmed: Vec::new(),
-            in_flight: None,
+            requests: RequestTracker::new(),
             needs_read: false,
-            not_before: Instant::from_boot(Duration::ZERO),
-            retries_left: IMMEDIATE_RETRIES,
             highest_term: 0,
             pre_restore_version: None,
-            last_attempt: 0,
-            last_holder: None,
-            last_duplicate: None,
-            reported_duration: None,
-            actions: VecDeque::new(),
+            outbox: Outbox::default(),
         }
     }
 
@@ -246,7 +176,7 @@ impl Elector {
 
     /// Returns the next queued action.
     pub(crate) fn poll_action(&mut self) -> Option<Action> {
-        self.actions.pop_front()
+        self.outbox.pop()
     }
 
     /// Updates this node's health. The elector claims nothing before the first call.
@@ -334,7 +264,7 @@ impl Elector {
 
     /// Whether the record was left by this node, rather than by a running process with the same name.
     fn is_own_leftover(&self, record: &Record) -> bool {
-        self.last_duplicate.is_none() && record.spec.holder() == Some(&self.author.identity)
+        !self.outbox.has_duplicate() && record.spec.holder() == Some(&self.author.identity)
     }
 
     /// When this node must stop announcing, if it is the leader or is completing a handover.
@@ -348,23 +278,6 @@ impl Elector {
     /// Whether the last known record names this process as the holder. Its entitlement may have ended.
     const fn is_holder(&self) -> bool {
         matches!(self.view, View::Ours(_))
-    }
-
-    /// The last known record, unless the Lease is absent.
-    const fn known_record(&self) -> Option<&Record> {
-        match &self.view {
-            View::Theirs { record, .. } | View::Ours(Holding { record, .. }) => Some(record),
-            View::Unknown | View::Absent { .. } => None,
-        }
-    }
-
-    /// The version of the last known state. It is empty, and comparable with no other, if nothing is known.
-    fn known_version(&self) -> Version {
-        match &self.view {
-            View::Unknown => Version::default(),
-            View::Absent { version, .. } => version.clone(),
-            View::Theirs { record, .. } | View::Ours(Holding { record, .. }) => record.version.clone(),
-        }
     }
 
     /// How long `record` must stay unchanged before it has expired. Nodes may be configured differently, and the longer
@@ -387,12 +300,8 @@ impl Elector {
     fn step_down(&mut self, loss: Loss) {
         if self.is_leader {
             self.is_leader = false;
-            self.report(Event::Lost(loss));
+            self.outbox.report(Event::Lost(loss));
         }
-    }
-
-    fn report(&mut self, event: Event) {
-        self.actions.push_back(Action::Report(event));
     }
 
     /// Ends the entitlement of a leader that is fenced, and extends the ownership of one in holdover.
@@ -420,7 +329,7 @@ impl Elector {
         if let Some(notice) = self.fence.handle_timeout(now)
             && self.is_leader
         {
-            self.report(Event::Fence(notice));
+            self.outbox.report(Event::Fence(notice));
         }
     }
 
@@ -448,7 +357,7 @@ impl Elector {
         self.session.set_candidates(candidates);
         self.session.set_evidence(at.now, evidence);
         self.apply_elapsed_time(at.now);
-        self.detect_failed_leader(at.now);
+        self.failover.detect_failed_leader(at.now, &mut self.view, self.session.evidence());
         self.advance(at);
     }
 
@@ -459,15 +368,15 @@ impl Elector {
         }
 
         let mut interest = Interest { is_store_failing: self.session.store().is_failing(now), ..Interest::default() };
-        if let (View::Theirs { .. }, Some(leader)) = (&self.view, &self.failover.leader) {
-            interest.groups.extend(leader.group.clone());
+        if matches!(self.view, View::Theirs { .. }) {
+            interest.groups.extend(self.failover.group().cloned());
         }
         interest
     }
 
     /// Whether the current term began with an early takeover. It is reported once.
     pub(crate) fn take_early_takeover(&mut self) -> bool {
-        std::mem::take(&mut self.failover.was_early_takeover)
+        self.failover.take_early_takeover()
     }
 
     /// The grant of a leader that serves beyond its entitlement.

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::DWELL;
-use super::types::Holding;
+use super::view::Holding;
 use crate::base::time::Instant;
 
 /// The dwell time applies to a leader whose takeover was the last of this many changes of holder within

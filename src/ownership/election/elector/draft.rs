@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::types::{Holding, Moment, WriteKind};
+use super::tracker::WriteKind;
+use super::types::Moment;
+use super::view::Holding;
 use crate::ownership::election::record::{
     ACKNOWLEDGED, FROM, INSTANCE, MicroTime, OFFER, RESUMED, Record, Spec, TERM, UNSERVED,
 };

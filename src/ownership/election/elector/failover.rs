@@ -11,11 +11,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::requests::Request;
-use super::{Elector, Provenance, View};
+use super::view::{Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::Record;
-use crate::ownership::liveness::Group;
+use crate::ownership::liveness::{Evidence, Group};
 
 const FAILOVER: &str = "vipcast.io/failover";
 
@@ -62,11 +62,11 @@ impl FailoverNotice {
 
 /// What is known about another leader's record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct WatchedLeader {
+struct WatchedLeader {
     /// When this node first saw the record.
     seen_at: Instant,
     /// The successors that the record names.
-    pub(super) group: Option<Group>,
+    group: Option<Group>,
     /// What a claim against this record still has to wait for.
     gate: ClaimGate,
     /// Whether this node had a fault when it saw the record.
@@ -96,24 +96,32 @@ pub(super) struct Failover {
     /// Whether a leader gets time to renew after an outage of the lease store.
     pub(super) grants_head_start: bool,
     /// The other process's record that this node follows. `None` before the first one, and after this node's claim.
-    pub(super) leader: Option<WatchedLeader>,
+    leader: Option<WatchedLeader>,
     /// Whether the current term began with an early takeover.
-    pub(super) was_early_takeover: bool,
+    was_early_takeover: bool,
 }
 
-impl Elector {
+impl Failover {
+    /// The successors that the leader has named.
+    pub(super) fn group(&self) -> Option<&Group> {
+        self.leader.as_ref()?.group.as_ref()
+    }
+
+    pub(super) fn take_early_takeover(&mut self) -> bool {
+        std::mem::take(&mut self.was_early_takeover)
+    }
+
     /// Lets the leader's record expire early if this process is its successor and all promises have ended.
-    pub(super) fn detect_failed_leader(&mut self, now: Instant) {
+    pub(super) fn detect_failed_leader(&mut self, now: Instant, view: &mut View, evidence: &Evidence) {
         // A rolled-back record is outdated, and one of a predecessor or a sibling needs no takeover.
-        let View::Theirs { free_at, provenance: Provenance::Regular, .. } = &mut self.view else { return };
-        let Some(leader) = &mut self.failover.leader else { return };
+        let View::Theirs { free_at, provenance: Provenance::Regular, .. } = view else { return };
+        let Some(leader) = &mut self.leader else { return };
         let has_expired = leader.gate == ClaimGate::LeaderFailed || now >= *free_at;
         if has_expired {
             return;
         }
 
         // Only a record that names successors can expire early, and only for a process that receives heartbeats.
-        let evidence = self.session.evidence();
         let Some(group) = &leader.group else { return };
         let Some(own_contact) = &evidence.own else { return };
         if !evidence.has_failed(group, leader.seen_at) {
@@ -128,42 +136,38 @@ impl Elector {
 
     /// Records that this process's claim was stored, which ends the previous leader's term.
     pub(super) fn finish_takeover(&mut self) {
-        let leader = self.failover.leader.take();
-        self.failover.was_early_takeover = leader.is_some_and(|leader| leader.gate == ClaimGate::LeaderFailed);
+        let leader = self.leader.take();
+        self.was_early_takeover = leader.is_some_and(|leader| leader.gate == ClaimGate::LeaderFailed);
     }
 
     /// Applies a changed record of another process, and decides what a claim against it has to wait for.
-    pub(super) fn watch_leader(&mut self, now: Instant, record: &Record) {
+    pub(super) fn watch_leader(
+        &mut self,
+        now: Instant,
+        record: &Record,
+        identity: &str,
+        lifetime: Duration,
+        health: NodeHealth,
+    ) {
         let FailoverNotice { group, holdover, .. } = FailoverNotice::of(record);
-        let has_leader = record.spec.holder().is_some_and(|holder| holder != self.author.identity);
+        let has_leader = record.spec.holder().is_some_and(|holder| holder != identity);
         let gate = if holdover {
             ClaimGate::ReadAtExpiry
-        } else if has_leader && self.failover.grants_head_start {
+        } else if has_leader && self.grants_head_start {
             // After half the lease duration a renewal is overdue, and the read still ends before the lease does.
-            ClaimGate::ReadAt(now + self.lifetime_of(record) / 2)
+            ClaimGate::ReadAt(now + lifetime / 2)
         } else {
             // There is no other leader, or head starts are off.
             ClaimGate::Open
         };
-        let was_failing = matches!(self.health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
-        self.failover.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
-
-        // The record has replaced this process's writes, and proves that the store accepts writes.
-        self.session.forget_writes();
-        self.session.store_answered(now);
+        let was_failing = matches!(health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
+        self.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
     }
 
     /// Applies a successful read that was sent at `sent`. If a claim was waiting for it, the claim is now scheduled.
-    pub(super) fn record_read(&mut self, now: Instant, sent: Instant) {
-        let was_store_failing = self.session.store().is_failing(now);
-        let head_start = if was_store_failing { self.session.recovery_time(now) } else { Duration::ZERO };
-        // A store can serve reads while writes fail, so a read proves nothing to the holder.
-        if !self.is_holder() {
-            self.session.store_answered(now);
-        }
-
-        let View::Theirs { free_at, .. } = &self.view else { return };
-        let Some(leader) = &mut self.failover.leader else { return };
+    pub(super) fn record_read(&mut self, now: Instant, sent: Instant, view: &View, head_start: Duration) {
+        let View::Theirs { free_at, .. } = view else { return };
+        let Some(leader) = &mut self.leader else { return };
         let claim_at = match leader.gate {
             ClaimGate::ReadAtExpiry if sent >= *free_at => now + head_start,
             ClaimGate::StoreRecovery => now + head_start,
@@ -179,14 +183,10 @@ impl Elector {
         leader.gate = ClaimGate::NotBefore(claim_at);
     }
 
-    /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
+    /// Applies a failed request. The leader probably cannot renew either, so its head start counts from the store's
+    /// next answer.
     pub(super) fn record_store_failure(&mut self) {
-        if !self.failover.grants_head_start {
-            return;
-        }
-        self.damping.record_failed_request();
-        // The leader probably cannot renew either, so its head start counts from the store's next answer.
-        if let Some(leader) = &mut self.failover.leader
+        if let Some(leader) = &mut self.leader
             && matches!(leader.gate, ClaimGate::ReadAt(_) | ClaimGate::NotBefore(_))
         {
             leader.gate = ClaimGate::StoreRecovery;
@@ -194,12 +194,12 @@ impl Elector {
     }
 
     /// When to test the lease store, whether or not this node may claim the lease.
-    pub(super) fn store_check_at(&self) -> Option<Instant> {
-        let View::Theirs { .. } = self.view else { return None };
-        match self.failover.leader.as_ref()?.gate {
+    pub(super) fn store_check_at(&self, view: &View, at_once: Instant) -> Option<Instant> {
+        let View::Theirs { .. } = view else { return None };
+        match self.leader.as_ref()?.gate {
             ClaimGate::ReadAt(at) => Some(at),
             // The read is repeated as often as the pause after a failure allows.
-            ClaimGate::StoreRecovery => Some(self.not_before),
+            ClaimGate::StoreRecovery => Some(at_once),
             ClaimGate::Open | ClaimGate::ReadAtExpiry | ClaimGate::NotBefore(_) | ClaimGate::LeaderFailed => None,
         }
     }
@@ -207,18 +207,18 @@ impl Elector {
     /// Whether this node had a fault when the current record appeared. An offer in it was made on outdated information,
     /// and the leader has probably recovered together with this node.
     pub(super) fn was_failing_when_seen(&self) -> bool {
-        self.failover.leader.as_ref().is_some_and(|leader| leader.was_failing)
+        self.leader.as_ref().is_some_and(|leader| leader.was_failing)
     }
 
     /// Whether heartbeats have shown that the leader has failed.
     pub(super) fn is_claim_early(&self) -> bool {
-        self.failover.leader.as_ref().is_some_and(|leader| leader.gate == ClaimGate::LeaderFailed)
+        self.leader.as_ref().is_some_and(|leader| leader.gate == ClaimGate::LeaderFailed)
     }
 
     /// The next request towards a claim, and when to send it. `at` is when the record's expiry would allow the claim.
-    pub(super) fn next_claim_request(&self, at: Instant) -> (Instant, Request) {
-        let View::Theirs { .. } = self.view else { return (at, Request::Claim) };
-        let Some(leader) = &self.failover.leader else { return (at, Request::Claim) };
+    pub(super) fn next_claim_request(&self, view: &View, at: Instant) -> (Instant, Request) {
+        let View::Theirs { .. } = view else { return (at, Request::Claim) };
+        let Some(leader) = &self.leader else { return (at, Request::Claim) };
         match leader.gate {
             ClaimGate::ReadAtExpiry => (at, Request::Read),
             ClaimGate::NotBefore(time) => (at.max(time), Request::Claim),

@@ -10,11 +10,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::Elector;
 #[cfg(feature = "daemon")]
 use super::damping::Fault;
 use super::damping::STALL_THRESHOLD;
-use super::types::{Event, Holding, Loss, Moment, WriteKind};
-use super::{Elector, Provenance, View};
+use super::tracker::WriteKind;
+use super::types::{Event, Loss, Moment};
+use super::view::{Holding, Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::priority::Failback;
@@ -37,11 +39,11 @@ const OFFER_WRITE_PERIODS: u32 = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Offers {
     /// The instances that have already received an offer.
-    pub(super) tried: BTreeSet<String>,
+    tried: BTreeSet<String>,
     /// When the candidates in `tried` may receive another offer.
     retry_at: Option<Instant>,
     /// The deadline for writing an offer during shutdown.
-    pub(super) give_up_at: Option<Instant>,
+    give_up_at: Option<Instant>,
 }
 
 /// The old leader's state during the overlap.
@@ -179,8 +181,8 @@ impl Elector {
 
     /// Whether this node's term is ending, because a handover offer is outstanding or has just been accepted.
     pub(crate) fn is_ending(&self) -> bool {
-        let has_unconfirmed_offer =
-            self.unconfirmed.iter().any(|write| matches!(write.kind, WriteKind::Renewal { offer: Some(_), .. }));
+        let mut writes = self.requests.unconfirmed().iter();
+        let has_unconfirmed_offer = writes.any(|write| matches!(write.kind, WriteKind::Renewal { offer: Some(_), .. }));
         let has_stored_offer = match &self.view {
             // The offer in the record may be a sibling's.
             View::Ours(holding) => holding.offer.is_some() || holding.record.offered_to().is_some(),
@@ -193,7 +195,7 @@ impl Elector {
     pub(super) fn renew_at(&self, holding: &Holding) -> Instant {
         let mut renew_at = holding.renew_at;
         if holding.is_acknowledgement_due() {
-            let at_once = self.not_before;
+            let at_once = self.requests.not_before();
             renew_at = renew_at.min(at_once);
         }
         // A fenced leader has stepped down and makes no offer, so its renewal is not brought forward for one.
@@ -260,7 +262,7 @@ impl Elector {
         }
         self.offers.tried.insert(to.instance.clone());
         self.offers.retry_at = Some(now + DWELL);
-        self.report(Event::Offered { to: to.node.clone() });
+        self.outbox.report(Event::Offered { to: to.node.clone() });
     }
 
     /// Whether the current record has an offer that this process can accept.
@@ -270,7 +272,7 @@ impl Elector {
             View::Theirs { provenance: Provenance::RolledBack, .. } => false,
             View::Theirs { record, .. } => {
                 // An offer that arrived during a fault was based on this node's outdated health.
-                let can_accept = self.health == NodeHealth::Healthy && !self.was_failing_when_seen();
+                let can_accept = self.health == NodeHealth::Healthy && !self.failover.was_failing_when_seen();
                 can_accept && record.offered_to() == Some(&self.author.instance)
             }
             View::Unknown | View::Absent { .. } | View::Ours(_) => false,
@@ -308,7 +310,7 @@ impl Elector {
     pub(super) fn begin_overlap(&mut self, now: Instant, record: &Record, term: u64) {
         let node = record.spec.holder().unwrap_or_default().to_owned();
         let instance = record.instance().unwrap_or_default().to_owned();
-        self.report(Event::HandingOver { to: node.clone() });
+        self.outbox.report(Event::HandingOver { to: node.clone() });
 
         // This node can no longer renew, so the last entitlement is the limit.
         let until = self.session.until().unwrap_or(now);
@@ -394,13 +396,6 @@ impl Elector {
             holding.release_at = Some(now + WITHDRAWAL_TIMEOUT);
         }
     }
-
-    /// Records a release after which this node remains a candidate.
-    pub(super) fn finish_yielding(&mut self) {
-        // The lease has no holder now, and the next one is reported as a change.
-        self.last_holder = None;
-        self.report(Event::Yielded);
-    }
 }
 
 /// The elector's shutdown, which the caller drives in two steps.
@@ -451,7 +446,7 @@ impl Elector {
     fn resume_shutdown(&mut self, to: Option<String>) {
         if self.shutdown == Shutdown::HandingOver {
             self.shutdown = Shutdown::HandedOver;
-            self.report(Event::HandedOver { to });
+            self.outbox.report(Event::HandedOver { to });
         }
     }
 
@@ -470,6 +465,6 @@ impl Elector {
     /// Ends the election, which completes [`Self::release`].
     pub(super) fn finish_release(&mut self, outcome: ReleaseOutcome) {
         self.shutdown = Shutdown::Done;
-        self.report(Event::Released { was_held: outcome == ReleaseOutcome::Stored });
+        self.outbox.report(Event::Released { was_held: outcome == ReleaseOutcome::Stored });
     }
 }

@@ -4,11 +4,13 @@
 
 use std::time::Duration;
 
-use super::draft::{Author, Origin, next_renew_time};
+use super::Elector;
+use super::draft::{Author, Origin};
 use super::failover::FailoverNotice;
 use super::handover::{ReleaseOutcome, Shutdown};
-use super::types::{Action, Attempt, Moment, Write, WriteKind};
-use super::{Elector, InFlight, MAX_UNCONFIRMED, Provenance, View};
+use super::tracker::{Write, WriteKind};
+use super::types::{Action, Moment};
+use super::view::{Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{LAST_TERM, MicroTime, Record};
@@ -37,7 +39,7 @@ pub(super) enum Request {
 impl Elector {
     /// The next request and the earliest time to send it.
     fn next_request(&self) -> Option<(Instant, Request)> {
-        let at_once = self.not_before;
+        let at_once = self.requests.not_before();
         match (self.shutdown, &self.view) {
             (Shutdown::Done, _) => None,
             // The known state is in doubt, and every other request would be based on it.
@@ -45,7 +47,7 @@ impl Elector {
 
             (Shutdown::Releasing, View::Ours(_)) => Some((at_once, Request::Release)),
             // This process cannot be the holder, so there is nothing to release.
-            (Shutdown::Releasing, _) if self.unconfirmed.is_empty() => None,
+            (Shutdown::Releasing, _) if self.requests.unconfirmed().is_empty() => None,
             // An unconfirmed claim may have succeeded, and must then be released.
             (Shutdown::Releasing, _) => Some((at_once, Request::Read)),
 
@@ -72,27 +74,27 @@ impl Elector {
 
     /// A follower's next request for a lease that expires at `free_at`.
     fn next_follower_request(&self, free_at: Instant) -> Option<(Instant, Request)> {
-        if let Some(at) = self.store_check_at() {
+        if let Some(at) = self.failover.store_check_at(&self.view, self.requests.not_before()) {
             return Some((at, Request::Read));
         }
         let claim_at = self.claim_at(free_at)?;
-        let (at, request) = self.next_claim_request(claim_at);
+        let (at, request) = self.failover.next_claim_request(&self.view, claim_at);
         // The worker's delay comes last, so that it also counts from the end of an outage.
         Some((at + self.worker_delay(), request))
     }
 
     /// When [`Self::advance`] next has something to do.
     pub(super) fn advance_at(&self) -> Option<Instant> {
-        if self.in_flight.is_some() {
+        if self.requests.is_busy() {
             return None;
         }
-        let request_at = self.next_request().map(|(at, _)| at.max(self.not_before));
+        let request_at = self.next_request().map(|(at, _)| at.max(self.requests.not_before()));
         [request_at, self.give_up_at(), self.yield_at()].into_iter().flatten().min()
     }
 
     /// Takes the next step that is due. It waits for the request in flight, whose outcome may change that step.
     pub(super) fn advance(&mut self, at: Moment) {
-        if self.in_flight.is_some() {
+        if self.requests.is_busy() {
             return;
         }
         self.abandon_handover_if_due(at.now);
@@ -113,42 +115,37 @@ impl Elector {
             } else {
                 self.leave_to_sibling(at.now);
             }
-        } else if at.now >= scheduled_at.max(self.not_before) {
+        } else if at.now >= scheduled_at.max(self.requests.not_before()) {
             self.send(at, request);
         }
     }
 
     /// Queues `request` for the driver. A write is remembered until its outcome is known.
     fn send(&mut self, at: Moment, request: Request) {
-        self.last_attempt = self.last_attempt.saturating_add(1);
-        let attempt = Attempt(self.last_attempt);
-        self.in_flight = Some(InFlight { attempt, sent: at.now, known_version: self.known_version() });
+        let attempt = self.requests.begin(at.now, self.view.version());
 
         let Some((mut record, kind)) = self.draft(at, request) else {
             // There is nothing to write, so the request is a read.
             self.needs_read = false;
             self.session.sending_read(at.now);
-            self.actions.push_back(Action::Get { attempt });
+            self.outbox.push(Action::Get { attempt });
             return;
         };
         self.annotate_fence(at.now, &mut record, &kind);
         self.keep_shared_duration(at.now, &mut record);
         self.annotate_failover(at.now, &mut record, &kind);
 
-        if self.unconfirmed.len() >= MAX_UNCONFIRMED {
-            self.unconfirmed.remove(0);
-        }
-        self.unconfirmed.push(Write { attempt, sent: at.now, record: record.clone(), kind });
+        self.requests.remember(Write { attempt, sent: at.now, record: record.clone(), kind });
 
         let is_new = record.is_new();
         let action = if is_new { Action::Create { attempt, record } } else { Action::Update { attempt, record } };
-        self.actions.push_back(action);
+        self.outbox.push(action);
     }
 
     /// What to write, if `request` is a write.
     fn draft(&self, at: Moment, request: Request) -> Option<(Record, WriteKind)> {
         let term = self.next_term(at);
-        let wall = self.unique_timestamp(at.wall);
+        let wall = self.requests.unique_timestamp(at.wall);
         match (request, &self.view) {
             (Request::Release, View::Ours(holding)) => {
                 Some((Author::draft_release(&holding.record, wall), WriteKind::Release))
@@ -189,15 +186,6 @@ impl Elector {
         (record, WriteKind::Claim { term, origin, is_last_resort })
     }
 
-    /// Writes are identified by their timestamp, so it must differ from that of every unconfirmed write.
-    fn unique_timestamp(&self, wall: MicroTime) -> MicroTime {
-        let timestamps = self.unconfirmed.iter().filter_map(|write| write.record.spec.renew_time);
-        match timestamps.max() {
-            Some(latest) if wall <= latest => next_renew_time(Some(latest), wall),
-            Some(_) | None => wall,
-        }
-    }
-
     /// A term higher than any seen so far. The wall clock provides a lower bound that survives deletion of the Lease,
     /// and is ignored if it leaves no room for later terms.
     fn next_term(&self, at: Moment) -> u64 {
@@ -223,7 +211,7 @@ impl Elector {
 
     /// Keeps a sibling's longer lease duration in `draft`. Other nodes would otherwise take over while it still serves.
     fn keep_shared_duration(&self, now: Instant, draft: &mut Record) {
-        let Some(record) = self.known_record() else { return };
+        let Some(record) = self.view.record() else { return };
         let is_release = draft.spec.holder().is_none();
         if self.is_shared(now) && !is_release {
             draft.spec.duration_seconds = draft.spec.duration_seconds.max(record.spec.duration_seconds);
@@ -259,7 +247,7 @@ impl Elector {
     fn priority_delay(&self) -> Duration {
         let candidates_ahead = match &self.view {
             // Successors claim in the order that the leader gave them.
-            View::Theirs { .. } if self.is_claim_early() => 0,
+            View::Theirs { .. } if self.failover.is_claim_early() => 0,
             View::Theirs { record, provenance: Provenance::Regular | Provenance::RolledBack, .. } => {
                 self.ranking.count_ahead(record.spec.holder())
             }

@@ -3,11 +3,15 @@
 //! Stale versions are discarded, and an etcd restore is recognized. Any other record confirms a write of this process,
 //! or is another candidate's or a sibling's.
 
+use std::time::Duration;
+
 use super::draft::Origin;
 use super::failover::FailoverNotice;
 use super::handover::ReleaseOutcome;
-use super::types::{Attempt, Event, Freshness, Holding, Loss, ReadFailed, Write, WriteError, WriteKind};
-use super::{Duplicate, Elector, IMMEDIATE_RETRIES, InFlight, Provenance, View, damping};
+use super::tracker::{InFlight, Write, WriteKind};
+use super::types::{Attempt, Event, Freshness, Loss, ReadFailed, WriteError};
+use super::view::{Holding, Provenance, View};
+use super::{Elector, damping};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{Record, Version};
@@ -16,21 +20,21 @@ use crate::ownership::session::{Relation, overlap_end};
 impl Elector {
     /// Applies the response to a read. `Ok(None)` means that the Lease does not exist.
     pub(super) fn handle_read(&mut self, now: Instant, attempt: Attempt, result: Result<Option<Record>, ReadFailed>) {
-        let Some(request) = self.complete_request(attempt) else { return };
+        let Some(request) = self.requests.complete(attempt) else { return };
         let Ok(record) = result else {
             self.needs_read = true;
             self.record_store_failure();
-            self.retry_later(now, request.sent);
+            self.requests.pause_until(self.retry_at(now, request.sent));
             return;
         };
         self.record_read(now, request.sent);
 
         // If a watch event has overtaken this response, an older version does not indicate a rollback.
         let version = record.as_ref().map(|record| record.version.clone());
-        let is_outdated = version.as_ref().is_some_and(|version| self.is_outdated(version));
-        if is_outdated && self.known_version() != request.known_version {
+        let is_outdated = version.as_ref().is_some_and(|version| self.view.is_outdated(version));
+        if is_outdated && self.view.version() != request.known_version {
             self.needs_read = true;
-            self.retry_immediately(now, request.sent);
+            self.requests.retry_immediately(self.retry_at(now, request.sent));
             return;
         }
 
@@ -39,71 +43,68 @@ impl Elector {
 
     /// Applies the response to a write. A write whose outcome the response leaves open stays unconfirmed.
     pub(super) fn handle_write(&mut self, now: Instant, attempt: Attempt, result: Result<Record, WriteError>) {
-        let Some(InFlight { sent, known_version, .. }) = self.complete_request(attempt) else { return };
+        let Some(InFlight { sent, known_version, .. }) = self.requests.complete(attempt) else { return };
         match result {
             Ok(record) => {
-                let write = self.unconfirmed.iter().find(|write| write.attempt == attempt).cloned();
+                let write = self.requests.unconfirmed().iter().find(|write| write.attempt == attempt).cloned();
                 match write {
-                    Some(write) if !self.is_outdated(&record.version) => self.confirm_write(now, &write, record),
+                    Some(write) if !self.view.is_outdated(&record.version) => self.confirm_write(now, &write, record),
                     // The write succeeded, but a newer version is already known. Read the current one.
                     Some(_) | None => self.needs_read = true,
                 }
             }
             // The write was not applied, because another one came first.
             Err(WriteError::Conflict | WriteError::AlreadyExists) => {
-                self.unconfirmed.retain(|write| write.attempt != attempt);
+                self.requests.forget(attempt);
                 // The watch may have shown that it was an earlier renewal, which had timed out. With a store that slow,
                 // a read would cost the lease.
-                let is_explained = self.is_holder() && self.known_version() != known_version;
+                let is_explained = self.is_holder() && self.view.version() != known_version;
                 if !is_explained {
                     self.needs_read = true;
                 }
-                self.retry_immediately(now, sent);
+                self.requests.retry_immediately(self.retry_at(now, sent));
             }
             // The conflict may be with a copy of this write, so it stays unconfirmed until a read shows the outcome.
             Err(WriteError::HedgedConflict) => {
                 self.needs_read = true;
-                self.retry_immediately(now, sent);
+                self.requests.retry_immediately(self.retry_at(now, sent));
             }
             // The response is as good as a consistent read that finds no Lease.
             Err(WriteError::NotFound) => {
-                self.unconfirmed.retain(|write| write.attempt != attempt);
-                self.retry_immediately(now, sent);
+                self.requests.forget(attempt);
+                self.requests.retry_immediately(self.retry_at(now, sent));
                 self.apply_stored_state(now, None, None, Freshness::Consistent);
             }
             // The write may still be applied, so it stays unconfirmed.
             Err(WriteError::Failed(_)) => {
                 self.record_store_failure();
-                self.retry_later(now, sent);
+                self.requests.pause_until(self.retry_at(now, sent));
             }
         }
     }
 
-    /// Takes the request in flight. Returns `None` for any other attempt.
-    fn complete_request(&mut self, attempt: Attempt) -> Option<InFlight> {
-        self.in_flight.take_if(|request| request.attempt == attempt)
+    /// Applies a successful read that was sent at `sent`.
+    fn record_read(&mut self, now: Instant, sent: Instant) {
+        let was_store_failing = self.session.store().is_failing(now);
+        let head_start = if was_store_failing { self.session.recovery_time(now) } else { Duration::ZERO };
+        // A store can serve reads while writes fail, so a read proves nothing to the holder.
+        if !self.is_holder() {
+            self.session.store_answered(now);
+        }
+        self.failover.record_read(now, sent, &self.view, head_start);
     }
 
-    /// Delays the next request after the one that was sent at `sent` has failed.
-    fn retry_later(&mut self, now: Instant, sent: Instant) {
-        self.not_before = now.max(self.session.retry_at(sent));
-    }
-
-    /// Retries immediately after a rejection, until the allowance is used up.
-    fn retry_immediately(&mut self, now: Instant, sent: Instant) {
-        match self.retries_left.checked_sub(1) {
-            Some(left) => self.retries_left = left,
-            None => self.retry_later(now, sent),
+    /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
+    fn record_store_failure(&mut self) {
+        if self.failover.grants_head_start {
+            self.damping.record_failed_request();
+            self.failover.record_store_failure();
         }
     }
 
-    /// Whether `version` is older than the known state. A deleted object's version counts as older than the deletion.
-    fn is_outdated(&self, version: &Version) -> bool {
-        match &self.view {
-            View::Unknown => false,
-            View::Absent { version: deletion, .. } => version == deletion || version.is_older_than(deletion),
-            View::Theirs { record, .. } | View::Ours(Holding { record, .. }) => version.is_older_than(&record.version),
-        }
+    /// When to repeat a failed request that was sent at `sent`.
+    fn retry_at(&self, now: Instant, sent: Instant) -> Instant {
+        now.max(self.session.retry_at(sent))
     }
 
     /// Whether `version` may date from before an etcd restore.
@@ -119,7 +120,7 @@ impl Elector {
         record: Option<Record>,
         freshness: Freshness,
     ) {
-        let is_outdated = version.as_ref().is_some_and(|version| self.is_outdated(version));
+        let is_outdated = version.as_ref().is_some_and(|version| self.view.is_outdated(version));
         let may_predate_restore = version.as_ref().is_some_and(|version| self.may_predate_restore(version));
         match freshness {
             // Only a consistent read can distinguish a stale event from an etcd restore.
@@ -135,13 +136,14 @@ impl Elector {
         let is_rolled_back = is_outdated;
         // The mark of an earlier restore stays if it already covers this version.
         if is_rolled_back && !may_predate_restore {
-            self.pre_restore_version = Some(self.known_version());
+            self.pre_restore_version = Some(self.view.version());
         }
 
         if let Some(record) = &record {
             self.highest_term = self.highest_term.max(record.term().unwrap_or(0));
             // The record may be the result of a write whose response was lost, or has yet to arrive.
-            let own_write = self.unconfirmed.iter().find(|write| record.is_result_of(&write.record)).cloned();
+            let own_write =
+                self.requests.unconfirmed().iter().find(|write| record.is_result_of(&write.record)).cloned();
             if let Some(write) = own_write {
                 self.confirm_write(now, &write, record.clone());
                 return;
@@ -149,7 +151,7 @@ impl Elector {
         }
 
         self.forget_impossible_writes(version.as_ref(), record.as_ref(), freshness);
-        let version = version.unwrap_or_else(|| self.known_version());
+        let version = version.unwrap_or_else(|| self.view.version());
         self.follow_overlap(now, record.as_ref());
         match record {
             Some(record) => self.apply_other_record(now, record, is_rolled_back),
@@ -225,18 +227,12 @@ impl Elector {
     /// Drops the unconfirmed writes that a newer, different record has made impossible. During release, any consistent
     /// read drops them, because the elector would otherwise keep reading.
     fn forget_impossible_writes(&mut self, version: Option<&Version>, record: Option<&Record>, freshness: Freshness) {
-        let has_changed = self.known_record().map(|previous| &previous.spec) != record.map(|record| &record.spec);
-        let is_newer = version.is_some_and(|version| self.known_version().is_older_than(version));
+        let has_changed = self.view.record().map(|previous| &previous.spec) != record.map(|record| &record.spec);
+        let is_newer = version.is_some_and(|version| self.view.version().is_older_than(version));
         let is_final_read = self.shutdown.has_withdrawn() && freshness == Freshness::Consistent;
         if (is_newer && has_changed) || is_final_read {
-            self.forget_unconfirmed();
+            self.requests.forget_unconfirmed();
         }
-    }
-
-    /// Keeps only the write in flight, whose response is still to come.
-    fn forget_unconfirmed(&mut self) {
-        let in_flight = self.in_flight.as_ref().map(|request| request.attempt);
-        self.unconfirmed.retain(|write| Some(write.attempt) == in_flight);
     }
 }
 
@@ -246,11 +242,8 @@ impl Elector {
 impl Elector {
     /// Applies a write that is known to be stored as `record`.
     fn confirm_write(&mut self, now: Instant, write: &Write, record: Record) {
-        // All other writes expected an earlier version, so they can no longer succeed.
-        self.forget_unconfirmed();
+        self.requests.confirm(now);
         self.needs_read = false;
-        self.retries_left = IMMEDIATE_RETRIES;
-        self.not_before = now;
 
         // This must be read first, because the session starts a new entitlement with this write.
         let was_entitled = self.session.is_entitled(now);
@@ -291,16 +284,17 @@ impl Elector {
         if self.shutdown.has_withdrawn() {
             self.finish_release(ReleaseOutcome::Stored);
         } else {
-            self.finish_yielding();
+            self.outbox.last_holder = None;
+            self.outbox.report(Event::Yielded);
         }
     }
 
     /// Records that the stored holder is this process, after a write of this kind.
     fn record_own_term(&mut self, now: Instant, term: u64, kind: &WriteKind) {
         self.highest_term = self.highest_term.max(term);
-        self.last_holder = Some(self.author.identity.clone());
+        self.outbox.last_holder = Some(self.author.identity.clone());
         self.damping.record_holder(now, &self.author.identity);
-        self.last_duplicate = None;
+        self.outbox.forget_duplicate();
 
         match kind {
             WriteKind::Renewal { offer: Some(to), .. } => self.record_offer(now, to),
@@ -312,9 +306,9 @@ impl Elector {
 
     fn become_leader(&mut self, term: u64, kind: &WriteKind) {
         self.is_leader = true;
-        self.report(Event::BecameHolder { term });
+        self.outbox.report(Event::BecameHolder { term });
         if let WriteKind::Claim { origin: Origin::Offer { instance, .. }, .. } = kind {
-            self.report(Event::TookOver { from: instance.clone() });
+            self.outbox.report(Event::TookOver { from: instance.clone() });
         }
     }
 
@@ -386,14 +380,14 @@ impl Elector {
         }
 
         if matches!(write.kind, WriteKind::Claim { .. }) {
-            self.finish_takeover();
+            self.failover.finish_takeover();
         }
     }
 
     /// Updates the fence after a confirmed write.
     fn confirm_in_fence(&mut self, now: Instant, term: u64, record: &Record) {
         for notice in self.fence.confirm(now, term, record) {
-            self.report(Event::Fence(notice));
+            self.outbox.report(Event::Fence(notice));
         }
     }
 }
@@ -406,7 +400,11 @@ impl Elector {
     /// new holder or a duplicate process. `is_rolled_back` is whether an etcd restore has brought the record back.
     fn follow_record(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
         self.fence.observe(now, &record);
-        self.watch_leader(now, &record);
+        self.failover.watch_leader(now, &record, &self.author.identity, self.lifetime_of(&record), self.health);
+        // The record has replaced this process's writes, and proves that the store accepts writes.
+        self.session.forget_writes();
+        self.session.store_answered(now);
+
         let holder = record.spec.holder();
         if let Some(holder) = holder {
             self.damping.record_holder(now, holder);
@@ -429,14 +427,14 @@ impl Elector {
         // A record with this node's name reveals a duplicate process, with exceptions: the first record may be a
         // previous process's, a rolled-back one may be this process's own, and siblings are legitimate.
         if !names_this_node {
-            self.last_duplicate = None;
-            self.report_holder(&record);
+            self.outbox.forget_duplicate();
+            self.outbox.report_holder(&record, self.author.duration_seconds);
         } else if self.view != View::Unknown && provenance == Provenance::Regular {
-            self.report_duplicate(record.instance().map(str::to_owned));
+            self.outbox.report_duplicate(record.instance().map(str::to_owned));
         }
 
-        self.last_holder = holder.map(str::to_owned);
-        self.retries_left = IMMEDIATE_RETRIES;
+        self.outbox.last_holder = holder.map(str::to_owned);
+        self.requests.reset_retries();
         self.view = View::Theirs { record, free_at, provenance };
     }
 
@@ -462,7 +460,7 @@ impl Elector {
         if record.spec.holder().is_none() {
             // A released lease is free at once. One that was recreated or restored may still have a leader.
             let is_rolled_back = provenance == Provenance::RolledBack;
-            let previous_expiry = self.previous_expiry(record, is_rolled_back);
+            let previous_expiry = self.view.previous_expiry(record, is_rolled_back);
             return previous_expiry.map_or(now, |expiry| expiry.max(now));
         }
         match provenance {
@@ -472,47 +470,11 @@ impl Elector {
         }
     }
 
-    /// The previous holder's expiry, if the vacant `record` results from recreation or rollback rather than a release.
-    fn previous_expiry(&self, record: &Record, is_rolled_back: bool) -> Option<Instant> {
-        match &self.view {
-            View::Absent { free_at, .. } => Some(*free_at),
-            View::Theirs { record: previous, free_at, .. } if is_rolled_back || previous.uid != record.uid => {
-                Some(*free_at)
-            }
-            View::Unknown | View::Theirs { .. } | View::Ours(_) => None,
-        }
-    }
-
     /// The holder to report. Another host with this node's name is qualified, so that it counts as another node and the
     /// VIPs are unbound here.
     pub(super) fn holder_of(&self, record: &Record) -> Option<String> {
         let suffix = if self.relation(record) == Some(Relation::OtherHost) { " (another host)" } else { "" };
         record.spec.holder().map(|holder| format!("{holder}{suffix}"))
-    }
-
-    /// Reports another process with this node's name, once for each instance.
-    fn report_duplicate(&mut self, instance: Option<String>) {
-        let duplicate = Duplicate { instance };
-        if self.last_duplicate.as_ref() != Some(&duplicate) {
-            self.report(Event::DuplicateIdentity { instance: duplicate.instance.clone() });
-            self.last_duplicate = Some(duplicate);
-        }
-    }
-
-    /// Reports a new holder and a new mismatch of the lease duration.
-    fn report_holder(&mut self, record: &Record) {
-        let holder = record.spec.holder();
-        if self.last_holder.as_deref() != holder {
-            self.report(Event::NewHolder { holder: holder.map(str::to_owned) });
-        }
-
-        let ours = self.author.duration_seconds;
-        let Some(theirs) = record.spec.duration_seconds else { return };
-        // A released record has a nominal duration, which is no mismatch.
-        if holder.is_some() && theirs != ours && self.reported_duration != Some(theirs) {
-            self.reported_duration = Some(theirs);
-            self.report(Event::DurationMismatch { theirs, ours });
-        }
     }
 }
 

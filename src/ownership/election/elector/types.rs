@@ -1,10 +1,9 @@
-//! The elector's inputs and outputs, and the state that it keeps about its own writes.
+//! The elector's inputs and outputs.
 
+use std::collections::VecDeque;
 use std::fmt;
 
-use super::draft::Origin;
 use crate::base::time::Instant;
-use crate::ownership::election::Candidate;
 use crate::ownership::election::fence::Notice;
 use crate::ownership::election::record::{MicroTime, Record, Version};
 
@@ -219,77 +218,67 @@ pub(super) enum Freshness {
     MaybeStale,
 }
 
-/// A write that was sent. It is kept until a response or a stored record shows its outcome.
+/// Another process that holds the lease under this node's name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Write {
-    pub attempt: Attempt,
-    /// The moment before it was sent.
-    pub sent: Instant,
-    pub record: Record,
-    pub kind: WriteKind,
+struct Duplicate {
+    /// The instance ID in its record, if there is one.
+    instance: Option<String>,
 }
 
-/// What a write is for.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum WriteKind {
-    /// Acquires the lease.
-    Claim {
-        term: u64,
-        origin: Origin,
-        /// Whether this node was unhealthy and no other node claimed the lease.
-        is_last_resort: bool,
-    },
-    /// Extends a held lease.
-    Renewal {
-        term: u64,
-        /// Confirms to the previous leader that the routes are advertised.
-        acknowledges: bool,
-        /// The recipient of a handover offer.
-        offer: Option<Candidate>,
-    },
-    /// Clears the holder.
-    Release,
+/// The actions that the driver has yet to take. It remembers what was reported, so that no event is repeated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Outbox {
+    actions: VecDeque<Action>,
+    /// The holder in the last record. Any other one is reported as a change.
+    pub last_holder: Option<String>,
+    /// The process in the last [`Event::DuplicateIdentity`], while it holds the lease.
+    last_duplicate: Option<Duplicate>,
+    /// The duration in the last [`Event::DurationMismatch`].
+    reported_duration: Option<i32>,
 }
 
-impl WriteKind {
-    /// The term held after this write. `None` for a release.
-    pub(super) const fn term(&self) -> Option<u64> {
-        match self {
-            Self::Claim { term, .. } | Self::Renewal { term, .. } => Some(*term),
-            Self::Release => None,
+impl Outbox {
+    pub(super) fn push(&mut self, action: Action) {
+        self.actions.push_back(action);
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    pub(super) fn report(&mut self, event: Event) {
+        self.push(Action::Report(event));
+    }
+
+    pub(super) const fn has_duplicate(&self) -> bool {
+        self.last_duplicate.is_some()
+    }
+
+    pub(super) fn forget_duplicate(&mut self) {
+        self.last_duplicate = None;
+    }
+
+    /// Reports another process with this node's name, once for each instance.
+    pub(super) fn report_duplicate(&mut self, instance: Option<String>) {
+        let duplicate = Duplicate { instance };
+        if self.last_duplicate.as_ref() != Some(&duplicate) {
+            self.report(Event::DuplicateIdentity { instance: duplicate.instance.clone() });
+            self.last_duplicate = Some(duplicate);
         }
     }
-}
 
-/// The elector's state while the stored record names this process.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Holding {
-    /// The record as it was last stored.
-    pub record: Record,
-    pub term: u64,
-    /// When the next regular renewal is due.
-    pub renew_at: Instant,
-    /// When this process acquired the lease.
-    pub acquired_at: Instant,
-    /// Since when the entitlement has not lapsed, which shows that the lease store has been available.
-    pub entitled_since: Instant,
-    /// When routers have had time to select this term's routes, so that the lease may move again.
-    pub settled_at: Instant,
-    /// Whether this node acquired the lease as a last resort and is still unhealthy.
-    pub is_last_resort: bool,
-    /// Whether the previous leader is waiting for an acknowledgement.
-    pub ack_pending: bool,
-    /// Whether this term's routes are advertised.
-    pub announced: bool,
-    /// The recipient of the stored offer.
-    pub offer: Option<Candidate>,
-    /// When to release the lease, if this node is yielding.
-    pub release_at: Option<Instant>,
-}
+    /// Reports a new holder, and a lease duration that newly differs from `ours`, in seconds.
+    pub(super) fn report_holder(&mut self, record: &Record, ours: i32) {
+        let holder = record.spec.holder();
+        if self.last_holder.as_deref() != holder {
+            self.report(Event::NewHolder { holder: holder.map(str::to_owned) });
+        }
 
-impl Holding {
-    /// Whether the next renewal must confirm to the previous leader that this term's routes are advertised.
-    pub(super) const fn is_acknowledgement_due(&self) -> bool {
-        self.ack_pending && self.announced
+        let Some(theirs) = record.spec.duration_seconds else { return };
+        // A released record has a nominal duration, which is no mismatch.
+        if holder.is_some() && theirs != ours && self.reported_duration != Some(theirs) {
+            self.reported_duration = Some(theirs);
+            self.report(Event::DurationMismatch { theirs, ours });
+        }
     }
 }

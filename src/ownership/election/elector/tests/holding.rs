@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::ownership::election::elector::tracker::IMMEDIATE_RETRIES;
 
 #[test]
 fn creates_an_absent_lease_and_counts_from_before_it_was_sent() {
