@@ -1,34 +1,21 @@
 //! Caches Services and their endpoints, and derives from them which addresses this node serves.
 //!
 //! Each edit of the cache marks the Services and addresses that it affects. [`ServiceCache::reconcile`] evaluates
-//! those. This file has the cache and the edits of Services. An evaluation has these steps:
+//! those. This file has the cache and its edits. An evaluation has these steps:
 //!
 //! | Step | Module |
 //! |---|---|
-//! | Find the affected Services | [`pass`] |
-//! | Admit or refuse each requested address | [`addresses`], [`reserved`], [`sharing`] |
-//! | Choose the lease | [`leases`] |
-//! | Derive the claims for the announcer and the demands for placement | [`serving`], [`unserved`], [`advertised`] |
-//! | Derive the *verdict*, from which the status and the Events are written | [`verdict`], [`status`] |
-//! | Find the mistakes that refuse nothing | [`remarks`] |
+//! | Admit or refuse each requested address | [`addresses`], [`sharing`] |
+//! | Choose the lease, and derive the claims and the demands | [`serving`], [`advertised`] |
+//! | Derive the *verdict*, from which the status and the Events are written | [`verdict`] |
 //! | Replace the earlier results | [`results`] |
 
 mod addresses;
 mod advertised;
 mod endpoints;
-mod inputs;
-mod leases;
-mod needs;
-mod parse;
-mod pass;
-mod readiness;
-mod remarks;
-mod reserved;
 mod results;
 mod serving;
 mod sharing;
-mod status;
-mod unserved;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,23 +26,28 @@ use ipnetwork::IpNetwork;
 
 #[cfg(feature = "daemon")]
 pub(super) use self::advertised::LanInterface;
-use self::advertised::PoolObjects;
-use self::endpoints::EndpointCache;
+use self::advertised::{PoolObjects, is_internal};
 pub(super) use self::endpoints::SliceSummary;
-#[cfg(feature = "daemon")]
-pub(super) use self::leases::dedicated_lease;
-use self::pass::Dirty;
+use self::endpoints::{EndpointCache, EndpointSync};
 use self::results::Results;
-use super::ReservedBy;
-use super::admission::{Admission, ClusterReserved};
-use super::index::{AddressIndex, Index};
-use super::ipam::record::Record;
-use super::names::Names;
-use super::needs::FeatureRequests;
-use super::needs::PodCache;
-use super::request::{ServiceObject, ServiceRequest};
+#[cfg(feature = "daemon")]
+pub(super) use self::serving::dedicated_lease;
 use crate::base::keyed::{Map, Set};
 use crate::base::vip::{Interface, ObjectName, PeerHost, Vip};
+use crate::controller::admission::{Admission, ClusterReserved};
+use crate::controller::annotations::Annotations;
+use crate::controller::egress::Pods;
+use crate::controller::index::{AddressIndex, Index};
+use crate::controller::ipam::pools::Pools;
+use crate::controller::ipam::record::Record;
+use crate::controller::names::Names;
+use crate::controller::needs::FeatureRequests;
+use crate::controller::needs::PodCache;
+use crate::controller::readiness::API_SERVICE;
+use crate::controller::reconciled::Reconciled;
+use crate::controller::request::pooled::PooledService;
+use crate::controller::request::{ServiceObject, WEIGHTED, pooled, read};
+use crate::controller::{AddressSource, Readiness, ReservedBy, ServiceRequest, hints};
 use crate::ownership::placement::hints::{Hints, Labels};
 use crate::settings::ServicesConfig;
 
@@ -145,6 +137,15 @@ pub struct ServiceCache {
     dirty: Dirty,
     /// The result of the last reconciliation, which the next one updates.
     results: Results,
+}
+
+/// What the next reconciliation has to evaluate.
+#[derive(Clone, Debug, Default)]
+struct Dirty {
+    /// Set at startup, after a list, and by an input that affects every Service.
+    is_all: bool,
+    services: BTreeSet<ObjectName>,
+    addresses: BTreeSet<IpAddr>,
 }
 
 impl ServiceCache {
@@ -304,6 +305,356 @@ impl ServiceCache {
         }
         self.services.insert(name.clone(), request);
     }
+
+    /// Parses a Service, and stores the settings that are not part of its request. `None` if it is not managed.
+    /// Unlike [`read`], this knows the previous version, so an invalid edit can keep the previous setting.
+    fn parse_service(&mut self, name: &ObjectName, object: &ServiceObject, labels: Labels) -> Option<ServiceRequest> {
+        let previous_hints = self.hints.remove(name).unwrap_or_default();
+        let previous_requests = self.feature_requests.remove(name).unwrap_or_default();
+        self.egress_services.remove(name);
+        self.weighted_services.remove(name);
+
+        let mut request = match &mut self.pooled {
+            Some(pooled) => {
+                pooled.requests.remove(name);
+                let PooledService { request, pool_request } = pooled::read(object, labels, &self.config)?;
+                pooled.requests.insert(name.clone(), Arc::new(pool_request));
+                request
+            }
+            None => self.read_with_names(object)?,
+        };
+
+        // Few Services have these settings, so only those that differ from the default are stored.
+        let is_weighted = read_weighted(object, &mut request);
+        if is_weighted {
+            self.weighted_services.insert(name.clone());
+        }
+        if request.address_source != AddressSource::Withdrawn {
+            let requests = FeatureRequests::read(object, previous_requests, &self.config, &mut request);
+            if requests.egress.is_some() {
+                self.egress_services.insert(name.clone());
+            }
+            if requests != FeatureRequests::default() {
+                self.feature_requests.insert(name.clone(), requests);
+            }
+        }
+        let hints = hints::read(object, &previous_hints, &mut request.errors);
+        if hints != Hints::default() {
+            self.hints.insert(name.clone(), Arc::new(hints));
+        }
+
+        // With invalid BGP options, the routes keep their previous attributes.
+        if request.attributes.is_none() {
+            request.attributes = self.request(name).and_then(|before| before.attributes.clone());
+        }
+        if request.address_source == AddressSource::None && !request.addresses.is_empty() && request.interface.is_none()
+        {
+            // The pool's interface annotation was dropped together with the allocation.
+            request.interface = self.request(name).and_then(|before| before.interface.clone());
+        }
+        Some(request)
+    }
+
+    /// Parses a Service with the addresses of its DNS names. Only the names of managed Services are resolved.
+    fn read_with_names(&mut self, object: &ServiceObject) -> Option<ServiceRequest> {
+        let request = read(object, &self.config);
+        if request.as_ref().is_none_or(|request| request.address_source == AddressSource::Withdrawn) {
+            self.names.remove(&object.full_name());
+            return request;
+        }
+        let Some((resolved, warnings)) = self.names.substitute(object) else { return request };
+        let mut request = read(&resolved, &self.config)?;
+        request.errors.extend(warnings);
+        Some(request)
+    }
+
+    /// Replaces all endpoints. Each item has the Service, the name of the object, and its readiness.
+    pub fn replace_endpoints(&mut self, all: impl Iterator<Item = (ObjectName, String, Readiness)>) {
+        self.endpoints.clear();
+        for (service, object, readiness) in all {
+            self.apply_endpoints(service, object, Some(readiness));
+        }
+        self.endpoints.sync = EndpointSync::Synced;
+        self.dirty.is_all = true;
+    }
+
+    /// Adds or updates an EndpointSlice or Endpoints object, or removes it if `readiness` is `None`.
+    pub(crate) fn apply_endpoints(&mut self, service: ObjectName, object: String, readiness: Option<Readiness>) {
+        match readiness {
+            Some(readiness) => self.apply_slice(service, SliceSummary::new(object, &readiness)),
+            None => {
+                self.endpoints.remove(&service, &object);
+                self.mark_endpoints_changed(service);
+            }
+        }
+    }
+
+    /// Adds or updates an EndpointSlice or Endpoints object.
+    pub(super) fn apply_slice(&mut self, service: ObjectName, summary: SliceSummary) {
+        let service = self.shared_name(service);
+        self.endpoints.insert(&service, summary);
+        self.mark_endpoints_changed(service);
+    }
+
+    fn mark_endpoints_changed(&mut self, service: ObjectName) {
+        // The endpoints of default/kubernetes are the API servers, whose addresses are reserved.
+        if self.request(&service).is_some() || service.parts() == API_SERVICE {
+            self.dirty.services.insert(service);
+        }
+    }
+
+    /// The readiness of a Service in the IP families of these addresses.
+    pub(super) fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Readiness {
+        let has_family = |is_v6: bool| addresses.iter().any(|address| address.is_ipv6() == is_v6);
+        let mut readiness = self.endpoints.readiness(service, has_family);
+        if !readiness.has_endpoints() {
+            // A pod may need its egress address to become ready, so it counts as serving although it is not ready.
+            for (pod, node) in self.egress_pods(service).unwrap_or_default() {
+                if has_family(pod.is_ipv6()) {
+                    readiness.add_endpoint(Some(node.as_str()), false, true);
+                }
+            }
+        }
+        readiness
+    }
+
+    /// The pods of a Service with egress. `None` if it has no egress.
+    fn egress_pods(&self, service: &ObjectName) -> Option<Pods> {
+        let has_egress = self.feature_requests.get(service)?.egress.is_some();
+        if has_egress { Some(self.pods.of(service)) } else { None }
+    }
+}
+
+/// Applies the pools, the host's subnets and the pods of egress Services to the cache.
+#[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon has these inputs"))]
+impl ServiceCache {
+    /// Whether an edit may have changed the result of reconciliation.
+    pub(super) fn is_dirty(&self) -> bool {
+        self.dirty.is_all || !self.dirty.services.is_empty() || !self.dirty.addresses.is_empty()
+    }
+
+    /// Continues without endpoint updates until the next [`Self::replace_endpoints`]. Services with policy Cluster are
+    /// assumed to be ready; those with policy Local stay on the nodes that last had an endpoint.
+    pub(super) fn mark_endpoints_denied(&mut self) {
+        if self.endpoints.sync != EndpointSync::Denied {
+            self.endpoints.sync = EndpointSync::Denied;
+            self.dirty.is_all = true;
+        }
+    }
+
+    /// Replaces the pods of one EndpointSlice or Endpoints object. `pods` is called only while a Service has egress.
+    pub(super) fn apply_pods(&mut self, service: &ObjectName, object: &str, pods: impl FnOnce() -> Pods) {
+        self.pods.apply(service, object, pods);
+        if self.egress_services.contains(service) {
+            self.dirty.services.insert(service.clone());
+        }
+    }
+
+    pub(super) fn clear_pods(&mut self) {
+        self.pods.clear();
+        self.dirty.services.extend(self.egress_services.iter().cloned());
+    }
+
+    /// Serves Services from pool objects and advertisements. It must be called before any Service is added.
+    pub(super) fn use_pool_objects(&mut self) {
+        self.pooled = Some(PoolObjects::default());
+    }
+
+    /// Whether the labels of Services have an effect.
+    pub(super) const fn needs_labels(&self) -> bool {
+        self.pooled.is_some()
+    }
+
+    pub(super) fn set_pools(&mut self, pools: &Pools) {
+        if self.admission.awaits_pool {
+            self.admission.awaits_pool = false;
+            self.dirty.is_all = true;
+        }
+        match (pools, &mut self.pooled) {
+            (Pools::ConfigMap(pool), _) if self.admission.pool != **pool => self.admission.pool.clone_from(pool),
+            (Pools::Objects(model), Some(pooled)) if pooled.model != *model => pooled.set_model(model.clone()),
+            (Pools::ConfigMap(_) | Pools::Objects(_), _) => return,
+        }
+        self.dirty.is_all = true;
+    }
+
+    /// Sets the interface that is attached to each of this host's subnets.
+    pub(super) fn set_attachments(&mut self, attachments: BTreeMap<IpNetwork, Arc<str>>) {
+        if attachments != self.attachments {
+            self.admission.subnets = attachments.keys().copied().collect();
+            self.attachments = attachments;
+            self.dirty.is_all = true;
+        }
+    }
+
+    /// Keeps the addresses of endpoints only while a Service has egress. Returns whether they have to be listed again.
+    #[cfg(any(feature = "daemon", test))]
+    pub(super) fn update_pod_cache(&mut self) -> bool {
+        self.pods.enable(!self.has_services || !self.egress_services.is_empty())
+    }
+
+    /// Sets the interfaces on which ARP can be answered. Those of pods come and go, and affect no Service.
+    #[cfg(any(feature = "daemon", test))]
+    pub(super) fn set_lan_interfaces(&mut self, interfaces: impl Iterator<Item = LanInterface>) {
+        let Some(pooled) = &mut self.pooled else { return };
+        let previous = std::mem::replace(&mut pooled.lan_interfaces, interfaces.collect());
+        let mut changed = previous.symmetric_difference(&pooled.lan_interfaces);
+        if changed.any(|lan| !is_internal(&lan.name) || pooled.names_interface(&lan.name)) {
+            self.dirty.is_all = true;
+        }
+    }
+}
+
+/// Finds the Services that the changes since the last reconciliation affect, and evaluates them.
+///
+/// Services affect each other only through an address, the limit of addresses and the limit of VLANs.
+impl ServiceCache {
+    /// Computes the desired state for this host.
+    pub(crate) fn reconcile(&mut self, host: &HostState) -> Reconciled {
+        let mut dirty = self.take_dirty(host);
+        for address in &dirty.addresses {
+            self.note_host_address(*address);
+            self.results.put_usage(*address, self.address_state(*address));
+        }
+
+        // At the limit, the age of their Services decides between all addresses that no status has yet.
+        let is_over_limit = self.results.requested_count() > self.address_limit;
+        let was_over_limit = std::mem::replace(&mut self.results.is_over_limit, is_over_limit);
+        if is_over_limit || was_over_limit {
+            dirty.addresses.extend(&self.results.new_addresses);
+        }
+        self.evaluate_dirty(&mut dirty);
+
+        // Only now is it known which VLANs are the oldest.
+        let vlan_limit_changes = self.results.merge_needs();
+        if !vlan_limit_changes.is_empty() {
+            dirty.services.extend(vlan_limit_changes);
+            self.evaluate_dirty(&mut dirty);
+        }
+
+        for address in &dirty.addresses {
+            let reserved_by = self.published_reservation(*address);
+            self.results.reconciled.desired.reserved.put(*address, reserved_by);
+            self.note_accepted(*address);
+        }
+        self.results.reconciled.clone()
+    }
+
+    /// Adopts `host`, and returns all keys that changed inputs affect directly.
+    fn take_dirty(&mut self, host: &HostState) -> Dirty {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        self.mark_host_changes(host, &mut dirty);
+        self.host = host.clone();
+        self.update_node_interface(&mut dirty);
+
+        let api_servers = self.endpoints.api_servers();
+        dirty.addresses.extend(api_servers.symmetric_difference(&self.api_servers));
+        self.api_servers = api_servers;
+
+        let is_incomplete = !self.has_services
+            || self.endpoints.sync == EndpointSync::Pending
+            || host.nodes.is_none()
+            || self.admission.awaits_pool;
+        let was_incomplete = std::mem::replace(&mut self.results.reconciled.desired.is_incomplete, is_incomplete);
+        if dirty.is_all || is_incomplete != was_incomplete {
+            dirty.services.extend(self.services.keys().cloned());
+            dirty.addresses.extend(self.by_address.keys());
+            dirty.addresses.extend(self.reservable_addresses());
+            dirty.addresses.extend(self.results.reconciled.desired.reserved.keys());
+        }
+        dirty
+    }
+
+    /// Finds the interface that has this node's address, on which L2 addresses outside its subnets are answered.
+    fn update_node_interface(&mut self, dirty: &mut Dirty) {
+        let (Some(pooled), Some(nodes)) = (&mut self.pooled, &self.host.nodes) else { return };
+        let node_subnet = self.attachments.iter().find(|(subnet, _)| nodes.contains(&subnet.ip()));
+        let interface = node_subnet.map(|(_, name)| name.clone());
+        if pooled.node_interface != interface {
+            pooled.node_interface = interface;
+            dirty.is_all = true;
+        }
+    }
+
+    fn mark_host_changes(&self, host: &HostState, dirty: &mut Dirty) {
+        let before = &self.host;
+        if host.node != before.node || host.peers != before.peers {
+            dirty.is_all = true;
+        }
+        if host.cluster.node_names != before.cluster.node_names {
+            dirty.services.extend(self.hints.keys().cloned());
+        }
+        if host.cluster.subnets.is_empty() != before.cluster.subnets.is_empty() {
+            dirty.is_all = true;
+        }
+        for subnet in host.cluster.subnets.changed_keys(&before.cluster.subnets) {
+            dirty.addresses.extend(self.by_address.keys().filter(|address| subnet.contains(**address)));
+        }
+        for interface in host.interfaces.changed_keys(&before.interfaces) {
+            dirty.services.extend(self.by_interface.get(interface.as_str()).iter().cloned());
+            if self.pooled.as_ref().is_some_and(|pooled| pooled.names_interface(interface)) {
+                dirty.is_all = true;
+            }
+        }
+
+        let no_nodes = Set::new();
+        let nodes = host.nodes.as_ref().unwrap_or(&no_nodes);
+        dirty.addresses.extend(nodes.changed_keys(before.nodes.as_ref().unwrap_or(&no_nodes)));
+        dirty.addresses.extend(host.addresses.changed_keys(&before.addresses));
+        dirty.addresses.extend(host.floating.changed_keys(&before.floating));
+        dirty.addresses.extend(host.bound.changed_keys(&before.bound).map(|vip| vip.address()));
+        dirty.addresses.extend(host.vacant.changed_keys(&before.vacant));
+        dirty.addresses.extend(host.cluster.addresses.changed_keys(&before.cluster.addresses));
+        dirty.addresses.extend(host.cluster.floating.changed_keys(&before.cluster.floating));
+        if host.cluster.networks != before.cluster.networks {
+            dirty.addresses.extend(&self.results.new_addresses);
+        }
+        dirty.addresses.extend(host.reserved.changed_keys(&before.reserved));
+        dirty.addresses.extend(host.answered_elsewhere.changed_keys(&before.answered_elsewhere));
+    }
+
+    /// Extends `dirty` to everything that is connected to it by a shared address, and replaces the results for that.
+    fn evaluate_dirty(&mut self, dirty: &mut Dirty) {
+        self.mark_connected(dirty);
+
+        let is_incomplete = self.results.reconciled.desired.is_incomplete;
+        let evaluations = if is_incomplete { Vec::new() } else { self.evaluate(&dirty.services) };
+        self.results.replace(dirty, evaluations);
+    }
+
+    /// Services that share an address are evaluated together, because their ages decide their conflicts.
+    fn mark_connected(&self, dirty: &mut Dirty) {
+        for address in &dirty.addresses {
+            dirty.services.extend(self.by_address.get(address).iter().cloned());
+        }
+        let mut unvisited: Vec<ObjectName> = dirty.services.iter().cloned().collect();
+        while let Some(name) = unvisited.pop() {
+            for address in self.request(&name).into_iter().flat_map(|request| &request.addresses) {
+                let is_new_address = dirty.addresses.insert(*address);
+                if !is_new_address {
+                    continue;
+                }
+                for other in self.by_address.get(address) {
+                    let is_new_service = dirty.services.insert(other.clone());
+                    if is_new_service {
+                        unvisited.push(other.clone());
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Whether a Service asks for weighted ECMP and can have it. Otherwise a request adds a refusal.
+fn read_weighted(object: &ServiceObject, request: &mut ServiceRequest) -> bool {
+    let mut annotations = Annotations { object, errors: &mut request.errors };
+    if annotations.switch(WEIGHTED) != Some(true) || request.address_source == AddressSource::Withdrawn {
+        return false;
+    }
+    if !request.is_local {
+        request.errors.push(format!("{WEIGHTED} has no effect; set externalTrafficPolicy to Local"));
+    }
+    request.is_local
 }
 
 #[cfg(test)]

@@ -4,16 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::ServiceCache;
-use super::unserved::UnservedReason;
-use crate::base::vip::{Claim, Interface, ObjectName, Route};
+use super::serving::UnservedReason;
+use crate::base::vip::{Interface, ObjectName, Route};
 use crate::controller::findings::{NOT_ADVERTISED, similar};
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
 use crate::controller::request::pooled::PoolRequest;
-use crate::controller::vlan::VLAN;
 use crate::controller::{Readiness, ServiceRequest};
-use crate::ownership::placement::hints::{INTERFACE, Labels, NodeGroup};
+use crate::ownership::placement::hints::{Labels, NodeGroup};
 use crate::settings::shortened;
 
 /// The name prefixes of the interfaces that lead to pods, virtual machines and overlays. An L2Advertisement covers one
@@ -45,7 +43,7 @@ const INTERNAL_INTERFACES: &[&str] = &[
 
 const EXCLUSION_REMEDY: &str = "remove the label, or set --servicesHonorExcludeLabel=false";
 
-fn is_internal(interface: &str) -> bool {
+pub(super) fn is_internal(interface: &str) -> bool {
     INTERNAL_INTERFACES.iter().any(|prefix| interface.starts_with(prefix))
 }
 
@@ -75,7 +73,7 @@ pub(super) struct PoolObjects {
     pub(super) requests: BTreeMap<ObjectName, Arc<PoolRequest>>,
     /// The interface that has this node's address.
     pub(super) node_interface: Option<Arc<str>>,
-    lan_interfaces: BTreeSet<LanInterface>,
+    pub(super) lan_interfaces: BTreeSet<LanInterface>,
 }
 
 impl PoolObjects {
@@ -236,7 +234,7 @@ impl Advertisements<'_> {
     }
 
     /// The L2 advertisements that select this node.
-    fn l2_for_this_node(&self) -> impl Iterator<Item = &L2Advertisement> {
+    pub(super) fn l2_for_this_node(&self) -> impl Iterator<Item = &L2Advertisement> {
         self.l2.iter().filter(|(_, group)| group.contains_key(self.node)).map(|(advertisement, _)| *advertisement)
     }
 
@@ -253,132 +251,15 @@ impl Advertisements<'_> {
         if is_allowed { None } else { Some(name) }
     }
 
-    fn allows_here(&self, interface: &str) -> bool {
+    pub(super) fn allows_here(&self, interface: &str) -> bool {
         self.l2_for_this_node().any(|advertisement| allows(advertisement, interface))
     }
 
     /// The interfaces on which this node may answer, or `None` for any.
-    fn interfaces(&self) -> Option<BTreeSet<&str>> {
+    pub(super) fn interfaces(&self) -> Option<BTreeSet<&str>> {
         if self.l2_for_this_node().any(|advertisement| advertisement.interfaces.is_empty()) {
             return None;
         }
         Some(self.l2_for_this_node().flat_map(|advertisement| &advertisement.interfaces).map(String::as_str).collect())
-    }
-}
-
-impl ServiceCache {
-    /// Sets the interfaces on which ARP can be answered. Those of pods come and go, and affect no Service.
-    #[cfg(any(feature = "daemon", test))]
-    pub(in crate::controller) fn set_lan_interfaces(&mut self, interfaces: impl Iterator<Item = LanInterface>) {
-        let Some(pooled) = &mut self.pooled else { return };
-        let previous = std::mem::replace(&mut pooled.lan_interfaces, interfaces.collect());
-        let mut changed = previous.symmetric_difference(&pooled.lan_interfaces);
-        if changed.any(|lan| !is_internal(&lan.name) || pooled.names_interface(&lan.name)) {
-            self.dirty.is_all = true;
-        }
-    }
-
-    /// The allowed interfaces on which this node can answer for an address now.
-    fn usable_interfaces(&self, advertisements: &Advertisements<'_>, address: IpAddr) -> Vec<Arc<str>> {
-        let all = self.pooled.iter().flat_map(|pooled| &pooled.lan_interfaces);
-        let usable = all.filter(|lan| (address.is_ipv4() || lan.has_ipv6) && advertisements.allows_here(&lan.name));
-        usable.map(|lan| lan.name.clone()).collect()
-    }
-
-    /// The interfaces on which this node answers besides that of `claim`. A Service that names one gets no others.
-    pub(super) fn secondary_interfaces(
-        &self,
-        advertisements: &Advertisements<'_>,
-        request: &ServiceRequest,
-        claim: &Claim,
-    ) -> Arc<[Arc<str>]> {
-        if request.interface.is_some() {
-            return Arc::default();
-        }
-        let mut interfaces = self.usable_interfaces(advertisements, claim.vip.address());
-        interfaces.retain(|name| !matches!(&claim.interface, Interface::Named(primary) if primary == name));
-        interfaces.into()
-    }
-
-    /// The warning for a Service that names an interface or a VLAN which its advertisements exclude.
-    pub(super) fn excluded_interface_warning(
-        &self,
-        name: &ObjectName,
-        request: &ServiceRequest,
-        admitted: &[IpAddr],
-    ) -> Option<String> {
-        request.interface.as_ref()?;
-        let pooled = self.pooled.as_ref()?;
-        let (namespace, _) = name.parts();
-        let applicant = Applicant { namespace, request, pool_request: pooled.requests.get(name)?, admitted };
-        let interface = pooled.advertised(&applicant, &self.host.node).excluded_interface(request)?;
-        Some(format!(
-            "ignoring the interface {interface}, which no L2Advertisement for this Service allows; remove {INTERFACE} \
-             or {VLAN}, or add it to the advertisement's interfaces"
-        ))
-    }
-
-    /// The primary interface for an address: that of its subnet if possible. [`Interface::None`] if the node has none
-    /// of the allowed ones.
-    pub(super) fn l2_interface(
-        &self,
-        advertisements: &Advertisements<'_>,
-        request: &ServiceRequest,
-        address: IpAddr,
-    ) -> Interface {
-        if let Some(Interface::Named(name)) = &request.interface
-            && advertisements.excluded_interface(request).is_none()
-        {
-            return if advertisements.allows_here(name) { Interface::Named(name.clone()) } else { Interface::None };
-        }
-        let allowed = advertisements.interfaces();
-        let is_allowed = |name: &str| allowed.as_ref().is_none_or(|allowed| allowed.contains(name));
-        if let Some(name) = self.attached_interface(address, is_allowed) {
-            return Interface::Named(name.clone());
-        }
-
-        // No allowed interface is in the subnet, so the first usable one is taken. An unusable one reports its fault.
-        if let Some(allowed) = allowed {
-            let existing = allowed.into_iter().filter(|name| self.host.interfaces.contains(*name)).map(Arc::from);
-            let first = self.usable_interfaces(advertisements, address).into_iter().chain(existing).next();
-            return first.map_or(Interface::None, Interface::Named);
-        }
-        // The default interface is `lo` beside a control-plane VIP in BGP mode.
-        let node_interface = self.pooled.as_ref().and_then(|pooled| pooled.node_interface.clone());
-        match (&self.config.interface, node_interface) {
-            (Interface::Usual, Some(name)) => Interface::Named(name),
-            (configured, _) => configured.clone(),
-        }
-    }
-
-    /// The reason if this node has no peer to send its routes to.
-    pub(super) fn peer_obstacle(&self) -> Option<UnservedReason> {
-        if !self.host.peers.is_empty() {
-            return None;
-        }
-        Some(UnservedReason::NodeLocal("no BGPPeer selects this node".to_owned()))
-    }
-
-    /// Why the L2 advertisements keep this node from answering on `binding`.
-    pub(super) fn l2_obstacle(
-        &self,
-        advertisements: &Advertisements<'_>,
-        request: &ServiceRequest,
-        binding: &Interface,
-    ) -> Option<UnservedReason> {
-        if advertisements.l2_for_this_node().next().is_none() {
-            return Some(UnservedReason::Ineligible("no L2Advertisement selects this node".to_owned()));
-        }
-        if *binding != Interface::None {
-            return None;
-        }
-        if let Some(Interface::Named(name)) = &request.interface {
-            return Some(UnservedReason::NodeLocal(format!("no L2Advertisement allows {name} on this node")));
-        }
-        let names: Vec<&str> = advertisements.interfaces().into_iter().flatten().collect();
-        Some(UnservedReason::NodeLocal(format!(
-            "this node has none of the L2Advertisement's interfaces: {}",
-            names.join(", ")
-        )))
     }
 }

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::leases::{EligibleNodes, LeaseUsers};
-use super::pass::Dirty;
+use super::Dirty;
 use crate::base::vip::{Claim, ObjectName, Vip};
 use crate::controller::ServiceVerdict;
 use crate::controller::needs::NeedsTable;
@@ -165,5 +164,48 @@ impl Results {
             }
         };
         self.reconciled.desired.leases.put(lease, eligible);
+    }
+}
+
+/// The nodes that can serve a Service under its lease.
+#[derive(Clone, Debug)]
+pub(super) enum EligibleNodes {
+    All,
+    Only(BTreeSet<String>),
+}
+
+/// The Services under one lease.
+#[derive(Clone, Debug, Default)]
+struct LeaseUsers {
+    /// The Services that any node can serve.
+    unrestricted: BTreeSet<ObjectName>,
+    /// The Services with policy Local, each with the nodes that have its endpoints.
+    restricted: BTreeMap<ObjectName, BTreeSet<String>>,
+}
+
+impl LeaseUsers {
+    fn insert(&mut self, service: ObjectName, eligible: EligibleNodes) {
+        match eligible {
+            EligibleNodes::All => {
+                self.unrestricted.insert(service);
+            }
+            EligibleNodes::Only(nodes) => {
+                self.restricted.insert(service, nodes);
+            }
+        }
+    }
+
+    fn remove(&mut self, service: &ObjectName) {
+        self.unrestricted.remove(service);
+        self.restricted.remove(service);
+    }
+
+    /// The nodes that can serve any of the Services. `None` if there are none, so that no election is held.
+    fn eligible(&self) -> Option<EligibleNodes> {
+        if !self.unrestricted.is_empty() {
+            return Some(EligibleNodes::All);
+        }
+        let nodes: BTreeSet<String> = self.restricted.values().flatten().cloned().collect();
+        if nodes.is_empty() { None } else { Some(EligibleNodes::Only(nodes)) }
     }
 }

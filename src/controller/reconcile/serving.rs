@@ -9,12 +9,23 @@ use std::sync::Arc;
 
 use super::ServiceCache;
 use super::advertised::Advertisements;
-use super::unserved::UnservedReason;
+use super::endpoints::EndpointSync;
+use super::results::EligibleNodes;
+use crate::base::findings::Code;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
-use crate::controller::findings::INVALID_REQUEST;
+use crate::controller::findings::{INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE, NO_ENDPOINTS};
+use crate::controller::readiness::local_policy_reason;
+use crate::controller::request::{ADDRESSES, ANY_NODE, OPTIONS, family_name};
 use crate::controller::vlan::VLAN;
-use crate::controller::{Readiness, ServiceRequest};
+use crate::controller::{AddressSource, Readiness, ServiceRequest};
 use crate::ownership::placement::demand::{Age, Demand, History};
+use crate::ownership::placement::hints::Hints;
+use crate::settings::{Election, LeaseConfig};
+
+/// Number of leases that `--servicesElection` spreads Services over, which bounds the load on the API.
+pub(super) const SHARED_LEASES: u64 = 8;
+/// Precedes the name of a Service in the name of its own lease, as in kube-vip.
+const DEDICATED_PREFIX: &str = "kubevip-";
 
 /// A Service whose addresses are to be served.
 #[derive(Clone, Copy)]
@@ -36,7 +47,74 @@ pub(super) struct ServiceClaimSet {
     pub(super) unserved_reason: Option<UnservedReason>,
 }
 
+/// Why this node cannot serve an address.
+#[derive(Clone)]
+pub(super) enum UnservedReason {
+    /// No node can.
+    Everywhere(Code, String),
+    /// The Service has no usable address, for a reason that is temporary or reported elsewhere.
+    NoAddress(&'static str),
+    /// The Service's BGP options are invalid, which is reported as a refusal.
+    InvalidOptions,
+    /// Placement sees this from the node's interfaces or the Service's endpoints.
+    Ineligible(String),
+    /// Only this node knows.
+    NodeLocal(String),
+}
+
+impl UnservedReason {
+    /// Whether the reason applies to all nodes and is not reported elsewhere.
+    pub(super) const fn is_cluster_wide(&self) -> bool {
+        matches!(self, Self::Everywhere(..))
+    }
+
+    /// The reason, if other nodes cannot see it.
+    fn local_problem(&self) -> Option<String> {
+        if let Self::NodeLocal(reason) = self { Some(reason.clone()) } else { None }
+    }
+
+    pub(super) fn into_reason(self) -> String {
+        match self {
+            Self::Everywhere(_, reason) | Self::Ineligible(reason) | Self::NodeLocal(reason) => reason,
+            Self::NoAddress(reason) => reason.to_owned(),
+            Self::InvalidOptions => format!("annotation {OPTIONS} is invalid"),
+        }
+    }
+}
+
 impl ServiceCache {
+    /// The nodes that can serve a Service under a per-Service or shared lease. `None` if it needs no such lease.
+    pub(super) fn eligible(
+        &self,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        nodes: &Nodes,
+        addresses: &[IpAddr],
+    ) -> Option<EligibleNodes> {
+        let lease = nodes.lease()?;
+        // All nodes take part in the election for the global lease, whichever Services use it.
+        if self.config.for_all().is_some_and(|for_all| for_all.lease() == *lease) {
+            return None;
+        }
+        if !request.is_local {
+            return Some(EligibleNodes::All);
+        }
+        let ready = self.readiness(name, addresses).nodes().clone();
+        if ready.is_empty() { None } else { Some(EligibleNodes::Only(ready)) }
+    }
+
+    /// Which nodes serve a Service.
+    pub(super) fn nodes(&self, name: &ObjectName, request: &ServiceRequest) -> Nodes {
+        let Some(lease) = &self.config.lease else { return Nodes::All };
+        let has_own_lease = request.wants_dedicated_lease && self.config.leases_on_demand;
+        match self.config.election {
+            Election::Each => Nodes::Holder(spread_lease(name, request, lease)),
+            Election::One | Election::None if has_own_lease => Nodes::Holder(dedicated_lease(name)),
+            Election::One => Nodes::Holder(lease.lease()),
+            Election::None => Nodes::All,
+        }
+    }
+
     /// Derives the claims and the demands for the admitted `addresses` of a Service.
     pub(super) fn build_claim_set(&self, service: ServiceContext<'_>, addresses: &[IpAddr]) -> ServiceClaimSet {
         // An annotation cannot widen what the advertisements allow.
@@ -198,6 +276,184 @@ impl ServiceCache {
         let attached = self.attachments.iter().filter(|(subnet, name)| subnet.contains(address) && is_allowed(name));
         attached.max_by_key(|(subnet, _)| subnet.prefix()).map(|(_, name)| name)
     }
+
+    /// The placement hints of a Service. Without forwarding, egress works only where the pods are, so the address then
+    /// prefers their nodes.
+    fn placement_hints(&self, name: &ObjectName, request: &ServiceRequest, readiness: &Readiness) -> Arc<Hints> {
+        let hints = self.hints.get(name).unwrap_or(&self.no_hints);
+        match self.feature_requests.get(name).and_then(|requests| requests.egress.as_ref()) {
+            Some(egress) if !egress.covers_all_nodes && !request.is_local => {
+                Arc::new(hints.following(readiness.nodes().clone()))
+            }
+            Some(_) | None => hints.clone(),
+        }
+    }
+
+    /// The allowed interfaces on which this node can answer for an address now.
+    fn usable_interfaces(&self, advertisements: &Advertisements<'_>, address: IpAddr) -> Vec<Arc<str>> {
+        let all = self.pooled.iter().flat_map(|pooled| &pooled.lan_interfaces);
+        let usable = all.filter(|lan| (address.is_ipv4() || lan.has_ipv6) && advertisements.allows_here(&lan.name));
+        usable.map(|lan| lan.name.clone()).collect()
+    }
+
+    /// The interfaces on which this node answers besides that of `claim`. A Service that names one gets no others.
+    fn secondary_interfaces(
+        &self,
+        advertisements: &Advertisements<'_>,
+        request: &ServiceRequest,
+        claim: &Claim,
+    ) -> Arc<[Arc<str>]> {
+        if request.interface.is_some() {
+            return Arc::default();
+        }
+        let mut interfaces = self.usable_interfaces(advertisements, claim.vip.address());
+        interfaces.retain(|name| !matches!(&claim.interface, Interface::Named(primary) if primary == name));
+        interfaces.into()
+    }
+
+    /// The primary interface for an address: that of its subnet if possible. [`Interface::None`] if the node has none
+    /// of the allowed ones.
+    fn l2_interface(
+        &self,
+        advertisements: &Advertisements<'_>,
+        request: &ServiceRequest,
+        address: IpAddr,
+    ) -> Interface {
+        if let Some(Interface::Named(name)) = &request.interface
+            && advertisements.excluded_interface(request).is_none()
+        {
+            return if advertisements.allows_here(name) { Interface::Named(name.clone()) } else { Interface::None };
+        }
+        let allowed = advertisements.interfaces();
+        let is_allowed = |name: &str| allowed.as_ref().is_none_or(|allowed| allowed.contains(name));
+        if let Some(name) = self.attached_interface(address, is_allowed) {
+            return Interface::Named(name.clone());
+        }
+
+        // No allowed interface is in the subnet, so the first usable one is taken. An unusable one reports its fault.
+        if let Some(allowed) = allowed {
+            let existing = allowed.into_iter().filter(|name| self.host.interfaces.contains(*name)).map(Arc::from);
+            let first = self.usable_interfaces(advertisements, address).into_iter().chain(existing).next();
+            return first.map_or(Interface::None, Interface::Named);
+        }
+        // The default interface is `lo` beside a control-plane VIP in BGP mode.
+        let node_interface = self.pooled.as_ref().and_then(|pooled| pooled.node_interface.clone());
+        match (&self.config.interface, node_interface) {
+            (Interface::Usual, Some(name)) => Interface::Named(name),
+            (configured, _) => configured.clone(),
+        }
+    }
+
+    /// The reason if this node has no peer to send its routes to.
+    fn peer_obstacle(&self) -> Option<UnservedReason> {
+        if !self.host.peers.is_empty() {
+            return None;
+        }
+        Some(UnservedReason::NodeLocal("no BGPPeer selects this node".to_owned()))
+    }
+
+    /// Why the L2 advertisements keep this node from answering on `binding`.
+    fn l2_obstacle(
+        &self,
+        advertisements: &Advertisements<'_>,
+        request: &ServiceRequest,
+        binding: &Interface,
+    ) -> Option<UnservedReason> {
+        if advertisements.l2_for_this_node().next().is_none() {
+            return Some(UnservedReason::Ineligible("no L2Advertisement selects this node".to_owned()));
+        }
+        if *binding != Interface::None {
+            return None;
+        }
+        if let Some(Interface::Named(name)) = &request.interface {
+            return Some(UnservedReason::NodeLocal(format!("no L2Advertisement allows {name} on this node")));
+        }
+        let names: Vec<&str> = advertisements.interfaces().into_iter().flatten().collect();
+        Some(UnservedReason::NodeLocal(format!(
+            "this node has none of the L2Advertisement's interfaces: {}",
+            names.join(", ")
+        )))
+    }
+}
+
+/// Decides whether this node can serve an address of a Service, and why not.
+///
+/// The kind of reason decides who reports it: one that applies everywhere becomes an Event, and one that only this node
+/// knows is passed to placement.
+impl ServiceCache {
+    /// Why this node cannot serve an address of a Service, if it cannot.
+    pub(super) fn obstacle(
+        &self,
+        readiness: &Readiness,
+        request: &ServiceRequest,
+        address: IpAddr,
+    ) -> Option<UnservedReason> {
+        // Without access to endpoints, policy Cluster is announced unchecked, and Local only where it last had one.
+        let is_denied = self.endpoints.sync == EndpointSync::Denied;
+        if is_denied && request.is_local && !readiness.has_endpoints() {
+            let reason =
+                "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
+            return Some(UnservedReason::Everywhere(NO_ELIGIBLE_NODE, reason.to_owned()));
+        }
+        let needs_endpoints = request.is_local || !request.allows_no_endpoints;
+        if !is_denied && needs_endpoints && !readiness.has_endpoints() {
+            let family = family_name(address.is_ipv6());
+            return Some(UnservedReason::Everywhere(NO_ENDPOINTS, format!("no ready {family} endpoints")));
+        }
+        if request.is_local && readiness.nodes().is_empty() {
+            return Some(UnservedReason::Everywhere(
+                NO_ELIGIBLE_NODE,
+                format!(
+                    "externalTrafficPolicy is Local and no ready endpoint names a node; use policy Cluster or, if every \
+                 node handles the traffic as with Cilium's Gateway, set the annotation {ANY_NODE} to \"true\""
+                ),
+            ));
+        }
+
+        let host = &self.host;
+        if let Some(Interface::Named(name)) = &request.interface
+            && !host.interfaces.contains(&**name)
+        {
+            return Some(UnservedReason::Ineligible(format!("this node has no interface {name}")));
+        }
+
+        let Some(attributes) = &request.attributes else { return Some(UnservedReason::InvalidOptions) };
+        // In ARP mode there are no peers to select.
+        if let Some(selected) = &attributes.peers
+            && !host.peers.is_empty()
+            && selected.is_disjoint(&host.peers)
+        {
+            return Some(UnservedReason::NodeLocal(format!("annotation {OPTIONS} selects none of this node's peers")));
+        }
+
+        if request.is_local && !readiness.nodes().contains(&host.node) {
+            return Some(UnservedReason::Ineligible(local_policy_reason(readiness.nodes())));
+        }
+        None
+    }
+
+    /// Why a Service has no address. `is_valid` means that it has no refusals.
+    pub(super) fn no_address_reason(&self, request: &ServiceRequest, is_valid: bool) -> UnservedReason {
+        if is_valid && !request.dhcp_requests.is_empty() {
+            return UnservedReason::NoAddress("waiting for a DHCP lease");
+        }
+        match request.address_source {
+            AddressSource::Withdrawn => UnservedReason::NoAddress("the Service is being deleted or is ignored"),
+            AddressSource::Explicit | AddressSource::Status => {
+                UnservedReason::NoAddress("none of the requested addresses is usable")
+            }
+            AddressSource::None if self.has_pools() => {
+                UnservedReason::NoAddress("waiting for an address from the pool")
+            }
+            AddressSource::None => UnservedReason::Everywhere(
+                NO_ADDRESS,
+                format!(
+                    "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool \
+                 (svc_pool)"
+                ),
+            ),
+        }
+    }
 }
 
 /// The claim for the routes that this node advertises for the address of `claim`, if there are any.
@@ -208,4 +464,74 @@ fn route_claim(advertised: &Advertisements<'_>, claim: &Claim) -> Option<Claim> 
     }
     let via = Via::Routes(routes.into());
     Some(Claim { nodes: Nodes::All, interface: Interface::None, is_new: false, via, ..claim.clone() })
+}
+
+/// The lease of a Service with `--servicesElection`. `main` is the Services lease.
+fn spread_lease(name: &ObjectName, request: &ServiceRequest, main: &LeaseConfig) -> ObjectName {
+    if let Some(named) = &request.lease {
+        return named.clone();
+    }
+    // With policy Local, the eligible nodes differ from Service to Service.
+    if request.is_local || request.wants_dedicated_lease {
+        return dedicated_lease(name);
+    }
+    // Hash the address, so that Services that share it keep their lease when one of them is deleted.
+    let address = request.addresses.first().map(ToString::to_string).unwrap_or_default();
+    let group = main.lease().hash_with(&address) % SHARED_LEASES;
+    ObjectName::new(&main.namespace, &format!("{}-{group}", main.name))
+}
+
+/// The lease that belongs to one Service alone.
+pub(in crate::controller) fn dedicated_lease(service: &ObjectName) -> ObjectName {
+    let (namespace, name) = service.parts();
+    ObjectName::new(namespace, &format!("{DEDICATED_PREFIX}{name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::ServiceVerdict;
+    use crate::controller::reconcile::tests::{host, name, object, services};
+    use crate::settings::Election;
+
+    /// The verdict of n1 on a Service with policy Local, this value of [`ANY_NODE`] and these ready endpoints.
+    fn verdict(election: Election, any_node: &str, endpoints: &[Option<&str>]) -> ServiceVerdict {
+        let mut gateway = object("gateway", 1, 1, 80, "Local");
+        gateway.annotations.insert(ANY_NODE.to_owned(), any_node.to_owned());
+        let mut readiness = Readiness::default();
+        for node in endpoints {
+            readiness.add_endpoint(*node, true, true);
+        }
+        let mut cache = services(election, &[gateway], &[]);
+        cache.apply_endpoints(name("gateway"), "slice".to_owned(), Some(readiness));
+        ServiceVerdict::clone(cache.reconcile(&host()).desired.verdicts.get(&name("gateway")).unwrap())
+    }
+
+    #[test]
+    fn endpoints_without_a_node_are_reported_until_the_service_opts_in() {
+        for election in [Election::None, Election::One, Election::Each] {
+            let reported = verdict(election, "false", &[None]);
+            assert!(reported.served.is_empty() && reported.is_reason_cluster_wide);
+            assert!(reported.unserved_reason.unwrap().contains(ANY_NODE));
+            assert_eq!(verdict(election, "true", &[None]).served.len(), 1);
+        }
+    }
+
+    #[test]
+    fn an_endpoint_with_a_node_decides_beside_one_without() {
+        assert_eq!(verdict(Election::None, "false", &[None, Some("n1")]).served.len(), 1);
+        let elsewhere = verdict(Election::None, "false", &[None, Some("n2")]);
+        assert!(elsewhere.served.is_empty() && !elsewhere.is_reason_cluster_wide);
+    }
+
+    #[test]
+    fn the_opt_in_needs_an_endpoint_and_a_valid_value() {
+        assert_eq!(verdict(Election::None, "true", &[]).unserved_reason.unwrap(), "no ready IPv4 endpoints");
+        let invalid = verdict(Election::None, "yes", &[None]);
+        assert!(invalid.served.is_empty());
+        assert_eq!(
+            invalid.refusals,
+            [format!("{ANY_NODE}: \"yes\" is invalid and has no effect; expected true or false")]
+        );
+    }
 }

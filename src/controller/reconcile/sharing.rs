@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::ServiceCache;
 use super::addresses::AdmittedService;
-use crate::base::vip::{Attributes, Nodes, ObjectName};
+use crate::base::vip::{Nodes, ObjectName};
+use crate::controller::ServiceRequest;
 use crate::controller::evidence::Mark;
-use crate::controller::request::{OPTIONS, Port, ServiceRequest};
+use crate::controller::request::Port;
 use crate::settings::Election;
 
 /// The Services that already use an address.
@@ -160,49 +160,5 @@ impl<'a> Holders<'a> {
     ) -> Option<&'a ObjectName> {
         let (namespace, _) = name.parts();
         self.joined_holder(name, request, address).filter(|holder| holder.parts().0 != namespace)
-    }
-}
-
-impl ServiceCache {
-    /// Why a guest cannot share an address, as a phrase that follows the address.
-    pub(super) fn guest_refusal(
-        &self,
-        service: &AdmittedService<'_>,
-        address: IpAddr,
-        holders: &Holders<'_>,
-    ) -> Option<String> {
-        let holder = holders.host_of_guest(service.name, service.request, address)?;
-        let setting = self.overriding_setting(service, holder)?;
-        Some(format!("is held by {holder}, so a Service of another namespace cannot share it with its own {setting}"))
-    }
-
-    /// The first setting of a guest that would affect the holder's traffic.
-    fn overriding_setting(&self, guest: &AdmittedService<'_>, holder: &ObjectName) -> Option<&'static str> {
-        let request = guest.request;
-        let held = self.request(holder)?;
-        let hints = self.hints.get(guest.name);
-        let has_attributes = request.attributes.as_ref().is_some_and(|own| *own != Attributes::default());
-        let features = self.feature_requests.get(guest.name);
-        // Equal selectors match different pods in two namespaces. MetalLB allows that, given its sharing key.
-        let has_own_nodes = request.is_local && self.pooled.is_none();
-        let has_own_lease = request.lease.is_some() || (request.wants_dedicated_lease && !held.wants_dedicated_lease);
-
-        if request.interface.is_some() && request.interface != held.interface {
-            Some("kube-vip.io/serviceInterface or serviceVLAN")
-        } else if hints.is_some() && hints != self.hints.get(holder) {
-            Some("vipcast.io/node-selector, preferred-nodes, fail-back or automatic interface")
-        } else if has_attributes && request.attributes != held.attributes {
-            Some(OPTIONS)
-        } else if features.is_some_and(|features| features.egress.is_some() || features.flush.is_some()) {
-            Some("kube-vip.io/egress or flush-conntrack")
-        } else if has_own_lease {
-            Some("kube-vip.io/leaseName or forcePerServiceElection")
-        } else if request.skips_port_filter && !held.skips_port_filter {
-            Some("kube-vip.io/ignore-service-security")
-        } else if has_own_nodes {
-            Some("pods under externalTrafficPolicy Local")
-        } else {
-            None
-        }
     }
 }

@@ -4,7 +4,7 @@ mod pool_objects;
 #[cfg(feature = "daemon")]
 mod tenants;
 
-use super::leases::SHARED_LEASES;
+use super::serving::SHARED_LEASES;
 use super::*;
 use crate::base::vip::{Attributes, Claim, Nodes, Owner};
 use crate::controller::Readiness;

@@ -9,16 +9,36 @@ use std::sync::Arc;
 
 use super::ServiceCache;
 use super::addresses::AdmittedService;
+use super::endpoints::EndpointSync;
 use super::results::Evaluation;
-use super::serving::{ServiceClaimSet, ServiceContext};
-use super::status::StatusState;
-use super::unserved::UnservedReason;
+use super::serving::{ServiceClaimSet, ServiceContext, UnservedReason};
+use crate::base::findings::Finding;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Vip};
+use crate::controller::egress::EGRESS;
 use crate::controller::evidence::{Evidence, Unannounced};
+use crate::controller::findings::{
+    NOT_ADVERTISED, OUTSIDE_POOL, OUTSIDE_SUBNET, UNKNOWN_NODE, WRONG_INTERFACE, service_error, service_warning,
+};
+use crate::controller::hints::PREFERRED_NODES;
 use crate::controller::ipam::choice::Applicant;
-use crate::controller::needs::ServiceNeeds;
-use crate::controller::{AddressSource, ServiceRequest, ServiceVerdict};
+use crate::controller::needs::{Holder, ServiceNeeds};
+use crate::controller::reconciled::Remarks;
+use crate::controller::request::ADDRESSES;
+use crate::controller::vlan::VLAN;
+use crate::controller::{AddressSource, ReservedBy, ServiceRequest, ServiceVerdict};
 use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::hints::INTERFACE;
+
+/// How the status of a Service relates to its addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StatusState {
+    /// It is right, or vipcast does not write it.
+    Settled,
+    /// It has to be written.
+    Outdated,
+    /// It is outdated, but the host that answers for one of its addresses may be the node that still serves it.
+    ServedElsewhere,
+}
 
 impl ServiceCache {
     /// Computes the claims, the demands and the verdict of one Service.
@@ -129,7 +149,7 @@ impl ServiceCache {
     }
 
     /// A warning for each address that a Service keeps although no pool object contains it.
-    pub(super) fn pool_warnings(&self, addresses: &[IpAddr]) -> Vec<String> {
+    fn pool_warnings(&self, addresses: &[IpAddr]) -> Vec<String> {
         let Some(pooled) = &self.pooled else { return Vec::new() };
         let outside = addresses.iter().filter(|address| pooled.model.pool_of(**address).is_none());
         outside
@@ -164,6 +184,265 @@ impl ServiceCache {
             AddressSource::Status | AddressSource::Withdrawn => false,
         }
     }
+
+    /// Adds the needs of one Service, and returns warnings.
+    fn add_needs(
+        &self,
+        needs: &mut ServiceNeeds,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        nodes: &Nodes,
+        addresses: &[IpAddr],
+    ) -> Vec<String> {
+        let exclusion = self.excluded_interface_warning(name, request, &request.addresses);
+        let is_excluded = exclusion.is_some();
+        // A Service without an address has no advertisements yet.
+        let mut warnings = if addresses.is_empty() { Vec::new() } else { Vec::from_iter(exclusion) };
+        let Some(requests) = self.feature_requests.get(name) else { return warnings };
+        let holder = |address| self.holder(name, request, nodes, address);
+        let pods = self.egress_pods(name);
+        let is_denied = pods.is_some() && self.endpoints.sync == EndpointSync::Denied;
+        let egress_warnings = requests.add_to(needs, name, request, addresses, holder, &pods.unwrap_or_default());
+        if is_excluded {
+            needs.vlan = None;
+        }
+        warnings.extend(self.results.needs.vlan_warning(needs));
+        warnings.extend(egress_warnings);
+        if is_denied {
+            warnings.push(format!("{EGRESS} requires permission to list and watch endpointslices.discovery.k8s.io"));
+        }
+        warnings
+    }
+
+    /// Who announces an address, as far as the Service and its endpoints tell.
+    fn holder(&self, name: &ObjectName, request: &ServiceRequest, nodes: &Nodes, address: IpAddr) -> Holder {
+        // Egress uses the unspecified address while the Service has none, and no node announces that.
+        if address.is_unspecified() {
+            return Holder::Elected(None);
+        }
+        if nodes.lease().is_some() {
+            return Holder::Elected(request.vip_host.clone());
+        }
+        if !request.is_local {
+            return Holder::Several;
+        }
+        match Vec::from_iter(self.readiness(name, &[address]).nodes()).as_slice() {
+            [] => Holder::Elected(None),
+            [only] => Holder::Sole((*only).clone()),
+            [_, _, ..] => Holder::Several,
+        }
+    }
+
+    /// The warning for a Service that names an interface or a VLAN which its advertisements exclude.
+    fn excluded_interface_warning(
+        &self,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        admitted: &[IpAddr],
+    ) -> Option<String> {
+        request.interface.as_ref()?;
+        let pooled = self.pooled.as_ref()?;
+        let (namespace, _) = name.parts();
+        let applicant = Applicant { namespace, request, pool_request: pooled.requests.get(name)?, admitted };
+        let interface = pooled.advertised(&applicant, &self.host.node).excluded_interface(request)?;
+        Some(format!(
+            "ignoring the interface {interface}, which no L2Advertisement for this Service allows; remove {INTERFACE} \
+             or {VLAN}, or add it to the advertisement's interfaces"
+        ))
+    }
+}
+
+/// Decides whether the load balancer status of a Service has to be written.
+///
+/// Every node decides this alone. It must leave a status alone if another node or controller would write it back.
+impl ServiceCache {
+    /// Compares the status with `usable_addresses`: those of the `admitted_addresses` that no other host answers for.
+    fn status_state(
+        &self,
+        request: &ServiceRequest,
+        admitted_addresses: &[IpAddr],
+        usable_addresses: &[IpAddr],
+    ) -> StatusState {
+        if !self.config.writes_status {
+            return StatusState::Settled;
+        }
+        // The host that answers may be another load balancer, whose status vipcast must not retract.
+        let has_conflict = usable_addresses != admitted_addresses;
+        if has_conflict && !request.is_status_ours {
+            return StatusState::Settled;
+        }
+        if !self.is_status_wrong(request, usable_addresses) {
+            return StatusState::Settled;
+        }
+
+        let names_other_node = request.vip_host.as_ref().is_some_and(|node| *node != self.host.node);
+        let mut conflicting = admitted_addresses.iter().filter(|address| !usable_addresses.contains(address));
+        if names_other_node && conflicting.any(|address| request.was_served_at(*address)) {
+            StatusState::ServedElsewhere
+        } else {
+            StatusState::Outdated
+        }
+    }
+
+    /// Whether the status of a Service that has these `addresses` needs an update.
+    fn is_status_wrong(&self, request: &ServiceRequest, addresses: &[IpAddr]) -> bool {
+        match request.address_source {
+            // The status is the input here, and belongs to whoever wrote it.
+            AddressSource::Status => false,
+            // No address is requested, so the status has to be cleared if vipcast wrote it.
+            AddressSource::Withdrawn => request.is_status_ours,
+            AddressSource::None if request.addresses.is_empty() => request.is_status_ours,
+            // A Service without a source has addresses if it has lost its allocation, but not its status.
+            AddressSource::Explicit | AddressSource::None => self.status_differs_from(request, addresses),
+        }
+    }
+
+    /// Whether the status has other addresses than these, or is wrong about the `vipcast.io/Assigned` condition.
+    fn status_differs_from(&self, request: &ServiceRequest, addresses: &[IpAddr]) -> bool {
+        // Other nodes may accept an address that this one refuses, and would write it back. It is not compared.
+        let refused_addresses = request.addresses.iter().filter(|address| !addresses.contains(address));
+        let local_refusals: Vec<_> = refused_addresses.filter(|address| self.is_reserved_locally(**address)).collect();
+        let compared_ingress = request.ingress.iter().filter(|address| !local_refusals.contains(address));
+        if !compared_ingress.eq(addresses) {
+            return true;
+        }
+
+        // The condition has to be present if and only if the Service has an address.
+        let has_condition = request.is_status_ours;
+        if !addresses.is_empty() {
+            return !has_condition;
+        }
+        // After a local refusal, the Service may still have an address on other nodes, so the condition stays.
+        has_condition && local_refusals.is_empty()
+    }
+
+    /// Whether an address is reserved for a reason that other nodes may not know.
+    fn is_reserved_locally(&self, address: IpAddr) -> bool {
+        if self.cluster_reservation(address).is_some() {
+            return false;
+        }
+        match self.reserved_by(address) {
+            Some(ReservedBy::Router | ReservedBy::ControlPlane | ReservedBy::Node) => true,
+            Some(ReservedBy::ApiServer | ReservedBy::ClusterIp) | None => false,
+        }
+    }
+}
+
+/// Finds what is wrong with a Service apart from its refusals. Nothing here changes what is announced.
+impl ServiceCache {
+    /// The remarks about a Service that has these `addresses`.
+    fn remarks(
+        &self,
+        service: ServiceContext<'_>,
+        addresses: &[IpAddr],
+        unserved_reason: Option<&UnservedReason>,
+    ) -> Remarks {
+        let ServiceContext { name, request, advertised, .. } = service;
+        let mut remarks = Remarks::default();
+
+        let mut unadvertised = advertised.and_then(|advertised| advertised.explain_unknown_peers());
+        if let Some(advertised) = advertised
+            && request.is_local
+        {
+            let mut nodes = self.readiness(name, addresses).nodes().clone();
+            unadvertised = unadvertised.or_else(|| advertised.explain_excluded(&nodes));
+            if !advertised.has_l2() {
+                nodes.retain(|node| advertised.has_route_from(node));
+                remarks.local_advertisers = Some(nodes);
+            }
+        }
+        if let Some(reason) = unadvertised {
+            remarks.findings.push(service_error(NOT_ADVERTISED, name, &reason));
+        } else if let Some(UnservedReason::Everywhere(code, reason)) = unserved_reason {
+            remarks.findings.push(service_error(code.clone(), name, reason));
+        }
+
+        let outside_pool = self.outside_pool(service, addresses);
+        remarks.findings.extend(outside_pool.iter().map(|text| service_warning(OUTSIDE_POOL, name, text)));
+        remarks.findings.extend(addresses.iter().filter_map(|address| self.check_subnet(service, *address)));
+        remarks.findings.extend(self.check_preferred_nodes(name));
+        remarks
+    }
+
+    /// A message for each address that an edit of the pools has left outside them.
+    fn outside_pool(&self, service: ServiceContext<'_>, addresses: &[IpAddr]) -> Vec<String> {
+        let pool = &self.admission.pool;
+        if self.pooled.is_some() {
+            return self.pool_warnings(addresses);
+        }
+        if pool.is_strict() {
+            return self.admission.warnings(service.name, service.request, addresses);
+        }
+
+        // An address that the owner has chosen need not be in a pool.
+        let Some(record) = self.records.get(service.name) else { return Vec::new() };
+        let (namespace, _) = service.name.parts();
+        let mut messages = Vec::new();
+        for &address in addresses {
+            if record.pinned != Some(address) && !pool.offers(namespace, address) && pool.lacks(address) {
+                messages.push(format!(
+                    "{address} is no longer in a pool but stays assigned; add it to the pool, or remove {ADDRESSES} \
+                     and spec.loadBalancerIP to get another address"
+                ));
+            }
+        }
+        messages
+    }
+
+    /// Warns if no host would send ARP or NDP requests for an address to the interface that announces it.
+    fn check_subnet(&self, service: ServiceContext<'_>, address: IpAddr) -> Option<Finding> {
+        let default = self.lan_interface.as_ref()?;
+        let has_route = service.advertised.is_some_and(|advertised| advertised.has_bgp());
+        // A DHCP server knows its own subnet, and a reserved address is a shared control-plane VIP.
+        if has_route || !service.request.dhcp_requests.is_empty() || self.reserved_by(address).is_some() {
+            return None;
+        }
+        let interface = match self.interface(service, Some(address)) {
+            Interface::Named(name) => name,
+            Interface::Usual => default.clone(),
+            Interface::None => return None,
+        };
+
+        // An interface without a subnet of this family may be on any network.
+        let mut attachments = self.attachments.iter();
+        let is_numbered = attachments.any(|(subnet, name)| *name == interface && subnet.is_ipv6() == address.is_ipv6());
+        if !is_numbered || self.attached_interface(address, |name| *name == *interface).is_some() {
+            return None;
+        }
+
+        if let Some(attached) = self.attached_interface(address, |_| true) {
+            let remedy = match service.advertised {
+                Some(_) if service.request.interface.is_none() => "list that in the L2Advertisement".to_owned(),
+                Some(_) | None => format!("set {INTERFACE} to auto"),
+            };
+            let message = format!("{address} is announced on {interface}, but its subnet is on {attached}; {remedy}");
+            return Some(service_warning(WRONG_INTERFACE, service.name, &message));
+        }
+
+        // Naming the interface confirms that a router delivers the address there.
+        let subnets = &self.host.cluster.subnets;
+        let may_be_attached = subnets.is_empty() || subnets.iter().any(|subnet| subnet.contains(address));
+        if may_be_attached || service.request.interface.is_some() {
+            return None;
+        }
+        let message = format!(
+            "{address} is in no node's subnet, so clients send no ARP or NDP requests for it; use an address of the \
+             nodes' subnet or, if a router delivers it, name the interface in {INTERFACE}"
+        );
+        Some(service_warning(OUTSIDE_SUBNET, service.name, &message))
+    }
+
+    fn check_preferred_nodes(&self, name: &ObjectName) -> Option<Finding> {
+        let known = &self.host.cluster.node_names;
+        let preferred = self.hints.get(name)?.preferred.iter().map(String::as_str);
+        let unknown: Vec<&str> = preferred.filter(|node| !known.contains(*node)).collect();
+        if known.is_empty() || unknown.is_empty() {
+            return None;
+        }
+        let names = unknown.join(" or ");
+        let message = format!("{PREFERRED_NODES}: no Node is named {names}; use the names from kubectl get nodes");
+        Some(service_warning(UNKNOWN_NODE, name, &message))
+    }
 }
 
 /// Leaves the lease and the placement of shared addresses to the Services that had them first.
@@ -190,5 +469,60 @@ fn defer_to_holders(
         if joined.contains(&demand.address) {
             demand.age.created = Some(i64::MAX);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::egress::Pods;
+    use crate::controller::reconcile::tests::{host, name, object, services};
+    use crate::controller::reconciled::Reconciled;
+    use crate::settings::Election;
+
+    /// An egress Service with an unready pod on each of these nodes.
+    fn reconcile(election: Election, policy: &str, nodes: &[&str]) -> Reconciled {
+        let mut web = object("web", 0, 1, 80, policy);
+        web.annotations.insert(EGRESS.to_owned(), "true".to_owned());
+        let mut all = services(election, &[web], &[]);
+        let pods = nodes.iter().zip(1..).map(|(node, last)| ([10, 244, 0, last].into(), (*node).to_owned()));
+        all.pods.apply(&name("web"), "slice", || pods.collect());
+        all.reconcile(&host())
+    }
+
+    #[test]
+    fn unready_pods_attract_the_address() {
+        let local = reconcile(Election::One, "Local", &["n2"]);
+        let address = IpAddr::from([10, 0, 0, 1]);
+        assert_eq!(local.demands[&address][0].endpoints, Some(["n2".to_owned()].into()));
+        let cluster = reconcile(Election::One, "Cluster", &["n2"]);
+        let hints = &cluster.demands[&address][0].hints;
+        assert!(cluster.demands[&address][0].endpoints.is_none() && hints.preference("n2") < hints.preference("n1"));
+        assert_eq!(reconcile(Election::One, "Cluster", &[]).demands.len(), 0);
+    }
+
+    #[test]
+    fn with_ecmp_only_a_single_announcing_node_translates() {
+        let of = |policy, nodes| {
+            let all = reconcile(Election::None, policy, nodes);
+            (all.needs.egress[0].target.holder.clone(), all.desired.verdicts[&name("web")].refusals.clone())
+        };
+        let refusal =
+            "kube-vip.io/egress needs a single announcing node; set --servicesElection or --perServiceElectionOnDemand";
+        let shared = (Holder::Several, vec![refusal.to_owned()]);
+        assert_eq!(of("Local", &["n2", "n2"]), (Holder::Sole("n2".to_owned()), Vec::new()));
+        assert_eq!([of("Local", &["n1", "n2"]), of("Cluster", &["n2"])], [shared.clone(), shared]);
+    }
+
+    #[test]
+    fn pod_addresses_are_kept_only_while_a_service_has_egress() {
+        let mut web = object("web", 0, 1, 80, "Local");
+        let mut all = services(Election::One, std::slice::from_ref(&web), &[]);
+        assert!(!all.update_pod_cache());
+        all.pods.apply(&name("web"), "slice", || [([10, 244, 0, 1].into(), "n1".to_owned())].into());
+        assert_eq!(all.pods.of(&name("web")), Pods::new());
+        web.annotations.insert(EGRESS.to_owned(), "true".to_owned());
+        all.apply(&web);
+        assert_eq!([all.update_pod_cache(), all.update_pod_cache()], [true, false]);
     }
 }
