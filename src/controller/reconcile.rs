@@ -14,6 +14,7 @@ mod addresses;
 mod advertised;
 mod endpoints;
 mod results;
+mod services;
 mod serving;
 mod sharing;
 mod verdict;
@@ -24,31 +25,30 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-#[cfg(feature = "daemon")]
+#[cfg(any(feature = "daemon", test))]
 pub(super) use self::advertised::LanInterface;
-use self::advertised::{PoolObjects, is_internal};
+use self::advertised::PoolObjects;
 pub(super) use self::endpoints::SliceSummary;
 use self::endpoints::{EndpointCache, EndpointSync};
 use self::results::Results;
+use self::services::{ServiceOptions, ServiceTable};
 #[cfg(feature = "daemon")]
 pub(super) use self::serving::dedicated_lease;
 use crate::base::keyed::{Map, Set};
-use crate::base::vip::{Interface, ObjectName, PeerHost, Vip};
+use crate::base::vip::{ObjectName, PeerHost, Vip};
 use crate::controller::admission::{Admission, ClusterReserved};
-use crate::controller::annotations::Annotations;
 use crate::controller::egress::Pods;
-use crate::controller::index::{AddressIndex, Index};
+use crate::controller::index::AddressIndex;
 use crate::controller::ipam::pools::Pools;
 use crate::controller::ipam::record::Record;
 use crate::controller::names::Names;
-use crate::controller::needs::FeatureRequests;
 use crate::controller::needs::PodCache;
 use crate::controller::readiness::API_SERVICE;
 use crate::controller::reconciled::Reconciled;
 use crate::controller::request::pooled::PooledService;
-use crate::controller::request::{ServiceObject, WEIGHTED, pooled, read};
-use crate::controller::{AddressSource, Readiness, ReservedBy, ServiceRequest, hints};
-use crate::ownership::placement::hints::{Hints, Labels};
+use crate::controller::request::{ServiceObject, pooled, read};
+use crate::controller::{AddressSource, Readiness, ReservedBy, ServiceRequest};
+use crate::ownership::placement::hints::Labels;
 use crate::settings::ServicesConfig;
 
 /// The host state that reconciliation depends on. A copy is cheap.
@@ -84,24 +84,10 @@ pub struct ServiceCache {
     config: ServicesConfig,
     /// The supported number of Service addresses.
     address_limit: usize,
-    /// Every Service, with its request if vipcast manages it.
-    services: BTreeMap<ObjectName, Option<Arc<ServiceRequest>>>,
-    /// For each Service, the sequence number of the last observed change to its ports or traffic policy.
-    last_edits: BTreeMap<ObjectName, u64>,
-    /// The last sequence number in `last_edits`.
-    edit_count: u64,
+    services: ServiceTable,
+    options: ServiceOptions,
     /// The allocations that follow edits of their Service.
     records: BTreeMap<ObjectName, Record>,
-    /// The placement annotations of the Services that have any.
-    hints: BTreeMap<ObjectName, Arc<Hints>>,
-    /// Shared by the Services without placement annotations.
-    no_hints: Arc<Hints>,
-    /// The egress, flush and VLAN annotations of the Services that have any.
-    feature_requests: BTreeMap<ObjectName, FeatureRequests>,
-    /// The Services with egress, for which the addresses of pods are needed.
-    egress_services: BTreeSet<ObjectName>,
-    /// The Services whose routes are weighted by their endpoints.
-    weighted_services: BTreeSet<ObjectName>,
     /// `None` unless pools and advertisements are declared by objects.
     pooled: Option<PoolObjects>,
     /// The addresses of endpoints, kept only while a Service has egress.
@@ -116,10 +102,6 @@ pub struct ServiceCache {
     pub(super) lan_interface: Option<Arc<str>>,
     /// The ClusterIPs of all Services, of every type.
     cluster_ips: AddressIndex,
-    /// The managed Services that request each address or have it in their status.
-    by_address: Index<IpAddr>,
-    /// The managed Services that name each interface.
-    by_interface: Index<Arc<str>>,
     endpoints: EndpointCache,
     /// The rules and the state that restrict which addresses a Service may use.
     pub(super) admission: Admission,
@@ -155,15 +137,9 @@ impl ServiceCache {
         Self {
             address_limit: addresses::address_limit(config.election),
             config,
-            services: BTreeMap::new(),
-            last_edits: BTreeMap::new(),
-            edit_count: 0,
+            services: ServiceTable::default(),
+            options: ServiceOptions::default(),
             records: BTreeMap::new(),
-            hints: BTreeMap::new(),
-            no_hints: Arc::default(),
-            feature_requests: BTreeMap::new(),
-            egress_services: BTreeSet::new(),
-            weighted_services: BTreeSet::new(),
             pooled: None,
             pods: PodCache::new(),
             names: Names::default(),
@@ -171,8 +147,6 @@ impl ServiceCache {
             selects_interface: false,
             lan_interface: None,
             cluster_ips: AddressIndex::default(),
-            by_address: Index::default(),
-            by_interface: Index::default(),
             endpoints: EndpointCache::default(),
             admission: Admission::default(),
             has_services: false,
@@ -197,7 +171,7 @@ impl ServiceCache {
 
     /// Replaces all Services, each of which comes with its labels.
     pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels)>) {
-        let mut deleted: BTreeSet<ObjectName> = self.services.keys().cloned().collect();
+        let mut deleted: BTreeSet<ObjectName> = self.services.names().cloned().collect();
         for (object, labels) in all {
             deleted.remove(&object.full_name());
             self.apply_labelled(&object, labels);
@@ -216,7 +190,7 @@ impl ServiceCache {
 
     /// Adds or updates a Service that has these labels.
     pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels) {
-        let name = self.shared_name(object.full_name());
+        let name = self.services.shared_name(object.full_name());
         // A headless Service has no ClusterIP.
         let cluster_ips = object.spec.cluster_ips.iter().filter_map(|text| text.parse().ok());
         let changed_cluster_ips = self.cluster_ips.put(&name, cluster_ips.collect());
@@ -231,26 +205,17 @@ impl ServiceCache {
         let changed_foreign = self.admission.apply(&name, object, is_managed);
         self.dirty.addresses.extend(changed_foreign);
 
-        // The order of these edits decides a conflict between Services that share an address.
-        if let (Some(before), Some(request)) = (self.request(&name), &request)
-            && (before.ports != request.ports || before.is_local != request.is_local)
-        {
-            self.edit_count += 1;
-            self.last_edits.insert(name.clone(), self.edit_count);
+        if !is_managed {
+            self.options.remove(&name);
         }
-        self.put_request(&name, request);
+        self.services.put(&name, request, &mut self.dirty);
     }
 
     /// Removes a Service.
     pub(crate) fn remove(&mut self, name: &ObjectName) {
-        self.put_request(name, None);
-        self.services.remove(name);
-        self.last_edits.remove(name);
-        self.hints.remove(name);
+        self.services.remove(name, &mut self.dirty);
+        self.options.remove(name);
         self.records.remove(name);
-        self.feature_requests.remove(name);
-        self.egress_services.remove(name);
-        self.weighted_services.remove(name);
         if let Some(pooled) = &mut self.pooled {
             pooled.requests.remove(name);
         }
@@ -267,53 +232,9 @@ impl ServiceCache {
         self.config.pool.is_some() || self.pooled.is_some()
     }
 
-    /// The request of a managed Service.
-    fn request(&self, name: &ObjectName) -> Option<&Arc<ServiceRequest>> {
-        self.services.get(name)?.as_ref()
-    }
-
-    /// The stored copy of a name, so that all maps share one allocation.
-    fn shared_name(&self, name: ObjectName) -> ObjectName {
-        self.services.get_key_value(&name).map_or(name, |(stored, _)| stored.clone())
-    }
-
-    /// Stores a request, updates the indexes, and marks what the old and the new request affect.
-    fn put_request(&mut self, name: &ObjectName, request: Option<ServiceRequest>) {
-        let before = self.request(name).cloned();
-        // The verdict keeps an equal request, which would otherwise exist twice.
-        let request = if before.as_deref() == request.as_ref() { before.clone() } else { request.map(Arc::new) };
-
-        if let Some(before) = &before {
-            self.dirty.services.insert(name.clone());
-            for address in before.addresses.iter().chain(&before.ingress) {
-                self.by_address.remove(address, name);
-                self.dirty.addresses.insert(*address);
-            }
-            if let Some(Interface::Named(interface)) = &before.interface {
-                self.by_interface.remove(interface, name);
-            }
-        }
-        if let Some(request) = &request {
-            self.dirty.services.insert(name.clone());
-            for address in request.addresses.iter().chain(&request.ingress) {
-                self.by_address.insert(*address, name);
-                self.dirty.addresses.insert(*address);
-            }
-            if let Some(Interface::Named(interface)) = &request.interface {
-                self.by_interface.insert(interface.clone(), name);
-            }
-        }
-        self.services.insert(name.clone(), request);
-    }
-
     /// Parses a Service, and stores the settings that are not part of its request. `None` if it is not managed.
     /// Unlike [`read`], this knows the previous version, so an invalid edit can keep the previous setting.
     fn parse_service(&mut self, name: &ObjectName, object: &ServiceObject, labels: Labels) -> Option<ServiceRequest> {
-        let previous_hints = self.hints.remove(name).unwrap_or_default();
-        let previous_requests = self.feature_requests.remove(name).unwrap_or_default();
-        self.egress_services.remove(name);
-        self.weighted_services.remove(name);
-
         let mut request = match &mut self.pooled {
             Some(pooled) => {
                 pooled.requests.remove(name);
@@ -324,33 +245,16 @@ impl ServiceCache {
             None => self.read_with_names(object)?,
         };
 
-        // Few Services have these settings, so only those that differ from the default are stored.
-        let is_weighted = read_weighted(object, &mut request);
-        if is_weighted {
-            self.weighted_services.insert(name.clone());
-        }
-        if request.address_source != AddressSource::Withdrawn {
-            let requests = FeatureRequests::read(object, previous_requests, &self.config, &mut request);
-            if requests.egress.is_some() {
-                self.egress_services.insert(name.clone());
-            }
-            if requests != FeatureRequests::default() {
-                self.feature_requests.insert(name.clone(), requests);
-            }
-        }
-        let hints = hints::read(object, &previous_hints, &mut request.errors);
-        if hints != Hints::default() {
-            self.hints.insert(name.clone(), Arc::new(hints));
-        }
+        self.options.apply(name, object, &self.config, &mut request);
 
         // With invalid BGP options, the routes keep their previous attributes.
         if request.attributes.is_none() {
-            request.attributes = self.request(name).and_then(|before| before.attributes.clone());
+            request.attributes = self.services.request(name).and_then(|before| before.attributes.clone());
         }
         if request.address_source == AddressSource::None && !request.addresses.is_empty() && request.interface.is_none()
         {
             // The pool's interface annotation was dropped together with the allocation.
-            request.interface = self.request(name).and_then(|before| before.interface.clone());
+            request.interface = self.services.request(name).and_then(|before| before.interface.clone());
         }
         Some(request)
     }
@@ -391,14 +295,14 @@ impl ServiceCache {
 
     /// Adds or updates an EndpointSlice or Endpoints object.
     pub(super) fn apply_slice(&mut self, service: ObjectName, summary: SliceSummary) {
-        let service = self.shared_name(service);
+        let service = self.services.shared_name(service);
         self.endpoints.insert(&service, summary);
         self.mark_endpoints_changed(service);
     }
 
     fn mark_endpoints_changed(&mut self, service: ObjectName) {
         // The endpoints of default/kubernetes are the API servers, whose addresses are reserved.
-        if self.request(&service).is_some() || service.parts() == API_SERVICE {
+        if self.services.request(&service).is_some() || service.parts() == API_SERVICE {
             self.dirty.services.insert(service);
         }
     }
@@ -420,7 +324,7 @@ impl ServiceCache {
 
     /// The pods of a Service with egress. `None` if it has no egress.
     fn egress_pods(&self, service: &ObjectName) -> Option<Pods> {
-        let has_egress = self.feature_requests.get(service)?.egress.is_some();
+        let has_egress = self.options.features.get(service)?.egress.is_some();
         if has_egress { Some(self.pods.of(service)) } else { None }
     }
 }
@@ -445,14 +349,14 @@ impl ServiceCache {
     /// Replaces the pods of one EndpointSlice or Endpoints object. `pods` is called only while a Service has egress.
     pub(super) fn apply_pods(&mut self, service: &ObjectName, object: &str, pods: impl FnOnce() -> Pods) {
         self.pods.apply(service, object, pods);
-        if self.egress_services.contains(service) {
+        if self.options.with_egress.contains(service) {
             self.dirty.services.insert(service.clone());
         }
     }
 
     pub(super) fn clear_pods(&mut self) {
         self.pods.clear();
-        self.dirty.services.extend(self.egress_services.iter().cloned());
+        self.dirty.services.extend(self.options.with_egress.iter().cloned());
     }
 
     /// Serves Services from pool objects and advertisements. It must be called before any Service is added.
@@ -490,16 +394,15 @@ impl ServiceCache {
     /// Keeps the addresses of endpoints only while a Service has egress. Returns whether they have to be listed again.
     #[cfg(any(feature = "daemon", test))]
     pub(super) fn update_pod_cache(&mut self) -> bool {
-        self.pods.enable(!self.has_services || !self.egress_services.is_empty())
+        self.pods.enable(!self.has_services || !self.options.with_egress.is_empty())
     }
 
-    /// Sets the interfaces on which ARP can be answered. Those of pods come and go, and affect no Service.
+    /// Sets the interfaces on which ARP can be answered.
     #[cfg(any(feature = "daemon", test))]
     pub(super) fn set_lan_interfaces(&mut self, interfaces: impl Iterator<Item = LanInterface>) {
         let Some(pooled) = &mut self.pooled else { return };
-        let previous = std::mem::replace(&mut pooled.lan_interfaces, interfaces.collect());
-        let mut changed = previous.symmetric_difference(&pooled.lan_interfaces);
-        if changed.any(|lan| !is_internal(&lan.name) || pooled.names_interface(&lan.name)) {
+        let affects_services = pooled.set_lan_interfaces(interfaces.collect());
+        if affects_services {
             self.dirty.is_all = true;
         }
     }
@@ -514,7 +417,7 @@ impl ServiceCache {
         let mut dirty = self.take_dirty(host);
         for address in &dirty.addresses {
             self.note_host_address(*address);
-            self.results.put_usage(*address, self.address_state(*address));
+            self.results.put_usage(*address, self.services.address_state(*address));
         }
 
         // At the limit, the age of their Services decides between all addresses that no status has yet.
@@ -557,8 +460,8 @@ impl ServiceCache {
             || self.admission.awaits_pool;
         let was_incomplete = std::mem::replace(&mut self.results.reconciled.desired.is_incomplete, is_incomplete);
         if dirty.is_all || is_incomplete != was_incomplete {
-            dirty.services.extend(self.services.keys().cloned());
-            dirty.addresses.extend(self.by_address.keys());
+            dirty.services.extend(self.services.names().cloned());
+            dirty.addresses.extend(self.services.by_address().keys());
             dirty.addresses.extend(self.reservable_addresses());
             dirty.addresses.extend(self.results.reconciled.desired.reserved.keys());
         }
@@ -582,16 +485,16 @@ impl ServiceCache {
             dirty.is_all = true;
         }
         if host.cluster.node_names != before.cluster.node_names {
-            dirty.services.extend(self.hints.keys().cloned());
+            dirty.services.extend(self.options.hints.keys().cloned());
         }
         if host.cluster.subnets.is_empty() != before.cluster.subnets.is_empty() {
             dirty.is_all = true;
         }
         for subnet in host.cluster.subnets.changed_keys(&before.cluster.subnets) {
-            dirty.addresses.extend(self.by_address.keys().filter(|address| subnet.contains(**address)));
+            dirty.addresses.extend(self.services.by_address().keys().filter(|address| subnet.contains(**address)));
         }
         for interface in host.interfaces.changed_keys(&before.interfaces) {
-            dirty.services.extend(self.by_interface.get(interface.as_str()).iter().cloned());
+            dirty.services.extend(self.services.by_interface().get(interface.as_str()).iter().cloned());
             if self.pooled.as_ref().is_some_and(|pooled| pooled.names_interface(interface)) {
                 dirty.is_all = true;
             }
@@ -615,46 +518,12 @@ impl ServiceCache {
 
     /// Extends `dirty` to everything that is connected to it by a shared address, and replaces the results for that.
     fn evaluate_dirty(&mut self, dirty: &mut Dirty) {
-        self.mark_connected(dirty);
+        self.services.mark_connected(dirty);
 
         let is_incomplete = self.results.reconciled.desired.is_incomplete;
         let evaluations = if is_incomplete { Vec::new() } else { self.evaluate(&dirty.services) };
         self.results.replace(dirty, evaluations);
     }
-
-    /// Services that share an address are evaluated together, because their ages decide their conflicts.
-    fn mark_connected(&self, dirty: &mut Dirty) {
-        for address in &dirty.addresses {
-            dirty.services.extend(self.by_address.get(address).iter().cloned());
-        }
-        let mut unvisited: Vec<ObjectName> = dirty.services.iter().cloned().collect();
-        while let Some(name) = unvisited.pop() {
-            for address in self.request(&name).into_iter().flat_map(|request| &request.addresses) {
-                let is_new_address = dirty.addresses.insert(*address);
-                if !is_new_address {
-                    continue;
-                }
-                for other in self.by_address.get(address) {
-                    let is_new_service = dirty.services.insert(other.clone());
-                    if is_new_service {
-                        unvisited.push(other.clone());
-                    }
-                }
-            }
-        }
-    }
-}
-
-/// Whether a Service asks for weighted ECMP and can have it. Otherwise a request adds a refusal.
-fn read_weighted(object: &ServiceObject, request: &mut ServiceRequest) -> bool {
-    let mut annotations = Annotations { object, errors: &mut request.errors };
-    if annotations.switch(WEIGHTED) != Some(true) || request.address_source == AddressSource::Withdrawn {
-        return false;
-    }
-    if !request.is_local {
-        request.errors.push(format!("{WEIGHTED} has no effect; set externalTrafficPolicy to Local"));
-    }
-    request.is_local
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ impl ServiceCache {
 
     /// Evaluates Services, the oldest first. `names` includes every Service that requests one of their addresses.
     pub(super) fn evaluate(&self, names: &BTreeSet<ObjectName>) -> Vec<Evaluation> {
-        let mut by_age: Vec<_> = names.iter().filter_map(|name| Some((name, self.request(name)?))).collect();
+        let mut by_age: Vec<_> = names.iter().filter_map(|name| Some((name, self.services.request(name)?))).collect();
         by_age.sort_by_key(|(name, request)| (request.created, *name));
         let holders = Holders::of(&by_age);
         let kept = self.find_kept_addresses(&by_age, &holders);
@@ -167,7 +167,7 @@ impl ServiceCache {
         }
         // Services without an edit come first. The sort is stable, so they stay in the order of their age.
         order.sort_by_cached_key(|(name, request, address)| {
-            (holders.host_of_guest(name, request, *address).is_some(), self.last_edits.get(*name).copied())
+            (holders.host_of_guest(name, request, *address).is_some(), self.services.last_edit(name))
         });
 
         let mut kept = AddressUsages::new();
@@ -190,17 +190,17 @@ impl ServiceCache {
     /// The first setting of a guest that would affect the holder's traffic.
     fn overriding_setting(&self, guest: &AdmittedService<'_>, holder: &ObjectName) -> Option<&'static str> {
         let request = guest.request;
-        let held = self.request(holder)?;
-        let hints = self.hints.get(guest.name);
+        let held = self.services.request(holder)?;
+        let hints = self.options.hints.get(guest.name);
         let has_attributes = request.attributes.as_ref().is_some_and(|own| *own != Attributes::default());
-        let features = self.feature_requests.get(guest.name);
+        let features = self.options.features.get(guest.name);
         // Equal selectors match different pods in two namespaces. MetalLB allows that, given its sharing key.
         let has_own_nodes = request.is_local && self.pooled.is_none();
         let has_own_lease = request.lease.is_some() || (request.wants_dedicated_lease && !held.wants_dedicated_lease);
 
         if request.interface.is_some() && request.interface != held.interface {
             Some("kube-vip.io/serviceInterface or serviceVLAN")
-        } else if hints.is_some() && hints != self.hints.get(holder) {
+        } else if hints.is_some() && hints != self.options.hints.get(holder) {
             Some("vipcast.io/node-selector, preferred-nodes, fail-back or automatic interface")
         } else if has_attributes && request.attributes != held.attributes {
             Some(OPTIONS)
@@ -240,7 +240,7 @@ impl ServiceCache {
         }
         // A pool must avoid all ClusterIPs. Without one, only those that a Service requests matter.
         if self.cluster_ips.by_address.contains(&address)
-            && (self.has_pools() || self.address_state(address) != AddressState::Unused)
+            && (self.has_pools() || self.services.address_state(address) != AddressState::Unused)
         {
             return Some(ReservedBy::ClusterIp);
         }
@@ -255,7 +255,7 @@ impl ServiceCache {
         let reserved_by = *self.host.cluster.addresses.get(&address)?;
         // A node cannot tell its own addresses from those that kube-vip has bound for a Service.
         if reserved_by == ReservedBy::Node
-            && (self.address_state(address) == AddressState::Kept || self.is_pooled_floating_ip(address))
+            && (self.services.address_state(address) == AddressState::Kept || self.is_pooled_floating_ip(address))
         {
             return None;
         }
@@ -264,7 +264,7 @@ impl ServiceCache {
 
     /// Refuses a new address in a pod or Service network, unless the administrator has put it into the Service's pool.
     fn network_refusal(&self, service: &ObjectName, address: IpAddr) -> Option<String> {
-        if self.address_state(address) == AddressState::Kept {
+        if self.services.address_state(address) == AddressState::Kept {
             return None;
         }
         let (network, kind) = self.host.cluster.networks.iter().find(|(network, _)| network.contains(address))?;
@@ -282,7 +282,8 @@ impl ServiceCache {
     fn is_pooled_floating_ip(&self, address: IpAddr) -> bool {
         let is_floating = self.host.floating.contains(&address) || self.host.cluster.floating.contains(&address);
         // In another form it is not allocated, but stays with a Service that has it.
-        let is_inherited = self.address_state(address) == AddressState::Kept && !self.is_in_node_status(address);
+        let is_inherited =
+            self.services.address_state(address) == AddressState::Kept && !self.is_in_node_status(address);
         (is_floating || is_inherited)
             && self.pooled.as_ref().is_some_and(|pooled| pooled.model.pool_of(address).is_some())
     }
@@ -314,21 +315,9 @@ impl ServiceCache {
         addresses
     }
 
-    /// Whether any Service requests an address, and has it in its status.
-    pub(super) fn address_state(&self, address: IpAddr) -> AddressState {
-        let mut state = AddressState::Unused;
-        for request in self.requests_with(address).filter(|request| request.addresses.contains(&address)) {
-            if request.ingress.contains(&address) {
-                return AddressState::Kept;
-            }
-            state = AddressState::New;
-        }
-        state
-    }
-
     /// Remembers an address that the host has while it is in no Service's status, which shows that it is the host's own.
     pub(super) fn note_host_address(&mut self, address: IpAddr) {
-        let is_in_status = self.requests_with(address).any(|request| request.ingress.contains(&address));
+        let is_in_status = self.services.requests_with(address).any(|request| request.ingress.contains(&address));
         if self.has_services && self.host.addresses.contains(&address) && !is_in_status {
             self.host_addresses.insert(address);
         }
@@ -337,7 +326,7 @@ impl ServiceCache {
     /// Remembers for the next reconciliation whether a Service has been granted an address.
     pub(super) fn note_accepted(&mut self, address: IpAddr) {
         let verdicts = &self.results.reconciled.desired.verdicts;
-        let mut users = self.by_address.get(&address).iter().filter_map(|name| verdicts.get(name));
+        let mut users = self.services.by_address().get(&address).iter().filter_map(|name| verdicts.get(name));
         let is_accepted = users.any(|verdict| verdict.addresses.contains(&address));
         let is_changed = if is_accepted {
             self.previous_addresses.insert(address)
@@ -348,11 +337,6 @@ impl ServiceCache {
         if is_changed && (self.host.addresses.contains(&address) || self.is_in_node_status(address)) {
             self.dirty.addresses.insert(address);
         }
-    }
-
-    /// The requests that have an address, in their spec or their status.
-    pub(super) fn requests_with(&self, address: IpAddr) -> impl Iterator<Item = &Arc<ServiceRequest>> {
-        self.by_address.get(&address).iter().filter_map(|name| self.request(name))
     }
 
     fn is_in_node_status(&self, address: IpAddr) -> bool {
@@ -383,8 +367,10 @@ impl ServiceCache {
     /// Whether vipcast or a pool has assigned an address. Other controllers, such as k3s's, put the addresses of nodes
     /// into a status.
     fn is_assigned_to_service(&self, address: IpAddr) -> bool {
-        let mut assigned_requests =
-            self.requests_with(address).filter(|request| request.is_status_ours || self.is_pooled_floating_ip(address));
+        let mut assigned_requests = self
+            .services
+            .requests_with(address)
+            .filter(|request| request.is_status_ours || self.is_pooled_floating_ip(address));
         assigned_requests.any(|request| request.addresses.contains(&address) && request.ingress.contains(&address))
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::serving::UnservedReason;
-use crate::base::vip::{Interface, ObjectName, Route};
+use crate::base::vip::{Claim, Interface, ObjectName, Route};
 use crate::controller::findings::{NOT_ADVERTISED, similar};
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
@@ -43,7 +43,7 @@ const INTERNAL_INTERFACES: &[&str] = &[
 
 const EXCLUSION_REMEDY: &str = "remove the label, or set --servicesHonorExcludeLabel=false";
 
-pub(super) fn is_internal(interface: &str) -> bool {
+fn is_internal(interface: &str) -> bool {
     INTERNAL_INTERFACES.iter().any(|prefix| interface.starts_with(prefix))
 }
 
@@ -73,13 +73,21 @@ pub(super) struct PoolObjects {
     pub(super) requests: BTreeMap<ObjectName, Arc<PoolRequest>>,
     /// The interface that has this node's address.
     pub(super) node_interface: Option<Arc<str>>,
-    pub(super) lan_interfaces: BTreeSet<LanInterface>,
+    lan_interfaces: BTreeSet<LanInterface>,
 }
 
 impl PoolObjects {
     pub(super) fn set_model(&mut self, model: Arc<Model>) {
         self.groups = model.l2.iter().map(node_group).map(Arc::new).collect();
         self.model = model;
+    }
+
+    /// Returns whether the change affects Services. The interfaces of pods come and go, and affect none.
+    #[cfg(any(feature = "daemon", test))]
+    pub(super) fn set_lan_interfaces(&mut self, interfaces: BTreeSet<LanInterface>) -> bool {
+        let previous = std::mem::replace(&mut self.lan_interfaces, interfaces);
+        let mut changed = previous.symmetric_difference(&self.lan_interfaces);
+        changed.any(|lan| !is_internal(&lan.name) || self.names_interface(&lan.name))
     }
 
     /// Whether an advertisement names this interface.
@@ -91,8 +99,9 @@ impl PoolObjects {
     pub(super) fn advertised<'a>(&'a self, applicant: &'a Applicant<'a>, node: &'a str) -> Advertisements<'a> {
         let pool = applicant.current_pool(&self.model);
         let labels = &applicant.pool_request.labels;
+        let Self { model, lan_interfaces, .. } = self;
         let mut advertisements =
-            Advertisements { model: &self.model, labels, node, pool, l2: Vec::new(), bgp: Vec::new() };
+            Advertisements { model, lan_interfaces, labels, node, pool, l2: Vec::new(), bgp: Vec::new() };
         let Some(pool) = pool else { return advertisements };
 
         for (advertisement, group) in self.model.l2.iter().zip(&self.groups) {
@@ -114,6 +123,7 @@ fn node_group(advertisement: &L2Advertisement) -> NodeGroup {
 /// The advertisements that cover one Service and select any node.
 pub(super) struct Advertisements<'a> {
     model: &'a Model,
+    lan_interfaces: &'a BTreeSet<LanInterface>,
     /// The labels of the Service.
     labels: &'a Labels,
     /// This node's name.
@@ -234,7 +244,7 @@ impl Advertisements<'_> {
     }
 
     /// The L2 advertisements that select this node.
-    pub(super) fn l2_for_this_node(&self) -> impl Iterator<Item = &L2Advertisement> {
+    fn l2_for_this_node(&self) -> impl Iterator<Item = &L2Advertisement> {
         self.l2.iter().filter(|(_, group)| group.contains_key(self.node)).map(|(advertisement, _)| *advertisement)
     }
 
@@ -261,5 +271,40 @@ impl Advertisements<'_> {
             return None;
         }
         Some(self.l2_for_this_node().flat_map(|advertisement| &advertisement.interfaces).map(String::as_str).collect())
+    }
+
+    /// The allowed interfaces on which this node can answer for an address now.
+    pub(super) fn usable_interfaces(&self, address: IpAddr) -> Vec<Arc<str>> {
+        let all = self.lan_interfaces.iter();
+        let usable = all.filter(|lan| (address.is_ipv4() || lan.has_ipv6) && self.allows_here(&lan.name));
+        usable.map(|lan| lan.name.clone()).collect()
+    }
+
+    /// The interfaces on which this node answers besides that of `claim`. A Service that names one gets no others.
+    pub(super) fn secondary_interfaces(&self, request: &ServiceRequest, claim: &Claim) -> Arc<[Arc<str>]> {
+        if request.interface.is_some() {
+            return Arc::default();
+        }
+        let mut interfaces = self.usable_interfaces(claim.vip.address());
+        interfaces.retain(|name| !matches!(&claim.interface, Interface::Named(primary) if primary == name));
+        interfaces.into()
+    }
+
+    /// Why the L2 advertisements keep this node from answering on `binding`.
+    pub(super) fn l2_obstacle(&self, request: &ServiceRequest, binding: &Interface) -> Option<UnservedReason> {
+        if self.l2_for_this_node().next().is_none() {
+            return Some(UnservedReason::Ineligible("no L2Advertisement selects this node".to_owned()));
+        }
+        if *binding != Interface::None {
+            return None;
+        }
+        if let Some(Interface::Named(name)) = &request.interface {
+            return Some(UnservedReason::NodeLocal(format!("no L2Advertisement allows {name} on this node")));
+        }
+        let names: Vec<&str> = self.interfaces().into_iter().flatten().collect();
+        Some(UnservedReason::NodeLocal(format!(
+            "this node has none of the L2Advertisement's interfaces: {}",
+            names.join(", ")
+        )))
     }
 }

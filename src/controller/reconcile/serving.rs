@@ -19,7 +19,6 @@ use crate::controller::request::{ADDRESSES, ANY_NODE, OPTIONS, family_name};
 use crate::controller::vlan::VLAN;
 use crate::controller::{AddressSource, Readiness, ServiceRequest};
 use crate::ownership::placement::demand::{Age, Demand, History};
-use crate::ownership::placement::hints::Hints;
 use crate::settings::{Election, LeaseConfig};
 
 /// Number of leases that `--servicesElection` spreads Services over, which bounds the load on the API.
@@ -161,7 +160,7 @@ impl ServiceCache {
     ) -> Option<UnservedReason> {
         let ServiceContext { name, request, nodes, advertised } = service;
         // The default interface is on another network, so it is no substitute for the VLAN.
-        if self.feature_requests.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
+        if self.options.features.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
             return Some(UnservedReason::Everywhere(INVALID_REQUEST, format!("annotation {VLAN} is invalid")));
         }
         let readiness = self.readiness(name, &[address]);
@@ -189,8 +188,8 @@ impl ServiceCache {
             if !advertised.has_l2() {
                 return advertised.bgp_obstacle(request, &readiness, obstacle).or_else(|| self.peer_obstacle());
             }
-            obstacle = obstacle.or_else(|| self.l2_obstacle(advertised, request, &claim.interface));
-            claim.via = Via::Lan(self.secondary_interfaces(advertised, request, &claim));
+            obstacle = obstacle.or_else(|| advertised.l2_obstacle(request, &claim.interface));
+            claim.via = Via::Lan(advertised.secondary_interfaces(request, &claim));
         }
 
         claim_set.demands.push(self.build_demand(service, &claim, &readiness, obstacle.as_ref()));
@@ -210,11 +209,11 @@ impl ServiceCache {
     ) -> Demand {
         let ServiceContext { name, request, nodes, advertised } = service;
         let address = claim.vip.address();
-        let mut hints = self.placement_hints(name, request, readiness);
+        let mut hints = self.options.placement_hints(name, request, readiness);
         if let Some(advertised) = advertised {
             Arc::make_mut(&mut hints).groups = Some(advertised.node_groups());
         }
-        if let Some(vlan) = self.feature_requests.get(name).and_then(|requests| requests.vlan.as_ref()) {
+        if let Some(vlan) = self.options.features.get(name).and_then(|requests| requests.vlan.as_ref()) {
             Arc::make_mut(&mut hints).vlan_parent = Some(vlan.parent.as_str().into());
         }
         Demand {
@@ -238,7 +237,7 @@ impl ServiceCache {
     /// This node's share of the traffic, if the Service asks for weighted ECMP.
     fn weight(&self, service: ServiceContext<'_>, address: IpAddr) -> Option<NonZeroU32> {
         let has_ecmp = service.advertised.is_some() || *service.nodes == Nodes::All;
-        if !has_ecmp || !self.weighted_services.contains(service.name) {
+        if !has_ecmp || !self.options.weighted.contains(service.name) {
             return None;
         }
         // A node with only terminating endpoints needs a weight too, or routers ignore those of all nodes.
@@ -261,7 +260,7 @@ impl ServiceCache {
         let Some(address) = address else { return self.config.interface.clone() };
 
         // The flags or the Service can ask for the interface in the address's subnet, unless nothing is bound at all.
-        let is_requested = self.hints.get(service.name).is_some_and(|hints| hints.selects_interface);
+        let is_requested = self.options.hints.get(service.name).is_some_and(|hints| hints.selects_interface);
         if (self.selects_interface || is_requested)
             && self.config.interface != Interface::None
             && let Some(name) = self.attached_interface(address, |_| true)
@@ -275,40 +274,6 @@ impl ServiceCache {
     pub(super) fn attached_interface(&self, address: IpAddr, is_allowed: impl Fn(&str) -> bool) -> Option<&Arc<str>> {
         let attached = self.attachments.iter().filter(|(subnet, name)| subnet.contains(address) && is_allowed(name));
         attached.max_by_key(|(subnet, _)| subnet.prefix()).map(|(_, name)| name)
-    }
-
-    /// The placement hints of a Service. Without forwarding, egress works only where the pods are, so the address then
-    /// prefers their nodes.
-    fn placement_hints(&self, name: &ObjectName, request: &ServiceRequest, readiness: &Readiness) -> Arc<Hints> {
-        let hints = self.hints.get(name).unwrap_or(&self.no_hints);
-        match self.feature_requests.get(name).and_then(|requests| requests.egress.as_ref()) {
-            Some(egress) if !egress.covers_all_nodes && !request.is_local => {
-                Arc::new(hints.following(readiness.nodes().clone()))
-            }
-            Some(_) | None => hints.clone(),
-        }
-    }
-
-    /// The allowed interfaces on which this node can answer for an address now.
-    fn usable_interfaces(&self, advertisements: &Advertisements<'_>, address: IpAddr) -> Vec<Arc<str>> {
-        let all = self.pooled.iter().flat_map(|pooled| &pooled.lan_interfaces);
-        let usable = all.filter(|lan| (address.is_ipv4() || lan.has_ipv6) && advertisements.allows_here(&lan.name));
-        usable.map(|lan| lan.name.clone()).collect()
-    }
-
-    /// The interfaces on which this node answers besides that of `claim`. A Service that names one gets no others.
-    fn secondary_interfaces(
-        &self,
-        advertisements: &Advertisements<'_>,
-        request: &ServiceRequest,
-        claim: &Claim,
-    ) -> Arc<[Arc<str>]> {
-        if request.interface.is_some() {
-            return Arc::default();
-        }
-        let mut interfaces = self.usable_interfaces(advertisements, claim.vip.address());
-        interfaces.retain(|name| !matches!(&claim.interface, Interface::Named(primary) if primary == name));
-        interfaces.into()
     }
 
     /// The primary interface for an address: that of its subnet if possible. [`Interface::None`] if the node has none
@@ -333,7 +298,7 @@ impl ServiceCache {
         // No allowed interface is in the subnet, so the first usable one is taken. An unusable one reports its fault.
         if let Some(allowed) = allowed {
             let existing = allowed.into_iter().filter(|name| self.host.interfaces.contains(*name)).map(Arc::from);
-            let first = self.usable_interfaces(advertisements, address).into_iter().chain(existing).next();
+            let first = advertisements.usable_interfaces(address).into_iter().chain(existing).next();
             return first.map_or(Interface::None, Interface::Named);
         }
         // The default interface is `lo` beside a control-plane VIP in BGP mode.
@@ -350,29 +315,6 @@ impl ServiceCache {
             return None;
         }
         Some(UnservedReason::NodeLocal("no BGPPeer selects this node".to_owned()))
-    }
-
-    /// Why the L2 advertisements keep this node from answering on `binding`.
-    fn l2_obstacle(
-        &self,
-        advertisements: &Advertisements<'_>,
-        request: &ServiceRequest,
-        binding: &Interface,
-    ) -> Option<UnservedReason> {
-        if advertisements.l2_for_this_node().next().is_none() {
-            return Some(UnservedReason::Ineligible("no L2Advertisement selects this node".to_owned()));
-        }
-        if *binding != Interface::None {
-            return None;
-        }
-        if let Some(Interface::Named(name)) = &request.interface {
-            return Some(UnservedReason::NodeLocal(format!("no L2Advertisement allows {name} on this node")));
-        }
-        let names: Vec<&str> = advertisements.interfaces().into_iter().flatten().collect();
-        Some(UnservedReason::NodeLocal(format!(
-            "this node has none of the L2Advertisement's interfaces: {}",
-            names.join(", ")
-        )))
     }
 }
 

@@ -6,7 +6,7 @@ mod tenants;
 
 use super::serving::SHARED_LEASES;
 use super::*;
-use crate::base::vip::{Attributes, Claim, Nodes, Owner};
+use crate::base::vip::{Attributes, Claim, Interface, Nodes, Owner};
 use crate::controller::Readiness;
 use crate::controller::egress::Pods;
 use crate::controller::ipam::pool::Pool;

@@ -84,7 +84,7 @@ impl ServiceCache {
         let interface = self.interface(context, addresses.first().copied());
         let is_bound = self.are_bound(&interface, &served);
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
-        let awaits_binding = !is_bound && served.iter().any(|address| !self.was_served(*address));
+        let awaits_binding = !is_bound && served.iter().any(|address| !self.services.was_served(*address));
         let status = self.status_state(request, &admitted, &addresses);
 
         let verdict = ServiceVerdict {
@@ -107,11 +107,6 @@ impl ServiceCache {
         Evaluation { verdict, claims, demands, is_outdated: status != StatusState::Settled, eligible, needs, remarks }
     }
 
-    /// Whether a node has served an address for any of the Services that share it.
-    fn was_served(&self, address: IpAddr) -> bool {
-        self.requests_with(address).any(|request| request.was_served_at(address))
-    }
-
     /// The `admitted` addresses that have yet to be probed and announced, if this node is the one to announce them.
     fn unannounced(&self, request: &ServiceRequest, admitted: &[IpAddr], claims: &[Claim]) -> Vec<Unannounced> {
         if !self.admission.probes_lan || request.address_source == AddressSource::Status {
@@ -121,7 +116,10 @@ impl ServiceCache {
         for &address in admitted {
             let vip = Vip::new(address);
             // An admitted address is reserved if it is a shared control-plane VIP.
-            if self.was_served(address) || self.host.bound.contains(&vip) || self.reserved_by(address).is_some() {
+            if self.services.was_served(address)
+                || self.host.bound.contains(&vip)
+                || self.reserved_by(address).is_some()
+            {
                 continue;
             }
             let is_idle = claims.iter().all(|claim| claim.vip != vip);
@@ -198,7 +196,7 @@ impl ServiceCache {
         let is_excluded = exclusion.is_some();
         // A Service without an address has no advertisements yet.
         let mut warnings = if addresses.is_empty() { Vec::new() } else { Vec::from_iter(exclusion) };
-        let Some(requests) = self.feature_requests.get(name) else { return warnings };
+        let Some(requests) = self.options.features.get(name) else { return warnings };
         let holder = |address| self.holder(name, request, nodes, address);
         let pods = self.egress_pods(name);
         let is_denied = pods.is_some() && self.endpoints.sync == EndpointSync::Denied;
@@ -434,7 +432,7 @@ impl ServiceCache {
 
     fn check_preferred_nodes(&self, name: &ObjectName) -> Option<Finding> {
         let known = &self.host.cluster.node_names;
-        let preferred = self.hints.get(name)?.preferred.iter().map(String::as_str);
+        let preferred = self.options.hints.get(name)?.preferred.iter().map(String::as_str);
         let unknown: Vec<&str> = preferred.filter(|node| !known.contains(*node)).collect();
         if known.is_empty() || unknown.is_empty() {
             return None;

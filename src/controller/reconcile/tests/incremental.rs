@@ -159,10 +159,7 @@ fn apply(cache: &mut ServiceCache, host: &mut HostState, step: Step) {
 
 /// The result of a cache with the same history that has no earlier results, and so evaluates all Services together.
 fn recomputed(cache: &ServiceCache, host: &HostState) -> Reconciled {
-    let mut fresh = ServiceCache { results: Results::default(), by_address: Index::default(), ..cache.clone() };
-    for (name, wanted) in &cache.services {
-        fresh.put_request(name, wanted.as_deref().cloned());
-    }
+    let mut fresh = ServiceCache { results: Results::default(), services: cache.services.reindexed(), ..cache.clone() };
     fresh.dirty = Dirty { is_all: true, ..Dirty::default() };
     fresh.reconcile(host)
 }
