@@ -33,14 +33,12 @@ use super::operation::Operation;
 use super::schedule::{AddressState, directive};
 use super::sharing::Sharing;
 use crate::base::observed::{AnnouncerState, BackendStatus};
-use crate::base::time::Instant;
+use crate::base::time::{Instant, UNBIND_LEAD};
 use crate::base::vip::{Claim, DesiredVip, Facts, Leftovers, Lifetimes, Vip};
 use crate::host::net;
 
 /// When a failed binding is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// An expiring address is unbound this much early, so that its connections can still be reset.
-const UNBIND_LEAD: Duration = Duration::from_millis(250);
 /// The address whose lifetime many VIPs share. It is renewed like a VIP, but never reported as one.
 const ANCHOR: Vip = Vip::new(net::ANCHOR);
 

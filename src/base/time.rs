@@ -16,6 +16,20 @@ pub const FOREVER: u32 = u32::MAX;
 /// The minimum interval between log messages about one failure.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
+// The daemon's timers from which `vipcast check` also estimates outages.
+
+/// A successor promises not to take over for this many heartbeat intervals after it has received a heartbeat.
+pub(crate) const PROMISE_INTERVALS: u32 = 5;
+/// The minimum time that a leader holds the lease before a health-related handover, if the lease has moved repeatedly.
+/// It damps flapping when all nodes are unstable.
+pub const DWELL: Duration = Duration::from_secs(10);
+/// How long the loss of all BGP sessions is tolerated. A session that a router resets is back within this time.
+pub const SESSION_LOSS_GRACE: Duration = Duration::from_secs(1);
+/// An expiring address is unbound this much early, so that its connections can still be reset.
+pub(crate) const UNBIND_LEAD: Duration = Duration::from_millis(250);
+/// The most by which the period of a health check is lengthened or shortened.
+pub(crate) const CHECK_JITTER_PER_MILLE: u32 = 100;
+
 /// A point in time: the duration since the machine booted, suspend included (CLOCK_BOOTTIME).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(Duration);

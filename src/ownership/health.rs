@@ -25,8 +25,9 @@ mod tracker;
 #[cfg(feature = "daemon")]
 pub(crate) mod vip_port;
 
+pub use crate::base::time::SESSION_LOSS_GRACE;
 pub(crate) use connectivity::{Connectivity, Sessions};
-pub use connectivity::{ConnectivityTracker, SESSION_LOSS_GRACE, STARTUP_GRACE};
+pub use connectivity::{ConnectivityTracker, STARTUP_GRACE};
 pub use gate::{CheckPolicy, CheckResult, Failure, Gate, Health, HealthState};
 #[cfg(feature = "daemon")]
 pub(crate) use probe::{HealthCheck, probe};

@@ -4,7 +4,8 @@
 //! the proposed timers. The slowest peer determines the result.
 //!
 //! [`bgp`] and [`lan`] model the announcement modes as if only the lease timer caused a failover. `early` then applies
-//! heartbeats and holdover.
+//! heartbeats and holdover. The daemon's timers come from [`crate::base`]. The constants here are allowances for
+//! routers and the API.
 
 mod bgp;
 mod detection;
@@ -20,6 +21,7 @@ pub(super) use detection::{Detection, node_detection, router_detection};
 pub(crate) use early::describe_outages;
 
 use super::{Config, Election, HealthConfig, LeaseConfig};
+use crate::base::time::{CHECK_JITTER_PER_MILLE, DWELL};
 
 /// Routers clear a silent peer's routes after up to twice the hold time (BIRD 2.0.12 needs 5.8 s at 3 s).
 pub const ROUTER_SLACK: u32 = 2;
@@ -156,10 +158,9 @@ fn governing_lease(config: &Config) -> Option<&LeaseConfig> {
     if services.election == Election::None { None } else { services.lease.as_ref() }
 }
 
-/// The worst-case time to detect a hung server: up to 1.1 periods before each check, plus the timeout of the last one.
+/// The worst-case time to detect a hung server: the longest period before each check, plus the last timeout.
 pub(super) fn health_detection_time(health: &HealthConfig) -> Duration {
-    const JITTER_PERCENT: u32 = 110;
-    let longest_period = health.period * JITTER_PERCENT / 100;
+    let longest_period = health.period + health.period * CHECK_JITTER_PER_MILLE / 1000;
     longest_period * health.fall + health.timeout
 }
 
@@ -182,10 +183,11 @@ pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
     for OutageEstimate { failure, worst, how } in rows {
         text.push_str(&format!("{failure:38} {worst:>10}  {how}\n"));
     }
-    text.push_str(
+    text.push_str(&format!(
         "\nThese estimates assume a single failure and another healthy node. After repeated moves, an \
-         unhealthy\nleader first stays for 10 s.",
-    );
+         unhealthy\nleader first stays for {}.",
+        seconds(DWELL)
+    ));
     text.push_str(if has_routers {
         " A router that peers with both nodes prefers the new leader's route by MED.\n"
     } else {

@@ -5,13 +5,10 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use crate::base::time::{Instant, SESSION_LOSS_GRACE};
 
 /// How long after start-up a node may have no session.
 pub const STARTUP_GRACE: Duration = Duration::from_secs(10);
-
-/// How long the loss of all sessions is tolerated. A session that a router resets is back within this time.
-pub const SESSION_LOSS_GRACE: Duration = Duration::from_secs(1);
 
 /// The combined state of the BGP sessions and their links.
 #[derive(Clone, Debug, PartialEq, Eq)]

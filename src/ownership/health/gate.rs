@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use crate::base::time::{CHECK_JITTER_PER_MILLE, Instant};
 
 /// The interval and thresholds of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,10 +183,9 @@ impl Gate {
 /// Lengthens or shortens `period` by up to a tenth, as `random` decides.
 fn jittered(period: Duration, random: u64) -> Duration {
     const WHOLE_PER_MILLE: u32 = 1000;
-    const JITTER_PER_MILLE: u32 = 100;
     // The offset is counted from the shortest period, and spans the jitter in both directions.
-    let offset = random % u64::from(2 * JITTER_PER_MILLE + 1);
-    let per_mille = WHOLE_PER_MILLE - JITTER_PER_MILLE + u32::try_from(offset).unwrap_or(0);
+    let offset = random % u64::from(2 * CHECK_JITTER_PER_MILLE + 1);
+    let per_mille = WHOLE_PER_MILLE - CHECK_JITTER_PER_MILLE + u32::try_from(offset).unwrap_or(0);
     period * per_mille / WHOLE_PER_MILLE
 }
 

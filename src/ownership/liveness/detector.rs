@@ -26,7 +26,7 @@ use std::time::Duration;
 use super::contact::{Contact, Group, Key};
 use super::evidence::{Interest, Unreachable};
 use super::message::{Body, Message};
-use crate::base::time::Instant;
+use crate::base::time::{Instant, PROMISE_INTERVALS};
 #[cfg(feature = "daemon")]
 pub(crate) use probing::Reachability;
 pub(crate) use probing::{Probe, ProbeResult};
@@ -36,8 +36,6 @@ use uplink::UplinkMonitor;
 pub(crate) use uplink::UplinkProbe;
 use watcher::Watcher;
 
-/// The length of a promise in intervals, from the receipt of the heartbeat.
-const PROMISE_INTERVALS: u32 = 5;
 /// The leader relies on a promise for this many intervals after it sent the heartbeat. The rest is for the withdrawal.
 const SELF_FENCE_INTERVALS: u32 = 4;
 /// After this many intervals without a heartbeat or an acknowledgement, a node tests its own path.

@@ -15,7 +15,7 @@ use crate::base::time::Instant;
 
 /// A fenced leader whose path is dead leaves the Lease to its successors for this many intervals. If none has taken it
 /// by then, they have failed too, and the leader falls back to the lease timer.
-const TAKEOVER_INTERVALS: u32 = 20;
+const STAND_ASIDE_INTERVALS: u32 = 20;
 /// The deadline of a write that must not wait. Every time compares as at or after it, so the write is always due.
 const AT_ONCE: Instant = Instant::from_boot(Duration::ZERO);
 /// How many successors an early takeover needs; a gateway or router that answers probes counts as one. Two nodes alone
@@ -182,7 +182,7 @@ impl Guard {
 
     /// Until when a fenced leader leaves the Lease to its successors.
     fn awaits_takeover_until(&self) -> Option<Instant> {
-        self.fenced_at.map(|at| at + self.evidence.interval * TAKEOVER_INTERVALS)
+        self.fenced_at.map(|at| at + self.evidence.interval * STAND_ASIDE_INTERVALS)
     }
 
     fn is_named(&self, contact: &Contact) -> bool {

@@ -9,11 +9,10 @@ use super::detection::{Detection, node_detection, router_detection};
 use super::{
     Failure, HANDOVER_TIME, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, describe_takeover, seconds,
 };
+use crate::base::time::SESSION_LOSS_GRACE;
 use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::{Config, LeaseConfig, PeerSettings};
 
-/// How long a lost session is tolerated while the link has carrier.
-const SESSION_GRACE: Duration = Duration::from_secs(1);
 const STANDBY_RECOVERY: &str = "routers switch to a standby route";
 
 /// Whether this peer prefers a new leader's route over a stale one, for every VIP.
@@ -152,7 +151,7 @@ impl ElectedBgp<'_> {
         let expiry = Outage::AtMost(self.lease.duration + TAKEOVER_TIME);
         let takeover = describe_takeover(self.lease);
         // One that has only lost its uplink can still hand the lease over, once it has noticed.
-        let silent_uplink = self.local_detection.time.plus(SESSION_GRACE + HANDOVER_TIME);
+        let silent_uplink = self.local_detection.time.plus(SESSION_LOSS_GRACE + HANDOVER_TIME);
         let handover = "the lease is handed to a node with a BGP session";
         let recovery = format!("detected by {}, then {handover}", self.local_detection.mechanism);
 

@@ -6,10 +6,8 @@
 use super::bgp::{describe_racks, is_fenced};
 use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease};
 use super::{outage_table, outages, seconds};
+use crate::base::time::PROMISE_INTERVALS;
 use crate::settings::{Config, Election};
-
-/// The number of heartbeat intervals after which successors take over.
-const TAKEOVER_INTERVALS: u32 = 5;
 
 /// The outage table of `vipcast check`.
 pub(crate) fn describe_outages(config: &Config) -> String {
@@ -45,10 +43,10 @@ fn apply_early_takeover(config: &Config, estimate: &mut OutageEstimate) {
         return;
     }
 
-    let worst = Outage::AtMost(interval * TAKEOVER_INTERVALS + TAKEOVER_TIME);
+    let worst = Outage::AtMost(interval * PROMISE_INTERVALS + TAKEOVER_TIME);
     if worst < estimate.worst {
         let how = format!(
-            "a successor takes over after {TAKEOVER_INTERVALS} x {}; {} without heartbeats",
+            "a successor takes over after {PROMISE_INTERVALS} x {}; {} without heartbeats",
             seconds(interval),
             estimate.worst
         );

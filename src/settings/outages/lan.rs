@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Failure, HANDOVER_TIME, Outage, OutageEstimate, TAKEOVER_TIME, describe_takeover, seconds};
-use crate::base::time::LATE as MAX_EXPIRY_DELAY;
+use crate::base::time::{Instant, UNBIND_LEAD, Until, lifetime};
 use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::LeaseConfig;
 
@@ -12,14 +12,14 @@ use crate::settings::LeaseConfig;
 pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstimate> {
     // All times count from the leader's last renewal, after which it may announce for this long.
     let valid_for = lease.entitlement(Duration::ZERO);
-    // The grant ends one lead time early, and the announcer unbinds an expiring address as much earlier again.
-    let unbind_after = valid_for.saturating_sub(WITHDRAW_LEAD * 2);
-    // Address lifetimes are in whole seconds, and the kernel may expire them late.
-    let lifetime = Duration::from_secs(valid_for.saturating_sub(MAX_EXPIRY_DELAY).as_secs());
+    // The grant ends early, and the announcer unbinds an expiring address earlier still.
+    let unbind_after = valid_for.saturating_sub(WITHDRAW_LEAD + UNBIND_LEAD);
+    let renewed_at = Instant::from_boot(Duration::ZERO);
+    let lifetime_seconds = lifetime(Until::At(renewed_at + valid_for), renewed_at).unwrap_or(0);
     let takeover = describe_takeover(lease);
 
     // The process may die between a renewal and the refresh of the address lifetime.
-    let min_remaining = lifetime.saturating_sub(lease.retry_period);
+    let min_remaining = Duration::from_secs(lifetime_seconds.into()).saturating_sub(lease.retry_period);
     let kernel_answers = format!("its kernel answers for at least {} more; {takeover}", seconds(min_remaining));
     // An outage lasts from when the old leader stops answering until the lease has expired and been taken over.
     let after_address_expiry = Outage::AtMost(lease.duration.saturating_sub(min_remaining) + TAKEOVER_TIME);

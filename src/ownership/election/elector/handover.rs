@@ -17,7 +17,7 @@ use super::damping::STALL_THRESHOLD;
 use super::tracker::WriteKind;
 use super::types::{Event, Loss, Moment};
 use super::view::{Holding, Provenance, View};
-use crate::base::time::Instant;
+use crate::base::time::{DWELL, Instant};
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::priority::Failback;
 #[cfg(any(feature = "daemon", test))]
@@ -25,10 +25,6 @@ use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::Record;
 use crate::ownership::election::{Candidate, OtherCandidates};
 use crate::ownership::session::{is_same_holder, overlap_end};
-
-/// The minimum time that a leader holds the lease before a health-related handover, if the lease has moved repeatedly.
-/// It damps flapping when all nodes are unstable.
-pub const DWELL: Duration = Duration::from_secs(10);
 
 /// How long to wait for withdrawal and unbinding before releasing the lease anyway.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
