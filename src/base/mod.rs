@@ -1,5 +1,6 @@
 //! Types and utilities that all areas share: addresses, grants, time, channels and tasks.
 
+pub(crate) mod annotations;
 pub(crate) mod backoff;
 #[cfg(feature = "daemon")]
 pub(crate) mod clock;

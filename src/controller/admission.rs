@@ -16,12 +16,11 @@ use super::ReservedBy;
 use super::index::AddressIndex;
 use super::ipam::pool::Pool;
 use super::request::{ServiceObject, ServiceRequest, TCP};
+use crate::base::annotations::SHARE_WITH;
 use crate::base::keyed::{Map, Set};
 use crate::base::vip::ObjectName;
 use crate::settings::listed;
 
-/// The namespaces that may share a Service's addresses in strict mode, separated by commas, or `*`.
-pub(super) const SHARE_WITH: &str = "vipcast.io/share-with";
 /// The prefix lengths of point-to-point subnets (RFC 3021, RFC 6164).
 const POINT_TO_POINT_V4: u8 = 31;
 const POINT_TO_POINT_V6: u8 = 127;

@@ -19,19 +19,9 @@ use ipnetwork::IpNetwork;
 use super::annotations::{Annotations, Ports};
 use super::needs::Target;
 use super::request::family_name;
-
-pub(super) const EGRESS: &str = "kube-vip.io/egress";
-/// Forwards the connections of pods on other nodes to the owner.
-pub(super) const ALL_NODES: &str = "vipcast.io/egress-all-nodes";
-/// Restricts egress to one family.
-const IPV6: &str = "kube-vip.io/egress-ipv6";
-pub(super) const DESTINATION_PORTS: &str = "kube-vip.io/egress-destination-ports";
-const ALLOWED_NETWORKS: &str = "kube-vip.io/egress-allowed-networks";
-const DENIED_NETWORKS: &str = "kube-vip.io/egress-denied-networks";
-/// Despite its name, this makes kube-vip translate connections within the cluster too.
-const INCLUDES_CLUSTER: &str = "kube-vip.io/egress-no-internal-traffic";
-pub(super) const ANNOTATIONS: [&str; 7] =
-    [EGRESS, ALL_NODES, IPV6, DESTINATION_PORTS, ALLOWED_NETWORKS, DENIED_NETWORKS, INCLUDES_CLUSTER];
+use crate::base::annotations::{
+    ALL_NODES, ALLOWED_NETWORKS, DENIED_NETWORKS, DESTINATION_PORTS, EGRESS, INCLUDES_CLUSTER, IPV6,
+};
 
 /// The egress annotations of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,10 +4,7 @@
 pub(super) mod task;
 
 use super::annotations::{Annotations, Ports};
-use super::egress::DESTINATION_PORTS;
-
-pub(super) const FLUSH: &str = "kube-vip.io/flush-conntrack";
-pub(super) const SOURCE_PORTS: &str = "kube-vip.io/egress-source-ports";
+use crate::base::annotations::{DESTINATION_PORTS, FLUSH, SOURCE_PORTS};
 
 /// The destination ports of the connections to delete. An empty list selects all protocols and ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,13 +4,9 @@ use std::collections::BTreeSet;
 
 use super::annotations::Annotations;
 use super::request::{AUTO_INTERFACE, ServiceObject};
-use crate::ownership::placement::hints::{Hints, INTERFACE, MAX_ITEMS, NODE_SELECTOR, Selector};
+use crate::base::annotations::{FAIL_BACK, INTERFACE, NODE_SELECTOR, PREFERRED_NODES};
+use crate::ownership::placement::hints::{Hints, MAX_ITEMS, Selector};
 use crate::settings::{is_dns_subdomain, listed};
-
-/// Comma-separated node names, most preferred first.
-pub(super) const PREFERRED_NODES: &str = "vipcast.io/preferred-nodes";
-/// Moves the Service back when a more preferred node returns.
-pub(super) const FAIL_BACK: &str = "vipcast.io/fail-back";
 
 /// Parses the annotations. An invalid one adds to `errors` and keeps its value from `previous`.
 pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<String>) -> Hints {

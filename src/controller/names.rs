@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::base::annotations::ADDRESSES;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
-use crate::controller::request::{ADDRESSES, MAX_ADDRESSES, ServiceObject, family_name};
+use crate::controller::request::{MAX_ADDRESSES, ServiceObject, family_name};
 use crate::settings::{is_dns_subdomain, is_valid_vip, listed, shortened};
 
 /// The maximum number of names in all Services. Each is checked every 3 s.

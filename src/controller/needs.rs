@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use crate::base::annotations::{EGRESS, VLAN};
 use crate::base::vip::{Interface, ObjectName};
 use crate::controller::annotations::Annotations;
 use crate::controller::egress::{self, Assignment, Pods};
 use crate::controller::flush::Flush;
 use crate::controller::request::{ServiceObject, ServiceRequest};
-use crate::controller::vlan::{MAX_VLANS, VLAN, Vlan};
+use crate::controller::vlan::{MAX_VLANS, Vlan};
 use crate::ownership::placement::demand::Age;
 use crate::settings::{Election, ServicesConfig};
 
@@ -226,7 +227,7 @@ impl FeatureRequests {
         }
         if has_several_holders {
             let remedy = "set --servicesElection or --perServiceElectionOnDemand";
-            warnings.push(format!("{} needs a single announcing node; {remedy}", egress::EGRESS));
+            warnings.push(format!("{EGRESS} needs a single announcing node; {remedy}"));
         }
         warnings
     }

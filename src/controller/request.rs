@@ -1,7 +1,7 @@
 //! Parses and validates the spec and annotations of one Service, into a [`ServiceRequest`].
 //!
 //! Parsing never fails. An invalid setting is left out and adds a message to [`ServiceRequest::errors`], which
-//! becomes an Event. This file has kube-vip's annotations; [`pooled`] has MetalLB's.
+//! becomes an Event. This file reads kube-vip's annotations; [`pooled`] reads MetalLB's.
 
 mod addresses;
 mod dhcp;
@@ -23,39 +23,15 @@ pub(crate) use self::options::KeepConnections;
 use self::options::{annotation_warnings, parse_bgp_options, parse_interface, parse_lease};
 use super::evidence::Mark;
 use super::ipam::record::Record;
+use crate::base::annotations::{
+    ANY_NODE, IGNORE, INTERFACE, LEASE, LEASED_IPV4, LEASED_IPV6, OWN_ELECTION, SKIP_PORT_FILTER, VIP_HOST,
+    WITHOUT_ENDPOINTS,
+};
 use crate::base::vip::{Attributes, Interface, ObjectName};
-use crate::ownership::placement::hints::INTERFACE;
 use crate::settings::ServicesConfig;
 
-/// Comma-separated addresses and DNS names. Takes precedence over all other sources.
-pub(super) const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
-/// Excludes the Service from vipcast.
-const IGNORE: &str = "kube-vip.io/ignore";
-/// A lease that Services share.
-const LEASE: &str = "kube-vip.io/leaseName";
-/// Gives the Service a dedicated lease.
-const OWN_ELECTION: &str = "kube-vip.io/forcePerServiceElection";
-/// Announces the Service even without endpoints.
-const WITHOUT_ENDPOINTS: &str = "kube-vip.io/allow-reconcile-without-endpoints";
-/// Announces a Service with policy Local like one with policy Cluster, for a proxy that runs on every node.
-pub(super) const ANY_NODE: &str = "vipcast.io/announce-from-any-node";
-/// Exempts the Service from port filtering.
-const SKIP_PORT_FILTER: &str = "kube-vip.io/ignore-service-security";
-/// Overrides `--servicesKeepConnections`.
-const KEEP_CONNECTIONS: &str = "vipcast.io/keep-connections";
-/// BGP attributes in the syntax of `--vipOptions`.
-pub(super) const OPTIONS: &str = "vipcast.io/options";
-/// Weights the route of each node by its number of ready endpoints.
-pub(super) const WEIGHTED: &str = "vipcast.io/weighted-ecmp";
-/// The node that owns the addresses, written by that node.
-pub(super) const VIP_HOST: &str = "kube-vip.io/vipHost";
 /// The IPv4 and the IPv6 address that were leased by DHCP.
-pub(super) const LEASED: [&str; 2] = ["vipcast.io/dhcp-ipv4", "vipcast.io/dhcp-ipv6"];
-/// The address to request by DHCP. kube-vip also stores the leased address here.
-const REQUESTED_IP: &str = "kube-vip.io/requestedIP";
-/// The DHCP hostname and MAC address.
-const DHCP_HOSTNAME: &str = "kube-vip.io/loadbalancerHostname";
-const MAC_ADDRESS: &str = "kube-vip.io/hwaddr";
+pub(super) const LEASED: [&str; 2] = [LEASED_IPV4, LEASED_IPV6];
 /// The status condition that marks ingress addresses as written by vipcast at the Service's request.
 pub(super) const ASSIGNED: &str = "vipcast.io/Assigned";
 

@@ -17,6 +17,7 @@ use kube::Client;
 use kube::api::{DynamicObject, PostParams};
 use serde_json::{Value, json};
 
+use crate::base::annotations::VIP_HOST;
 use crate::base::clock::{Timer, now};
 use crate::base::time::LogThrottle;
 use crate::base::vip::ObjectName;
@@ -24,7 +25,7 @@ use crate::controller::ServiceVerdict;
 use crate::controller::evidence::Mark;
 use crate::controller::objects::CLEANUP;
 use crate::controller::reporting::Reporting;
-use crate::controller::request::{ASSIGNED, VIP_HOST};
+use crate::controller::request::ASSIGNED;
 use crate::controller::service_api::{REQUEST_TIMEOUT, dynamic_api};
 use crate::controller::writer::ServiceWriter;
 use crate::integrations::kube::{CallError, Rejection, Route};

@@ -7,9 +7,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::annotations::Annotations;
+use crate::base::annotations::VLAN;
 use crate::settings::is_interface_name;
 
-pub(super) const VLAN: &str = "kube-vip.io/serviceVLAN";
 /// The maximum number of VLANs. A node's placement profile lists at most 64 interfaces.
 pub(super) const MAX_VLANS: usize = 32;
 /// IEEE 802.1Q reserves 0 and 4095.

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::base::annotations::ADDRESSES;
 use crate::base::vip::{Interface, Nodes};
 use crate::controller::events::notices_of;
 use crate::controller::ipam::ledger::initial_errors;
@@ -11,7 +12,6 @@ use crate::controller::ipam::pools::Pools;
 use crate::controller::metallb::{Kind, NodeView, Store, Translator};
 use crate::controller::model::EXCLUDE_LABEL;
 use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
-use crate::controller::request::ADDRESSES;
 use crate::controller::{Ingress, Readiness, ServiceCache, ServiceObject};
 use crate::integrations::kube::WatchUpdate;
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};

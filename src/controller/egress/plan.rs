@@ -9,7 +9,8 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use super::{ALL_NODES, Assignment, Pods};
+use super::{Assignment, Pods};
+use crate::base::annotations::ALL_NODES;
 use crate::controller::effects::{EgressState, Problem, Treatment};
 use crate::controller::locator::Location;
 use crate::controller::needs::{Holder, ServiceRef};

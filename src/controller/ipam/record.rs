@@ -2,13 +2,9 @@
 
 use std::net::IpAddr;
 
-use crate::controller::request::{ADDRESSES, ServiceObject, ServiceRequest, has_family};
+use crate::base::annotations::{ADDRESSES, ALLOCATED, PINNED};
+use crate::controller::request::{ServiceObject, ServiceRequest, has_family};
 use crate::settings::{listed, virtual_ip};
-
-/// A copy of the address annotation as the allocator wrote it. If the two differ, the owner chose the addresses.
-pub(crate) const ALLOCATED: &str = "vipcast.io/allocated-ips";
-/// The `spec.loadBalancerIP` that the owner set after the allocation.
-pub(crate) const PINNED: &str = "vipcast.io/pinned-ip";
 
 /// An address annotation that the allocator wrote and may update.
 #[derive(Clone, Debug)]

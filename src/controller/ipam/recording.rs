@@ -15,17 +15,16 @@ use serde_json::{Value, json};
 use super::ledger::is_same_request;
 use super::pool::Allocation;
 use super::pools::Pools;
-use super::record::{ALLOCATED, PINNED, Record};
+use super::record::Record;
+use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, VIP_HOST};
 use crate::controller::evidence::Mark;
 use crate::controller::model::Model;
 use crate::controller::objects::WatchedService;
 use crate::controller::request::pooled::{self, PoolRequest};
-use crate::controller::request::{ADDRESSES, VIP_HOST};
 use crate::controller::service_api::{Part, edit_service};
 use crate::controller::status::set_marks;
 use crate::controller::{AddressSource, Service, ServiceRequest, ServiceVerdict, read};
 use crate::integrations::kube::{CallError, Rejection, Route};
-use crate::ownership::placement::hints::INTERFACE;
 use crate::settings::ServicesConfig;
 
 /// The label of a Service that has its address from a pool, as kube-vip-cloud-provider writes it.
@@ -110,7 +109,7 @@ impl AllocationWrite {
         let requested_pool = self.verdict.pool_request.as_ref().and_then(|request| request.pool.as_ref());
         let containing_pool = addresses.first().and_then(|address| model.pool_of(*address)).map(|pool| &pool.name);
         if let Some(pool) = requested_pool.or(containing_pool) {
-            let [key, former_key] = pooled::allocated_from_keys();
+            let [key, former_key] = pooled::spellings(ALLOCATED_FROM);
             annotations.insert(key, pool.to_string());
             annotations.remove(&former_key);
         }

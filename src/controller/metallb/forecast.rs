@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::store::Store;
 use super::translate::{NodeView, Translator};
+use crate::base::annotations::{ALLOCATED_FROM, INTERFACE, NODE_SELECTOR};
 use crate::base::peer::{PeerName, PeerSettings};
 use crate::base::vip::{ObjectName, Route};
 use crate::controller::ipam::pools::Pools;
@@ -19,12 +20,12 @@ use crate::controller::model::{Coverage, EXCLUDE_LABEL, Model};
 use crate::controller::objects::{EndpointObject, Slice};
 use crate::controller::objects::{Service, WatchedService};
 use crate::controller::reconciled::Reconciled;
-use crate::controller::request::pooled::allocated_from_keys;
+use crate::controller::request::pooled::spellings;
 use crate::controller::task::new_cache;
 use crate::controller::{HostState, ReservedBy, ServiceCache, ServiceVerdict};
 use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::Node;
-use crate::ownership::placement::hints::{INTERFACE, Labels, NODE_SELECTOR};
+use crate::ownership::placement::hints::Labels;
 use crate::settings::{Config, ServicesConfig};
 use crate::wire::bgp::Family;
 
@@ -173,7 +174,7 @@ impl Forecast {
             class,
             address,
             is_in_pool: model.pool_of(address).is_some(),
-            is_allocated: allocated_from_keys().iter().any(|key| object.annotations.contains_key(key)),
+            is_allocated: spellings(ALLOCATED_FROM).iter().any(|key| object.annotations.contains_key(key)),
             interface: object.annotations.get(INTERFACE).map(|name| name.trim().to_owned()),
             has_endpoints: cache.readiness(&object.full_name(), &[address]).has_endpoints(),
             rejection,

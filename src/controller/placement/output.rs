@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::base::annotations::NODE_SELECTOR;
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::base::vip::{Assignment, Claim, Nodes, ObjectName, Owner, Role, Tenure, Vip};
@@ -22,7 +23,6 @@ use crate::ownership::placement::agent::{Agent, PlacementMode};
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::duties::Duty;
 use crate::ownership::placement::eligibility::{Candidate, Obstacle, explain};
-use crate::ownership::placement::hints::NODE_SELECTOR;
 use crate::ownership::placement::plan::{Entry, Node, Phase};
 use crate::ownership::placement::report::{Impairment, Penalty, Profile};
 use crate::ownership::placement::succession::Interim;

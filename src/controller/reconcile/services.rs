@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use super::Dirty;
 use super::results::AddressState;
+use crate::base::annotations::WEIGHTED;
 use crate::base::vip::{Interface, ObjectName};
 use crate::controller::annotations::Annotations;
 use crate::controller::index::Index;
 use crate::controller::needs::FeatureRequests;
-use crate::controller::request::{ServiceObject, WEIGHTED};
+use crate::controller::request::ServiceObject;
 use crate::controller::{AddressSource, Readiness, ServiceRequest, hints};
 use crate::ownership::placement::hints::Hints;
 use crate::settings::ServicesConfig;

@@ -6,14 +6,13 @@ mod tenants;
 
 use super::serving::SHARED_LEASES;
 use super::*;
+use crate::base::annotations::ADDRESSES;
 use crate::base::vip::{Attributes, Claim, Interface, Nodes, Owner};
 use crate::controller::Readiness;
 use crate::controller::egress::Pods;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::pools::Pools;
 use crate::controller::reconciled::Reconciled;
-use crate::controller::request::ADDRESSES;
-use crate::controller::request::WEIGHTED;
 use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::settings::{Class, Election, LeaseConfig, PoolName};
 

@@ -12,22 +12,18 @@ use super::addresses::AdmittedService;
 use super::endpoints::EndpointSync;
 use super::results::Evaluation;
 use super::serving::{ServiceClaimSet, ServiceContext, UnservedReason};
+use crate::base::annotations::{ADDRESSES, EGRESS, INTERFACE, PREFERRED_NODES, VLAN};
 use crate::base::findings::Finding;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Vip};
-use crate::controller::egress::EGRESS;
 use crate::controller::evidence::{Evidence, Unannounced};
 use crate::controller::findings::{
     NOT_ADVERTISED, OUTSIDE_POOL, OUTSIDE_SUBNET, UNKNOWN_NODE, WRONG_INTERFACE, service_error, service_warning,
 };
-use crate::controller::hints::PREFERRED_NODES;
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::needs::{Holder, ServiceNeeds};
 use crate::controller::reconciled::Remarks;
-use crate::controller::request::ADDRESSES;
-use crate::controller::vlan::VLAN;
 use crate::controller::{AddressSource, ReservedBy, ServiceRequest, ServiceVerdict};
 use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::hints::INTERFACE;
 
 /// How the status of a Service relates to its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

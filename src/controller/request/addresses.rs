@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
-use super::{ADDRESSES, AddressSource, DhcpRequest, MAX_ADDRESSES, ServiceObject, family_name, has_family};
-use crate::controller::ipam::record::ALLOCATED;
+use super::{AddressSource, DhcpRequest, MAX_ADDRESSES, ServiceObject, family_name, has_family};
+use crate::base::annotations::{ADDRESSES, ALLOCATED};
 use crate::settings::{listed, shortened, virtual_ip};
 
 /// A warning if a Service that requires both IP families requests only one.

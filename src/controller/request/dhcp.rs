@@ -5,7 +5,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{DHCP_HOSTNAME, DhcpRequest, LEASED, MAC_ADDRESS, REQUESTED_IP, ServiceObject};
+use super::{DhcpRequest, LEASED, ServiceObject};
+use crate::base::annotations::{DHCP_HOSTNAME, MAC_ADDRESS, REQUESTED_IP};
 use crate::settings::{listed, shortened};
 
 /// The addresses that request DHCP, in the order of [`LEASED`].

@@ -3,19 +3,13 @@
 
 use std::time::Duration;
 
-use super::{
-    ANY_NODE, AUTO_INTERFACE, IGNORE, KEEP_CONNECTIONS, LEASE, OPTIONS, OWN_ELECTION, SKIP_PORT_FILTER, ServiceObject,
-    WITHOUT_ENDPOINTS, spelling,
-};
+use super::{AUTO_INTERFACE, ServiceObject, spelling};
+use crate::base::annotations::{INTERFACE, KEEP_CONNECTIONS, Kind, LEASE, OPTIONS, TABLE, keys_of};
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::controller::annotations::Annotations;
-use crate::ownership::placement::hints::INTERFACE;
 use crate::settings::{
     KeepConnectionsConfig, ServicesConfig, attributes, is_dns_subdomain, is_interface_name, shortened,
 };
-
-/// Unsupported kube-vip annotations, each with an explanation.
-const UNSUPPORTED: [(&str, &str); 1] = [("kube-vip.io/forwardUPNP", "UPnP port forwarding is not supported")];
 
 /// Keeps a shared lease apart from the Leases of other programs, and from per-Service leases, which contain no dot.
 const SHARED_LEASE_PREFIX: &str = "kubevip.";
@@ -65,7 +59,7 @@ pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<String> {
     let mut errors = unsupported_warnings(object);
     errors.extend(spelling::misspelled(&object.annotations));
     let mut annotations = Annotations { object, errors: &mut errors };
-    for key in [IGNORE, OWN_ELECTION, WITHOUT_ENDPOINTS, ANY_NODE, SKIP_PORT_FILTER] {
+    for key in keys_of(Kind::Switch) {
         // Reading a switch records an error if its value is invalid.
         annotations.switch(key);
     }
@@ -75,8 +69,10 @@ pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<String> {
 /// A warning for each unsupported annotation that is not turned off.
 fn unsupported_warnings(object: &ServiceObject) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (key, explanation) in UNSUPPORTED {
-        if object.annotation(key).is_some_and(|text| text != "false") {
+    for &(key, kind) in TABLE {
+        if let Kind::Unsupported(explanation) = kind
+            && object.annotation(key).is_some_and(|text| text != "false")
+        {
             warnings.push(format!("{key} has no effect: {explanation}"));
         }
     }

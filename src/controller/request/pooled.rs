@@ -2,20 +2,14 @@
 
 use std::net::IpAddr;
 
-use super::{
-    ADDRESSES, AddressSource, IGNORE, OPTIONS, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family,
+use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family};
+use crate::base::annotations::{
+    ADDRESSES, ALLOCATED_FROM, IGNORE, OPTIONS, REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY,
 };
 use crate::controller::evidence::Mark;
 use crate::controller::model::PoolId;
 use crate::ownership::placement::hints::Labels;
 use crate::settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
-
-/// The prefixes of MetalLB's annotations. If a Service has a key under both, the first applies.
-const PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
-const REQUESTED_ADDRESSES: &str = "loadBalancerIPs";
-const REQUESTED_POOL: &str = "address-pool";
-const SHARING_KEY: &str = "allow-shared-ip";
-const ALLOCATED_FROM: &str = "ip-allocated-from-pool";
 
 /// What a Service asks of the pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,16 +42,9 @@ pub(in crate::controller) struct PooledService {
     pub(in crate::controller) pool_request: PoolRequest,
 }
 
-/// The annotation that names the pool of the allocated addresses, in its current and its former spelling.
-#[cfg(feature = "daemon")]
-pub(in crate::controller) fn allocated_from_keys() -> [String; 2] {
-    PREFIXES.map(|prefix| format!("{prefix}/{ALLOCATED_FROM}"))
-}
-
-/// Every annotation of MetalLB that vipcast reads.
-pub(super) fn known_keys() -> impl Iterator<Item = String> {
-    let names = [REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY, ALLOCATED_FROM];
-    PREFIXES.into_iter().flat_map(move |prefix| names.map(|name| format!("{prefix}/{name}")))
+/// A key of MetalLB under its current and its former prefix. If a Service has both, the first applies.
+pub(in crate::controller) fn spellings(key: &str) -> [String; 2] {
+    [key.to_owned(), key.replace("metallb.io/", "metallb.universe.tf/")]
 }
 
 /// Parses a Service. Returns `None` if vipcast does not manage it.
@@ -90,7 +77,7 @@ pub(in crate::controller) fn read(
     }
     request.errors.extend(super::spelling::misspelled_for_metallb(&object.annotations));
     if has_kube_vip_addresses {
-        let remedy = format!("use metallb.io/{REQUESTED_ADDRESSES}");
+        let remedy = format!("use {REQUESTED_ADDRESSES}");
         request.errors.push(format!("{ADDRESSES} has no effect with --metallbNamespace; {remedy}"));
     }
     if has_options {
@@ -127,8 +114,8 @@ fn usable_addresses(ingress: &[IpAddr], families: &[bool]) -> Vec<IpAddr> {
 }
 
 /// The value of an annotation under either prefix. An empty one hides that of the former prefix.
-fn annotation<'a>(object: &'a ServiceObject, name: &str) -> Option<&'a str> {
-    let value = PREFIXES.iter().find_map(|prefix| object.annotations.get(&format!("{prefix}/{name}")))?;
+fn annotation<'a>(object: &'a ServiceObject, key: &str) -> Option<&'a str> {
+    let value = spellings(key).iter().find_map(|key| object.annotations.get(key))?;
     let value = value.trim();
     if value.is_empty() { None } else { Some(value) }
 }
@@ -136,7 +123,7 @@ fn annotation<'a>(object: &'a ServiceObject, name: &str) -> Option<&'a str> {
 /// Why the requested addresses are invalid.
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
-    #[error("both spec.loadBalancerIP and metallb.io/{REQUESTED_ADDRESSES} are set; remove one of them")]
+    #[error("both spec.loadBalancerIP and {REQUESTED_ADDRESSES} are set; remove one of them")]
     BothSources,
     #[error("{field}: {} {reason}; request one address for each IP family", shortened(.text))]
     Invalid { field: &'static str, text: String, reason: String },
@@ -149,7 +136,7 @@ fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Resu
     let (field, text) = match (annotation(object, REQUESTED_ADDRESSES), object.spec.requested_address()) {
         (None, None) => return Ok(RequestedAddresses::Any),
         (Some(_), Some(_)) => return Err(RequestError::BothSources),
-        (Some(text), None) => ("metallb.io/loadBalancerIPs", text),
+        (Some(text), None) => (REQUESTED_ADDRESSES, text),
         (None, Some(text)) => ("spec.loadBalancerIP", text),
     };
 

@@ -4,13 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    ADDRESSES, ANY_NODE, DHCP_HOSTNAME, IGNORE, KEEP_CONNECTIONS, LEASE, LEASED, MAC_ADDRESS, OPTIONS, OWN_ELECTION,
-    REQUESTED_IP, SKIP_PORT_FILTER, VIP_HOST, WEIGHTED, WITHOUT_ENDPOINTS, pooled,
-};
-use crate::controller::ipam::record::{ALLOCATED, PINNED};
-use crate::controller::{admission, egress, flush, hints, vlan};
-use crate::ownership::placement::hints::{INTERFACE, NODE_SELECTOR};
+use super::pooled;
+use crate::base::annotations::{Kind, keys_of};
 use crate::settings::{distance, shortened};
 
 /// The maximum edit distance that counts as a typo.
@@ -24,30 +19,9 @@ const VIPCAST_PREFIX: &str = "vipcastio";
 /// The simplified prefixes of vipcast and kube-vip, with and without the top-level domain.
 const OWN_PREFIXES: [&str; 4] = [VIPCAST_PREFIX, "vipcast", "kubevipio", "kubevip"];
 
-/// The annotations that choose the addresses of a Service.
-const ADDRESS_KEYS: [&str; 7] =
-    [ADDRESSES, ALLOCATED, PINNED, REQUESTED_IP, DHCP_HOSTNAME, MAC_ADDRESS, admission::SHARE_WITH];
-/// Those that choose its nodes.
-const NODE_KEYS: [&str; 7] =
-    [VIP_HOST, ANY_NODE, LEASE, OWN_ELECTION, NODE_SELECTOR, hints::PREFERRED_NODES, hints::FAIL_BACK];
-/// Those that change how it is announced.
-const ANNOUNCEMENT_KEYS: [&str; 10] = [
-    IGNORE,
-    KEEP_CONNECTIONS,
-    SKIP_PORT_FILTER,
-    OPTIONS,
-    WEIGHTED,
-    WITHOUT_ENDPOINTS,
-    INTERFACE,
-    vlan::VLAN,
-    flush::FLUSH,
-    flush::SOURCE_PORTS,
-];
-
-/// Every annotation that vipcast reads from a Service.
+/// Every annotation that vipcast reads under its own or kube-vip's prefix.
 fn known_keys() -> impl Iterator<Item = &'static str> {
-    let lists: [&[&str]; 5] = [&ADDRESS_KEYS, &LEASED, &NODE_KEYS, &ANNOUNCEMENT_KEYS, &egress::ANNOTATIONS];
-    lists.into_iter().flatten().copied()
+    keys_of(Kind::Parsed).chain(keys_of(Kind::Switch))
 }
 
 /// A warning for each annotation whose key is close to a known one.
@@ -90,7 +64,8 @@ fn intended_for_metallb(key: &str) -> Option<String> {
         return None;
     }
 
-    let (edits, closest) = pooled::known_keys().map(|known| (edit_count(key, &known), known)).min()?;
+    let known_keys = keys_of(Kind::MetalLb).flat_map(pooled::spellings);
+    let (edits, closest) = known_keys.map(|known| (edit_count(key, &known), known)).min()?;
     let is_typo = edits <= MAX_TYPO_DISTANCE && closest != key;
     if is_typo { Some(closest) } else { None }
 }
@@ -112,6 +87,7 @@ fn simplified(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::annotations::{ADDRESSES, NODE_SELECTOR};
 
     #[test]
     fn a_key_with_the_wrong_case_punctuation_or_prefix_is_recognized() {

@@ -1,4 +1,5 @@
 use super::*;
+use crate::base::annotations::{ADDRESSES, DHCP_HOSTNAME, KEEP_CONNECTIONS, MAC_ADDRESS, OPTIONS, REQUESTED_IP};
 use crate::settings::{Class, Election};
 
 fn config() -> ServicesConfig {

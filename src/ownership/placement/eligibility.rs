@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use super::demand::{Demand, History};
-use super::hints::{INTERFACE, Labels, NODE_SELECTOR};
+use super::hints::Labels;
 use super::report::{Attachment, Impairment, Profile, Report};
+use crate::base::annotations::{INTERFACE, NODE_SELECTOR};
 
 /// How many nodes with an endpoint an explanation names.
 const MAX_NAMED_NODES: usize = 3;

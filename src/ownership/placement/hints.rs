@@ -5,11 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A label selector for the nodes that may serve the Service.
-pub(crate) const NODE_SELECTOR: &str = "vipcast.io/node-selector";
-/// The interface to bind the addresses to.
-pub(crate) const INTERFACE: &str = "kube-vip.io/serviceInterface";
-
 /// The maximum number of preferred nodes, and of requirements in a selector.
 pub(crate) const MAX_ITEMS: usize = 32;
 

@@ -6,15 +6,14 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
+use crate::base::annotations::{ADDRESSES, NODE_SELECTOR};
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
 use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
-use crate::controller::request::ADDRESSES;
 use crate::controller::{Readiness, ServiceCache};
 use crate::integrations::kube::inventory::NodeInfo;
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::placement::agent::AgentSettings;
-use crate::ownership::placement::hints::NODE_SELECTOR;
 use crate::ownership::placement::plan::Phase;
 use crate::ownership::placement::storage::StorageLimits;
 use crate::settings::Election;

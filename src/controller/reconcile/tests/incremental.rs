@@ -4,13 +4,11 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
+use crate::base::annotations::{ALLOCATED, EGRESS, FLUSH, VIP_HOST, VLAN};
 use crate::controller::Ingress;
 use crate::controller::admission::ClusterNetwork;
-use crate::controller::egress::EGRESS;
-use crate::controller::flush::FLUSH;
-use crate::controller::ipam::record::ALLOCATED;
-use crate::controller::request::{ASSIGNED, VIP_HOST};
-use crate::controller::vlan::{MAX_VLANS, VLAN};
+use crate::controller::request::ASSIGNED;
+use crate::controller::vlan::MAX_VLANS;
 
 /// So few Services and addresses that most of them meet.
 const SERVICES: u8 = 6;

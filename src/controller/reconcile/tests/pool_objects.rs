@@ -1,6 +1,7 @@
 //! Tests of Services that are served from pool objects and advertisements.
 
 use super::*;
+use crate::base::annotations::WEIGHTED;
 use crate::base::vip::Via;
 use crate::controller::Ingress;
 use crate::controller::model::tests::pool;

@@ -2,10 +2,10 @@
 
 use super::assignments::{assigned, pool};
 use super::*;
+use crate::base::annotations::VIP_HOST;
 use crate::controller::StatusCondition;
 use crate::controller::admission::ClusterNetwork;
 use crate::controller::evidence::Mark;
-use crate::controller::request::VIP_HOST;
 use crate::ownership::placement::demand::History;
 use crate::ownership::placement::eligibility::{Candidate, Obstacle};
 
