@@ -17,55 +17,54 @@ pub(crate) const BGP_PORT: u16 = 179;
 
 /// The configuration of a peer.
 #[derive(Clone, Debug)]
-pub struct PeerSettings {
+pub(crate) struct PeerSettings {
     /// The peer's address, or its interface if unnumbered.
-    pub host: PeerHost,
+    pub(crate) host: PeerHost,
     /// The peer's TCP port.
-    pub port: u16,
+    pub(crate) port: u16,
     /// The expected peer AS. `None` accepts any external AS.
-    pub asn: Option<u32>,
+    pub(crate) asn: Option<u32>,
     /// A description for logs and status.
-    pub description: Option<String>,
+    pub(crate) description: Option<String>,
     /// The initial TCP-MD5 key (RFC 2385), 1 to 80 bytes.
-    pub password: Option<SecretString>,
+    pub(crate) password: Option<SecretString>,
     /// The file that the password was read from. The caller watches it and reports changes.
-    pub password_file: Option<PathBuf>,
+    pub(crate) password_file: Option<PathBuf>,
     /// The TTL policy: default, multihop or GTSM.
-    pub hops: Hops,
+    pub(crate) hops: Hops,
     /// Which side initiates the connection.
-    pub connect: Connect,
+    pub(crate) connect: Connect,
     /// The source address or interface.
-    pub source: LocalEnd,
+    pub(crate) source: LocalEnd,
     /// VIPs, which are never used as source address or next hop. Advertised addresses are always excluded.
-    pub avoid_source: Vec<IpAddr>,
+    pub(crate) avoid_source: Vec<IpAddr>,
     /// The address families advertised in the OPEN.
-    pub families: BTreeSet<Family>,
+    pub(crate) families: BTreeSet<Family>,
     /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
-    pub require_families: bool,
+    pub(crate) require_families: bool,
     /// Whether we offer IPv4 routes with an IPv6 next hop (RFC 8950).
-    pub extended_next_hop: bool,
+    pub(crate) extended_next_hop: bool,
     /// The next hop of IPv4 routes, regardless of transport. `None` uses the session's local address or another address
     /// on its interface.
-    pub next_hop_v4: Option<Ipv4Addr>,
+    pub(crate) next_hop_v4: Option<Ipv4Addr>,
     /// The next hop of IPv6 routes, as above.
-    pub next_hop_v6: Option<Ipv6Addr>,
+    pub(crate) next_hop_v6: Option<Ipv6Addr>,
     /// Additional path attributes. Those of a VIP take precedence.
-    pub attributes: Attributes,
+    pub(crate) attributes: Attributes,
     /// BFD parameters (RFC 5880). With `None`, failure detection relies on the hold timer.
-    pub bfd: Option<BfdSettings>,
+    pub(crate) bfd: Option<BfdSettings>,
     /// The Shutdown Communication (RFC 9003). `None` uses the text of the stop request.
-    pub shutdown_text: Option<String>,
+    pub(crate) shutdown_text: Option<String>,
     /// How long routes carry the GRACEFUL_SHUTDOWN community (RFC 8326) before they are withdrawn on shutdown.
-    pub graceful_shutdown: Option<Duration>,
+    pub(crate) graceful_shutdown: Option<Duration>,
     /// Allows a loopback next hop even if neither end of the session is a loopback address.
-    pub loopback_next_hop: bool,
+    pub(crate) loopback_next_hop: bool,
 }
 
 impl PeerSettings {
     /// Creates an active peer with default settings. Unnumbered sessions run over IPv6, so they enable extended next
     /// hop encoding for IPv4 routes.
-    #[must_use]
-    pub fn new(host: PeerHost, port: u16, asn: Option<u32>) -> Self {
+    pub(crate) fn new(host: PeerHost, port: u16, asn: Option<u32>) -> Self {
         let extended_next_hop = matches!(host, PeerHost::Interface(_));
         Self {
             host,
@@ -92,20 +91,18 @@ impl PeerSettings {
     }
 
     /// The key that identifies this peer.
-    #[must_use]
-    pub fn key(&self) -> PeerKey {
+    pub(crate) fn key(&self) -> PeerKey {
         PeerKey { host: self.host.clone(), port: self.port }
     }
 
     /// The peer's name in messages.
-    #[must_use]
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.key().to_string()
     }
 
     /// The configured description, for use as a log field.
-    #[must_use]
-    pub fn description(&self) -> Option<&str> {
+    #[cfg(feature = "daemon")]
+    pub(crate) fn description(&self) -> Option<&str> {
         self.description.as_deref()
     }
 }

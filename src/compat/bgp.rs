@@ -11,6 +11,7 @@ pub mod adj_out;
 pub(super) mod backend;
 #[cfg(feature = "daemon")]
 mod reach;
+pub(super) mod settings;
 #[cfg(feature = "daemon")]
 mod speaker;
 #[cfg(feature = "daemon")]
@@ -27,6 +28,7 @@ use super::vip::Announcement;
 use crate::base::time::Instant;
 use crate::protocols::bgp;
 
+pub use self::settings::{PeerSettings, SpeakerConfig};
 #[cfg(feature = "daemon")]
 pub use self::{
     reach::{Reach, reach},
@@ -39,7 +41,6 @@ pub use crate::protocols::bgp::{
 };
 pub use crate::protocols::bgp::{
     Attributes, BfdSettings, Changes, Connect, Family, Hops, HostAddresses, LocalEnd, Passwords, PeerHost, PeerKey,
-    PeerSettings, SpeakerConfig,
 };
 
 /// The complete set of routes to advertise.
@@ -86,7 +87,62 @@ pub mod next_hops {
 /// Creates, configures and connects the TCP socket of a session.
 #[cfg(feature = "daemon")]
 pub mod socket {
-    pub use crate::protocols::bgp::socket::{Target, is_directly_connected as is_on_our_link, set_user_timeout};
+    use std::net::{IpAddr, SocketAddr};
+
+    use secrecy::SecretString;
+    use tokio::net::TcpStream;
+
+    use super::{Error, LocalEnd};
+    use crate::compat::convert::{Released, convert_fields};
+    pub use crate::protocols::bgp::socket::{is_directly_connected as is_on_our_link, set_user_timeout};
+
+    /// Where and how to connect.
+    #[derive(Clone, Debug)]
+    pub struct Target {
+        /// The peer.
+        pub peer: SocketAddr,
+        /// The TCP-MD5 key.
+        pub password: Option<SecretString>,
+        /// The TTL or hop limit of sent packets.
+        pub ttl: u8,
+        /// The minimum TTL of received packets (GTSM, RFC 5082).
+        pub lowest_ttl: Option<u8>,
+        /// The source address or interface.
+        pub source: LocalEnd,
+    }
+
+    convert_fields! {
+        Target => crate::protocols::bgp::socket::Target,
+        cloned: [peer, password, ttl, lowest_ttl, source]
+    }
+
+    impl Target {
+        /// Starts connecting, inside a tokio runtime. The stream becomes writable on success or failure.
+        pub fn connect(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
+            self.to_internal().connect(is_vip)
+        }
+
+        /// The local and remote addresses that a new connection would use. The ports are not meaningful.
+        pub fn ends(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<(SocketAddr, SocketAddr), Error> {
+            self.to_internal().ends(is_vip)
+        }
+
+        /// Checks that the kernel accepts the peer's TCP-MD5 key, if any.
+        pub fn probe(&self) -> Result<(), Error> {
+            self.to_internal().probe()
+        }
+
+        /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
+        #[must_use]
+        pub fn is_out_of_reach(&self) -> bool {
+            self.to_internal().is_out_of_reach()
+        }
+
+        /// Applies the session's socket options to an accepted connection.
+        pub fn adopt(&self, stream: &TcpStream) -> Result<(), Error> {
+            self.to_internal().adopt(stream)
+        }
+    }
 }
 
 /// The watchdog.

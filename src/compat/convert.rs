@@ -48,3 +48,38 @@ impl<K: Ord + Clone, T: Released<Internal: Clone>> Released for BTreeMap<K, T> {
         self.iter().map(|(key, value)| (key.clone(), value.to_internal())).collect()
     }
 }
+
+/// Implements [`Released`] field by field. A pair is a released name and the daemon's name. `newer` completes
+/// the daemon's struct expression with the fields that it has gained.
+macro_rules! convert_fields {
+    (
+        $released:ty => $internal:ty,
+        cloned: [$($cloned:ident),*]
+        $(, renamed: [$($old:ident = $new:ident),*])?
+        $(, converted: [$($converted:ident = $source:ident),*])?
+        $(, newer: |$this:pat_param| { $($newer:tt)* })?
+    ) => {
+        impl Released for $released {
+            type Internal = $internal;
+
+            fn from_internal(internal: &Self::Internal) -> Self {
+                Self {
+                    $($cloned: Clone::clone(&internal.$cloned),)*
+                    $($($old: Clone::clone(&internal.$new),)*)?
+                    $($($converted: Released::from_internal(&internal.$source),)*)?
+                }
+            }
+
+            fn to_internal(&self) -> Self::Internal {
+                $(let $this = self;)?
+                Self::Internal {
+                    $($cloned: Clone::clone(&self.$cloned),)*
+                    $($($new: Clone::clone(&self.$old),)*)?
+                    $($($source: self.$converted.to_internal(),)*)?
+                    $($($newer)*)?
+                }
+            }
+        }
+    };
+}
+pub(super) use convert_fields;

@@ -48,7 +48,8 @@ pub(crate) mod watchdog;
 pub use changes::Changes;
 pub use next_hops::HostAddresses;
 pub(crate) use route_set::RouteSet;
-pub use settings::{Connect, Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
+pub use settings::{Connect, Hops, LocalEnd, Passwords, PeerKey};
+pub(crate) use settings::{PeerSettings, SpeakerConfig};
 
 pub use crate::base::vip::{Attributes, PeerHost};
 pub use crate::protocols::bfd::BfdSettings;

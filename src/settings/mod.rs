@@ -61,14 +61,15 @@ pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
 pub use services::{Class, Election, PoolName, ServicesConfig, attributes};
 pub use shutdown::{GRACE_PERIOD, SHUTDOWN_ALLOWANCE};
 pub use types::{
-    ArpConfig, BalancerConfig, BgpConfig, DnsMode, EtcdConfig, LeaseConfig, LeaseStoreKind, LogConfig, LogFormat,
-    LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, RouteKind, TableConfig,
+    ArpConfig, BalancerConfig, DnsMode, EtcdConfig, LeaseConfig, LeaseStoreKind, LogConfig, LogFormat, LogLevel,
+    MemberConfig, MembersConfig, NamesConfig, PrefixLengths, RouteKind, TableConfig,
 };
-pub(crate) use types::{Config, Priority};
+pub(crate) use types::{BgpConfig, Config, Priority};
 pub(crate) use typo::distance;
 pub use typo::intended_variable;
 
-pub use crate::base::peer::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};
+pub(crate) use crate::base::peer::PeerSettings;
+pub use crate::base::peer::{BfdSettings, Connect, Hops, LocalEnd};
 pub use crate::base::vip::PeerHost;
 
 #[cfg(test)]

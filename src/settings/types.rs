@@ -275,28 +275,28 @@ pub enum RouteKind {
 
 /// The local BGP settings.
 #[derive(Clone, Debug)]
-pub struct BgpConfig {
+pub(crate) struct BgpConfig {
     /// Whether BGP is enabled. If not, there are no peers.
-    pub is_on: bool,
+    pub(crate) is_on: bool,
     /// Our AS number, never 0.
-    pub local_as: u32,
+    pub(crate) local_as: u32,
     /// Our BGP Identifier. If it is not set, it is derived from the node's addresses at startup.
-    pub router_id: Option<Ipv4Addr>,
+    pub(crate) router_id: Option<Ipv4Addr>,
     /// The interface whose IPv4 address is the default router ID.
-    pub router_interface: Option<String>,
+    pub(crate) router_interface: Option<String>,
     /// The hold time we offer: zero, or 3 s and more (RFC 4271 §4.2). Whole seconds.
-    pub hold_time: Duration,
+    pub(crate) hold_time: Duration,
     /// The keepalive interval. Sessions cap it at a third of the negotiated hold time.
-    pub keepalive: Duration,
+    pub(crate) keepalive: Duration,
     /// The port for incoming connections, bound only if a peer may initiate one. Never 0.
-    pub listen_port: u16,
+    pub(crate) listen_port: u16,
     /// Whether followers advertise less preferred standby routes.
-    pub standby: bool,
+    pub(crate) standby: bool,
     /// The number of prepends removed at each takeover, 1 to 10. If `None`, fencing is enabled only when needed, such
     /// as between leaders in different ASes.
-    pub as_path_fence: Option<u8>,
+    pub(crate) as_path_fence: Option<u8>,
     /// The peers. Empty only if BGP is off or run-time data is pending.
-    pub peers: Vec<PeerSettings>,
+    pub(crate) peers: Vec<PeerSettings>,
 }
 
 impl BgpConfig {

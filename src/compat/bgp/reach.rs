@@ -5,7 +5,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::protocols::bgp::{self, Error, PeerSettings, SpeakerConfig};
+use super::{PeerSettings, SpeakerConfig};
+use crate::compat::convert::Released as _;
+use crate::protocols::bgp::{self, Error};
 
 /// The result of a connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +38,7 @@ pub enum Reach {
 /// # Errors
 /// Fails if the socket cannot be configured, for example if the source address or TCP-MD5 is unavailable.
 pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration) -> Result<Reach, Error> {
-    Ok(match bgp::reach(peer, config, bgp::Probe::Connect, limit).await? {
+    Ok(match bgp::reach(&peer.to_internal(), &config.to_internal(), bgp::Probe::Connect, limit).await? {
         bgp::Reach::Answers { from, asn } => Reach::Answers { from, asn },
         bgp::Reach::Closes => Reach::Closes,
         bgp::Reach::Rejects(reason) => Reach::Rejects(reason),

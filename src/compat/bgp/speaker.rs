@@ -19,6 +19,7 @@ use super::{Changes, Error, HostAddresses, PeerKey, PeerStatus, RouteSet, Speake
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::compat::channel;
+use crate::compat::convert::Released as _;
 use crate::protocols::bgp;
 
 /// A configured BGP speaker, ready to run.
@@ -44,7 +45,7 @@ impl Speaker {
     /// # Errors
     /// Returns the first validation or setup error.
     pub fn new(config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
-        let (speaker, handle) = bgp::Speaker::new(config)?;
+        let (speaker, handle) = bgp::Speaker::new(config.to_internal())?;
         let routes = publish::Sender::default();
         let mirror = StatusMirror::new(routes.subscribe(), handle.status());
         mirror.refresh();
@@ -86,7 +87,7 @@ impl SpeakerHandle {
     /// Subscribes to the active configuration.
     #[must_use]
     pub fn config(&self) -> watch::Receiver<SpeakerConfig> {
-        channel::export(self.inner.config(), Clone::clone)
+        channel::export(self.inner.config(), SpeakerConfig::from_internal)
     }
 
     /// The longest graceful shutdown period of any peer, which adds to the shutdown time.
@@ -111,7 +112,7 @@ impl SpeakerHandle {
     /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
     #[must_use]
     pub fn with_passwords_of_now(&self, config: SpeakerConfig) -> SpeakerConfig {
-        self.inner.with_current_passwords(config)
+        SpeakerConfig::from_internal(&self.inner.with_current_passwords(config.to_internal()))
     }
 
     /// Applies `config` to the running speaker and returns the changes, which complete asynchronously. Peers are
@@ -122,7 +123,7 @@ impl SpeakerHandle {
     /// # Errors
     /// Fails if the configuration cannot be applied, in which case nothing changes.
     pub async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
-        let changes = self.inner.set_peers(config).await?;
+        let changes = self.inner.set_peers(config.to_internal()).await?;
         self.mirror.refresh();
         Ok(changes)
     }

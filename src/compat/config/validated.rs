@@ -7,10 +7,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::BgpConfig;
 use crate::base::vip::{Attributes, Vip};
 use crate::compat::convert::Released;
 use crate::settings::{
-    self, ArpConfig, BalancerConfig, BgpConfig, Capability, EgressConfig, Finding, HealthConfig, KeepConnectionsConfig,
+    self, ArpConfig, BalancerConfig, Capability, EgressConfig, Finding, HealthConfig, KeepConnectionsConfig,
     LeaseConfig, LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PrefixLengths, Priority, ProviderConfig,
     RuntimeInputs, ServicesConfig, TableConfig,
 };
@@ -146,7 +147,7 @@ impl Released for Config {
             prefix_lengths: internal.prefix_lengths,
             interface: internal.interface.clone(),
             api_port: internal.api_port,
-            bgp: internal.bgp.clone(),
+            bgp: BgpConfig::from_internal(&internal.bgp),
             arp: internal.arp.clone(),
             table: internal.table.clone(),
             provider: internal.provider.clone(),
@@ -177,7 +178,7 @@ impl Released for Config {
             prefix_lengths: self.prefix_lengths,
             interface: self.interface.clone(),
             api_port: self.api_port,
-            bgp: self.bgp.clone(),
+            bgp: self.bgp.to_internal(),
             arp: self.arp.clone(),
             table: self.table.clone(),
             provider: self.provider.clone(),

@@ -30,8 +30,7 @@ pub(super) enum Effect {
 
 impl Changes {
     /// Compares two configurations, neither of which may contain duplicate peers.
-    #[must_use]
-    pub fn between(before: &SpeakerConfig, after: &SpeakerConfig) -> Self {
+    pub(crate) fn compare(before: &SpeakerConfig, after: &SpeakerConfig) -> Self {
         let mut changes = Self::default();
         for peer in &after.peers {
             let key = peer.key();
@@ -125,8 +124,8 @@ mod tests {
             restarted: vec![peer(2).key()],
             adjusted: vec![peer(3).key()],
         };
-        assert_eq!(Changes::between(&before, &after), expected);
-        assert!(Changes::between(&after, &after).is_empty());
+        assert_eq!(Changes::compare(&before, &after), expected);
+        assert!(Changes::compare(&after, &after).is_empty());
     }
 
     fn effect_of(change: impl FnOnce(&mut PeerSettings)) -> Effect {
@@ -170,10 +169,10 @@ mod tests {
         let before = config(vec![peer(1), peer(2)]);
         let restarted = Changes { restarted: vec![peer(1).key(), peer(2).key()], ..Changes::default() };
         let after = SpeakerConfig { hold_time: Duration::from_secs(90), ..before.clone() };
-        assert_eq!(Changes::between(&before, &after), restarted);
+        assert_eq!(Changes::compare(&before, &after), restarted);
         let after = SpeakerConfig { local_as: 65002, ..before.clone() };
-        assert_eq!(Changes::between(&before, &after), restarted);
+        assert_eq!(Changes::compare(&before, &after), restarted);
         let after = SpeakerConfig { listen_port: 1179, ..before.clone() };
-        assert_eq!(Changes::between(&before, &after), Changes::default());
+        assert_eq!(Changes::compare(&before, &after), Changes::default());
     }
 }

@@ -119,8 +119,7 @@ pub struct NextHops {
 impl NextHops {
     /// Selects the next hops. Configured ones take precedence over local addresses. IPv4 routes use an IPv6 next hop if
     /// that was negotiated (RFC 8950), the session runs over IPv6, and no IPv4 next hop is configured.
-    #[must_use]
-    pub fn choose(own: &OwnAddresses, settings: &PeerSettings, negotiated: &Negotiated) -> Self {
+    pub(crate) fn select(own: &OwnAddresses, settings: &PeerSettings, negotiated: &Negotiated) -> Self {
         let v6 = match settings.next_hop_v6 {
             Some(global) => Some(NextHop::V6 { global, link_local: None }),
             None => own.next_hop_v6(),

@@ -6,23 +6,24 @@ use std::time::Duration;
 
 use secrecy::{ExposeSecret, SecretString};
 
-pub use crate::base::peer::{Connect, Hops, LocalEnd, PeerKey, PeerSettings};
+pub(crate) use crate::base::peer::PeerSettings;
+pub use crate::base::peer::{Connect, Hops, LocalEnd, PeerKey};
 
 /// The configuration of the speaker.
 #[derive(Clone, Debug)]
-pub struct SpeakerConfig {
+pub(crate) struct SpeakerConfig {
     /// The local AS number.
-    pub local_as: u32,
+    pub(crate) local_as: u32,
     /// The local BGP Identifier.
-    pub router_id: Ipv4Addr,
+    pub(crate) router_id: Ipv4Addr,
     /// The proposed hold time in whole seconds: 0 or at least 3.
-    pub hold_time: Duration,
+    pub(crate) hold_time: Duration,
     /// The maximum interval between KEEPALIVEs.
-    pub keepalive: Duration,
+    pub(crate) keepalive: Duration,
     /// The port for incoming connections. Zero selects a free port.
-    pub listen_port: u16,
+    pub(crate) listen_port: u16,
     /// The configured peers.
-    pub peers: Vec<PeerSettings>,
+    pub(crate) peers: Vec<PeerSettings>,
 }
 
 /// The passwords that changed since the start, by peer.

@@ -33,25 +33,22 @@ pub(super) const STEP_CONNECT: &str = "connect";
 
 /// Where and how to connect.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub(crate) struct Target {
     /// The peer.
-    pub peer: SocketAddr,
+    pub(crate) peer: SocketAddr,
     /// The TCP-MD5 key.
-    pub password: Option<SecretString>,
+    pub(crate) password: Option<SecretString>,
     /// The TTL or hop limit of sent packets.
-    pub ttl: u8,
+    pub(crate) ttl: u8,
     /// The minimum TTL of received packets (GTSM, RFC 5082).
-    pub lowest_ttl: Option<u8>,
+    pub(crate) lowest_ttl: Option<u8>,
     /// The source address or interface.
-    pub source: LocalEnd,
+    pub(crate) source: LocalEnd,
 }
 
 impl Target {
     /// Starts connecting. The stream becomes writable on success or failure. Must be called inside a tokio runtime.
-    ///
-    /// # Errors
-    /// Returns an error that names the failed operation.
-    pub fn connect(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
+    pub(crate) fn connect(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
         self.connect_in(None, is_vip)
     }
 
@@ -91,10 +88,7 @@ impl Target {
     }
 
     /// The local and remote addresses that a new connection would use. The ports are not meaningful.
-    ///
-    /// # Errors
-    /// Returns an error that names the failed operation.
-    pub fn ends(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<(SocketAddr, SocketAddr), Error> {
+    pub(crate) fn ends(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<(SocketAddr, SocketAddr), Error> {
         let local = match self.source_address(is_vip)? {
             Some(address) => address,
             None => self.lookup_source(None).map_err(|error| self.socket_error(STEP_FIND_ROUTE, error))?,
@@ -109,10 +103,7 @@ impl Target {
     }
 
     /// Checks that the kernel accepts the peer's TCP-MD5 key, if any (fail closed).
-    ///
-    /// # Errors
-    /// Fails if the socket cannot be configured with the key.
-    pub fn probe(&self) -> Result<(), Error> {
+    pub(crate) fn probe(&self) -> Result<(), Error> {
         if self.password.is_some() {
             self.open_socket()?;
         }
@@ -120,17 +111,13 @@ impl Target {
     }
 
     /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
-    #[must_use]
-    pub fn is_out_of_reach(&self) -> bool {
+    pub(crate) fn is_out_of_reach(&self) -> bool {
         let is_single_hop = self.ttl == 1 || self.lowest_ttl == Some(MAX_TTL);
         is_single_hop && is_directly_connected(self.peer.ip()).is_ok_and(|on_link| !on_link)
     }
 
     /// Applies the session's socket options to an accepted connection, which inherits its key from the listener.
-    ///
-    /// # Errors
-    /// Returns an error that names the failed operation.
-    pub fn adopt(&self, stream: &TcpStream) -> Result<(), Error> {
+    pub(crate) fn adopt(&self, stream: &TcpStream) -> Result<(), Error> {
         let socket = SockRef::from(stream);
         self.set_options(&socket)
     }

@@ -24,7 +24,7 @@ fn chosen(session: &str, beside: Option<&str>, settings: &PeerSettings, extended
     let ip = |text: &str| text.parse::<IpAddr>().unwrap();
     let own = OwnAddresses { session: ip(session), beside: beside.map(ip), link_local: None };
     let [v4, v6] = expected.map(|hop| hop.map(|hop| NextHop::from(ip(hop))));
-    assert_eq!(NextHops::choose(&own, settings, &negotiated(extended)), NextHops { v4, v6 });
+    assert_eq!(NextHops::select(&own, settings, &negotiated(extended)), NextHops { v4, v6 });
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn the_link_local_next_hop_follows_the_global_one_or_is_sent_alone() {
     let global = "2001:db8::1".parse().unwrap();
     let link_local = "fe80::1".parse().unwrap();
     let own = |session: IpAddr| OwnAddresses { session, beside: None, link_local: Some(link_local) };
-    let hops = |own: OwnAddresses, extended| NextHops::choose(&own, &settings(), &negotiated(extended));
+    let hops = |own: OwnAddresses, extended| NextHops::select(&own, &settings(), &negotiated(extended));
     let both = Some(NextHop::V6 { global, link_local: Some(link_local) });
     let alone = Some(NextHop::V6 { global: link_local, link_local: None });
     assert_eq!(hops(own(global.into()), false), NextHops { v4: None, v6: both });
@@ -68,7 +68,7 @@ fn the_link_local_next_hop_follows_the_global_one_or_is_sent_alone() {
     // A configured next hop need not be on the link.
     let fixed = PeerSettings { next_hop_v6: Some(global), ..settings() };
     let expected = NextHops { v4: None, v6: Some(NextHop::V6 { global, link_local: None }) };
-    assert_eq!(NextHops::choose(&own(link_local.into()), &fixed, &negotiated(false)), expected);
+    assert_eq!(NextHops::select(&own(link_local.into()), &fixed, &negotiated(false)), expected);
 }
 
 /// RFC 8950 applies if it was negotiated and the session runs over IPv6.

@@ -63,7 +63,7 @@ impl Peer {
         let peer = self.target.peer.ip();
         let own_addresses =
             OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), is_eligible);
-        let mut next_hops = NextHops::choose(&own_addresses, settings, negotiated);
+        let mut next_hops = NextHops::select(&own_addresses, settings, negotiated);
         // A numbered BGPPeer cannot opt out of extended next hop, and a router may accept the capability without being
         // able to forward that way. An IPv4 address on the link therefore takes precedence.
         if self.options.is_declared() && settings.host.address().is_some() {

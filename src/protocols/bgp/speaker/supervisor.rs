@@ -373,7 +373,7 @@ impl Supervisor {
     /// Applies a new configuration of the flags, and returns how their peers change. Nothing changes on error.
     pub(super) async fn configure(&mut self, mut flags: SpeakerConfig) -> Result<Changes, Error> {
         flags.check()?;
-        let changes = Changes::between(&self.flags, &flags);
+        let changes = Changes::compare(&self.flags, &flags);
         self.apply(flags).await?;
         Ok(changes)
     }
