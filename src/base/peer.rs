@@ -59,6 +59,25 @@ pub(crate) struct PeerSettings {
     pub(crate) graceful_shutdown: Option<Duration>,
     /// Allows a loopback next hop even if neither end of the session is a loopback address.
     pub(crate) loopback_next_hop: bool,
+    /// A fixed pause between connection attempts, which replaces the backoff.
+    pub(crate) connect_retry: Option<Duration>,
+    /// The VRF device to which the session is bound.
+    pub(crate) vrf: Option<String>,
+    /// The declarations that share the session.
+    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads BGPPeers"))]
+    pub(crate) names: PeerNames,
+    /// The speaker settings of the declaration that decides the session. `None` if the flags do.
+    pub(crate) overrides: Option<SpeakerOverrides>,
+}
+
+/// The settings that a declared peer chooses for itself, and that the flags set for all of their peers at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SpeakerOverrides {
+    pub(crate) local_as: u32,
+    pub(crate) router_id: Option<Ipv4Addr>,
+    pub(crate) hold_time: Duration,
+    pub(crate) keepalive: Duration,
+    pub(crate) graceful_restart: bool,
 }
 
 impl PeerSettings {
@@ -87,6 +106,10 @@ impl PeerSettings {
             shutdown_text: None,
             graceful_shutdown: None,
             loopback_next_hop: false,
+            connect_retry: None,
+            vrf: None,
+            names: PeerNames::default(),
+            overrides: None,
         }
     }
 
@@ -129,10 +152,6 @@ pub(crate) struct DeclaredPeer {
     /// Whole seconds: 0 or at least 3.
     pub(crate) hold_time: Duration,
     pub(crate) keepalive: Duration,
-    /// The pause between connection attempts. `None` uses the usual backoff.
-    pub(crate) connect_retry: Option<Duration>,
-    /// The VRF device to which the session is bound.
-    pub(crate) vrf: Option<String>,
     /// Whether Graceful Restart (RFC 4724) is offered.
     pub(crate) graceful_restart: bool,
 }

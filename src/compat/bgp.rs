@@ -113,7 +113,8 @@ pub mod socket {
 
     convert_fields! {
         Target => crate::protocols::bgp::socket::Target,
-        cloned: [peer, password, ttl, lowest_ttl, source]
+        cloned: [peer, password, ttl, lowest_ttl, source],
+        newer: |_| { vrf: None }
     }
 
     impl Target {

@@ -65,7 +65,8 @@ convert_fields! {
         host, port, asn, description, password, password_file, hops, connect, source, avoid_source, families,
         require_families, extended_next_hop, next_hop_v4, next_hop_v6, attributes, bfd, shutdown_text,
         graceful_shutdown, loopback_next_hop
-    ]
+    ],
+    newer: |peer| { ..bgp::PeerSettings::new(peer.host.clone(), peer.port, peer.asn) }
 }
 
 impl PeerSettings {

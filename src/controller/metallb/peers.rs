@@ -72,6 +72,8 @@ impl ParsedPeer {
         }
         let Timers { hold_time, keepalive } = parse_timers(&spec, warnings)?;
         let connect_seconds = parse_seconds("connectTime", &spec.connect_time)?;
+        settings.connect_retry = connect_seconds.map(|seconds| Duration::from_secs(seconds.max(MIN_CONNECT_TIME)));
+        settings.vrf = parse_interface("vrf", &spec.vrf)?;
 
         let peer = DeclaredPeer {
             name: object.name().into(),
@@ -80,8 +82,6 @@ impl ParsedPeer {
             router_id,
             hold_time,
             keepalive,
-            connect_retry: connect_seconds.map(|seconds| Duration::from_secs(seconds.max(MIN_CONNECT_TIME))),
-            vrf: parse_interface("vrf", &spec.vrf)?,
             graceful_restart: spec.graceful_restart,
         };
         Ok(Self { peer, nodes: any_of("nodeSelectors", spec.node_selectors)? })

@@ -73,7 +73,8 @@ pub(super) fn classify_change(
     new_config: &SpeakerConfig,
     new_peer: &PeerSettings,
 ) -> Effect {
-    if !has_same_session_parameters(old_config, new_config) || !old_peer.has_same_session_settings(new_peer) {
+    let is_same_speaker = has_same_session_parameters(&old_config.for_peer(old_peer), &new_config.for_peer(new_peer));
+    if !is_same_speaker || !old_peer.has_same_session_settings(new_peer) {
         Effect::Restarted
     } else if old_peer.has_same_live_settings(new_peer) {
         Effect::Nothing
@@ -150,6 +151,8 @@ mod tests {
         assert_eq!(effect_of(|peer| peer.password = None), Restarted);
         assert_eq!(effect_of(|peer| peer.connect = Connect::Both), Restarted);
         assert_eq!(effect_of(|peer| peer.asn = None), Restarted);
+        assert_eq!(effect_of(|peer| peer.vrf = Some("red".to_owned())), Restarted);
+        assert_eq!(effect_of(|peer| peer.connect_retry = Some(Duration::from_secs(1))), Adjusted);
     }
 
     #[test]

@@ -6,14 +6,12 @@
 //! its settings; the other declarations are *overruled*, and only add their names.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::changes::{Effect, classify_change};
 use super::error::Error;
 use super::settings::{LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
-use crate::base::peer::{DeclaredPeer, PeerName, PeerNames, PeerProblems};
+use crate::base::peer::{DeclaredPeer, PeerName, PeerProblems, SpeakerOverrides};
 
 /// Why a declared peer may not get Graceful Restart.
 const RESTART_NOT_OFFERED: &str = "Graceful Restart is not offered, because the router would keep the route of \
@@ -29,72 +27,11 @@ enum Rejection {
     OtherVrf(PeerKey),
 }
 
-/// What a session has in addition to its [`PeerSettings`]. The default is that of a peer that only flags configure.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct SessionOptions {
-    /// The declarations that share the session.
-    pub(super) names: PeerNames,
-    /// The speaker settings of the declaration. `None` if the flags configure the session.
-    pub(super) overrides: Option<SpeakerOverrides>,
-    /// A fixed pause between connection attempts, which replaces the backoff.
-    pub(super) connect_retry: Option<Duration>,
-    /// The VRF device to which the session is bound.
-    pub(super) vrf: Option<String>,
-}
-
-/// The settings that a declared peer chooses for itself, and that the flags set for all of their peers at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SpeakerOverrides {
-    pub(super) local_as: u32,
-    router_id: Option<Ipv4Addr>,
-    hold_time: Duration,
-    keepalive: Duration,
-    pub(super) graceful_restart: bool,
-}
-
-impl SessionOptions {
-    fn of(peer: &DeclaredPeer) -> Self {
-        let DeclaredPeer { local_as, router_id, hold_time, keepalive, graceful_restart, connect_retry, .. } = *peer;
-        let overrides = SpeakerOverrides { local_as, router_id, hold_time, keepalive, graceful_restart };
-        Self {
-            names: Arc::new([peer.name.clone()].into()),
-            overrides: Some(overrides),
-            connect_retry,
-            vrf: peer.vrf.clone(),
-        }
-    }
-
-    /// Whether a declaration decides the session's settings, and not the flags.
-    pub(super) const fn is_declared(&self) -> bool {
-        self.overrides.is_some()
-    }
-
-    /// The speaker's settings as they apply to this session, without peers.
-    pub(super) fn speaker_config(&self, config: &SpeakerConfig) -> SpeakerConfig {
-        let from_flags = SpeakerConfig { peers: Vec::new(), ..*config };
-        let Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, .. }) = self.overrides else {
-            return from_flags;
-        };
-        SpeakerConfig { local_as, router_id: router_id.unwrap_or(config.router_id), hold_time, keepalive, ..from_flags }
-    }
-
-    /// Whether the change to `other` resets the session, apart from what [`Self::speaker_config`] covers.
-    pub(super) fn needs_reset(&self, other: &Self) -> bool {
-        self.vrf != other.vrf || self.requests_graceful_restart() != other.requests_graceful_restart()
-    }
-
-    fn requests_graceful_restart(&self) -> bool {
-        self.overrides.is_some_and(|overrides| overrides.graceful_restart)
-    }
-}
-
 /// The sessions that result from the flags and the declared peers.
 #[derive(Clone, Debug)]
 pub(super) struct Sessions {
     /// The configuration of the flags, with the declared peers added.
     pub(super) config: SpeakerConfig,
-    /// The options of the sessions that are declared.
-    pub(super) options: BTreeMap<PeerKey, SessionOptions>,
     /// The last accepted declaration of each peer.
     accepted: BTreeMap<PeerName, DeclaredPeer>,
     /// The accepted peers that share a session configured by the flags or by another declaration.
@@ -110,7 +47,6 @@ impl Sessions {
     pub(super) const fn new(config: SpeakerConfig) -> Self {
         Self {
             config,
-            options: BTreeMap::new(),
             accepted: BTreeMap::new(),
             overruled: BTreeSet::new(),
             rejected: BTreeMap::new(),
@@ -152,35 +88,32 @@ impl Sessions {
     /// changed counts as new, because these can conflict with a session that is in use, which must win.
     fn is_in_effect(&self, peer: &DeclaredPeer) -> bool {
         let Some(accepted) = self.accepted.get(&peer.name) else { return false };
-        let is_same_session = accepted.settings.key() == peer.settings.key() && accepted.vrf == peer.vrf;
+        let is_same_session =
+            accepted.settings.key() == peer.settings.key() && accepted.settings.vrf == peer.settings.vrf;
         let has_same_bfd = accepted.settings.bfd.is_some() == peer.settings.bfd.is_some();
         is_same_session && has_same_bfd && !self.overruled.contains(&peer.name)
     }
 
-    /// The options of a session. They are the default if no declaration names it.
-    pub(super) fn options_of(&self, key: &PeerKey) -> SessionOptions {
-        self.options.get(key).cloned().unwrap_or_default()
-    }
-
     /// Records that a declared session could not be started.
-    pub(super) fn reject(&mut self, key: &PeerKey, reason: &str) {
-        let names = self.options_of(key).names;
-        self.problems.extend(names.iter().map(|name| (name.clone(), reason.to_owned())));
-        self.rejected.insert(key.clone(), reason.to_owned());
+    pub(super) fn reject(&mut self, session: &PeerSettings, reason: &str) {
+        self.problems.extend(session.names.iter().map(|name| (name.clone(), reason.to_owned())));
+        self.rejected.insert(session.key(), reason.to_owned());
     }
 
     /// Adds one declared peer. Nothing changes on error.
     fn add(&mut self, peer: &DeclaredPeer, allows_graceful_restart: bool) -> Result<(), Rejection> {
-        let options = SessionOptions::of(peer);
-        let settings = validated_settings(peer, &options, &self.config)?;
-        let key = settings.key();
-        let existing_session = self.config.peers.iter().find(|session| session.key() == key).cloned();
+        let settings = validated_settings(peer, &self.config)?;
+        let speaker = SpeakerConfig { peers: Vec::new(), ..self.config };
+        let existing_session = self.config.peers.iter_mut().find(|session| session.key() == settings.key());
         let warning = match existing_session {
-            Some(session) => self.join_session(&session, peer, &settings, &options)?,
+            Some(session) => {
+                let warning = join_session(&speaker, session, settings)?;
+                self.overruled.insert(peer.name.clone());
+                warning
+            }
             None => {
                 self.config.check_bfd(&settings)?;
                 self.config.peers.push(settings);
-                self.options.insert(key, options);
                 if peer.graceful_restart && !allows_graceful_restart {
                     Some(RESTART_NOT_OFFERED.to_owned())
                 } else {
@@ -195,57 +128,44 @@ impl Sessions {
         self.accepted.insert(peer.name.clone(), peer.clone());
         Ok(())
     }
+}
 
-    /// Adds a declaration's name to an existing session. Returns a warning if the session has different settings.
-    fn join_session(
-        &mut self,
-        session: &PeerSettings,
-        peer: &DeclaredPeer,
-        settings: &PeerSettings,
-        options: &SessionOptions,
-    ) -> Result<Option<String>, Rejection> {
-        let key = settings.key();
-        let mut session_options = self.options_of(&key);
-        // The status and the metrics identify a peer by address and port alone.
-        if session_options.vrf != options.vrf {
-            return Err(Rejection::OtherVrf(key));
-        }
-
-        // A different description does not justify a warning.
-        let settings = PeerSettings { description: session.description.clone(), ..settings.clone() };
-        let effect = classify_change(
-            &session_options.speaker_config(&self.config),
-            session,
-            &options.speaker_config(&self.config),
-            &settings,
-        );
-        let has_different_settings = effect != Effect::Nothing
-            || session_options.needs_reset(options)
-            || session_options.connect_retry != options.connect_retry;
-        let owner = if session_options.is_declared() { "another BGPPeer" } else { "the flags" };
-        let warning = format!("the session with {key} is shared with {owner}, whose different settings apply");
-
-        Arc::make_mut(&mut session_options.names).insert(peer.name.clone());
-        self.options.insert(key, session_options);
-        self.overruled.insert(peer.name.clone());
-        Ok(if has_different_settings { Some(warning) } else { None })
+/// Adds a declaration's name to an existing session. Returns a warning if the session has different settings.
+fn join_session(
+    speaker: &SpeakerConfig,
+    session: &mut PeerSettings,
+    mut declared: PeerSettings,
+) -> Result<Option<String>, Rejection> {
+    let key = session.key();
+    // The status and the metrics identify a peer by address and port alone.
+    if session.vrf != declared.vrf {
+        return Err(Rejection::OtherVrf(key));
     }
+    Arc::make_mut(&mut session.names).extend(declared.names.iter().cloned());
+
+    // A different description does not justify a warning.
+    declared.description = session.description.clone();
+    if classify_change(speaker, session, speaker, &declared) == Effect::Nothing {
+        return Ok(None);
+    }
+    let owner = if session.is_declared() { "another BGPPeer" } else { "the flags" };
+    Ok(Some(format!("the session with {key} is shared with {owner}, whose different settings apply")))
 }
 
 /// The validated settings of a declared peer, with the derived ones filled in.
-fn validated_settings(
-    peer: &DeclaredPeer,
-    options: &SessionOptions,
-    config: &SpeakerConfig,
-) -> Result<PeerSettings, Error> {
+fn validated_settings(peer: &DeclaredPeer, config: &SpeakerConfig) -> Result<PeerSettings, Error> {
+    let DeclaredPeer { local_as, router_id, hold_time, keepalive, graceful_restart, .. } = *peer;
     let mut settings = peer.settings.clone();
+    settings.names = Arc::new([peer.name.clone()].into());
+    settings.overrides = Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, graceful_restart });
     // The VRF then also applies to the route lookup that selects the source address.
-    if let (LocalEnd::Any, Some(vrf)) = (&settings.source, &peer.vrf) {
+    if let (LocalEnd::Any, Some(vrf)) = (&settings.source, &settings.vrf) {
         settings.source = LocalEnd::Interface(vrf.clone());
     }
 
     // Validate the peer as the only one of a speaker, so that any error is its own.
-    let mut single_peer = SpeakerConfig { peers: vec![settings], ..options.speaker_config(config) };
+    let mut single_peer = config.for_peer(&settings);
+    single_peer.peers.push(settings);
     single_peer.check()?;
     Ok(single_peer.peers.remove(0))
 }

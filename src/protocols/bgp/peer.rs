@@ -59,7 +59,6 @@ use self::repeated_failure::RepeatedFailure;
 use self::restart::Restart;
 use self::stop::{Shutdown, StopCause};
 use super::RouteSet;
-use super::declared::SessionOptions;
 use super::discovery::Discovery;
 use super::fsm::{self, Action, BySide, Input, Peering, Side};
 use super::keys::Keys;
@@ -116,8 +115,6 @@ pub(super) struct Peer {
     /// Where and how to connect.
     target: Target,
     settings: PeerSettings,
-    /// What API objects add to `settings`.
-    options: SessionOptions,
     local_as: u32,
     ibgp: bool,
     context: PeerContext,
@@ -162,15 +159,13 @@ impl Peer {
         context: PeerContext,
     ) -> io::Result<Self> {
         let bfd = Bfd::new(context.bfd.as_ref(), &settings, clock::now());
-        let options = context.desired.get().options.clone();
         let mut fsm = Peering::new(fsm_config.clone(), settings.connect);
-        fsm.set_connect_retry(options.connect_retry);
+        fsm.set_connect_retry(settings.connect_retry);
         Ok(Self {
             local_as: fsm_config.local_as,
             ibgp: fsm_config.is_ibgp(),
             conflict: Conflict::new(Duration::from_secs(fsm_config.hold_time.into())),
             fsm,
-            options,
             keys: Keys::new(settings.password.clone()),
             target,
             discovery: settings.host.interface().map(Discovery::start).transpose()?,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use secrecy::{ExposeSecret, SecretString};
 
 pub(crate) use crate::base::peer::PeerSettings;
+use crate::base::peer::SpeakerOverrides;
 pub use crate::base::peer::{Connect, Hops, LocalEnd, PeerKey};
 
 /// The configuration of the speaker.
@@ -26,10 +27,31 @@ pub(crate) struct SpeakerConfig {
     pub(crate) peers: Vec<PeerSettings>,
 }
 
+impl SpeakerConfig {
+    /// The settings as they apply to the session with `peer`, without peers.
+    pub(super) fn for_peer(&self, peer: &PeerSettings) -> Self {
+        let from_flags = Self { peers: Vec::new(), ..*self };
+        let Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, .. }) = peer.overrides else {
+            return from_flags;
+        };
+        Self { local_as, router_id: router_id.unwrap_or(self.router_id), hold_time, keepalive, ..from_flags }
+    }
+}
+
 /// The passwords that changed since the start, by peer.
 pub type Passwords = BTreeMap<PeerKey, SecretString>;
 
 impl PeerSettings {
+    /// Whether a declaration decides the session's settings, and not the flags.
+    #[cfg(feature = "daemon")]
+    pub(super) const fn is_declared(&self) -> bool {
+        self.overrides.is_some()
+    }
+
+    fn requests_graceful_restart(&self) -> bool {
+        self.overrides.is_some_and(|overrides| overrides.graceful_restart)
+    }
+
     /// Whether all settings that require a session reset are equal.
     pub(super) fn has_same_session_settings(&self, other: &Self) -> bool {
         // The pattern is exhaustive, so that a new field does not compile until it is classified.
@@ -54,11 +76,17 @@ impl PeerSettings {
             shutdown_text: _,
             graceful_shutdown: _,
             loopback_next_hop,
+            connect_retry: _,
+            vrf,
+            names: _,
+            // Apart from Graceful Restart, these are compared as speaker settings.
+            overrides: _,
         } = self;
 
         let is_same_connection = *host == other.host
             && *port == other.port
             && *source == other.source
+            && *vrf == other.vrf
             && *connect == other.connect
             && *hops == other.hops
             // A changed password is rotated in place. Only adding or removing one needs a new connection.
@@ -66,7 +94,8 @@ impl PeerSettings {
         let is_same_open = *asn == other.asn
             && *families == other.families
             && *require_families == other.require_families
-            && *extended_next_hop == other.extended_next_hop;
+            && *extended_next_hop == other.extended_next_hop
+            && self.requests_graceful_restart() == other.requests_graceful_restart();
         let has_same_next_hops = *next_hop_v4 == other.next_hop_v4
             && *next_hop_v6 == other.next_hop_v6
             && *loopback_next_hop == other.loopback_next_hop;
@@ -76,7 +105,7 @@ impl PeerSettings {
         is_same_connection && is_same_open && has_same_next_hops && has_same_bfd_mode
     }
 
-    /// Whether the settings applied in place are equal. `avoid_source` is ignored, as it is not externally visible.
+    /// Whether the settings applied in place are equal. `avoid_source` and `names` are derived, and so are ignored.
     pub(super) fn has_same_live_settings(&self, other: &Self) -> bool {
         let password = self.password.as_ref().map(ExposeSecret::expose_secret);
         let other_password = other.password.as_ref().map(ExposeSecret::expose_secret);
@@ -86,6 +115,7 @@ impl PeerSettings {
             && self.shutdown_text == other.shutdown_text
             && self.graceful_shutdown == other.graceful_shutdown
             && self.bfd == other.bfd
+            && self.connect_retry == other.connect_retry
             && password == other_password
     }
 }

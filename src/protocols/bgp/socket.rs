@@ -44,18 +44,15 @@ pub(crate) struct Target {
     pub(crate) lowest_ttl: Option<u8>,
     /// The source address or interface.
     pub(crate) source: LocalEnd,
+    /// The VRF device to which the socket is bound.
+    pub(crate) vrf: Option<String>,
 }
 
 impl Target {
     /// Starts connecting. The stream becomes writable on success or failure. Must be called inside a tokio runtime.
     pub(crate) fn connect(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
-        self.connect_in(None, is_vip)
-    }
-
-    /// Like [`Self::connect`], in this VRF.
-    pub(super) fn connect_in(&self, vrf: Option<&str>, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
         let socket = self.open_socket()?;
-        self.bind_device(&socket, vrf)?;
+        self.bind_device(&socket)?;
 
         if let Some(source) = self.source_address(is_vip)? {
             socket
@@ -74,7 +71,8 @@ impl Target {
 
     /// Binds the socket to the source interface or the VRF. The interface takes precedence, because it belongs to a VRF
     /// itself.
-    fn bind_device(&self, socket: &Socket, vrf: Option<&str>) -> Result<(), Error> {
+    fn bind_device(&self, socket: &Socket) -> Result<(), Error> {
+        let vrf = self.vrf.as_deref();
         // A declared peer without a source has its VRF as the source interface, which counts as the VRF here.
         if let LocalEnd::Interface(name) = &self.source
             && Some(name.as_str()) != vrf

@@ -88,7 +88,14 @@ impl PeerSettings {
             Hops::Security(hops) => Some(gtsm::lowest_ttl(hops)),
             Hops::Default | Hops::Multihop => None,
         };
-        Target { peer, password: self.password.clone(), ttl, lowest_ttl, source: self.source.clone() }
+        Target {
+            peer,
+            password: self.password.clone(),
+            ttl,
+            lowest_ttl,
+            source: self.source.clone(),
+            vrf: self.vrf.clone(),
+        }
     }
 
     /// The state machine's parameters for this peer. `config` must have been checked, so that its hold time fits.

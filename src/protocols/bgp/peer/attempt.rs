@@ -43,7 +43,7 @@ impl Peer {
             return self.fsm.handle(now, Side::Outgoing, Input::Down(reason));
         }
         self.begin_attempt(now);
-        match self.target.connect_in(self.options.vrf.as_deref(), &self.is_vip()) {
+        match self.target.connect(&self.is_vip()) {
             Ok(stream) => self.links.outgoing = Link::Dialing(stream),
             Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
         }
@@ -55,7 +55,7 @@ impl Peer {
         // A SYN without a signature shows whether the peer is reachable but has no password for this node.
         let unsigned_probe = if self.target.password.is_some() {
             let target = Target { password: None, ..self.target.clone() };
-            Some(Probe::start(target, self.options.vrf.clone(), PROBE_DELAY, self.is_vip()))
+            Some(Probe::start(target, PROBE_DELAY, self.is_vip()))
         } else {
             None
         };

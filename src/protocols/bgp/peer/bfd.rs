@@ -150,7 +150,7 @@ impl Peer {
         // BFD packets must leave through the same interface or VRF as those of BGP.
         let interface = match &self.settings.source {
             LocalEnd::Interface(name) => Some(primary_name(name)),
-            LocalEnd::Any | LocalEnd::Address(_) => self.options.vrf.clone(),
+            LocalEnd::Any | LocalEnd::Address(_) => self.settings.vrf.clone(),
         };
         let reach = hop_mode(self.settings.hops, self.ibgp, || is_neighbour(remote.ip()));
         let path = Path { local: local.ip(), remote: remote.ip(), scope, interface, reach };

@@ -3,7 +3,6 @@
 use super::Peer;
 use super::link::Link;
 use crate::base::time::Instant;
-use crate::protocols::bgp::declared::SessionOptions;
 use crate::protocols::bgp::fsm::{Input, Reset, Side};
 use crate::protocols::bgp::settings::PeerSettings;
 
@@ -12,8 +11,6 @@ use crate::protocols::bgp::settings::PeerSettings;
 pub(in crate::protocols::bgp) struct DesiredPeer {
     /// The desired settings. Only those that need no session reset are applied.
     pub(in crate::protocols::bgp) settings: PeerSettings,
-    /// What API objects add to the settings. Here too, only what needs no reset is applied.
-    pub(in crate::protocols::bgp) options: SessionOptions,
     /// Set if the task should exit.
     pub(in crate::protocols::bgp) exit_reason: Option<ExitReason>,
 }
@@ -30,20 +27,20 @@ pub(in crate::protocols::bgp) enum ExitReason {
 impl Peer {
     /// Applies new settings to the running session, or starts to close it.
     pub(super) fn on_desired_state(&mut self, now: Instant) {
-        let DesiredPeer { settings, options, exit_reason } = DesiredPeer::clone(&self.context.desired.get_and_update());
+        let DesiredPeer { settings, exit_reason } = DesiredPeer::clone(&self.context.desired.get_and_update());
         match exit_reason {
             Some(reason) => self.stop_peer(now, reason),
             None => {
                 // A removed peer may have been configured again before its shutdown got far.
                 self.cancel_removal();
-                self.apply_settings(settings, options);
+                self.apply_settings(settings);
                 self.reset_if_source_is_vip(now);
             }
         }
     }
 
     /// Applies the settings that a running session can change. The supervisor replaces the task for any other.
-    fn apply_settings(&mut self, settings: PeerSettings, options: SessionOptions) {
+    fn apply_settings(&mut self, settings: PeerSettings) {
         if let (Some(bfd), Some(timers)) = (&self.bfd, settings.bfd) {
             bfd.set_timers(timers);
         }
@@ -52,12 +49,13 @@ impl Peer {
         for side in Side::ALL {
             if let Some(adj_out) = self.links[side].adj_out_mut() {
                 adj_out.set_attributes(attributes.clone());
-                adj_out.set_names(options.names.clone());
+                adj_out.set_names(settings.names.clone());
             }
         }
 
-        self.fsm.set_connect_retry(options.connect_retry);
-        self.options.names = options.names;
+        self.fsm.set_connect_retry(settings.connect_retry);
+        self.settings.connect_retry = settings.connect_retry;
+        self.settings.names = settings.names;
         self.settings.description = description;
         self.settings.shutdown_text = shutdown_text;
         self.settings.graceful_shutdown = graceful_shutdown;

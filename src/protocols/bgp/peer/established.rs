@@ -31,7 +31,7 @@ impl Peer {
             attributes: self.settings.attributes.clone(),
             loopback_next_hop,
         }));
-        adj_out.set_names(self.options.names.clone());
+        adj_out.set_names(self.settings.names.clone());
         if let Some(restart) = &mut self.restart {
             restart.on_established();
         }
@@ -66,7 +66,7 @@ impl Peer {
         let mut next_hops = NextHops::select(&own_addresses, settings, negotiated);
         // A numbered BGPPeer cannot opt out of extended next hop, and a router may accept the capability without being
         // able to forward that way. An IPv4 address on the link therefore takes precedence.
-        if self.options.is_declared() && settings.host.address().is_some() {
+        if self.settings.is_declared() && settings.host.address().is_some() {
             next_hops.v4 = own_addresses.next_hop_v4().or(next_hops.v4);
         }
         Some(next_hops)

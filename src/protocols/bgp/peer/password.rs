@@ -142,7 +142,7 @@ impl Peer {
                 ProbeRound::Retry => PROBE_INTERVAL,
             };
             let target = Target { password: self.keys.configured().cloned(), ..self.target.clone() };
-            let probe = Probe::start(target, self.options.vrf.clone(), delay, self.is_vip());
+            let probe = Probe::start(target, delay, self.is_vip());
             self.password_probe = Some(PasswordProbe { probe, round });
         }
     }

@@ -30,7 +30,6 @@ impl Probe {
     /// Starts a probe after `delay`. `is_vip` matches addresses that must not be used as the source.
     pub(super) fn start(
         target: Target,
-        vrf: Option<String>,
         delay: Duration,
         is_vip: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
     ) -> Self {
@@ -38,7 +37,7 @@ impl Probe {
         task.spawn(async move {
             sleep_until(now() + delay).await;
             tokio::select! {
-                result = connect(target, vrf, is_vip) => result,
+                result = connect(target, is_vip) => result,
                 () = sleep_until(now() + TIMEOUT) => ProbeResult::Silence,
             }
         });
@@ -60,8 +59,8 @@ impl Probe {
     }
 }
 
-async fn connect(target: Target, vrf: Option<String>, is_vip: impl Fn(IpAddr) -> bool + Send + Sync) -> ProbeResult {
-    let Ok(stream) = target.connect_in(vrf.as_deref(), &is_vip) else { return ProbeResult::Silence };
+async fn connect(target: Target, is_vip: impl Fn(IpAddr) -> bool + Send + Sync) -> ProbeResult {
+    let Ok(stream) = target.connect(&is_vip) else { return ProbeResult::Silence };
     match connect_result(&stream).await {
         Ok(()) => {
             // After a FIN, the connection would remain in the peer's accept queue and look like a real attempt.

@@ -11,6 +11,7 @@ async fn tcp_keepalive_is_on_and_no_user_timeout_preempts_the_attempt() {
         ttl: 1,
         lowest_ttl: None,
         source: LocalEnd::Any,
+        vrf: None,
     };
     let stream = target.connect(&|_| false).unwrap();
     let socket = SockRef::from(&stream);
@@ -24,7 +25,7 @@ async fn tcp_keepalive_is_on_and_no_user_timeout_preempts_the_attempt() {
 fn only_a_peer_off_our_networks_with_ttl_1_is_out_of_reach() {
     let out_of_reach = |peer: &str, ttl| {
         let peer = SocketAddr::new(peer.parse().unwrap(), 179);
-        Target { peer, password: None, ttl, lowest_ttl: None, source: LocalEnd::Any }.is_out_of_reach()
+        Target { peer, password: None, ttl, lowest_ttl: None, source: LocalEnd::Any, vrf: None }.is_out_of_reach()
     };
     assert!(out_of_reach("198.51.100.1", 1));
     assert!(!out_of_reach("198.51.100.1", 50));

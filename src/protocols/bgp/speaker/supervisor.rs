@@ -15,7 +15,7 @@ use crate::base::publish;
 use crate::protocols::bfd;
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::changes::{Changes, Effect, classify_change};
-use crate::protocols::bgp::declared::{SessionOptions, Sessions};
+use crate::protocols::bgp::declared::Sessions;
 use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::listener::Listener;
 use crate::protocols::bgp::next_hops::HostAddresses;
@@ -147,9 +147,8 @@ impl Supervisor {
         incoming: Option<mpsc::Receiver<TcpStream>>,
     ) -> Result<(PeerTask, Peer), Error> {
         let key = settings.key();
-        let options = sessions.options_of(&key);
-        let config = options.speaker_config(&sessions.config);
-        let desired = DesiredPeer { settings: settings.clone(), options: options.clone(), exit_reason: None };
+        let config = sessions.config.for_peer(settings);
+        let desired = DesiredPeer { settings: settings.clone(), exit_reason: None };
         let (desired, desired_rx) = publish::channel(desired);
 
         // Pick up any password change made after the settings were built.
@@ -172,26 +171,20 @@ impl Supervisor {
             bfd: self.bfd.clone(),
             incoming,
             listener: if settings.accepts_incoming() { Some(self.listener.keys()) } else { None },
-            graceful_restart: self.graceful_restart_for(&options),
+            graceful_restart: self.graceful_restart_for(settings),
         };
 
         let fsm_config = settings.fsm_config(&config, rand::random());
         let peer = Peer::new(fsm_config, settings.target(&config), settings.clone(), context)
             .map_err(|error| Error::Timer(key, error))?;
-        let task = PeerTask {
-            desired,
-            initial_config: config,
-            initial_settings: settings.clone(),
-            initial_options: options,
-            id: None,
-            incoming: None,
-        };
+        let task =
+            PeerTask { desired, initial_config: config, initial_settings: settings.clone(), id: None, incoming: None };
         Ok((task, peer))
     }
 
     /// The session's Graceful Restart settings: those of the flags, or those for a declared peer that requests it.
-    fn graceful_restart_for(&self, options: &SessionOptions) -> Option<GracefulRestart> {
-        match options.overrides {
+    fn graceful_restart_for(&self, settings: &PeerSettings) -> Option<GracefulRestart> {
+        match settings.overrides {
             None => self.graceful_restart.clone(),
             Some(overrides) if overrides.graceful_restart => self.declared_restart.clone(),
             Some(_) => None,
@@ -313,7 +306,6 @@ struct PeerTask {
     initial_config: SpeakerConfig,
     /// The peer settings that the task started with.
     initial_settings: PeerSettings,
-    initial_options: SessionOptions,
     /// `None` until the task is spawned.
     id: Option<Id>,
     /// The queue of incoming connections for the replacement task.
@@ -323,10 +315,8 @@ struct PeerTask {
 impl PeerTask {
     /// Updates the task's desired state. It is asked to exit if the new settings need a new session.
     fn update(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
-        let options = sessions.options_of(&settings.key());
-        let config = options.speaker_config(&sessions.config);
-        let effect = classify_change(&self.initial_config, &self.initial_settings, &config, settings);
-        let needs_reset = effect == Effect::Restarted || self.initial_options.needs_reset(&options);
+        let effect = classify_change(&self.initial_config, &self.initial_settings, &sessions.config, settings);
+        let needs_reset = effect == Effect::Restarted;
         // A task that was asked to exit has lost its connection queue, so it cannot resume.
         let has_lost_queue = self.desired.get().exit_reason.is_some() && settings.accepts_incoming();
         let must_exit = needs_reset || has_lost_queue;
@@ -335,7 +325,7 @@ impl PeerTask {
             self.redirect_incoming(settings, listener);
         }
         let exit_reason = if must_exit { Some(ExitReason::Changed) } else { None };
-        self.desired.send(DesiredPeer { settings: settings.clone(), options, exit_reason });
+        self.desired.send(DesiredPeer { settings: settings.clone(), exit_reason });
     }
 
     /// Takes incoming connections away from the exiting task: they are queued for its replacement, or else rejected.
@@ -447,8 +437,8 @@ impl Supervisor {
             match self.prepare(after, settings, None) {
                 Ok(peer) => prepared.push(peer),
                 // A declared peer affects only itself. The next change tries it again.
-                Err(error) if after.options_of(&settings.key()).is_declared() => {
-                    after.reject(&settings.key(), &format!("failed to {error}"));
+                Err(error) if settings.is_declared() => {
+                    after.reject(settings, &format!("failed to {error}"));
                 }
                 Err(error) => return Err(error),
             }
@@ -477,9 +467,9 @@ impl Supervisor {
             status.last_error = Some(reason.clone());
         }
         for (key, status) in statuses {
-            let options = self.sessions.options_of(key);
-            status.local_as = options.overrides.map(|overrides| overrides.local_as);
-            status.names = options.names;
+            let peer = config.peers.iter().find(|peer| peer.key() == *key);
+            status.local_as = peer.and_then(|peer| peer.overrides).map(|overrides| overrides.local_as);
+            status.names = peer.map(|peer| peer.names.clone()).unwrap_or_default();
         }
     }
 

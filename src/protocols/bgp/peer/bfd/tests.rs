@@ -6,7 +6,6 @@ use crate::base::clock;
 use crate::base::publish;
 use crate::base::vip::PeerHost;
 use crate::protocols::bfd::BfdSettings;
-use crate::protocols::bgp::declared::SessionOptions;
 use crate::protocols::bgp::peer::status::Statuses;
 use crate::protocols::bgp::peer::stop::StopCause;
 use crate::protocols::bgp::peer::{DesiredPeer, PeerContext, PeerStatus, StatusWriter};
@@ -29,12 +28,7 @@ fn strict_peer(connect: Connect, source: LocalEnd) -> (Peer, Statuses) {
         passwords: publish::channel(Passwords::new()).1,
         addresses: publish::channel(HostAddresses::new()).1,
         stop: publish::channel(None).1,
-        desired: publish::channel(DesiredPeer {
-            settings: settings.clone(),
-            options: SessionOptions::default(),
-            exit_reason: None,
-        })
-        .1,
+        desired: publish::channel(DesiredPeer { settings: settings.clone(), exit_reason: None }).1,
         draining: publish::channel(false).1,
         status: StatusWriter::new(statuses.clone(), key),
         watchdog: Watchdog::start().unwrap(),
@@ -54,7 +48,8 @@ fn strict_peer(connect: Connect, source: LocalEnd) -> (Peer, Statuses) {
         extended_next_hop: false,
         seed: 1,
     };
-    let target = Target { peer: SocketAddr::new(host, 179), password: None, ttl: 1, lowest_ttl: None, source };
+    let target =
+        Target { peer: SocketAddr::new(host, 179), password: None, ttl: 1, lowest_ttl: None, source, vrf: None };
     (Peer::new(fsm_config, target, settings, context).unwrap(), statuses)
 }
 

@@ -17,8 +17,6 @@ fn declared(name: &str, listener: &TcpListener) -> DeclaredPeer {
         router_id: None,
         hold_time: Duration::from_secs(90),
         keepalive: Duration::from_secs(30),
-        connect_retry: None,
-        vrf: None,
         graceful_restart: false,
     }
 }
@@ -95,7 +93,10 @@ fn a_session_of_the_flags_gains_and_loses_names_without_a_reset() {
     let peers = [
         declared("a", &listener),
         DeclaredPeer { local_as: 65002, ..declared("b", &listener) },
-        DeclaredPeer { vrf: Some("red".to_owned()), ..declared("other", &listener) },
+        DeclaredPeer {
+            settings: PeerSettings { vrf: Some("red".to_owned()), ..settings(&listener) },
+            ..declared("other", &listener)
+        },
     ];
     let key = flags[0].key();
     let problems = [
@@ -157,7 +158,9 @@ fn graceful_restart_is_offered_only_to_the_peers_that_ask_and_may() {
 fn a_connect_retry_time_replaces_the_backoff() {
     let listener = listen();
     let running = Running::start(Vec::new(), RouteSet::default());
-    running.declare(&[], &[DeclaredPeer { connect_retry: Some(Duration::from_secs(1)), ..declared("a", &listener) }]);
+    let mut peer = declared("a", &listener);
+    peer.settings.connect_retry = Some(Duration::from_secs(1));
+    running.declare(&[], &[peer]);
     let first = Script::accept(&listener);
     let closed_at = clock::now();
     drop(first);
