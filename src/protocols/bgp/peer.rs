@@ -50,18 +50,17 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use self::admission::next_incoming;
-use self::attempt::Attempt;
+use self::attempt::Dialer;
 use self::bfd::Bfd;
 use self::conflict::Conflict;
 use self::link::Link;
-use self::password::PasswordProbe;
-use self::repeated_failure::RepeatedFailure;
+use self::password::Rotation;
 use self::restart::Restart;
-use self::stop::{Shutdown, StopCause};
+use self::stop::StopCause;
+use self::stop::shutdown::Shutdown;
+use self::transition::Reporter;
 use super::RouteSet;
-use super::discovery::Discovery;
 use super::fsm::{self, Action, BySide, Input, Peering, Side};
-use super::keys::Keys;
 use super::listener::ListenerKeys;
 use super::next_hops::HostAddresses;
 use super::settings::{Passwords, PeerSettings};
@@ -112,8 +111,7 @@ pub(super) struct PeerContext {
 #[derive(Debug)]
 pub(super) struct Peer {
     fsm: Peering,
-    /// Where and how to connect.
-    target: Target,
+    dialer: Dialer,
     settings: PeerSettings,
     local_as: u32,
     ibgp: bool,
@@ -122,18 +120,8 @@ pub(super) struct Peer {
     links: BySide<Link>,
     /// The FSM requested an outgoing connection while the previous one was still closing.
     dial_pending: bool,
-    /// Router discovery, for an unnumbered peer.
-    discovery: Option<Discovery>,
-    /// The TCP-MD5 passwords.
-    keys: Keys,
-    traffic: Traffic,
-    /// The connection attempt in progress.
-    attempt: Option<Attempt>,
-    /// The TCPMinTTLDrop counter at the start of the last attempt.
-    ttl_drops_before: Option<u64>,
-    /// Probes the new password while the session uses the old one.
-    password_probe: Option<PasswordProbe>,
-    repeated_failure: RepeatedFailure,
+    rotation: Rotation,
+    reporter: Reporter,
     /// Keeps the session down for other BGP speakers on this node.
     conflict: Conflict,
     bfd: Option<Bfd>,
@@ -166,19 +154,14 @@ impl Peer {
             ibgp: fsm_config.is_ibgp(),
             conflict: Conflict::new(Duration::from_secs(fsm_config.hold_time.into())),
             fsm,
-            keys: Keys::new(settings.password.clone()),
-            target,
-            discovery: settings.host.interface().map(Discovery::start).transpose()?,
+            rotation: Rotation::new(settings.password.clone()),
+            dialer: Dialer::new(target, &settings)?,
             settings,
-            traffic: context.status.traffic(),
+            reporter: Reporter::new(context.status.clone()),
             restart: context.graceful_restart.clone().map(Restart::new),
             context,
             links: BySide::default(),
             dial_pending: false,
-            attempt: None,
-            ttl_drops_before: None,
-            password_probe: None,
-            repeated_failure: RepeatedFailure::default(),
             bfd,
             routes_changed: true,
             routes_open: true,
@@ -195,7 +178,7 @@ impl Peer {
             self.run_ready_work();
             // BFD signals AdminDown only after the BGP session has closed.
             if self.is_session_shut_down() {
-                let is_bfd_down = self.take_down_bfd();
+                let is_bfd_down = self.bfd.as_ref().is_none_or(Bfd::take_down);
                 if is_bfd_down {
                     return;
                 }
@@ -265,7 +248,7 @@ impl Peer {
             // `end_deferral` reads the new value in the next round.
             () = Restart::changed(&mut self.restart) => return,
             () = Bfd::changed(&mut self.bfd) => return self.on_bfd_change(clock::now()),
-            result = PasswordProbe::wait(&mut self.password_probe) => {
+            result = self.rotation.probe_result() => {
                 return self.on_probe_result(clock::now(), result);
             }
             result = self.conflict.watch_result() => return self.on_watch_result(clock::now(), result),
@@ -303,7 +286,7 @@ impl Peer {
     }
 
     /// Returns a predicate that matches VIPs, which must not be used as the source address.
-    fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Send + Sync + 'static {
+    fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Clone + Send + Sync + use<> {
         let routes = self.context.routes.clone();
         let avoided_sources = self.settings.avoid_source.clone();
         move |address| avoided_sources.contains(&address) || routes.get().routes.contains_key(&IpNetwork::from(address))
@@ -335,11 +318,6 @@ impl Peer {
 
         let session = self.fsm.session(side);
         let Link::Connected(link) = &mut self.links[side] else { return };
-        if let Outgoing::Notification(notification) = &message {
-            let record = StatusMessage { at: now, text: notification.to_string() };
-            self.context.status.update(|status| status.last_sent = Some(record));
-            self.traffic.record_notification(Direction::Sent, notification);
-        }
 
         // A KEEPALIVE behind pending output is redundant, and skipping it keeps the buffer bounded. Before Established
         // it is always sent, because it confirms the peer's OPEN.
@@ -347,8 +325,7 @@ impl Peer {
         let is_redundant = message == Outgoing::Keepalive && is_established && !link.connection.is_flushed();
         if !is_redundant {
             link.connection.queue(&message, &session);
-            self.traffic.record_sent(message.kind(), 1);
-            tracing::debug!(peer = %self.settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
+            self.reporter.record_sent(now, &message, &self.settings);
         }
     }
 }

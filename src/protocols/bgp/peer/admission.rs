@@ -102,7 +102,7 @@ impl Peer {
 
     /// Applies the session's socket options and checks to an accepted connection.
     fn set_up_incoming(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
-        self.target.adopt(connection.stream()).map_err(io::Error::other)?;
+        self.dialer.target.adopt(connection.stream()).map_err(io::Error::other)?;
         self.identify_unnumbered(connection)?;
         self.register_connection(connection)
     }
@@ -115,7 +115,7 @@ impl Peer {
             return Ok(());
         }
         let IpAddr::V6(address) = remote.ip() else { return Ok(()) };
-        self.set_discovered_address(address);
+        self.dialer.set_discovered_address(address, &self.settings, &self.context.status);
         match self.strict_bfd_obstacle() {
             Some(reason) => Err(io::Error::other(reason)),
             None => Ok(()),

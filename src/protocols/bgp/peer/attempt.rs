@@ -3,19 +3,44 @@
 //! A wrong TCP-MD5 key or TTL makes the kernel drop segments silently. An attempt therefore records the kernel's drop
 //! counters when it starts, so that a timeout can be explained.
 
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+
+use secrecy::SecretString;
+use tokio::net::TcpStream;
+
 use super::Peer;
 use super::link::Link;
 use super::probe::{PROBE_DELAY, Probe};
+use super::status::StatusWriter;
 use crate::base::time::Instant;
+use crate::protocols::bgp::discovery::{Discovery, PendingLookup};
+use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::fsm::{Input, Reason, Side, StateName};
 use crate::protocols::bgp::gtsm;
 use crate::protocols::bgp::md5::{Counters, Diagnosis};
-use crate::protocols::bgp::settings::Hops;
+use crate::protocols::bgp::settings::{Hops, PeerSettings};
 use crate::protocols::bgp::socket::Target;
 
-/// An attempt to connect.
+/// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
+const HINT_MULTIHOP_OFF: &str = "the peer is not directly connected, and multihop is off";
+/// The hint for a peer that is farther away than ttl-security allows.
+const HINT_TOO_MANY_HOPS: &str = "the peer is not directly connected, so it is more than 1 hop away";
+
+/// Where a peer is, and what is known about the last attempt to reach it.
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(super) struct Dialer {
+    pub(super) target: Target,
+    /// Router discovery, for an unnumbered peer.
+    discovery: Option<Discovery>,
+    /// The connection attempt in progress.
+    attempt: Option<Attempt>,
+    /// The TCPMinTTLDrop counter at the start of the last attempt.
+    ttl_drops_before: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Attempt {
     started_at: Instant,
     /// The TCP-MD5 counters at the start of the attempt.
     counters_before: Option<Counters>,
@@ -23,39 +48,29 @@ pub(super) struct Attempt {
     unsigned_probe: Option<Probe>,
 }
 
-impl Peer {
-    /// Starts an outgoing attempt once the previous connection has closed. An unnumbered peer is discovered first.
-    pub(super) fn dial(&mut self, now: Instant) {
-        if !matches!(self.links.outgoing, Link::None) {
-            self.dial_pending = true;
-            return;
-        }
-        match &self.discovery {
-            Some(discovery) => self.links.outgoing = Link::Discovering(discovery.start_lookup()),
-            None => self.connect(now),
-        }
+impl Dialer {
+    pub(super) fn new(target: Target, settings: &PeerSettings) -> io::Result<Self> {
+        let discovery = settings.host.interface().map(Discovery::start).transpose()?;
+        Ok(Self { target, discovery, attempt: None, ttl_drops_before: None })
     }
 
-    /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
-    pub(super) fn connect(&mut self, now: Instant) {
-        let obstacle = self.outgoing_conflict(now).or_else(|| self.strict_bfd_obstacle());
-        if let Some(reason) = obstacle {
-            return self.fsm.handle(now, Side::Outgoing, Input::Down(reason));
-        }
-        self.begin_attempt(now);
-        match self.target.connect(&self.is_vip()) {
-            Ok(stream) => self.links.outgoing = Link::Dialing(stream),
-            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
-        }
+    /// Starts looking for the router, if the peer is unnumbered.
+    pub(super) fn start_lookup(&self) -> Option<PendingLookup> {
+        self.discovery.as_ref().map(Discovery::start_lookup)
     }
 
-    /// Selects the password for an outgoing attempt, and prepares the diagnosis of a timeout.
-    fn begin_attempt(&mut self, now: Instant) {
-        self.target.password = self.keys.in_use().cloned();
+    /// Starts an attempt with `password`, and prepares the diagnosis of a timeout.
+    pub(super) fn connect(
+        &mut self,
+        now: Instant,
+        password: Option<SecretString>,
+        is_vip: impl Fn(IpAddr) -> bool + Clone + Send + Sync + 'static,
+    ) -> Result<TcpStream, Error> {
+        self.target.password = password;
         // A SYN without a signature shows whether the peer is reachable but has no password for this node.
         let unsigned_probe = if self.target.password.is_some() {
             let target = Target { password: None, ..self.target.clone() };
-            Some(Probe::start(target, PROBE_DELAY, self.is_vip()))
+            Some(Probe::start(target, PROBE_DELAY, is_vip.clone()))
         } else {
             None
         };
@@ -64,10 +79,68 @@ impl Peer {
         self.ttl_drops_before = gtsm::parse_drop_counter(&netstat);
         let counters_before = Counters::parse(&netstat);
         self.attempt = Some(Attempt { started_at: now, counters_before, unsigned_probe });
+        self.target.connect(&is_vip)
+    }
+
+    /// Forgets the attempt, which cancels its unsigned probe.
+    pub(super) fn end_attempt(&mut self) {
+        self.attempt = None;
+    }
+
+    pub(super) const fn has_attempt(&self) -> bool {
+        self.attempt.is_some()
+    }
+
+    /// Makes an unnumbered peer's router the target of connections, and publishes its address.
+    pub(super) fn set_discovered_address(&mut self, address: Ipv6Addr, settings: &PeerSettings, status: &StatusWriter) {
+        if self.target.peer.ip() != IpAddr::V6(address) {
+            let peer = settings.key();
+            let description = settings.description();
+            tracing::info!(%peer, description, %address, event = "router_discovered", "router discovered");
+            self.target.peer.set_ip(IpAddr::V6(address));
+        }
+        status.update(|status| status.found = Some(address));
+    }
+
+    /// Formats the reason, with any diagnostics for a failed attempt.
+    pub(super) fn describe_reason(
+        &mut self,
+        from: StateName,
+        reason: &Reason,
+        hops: Hops,
+        status: &StatusWriter,
+    ) -> String {
+        let mut parts = vec![reason.to_string()];
+
+        let ttl = self.ttl_diagnosis(from, reason, hops);
+        // TTL drops already explain the failure, so do not suggest a missing password.
+        let has_ttl_drops = ttl.is_some_and(|ttl| ttl.dropped.is_some_and(|dropped| dropped > 0));
+        if let Some(md5) = self.md5_diagnosis(reason, status)
+            && (md5.has_password || !has_ttl_drops)
+        {
+            parts.push(md5.to_string());
+        }
+
+        if let Some(ttl) = ttl {
+            parts.push(ttl.to_string());
+        }
+
+        let is_unreachable = from == StateName::Connect && matches!(reason, Reason::ConnectTimeout | Reason::Down(_));
+        // An unnumbered peer is always directly connected.
+        let is_unnumbered = self.discovery.is_some();
+        if is_unreachable && !is_unnumbered && self.target.is_out_of_reach() {
+            let hint = match hops {
+                Hops::Security(_) => HINT_TOO_MANY_HOPS,
+                Hops::Default | Hops::Multihop => HINT_MULTIHOP_OFF,
+            };
+            parts.push(hint.to_owned());
+        }
+
+        parts.join("; ")
     }
 
     /// Collects TCP-MD5 diagnostics for an attempt that timed out.
-    pub(super) fn md5_diagnosis(&mut self, reason: &Reason) -> Option<Diagnosis> {
+    fn md5_diagnosis(&mut self, reason: &Reason, status: &StatusWriter) -> Option<Diagnosis> {
         if *reason != Reason::ConnectTimeout {
             return None;
         }
@@ -82,14 +155,14 @@ impl Peer {
             has_password,
             counters,
             unsigned: unsigned_probe.as_mut().and_then(Probe::take_result),
-            others: self.context.status.unresponsive_since(*started_at, has_password),
+            others: status.unresponsive_since(*started_at, has_password),
         })
     }
 
     /// Collects GTSM diagnostics. If the router's listener always sends TTL 255 (FRR, OpenBGPD), the TCP handshake
     /// succeeds and only later segments are dropped.
-    pub(super) fn ttl_diagnosis(&self, from: StateName, reason: &Reason) -> Option<gtsm::Diagnosis> {
-        let Hops::Security(hops) = self.settings.hops else { return None };
+    fn ttl_diagnosis(&self, from: StateName, reason: &Reason, hops: Hops) -> Option<gtsm::Diagnosis> {
+        let Hops::Security(hops) = hops else { return None };
         let dropped = self.ttl_drops_since_attempt();
         let may_be_ttl_mismatch = match from {
             StateName::Connect => *reason == Reason::ConnectTimeout,
@@ -104,6 +177,33 @@ impl Peer {
     fn ttl_drops_since_attempt(&self) -> Option<u64> {
         let after = gtsm::parse_drop_counter(&read_netstat())?;
         Some(after.saturating_sub(self.ttl_drops_before?))
+    }
+}
+
+impl Peer {
+    /// Starts an outgoing attempt once the previous connection has closed. An unnumbered peer is discovered first.
+    pub(super) fn dial(&mut self, now: Instant) {
+        if !matches!(self.links.outgoing, Link::None) {
+            self.dial_pending = true;
+            return;
+        }
+        match self.dialer.start_lookup() {
+            Some(lookup) => self.links.outgoing = Link::Discovering(lookup),
+            None => self.connect(now),
+        }
+    }
+
+    /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
+    pub(super) fn connect(&mut self, now: Instant) {
+        let obstacle = self.outgoing_conflict(now).or_else(|| self.strict_bfd_obstacle());
+        if let Some(reason) = obstacle {
+            return self.fsm.handle(now, Side::Outgoing, Input::Down(reason));
+        }
+        let result = self.dialer.connect(now, self.rotation.in_use().cloned(), self.is_vip());
+        match result {
+            Ok(stream) => self.links.outgoing = Link::Dialing(stream),
+            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
+        }
     }
 }
 

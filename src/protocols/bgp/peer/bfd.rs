@@ -10,8 +10,11 @@ mod strict;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use self::hop_mode::{hop_mode, is_neighbour};
+use self::hop_mode::is_neighbour;
+use self::log::{log_errors, log_state, log_timers};
+use self::strict::PATH_REFRESH_INTERVAL;
 use super::Peer;
+use super::status::StatusWriter;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
 use crate::protocols::bfd::{BfdSettings, Path, Service, SessionHandle, SessionStatus};
@@ -35,6 +38,13 @@ const STALLED_START_DELAY: Duration = Duration::from_secs(3);
 struct PendingStart {
     path: Path,
     at: Instant,
+}
+
+/// What a new BFD status means for BGP. Both can apply, because status updates are coalesced.
+pub(super) struct PathChange {
+    pub(super) has_failed: bool,
+    /// A path that does not flap has come Up.
+    pub(super) has_recovered: bool,
 }
 
 /// A peer's BFD session.
@@ -102,7 +112,7 @@ impl Bfd {
 
     /// Handles a new BGP connection over `path`. BFD starts on a new path after a delay (see [`START_DELAY`]), except
     /// in strict mode, in which BGP waits for BFD.
-    fn on_connected(&mut self, now: Instant, path: Path) {
+    pub(super) fn on_connected(&mut self, now: Instant, path: Path) {
         if self.is_strict || self.path.as_ref() == Some(&path) {
             return self.start(path);
         }
@@ -137,45 +147,116 @@ impl Bfd {
             None => std::future::pending().await,
         }
     }
+
+    /// Logs and publishes the new status, because the BFD thread must not log.
+    pub(super) fn read_change(
+        &mut self,
+        settings: &PeerSettings,
+        writer: &StatusWriter,
+        is_stopping: bool,
+    ) -> PathChange {
+        let status = self.handle.status();
+        let before = std::mem::replace(&mut self.last_status, status.clone());
+        // Status updates are coalesced, so only the counter reveals a failure from which BFD has already recovered.
+        let has_failed = status.failures > before.failures;
+        if has_failed {
+            let was_up = before.view.state == bfd::State::Up;
+            self.is_stable = was_up && status.since - before.since >= STABLE_AFTER;
+        }
+
+        log_state(settings, &before, &status, is_stopping);
+        log_timers(settings, &before.view, &status.view);
+        log_errors(settings, &before, &status);
+        let has_come_up = status.up_count > before.up_count && status.view.state == bfd::State::Up;
+        writer.update(|peer_status| peer_status.bfd = Some(status));
+        PathChange { has_failed, has_recovered: has_come_up && self.is_stable }
+    }
+
+    /// Requests AdminDown. Returns true once it has been signaled, or if BFD is not running.
+    ///
+    /// Call this only after the BGP session has closed. FRR 8.4 treats AdminDown as a failure, contrary to RFC 5882
+    /// §3.2, and would send Cease 6/10 before reading the local Cease.
+    pub(super) fn take_down(&self) -> bool {
+        if self.path.is_none() {
+            return true;
+        }
+        self.handle.take_down();
+        self.handle.is_admin_down()
+    }
+
+    /// Whether strict mode keeps BGP down.
+    pub(super) fn blocks_bgp(&self) -> bool {
+        self.is_strict && !self.handle.is_up()
+    }
+
+    /// Why it does.
+    pub(super) fn obstacle(&self) -> String {
+        let status = &self.last_status;
+        let detail = match (&status.error, status.last_cause) {
+            (Some(error), _) => error.clone(),
+            (None, Some(cause)) => cause.to_string(),
+            (None, None) => "no packets received from the peer".to_owned(),
+        };
+        format!("BFD is {} in strict mode: {detail}", status.view.state)
+    }
+
+    /// Schedules the next path refresh and reports a new obstacle. Other peers do both in their outgoing attempts.
+    pub(super) fn track_passive_obstacle(
+        &mut self,
+        now: Instant,
+        obstacle: Option<&str>,
+        settings: &PeerSettings,
+        status: &StatusWriter,
+    ) {
+        self.refresh_at = if obstacle.is_some() { Some(now + PATH_REFRESH_INTERVAL) } else { None };
+
+        if let Some(reason) = obstacle
+            && self.logged_reason.as_deref() != obstacle
+        {
+            let peer = settings.key();
+            let description = settings.description();
+            tracing::warn!(
+                %peer,
+                description,
+                reason,
+                event = "bfd_blocks_session",
+                "rejecting incoming connections until BFD is up"
+            );
+            status.update(|status| status.last_error = Some(reason.to_owned()));
+        }
+        self.logged_reason = obstacle.map(str::to_owned);
+    }
+}
+
+/// The path of a BGP connection with these endpoints.
+pub(super) fn path_between(local: SocketAddr, remote: SocketAddr, settings: &PeerSettings, ibgp: bool) -> Path {
+    let scope = match local {
+        SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => v6.scope_id(),
+        SocketAddr::V4(_) | SocketAddr::V6(_) => 0,
+    };
+    // BFD packets must leave through the same interface or VRF as those of BGP.
+    let interface = match &settings.source {
+        LocalEnd::Interface(name) => Some(primary_name(name)),
+        LocalEnd::Any | LocalEnd::Address(_) => settings.vrf.clone(),
+    };
+    let reach = hop_mode(settings.hops, ibgp, || is_neighbour(remote.ip()));
+    Path { local: local.ip(), remote: remote.ip(), scope, interface, reach }
 }
 
 impl Peer {
     /// Sets the BFD path to a connection's endpoints. BFD keeps running there if the connection is lost.
     pub(super) fn set_bfd_path(&mut self, now: Instant, local: SocketAddr, remote: SocketAddr) {
         let Some(bfd) = &mut self.bfd else { return };
-        let scope = match local {
-            SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => v6.scope_id(),
-            SocketAddr::V4(_) | SocketAddr::V6(_) => 0,
-        };
-        // BFD packets must leave through the same interface or VRF as those of BGP.
-        let interface = match &self.settings.source {
-            LocalEnd::Interface(name) => Some(primary_name(name)),
-            LocalEnd::Any | LocalEnd::Address(_) => self.settings.vrf.clone(),
-        };
-        let reach = hop_mode(self.settings.hops, self.ibgp, || is_neighbour(remote.ip()));
-        let path = Path { local: local.ip(), remote: remote.ip(), scope, interface, reach };
-        bfd.on_connected(now, path);
+        bfd.on_connected(now, path_between(local, remote, &self.settings, self.ibgp));
     }
 
     /// Handles a BFD status change.
     pub(super) fn on_bfd_change(&mut self, now: Instant) {
         let Some(bfd) = &mut self.bfd else { return };
-        let status = bfd.handle.status();
-        let before = std::mem::replace(&mut bfd.last_status, status.clone());
-        // Status updates are coalesced, so only the counter reveals a failure from which BFD has already recovered.
-        let has_failed = status.failures > before.failures;
-        if has_failed {
-            let was_up = before.view.state == bfd::State::Up;
-            bfd.is_stable = was_up && status.since - before.since >= STABLE_AFTER;
-        }
-
-        let is_stable = bfd.is_stable;
-        self.log_bfd(&before, &status);
-        let has_come_up = status.up_count > before.up_count && status.view.state == bfd::State::Up;
-        self.context.status.update(|peer_status| peer_status.bfd = Some(status));
+        let change = bfd.read_change(&self.settings, &self.context.status, self.shutdown.is_some());
 
         // A path failure ends the BGP session at once.
-        if has_failed {
+        if change.has_failed {
             self.fsm.handle_both(now, &Input::Reset(Reset::BfdDown));
             self.run_actions(now);
             for side in Side::ALL {
@@ -184,22 +265,9 @@ impl Peer {
         }
 
         // The peer is reachable again, so skip the remaining backoff.
-        if has_come_up && is_stable && self.is_backing_off() {
+        if change.has_recovered && self.is_backing_off() {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
-    }
-
-    /// Requests AdminDown. Returns true once it has been signaled, or if BFD is not running.
-    ///
-    /// Call this only after the BGP session has closed. FRR 8.4 treats AdminDown as a failure, contrary to RFC 5882
-    /// §3.2, and would send Cease 6/10 before reading the local Cease.
-    pub(super) fn take_down_bfd(&self) -> bool {
-        let Some(bfd) = &self.bfd else { return true };
-        if bfd.path.is_none() {
-            return true;
-        }
-        bfd.handle.take_down();
-        bfd.handle.is_admin_down()
     }
 }
 

@@ -6,8 +6,9 @@
 use std::io;
 use std::time::Duration;
 
+use super::Peer;
 use super::link::Link;
-use super::{Peer, output};
+use super::output::report_routes;
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Close, Input, Side};
@@ -81,7 +82,7 @@ impl Peer {
     /// Drops the link, and publishes that the peer no longer holds its routes.
     fn forget_link(&mut self, side: Side) {
         self.links[side] = Link::None;
-        output::report_routes(&self.context.status, &self.links);
+        report_routes(&self.context.status, &self.links);
         self.report_local();
     }
 

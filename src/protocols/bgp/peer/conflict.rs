@@ -18,11 +18,13 @@ use tokio::task::JoinSet;
 use super::Peer;
 use super::bfd::Bfd;
 use super::hold_off::{HoldOff, SearchResult};
+use super::status::StatusWriter;
 use crate::base::clock::{self, sleep_until};
 use crate::base::time::Instant;
 use crate::protocols::bgp::BGP_PORT;
 use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, StateName};
 use crate::protocols::bgp::other_speaker::{self, Endpoints, REMEDY};
+use crate::protocols::bgp::settings::PeerSettings;
 use crate::wire::bgp::error;
 
 /// How often a blocked session checks whether the other speaker has gone.
@@ -106,6 +108,149 @@ impl Conflict {
             None => std::future::pending().await,
         }
     }
+
+    /// Starts the watch for a session that has just been established.
+    pub(super) fn start_watch(&mut self, local: SocketAddr, mut remote: SocketAddr) {
+        // The local scope also applies to a link-local peer.
+        if let (SocketAddr::V6(local), SocketAddr::V6(remote)) = (local, &mut remote) {
+            remote.set_scope_id(local.scope_id());
+        }
+        self.watch.spawn(watch_attempts(Endpoints { local, remote }));
+    }
+
+    /// Returns the endpoints on which the router has rejected another speaker, if it has.
+    pub(super) fn finish_watch(
+        &mut self,
+        result: io::Result<WatchResult>,
+        settings: &PeerSettings,
+    ) -> Option<Endpoints> {
+        match result {
+            Ok(WatchResult::Rejected(endpoints)) => return Some(endpoints),
+            // No other speaker needs these addresses, so earlier sightings no longer lengthen a hold-off.
+            Ok(WatchResult::NoAttempt) => self.hold_off = HoldOff::default(),
+            Err(error) => self.log_search_failure(&error, settings),
+        }
+        None
+    }
+
+    pub(super) fn start_hold_off(&mut self, now: Instant) {
+        self.hold_off.start(now);
+    }
+
+    /// The endpoints of a blocked session, if it is time to search them again.
+    pub(super) fn due_recheck(&self, now: Instant) -> Option<Endpoints> {
+        let block = self.block.as_ref()?;
+        if now >= block.recheck_at { Some(block.endpoints) } else { None }
+    }
+
+    /// Searches for another speaker between `endpoints`, and blocks or unblocks the session. Returns why it is blocked.
+    pub(super) fn search(
+        &mut self,
+        now: Instant,
+        endpoints: Endpoints,
+        settings: &PeerSettings,
+        status: &StatusWriter,
+    ) -> Option<String> {
+        let result = match other_speaker::find(endpoints, BGP_PORT) {
+            Ok(Some(other)) if other.is_routing_daemon => SearchResult::RoutingDaemon,
+            Ok(Some(_)) => SearchResult::Speaker,
+            Ok(None) => SearchResult::None,
+            // A kernel that cannot list sockets must not keep the session down.
+            Err(error) => {
+                self.log_search_failure(&error, settings);
+                SearchResult::None
+            }
+        };
+
+        self.hold_off.observe(now, result);
+        let local = endpoints.local.ip();
+        let finding = match result {
+            SearchResult::Speaker | SearchResult::RoutingDaemon => {
+                format!("another BGP speaker on this node is connected to this router from {local}")
+            }
+            SearchResult::None if self.hold_off.is_running(now) => {
+                format!("waiting for another BGP speaker to reconnect to this router from {local}")
+            }
+            SearchResult::None => {
+                self.block = None;
+                return None;
+            }
+        };
+
+        let reason = format!("{finding}, and a router accepts one session per address; {REMEDY}");
+        self.block(Block { endpoints, reason: reason.clone(), recheck_at: now + RECHECK_INTERVAL }, settings, status);
+        Some(reason)
+    }
+
+    /// Keeps the session down. Logs and publishes a new reason.
+    fn block(&mut self, block: Block, settings: &PeerSettings, status: &StatusWriter) {
+        let reason = &block.reason;
+        if self.block.as_ref().is_none_or(|before| before.reason != *reason) {
+            let peer = settings.key();
+            let description = settings.description();
+            tracing::warn!(
+                %peer,
+                description,
+                reason,
+                event = "bgp_speaker_conflict",
+                "keeping the session down for another BGP speaker"
+            );
+            status.update(|status| status.last_error = Some(reason.clone()));
+        }
+
+        self.block = Some(block);
+    }
+
+    /// Tracks a state transition. Returns a hint if it is a failure that points to another speaker.
+    /// `to` describes one connection, and `peer_state` the one that is closest to Established.
+    pub(super) fn track(
+        &mut self,
+        now: Instant,
+        to: StateName,
+        peer_state: StateName,
+        reason: &Reason,
+    ) -> Option<String> {
+        if to == StateName::Established {
+            self.hold_off.end_collisions();
+            self.block = None;
+            self.cancel_watch();
+        } else if peer_state != StateName::Established {
+            // The watch applies only to a running session.
+            self.cancel_watch();
+        }
+
+        // Only a failure that leaves no connection counts: a collision with this peer's other connection is normal. A
+        // blocked attempt has not reached the router.
+        if to != StateName::Idle || peer_state.is_connected() || self.is_blocked() {
+            return None;
+        }
+
+        if !is_collision(reason) {
+            self.hold_off.end_collisions();
+            return None;
+        }
+
+        self.hold_off.record_collision(now, self.stale_session_time);
+        Some(format!(
+            "the router has another session with this address; if that persists, it is another BGP speaker's: {REMEDY}"
+        ))
+    }
+
+    fn log_search_failure(&mut self, error: &io::Error, settings: &PeerSettings) {
+        if !self.has_logged_failure {
+            self.has_logged_failure = true;
+            let peer = settings.key();
+            let description = settings.description();
+            tracing::warn!(
+                %peer,
+                description,
+                reason = %error,
+                event = "bgp_speaker_search_failed",
+                "failed to list TCP sockets, so other BGP speakers on this node go undetected; \
+                 the kernel needs CONFIG_INET_DIAG"
+            );
+        }
+    }
 }
 
 /// Watches for another speaker's rejected connection attempt until [`YIELD_PERIOD`] ends.
@@ -129,162 +274,44 @@ impl Peer {
     /// Returns the reason if another speaker rules out an outgoing connection.
     pub(super) fn outgoing_conflict(&mut self, now: Instant) -> Option<String> {
         // Without a route or a source address, the attempt itself reports the error.
-        let (local, remote) = self.target.ends(&self.is_vip()).ok()?;
+        let (local, remote) = self.dialer.target.ends(&self.is_vip()).ok()?;
         self.check_conflict(now, Endpoints { local, remote })
-    }
-
-    /// Searches for another speaker between `endpoints`, and blocks or unblocks the session. Returns why it is blocked.
-    fn check_conflict(&mut self, now: Instant, endpoints: Endpoints) -> Option<String> {
-        let result = match other_speaker::find(endpoints, BGP_PORT) {
-            Ok(Some(other)) if other.is_routing_daemon => SearchResult::RoutingDaemon,
-            Ok(Some(_)) => SearchResult::Speaker,
-            Ok(None) => SearchResult::None,
-            // A kernel that cannot list sockets must not keep the session down.
-            Err(error) => {
-                self.log_search_failure(&error);
-                SearchResult::None
-            }
-        };
-
-        self.conflict.hold_off.observe(now, result);
-        let local = endpoints.local.ip();
-        let finding = match result {
-            SearchResult::Speaker | SearchResult::RoutingDaemon => {
-                format!("another BGP speaker on this node is connected to this router from {local}")
-            }
-            SearchResult::None if self.conflict.hold_off.is_running(now) => {
-                format!("waiting for another BGP speaker to reconnect to this router from {local}")
-            }
-            SearchResult::None => {
-                self.conflict.block = None;
-                return None;
-            }
-        };
-
-        let reason = format!("{finding}, and a router accepts one session per address; {REMEDY}");
-        self.block(Block { endpoints, reason: reason.clone(), recheck_at: now + RECHECK_INTERVAL });
-        Some(reason)
-    }
-
-    /// Keeps the session down. Logs and publishes a new reason, and stops BFD unless a connection still uses it.
-    fn block(&mut self, block: Block) {
-        let reason = &block.reason;
-        if self.conflict.block.as_ref().is_none_or(|before| before.reason != *reason) {
-            let peer = self.settings.key();
-            let description = self.settings.description();
-            tracing::warn!(
-                %peer,
-                description,
-                reason,
-                event = "bgp_speaker_conflict",
-                "keeping the session down for another BGP speaker"
-            );
-            self.context.status.update(|status| status.last_error = Some(reason.clone()));
-        }
-
-        // The other speaker needs the BFD port as well. Dropping the handle releases it.
-        let is_connected = self.fsm.state().name().is_connected();
-        if !is_connected && self.bfd.as_ref().is_some_and(Bfd::has_path) {
-            self.bfd = Bfd::new(self.context.bfd.as_ref(), &self.settings, clock::now());
-            self.context.status.update(|status| status.bfd = None);
-        }
-        self.conflict.block = Some(block);
     }
 
     /// Connects as soon as the other speaker has gone, without waiting for the backoff.
     pub(super) fn recheck_conflict(&mut self, now: Instant) {
-        let Some(block) = &self.conflict.block else { return };
-        if now < block.recheck_at {
-            return;
-        }
-
-        let endpoints = block.endpoints;
+        let Some(endpoints) = self.conflict.due_recheck(now) else { return };
         let is_clear = self.check_conflict(now, endpoints).is_none();
         if is_clear && self.is_backing_off() {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
     }
 
-    /// Tracks a state transition. Returns a hint if it is a failure that points to another speaker.
-    pub(super) fn track_conflict(&mut self, now: Instant, to: StateName, reason: &Reason) -> Option<String> {
-        // `to` describes one connection, and `peer_state` the one that is closest to Established.
-        let peer_state = self.fsm.state().name();
-        if to == StateName::Established {
-            self.conflict.hold_off.end_collisions();
-            self.conflict.block = None;
-            self.start_watch();
-        } else if peer_state != StateName::Established {
-            // The watch applies only to a running session.
-            self.conflict.cancel_watch();
-        }
-
-        // Only a failure that leaves no connection counts: a collision with this peer's other connection is normal. A
-        // blocked attempt has not reached the router.
-        if to != StateName::Idle || peer_state.is_connected() || self.conflict.is_blocked() {
-            return None;
-        }
-
-        if !is_collision(reason) {
-            self.conflict.hold_off.end_collisions();
-            return None;
-        }
-
-        self.conflict.hold_off.record_collision(now, self.conflict.stale_session_time);
-        Some(format!(
-            "the router has another session with this address; if that persists, it is another BGP speaker's: {REMEDY}"
-        ))
-    }
-
-    /// Starts the watch for a session that has just been established.
-    fn start_watch(&mut self) {
-        self.conflict.cancel_watch();
-        if let Some(local) = self.links[self.fsm.furthest()].local() {
-            let endpoints = self.endpoints_from(local);
-            self.conflict.watch.spawn(watch_attempts(endpoints));
-        }
-    }
-
-    /// The endpoints of a session with this local address, whose scope also applies to a link-local peer.
-    fn endpoints_from(&self, local: SocketAddr) -> Endpoints {
-        let mut remote = self.target.peer;
-        if let (SocketAddr::V6(local), SocketAddr::V6(remote)) = (local, &mut remote) {
-            remote.set_scope_id(local.scope_id());
-        }
-        Endpoints { local, remote }
-    }
-
     /// Handles the result of the watch: closes the session if the router has rejected another speaker because of it.
     pub(super) fn on_watch_result(&mut self, now: Instant, result: io::Result<WatchResult>) {
-        match result {
-            // The session is ending anyway.
-            Ok(WatchResult::Rejected(_)) if self.shutdown.is_some() => {}
-            Ok(WatchResult::Rejected(endpoints)) => {
-                // The reset sends a Cease and reconnects at once, so the hold-off must be in force before it.
-                self.conflict.hold_off.start(now);
-                self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
-                self.run_actions(now);
-                // A passive peer makes no attempt that would block the session.
-                self.check_conflict(now, endpoints);
-            }
-            // No other speaker needs these addresses, so earlier sightings no longer lengthen a hold-off.
-            Ok(WatchResult::NoAttempt) => self.conflict.hold_off = HoldOff::default(),
-            Err(error) => self.log_search_failure(&error),
+        let Some(endpoints) = self.conflict.finish_watch(result, &self.settings) else { return };
+        // The session is ending anyway.
+        if self.shutdown.is_some() {
+            return;
         }
+
+        // The reset sends a Cease and reconnects at once, so the hold-off must be in force before it.
+        self.conflict.start_hold_off(now);
+        self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
+        self.run_actions(now);
+        // A passive peer makes no attempt that would block the session.
+        self.check_conflict(now, endpoints);
     }
 
-    fn log_search_failure(&mut self, error: &io::Error) {
-        if !self.conflict.has_logged_failure {
-            self.conflict.has_logged_failure = true;
-            let peer = self.settings.key();
-            let description = self.settings.description();
-            tracing::warn!(
-                %peer,
-                description,
-                reason = %error,
-                event = "bgp_speaker_search_failed",
-                "failed to list TCP sockets, so other BGP speakers on this node go undetected; \
-                 the kernel needs CONFIG_INET_DIAG"
-            );
+    /// Searches for another speaker, and returns why the session is blocked. That stops BFD unless it is in use.
+    fn check_conflict(&mut self, now: Instant, endpoints: Endpoints) -> Option<String> {
+        let reason = self.conflict.search(now, endpoints, &self.settings, &self.context.status)?;
+        // The other speaker needs the BFD port as well. Dropping the handle releases it.
+        let is_connected = self.fsm.state().name().is_connected();
+        if !is_connected && self.bfd.as_ref().is_some_and(Bfd::has_path) {
+            self.bfd = Bfd::new(self.context.bfd.as_ref(), &self.settings, clock::now());
+            self.context.status.update(|status| status.bfd = None);
         }
+        Some(reason)
     }
 }

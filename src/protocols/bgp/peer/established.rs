@@ -46,7 +46,7 @@ impl Peer {
     /// routing daemon on this host, which replaces the next hop when it advertises the route.
     fn allows_loopback_next_hop(&self, side: Side) -> bool {
         let is_from_loopback = self.links[side].local().is_some_and(|local| local.ip().is_loopback());
-        self.settings.loopback_next_hop || is_from_loopback || self.target.peer.ip().is_loopback()
+        self.settings.loopback_next_hop || is_from_loopback || self.dialer.target.peer.ip().is_loopback()
     }
 
     /// Selects a session's next hops from the current local addresses.
@@ -60,7 +60,7 @@ impl Peer {
             LocalEnd::Any | LocalEnd::Address(_) => None,
         };
         let local = self.links[side].local()?.ip();
-        let peer = self.target.peer.ip();
+        let peer = self.dialer.target.peer.ip();
         let own_addresses =
             OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), is_eligible);
         let mut next_hops = NextHops::select(&own_addresses, settings, negotiated);

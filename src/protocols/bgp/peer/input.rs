@@ -2,13 +2,13 @@
 
 use std::io;
 
+use super::Peer;
 use super::connection::ReadOutcome;
 use super::link::{Event, Link};
-use super::{Direction, Peer, StatusMessage};
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Input, Side};
-use crate::wire::bgp::{Message, Outcome};
+use crate::wire::bgp::Message;
 
 impl Peer {
     pub(super) fn on_event(&mut self, side: Side, event: Event) {
@@ -74,50 +74,12 @@ impl Peer {
                 return link.connection.discard();
             }
             let Some(input) = link.connection.next_input(state, &session) else { return };
-            self.record_received(now, &input);
+            self.reporter.record_received(now, &input, &self.settings);
+            if let (Input::Received(Message::Open(open)), Some(restart)) = (&input, &mut self.restart) {
+                restart.record_peer_open(open, &self.settings);
+            }
             self.fsm.handle(now, side, input);
             self.run_actions(now);
         }
-    }
-
-    /// Updates the counters, the status and the Graceful Restart state from a received message.
-    fn record_received(&mut self, now: Instant, input: &Input) {
-        if let Input::Received(message) = input {
-            self.traffic.record_received(now, message.kind());
-            tracing::debug!(peer = %self.settings.key(), event = "bgp_received", "received {}", message.kind().name());
-        }
-
-        match input {
-            Input::Received(Message::Open(open)) => {
-                self.traffic.record_remote_as(open.asn);
-                if let Some(restart) = &mut self.restart {
-                    restart.record_peer_open(open, &self.settings);
-                }
-            }
-            Input::Received(Message::Update(update)) => self.log_malformed_update(&update.outcome),
-            Input::Received(Message::Notification(notification)) => {
-                let record = StatusMessage { at: now, text: notification.to_string() };
-                self.context.status.update(|status| status.last_received = Some(record));
-                self.traffic.record_notification(Direction::Received, notification);
-            }
-            // The other inputs carry nothing to record.
-            _ => {}
-        }
-    }
-
-    /// Logs a malformed UPDATE for troubleshooting. Received routes are otherwise ignored.
-    fn log_malformed_update(&self, outcome: &Outcome) {
-        let (outcome, reason) = match outcome {
-            Outcome::Accepted => return,
-            Outcome::AttributeDiscard(reason) => ("attribute discard", reason),
-            Outcome::TreatAsWithdraw(reason) => ("treat as withdraw", reason),
-        };
-        tracing::debug!(
-            peer = %self.settings.key(),
-            outcome,
-            %reason,
-            event = "bgp_update_malformed",
-            "received a malformed UPDATE"
-        );
     }
 }

@@ -6,13 +6,13 @@ use super::link::Link;
 use super::restart::Restart;
 use super::route_log::{UpdateLog, log_newly_unsendable};
 use super::status::StatusWriter;
-use super::stop::Shutdown;
+use super::stop::shutdown::Shutdown;
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::adj_out::AdjOut;
 use crate::protocols::bgp::fsm::{BySide, Input, Side};
-use crate::wire::bgp::{MessageType, Packer, Update};
+use crate::wire::bgp::{Packer, Update};
 
 // The reasons for a reset, as they appear in the log and the status.
 const REASON_EXPIRED: &str = "the lease expired before the withdrawal was delivered: connection reset";
@@ -33,7 +33,7 @@ impl Peer {
             // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
             if adj_out.has_withdrawals_without_offset() && adj_out.has_polled_all_withdrawals() {
                 let withdrawals = std::mem::replace(&mut messages, Packer::new(&session));
-                self.traffic.record_sent(MessageType::Update, withdrawals.messages());
+                self.reporter.record_updates(withdrawals.messages());
                 link.connection.queue_packed(withdrawals);
                 adj_out.record_offset(link.connection.queued_offset());
             }
@@ -55,7 +55,7 @@ impl Peer {
 
         let update_count = log.finish();
 
-        self.traffic.record_sent(MessageType::Update, messages.messages());
+        self.reporter.record_updates(messages.messages());
         link.connection.queue_packed(messages);
         adj_out.record_offset(link.connection.queued_offset());
         if update_count == 0 {

@@ -1,8 +1,9 @@
 //! Rotates a peer's TCP-MD5 password without interrupting the session more than once.
 //!
-//! [`Keys`](crate::protocols::bgp::keys::Keys) decides which password to use. While a session runs with the old one, a
+//! [`Keys`] decides which password to use. While a session runs with the old one, a
 //! probe tests whether the peer accepts the new one, and only then is the session reset.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use secrecy::SecretString;
@@ -12,91 +13,154 @@ use super::probe::Probe;
 use crate::base::time::Instant;
 use crate::base::vip::PeerHost;
 use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, StateName};
+use crate::protocols::bgp::keys::Keys;
 use crate::protocols::bgp::md5::ProbeResult;
-use crate::protocols::bgp::settings::Connect;
+use crate::protocols::bgp::settings::{Connect, PeerSettings};
 use crate::protocols::bgp::socket::Target;
 
 /// The interval between probes with the new password while the session still uses the old one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Tests whether the peer accepts the new password.
+/// A peer's passwords.
 #[derive(Debug)]
-pub(super) struct PasswordProbe {
-    probe: Probe,
-    round: ProbeRound,
+pub(super) struct Rotation {
+    keys: Keys,
+    /// Tests the new password while the session uses the old one.
+    probe: Option<(Probe, ProbeRound)>,
 }
 
 /// Whether the new password has been probed before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ProbeRound {
+pub(super) enum ProbeRound {
     First,
     /// An earlier probe has failed, which was logged.
     Retry,
 }
 
-impl PasswordProbe {
-    /// Waits for the result. Never completes if no probe is running.
-    pub(super) async fn wait(password_probe: &mut Option<Self>) -> ProbeResult {
-        match password_probe {
-            Some(password_probe) => password_probe.probe.wait().await,
-            None => std::future::pending().await,
-        }
+impl Rotation {
+    pub(super) const fn new(password: Option<SecretString>) -> Self {
+        Self { keys: Keys::new(password), probe: None }
     }
-}
 
-impl Peer {
-    /// Updates password rotation after a state transition.
-    pub(super) fn track_password(&mut self, side: Side, from: StateName, to: StateName, reason: &Reason) {
-        if side == Side::Incoming {
-            return self.track_incoming(from, to);
-        }
+    /// The password of this connection, or of the next one.
+    pub(super) const fn in_use(&self) -> Option<&SecretString> {
+        self.keys.in_use()
+    }
 
-        // The attempt has ended, and with it the unsigned probe.
-        if from == StateName::Connect {
-            self.attempt = None;
+    /// Selects the configured password for the next attempt.
+    pub(super) const fn use_configured(&mut self) {
+        self.keys.use_configured();
+    }
+
+    /// Sets the configured password, and returns whether it changed.
+    pub(super) fn change(&mut self, password: &SecretString, is_connected: bool) -> bool {
+        let has_changed = self.keys.change(password, is_connected);
+        if has_changed {
+            self.cancel_probe();
         }
+        has_changed
+    }
+
+    /// Follows a transition of the outgoing connection.
+    pub(super) fn track_outgoing(&mut self, from: StateName, to: StateName, reason: &Reason) {
         match (from, to) {
             // A peer drops segments with a wrong key silently, so only a timeout suggests trying the other password.
             (StateName::Connect, StateName::Idle) if *reason == Reason::ConnectTimeout => self.keys.timed_out(),
             (StateName::Connect, StateName::Idle) => {}
             // The connection has closed, so nothing holds on to the previous password.
             (_, StateName::Idle) => {
-                self.keys.use_configured();
-                self.password_probe = None;
+                self.use_configured();
+                self.cancel_probe();
             }
             // The TCP handshake proves that the peer accepts the password in use.
-            (_, StateName::OpenSent) => {
-                self.keys.connected();
-                self.probe_new_password(ProbeRound::First);
-            }
+            (_, StateName::OpenSent) => self.keys.connected(),
             // No other transition shows which password the peer has.
             _ => {}
         }
     }
 
-    /// Updates password rotation after a transition of the incoming connection.
-    fn track_incoming(&mut self, from: StateName, to: StateName) {
+    /// Follows a transition of the incoming connection.
+    pub(super) fn track_incoming(&mut self, from: StateName, to: StateName, is_outgoing_in_use: bool) {
+        let has_closed = from.is_connected() && !to.is_connected();
         if to == StateName::OpenSent {
             // The listener has only the configured password, so the peer is known to use it.
             self.keys.accepted();
-            self.password_probe = None;
-        } else if from.is_connected() && !to.is_connected() {
-            // The connection has closed. Switch to the configured password, unless the outgoing side is in use.
-            let is_outgoing_in_use = self.attempt.is_some() || self.fsm.side(Side::Outgoing).name().is_connected();
-            if !is_outgoing_in_use {
-                self.keys.use_configured();
-                self.password_probe = None;
-            }
+            self.cancel_probe();
+        } else if has_closed && !is_outgoing_in_use {
+            self.use_configured();
+            self.cancel_probe();
         }
     }
 
+    /// Starts a probe with the configured password if the connection still uses the previous one.
+    pub(super) fn start_probe(
+        &mut self,
+        round: ProbeRound,
+        target: &Target,
+        is_vip: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) {
+        if self.keys.uses_previous() {
+            let delay = match round {
+                ProbeRound::First => Duration::ZERO,
+                ProbeRound::Retry => PROBE_INTERVAL,
+            };
+            let target = Target { password: self.keys.configured().cloned(), ..target.clone() };
+            self.probe = Some((Probe::start(target, delay, is_vip), round));
+        }
+    }
+
+    pub(super) fn cancel_probe(&mut self) {
+        self.probe = None;
+    }
+
+    /// Waits for the result of the probe. Never completes if none is running.
+    pub(super) async fn probe_result(&mut self) -> ProbeResult {
+        match &mut self.probe {
+            Some((probe, _)) => probe.wait().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Logs the result of the probe. Returns whether the session should be reset to use the new password.
+    pub(super) fn finish_probe(&mut self, result: ProbeResult, settings: &PeerSettings) -> bool {
+        let round = self.probe.take().map(|(_, round)| round);
+        if !self.keys.uses_previous() {
+            return false;
+        }
+
+        let peer = settings.key();
+        let description = settings.description();
+        if result == ProbeResult::Accepted {
+            tracing::info!(
+                %peer,
+                description,
+                event = "password_accepted",
+                "the peer accepts the new password; resetting the session to use it"
+            );
+            return true;
+        }
+
+        // Only the first failure is logged.
+        if round != Some(ProbeRound::Retry) {
+            tracing::warn!(
+                %peer,
+                description,
+                event = "password_pending",
+                "the peer does not accept the new password yet; keeping the session with the previous one"
+            );
+        }
+        false
+    }
+}
+
+impl Peer {
     /// Applies a password change. Without a connection, reconnects immediately. An existing connection keeps its
     /// password until the peer accepts the new one.
     pub(super) fn on_password_change(&mut self, now: Instant) {
         let password = self.context.passwords.get_and_update().get(&self.settings.key()).cloned();
         let Some(password) = &password else { return };
         let is_connected = self.fsm.state().name().is_connected();
-        let has_changed = self.keys.change(password, is_connected);
+        let has_changed = self.rotation.change(password, is_connected);
         if !has_changed {
             return;
         }
@@ -106,7 +170,6 @@ impl Peer {
         let peer = self.settings.key();
         let description = self.settings.description();
         tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
-        self.password_probe = None;
 
         // A session that is shutting down needs no new connection. In passive mode, the peer reconnects by itself.
         if self.shutdown.is_some() || self.settings.connect == Connect::Passive {
@@ -134,55 +197,43 @@ impl Peer {
         }
     }
 
-    /// Starts a probe with the configured password if the connection still uses the previous one.
-    fn probe_new_password(&mut self, round: ProbeRound) {
-        if self.keys.uses_previous() {
-            let delay = match round {
-                ProbeRound::First => Duration::ZERO,
-                ProbeRound::Retry => PROBE_INTERVAL,
-            };
-            let target = Target { password: self.keys.configured().cloned(), ..self.target.clone() };
-            let probe = Probe::start(target, delay, self.is_vip());
-            self.password_probe = Some(PasswordProbe { probe, round });
-        }
-    }
-
     /// Resets the session if the peer accepts the new password, and otherwise probes again.
     pub(super) fn on_probe_result(&mut self, now: Instant, result: ProbeResult) {
-        let round = self.password_probe.take().map(|finished| finished.round);
-        // The result matters only if the session uses the old password and is not shutting down.
-        if !self.keys.uses_previous() || self.shutdown.is_some() {
-            return;
+        if self.shutdown.is_some() {
+            return self.rotation.cancel_probe();
         }
-
-        let peer = self.settings.key();
-        let description = self.settings.description();
-        if result == ProbeResult::Accepted {
-            tracing::info!(
-                %peer,
-                description,
-                event = "password_accepted",
-                "the peer accepts the new password; resetting the session to use it"
-            );
-            return self.reconnect(now);
+        let is_accepted = self.rotation.finish_probe(result, &self.settings);
+        if is_accepted {
+            self.reconnect(now);
+        } else {
+            self.probe_new_password(ProbeRound::Retry);
         }
-
-        // Only the first failure is logged.
-        if round != Some(ProbeRound::Retry) {
-            tracing::warn!(
-                %peer,
-                description,
-                event = "password_pending",
-                "the peer does not accept the new password yet; keeping the session with the previous one"
-            );
-        }
-        self.probe_new_password(ProbeRound::Retry);
     }
 
     /// Resets the session and reconnects immediately. An open connection cannot be rekeyed: the kernel would accept the
     /// key and then drop every incoming segment.
     fn reconnect(&mut self, now: Instant) {
-        self.keys.use_configured();
+        self.rotation.use_configured();
         self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
+    }
+
+    fn probe_new_password(&mut self, round: ProbeRound) {
+        self.rotation.start_probe(round, &self.dialer.target, self.is_vip());
+    }
+
+    /// Updates password rotation after a state transition.
+    pub(super) fn track_password(&mut self, side: Side, from: StateName, to: StateName, reason: &Reason) {
+        if side == Side::Incoming {
+            let is_outgoing_in_use = self.dialer.has_attempt() || self.fsm.side(Side::Outgoing).name().is_connected();
+            return self.rotation.track_incoming(from, to, is_outgoing_in_use);
+        }
+
+        if from == StateName::Connect {
+            self.dialer.end_attempt();
+        }
+        self.rotation.track_outgoing(from, to, reason);
+        if to == StateName::OpenSent {
+            self.probe_new_password(ProbeRound::First);
+        }
     }
 }

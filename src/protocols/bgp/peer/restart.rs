@@ -140,24 +140,31 @@ impl Restart {
         }
         std::future::pending().await
     }
+
+    pub(super) const fn is_supported(&self) -> bool {
+        !self.is_unsupported
+    }
+
+    /// Stops deferring End-of-RIB once the route set is complete, and returns whether that has just happened. A drained
+    /// node does not wait, because its stale routes must go.
+    pub(super) fn end_deferral(&mut self, is_drained: bool) -> bool {
+        let is_over = self.defers_end_of_rib && (is_drained || *self.settings.loading.get() == Loading::Complete);
+        if is_over {
+            self.defers_end_of_rib = false;
+        }
+        is_over
+    }
 }
 
 impl Peer {
-    /// Queues the deferred End-of-RIB once the route set is complete. A drained node does not wait for that, because
-    /// its stale routes must go.
+    /// Queues the deferred End-of-RIB once the route set is complete.
     pub(super) fn end_deferral(&mut self) {
         let Some(restart) = &mut self.restart else { return };
-        if !restart.defers_end_of_rib {
+        let has_ended = restart.end_deferral(*self.context.draining.get());
+        if !has_ended {
             return;
         }
 
-        let is_loading = *restart.settings.loading.get() == Loading::Incomplete;
-        let is_drained = *self.context.draining.get();
-        if is_loading && !is_drained {
-            return;
-        }
-
-        restart.defers_end_of_rib = false;
         // The last route set may not have been read yet, and must precede the marker.
         self.routes_changed = true;
         for side in Side::ALL {
@@ -172,6 +179,6 @@ impl Peer {
     pub(super) fn may_retain_routes(&self) -> bool {
         let Some(restart) = &self.restart else { return false };
         let is_established = self.fsm.state().name() == StateName::Established;
-        !is_established || !restart.is_unsupported
+        !is_established || restart.is_supported()
     }
 }

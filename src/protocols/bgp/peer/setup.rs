@@ -1,7 +1,7 @@
 //! Turns a discovered router into a connection attempt, and a completed TCP connection into a link.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use super::Peer;
@@ -21,19 +21,8 @@ impl Peer {
     /// Connects to the discovered router of an unnumbered peer, whose address may have changed.
     pub(super) fn on_discovered(&mut self, now: Instant, address: Ipv6Addr) {
         self.links.outgoing = Link::None;
-        self.set_discovered_address(address);
+        self.dialer.set_discovered_address(address, &self.settings, &self.context.status);
         self.connect(now);
-    }
-
-    /// Makes an unnumbered peer's router the target of connections, and publishes its address.
-    pub(super) fn set_discovered_address(&mut self, address: Ipv6Addr) {
-        if self.target.peer.ip() != IpAddr::V6(address) {
-            let peer = self.settings.key();
-            let description = self.settings.description();
-            tracing::info!(%peer, description, %address, event = "router_discovered", "router discovered");
-            self.target.peer.set_ip(IpAddr::V6(address));
-        }
-        self.context.status.update(|status| status.found = Some(address));
     }
 
     /// Makes the completed outgoing connection a link, and reports it to the state machine.
@@ -62,7 +51,7 @@ impl Peer {
         }
 
         // A GTSM mismatch drops traffic in one direction, which only this timeout detects promptly.
-        let timeout = if self.target.lowest_ttl.is_some() { GTSM_OPEN_TIMEOUT } else { user_timeout(None) };
+        let timeout = if self.dialer.target.lowest_ttl.is_some() { GTSM_OPEN_TIMEOUT } else { user_timeout(None) };
         socket::set_user_timeout(connection.stream(), timeout)?;
         let guard = self.context.watchdog.guard(connection.stream())?;
         self.set_bfd_path(clock::now(), local, connection.stream().peer_addr()?);

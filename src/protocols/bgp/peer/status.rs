@@ -125,7 +125,7 @@ impl PeerStatus {
 pub(in crate::protocols::bgp) type Statuses = publish::Sender<BTreeMap<PeerKey, PeerStatus>>;
 
 /// A handle for updating one peer's status.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::protocols::bgp) struct StatusWriter {
     statuses: Statuses,
     key: PeerKey,

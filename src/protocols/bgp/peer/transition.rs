@@ -1,90 +1,64 @@
-//! Logs and publishes the state transitions of a peer, with a diagnosis of failed attempts.
+//! Logs, counts and publishes the state transitions and the messages of a peer.
+
+use std::net::SocketAddr;
 
 use super::Peer;
-use super::status::StatusMessage;
+use super::repeated_failure::RepeatedFailure;
+use super::status::{StatusMessage, StatusWriter};
+use super::traffic::{Direction, Traffic};
 use crate::base::time::Instant;
 use crate::protocols::bgp::Mismatch;
-use crate::protocols::bgp::fsm::{Reason, SessionState, Side, StateName};
-use crate::protocols::bgp::settings::{Connect, Hops};
+use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName};
+use crate::protocols::bgp::settings::{Connect, PeerSettings};
 use crate::wire::bgp::error::BAD_PEER_AS;
-
-/// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
-const HINT_MULTIHOP_OFF: &str = "the peer is not directly connected, and multihop is off";
-/// The hint for a peer that is farther away than ttl-security allows.
-const HINT_TOO_MANY_HOPS: &str = "the peer is not directly connected, so it is more than 1 hop away";
+use crate::wire::bgp::{Message, MessageType, Outcome, Outgoing};
 
 /// A state transition of one connection, as it is logged and published.
-struct Transition {
-    side: Side,
-    from: StateName,
-    to: StateName,
+pub(super) struct Transition {
+    pub(super) side: Side,
+    pub(super) from: StateName,
+    pub(super) to: StateName,
     /// The reason, with any diagnosis.
-    text: String,
+    pub(super) text: String,
     /// Whether an attempt or a session has ended unintentionally.
-    is_failure: bool,
+    pub(super) is_failure: bool,
 }
 
-impl Peer {
-    /// Publishes the local address of the connection that is closest to Established.
-    pub(super) fn report_local(&self) {
-        let local = self.links[self.fsm.furthest()].local();
-        self.context.status.update(|status| status.local = local);
+/// What a peer's reports remember across sessions.
+#[derive(Debug)]
+pub(super) struct Reporter {
+    status: StatusWriter,
+    traffic: Traffic,
+    repeated_failure: RepeatedFailure,
+}
+
+impl Reporter {
+    pub(super) fn new(status: StatusWriter) -> Self {
+        Self { traffic: status.traffic(), status, repeated_failure: RepeatedFailure::default() }
     }
 
-    /// Updates conflict detection and password rotation, and then logs and publishes the transition.
-    pub(super) fn on_state_change(
-        &mut self,
-        now: Instant,
-        side: Side,
-        from: StateName,
-        to: StateName,
-        reason: &Reason,
-    ) {
-        let mut text = self.describe_reason(from, reason);
-        if let Some(hint) = self.track_conflict(now, to, reason) {
-            text = format!("{text}; {hint}");
-        }
-
-        if let Some(mismatch) = self.mismatch(reason) {
-            text = format!("{text}; the peer {}", mismatch.cause());
-            self.context.status.update(|status| status.mismatch = Some(mismatch));
-        } else if to == StateName::Established || *reason == Reason::ConfigChanged {
-            self.context.status.update(|status| status.mismatch = None);
-        }
-
-        self.track_password(side, from, to, reason);
-        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.shutdown.is_some();
-        // Losing collision resolution is not a failure.
-        let has_other_connection = self.fsm.state().name() >= StateName::OpenConfirm;
-        let is_failure = to == StateName::Idle && !is_intended && !has_other_connection;
-
-        let transition = Transition { side, from, to, text, is_failure };
-        self.log_transition(&transition);
-        self.report_state(now, transition);
-    }
-
-    fn mismatch(&self, reason: &Reason) -> Option<Mismatch> {
+    /// Why either side has rejected an OPEN, if one has. `expected` is the configured AS of the peer.
+    pub(super) fn mismatch(&self, reason: &Reason, local_as: u32, expected: Option<u32>) -> Option<Mismatch> {
         if let Reason::Sent(notification) = reason
             && notification.error() == BAD_PEER_AS
         {
             // An OPEN with an invalid AS is not recorded, so the last one may be that of an earlier session.
-            let expected = self.settings.asn;
             let actual = self.traffic.remote_as().filter(|asn| Some(*asn) != expected)?;
             return Some(Mismatch::PeerAs { actual, expected });
         }
         let Reason::Received(notification) = reason else { return None };
-        Mismatch::reported_by(notification, self.local_as)
+        Mismatch::reported_by(notification, local_as)
     }
 
-    fn log_transition(&mut self, transition: &Transition) {
+    pub(super) fn log_transition(&mut self, transition: &Transition, settings: &PeerSettings) {
         let Transition { side, from, to, ref text, is_failure } = *transition;
         let failure = if is_failure { Some(text.as_str()) } else { None };
         let should_log = self.repeated_failure.should_log(to, failure);
 
-        let peer = self.settings.key();
-        let description = self.settings.description();
+        let peer = settings.key();
+        let description = settings.description();
         // Log the direction only if both are possible.
-        let connection = if self.settings.connect == Connect::Both { Some(side.to_string()) } else { None };
+        let connection = if settings.connect == Connect::Both { Some(side.to_string()) } else { None };
         // A failure that repeats on every attempt drops to debug level. `tracing` needs one call site per level.
         if !should_log {
             tracing::debug!(
@@ -123,9 +97,15 @@ impl Peer {
     }
 
     /// Publishes the peer's state, which is that of the connection closest to Established and so may differ from `to`.
-    fn report_state(&self, now: Instant, transition: Transition) {
+    pub(super) fn report_state(
+        &self,
+        now: Instant,
+        transition: Transition,
+        state: &SessionState,
+        local: Option<SocketAddr>,
+    ) {
         let Transition { from, to, text, is_failure, .. } = transition;
-        let negotiated = match self.fsm.state() {
+        let negotiated = match state {
             SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {
                 Some(negotiated.clone())
             }
@@ -135,9 +115,8 @@ impl Peer {
             | SessionState::OpenSent { .. } => None,
         };
 
-        let state = self.fsm.state().name();
-        let local = self.links[self.fsm.furthest()].local();
-        self.context.status.update(|status| {
+        let state = state.name();
+        self.status.update(|status| {
             // A session on the other connection can replace one without a visible change of state.
             if status.state != state || to == StateName::Established {
                 status.since = now;
@@ -157,34 +136,100 @@ impl Peer {
         });
     }
 
-    /// Formats the reason, with any diagnostics for a failed attempt.
-    fn describe_reason(&mut self, from: StateName, reason: &Reason) -> String {
-        let mut parts = vec![reason.to_string()];
+    /// Updates the counters and the status from a received message.
+    pub(super) fn record_received(&self, now: Instant, input: &Input, settings: &PeerSettings) {
+        if let Input::Received(message) = input {
+            self.traffic.record_received(now, message.kind());
+            tracing::debug!(peer = %settings.key(), event = "bgp_received", "received {}", message.kind().name());
+        }
 
-        let ttl = self.ttl_diagnosis(from, reason);
-        // TTL drops already explain the failure, so do not suggest a missing password.
-        let has_ttl_drops = ttl.is_some_and(|ttl| ttl.dropped.is_some_and(|dropped| dropped > 0));
-        if let Some(md5) = self.md5_diagnosis(reason)
-            && (md5.has_password || !has_ttl_drops)
+        match input {
+            Input::Received(Message::Open(open)) => self.traffic.record_remote_as(open.asn),
+            Input::Received(Message::Update(update)) => log_malformed_update(settings, &update.outcome),
+            Input::Received(Message::Notification(notification)) => {
+                let record = StatusMessage { at: now, text: notification.to_string() };
+                self.status.update(|status| status.last_received = Some(record));
+                self.traffic.record_notification(Direction::Received, notification);
+            }
+            // The other inputs carry nothing to record.
+            _ => {}
+        }
+    }
+
+    /// Updates the counters and the status from a message of the state machine.
+    pub(super) fn record_sent(&self, now: Instant, message: &Outgoing, settings: &PeerSettings) {
+        if let Outgoing::Notification(notification) = message {
+            let record = StatusMessage { at: now, text: notification.to_string() };
+            self.status.update(|status| status.last_sent = Some(record));
+            self.traffic.record_notification(Direction::Sent, notification);
+        }
+        self.traffic.record_sent(message.kind(), 1);
+        tracing::debug!(peer = %settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
+    }
+
+    pub(super) fn record_updates(&self, count: u64) {
+        self.traffic.record_sent(MessageType::Update, count);
+    }
+}
+
+/// Logs a malformed UPDATE for troubleshooting. Received routes are otherwise ignored.
+fn log_malformed_update(settings: &PeerSettings, outcome: &Outcome) {
+    let (outcome, reason) = match outcome {
+        Outcome::Accepted => return,
+        Outcome::AttributeDiscard(reason) => ("attribute discard", reason),
+        Outcome::TreatAsWithdraw(reason) => ("treat as withdraw", reason),
+    };
+    tracing::debug!(
+        peer = %settings.key(),
+        outcome,
+        %reason,
+        event = "bgp_update_malformed",
+        "received a malformed UPDATE"
+    );
+}
+
+impl Peer {
+    /// Publishes the local address of the connection that is closest to Established.
+    pub(super) fn report_local(&self) {
+        let local = self.links[self.fsm.furthest()].local();
+        self.context.status.update(|status| status.local = local);
+    }
+
+    /// Updates conflict detection and password rotation, and then logs and publishes the transition.
+    pub(super) fn on_state_change(
+        &mut self,
+        now: Instant,
+        side: Side,
+        from: StateName,
+        to: StateName,
+        reason: &Reason,
+    ) {
+        let mut text = self.dialer.describe_reason(from, reason, self.settings.hops, &self.context.status);
+        if let Some(hint) = self.conflict.track(now, to, self.fsm.state().name(), reason) {
+            text = format!("{text}; {hint}");
+        }
+        let local = self.links[self.fsm.furthest()].local();
+        if to == StateName::Established
+            && let Some(local) = local
         {
-            parts.push(md5.to_string());
+            self.conflict.start_watch(local, self.dialer.target.peer);
         }
 
-        if let Some(ttl) = ttl {
-            parts.push(ttl.to_string());
+        if let Some(mismatch) = self.reporter.mismatch(reason, self.local_as, self.settings.asn) {
+            text = format!("{text}; the peer {}", mismatch.cause());
+            self.context.status.update(|status| status.mismatch = Some(mismatch));
+        } else if to == StateName::Established || *reason == Reason::ConfigChanged {
+            self.context.status.update(|status| status.mismatch = None);
         }
 
-        let is_unreachable = from == StateName::Connect && matches!(reason, Reason::ConnectTimeout | Reason::Down(_));
-        // An unnumbered peer is always directly connected.
-        let is_unnumbered = self.discovery.is_some();
-        if is_unreachable && !is_unnumbered && self.target.is_out_of_reach() {
-            let hint = match self.settings.hops {
-                Hops::Security(_) => HINT_TOO_MANY_HOPS,
-                Hops::Default | Hops::Multihop => HINT_MULTIHOP_OFF,
-            };
-            parts.push(hint.to_owned());
-        }
+        self.track_password(side, from, to, reason);
+        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.shutdown.is_some();
+        // Losing collision resolution is not a failure.
+        let has_other_connection = self.fsm.state().name() >= StateName::OpenConfirm;
+        let is_failure = to == StateName::Idle && !is_intended && !has_other_connection;
 
-        parts.join("; ")
+        let transition = Transition { side, from, to, text, is_failure };
+        self.reporter.log_transition(&transition, &self.settings);
+        self.reporter.report_state(now, transition, self.fsm.state(), local);
     }
 }

@@ -1,14 +1,14 @@
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::strict::PATH_REFRESH_INTERVAL;
 use super::*;
 use crate::base::clock;
 use crate::base::publish;
 use crate::base::vip::PeerHost;
 use crate::protocols::bfd::BfdSettings;
+use crate::protocols::bgp::fsm::Input;
 use crate::protocols::bgp::peer::status::Statuses;
 use crate::protocols::bgp::peer::stop::StopCause;
-use crate::protocols::bgp::peer::{DesiredPeer, PeerContext, PeerStatus, StatusWriter};
+use crate::protocols::bgp::peer::{DesiredPeer, Peer, PeerContext, PeerStatus, StatusWriter};
 use crate::protocols::bgp::settings::{Connect, Passwords};
 use crate::protocols::bgp::socket::Target;
 use crate::protocols::bgp::watchdog::Watchdog;
@@ -64,7 +64,7 @@ async fn strict_bfd_follows_the_bgp_source_address() {
     assert_eq!(bfd_source(&peer), None);
     let obstacle = Some("BFD is Down in strict mode: no packets received from the peer".to_owned());
     assert_eq!((peer.strict_bfd_obstacle(), bfd_source(&peer)), (obstacle.clone(), Some(first)));
-    peer.target.source = LocalEnd::Address(second);
+    peer.dialer.target.source = LocalEnd::Address(second);
     assert_eq!((peer.strict_bfd_obstacle(), bfd_source(&peer)), (obstacle, Some(second)));
 }
 
@@ -83,7 +83,7 @@ async fn strict_bfd_of_a_passive_peer_is_retried_and_reported() {
     );
     let no_packets = "BFD is Down in strict mode: no packets received from the peer".to_owned();
     for (source, path, obstacle) in [(vip, None, source_is_vip), (own, Some(own), no_packets)] {
-        peer.target.source = LocalEnd::Address(source);
+        peer.dialer.target.source = LocalEnd::Address(source);
         let now = clock::now();
         assert!(!peer.can_admit(now));
         assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
