@@ -1,30 +1,28 @@
 //! The interaction of BFD with a BGP session (RFC 5882).
 //!
 //! The BFD session runs on the BFD thread, over a *path*: the addresses of the BGP connection. When the path fails, BGP
-//! is reset without waiting for its hold time. In *strict mode*, BGP does not connect until BFD is Up.
+//! is reset without waiting for its hold time. In *strict mode*, BGP does not connect until BFD is Up. No
+//! connection provides the path then, so it is derived from the addresses that one would have.
 
-mod hop_mode;
-mod log;
-mod strict;
-
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use self::hop_mode::is_neighbour;
-use self::log::{log_errors, log_state, log_timers};
-use self::strict::PATH_REFRESH_INTERVAL;
-use super::Peer;
 use super::status::StatusWriter;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
-use crate::protocols::bfd::{BfdSettings, Path, Service, SessionHandle, SessionStatus};
-use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, Side};
-use crate::protocols::bgp::settings::{LocalEnd, PeerSettings};
+use crate::protocols::bfd::session::Snapshot;
+use crate::protocols::bfd::{BfdSettings, HopMode, Path, Service, SessionHandle, SessionStatus};
+use crate::protocols::bgp::fsm::STABLE_AFTER;
+use crate::protocols::bgp::gtsm::MAX_TTL;
+use crate::protocols::bgp::next_hops::is_link_local;
+use crate::protocols::bgp::settings::{Hops, LocalEnd, PeerSettings};
+use crate::protocols::bgp::socket::is_directly_connected;
+use crate::protocols::bgp::validation::{TTL_IBGP, TTL_MULTIHOP};
 use crate::wire::bfd;
 
 /// The timeout for delivering the Cease after a path failure. It arrives within a round trip or not at all, and the
 /// routes stay outstanding until it does or the connection is reset.
-const CEASE_TIMEOUT: Duration = Duration::from_millis(100);
+pub(super) const CEASE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The delay from Established to the first BFD packet. When a neighbor is first established, FRR replaces its BFD
 /// session. It signals Down instead of AdminDown (RFC 5880 §6.8.16), so a session that is already Up resets BGP.
@@ -32,6 +30,9 @@ const START_DELAY: Duration = Duration::from_secs(1);
 
 /// The delay from a connection to the first BFD packet if BGP is not established, as the router may be waiting for BFD.
 const STALLED_START_DELAY: Duration = Duration::from_secs(3);
+
+/// How often the BFD path is refreshed while strict mode blocks a passive peer. Active peers do so on each attempt.
+const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A path on which BFD is about to start.
 #[derive(Debug)]
@@ -243,32 +244,104 @@ pub(super) fn path_between(local: SocketAddr, remote: SocketAddr, settings: &Pee
     Path { local: local.ip(), remote: remote.ip(), scope, interface, reach }
 }
 
-impl Peer {
-    /// Sets the BFD path to a connection's endpoints. BFD keeps running there if the connection is lost.
-    pub(super) fn set_bfd_path(&mut self, now: Instant, local: SocketAddr, remote: SocketAddr) {
-        let Some(bfd) = &mut self.bfd else { return };
-        bfd.on_connected(now, path_between(local, remote, &self.settings, self.ibgp));
+/// The initial TTL assumed for the peer's packets.
+const DEFAULT_TTL: u8 = 64;
+
+/// Selects single hop BFD for a single hop BGP session (RFC 5881 §1), otherwise multihop with a minimum TTL derived
+/// from the hop count. RFC 5883 specifies no initial TTL and BIRD uses 64, so 255 is assumed only with GTSM.
+fn hop_mode(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> HopMode {
+    match hops {
+        Hops::Multihop => multihop(DEFAULT_TTL, TTL_MULTIHOP),
+        Hops::Security(0 | 1) => HopMode::Single,
+        Hops::Security(hops) => multihop(MAX_TTL, hops),
+        // Unlike an eBGP peer, an iBGP peer may be several hops away by default.
+        Hops::Default if ibgp && !is_on_link() => multihop(DEFAULT_TTL, TTL_IBGP),
+        Hops::Default => HopMode::Single,
+    }
+}
+
+/// The mode for a peer that sends with `initial_ttl` and is at most `hops` hops away.
+fn multihop(initial_ttl: u8, hops: u8) -> HopMode {
+    let routers = hops.saturating_sub(1);
+    let min_ttl = initial_ttl.saturating_sub(routers).max(1);
+    HopMode::Multihop(min_ttl)
+}
+
+/// Whether the address is on a directly connected network.
+fn is_neighbour(address: IpAddr) -> bool {
+    is_link_local(address) || is_directly_connected(address).unwrap_or(false)
+}
+
+fn log_state(settings: &PeerSettings, before: &SessionStatus, status: &SessionStatus, is_stopping: bool) {
+    let peer = settings.key();
+    let description = settings.description();
+    let state = status.view.state;
+    let has_failed = status.failures > before.failures;
+
+    // During shutdown, a router that removes BFD with the BGP session signals Down. That is not a failure.
+    if has_failed && !is_stopping {
+        let reason = status.last_failure.map(|cause| cause.to_string());
+        tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD session down");
+    } else if state != before.view.state {
+        let reason = status.last_cause.map(|cause| cause.to_string());
+        tracing::info!(
+            %peer,
+            description,
+            from = %before.view.state,
+            to = %state,
+            reason,
+            event = "bfd_state",
+            "BFD state changed"
+        );
+    }
+}
+
+/// Logs the timers of a session that is Up. In other states, they are not the negotiated ones.
+fn log_timers(settings: &PeerSettings, before: &Snapshot, current: &Snapshot) {
+    let has_changed = current.interval != before.interval || current.detection_time != before.detection_time;
+    if current.state != bfd::State::Up || !has_changed {
+        return;
     }
 
-    /// Handles a BFD status change.
-    pub(super) fn on_bfd_change(&mut self, now: Instant) {
-        let Some(bfd) = &mut self.bfd else { return };
-        let change = bfd.read_change(&self.settings, &self.context.status, self.shutdown.is_some());
+    let peer = settings.key();
+    let description = settings.description();
+    let interval = current.interval.map(milliseconds);
+    let detection = current.detection_time.map(milliseconds);
+    tracing::info!(
+        %peer,
+        description,
+        interval,
+        detection,
+        event = "bfd_timers",
+        "BFD timers negotiated (milliseconds)"
+    );
+}
 
-        // A path failure ends the BGP session at once.
-        if change.has_failed {
-            self.fsm.handle_both(now, &Input::Reset(Reset::BfdDown));
-            self.run_actions(now);
-            for side in Side::ALL {
-                self.links[side].close_by(now + CEASE_TIMEOUT);
-            }
-        }
-
-        // The peer is reachable again, so skip the remaining backoff.
-        if change.has_recovered && self.is_backing_off() {
-            self.fsm.handle(now, Side::Outgoing, Input::Start);
-        }
+/// Logs a new socket error, and a new reason for discarding packets.
+fn log_errors(settings: &PeerSettings, before: &SessionStatus, status: &SessionStatus) {
+    let peer = settings.key();
+    let description = settings.description();
+    if let Some(error) = &status.error
+        && status.error != before.error
+    {
+        tracing::warn!(%peer, description, reason = error, event = "bfd_socket_failed", "BFD socket error");
     }
+
+    if let Some(reason) = &status.discard_reason
+        && status.discard_reason != before.discard_reason
+    {
+        tracing::warn!(
+            %peer,
+            description,
+            reason,
+            event = "bfd_packet_ignored",
+            "discarding invalid BFD packets from the peer's address"
+        );
+    }
+}
+
+fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1000.0
 }
 
 #[cfg(test)]

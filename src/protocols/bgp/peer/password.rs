@@ -8,14 +8,11 @@ use std::time::Duration;
 
 use secrecy::SecretString;
 
-use super::Peer;
-use super::probe::Probe;
-use crate::base::time::Instant;
-use crate::base::vip::PeerHost;
-use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, StateName};
+use super::dialer::Probe;
+use crate::protocols::bgp::fsm::{Reason, StateName};
 use crate::protocols::bgp::keys::Keys;
 use crate::protocols::bgp::md5::ProbeResult;
-use crate::protocols::bgp::settings::{Connect, PeerSettings};
+use crate::protocols::bgp::settings::PeerSettings;
 use crate::protocols::bgp::socket::Target;
 
 /// The interval between probes with the new password while the session still uses the old one.
@@ -150,90 +147,5 @@ impl Rotation {
             );
         }
         false
-    }
-}
-
-impl Peer {
-    /// Applies a password change. Without a connection, reconnects immediately. An existing connection keeps its
-    /// password until the peer accepts the new one.
-    pub(super) fn on_password_change(&mut self, now: Instant) {
-        let password = self.context.passwords.get_and_update().get(&self.settings.key()).cloned();
-        let Some(password) = &password else { return };
-        let is_connected = self.fsm.state().name().is_connected();
-        let has_changed = self.rotation.change(password, is_connected);
-        if !has_changed {
-            return;
-        }
-
-        self.set_listener_key(password);
-        self.drop_queued();
-        let peer = self.settings.key();
-        let description = self.settings.description();
-        tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
-
-        // A session that is shutting down needs no new connection. In passive mode, the peer reconnects by itself.
-        if self.shutdown.is_some() || self.settings.connect == Connect::Passive {
-            return;
-        }
-
-        if is_connected {
-            self.probe_new_password(ProbeRound::First);
-        } else {
-            self.reconnect(now);
-        }
-    }
-
-    /// Gives the listener the new password. This affects only new connections.
-    fn set_listener_key(&self, password: &SecretString) {
-        let Some(listener) = &self.context.listener else { return };
-        let PeerHost::Address(address) = self.settings.host else { return };
-        if let Err(error) = listener.set(address, password) {
-            tracing::error!(
-                peer = %self.settings.key(),
-                reason = %error,
-                event = "password_install_failed",
-                "failed to set the new TCP-MD5 key on the BGP listener"
-            );
-        }
-    }
-
-    /// Resets the session if the peer accepts the new password, and otherwise probes again.
-    pub(super) fn on_probe_result(&mut self, now: Instant, result: ProbeResult) {
-        if self.shutdown.is_some() {
-            return self.rotation.cancel_probe();
-        }
-        let is_accepted = self.rotation.finish_probe(result, &self.settings);
-        if is_accepted {
-            self.reconnect(now);
-        } else {
-            self.probe_new_password(ProbeRound::Retry);
-        }
-    }
-
-    /// Resets the session and reconnects immediately. An open connection cannot be rekeyed: the kernel would accept the
-    /// key and then drop every incoming segment.
-    fn reconnect(&mut self, now: Instant) {
-        self.rotation.use_configured();
-        self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
-    }
-
-    fn probe_new_password(&mut self, round: ProbeRound) {
-        self.rotation.start_probe(round, &self.dialer.target, self.is_vip());
-    }
-
-    /// Updates password rotation after a state transition.
-    pub(super) fn track_password(&mut self, side: Side, from: StateName, to: StateName, reason: &Reason) {
-        if side == Side::Incoming {
-            let is_outgoing_in_use = self.dialer.has_attempt() || self.fsm.side(Side::Outgoing).name().is_connected();
-            return self.rotation.track_incoming(from, to, is_outgoing_in_use);
-        }
-
-        if from == StateName::Connect {
-            self.dialer.end_attempt();
-        }
-        self.rotation.track_outgoing(from, to, reason);
-        if to == StateName::OpenSent {
-            self.probe_new_password(ProbeRound::First);
-        }
     }
 }

@@ -10,12 +10,10 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use super::Peer;
 use crate::base::publish;
 use crate::base::time::Until;
 use crate::base::vip::Deadline;
 use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::fsm::{Side, StateName};
 use crate::protocols::bgp::settings::PeerSettings;
 use crate::wire::bgp::{Open, RestartState};
 
@@ -153,32 +151,5 @@ impl Restart {
             self.defers_end_of_rib = false;
         }
         is_over
-    }
-}
-
-impl Peer {
-    /// Queues the deferred End-of-RIB once the route set is complete.
-    pub(super) fn end_deferral(&mut self) {
-        let Some(restart) = &mut self.restart else { return };
-        let has_ended = restart.end_deferral(*self.context.draining.get());
-        if !has_ended {
-            return;
-        }
-
-        // The last route set may not have been read yet, and must precede the marker.
-        self.routes_changed = true;
-        for side in Side::ALL {
-            if let Some(adj_out) = self.links[side].adj_out_mut() {
-                adj_out.queue_end_of_rib();
-            }
-        }
-    }
-
-    /// Whether the peer may retain routes if the connection closes. Without a session it may still hold those of the
-    /// previous process, which a NOTIFICATION would remove.
-    pub(super) fn may_retain_routes(&self) -> bool {
-        let Some(restart) = &self.restart else { return false };
-        let is_established = self.fsm.state().name() == StateName::Established;
-        !is_established || restart.is_supported()
     }
 }

@@ -9,21 +9,13 @@
 //!
 //! A Graceful Restart (RFC 4724) delivers pending UPDATEs and closes, without any of these steps.
 
-mod shutdown;
-
 use std::time::Duration;
 
-use super::Peer;
-use super::desired::ExitReason;
-use super::link::Link;
-use crate::base::clock;
 use crate::base::time::Instant;
-use crate::protocols::bgp::fsm::{Input, Side, StateName};
-
-pub(super) use self::shutdown::Shutdown;
+use crate::wire::bgp::{Notification, error};
 
 /// The shutdown timeout if the handle is dropped without a stop request.
-const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request for an orderly shutdown.
 #[derive(Clone, Debug)]
@@ -52,126 +44,208 @@ pub(super) enum StopCause {
     HandlesDropped,
 }
 
-impl Peer {
-    /// Handles the speaker-wide stop request. Without a session there are no routes to drain, so it stops immediately.
-    pub(super) fn on_stop_request(&mut self, cause: StopCause) {
-        let now = clock::now();
-        self.is_stop_requested = true;
-        self.routes_changed = true;
-        let request = Option::clone(&self.context.stop.get_and_update());
-        if let Some(shutdown) = &mut self.shutdown {
-            // This peer was already shutting down individually.
-            return shutdown.skip_drain(now);
-        }
+/// The timeout for closing a single session: delivering the withdrawals and the Cease, and waiting for EOF.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-        let (request, drain_period) = match request {
-            Some(request) if cause == StopCause::Requested => (request, self.settings.graceful_shutdown),
-            // The last handle was dropped, so nothing waits for a graceful shutdown period.
-            Some(_) | None => {
-                let deadline = now + DEFAULT_STOP_TIMEOUT;
-                (StopRequest { text: String::new(), deadline, routes: Routes::Withdraw }, None)
-            }
+/// A shutdown in progress.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Shutdown {
+    /// The NOTIFICATION that ends the session.
+    cease: Notification,
+    /// How long withdrawals and the Cease may take together.
+    timeout: Duration,
+    stage: Stage,
+}
+
+/// The stage of a shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Routes are advertised with GRACEFUL_SHUTDOWN until this time.
+    Draining(Instant),
+    /// Routes are being withdrawn until `cease_by`. The connection is dropped at `deadline`.
+    Withdrawing { cease_by: Instant, deadline: Instant },
+    /// Pending UPDATEs are being delivered before a Graceful Restart.
+    Restarting { close_by: Instant },
+    /// The Cease is sent, or the connection was closed without one.
+    Ceased { deadline: Instant },
+}
+
+impl Shutdown {
+    /// Starts an administrative shutdown, beginning with the graceful shutdown period if configured.
+    /// `peer_text` is the Shutdown Communication configured for the peer, which replaces that of the request.
+    pub(super) fn begin(
+        now: Instant,
+        request: StopRequest,
+        peer_text: Option<&str>,
+        drain_period: Option<Duration>,
+    ) -> Self {
+        let cease = Notification::administrative_shutdown(peer_text.unwrap_or(&request.text));
+        Self::new(now, cease, request.deadline - now, drain_period)
+    }
+
+    /// Turns a shutdown that has just begun into a Graceful Restart.
+    pub(super) fn for_restart(self, now: Instant) -> Self {
+        Self { stage: Stage::Restarting { close_by: now + delivery_time(self.timeout) }, ..self }
+    }
+
+    /// Starts the shutdown of a removed peer, ending with Cease, Peer De-configured.
+    pub(super) fn for_removal(now: Instant, drain_period: Option<Duration>) -> Self {
+        Self::new(now, Notification::plain(error::CEASE_PEER_DECONFIGURED), CLOSE_TIMEOUT, drain_period)
+    }
+
+    /// Starts a reset after a configuration change. Routes are not withdrawn first, as they will be re-advertised.
+    pub(super) fn for_reset(now: Instant) -> Self {
+        let stage = Stage::Withdrawing { cease_by: now, deadline: now + CLOSE_TIMEOUT };
+        Self { cease: Notification::plain(error::CEASE_CONFIGURATION_CHANGE), timeout: CLOSE_TIMEOUT, stage }
+    }
+
+    fn new(now: Instant, cease: Notification, timeout: Duration, drain_period: Option<Duration>) -> Self {
+        let stage = match drain_period {
+            Some(time) => Stage::Draining(now + time),
+            None => Stage::withdrawing(now, timeout),
         };
-
-        let is_restart = request.routes == Routes::Retain && self.may_retain_routes();
-        if !is_restart {
-            self.log_graceful_shutdown(drain_period);
-        }
-
-        let mut shutdown = Shutdown::begin(now, request, self.settings.shutdown_text.as_deref(), drain_period);
-        if is_restart {
-            shutdown = shutdown.for_restart(now);
-        }
-        self.shutdown = Some(shutdown);
+        Self { cease, timeout, stage }
     }
 
-    /// Stops only this peer, for removal or restart.
-    pub(super) fn stop_peer(&mut self, now: Instant, reason: ExitReason) {
-        match (reason, &mut self.shutdown) {
-            (ExitReason::Removed, None) => {
-                let drain_period = self.settings.graceful_shutdown;
-                self.log_graceful_shutdown(drain_period);
-                self.shutdown = Some(Shutdown::for_removal(now, drain_period));
-                self.routes_changed = true;
-            }
-            (ExitReason::Changed, None) => self.shutdown = Some(Shutdown::for_reset(now)),
-            // A replacement task is waiting, so the graceful shutdown period ends early.
-            (ExitReason::Changed, Some(shutdown)) => {
-                shutdown.skip_drain(now);
-                self.routes_changed = true;
-            }
-            // The shutdown in progress also serves the removal.
-            (ExitReason::Removed, Some(_)) => {}
+    /// Skips the rest of the graceful shutdown period.
+    pub(super) fn skip_drain(&mut self, now: Instant) {
+        if self.is_draining() {
+            self.stage = Stage::withdrawing(now, self.timeout);
         }
     }
 
-    /// Cancels the peer's removal, unless withdrawal has already started.
-    pub(super) fn cancel_removal(&mut self) {
-        if self.shutdown.as_ref().is_some_and(Shutdown::is_draining) && !self.is_stop_requested {
-            self.shutdown = None;
-            self.routes_changed = true;
+    /// Whether the graceful shutdown period is in progress.
+    pub(super) const fn is_draining(&self) -> bool {
+        matches!(self.stage, Stage::Draining(_))
+    }
+
+    /// Whether the desired routes are still advertised.
+    pub(super) const fn advertises(&self) -> bool {
+        self.is_draining() || self.is_restarting()
+    }
+
+    pub(super) const fn is_restarting(&self) -> bool {
+        matches!(self.stage, Stage::Restarting { .. })
+    }
+
+    /// Advances to withdrawal if the graceful shutdown period has elapsed. Returns whether it advanced.
+    pub(super) fn end_drain(&mut self, now: Instant) -> bool {
+        let is_over = matches!(self.stage, Stage::Draining(until) if now >= until);
+        if is_over {
+            self.stage = Stage::withdrawing(now, self.timeout);
+        }
+        is_over
+    }
+
+    /// Whether the Cease is still to be sent.
+    pub(super) const fn is_cease_pending(&self) -> bool {
+        !matches!(self.stage, Stage::Ceased { .. })
+    }
+
+    /// Whether there is no more time to wait for the withdrawals.
+    pub(super) fn is_delivery_overdue(&self, now: Instant) -> bool {
+        match self.stage {
+            Stage::Withdrawing { cease_by, .. } => now >= cease_by,
+            Stage::Restarting { close_by } => now >= close_by,
+            Stage::Draining(_) | Stage::Ceased { .. } => false,
         }
     }
 
-    /// Logs the start of the graceful shutdown period, if there is one and the peer has routes.
-    fn log_graceful_shutdown(&self, drain_period: Option<Duration>) {
-        if let Some(time) = drain_period
-            && !self.links.iter().all(Link::has_no_outstanding_routes)
-        {
-            let peer = self.settings.key();
-            let description = self.settings.description();
-            let seconds = time.as_secs_f64();
-            tracing::info!(
-                %peer,
-                description,
-                seconds,
-                event = "graceful_shutdown",
-                "advertising routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"
-            );
+    /// Enters the final stage and returns the Cease to send.
+    pub(super) fn cease(&mut self, now: Instant) -> Notification {
+        self.stage = Stage::Ceased { deadline: self.close_deadline(now) };
+        self.cease.clone()
+    }
+
+    /// When a connection that starts closing now is dropped at the latest.
+    pub(super) fn close_deadline(&self, now: Instant) -> Instant {
+        match self.stage {
+            Stage::Draining(_) => now + self.timeout,
+            Stage::Restarting { close_by } => close_by,
+            Stage::Withdrawing { deadline, .. } | Stage::Ceased { deadline } => deadline,
         }
     }
 
-    /// Starts withdrawing routes once the graceful shutdown period has elapsed.
-    pub(super) fn end_drain(&mut self, now: Instant) {
-        let Some(shutdown) = &mut self.shutdown else { return };
-        let has_ended = shutdown.end_drain(now);
-        if has_ended {
-            self.routes_changed = true;
+    /// When the current stage ends without any event from the peer.
+    pub(super) const fn next_deadline(&self) -> Option<Instant> {
+        match self.stage {
+            Stage::Draining(until) | Stage::Restarting { close_by: until } => Some(until),
+            Stage::Withdrawing { cease_by, .. } => Some(cease_by),
+            Stage::Ceased { .. } => None,
         }
     }
+}
 
-    /// Sends the Cease once the withdrawals are delivered or time out, or immediately if no session is established.
-    /// A Graceful Restart closes the connection instead, because a NOTIFICATION makes the peer remove the routes.
-    pub(super) fn finish_shutdown(&mut self, now: Instant) {
-        let Some(shutdown) = &mut self.shutdown else { return };
-        if !shutdown.is_cease_pending() {
-            return;
-        }
+impl Stage {
+    fn withdrawing(now: Instant, timeout: Duration) -> Self {
+        Self::Withdrawing { cease_by: now + delivery_time(timeout), deadline: now + timeout }
+    }
+}
 
-        let is_restart = shutdown.is_restarting();
-        // A restart leaves the routes with the peer, so it waits for the pending UPDATEs and not for withdrawals.
-        let is_acknowledged = if is_restart {
-            self.links.iter().all(Link::is_synchronized)
-        } else {
-            self.links.iter().all(Link::has_no_outstanding_routes)
-        };
-        // A pending change of the routes has not reached the Adj-RIB-Out yet.
-        let is_delivered = is_acknowledged && !self.routes_changed;
-        let should_close =
-            is_delivered || shutdown.is_delivery_overdue(now) || self.fsm.state().name() != StateName::Established;
-        if !should_close {
-            return;
-        }
+/// How long pending UPDATEs may take. The other half of `timeout` is reserved for closing the connection, so that a
+/// slow peer cannot use all of it up.
+fn delivery_time(timeout: Duration) -> Duration {
+    timeout / 2
+}
 
-        let cease = shutdown.cease(now);
-        let deadline = shutdown.close_deadline(now);
-        for side in Side::ALL {
-            self.links[side].close_by(deadline);
-        }
-        if is_restart {
-            // Without a connection, the stop that follows sends nothing.
-            self.fsm.handle_both(now, &Input::Down("closed for a graceful restart".to_owned()));
-        }
-        self.fsm.handle_both(now, &Input::Stop(cease));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const T0: Instant = Instant::from_boot(Duration::from_secs(1000));
+
+    fn at(millis: u64) -> Instant {
+        T0 + Duration::from_millis(millis)
+    }
+
+    /// A shutdown with a timeout of one second. `drain_period` is in milliseconds.
+    fn begin(peer_text: Option<&str>, drain_period: Option<u64>) -> Shutdown {
+        let request = StopRequest { text: "leaving".to_owned(), deadline: at(1000), routes: Routes::Withdraw };
+        Shutdown::begin(T0, request, peer_text, drain_period.map(Duration::from_millis))
+    }
+
+    #[test]
+    fn without_a_graceful_shutdown_half_of_the_time_is_for_the_withdrawals() {
+        let mut shutdown = begin(None, None);
+        assert!(!shutdown.is_draining() && !shutdown.end_drain(at(1000)));
+        assert_eq!((shutdown.next_deadline(), shutdown.close_deadline(T0)), (Some(at(500)), at(1000)));
+        assert_eq!([at(499), at(500)].map(|now| shutdown.is_delivery_overdue(now)), [false, true]);
+        assert_eq!(shutdown.cease(at(500)), Notification::administrative_shutdown("leaving"));
+        assert_eq!((shutdown.next_deadline(), shutdown.close_deadline(at(500))), (None, at(1000)));
+        assert!(!shutdown.is_cease_pending());
+    }
+
+    #[test]
+    fn a_graceful_shutdown_period_postpones_the_deadlines() {
+        let mut shutdown = begin(None, Some(3000));
+        assert!(shutdown.is_draining() && !shutdown.is_delivery_overdue(at(2999)) && !shutdown.end_drain(at(2999)));
+        assert_eq!(shutdown.next_deadline(), Some(at(3000)));
+        assert!(shutdown.end_drain(at(3001)) && !shutdown.is_draining());
+        assert_eq!((shutdown.next_deadline(), shutdown.close_deadline(at(3001))), (Some(at(3501)), at(4001)));
+        assert!(!shutdown.end_drain(at(3001)));
+    }
+
+    #[test]
+    fn a_reset_waits_for_no_withdrawals() {
+        let mut shutdown = Shutdown::for_reset(T0);
+        assert!(!shutdown.is_draining() && shutdown.is_delivery_overdue(T0));
+        assert_eq!(shutdown.cease(T0), Notification::plain(error::CEASE_CONFIGURATION_CHANGE));
+        assert_eq!(shutdown.close_deadline(T0), T0 + CLOSE_TIMEOUT);
+    }
+
+    #[test]
+    fn the_graceful_shutdown_of_a_removed_peer_can_be_cut_short() {
+        let mut shutdown = Shutdown::for_removal(T0, Some(Duration::from_secs(60)));
+        assert!(shutdown.is_draining());
+        shutdown.skip_drain(at(5));
+        assert_eq!((shutdown.is_draining(), shutdown.close_deadline(at(5))), (false, at(5) + CLOSE_TIMEOUT));
+        assert_eq!(shutdown.cease(at(6)), Notification::plain(error::CEASE_PEER_DECONFIGURED));
+    }
+
+    #[test]
+    fn an_early_cease_gets_only_the_close_timeout() {
+        let mut shutdown = begin(Some("rack 7 is being moved"), Some(3000));
+        assert_eq!(shutdown.cease(at(100)), Notification::administrative_shutdown("rack 7 is being moved"));
+        assert_eq!(shutdown.close_deadline(at(200)), at(1100));
     }
 }

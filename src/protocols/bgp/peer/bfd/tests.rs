@@ -1,4 +1,4 @@
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use super::*;
 use crate::base::clock;
@@ -117,4 +117,15 @@ async fn bfd_starts_a_second_after_established_or_three_after_a_stalled_connecti
         peer.set_bfd_path(at(5000), local_end, remote);
         assert_eq!((bfd_source(&peer), peer.bfd.as_ref().unwrap().next_deadline()), (Some(local_end.ip()), None));
     }
+}
+
+#[test]
+fn bfd_is_multihop_if_bgp_is() {
+    let mode = |hops, ibgp, on_link| hop_mode(hops, ibgp, || on_link);
+    assert_eq!(mode(Hops::Default, false, false), HopMode::Single);
+    assert_eq!(mode(Hops::Default, true, true), HopMode::Single);
+    assert_eq!(mode(Hops::Default, true, false), HopMode::Multihop(1));
+    assert_eq!(mode(Hops::Security(1), false, true), HopMode::Single);
+    assert_eq!(mode(Hops::Security(2), false, true), HopMode::Multihop(254));
+    assert_eq!(mode(Hops::Multihop, false, true), HopMode::Multihop(15));
 }

@@ -1,17 +1,18 @@
-//! Logs, counts and publishes the state transitions and the messages of a peer.
+//! Logs, counts and publishes the state transitions, messages and routes of a peer.
 
 use std::net::SocketAddr;
 
-use super::Peer;
-use super::repeated_failure::RepeatedFailure;
-use super::status::{StatusMessage, StatusWriter};
-use super::traffic::{Direction, Traffic};
+use ipnetwork::IpNetwork;
+
+use super::status::{Direction, StatusMessage, StatusWriter, Traffic};
+use crate::base::keyed::{Change, Map};
 use crate::base::time::Instant;
 use crate::protocols::bgp::Mismatch;
+use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
 use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName};
 use crate::protocols::bgp::settings::{Connect, PeerSettings};
 use crate::wire::bgp::error::BAD_PEER_AS;
-use crate::wire::bgp::{Message, MessageType, Outcome, Outgoing};
+use crate::wire::bgp::{Message, MessageType, Origin, Outcome, Outgoing, Route, Update};
 
 /// A state transition of one connection, as it is logged and published.
 pub(super) struct Transition {
@@ -188,48 +189,152 @@ fn log_malformed_update(settings: &PeerSettings, outcome: &Outcome) {
     );
 }
 
-impl Peer {
-    /// Publishes the local address of the connection that is closest to Established.
-    pub(super) fn report_local(&self) {
-        let local = self.links[self.fsm.furthest()].local();
-        self.context.status.update(|status| status.local = local);
+/// How many consecutive attempts with the same failure are logged.
+const LOGGED_REPEATS: u8 = 3;
+
+/// The failure of the latest attempts.
+#[derive(Debug, Default)]
+struct RepeatedFailure {
+    reason: String,
+    /// How many consecutive attempts have failed with `reason`.
+    count: u8,
+}
+
+impl RepeatedFailure {
+    /// Records a transition to `to`, with the reason if it is a failure. Returns whether to log it.
+    fn should_log(&mut self, to: StateName, failure: Option<&str>) -> bool {
+        if to == StateName::Established {
+            *self = Self::default();
+        }
+
+        // The transitions that lead up to a failure are suppressed along with it.
+        let Some(reason) = failure else { return self.count < LOGGED_REPEATS };
+        if reason != self.reason {
+            *self = Self { reason: reason.to_owned(), count: 0 };
+        }
+        self.count = self.count.saturating_add(1);
+        self.count <= LOGGED_REPEATS
+    }
+}
+
+/// The maximum number of routes logged individually per iteration. The rest are logged as a count.
+const MAX_LOGGED_ROUTES: usize = 50;
+
+/// Logs one batch of updates.
+pub(super) struct UpdateLog<'a> {
+    settings: &'a PeerSettings,
+    /// The number of updates in the batch so far.
+    updates: usize,
+    /// The route changes beyond [`MAX_LOGGED_ROUTES`].
+    unlogged_changes: usize,
+}
+
+impl<'a> UpdateLog<'a> {
+    pub(super) const fn new(settings: &'a PeerSettings) -> Self {
+        Self { settings, updates: 0, unlogged_changes: 0 }
     }
 
-    /// Updates conflict detection and password rotation, and then logs and publishes the transition.
-    pub(super) fn on_state_change(
-        &mut self,
-        now: Instant,
-        side: Side,
-        from: StateName,
-        to: StateName,
-        reason: &Reason,
-    ) {
-        let mut text = self.dialer.describe_reason(from, reason, self.settings.hops, &self.context.status);
-        if let Some(hint) = self.conflict.track(now, to, self.fsm.state().name(), reason) {
-            text = format!("{text}; {hint}");
+    pub(super) fn record(&mut self, update: &PendingUpdate, origin: Origin) {
+        self.updates += 1;
+        if self.updates <= MAX_LOGGED_ROUTES {
+            log_update(self.settings, update, origin);
+        } else if update.is_change() {
+            self.unlogged_changes += 1;
         }
-        let local = self.links[self.fsm.furthest()].local();
-        if to == StateName::Established
-            && let Some(local) = local
-        {
-            self.conflict.start_watch(local, self.dialer.target.peer);
+    }
+
+    /// Logs how many changes were left out. Returns the number of updates in the batch.
+    pub(super) fn finish(self) -> usize {
+        if self.unlogged_changes > 0 {
+            log_truncation(self.settings, self.unlogged_changes);
         }
+        self.updates
+    }
+}
 
-        if let Some(mismatch) = self.reporter.mismatch(reason, self.local_as, self.settings.asn) {
-            text = format!("{text}; the peer {}", mismatch.cause());
-            self.context.status.update(|status| status.mismatch = Some(mismatch));
-        } else if to == StateName::Established || *reason == Reason::ConfigChanged {
-            self.context.status.update(|status| status.mismatch = None);
+/// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
+fn log_update(settings: &PeerSettings, pending: &PendingUpdate, origin: Origin) {
+    let peer = settings.key();
+    let description = settings.description();
+    match &pending.update {
+        Update::Announce(Route { prefix, .. }) if pending.is_repeated => {
+            tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route re-advertised");
         }
+        Update::Announce(Route { prefix, next_hop, as_path, med, communities, .. }) => {
+            let communities = if communities.is_empty() { None } else { Some(tracing::field::display(communities)) };
+            tracing::info!(
+                %peer,
+                description,
+                %prefix,
+                %next_hop,
+                %origin,
+                as_path_length = as_path.len(),
+                med,
+                communities,
+                event = "route_advertised",
+                "route advertised"
+            );
+        }
+        Update::Withdraw(prefix) => {
+            tracing::info!(%peer, description, %prefix, event = "route_withdrawn", "route withdrawn")
+        }
+        Update::EndOfRib(family) => {
+            tracing::debug!(%peer, description, ?family, event = "end_of_rib", "initial route advertisement complete")
+        }
+    }
+}
 
-        self.track_password(side, from, to, reason);
-        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.shutdown.is_some();
-        // Losing collision resolution is not a failure.
-        let has_other_connection = self.fsm.state().name() >= StateName::OpenConfirm;
-        let is_failure = to == StateName::Idle && !is_intended && !has_other_connection;
+fn log_truncation(settings: &PeerSettings, count: usize) {
+    let peer = settings.key();
+    let description = settings.description();
+    tracing::info!(
+        %peer,
+        description,
+        count,
+        event = "route_log_truncated",
+        "further route changes are not logged individually"
+    );
+}
 
-        let transition = Transition { side, from, to, text, is_failure };
-        self.reporter.log_transition(&transition, &self.settings);
-        self.reporter.report_state(now, transition, self.fsm.state(), local);
+/// Warns about the routes that have become unsendable since `before`.
+pub(super) fn log_newly_unsendable(settings: &PeerSettings, adj_out: &AdjOut, before: &Map<IpNetwork, Unsendable>) {
+    for change in adj_out.unsendable().changes_since(before) {
+        let Change { key: prefix, old: None, new: Some(reason) } = change else { continue };
+        // A restriction to other peers is intended.
+        if *reason == Unsendable::OtherPeers {
+            continue;
+        }
+        let peer = settings.key();
+        let description = settings.description();
+        tracing::warn!(
+            %peer,
+            description,
+            %prefix,
+            %reason,
+            event = "route_not_advertised",
+            "route not advertised"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attempts_are_logged_three_times_per_reason_and_again_after_a_session() {
+        let mut repeated_failure = RepeatedFailure::default();
+        let attempt = |repeated_failure: &mut RepeatedFailure, reason| {
+            [
+                repeated_failure.should_log(StateName::Connect, None),
+                repeated_failure.should_log(StateName::Idle, Some(reason)),
+            ]
+        };
+        let logged = ["refused"; 5].map(|reason| attempt(&mut repeated_failure, reason));
+        assert_eq!(logged, [[true; 2], [true; 2], [true; 2], [false; 2], [false; 2]]);
+        let logged = ["timed out"; 4].map(|reason| attempt(&mut repeated_failure, reason));
+        assert_eq!(logged, [[false, true], [true; 2], [true; 2], [false; 2]]);
+        assert!(repeated_failure.should_log(StateName::Established, None));
+        assert_eq!(attempt(&mut repeated_failure, "timed out"), [true; 2]);
     }
 }

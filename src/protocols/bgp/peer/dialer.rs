@@ -5,20 +5,22 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
 
 use secrecy::SecretString;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
-use super::Peer;
-use super::link::Link;
-use super::probe::{PROBE_DELAY, Probe};
+use super::link::connect_result;
 use super::status::StatusWriter;
+use crate::base::clock::{self, sleep_until};
 use crate::base::time::Instant;
+use crate::host::sockopt;
 use crate::protocols::bgp::discovery::{Discovery, PendingLookup};
 use crate::protocols::bgp::error::Error;
-use crate::protocols::bgp::fsm::{Input, Reason, Side, StateName};
+use crate::protocols::bgp::fsm::{CONNECT_TIMEOUT, Reason, StateName};
 use crate::protocols::bgp::gtsm;
-use crate::protocols::bgp::md5::{Counters, Diagnosis};
+use crate::protocols::bgp::md5::{Counters, Diagnosis, ProbeResult};
 use crate::protocols::bgp::settings::{Hops, PeerSettings};
 use crate::protocols::bgp::socket::Target;
 
@@ -180,34 +182,65 @@ impl Dialer {
     }
 }
 
-impl Peer {
-    /// Starts an outgoing attempt once the previous connection has closed. An unnumbered peer is discovered first.
-    pub(super) fn dial(&mut self, now: Instant) {
-        if !matches!(self.links.outgoing, Link::None) {
-            self.dial_pending = true;
-            return;
-        }
-        match self.dialer.start_lookup() {
-            Some(lookup) => self.links.outgoing = Link::Discovering(lookup),
-            None => self.connect(now),
-        }
+/// Reads the counters of this thread's network namespace. Returns an empty string on error.
+fn read_netstat() -> String {
+    std::fs::read_to_string("/proc/thread-self/net/netstat").unwrap_or_default()
+}
+
+/// The probe timeout, which allows one SYN retransmission after a second.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The delay from the start of a connection attempt to its probe, which then finishes just before the attempt.
+const PROBE_DELAY: Duration = Duration::from_millis(3000);
+
+const _: () = assert!(PROBE_DELAY.as_millis() + PROBE_TIMEOUT.as_millis() < CONNECT_TIMEOUT.as_millis());
+
+/// A TCP probe, cancelled on drop: connects, sends no data and closes with a reset. It shows whether the peer accepts a
+/// SYN with a given TCP-MD5 key, or with none, without disturbing the session.
+#[derive(Debug)]
+pub(super) struct Probe(JoinSet<ProbeResult>);
+
+impl Probe {
+    /// Starts a probe after `delay`. `is_vip` matches addresses that must not be used as the source.
+    pub(super) fn start(
+        target: Target,
+        delay: Duration,
+        is_vip: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            sleep_until(clock::now() + delay).await;
+            tokio::select! {
+                result = run_probe(target, is_vip) => result,
+                () = sleep_until(clock::now() + PROBE_TIMEOUT) => ProbeResult::Silence,
+            }
+        });
+        Self(task)
     }
 
-    /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
-    pub(super) fn connect(&mut self, now: Instant) {
-        let obstacle = self.outgoing_conflict(now).or_else(|| self.strict_bfd_obstacle());
-        if let Some(reason) = obstacle {
-            return self.fsm.handle(now, Side::Outgoing, Input::Down(reason));
-        }
-        let result = self.dialer.connect(now, self.rotation.in_use().cloned(), self.is_vip());
-        match result {
-            Ok(stream) => self.links.outgoing = Link::Dialing(stream),
-            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
+    /// Takes the result, if available.
+    pub(super) fn take_result(&mut self) -> Option<ProbeResult> {
+        self.0.try_join_next()?.ok()
+    }
+
+    /// Waits for the result. Cancel-safe. Never completes once the result has been taken.
+    pub(super) async fn wait(&mut self) -> ProbeResult {
+        match self.0.join_next().await {
+            Some(Ok(result)) => result,
+            Some(Err(_)) => ProbeResult::Silence,
+            None => std::future::pending().await,
         }
     }
 }
 
-/// Reads the counters of this thread's network namespace. Returns an empty string on error.
-fn read_netstat() -> String {
-    std::fs::read_to_string("/proc/thread-self/net/netstat").unwrap_or_default()
+async fn run_probe(target: Target, is_vip: impl Fn(IpAddr) -> bool + Send + Sync) -> ProbeResult {
+    let Ok(stream) = target.connect(&is_vip) else { return ProbeResult::Silence };
+    match connect_result(&stream).await {
+        Ok(()) => {
+            // After a FIN, the connection would remain in the peer's accept queue and look like a real attempt.
+            let _ = sockopt::reset(&stream);
+            ProbeResult::Accepted
+        }
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => ProbeResult::Refused,
+        Err(_) => ProbeResult::Silence,
+    }
 }
