@@ -1,6 +1,7 @@
 //! Conversions between released types and the daemon's own.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::base::keyed::Map;
 
@@ -22,6 +23,18 @@ impl<T: Released> Released for Option<T> {
 
     fn to_internal(&self) -> Self::Internal {
         self.as_ref().map(T::to_internal)
+    }
+}
+
+impl<T: Released> Released for Arc<T> {
+    type Internal = Arc<T::Internal>;
+
+    fn from_internal(internal: &Self::Internal) -> Self {
+        Self::new(T::from_internal(internal))
+    }
+
+    fn to_internal(&self) -> Self::Internal {
+        Arc::new(T::to_internal(self))
     }
 }
 

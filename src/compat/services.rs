@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::base::vip::{Attributes, Interface, ObjectName, PeerHost, Vip};
-use crate::compat::convert::Released;
+use crate::compat::convert::{Released, convert_fields};
 use crate::compat::vip::{Claim, Nodes};
 use crate::controller::evidence::Evidence;
 use crate::controller::ipam::pool::{AddressUsers, Allocation, Pool};
@@ -90,7 +90,7 @@ impl Pool {
     pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &ipam::pool::Taken) -> Result<Allocation, String> {
         let mut address_users = AddressUsers::new();
         for (address, users) in taken {
-            address_users.insert(*address, users.iter().map(|user| Arc::new(user.to_internal())).collect());
+            address_users.insert(*address, users.iter().map(Released::to_internal).collect());
         }
 
         // The released signature has neither the Service's current addresses nor the namespaces of the other Services.
@@ -236,62 +236,19 @@ impl Released for ByDhcp {
     }
 }
 
-impl Released for Wanted {
-    type Internal = ServiceRequest;
-
-    fn from_internal(internal: &ServiceRequest) -> Self {
-        Self {
-            uid: internal.uid.clone(),
-            created: internal.created,
-            addresses: internal.addresses.clone(),
-            by_dhcp: Released::from_internal(&internal.dhcp_requests),
-            origin: Released::from_internal(&internal.address_source),
-            families: internal.families.clone(),
-            one_is_enough: internal.allows_single_stack,
-            ports: internal.ports.clone(),
-            is_local: internal.is_local,
-            selector: internal.selector.clone(),
-            without_endpoints: internal.allows_no_endpoints,
-            interface: internal.interface.clone(),
-            lease: internal.lease.clone(),
-            own_election: internal.wants_dedicated_lease,
-            attributes: internal.attributes.clone(),
-            ingress: internal.ingress.clone(),
-            is_assigned: internal.is_status_ours,
-            awaits_cleanup: internal.awaits_cleanup,
-            vip_host: internal.vip_host.clone(),
-            is_open: internal.skips_port_filter,
-            refusals: internal.errors.clone(),
-        }
-    }
-
-    fn to_internal(&self) -> ServiceRequest {
-        ServiceRequest {
-            uid: self.uid.clone(),
-            created: self.created,
-            addresses: self.addresses.clone(),
-            dhcp_requests: self.by_dhcp.to_internal(),
-            address_source: self.origin.to_internal(),
-            families: self.families.clone(),
-            allows_single_stack: self.one_is_enough,
-            ports: self.ports.clone(),
-            is_local: self.is_local,
-            selector: self.selector.clone(),
-            allows_no_endpoints: self.without_endpoints,
-            interface: self.interface.clone(),
-            lease: self.lease.clone(),
-            wants_dedicated_lease: self.own_election,
-            attributes: self.attributes.clone(),
-            ingress: self.ingress.clone(),
-            is_status_ours: self.is_assigned,
-            marks: BTreeSet::new(),
-            awaits_cleanup: self.awaits_cleanup,
-            vip_host: self.vip_host.clone(),
-            skips_port_filter: self.is_open,
-            keep_connections: Default::default(),
-            errors: self.refusals.clone(),
-        }
-    }
+convert_fields! {
+    Wanted => ServiceRequest,
+    cloned: [
+        uid, created, addresses, families, ports, is_local, selector, interface, lease, attributes, ingress,
+        awaits_cleanup, vip_host
+    ],
+    renamed: [
+        one_is_enough = allows_single_stack, without_endpoints = allows_no_endpoints,
+        own_election = wants_dedicated_lease, is_assigned = is_status_ours, is_open = skips_port_filter,
+        refusals = errors
+    ],
+    converted: [by_dhcp = dhcp_requests, origin = address_source],
+    newer: |_| { marks: BTreeSet::new(), keep_connections: Default::default() }
 }
 
 // The input and the result of reconciliation.
@@ -385,78 +342,12 @@ impl Host {
     }
 }
 
-impl Released for Verdict {
-    type Internal = ServiceVerdict;
-
-    fn from_internal(internal: &ServiceVerdict) -> Self {
-        let ServiceVerdict {
-            request,
-            pool_request: _,
-            evidence: _,
-            name,
-            addresses,
-            interface,
-            nodes,
-            served,
-            unserved_reason: why_not,
-            is_reason_cluster_wide: is_general,
-            refusals,
-            is_status_wrong,
-            is_served_here: is_here,
-            needs_address,
-            awaits_cleanup,
-        } = internal.clone();
-        Self {
-            wanted: Arc::new(Wanted::from_internal(&request)),
-            nodes: Nodes::from_internal(&nodes),
-            name,
-            addresses,
-            interface,
-            served,
-            why_not,
-            is_general,
-            refusals,
-            is_status_wrong,
-            is_here,
-            needs_address,
-            awaits_cleanup,
-        }
-    }
-
-    fn to_internal(&self) -> ServiceVerdict {
-        let Self {
-            wanted,
-            name,
-            addresses,
-            interface,
-            nodes,
-            served,
-            why_not,
-            is_general,
-            refusals,
-            is_status_wrong,
-            is_here,
-            needs_address,
-            awaits_cleanup,
-        } = self.clone();
-        ServiceVerdict {
-            request: Arc::new(wanted.to_internal()),
-            pool_request: None,
-            evidence: Evidence::default(),
-            nodes: nodes.to_internal(),
-            name,
-            addresses,
-            interface,
-            served,
-            unserved_reason: why_not,
-            is_reason_cluster_wide: is_general,
-            refusals,
-            is_status_wrong,
-            is_served_here: is_here,
-            needs_address,
-            awaits_cleanup,
-        }
-    }
+convert_fields! {
+    Verdict => ServiceVerdict,
+    cloned: [name, addresses, interface, served, refusals, is_status_wrong, needs_address, awaits_cleanup],
+    renamed: [why_not = unserved_reason, is_general = is_reason_cluster_wide, is_here = is_served_here],
+    converted: [wanted = request, nodes = nodes],
+    newer: |_| { pool_request: None, evidence: Evidence::default() }
 }
 
 impl Released for Asked {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{self, Deadline, Deadlines, DesiredVip, Grant, NodeHealth};
 pub use crate::base::vip::{Attributes, Interface, Leftovers, ObjectName, Owner, PeerHost, Vip, WITHDRAW_LEAD};
-use crate::compat::convert::Released;
+use crate::compat::convert::{Released, convert_fields};
 use crate::wire::bgp::Origin;
 
 #[doc(hidden)]
@@ -176,24 +176,11 @@ impl Released for Fitness {
     }
 }
 
-impl Released for Condition {
-    type Internal = vip::Condition;
-
-    fn from_internal(internal: &vip::Condition) -> Self {
-        Self {
-            fitness: Fitness::from_internal(&internal.health),
-            reason: internal.reason.clone(),
-            heard_by: internal.established_sessions,
-        }
-    }
-
-    fn to_internal(&self) -> vip::Condition {
-        vip::Condition {
-            health: self.fitness.to_internal(),
-            reason: self.reason.clone(),
-            established_sessions: self.heard_by,
-        }
-    }
+convert_fields! {
+    Condition => vip::Condition,
+    cloned: [reason],
+    renamed: [heard_by = established_sessions],
+    converted: [fitness = health]
 }
 
 // The VIPs to bind and advertise.

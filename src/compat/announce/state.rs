@@ -10,7 +10,7 @@ use crate::base::keyed::Map;
 use crate::base::observed::{AnnouncerState, BackendStatus, Recipient};
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
-use crate::compat::convert::Released;
+use crate::compat::convert::{Released, convert_fields};
 
 /// A LAN or routing table to which a VIP is advertised. BGP peers are reported in their own status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,16 +21,10 @@ pub struct Audience {
     pub since: Instant,
 }
 
-impl Released for Audience {
-    type Internal = Recipient;
-
-    fn from_internal(internal: &Recipient) -> Self {
-        Self { whom: internal.name.clone(), since: internal.since }
-    }
-
-    fn to_internal(&self) -> Recipient {
-        Recipient { name: self.whom.clone(), since: self.since }
-    }
+convert_fields! {
+    Audience => Recipient,
+    cloned: [since],
+    renamed: [whom = name]
 }
 
 /// The advertisement state that a backend reports.

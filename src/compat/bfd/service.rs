@@ -6,7 +6,7 @@
 use std::io;
 
 use crate::base::time::Instant;
-use crate::compat::convert::Released;
+use crate::compat::convert::{Released, convert_fields};
 use crate::protocols::bfd::session::{Cause, Snapshot};
 use crate::protocols::bfd::{self, BfdSettings, Path, SessionHandle, SessionStatus};
 
@@ -31,34 +31,10 @@ pub struct Status {
     pub ignored: Option<String>,
 }
 
-impl Released for Status {
-    type Internal = SessionStatus;
-
-    fn from_internal(internal: &SessionStatus) -> Self {
-        Self {
-            view: internal.view,
-            since: internal.since,
-            ups: internal.up_count,
-            failures: internal.failures,
-            last_failure: internal.last_failure,
-            last_cause: internal.last_cause,
-            trouble: internal.error.clone(),
-            ignored: internal.discard_reason.clone(),
-        }
-    }
-
-    fn to_internal(&self) -> SessionStatus {
-        SessionStatus {
-            view: self.view,
-            since: self.since,
-            up_count: self.ups,
-            failures: self.failures,
-            last_failure: self.last_failure,
-            last_cause: self.last_cause,
-            error: self.trouble.clone(),
-            discard_reason: self.ignored.clone(),
-        }
-    }
+convert_fields! {
+    Status => SessionStatus,
+    cloned: [view, since, failures, last_failure, last_cause],
+    renamed: [ups = up_count, trouble = error, ignored = discard_reason]
 }
 
 /// A handle to the BFD thread. The thread exits once all clones and session handles are dropped and all sessions have

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::BgpConfig;
 use crate::base::vip::{Attributes, Vip};
-use crate::compat::convert::Released;
+use crate::compat::convert::{Released, convert_fields};
 use crate::settings::{
     self, ArpConfig, BalancerConfig, Capability, EgressConfig, Finding, HealthConfig, KeepConnectionsConfig,
     LeaseConfig, LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PrefixLengths, Priority, ProviderConfig,
@@ -134,88 +134,35 @@ impl Config {
     }
 }
 
-impl Released for Config {
-    type Internal = settings::Config;
-
-    fn from_internal(internal: &Self::Internal) -> Self {
-        Self {
-            node_name: internal.node_name.clone(),
-            vips: internal.vips.clone(),
-            names: internal.names.clone(),
-            vip_attributes: internal.vip_attributes.clone(),
-            vip_leases: internal.vip_leases.clone(),
-            prefix_lengths: internal.prefix_lengths,
-            interface: internal.interface.clone(),
-            api_port: internal.api_port,
-            bgp: BgpConfig::from_internal(&internal.bgp),
-            arp: internal.arp.clone(),
-            table: internal.table.clone(),
-            provider: internal.provider.clone(),
-            eip: internal.eip.clone(),
-            depends_on_labels: internal.depends_on_labels,
-            election: internal.election.clone(),
-            register: internal.lease_store.clone(),
-            balancers: internal.balancers.clone(),
-            services: internal.services.clone(),
-            health: internal.health.clone(),
-            kubeconfig: internal.kubeconfig.clone(),
-            control_socket: internal.control_socket.clone(),
-            health_port: internal.health_port,
-            http: internal.http,
-            labels_node: internal.labels_node,
-            drain_on_cordon: internal.drain_on_cordon,
-            log: internal.log,
-        }
-    }
-
-    fn to_internal(&self) -> Self::Internal {
-        settings::Config {
-            node_name: self.node_name.clone(),
-            vips: self.vips.clone(),
-            names: self.names.clone(),
-            vip_attributes: self.vip_attributes.clone(),
-            vip_leases: self.vip_leases.clone(),
-            prefix_lengths: self.prefix_lengths,
-            interface: self.interface.clone(),
-            api_port: self.api_port,
-            bgp: self.bgp.to_internal(),
-            arp: self.arp.clone(),
-            table: self.table.clone(),
-            provider: self.provider.clone(),
-            eip: self.eip.clone(),
-            depends_on_labels: self.depends_on_labels,
-            election: self.election.clone(),
-            lease_store: self.register.clone(),
-            balancers: self.balancers.clone(),
-            services: self.services.clone(),
-            health: self.health.clone(),
-            kubeconfig: self.kubeconfig.clone(),
-            control_socket: self.control_socket.clone(),
-            health_port: self.health_port,
-            http: self.http,
-            labels_node: self.labels_node,
-            drain_on_cordon: self.drain_on_cordon,
-            log: self.log,
-            kubernetes_addr: String::new(),
-            arp_burst_rate: ARP_BURST_RATE,
-            graceful_restart: None,
-            bgp_origin: None,
-            symmetric_return_path: false,
-            selects_interface: false,
-            honors_exclude_label: false,
-            shares_control_plane_vip: false,
-            metallb_namespace: None,
-            kube_proxy_health: Some(KUBE_PROXY_HEALTH),
-            heartbeat_interval: Some(HEARTBEAT_INTERVAL),
-            heartbeat_port: HEARTBEAT_PORT,
-            preserves_vip: false,
-            services_holdover: true,
-            keep_connections: KeepConnectionsConfig::DEFAULT,
-            services_lease: None,
-            priority: Priority::default(),
-            hooks: None,
-            egress: EgressConfig::default(),
-        }
+convert_fields! {
+    Config => settings::Config,
+    cloned: [
+        node_name, vips, names, vip_attributes, vip_leases, prefix_lengths, interface, api_port, arp, table, provider,
+        eip, depends_on_labels, election, balancers, services, health, kubeconfig, control_socket, health_port, http,
+        labels_node, drain_on_cordon, log
+    ],
+    renamed: [register = lease_store],
+    converted: [bgp = bgp],
+    newer: |_| {
+        kubernetes_addr: String::new(),
+        arp_burst_rate: ARP_BURST_RATE,
+        graceful_restart: None,
+        bgp_origin: None,
+        symmetric_return_path: false,
+        selects_interface: false,
+        honors_exclude_label: false,
+        shares_control_plane_vip: false,
+        metallb_namespace: None,
+        kube_proxy_health: Some(KUBE_PROXY_HEALTH),
+        heartbeat_interval: Some(HEARTBEAT_INTERVAL),
+        heartbeat_port: HEARTBEAT_PORT,
+        preserves_vip: false,
+        services_holdover: true,
+        keep_connections: KeepConnectionsConfig::DEFAULT,
+        services_lease: None,
+        priority: Priority::default(),
+        hooks: None,
+        egress: EgressConfig::default(),
     }
 }
 
@@ -230,18 +177,10 @@ pub struct Checked {
     pub notes: Vec<Finding>,
 }
 
-impl Released for Checked {
-    type Internal = settings::Checked;
-
-    fn from_internal(internal: &Self::Internal) -> Self {
-        let config = Config::from_internal(&internal.config);
-        Self { config, warnings: internal.warnings.clone(), notes: internal.notes.clone() }
-    }
-
-    fn to_internal(&self) -> Self::Internal {
-        let config = self.config.to_internal();
-        settings::Checked { config, warnings: self.warnings.clone(), notes: self.notes.clone() }
-    }
+convert_fields! {
+    Checked => settings::Checked,
+    cloned: [warnings, notes],
+    converted: [config = config]
 }
 
 #[cfg(test)]

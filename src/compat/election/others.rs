@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::Candidate;
 use crate::base::vip::ObjectName;
-use crate::compat::convert::Released;
+use crate::compat::convert::{Released, convert_fields};
 use crate::compat::vip::Condition;
 use crate::ownership::election::{OtherCandidates, OtherNode};
 use crate::ownership::legacy::LeaseSpread;
@@ -56,17 +56,10 @@ pub struct Neighbour {
     pub page: Option<String>,
 }
 
-impl Released for Neighbour {
-    type Internal = OtherNode;
-
-    fn from_internal(internal: &OtherNode) -> Self {
-        let condition = Condition::from_internal(&internal.condition);
-        Self { node: internal.node.clone(), condition, page: internal.page.clone() }
-    }
-
-    fn to_internal(&self) -> OtherNode {
-        OtherNode { node: self.node.clone(), condition: self.condition.to_internal(), page: self.page.clone() }
-    }
+convert_fields! {
+    Neighbour => OtherNode,
+    cloned: [node, page],
+    converted: [condition = condition]
 }
 
 /// What decides whether this node should hold one per-Service lease.

@@ -61,7 +61,7 @@ impl Writer {
 
     fn into_internal(self) -> ServiceWriter {
         let Self { api, node, asked, facts, notices } = self;
-        let desired = channel::import(asked, |asked| asked.to_internal());
+        let desired = channel::import(asked, |asked| Asked::to_internal(asked));
         let facts = channel::import(facts, Facts::to_internal);
         ServiceWriter { api, node, desired, facts, notices }
     }
