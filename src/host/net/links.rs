@@ -15,12 +15,15 @@ use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
-use rtnetlink::sys::SocketAddr;
+use rtnetlink::sys::{AsyncSocket as _, SocketAddr};
 use rtnetlink::{Handle, MulticastGroup};
+use socket2::SockRef;
 use tokio::time::{sleep, timeout};
 
+use super::bpf::ACCEPT;
 use super::interface::{LOOPBACK_NAME, link_name};
 use super::mark::{address_of, is_host, is_never_source, owner_of};
+use super::monitor::ignoring_bound_vips;
 use super::{Error, drive, dump};
 use crate::base::clock::now;
 use crate::base::publish;
@@ -343,7 +346,8 @@ impl Subscription {
     /// Subscribes and then lists, so that no change is missed.
     async fn open() -> Result<(Self, Links), Error> {
         let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
-        let (connection, handle, messages) = rtnetlink::new_multicast_connection(&groups)?;
+        let (mut connection, handle, messages) = rtnetlink::new_multicast_connection(&groups)?;
+        SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&ignoring_bound_vips(vec![ACCEPT]))?;
         drive(connection);
         let subscription = Self { messages, _handle: handle };
         let Ok(links) = timeout(LIST_TIMEOUT, list()).await else { return Err(Error::Silent(LIST_TIMEOUT)) };

@@ -20,7 +20,7 @@ use rtnetlink::sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use socket2::{SockFilter, SockRef, Socket};
 use tokio::io::unix::AsyncFd;
 
-use super::bpf::{ACCEPT, DROP, load_u8, load_u16, load_u32, skip_unless_equal};
+use super::bpf::{ACCEPT, DROP, load_attribute_u8, load_u8, load_u16, load_u32, skip_unless_equal};
 use super::egress::{NAME as EGRESS, TUNNEL_ADDRESS};
 use super::interface::link_name;
 use super::links::kind_of;
@@ -37,6 +37,9 @@ const BUFFER_SIZE: usize = 16 << 10;
 const SEQUENCE_NUMBER: u32 = 8;
 const ROUTE_PREFIX_LENGTH: u32 = 17;
 const ROUTE_PROTOCOL: u32 = 21;
+/// The end of a `struct ifaddrmsg` in that place.
+const ADDRESS_ATTRIBUTES: u32 = 24;
+const IFA_PROTO: u32 = 11;
 
 /// The long-term interval between restorations.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -436,17 +439,25 @@ fn is_own_rule(payload: &[u8]) -> bool {
     RuleMessage::parse(payload).is_ok_and(|rule| rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into())))
 }
 
+/// Drops the additions and renewals of addresses with vipcast's mark, and runs `program` for other notifications.
+pub(super) fn ignoring_bound_vips(program: Vec<SockFilter>) -> Vec<SockFilter> {
+    let if_new_address = [load_u16(TYPE), skip_unless_equal(libc::RTM_NEWADDR.to_be().into(), 8)];
+    let load_protocol = load_attribute_u8(ADDRESS_ATTRIBUTES, IFA_PROTO);
+    let drop_if_marked = [skip_unless_equal(PROTOCOL.into(), 1), DROP];
+    if_new_address.into_iter().chain(load_protocol).chain(drop_if_marked).chain(program).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::UnixDatagram;
 
     use rtnetlink::packet_core::NetlinkMessage;
+    use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
     use rtnetlink::packet_route::route::RouteMessage;
     use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
     use socket2::SockRef;
 
     use super::*;
-    use crate::host::net::mark::PROTOCOL;
 
     /// The sequence number of another program's request.
     const FOREIGN: u32 = 1;
@@ -476,6 +487,29 @@ mod tests {
         receiver.set_nonblocking(true).unwrap();
         sender.send(datagram).unwrap();
         receiver.recv(&mut [0; 64]).is_ok()
+    }
+
+    #[test]
+    fn the_renewal_of_a_vip_is_dropped_and_its_removal_passes() {
+        use RouteNetlinkMessage::{DelAddress, NewAddress};
+        let address = |protocol: Option<u8>| {
+            let mut address = AddressMessage::default();
+            address.attributes.push(AddressAttribute::Local([192, 0, 2, 1].into()));
+            address.attributes.extend(protocol.map(|protocol| AddressAttribute::Protocol(protocol.into())));
+            address
+        };
+        for (change, expected) in [
+            (NewAddress(address(Some(PROTOCOL))), false),
+            (NewAddress(address(Some(BGP))), true),
+            (NewAddress(address(None)), true),
+            (DelAddress(address(Some(PROTOCOL))), true),
+        ] {
+            let mut message = NetlinkMessage::from(change);
+            message.finalize();
+            let mut bytes = vec![0; message.buffer_len()];
+            message.serialize(&mut bytes);
+            assert_eq!(accepts(&ignoring_bound_vips(vec![ACCEPT]), &bytes), expected, "{message:?}");
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use socket2::SockRef;
 
 use super::local_route::LocalRoute;
 use super::mark::{PROTOCOL, address_of, is_node_address};
-use super::monitor::{Match, filter_accepting};
+use super::monitor::{Match, filter_accepting, ignoring_bound_vips};
 use super::{ANCHOR, Error, drive};
 
 /// Yields each address or local route that is removed from the host. `None` means that all VIPs need verifying. Must be
@@ -24,7 +24,8 @@ pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 
     let groups = [Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
     let (mut connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
     let matches = [Match::any(libc::RTM_NEWADDR), Match::any(libc::RTM_DELADDR), Match::removed_route(PROTOCOL)];
-    SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&filter_accepting(&matches))?;
+    let program = ignoring_bound_vips(filter_accepting(&matches));
+    SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&program)?;
     drive(connection);
 
     Ok(messages.filter_map(|(message, _)| {
