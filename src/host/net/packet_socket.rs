@@ -89,10 +89,10 @@ const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
     ]
 }
 
-/// Registers a non-blocking socket with the tokio runtime.
+/// Registers a non-blocking socket with the tokio runtime, only for reading: a sent packet must wake no thread.
 pub(super) fn register(socket: Socket) -> io::Result<AsyncFd<Socket>> {
     #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
-    AsyncFd::new(socket)
+    AsyncFd::with_interest(socket, tokio::io::Interest::READABLE)
 }
 
 /// Waits for packets and returns a batch, each truncated to `length` bytes.

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::task::Poll;
 
-use rustix::net::{RecvFlags, recvfrom};
-use tokio::net::UdpSocket;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 use super::contact::Key;
 use super::detector::Paths;
@@ -28,7 +28,8 @@ pub(super) struct Pair {
 
 struct Socket {
     address: SocketAddr,
-    udp: UdpSocket,
+    /// Registered only for reading. Each sent packet would otherwise wake the thread when it frees its buffer.
+    udp: AsyncFd<UdpSocket>,
 }
 
 /// An address on which no socket could be opened.
@@ -79,7 +80,7 @@ impl Sockets {
     /// Waits until a packet may have arrived. Cancel-safe.
     pub(super) async fn readable(&self) {
         std::future::poll_fn(|context| {
-            let is_ready = self.sockets.iter().any(|socket| socket.udp.poll_recv_ready(context).is_ready());
+            let is_ready = self.sockets.iter().any(|socket| socket.udp.poll_read_ready(context).is_ready());
             if is_ready { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
@@ -88,7 +89,7 @@ impl Sockets {
     /// Reads a waiting packet, and returns its length and the path on which it arrived.
     pub(super) fn receive(&self, buffer: &mut [u8]) -> Option<(usize, Pair)> {
         self.sockets.iter().find_map(|socket| {
-            let (length, remote) = socket.udp.try_recv_from(buffer).ok()?;
+            let (length, remote) = socket.udp.try_io(Interest::READABLE, |udp| udp.recv_from(buffer)).ok()?;
             Some((length, Pair { local: socket.address, remote }))
         })
     }
@@ -96,8 +97,7 @@ impl Sockets {
     /// Like [`Self::receive`], but also finds a packet that the runtime has not reported yet.
     pub(super) fn receive_unreported(&self, buffer: &mut [u8]) -> Option<(usize, Pair)> {
         self.sockets.iter().find_map(|socket| {
-            let (length, _, source) = recvfrom(&socket.udp, &mut *buffer, RecvFlags::DONTWAIT).ok()?;
-            let remote = SocketAddr::try_from(source?).ok()?;
+            let (length, remote) = socket.udp.get_ref().recv_from(buffer).ok()?;
             Some((length, Pair { local: socket.address, remote }))
         })
     }
@@ -143,22 +143,22 @@ impl Sockets {
     /// Sends one packet. An error is ignored, because it has the same effect as a lost packet.
     fn send(&self, pair: Pair, packet: &[u8]) {
         if let Some(socket) = self.sockets.iter().find(|socket| socket.address == pair.local) {
-            let _ = socket2::SockRef::from(&socket.udp).send_to(packet, &pair.remote.into());
+            let _ = socket.udp.get_ref().send_to(packet, pair.remote);
         }
     }
 }
 
 /// Binds the first free port, starting at `first`.
-fn bind_free_port(ip: IpAddr, first: u16) -> io::Result<std::net::UdpSocket> {
+fn bind_free_port(ip: IpAddr, first: u16) -> io::Result<UdpSocket> {
     let last = first.saturating_add(MAX_PORT_ATTEMPTS - 1);
     for port in first..last {
-        match std::net::UdpSocket::bind((ip, port)) {
+        match UdpSocket::bind((ip, port)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             result => return result,
         }
     }
     // The last attempt returns its error even if the port is in use.
-    std::net::UdpSocket::bind((ip, last))
+    UdpSocket::bind((ip, last))
 }
 
 fn open_socket(ip: IpAddr, first_port: u16) -> io::Result<Socket> {
@@ -172,5 +172,7 @@ fn open_socket(ip: IpAddr, first_port: u16) -> io::Result<Socket> {
     }
 
     let address = socket.local_addr()?;
-    Ok(Socket { address, udp: UdpSocket::from_std(socket)? })
+    #[expect(deprecated, reason = "a UdpSocket owns its descriptor; the replacement is an unsafe function")]
+    let udp = AsyncFd::with_interest(socket, Interest::READABLE)?;
+    Ok(Socket { address, udp })
 }
