@@ -64,18 +64,22 @@ impl HostWatch {
                 poll_at = now() + GATEWAY_POLL_INTERVAL;
             }
 
-            state.peers = self.peers.get_and_update().keys().map(|key| key.host.clone()).collect();
+            let peers = self.peers.get();
+            let announcer = self.announcer.get();
+            state.peers = peers.keys().map(|key| key.host.clone()).collect();
             state.reserved = self.reserved_addresses(&state.peers, &last_gateways);
-            state.bound = self.announcer.get_and_update().bound.clone();
+            state.bound = announcer.bound.clone();
             let probes = self.probes.get_and_update();
             state.vacant = probes.vacant.clone();
             let mut reported = self.placements.get_and_update().conflicts.clone();
             reported.extend(probes.taken.clone());
-            conflicts.update(now(), &self.announcer.get().failures, &reported);
+            conflicts.update(now(), &announcer.failures, &reported);
             state.answered_elsewhere = conflicts.lasting.clone();
             host.set(state.clone());
 
             let wake_at = conflicts.next_deadline().map_or(poll_at, |at| at.min(poll_at));
+            // The announcer and the peers change with every route, which this state does not depend on.
+            let differs = |new: &AnnouncerState| new.bound != announcer.bound || new.failures != announcer.failures;
             let result = tokio::select! {
                 result = self.links.changed() => {
                     self.read_links(&mut state);
@@ -92,10 +96,10 @@ impl HostWatch {
                 }
                 // Only ARP mode has a prober.
                 Ok(()) = self.probes.changed() => Ok(()),
-                result = self.announcer.changed() => result,
+                result = self.announcer.wait_for(differs) => result.map(drop),
                 result = self.placements.changed() => result,
                 result = self.vips.changed() => result,
-                result = self.peers.changed() => result,
+                result = self.peers.wait_for(|new| new.keys().ne(peers.keys())) => result.map(drop),
                 result = self.api.changed() => result,
                 () = sleep_until(wake_at) => Ok(()),
             };

@@ -69,6 +69,7 @@ impl Checks {
                 peers = sources.peers.get();
                 routes.set(state::check_routes(&peers).into_iter().collect());
             }
+            let announcer = sources.announcer.get();
             let snapshot = sources.snapshot();
             let mut findings = state::check_all(&self.config.get(), &snapshot, now());
             if let Some(member) = &sources.member {
@@ -81,16 +82,17 @@ impl Checks {
             let has_error = findings.iter().any(|finding| finding.severity == Severity::Error);
             publisher.set(findings.into_iter().collect());
 
-            sleep(MIN_INTERVAL).await;
+            let pause_ends_at = now() + MIN_INTERVAL;
             tokio::select! {
-                Ok(()) = sources.announcer.changed() => {}
-                Ok(()) = sources.peers.changed() => {}
+                Ok(_) = sources.announcer.wait_for(|new| state::addresses_differ(&announcer, new)) => {}
+                Ok(_) = sources.peers.wait_for(|new| state::sessions_differ(&peers, new)) => {}
                 Ok(()) = sources.condition.changed() => {}
                 Ok(()) = sources.for_services.changed() => {}
                 Ok(()) = sources.reload.changed() => {}
                 Ok(()) = sources.elections.changed(), if has_error => {}
-                () = sleep(STATE_INTERVAL) => {}
+                () = sleep(STATE_INTERVAL) => continue,
             }
+            sleep(pause_ends_at - now()).await;
         }
     }
 
