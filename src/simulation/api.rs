@@ -96,6 +96,12 @@ pub(super) struct Lease {
     pub(super) content: Rc<Content>,
 }
 
+impl PartialEq for Lease {
+    fn eq(&self, other: &Self) -> bool {
+        self.version == other.version && Rc::ptr_eq(&self.content, &other.content)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Get(LeaseName),
@@ -141,7 +147,7 @@ impl Store {
 
     pub(super) fn execute(&mut self, request: Request) -> Response {
         let (name, version, content) = match request {
-            Request::Get(name) => return Ok(self.leases.get(&name).cloned()),
+            Request::Get(name) => return Ok(self.get(name)),
             Request::Put { name, version, content } => (name, version, content),
         };
 
@@ -157,6 +163,16 @@ impl Store {
         self.leases.insert(name, lease.clone());
         self.log.push((name.selector(), WatchEvent::Changed(lease.clone())));
         Ok(Some(lease))
+    }
+
+    pub(super) fn get(&self, name: LeaseName) -> Option<Lease> {
+        self.leases.get(&name).cloned()
+    }
+
+    /// Brings back an old version without a watch event. No revision is reused, because compare-and-swap could not
+    /// detect that.
+    pub(super) fn restore(&mut self, lease: Lease) {
+        self.leases.insert(lease.name, lease);
     }
 
     pub(super) fn delete(&mut self, name: LeaseName) {

@@ -1,18 +1,15 @@
 //! Checks what clients observe against the documentation. It uses no code and no constant of the product.
-//!
-//! - **One owner.** Two nodes never rely on a lease for one address, and both respond only briefly.
-//! - **Served again.** An outage ends within the documented bound.
-//! - **No move without a cause.** An address leaves a node only after a fault that justifies it.
 
 mod rules;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
 use super::fault::Fault;
-use super::scenario::{ADDRESSES, Protocol, Topology};
+use super::scenario::{CONTROL_PLANE, Protocol, Topology};
 use rules::Rules;
 
 /// The state of one address. Each `usize` is the index of a node.
@@ -24,13 +21,26 @@ pub(super) struct Observation {
     pub(super) responders: Vec<usize>,
     /// The running nodes that announce the address under a lease, and would not yield it.
     pub(super) lease_holders: Vec<usize>,
+    /// The term of the only lease holder.
+    pub(super) term: Option<u64>,
+    /// Whether a router prefers a route that the only lease holder's should beat.
+    pub(super) is_misrouted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Property {
+    /// Two nodes never rely on a lease for one address, and both respond only briefly.
     OneOwner,
+    /// An outage ends within the documented bound.
     ServedAgain,
+    /// An address leaves a node only after a fault that justifies it.
     NoMoveWithoutCause,
+    /// The control plane's leader stops before its last stored renewal expires.
+    LeadershipExpires,
+    TermsIncrease,
+    NewestRouteWins,
+    /// Flapping health moves the lease no more often than the dwell time allows.
+    MovesAreDamped,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +68,10 @@ struct AddressHistory {
     unserved_since: Option<Duration>,
     /// Since when more than one node has responded for it.
     duplicated_since: Option<Duration>,
+    /// The last term, and its node.
+    term: Option<(u64, usize)>,
+    /// When the term has passed to another node.
+    takeovers: Vec<Duration>,
 }
 
 /// Follows the observations of every address, and records the first violation of a property.
@@ -65,21 +79,37 @@ pub(super) struct Checker {
     topology: Topology,
     /// The faults that have begun, in that order.
     faults: Vec<Fault>,
-    addresses: [AddressHistory; ADDRESSES],
+    addresses: Vec<AddressHistory>,
+    /// When each node sent its last stored write of the control-plane Lease.
+    renewals: Vec<Duration>,
+    /// The nodes that have served a Service.
+    service_owners: BTreeSet<usize>,
     /// The first violation.
     pub(super) violation: Option<Violation>,
 }
 
 impl Checker {
     pub(super) fn new(topology: Topology) -> Self {
-        Self { topology, faults: Vec::new(), addresses: Default::default(), violation: None }
+        let addresses = (0..topology.addresses()).map(|_| AddressHistory::default()).collect();
+        Self {
+            topology,
+            faults: Vec::new(),
+            addresses,
+            renewals: vec![Duration::ZERO; topology.nodes],
+            service_owners: BTreeSet::new(),
+            violation: None,
+        }
+    }
+
+    pub(super) fn note_renewal(&mut self, node: usize, sent: Duration) {
+        self.renewals[node] = self.renewals[node].max(sent);
     }
 
     pub(super) fn add_fault(&mut self, fault: Fault) {
         self.faults.push(fault);
     }
 
-    pub(super) const fn observation(&self, address: usize) -> &Observation {
+    pub(super) fn observation(&self, address: usize) -> &Observation {
         &self.addresses[address].current
     }
 
@@ -96,12 +126,21 @@ impl Checker {
     /// Records the state of an address from `now` on.
     pub(super) fn observe(&mut self, now: Duration, address: usize, observation: Observation) {
         if self.violation.is_none() {
-            self.violation = self.check(now, address, &observation);
+            self.violation =
+                self.check(now, address, &observation).or_else(|| self.check_leader(now, address, &observation));
         }
 
         let owner = self.owner_in(&observation);
+        if address != CONTROL_PLANE {
+            self.service_owners.extend(owner);
+        }
+        let term = self.term_in(&observation);
         let history = &mut self.addresses[address];
         history.owner = owner.or(history.owner);
+        if term.zip(history.term).is_some_and(|((_, node), (_, previous))| node != previous) {
+            history.takeovers.push(now);
+        }
+        history.term = term.or(history.term);
         if observation.serving.is_some() {
             history.unserved_since = None;
         } else {
@@ -118,7 +157,60 @@ impl Checker {
     /// While two nodes answer ARP, clients follow whichever was last, so neither counts as the owner.
     fn owner_in(&self, observation: &Observation) -> Option<usize> {
         let is_contested = self.topology.protocol == Protocol::Arp && observation.responders.len() > 1;
-        if is_contested { None } else { observation.serving }
+        // Nor does a standby.
+        if is_contested { None } else { observation.serving.filter(|node| observation.responders.contains(node)) }
+    }
+
+    /// The term and the node of the only lease holder, unless that is kube-vip.
+    fn term_in(&self, observation: &Observation) -> Option<(u64, usize)> {
+        let node = *observation.lease_holders.first()?;
+        if self.topology.runs_kube_vip(node) { None } else { Some((observation.term?, node)) }
+    }
+
+    /// Checks the lease holder's deadline, route and term.
+    fn check_leader(&self, now: Duration, address: usize, next: &Observation) -> Option<Violation> {
+        let rules = Rules { topology: &self.topology, faults: &self.faults, address };
+        let history = &self.addresses[address];
+        let violation = |property, description| Some(Violation { property, address, at: now, description });
+
+        for &node in &history.current.lease_holders {
+            let renewed = self.renewals[node];
+            if rules.has_expired(now, node, renewed) {
+                return violation(
+                    Property::LeadershipExpires,
+                    format!("is on n{node}, which renewed at {renewed:.3?}"),
+                );
+            }
+        }
+        if rules.may_have_lost_record(now) || next.lease_holders.iter().any(|node| rules.has_outdated_clock(now, *node))
+        {
+            return None;
+        }
+        if next.is_misrouted {
+            return violation(Property::NewestRouteWins, format!("is not routed to {:?}", next.lease_holders));
+        }
+
+        let (term, node) = self.term_in(next)?;
+        let (previous_term, previous_node) = history.term?;
+        if term < previous_term || (term == previous_term && node != previous_node) {
+            return violation(Property::TermsIncrease, format!("has term {term} after {previous_term}"));
+        }
+        if node != previous_node && rules.is_within_dwell_time(now, &history.takeovers) {
+            return violation(Property::MovesAreDamped, format!("moved again after {:.3?}", history.takeovers));
+        }
+        None
+    }
+
+    /// Whether overlapping faults have left all Services on the node `from`, which now hands one over without a gap
+    /// to a node that has had none. A new cluster does that for 30 s.
+    fn is_spreading(&self, address: usize, from: usize, to: usize) -> bool {
+        let mut services = self.addresses[CONTROL_PLANE + 1..].iter();
+        let serves_all = services.all(|history| history.owner == Some(from) && history.unserved_since.is_none());
+        self.topology.spreads_services
+            && address != CONTROL_PLANE
+            && self.faults.len() > 1
+            && serves_all
+            && !self.service_owners.contains(&to)
     }
 
     /// Checks the period that ends at `now`, and the change to `next`.
@@ -127,7 +219,7 @@ impl Checker {
         let history = &self.addresses[address];
         let violation = |property, at, description| Some(Violation { property, address, at, description });
 
-        if next.lease_holders.len() > 1 && !rules.allows_two_lease_holders(now) {
+        if next.lease_holders.len() > 1 && !rules.allows_lease_holders(now, &next.lease_holders) {
             return violation(Property::OneOwner, now, format!("has the lease holders {:?}", next.lease_holders));
         }
 
@@ -149,6 +241,7 @@ impl Checker {
         if let (Some(from), Some(to)) = (history.owner, self.owner_in(next))
             && from != to
             && !rules.justifies_move(from)
+            && !self.is_spreading(address, from, to)
         {
             return violation(Property::NoMoveWithoutCause, now, format!("moved from n{from} to n{to}"));
         }

@@ -24,6 +24,15 @@ pub(super) enum FaultKind {
     Kill(usize),
     /// SIGSTOP. The kernel keeps running.
     Pause(usize),
+    /// A paused virtual machine. Its kernel and its clock stop too.
+    Suspend(usize),
+    /// SIGTERM. The next process starts when the fault has ended and this one has exited.
+    Shutdown(usize),
+    Drain(usize),
+    /// The kernel loses its VIPs, and refuses to bind any.
+    BindFailure(usize),
+    /// The wall clock is 20 s behind.
+    WallClockStep(usize),
     CarrierLoss(usize),
     /// The link drops all frames and keeps its carrier.
     DeadLink(usize),
@@ -39,6 +48,12 @@ pub(super) enum FaultKind {
     HeartbeatsBlocked,
     /// The node reaches no API server.
     ApiPartition(usize),
+    /// A third of the node's requests and responses are up to 4 s late, which can be after their timeout.
+    ErraticApi(usize),
+    /// The node's watches stay open and deliver nothing.
+    WatchStall(usize),
+    /// The API denies all requests for candidate Leases.
+    CandidatesDenied,
     /// The node's own API server restarts, and its requests go to another one.
     LocalApiRestart(usize),
     /// etcd is frozen. It applies the waiting requests when it resumes.
@@ -58,6 +73,10 @@ pub(super) enum FaultKind {
         stagger: Duration,
     },
     Deletion(DeletedLease),
+    /// Another client annotates the control-plane Lease.
+    Annotation,
+    /// When the fault ends, the control-plane Lease is restored from a backup that was made at its start.
+    Restore,
 }
 
 impl FaultKind {

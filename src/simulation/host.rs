@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt as _;
-use rand::rngs::StdRng;
+use rand::rngs::Xoshiro256PlusPlus;
 
+use super::clock::Clock;
 use crate::base::time::Instant;
-use crate::base::vip::Vip;
+use crate::base::vip::{Preference, Vip};
 
 /// The delays between the speaker's attempts to restore a session, in milliseconds.
 const RECONNECT_DELAYS: std::ops::Range<u64> = 375..500;
 
 /// The state that the kernel keeps for a node. It outlives the vipcast process.
 pub(super) struct Host {
-    /// The bound addresses, each with the end of its lifetime, if it has one.
+    pub(super) clock: Clock,
+    /// The bound addresses, each with the end of its lifetime on the node's clock, if it has one.
     pub(super) addresses: BTreeMap<Vip, Option<Instant>>,
     pub(super) has_carrier: bool,
     /// How late an expired address is removed.
@@ -23,8 +25,8 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn new(expiry_delay: Duration) -> Self {
-        Self { addresses: BTreeMap::new(), has_carrier: true, expiry_delay, session: Session::default() }
+    pub(super) fn new(clock: Clock, expiry_delay: Duration) -> Self {
+        Self { clock, addresses: BTreeMap::new(), has_carrier: true, expiry_delay, session: Session::default() }
     }
 
     /// Binds an address or renews it. `lifetime` is in seconds.
@@ -40,10 +42,10 @@ impl Host {
         self.addresses.len() != previous_count
     }
 
-    /// When [`Self::expire`] or [`Session::update`] next has something to do.
+    /// The true time at which [`Self::expire`] or [`Session::update`] next has something to do.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let expiries = self.addresses.values().flatten().copied();
-        let timers = [self.session.connect_at, self.session.withdrawal_deadline()];
+        let expiries = self.addresses.values().flatten().map(|expiry| self.clock.time_of(*expiry));
+        let timers = [self.session.connect_at, self.session.drop_at, self.session.withdrawal_deadline()];
         expiries.chain(timers.into_iter().flatten()).filter(|at| now < *at).min()
     }
 }
@@ -51,11 +53,14 @@ impl Host {
 /// The attributes of an advertised address by which the router chooses a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Route {
-    pub(super) prepend: u8,
-    pub(super) med: Option<u32>,
+    pub(super) preference: Preference,
     pub(super) term: Option<u64>,
-    /// When the node's ownership ends. The router does not know it.
-    pub(super) until: Option<Instant>,
+}
+
+impl Route {
+    pub(super) const fn is_standby(&self) -> bool {
+        self.term.is_none()
+    }
 }
 
 /// What a session depends on.
@@ -65,15 +70,20 @@ pub(super) struct SessionPath {
     pub(super) is_connected: bool,
     pub(super) router_accepts: bool,
     pub(super) is_process_running: bool,
+    pub(super) router_timeout: Option<Duration>,
 }
 
-/// The BGP session between a node and the router. It has no hold timer, so a failed node's routes stay until it returns.
+/// The BGP session between a node and the router. Its timers use the true time.
 #[derive(Default)]
 pub(super) struct Session {
     /// The state at the node's end.
     pub(super) is_established: bool,
     /// When the speaker next tries to connect. `None` while it is connected or no process runs.
     connect_at: Option<Instant>,
+    /// When the router drops the routes of a node that has gone silent.
+    drop_at: Option<Instant>,
+    /// When the node's ownership of each address ends. The router does not know it.
+    pub(super) deadlines: BTreeMap<Vip, Instant>,
     /// The routes that the process wants to advertise.
     pub(super) sent: BTreeMap<Vip, Route>,
     /// The routes that the router has.
@@ -93,17 +103,18 @@ impl Session {
             return None;
         }
         let withdrawn = self.received.iter().filter(|(vip, _)| !self.sent.contains_key(vip));
-        withdrawn.filter_map(|(_, route)| route.until).min()
+        withdrawn.filter_map(|(vip, _)| self.deadlines.get(vip).copied()).min()
     }
 
     /// Connects, and delivers the routes. Returns whether either end has changed.
-    pub(super) fn update(&mut self, now: Instant, path: SessionPath, random: &mut StdRng) -> bool {
+    pub(super) fn update(&mut self, now: Instant, path: SessionPath, random: &mut Xoshiro256PlusPlus) -> bool {
         let was_established = self.is_established;
         if path.is_process_running {
             self.run_timers(now, path, random);
         }
 
-        let mut is_changed = self.is_established != was_established;
+        let is_dropped = self.run_router_timer(now, path);
+        let mut is_changed = is_dropped || self.is_established != was_established;
         if path.is_connected && self.is_established && self.received != self.sent {
             self.received.clone_from(&self.sent);
             is_changed = true;
@@ -116,7 +127,30 @@ impl Session {
         is_changed
     }
 
-    fn run_timers(&mut self, now: Instant, path: SessionPath, random: &mut StdRng) {
+    /// Returns whether the router's hold timer or BFD has expired.
+    fn run_router_timer(&mut self, now: Instant, path: SessionPath) -> bool {
+        let Some(timeout) = path.router_timeout else { return false };
+        let is_open = self.is_established || !self.received.is_empty();
+        if !is_open || (path.is_connected && path.is_process_running) {
+            self.drop_at = None;
+            return false;
+        }
+        if now < *self.drop_at.get_or_insert(now + timeout) {
+            return false;
+        }
+        self.reset(now);
+        true
+    }
+
+    /// Closes the router's end. The node notices at once.
+    pub(super) fn reset(&mut self, now: Instant) {
+        self.received.clear();
+        if self.is_established {
+            self.close(Some(now + Duration::from_millis(1)));
+        }
+    }
+
+    fn run_timers(&mut self, now: Instant, path: SessionPath, random: &mut Xoshiro256PlusPlus) {
         let is_overdue = !path.is_connected && self.withdrawal_deadline().is_some_and(|at| now >= at);
         let is_attempt_due = self.connect_at.is_some_and(|at| now >= at);
         if is_attempt_due && path.is_connected && path.router_accepts {

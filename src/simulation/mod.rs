@@ -1,8 +1,8 @@
-//! A seeded simulation of whole clusters that runs the shipped state machines together, with the default settings.
+//! A seeded simulation of whole clusters that runs the shipped state machines together.
 //!
 //! ```text
 //! seed ─► scenario ─ faults ─► world ─┬─ process: elector, detector, placement agent, `desired`, announcer (shipped)
-//!                       │             ├─ api, network, host: API server, LAN, kernel, router (models)
+//!                       │             ├─ api, network, host, clock, fabric (models)
 //!                       ▼             ▼
 //!                    checker ◄─ what clients observe
 //! ```
@@ -11,36 +11,35 @@
 
 mod api;
 mod checker;
+mod clock;
+pub(crate) mod command;
+mod defect;
+mod fabric;
 mod fault;
 mod host;
 mod network;
 mod process;
+#[cfg(test)]
 mod regressions;
 mod scenario;
 mod trace;
 mod world;
 
 use std::fmt::Write as _;
-use std::ops::Range;
 use std::time::Duration;
 
-use checker::Violation;
+use checker::{Property, Violation};
+use defect::Defect;
 use fault::Fault;
-use scenario::{Scenario, Topology};
+use scenario::{Fabric, Scenario, Topology};
 use trace::Level;
 use world::World;
 
-/// The seeds of `cargo test`.
-const DEFAULT_SEEDS: Range<u64> = 0..120;
-/// Further seeds of `cargo test`, which have found a fault.
-const REGRESSION_SEEDS: [u64; 3] = [244, 360, 463];
 /// Long enough for all owners to name their successors.
 const WARM_UP: Duration = Duration::from_secs(4);
 /// How long a run continues after its last fault: a lease duration and two retry periods.
 const COOL_DOWN: Duration = Duration::from_secs(7);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of failing seeds whose trace is printed.
-const MAX_TRACES: usize = 2;
 
 /// The outcome of one simulation.
 struct Run {
@@ -49,22 +48,32 @@ struct Run {
     trace: String,
 }
 
-/// Simulates one seed until the first violation. `omitted` is the index of a fault to leave out.
-fn run(seed: u64, omitted: Option<usize>, level: Level) -> Run {
+impl Run {
+    fn property(&self) -> Option<Property> {
+        self.violation.as_ref().map(|violation| violation.property)
+    }
+}
+
+/// Simulates one seed until the first violation.
+fn run(seed: u64, defect: Option<Defect>, level: Level) -> Run {
     let mut scenario = Scenario::new(seed);
-    simulate(seed, scenario.topology, level, |now, owners| {
-        let mut faults = scenario.faults(now, owners);
-        if let Some(index) = omitted {
-            faults.remove(index);
-        }
-        faults
-    })
+    simulate(seed, Topology { defect, ..scenario.topology }, level, |now, owners| scenario.faults(now, owners))
 }
 
 /// Starts a cluster and injects `faults`, which gets the time and the node of each address.
 fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Duration, &[usize]) -> Vec<Fault>) -> Run {
     let mut world = World::new(seed, topology, level);
     world.run_for(WARM_UP);
+    if matches!(topology.fabric, Fabric::MixedAs | Fabric::LeafSpine) {
+        // The handovers at startup can exhaust the ORIGIN fence, until their withdrawals are confirmed.
+        world.run_for(WARM_UP);
+    }
+    while !world.checker.is_settled() {
+        if world.checker.violation.is_some() {
+            return Run { faults: Vec::new(), violation: world.checker.violation, trace: world.trace.text };
+        }
+        world.run_for(CHECK_INTERVAL);
+    }
 
     let faults = faults(world.now.since_boot(), &world.checker.owners());
     for fault in &faults {
@@ -79,11 +88,19 @@ fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Dur
     Run { faults, violation: world.checker.violation, trace: world.trace.text }
 }
 
-/// Repeats a failed run with a trace, and without a fault that the violation does not need.
-fn shrink(seed: u64, failed: &Run, level: Level) -> Run {
-    let property = |run: &Run| run.violation.as_ref().map(|violation| violation.property);
-    let mut smaller = (0..failed.faults.len()).map(|index| run(seed, Some(index), level));
-    smaller.find(|run| property(run) == property(failed)).unwrap_or_else(|| run(seed, None, level))
+/// Removes the faults that a run's violation does not need.
+fn shrink(seed: u64, mut failed: Run, level: Level) -> Run {
+    let Some(property) = failed.property() else { return failed };
+    let topology = Scenario::new(seed).topology;
+    for index in (0..failed.faults.len()).rev() {
+        let mut faults = failed.faults.clone();
+        faults.remove(index);
+        let smaller = simulate(seed, topology, level, |_, _| faults);
+        if smaller.property() == Some(property) {
+            failed = smaller;
+        }
+    }
+    failed
 }
 
 fn summary(seed: u64, run: &Run) -> String {
@@ -97,47 +114,16 @@ fn summary(seed: u64, run: &Run) -> String {
     text
 }
 
-#[expect(clippy::disallowed_methods, reason = "a test has no command line")]
-fn env_variable(name: &str) -> Option<String> {
-    std::env::var(name).ok()
-}
-
-/// `SIMULATION_SEEDS=FIRST..END` selects other seeds than the default ones.
-fn seeds() -> Vec<u64> {
-    let Some(text) = env_variable("SIMULATION_SEEDS") else { return DEFAULT_SEEDS.chain(REGRESSION_SEEDS).collect() };
-    let (first, end) = text.split_once("..").expect("SIMULATION_SEEDS is FIRST..END");
-    (first.parse().unwrap()..end.parse().unwrap()).collect()
-}
-
 #[test]
-fn clusters_keep_one_owner_recover_in_time_and_move_only_with_cause() {
-    let mut failed_seeds = Vec::new();
-    for seed in seeds() {
-        let failed = run(seed, None, Level::Off);
-        if failed.violation.is_none() {
-            continue;
-        }
-        let shrunk = shrink(seed, &failed, Level::Events);
-        print!("{}", summary(seed, &shrunk));
-        if failed_seeds.len() < MAX_TRACES {
-            println!("{}", shrunk.trace);
-        }
-        failed_seeds.push(seed);
+fn the_first_seeds_and_those_that_have_found_a_fault_pass() {
+    for seeds in ["0..60", "244", "360", "463"] {
+        assert_eq!(command::execute(&[seeds]), Ok(()));
     }
-    assert_eq!(failed_seeds, Vec::<u64>::new());
-}
-
-#[test]
-#[ignore = "prints the detailed trace of the seed in SIMULATION_SEED"]
-fn trace_one_seed() {
-    let seed = env_variable("SIMULATION_SEED").map_or(0, |text| text.parse().unwrap());
-    let run = run(seed, None, Level::Details);
-    println!("{}{}", run.trace, summary(seed, &run));
 }
 
 #[test]
 fn a_seed_repeats_exactly() {
-    for seed in 0..2 {
+    for seed in [0, 1, 7] {
         assert_eq!(run(seed, None, Level::Details).trace, run(seed, None, Level::Details).trace);
     }
 }

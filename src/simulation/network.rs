@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fault::{Fault, FaultKind};
-use super::scenario::Topology;
+use super::scenario::{ADDRESSES, Topology};
 use crate::base::time::Instant;
 
 /// The index of the gateway. It is also the BGP router, and the clients are behind it.
@@ -29,11 +29,13 @@ pub(super) struct Network {
     topology: Topology,
     /// The faults in force.
     pub(super) faults: Vec<Fault>,
+    /// The nodes whose kernel has each address, for conflict probes.
+    pub(super) bound_on: [Vec<usize>; ADDRESSES],
 }
 
 impl Network {
-    pub(super) const fn new(topology: Topology) -> Self {
-        Self { topology, faults: Vec::new() }
+    pub(super) fn new(topology: Topology) -> Self {
+        Self { topology, faults: Vec::new(), bound_on: Default::default() }
     }
 
     pub(super) fn has(&self, kind: FaultKind) -> bool {
@@ -43,9 +45,10 @@ impl Network {
     /// Whether a frame gets from one host to the other.
     pub(super) fn passes(&self, from: usize, to: usize) -> bool {
         !self.faults.iter().any(|fault| match fault.kind {
-            FaultKind::PowerLoss(node) | FaultKind::CarrierLoss(node) | FaultKind::DeadLink(node) => {
-                node == from || node == to
-            }
+            FaultKind::PowerLoss(node)
+            | FaultKind::Suspend(node)
+            | FaultKind::CarrierLoss(node)
+            | FaultKind::DeadLink(node) => node == from || node == to,
             FaultKind::InboundLoss(node) => node == to,
             FaultKind::OutboundLoss(node) => node == from,
             FaultKind::AllLinksDead => true,
@@ -60,7 +63,7 @@ impl Network {
 
     pub(super) fn api_state(&self, now: Instant, node: usize) -> ApiState {
         let has_path = !self.topology.is_api_in_band || self.connects(node, GATEWAY);
-        if !has_path || self.has(FaultKind::ApiPartition(node)) {
+        if !has_path || self.has(FaultKind::Suspend(node)) || self.has(FaultKind::ApiPartition(node)) {
             return ApiState::Unreachable;
         }
 

@@ -15,35 +15,38 @@ mod candidacy;
 mod election;
 mod health;
 mod heartbeats;
+mod kube_vip;
+mod member;
 mod placement;
 mod settings;
+mod shutdown;
 
 use std::fmt;
 use std::rc::Rc;
 
-use rand::rngs::StdRng;
+use rand::rngs::Xoshiro256PlusPlus;
 
 use super::api::{Purpose, Request, Response, Selector, WatchEvent};
 use super::host::Host;
 use super::network::Network;
-use super::scenario::CONTROL_PLANE;
+use super::scenario::{CONTROL_PLANE, LeaseStore};
 use super::trace::{Level, Trace};
 use super::world::earliest;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Vip};
 use crate::ownership::election::elector::Moment;
-use crate::ownership::election::record::MicroTime;
 use announcer::Announcer;
 pub(super) use candidacy::CandidateLease;
 use election::Election;
 use health::HealthMonitor;
 use heartbeats::{Heartbeats, Packet};
+use kube_vip::KubeVip;
+use member::Member;
+pub(super) use member::Message;
 pub(super) use placement::MemberLease;
 use placement::Placement;
 pub(super) use settings::Settings;
-
-/// The wall clock at the simulation's time zero, in Unix microseconds.
-const EPOCH: i64 = 1_790_000_000_000_000;
+use shutdown::Shutdown;
 
 /// Identifies one run of the vipcast process on a node.
 #[derive(Clone, Copy, Debug)]
@@ -81,8 +84,11 @@ pub(super) enum Input {
     GratuitousArp(Vip),
     Response(Caller, Response),
     Watch(Selector, WatchEvent),
-    /// The carrier, the BGP session or the set of bound addresses has changed.
+    /// The carrier, the BGP session, the drain marker or the set of bound addresses has changed.
     KernelChanged,
+    /// A message from the member on this node.
+    Member(usize, Message),
+    Terminate,
 }
 
 /// What a process asks the world to do.
@@ -97,28 +103,33 @@ pub(super) enum Output {
     RestartWatch(Selector),
     /// The announcer may have changed addresses or routes.
     Reconciled,
+    /// A message to the member on this node.
+    Member(usize, Message),
+    Exit,
 }
 
 /// What a process can reach during one step.
 pub(super) struct Context<'a> {
+    /// The node's clock.
     pub(super) now: Instant,
+    /// The true time.
+    pub(super) time: Instant,
     pub(super) node: usize,
     pub(super) host: &'a mut Host,
     /// Only for the results of neighbor probes and health checks.
     pub(super) network: &'a Network,
-    pub(super) random: &'a mut StdRng,
+    pub(super) random: &'a mut Xoshiro256PlusPlus,
     pub(super) trace: &'a mut Trace,
     pub(super) outputs: Vec<Output>,
 }
 
 impl Context<'_> {
     fn moment(&self) -> Moment {
-        let micros = i64::try_from(self.now.since_boot().as_micros()).unwrap();
-        Moment { now: self.now, wall: MicroTime(EPOCH + micros) }
+        Moment { now: self.now, wall: self.host.clock.wall(self.time) }
     }
 
     fn log(&mut self, level: Level, message: fmt::Arguments<'_>) {
-        self.trace.write(level, self.now, format_args!("n{} {message}", self.node));
+        self.trace.write(level, self.time, format_args!("n{} {message}", self.node));
     }
 
     fn is_due(&self, deadline: Option<Instant>) -> bool {
@@ -126,54 +137,57 @@ impl Context<'_> {
     }
 }
 
+/// What runs on a node. All times are on the node's clock.
+pub(super) trait Program {
+    fn step(&mut self, context: &mut Context<'_>, inputs: Vec<Input>);
+    fn deadline(&self) -> Option<Instant>;
+    /// The term, if the program announces the address under a lease and would not yield it.
+    fn leased_term(&self, now: Instant, vip: Vip) -> Option<u64>;
+}
+
+pub(super) fn start(now: Instant, identity: Identity, settings: &Rc<Settings>, host: &Host) -> Box<dyn Program> {
+    if settings.topology.runs_kube_vip(identity.node) {
+        return Box::new(KubeVip::new(now, settings));
+    }
+    let process = Process::new(now, identity, settings, host);
+    match settings.topology.store {
+        LeaseStore::Api | LeaseStore::ApiWithKubeVip => Box::new(process),
+        LeaseStore::Members => Box::new(Member::new(now, identity.id, process, host)),
+    }
+}
+
 /// The parts of one process. Each keeps the deadline at which it has to run next.
-pub(super) struct Process {
-    pub(super) identity: Identity,
+struct Process {
+    settings: Rc<Settings>,
     heartbeats: Heartbeats,
     health: HealthMonitor,
-    control_plane: Election,
-    services: Election,
-    placement: Placement,
+    /// The election for the control plane, and that for Services if there are any.
+    elections: Vec<Election>,
+    placement: Option<Placement>,
     /// The claims and grants, from which the announcer derives the addresses to serve.
     facts: Facts,
     announcer: Announcer,
+    shutdown: Option<Shutdown>,
 }
 
-impl Process {
-    pub(super) fn new(now: Instant, identity: Identity, settings: &Rc<Settings>, host: &Host) -> Self {
-        Self {
-            identity,
-            heartbeats: Heartbeats::new(now, identity, settings),
-            health: HealthMonitor::new(now, settings),
-            control_plane: Election::new(now, identity, Purpose::ControlPlane, settings),
-            services: Election::new(now, identity, Purpose::Services, settings),
-            placement: Placement::new(now, identity, settings),
-            facts: Facts {
-                control_plane: vec![settings.control_plane_claim()].into(),
-                is_incomplete: true,
-                ..Facts::default()
-            },
-            announcer: Announcer::new(now, settings, host),
-        }
-    }
-
-    pub(super) fn deadline(&self) -> Option<Instant> {
+impl Program for Process {
+    fn deadline(&self) -> Option<Instant> {
         let mut deadline = earliest(self.heartbeats.deadline, self.health.deadline);
-        deadline = earliest(deadline, self.control_plane.deadline());
-        deadline = earliest(deadline, self.services.deadline());
-        deadline = earliest(deadline, self.placement.deadline);
+        deadline = self.elections.iter().map(Election::deadline).fold(deadline, earliest);
+        deadline = earliest(deadline, self.placement.as_ref().and_then(|placement| placement.deadline));
+        deadline = earliest(deadline, self.shutdown.map(|shutdown| shutdown.deadline));
         earliest(deadline, self.announcer.deadline)
     }
 
-    /// Whether the process announces the address under a lease, and would not yield it.
-    pub(super) fn relies_on_lease(&self, now: Instant, vip: Vip) -> bool {
+    fn leased_term(&self, now: Instant, vip: Vip) -> Option<u64> {
+        let term = self.announcer.leased_term(vip)?;
         // A route in holdover keeps its term's preference while routers may have a predecessor's.
-        let is_held_over = vip != Settings::vip(CONTROL_PLANE) && self.placement.is_holding_over(now);
-        self.announcer.relies_on_lease(vip) && !is_held_over
+        let is_held_over = vip != Settings::vip(CONTROL_PLANE) && self.placement.as_ref()?.is_holding_over(now);
+        if is_held_over { None } else { Some(term) }
     }
 
     /// Runs every part that has an input or is due. A part that changes another one's input makes it due.
-    pub(super) fn step(&mut self, context: &mut Context<'_>, inputs: Vec<Input>) {
+    fn step(&mut self, context: &mut Context<'_>, inputs: Vec<Input>) {
         // The detector's thread runs first, so that no other part acts on an outdated promise.
         for input in &inputs {
             if let Input::Packet(packet) = input {
@@ -189,13 +203,56 @@ impl Process {
         self.run_elections(context);
         self.run_placement(context);
         self.run_announcer(context);
+        self.run_shutdown(context);
+    }
+}
+
+impl Process {
+    fn new(now: Instant, identity: Identity, settings: &Rc<Settings>, host: &Host) -> Self {
+        let has_services = settings.topology.has_services;
+        let purposes = [Purpose::ControlPlane].into_iter().chain(has_services.then_some(Purpose::Services));
+        Self {
+            settings: settings.clone(),
+            heartbeats: Heartbeats::new(now, identity, settings),
+            health: HealthMonitor::new(now, settings),
+            elections: purposes.map(|purpose| Election::new(now, identity, purpose, settings)).collect(),
+            placement: has_services.then(|| Placement::new(now, identity, settings)),
+            facts: Facts {
+                control_plane: vec![settings.control_plane_claim()].into(),
+                is_incomplete: has_services,
+                ..Facts::default()
+            },
+            announcer: Announcer::new(now, settings, host),
+            shutdown: None,
+        }
     }
 
-    const fn election(&mut self, purpose: Purpose) -> &mut Election {
-        match purpose {
-            Purpose::ControlPlane => &mut self.control_plane,
-            Purpose::Services => &mut self.services,
+    fn election(&mut self, purpose: Purpose) -> &mut Election {
+        &mut self.elections[purpose as usize]
+    }
+
+    /// Makes the elections and placement read the node's state again.
+    fn invalidate(&mut self, now: Instant) {
+        self.invalidate_elections(now);
+        self.invalidate_placement(now);
+    }
+
+    fn invalidate_elections(&mut self, now: Instant) {
+        for election in &mut self.elections {
+            election.invalidate(now);
         }
+    }
+
+    const fn invalidate_placement(&mut self, now: Instant) {
+        if let Some(placement) = &mut self.placement {
+            placement.invalidate(now);
+        }
+    }
+
+    /// A simpler rule than the daemon's, which also covers sessions that it cannot see.
+    fn is_synced(&self, host: &Host) -> bool {
+        let has_closed_cleanly = self.facts.is_leaving && host.session.received.is_empty();
+        (host.session.is_established || has_closed_cleanly) && !self.heartbeats.evidence.path.is_down()
     }
 
     fn dispatch(&mut self, context: &mut Context<'_>, input: Input) {
@@ -203,11 +260,13 @@ impl Process {
         match input {
             // `step` has handled these first.
             Input::Packet(_) => {}
+            Input::Member(..) => unreachable!("the member handles its messages"),
+            Input::Terminate => self.terminate(context),
             Input::GratuitousArp(vip) => self.announcer.handle_gratuitous_arp(now, vip),
             Input::KernelChanged => {
                 self.health.deadline = Some(now);
                 self.announcer.deadline = Some(now);
-                self.placement.invalidate(now);
+                self.invalidate_placement(now);
             }
             Input::Response(Caller::Elector(purpose), response) => {
                 self.election(purpose).handle_response(now, response);
@@ -216,9 +275,11 @@ impl Process {
                 self.election(purpose).candidacy.handle_response(context, response);
             }
             Input::Response(Caller::Member, response) => {
-                self.placement.handle_member_response(context, &self.heartbeats.evidence, response);
+                self.placement.as_mut().unwrap().handle_member_response(context, &self.heartbeats.evidence, response);
             }
-            Input::Response(Caller::Coordinator, response) => self.placement.handle_command_response(context, response),
+            Input::Response(Caller::Coordinator, response) => {
+                self.placement.as_mut().unwrap().handle_command_response(context, response)
+            }
             Input::Watch(Selector::Election(purpose), event) => self.election(purpose).handle_watch_event(now, event),
             Input::Watch(Selector::Candidates(purpose), event) => {
                 self.election(purpose).candidacy.handle_watch_event(now, &event);
@@ -228,7 +289,7 @@ impl Process {
                 if matches!(event, WatchEvent::List { .. }) {
                     self.health.note_services_listed(now);
                 }
-                self.placement.handle_watch_event(context, &event);
+                self.placement.as_mut().unwrap().handle_watch_event(context, &event);
             }
         }
     }
@@ -240,9 +301,10 @@ impl Process {
         let has_new_evidence = self.heartbeats.poll(context);
         if has_new_evidence {
             self.health.deadline = Some(context.now);
-            self.control_plane.invalidate(context.now);
-            self.services.invalidate(context.now);
-            self.placement.deadline = Some(context.now);
+            self.invalidate_elections(context.now);
+            if let Some(placement) = &mut self.placement {
+                placement.deadline = Some(context.now);
+            }
         }
     }
 
@@ -252,40 +314,47 @@ impl Process {
         }
         let has_new_condition = self.health.poll(context, &self.heartbeats.evidence);
         if has_new_condition {
-            self.control_plane.invalidate(context.now);
-            self.services.invalidate(context.now);
-            self.placement.invalidate(context.now);
+            self.invalidate(context.now);
         }
     }
 
     fn run_elections(&mut self, context: &mut Context<'_>) {
-        let role = self.services.role;
-        for election in [&mut self.control_plane, &mut self.services] {
+        let is_synced = self.is_synced(context.host);
+        for election in &mut self.elections {
             if !context.is_due(election.deadline()) {
                 continue;
             }
+            let role = election.role;
+            election.is_synced = is_synced;
             let grant = election.poll(context, &self.health, &mut self.heartbeats, &self.facts, &self.announcer.state);
             let previous = self.facts.grants.insert(election.nodes.clone(), grant);
             if previous != Some(grant) {
                 self.announcer.invalidate_for(context.now, &self.facts, &election.nodes);
             }
-        }
-        if self.services.role != role {
-            self.placement.invalidate(context.now);
+            let affects_standby = self.settings.topology.has_standby && previous != Some(grant);
+            if let Some(placement) = &mut self.placement
+                && (election.role != role || affects_standby)
+            {
+                placement.invalidate(context.now);
+            }
         }
     }
 
     fn run_placement(&mut self, context: &mut Context<'_>) {
-        if !context.is_due(self.placement.deadline) {
+        let is_synced = self.is_synced(context.host);
+        let Some(placement) = &mut self.placement else { return };
+        if !context.is_due(placement.deadline) {
             return;
         }
         let inputs = placement::NodeInputs {
             condition: self.health.condition(Purpose::Services),
-            role: self.services.role,
+            role: self.elections[Purpose::Services as usize].role,
+            is_synced,
+            is_leaving: self.shutdown.is_some(),
             served: &self.announcer.state,
         };
-        self.placement.poll(context, &inputs, &mut self.heartbeats);
-        let has_new_facts = self.placement.publish(context.now, &mut self.facts);
+        placement.poll(context, &inputs, &mut self.heartbeats);
+        let has_new_facts = placement.publish(context.now, &mut self.facts);
         if has_new_facts {
             self.announcer.deadline = Some(context.now);
         }
@@ -296,9 +365,10 @@ impl Process {
             return;
         }
         let has_new_state = self.announcer.poll(context, &self.facts);
+        self.health.update_coverage(context.now, &self.facts, &self.announcer.state);
         if has_new_state {
-            self.control_plane.invalidate(context.now);
-            self.placement.invalidate(context.now);
+            self.election(Purpose::ControlPlane).invalidate(context.now);
+            self.invalidate_placement(context.now);
         }
     }
 }

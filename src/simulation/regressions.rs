@@ -7,18 +7,6 @@ use super::scenario::{CONTROL_PLANE, Protocol, Topology};
 use super::simulate;
 use super::trace::Level;
 
-/// A cluster that reaches the API over a management network.
-const fn topology(protocol: Protocol, nodes: usize) -> Topology {
-    Topology {
-        protocol,
-        nodes,
-        spreads_services: matches!(protocol, Protocol::Bgp),
-        is_api_in_band: false,
-        api_latency: Duration::from_millis(10),
-        expiry_delay: Duration::ZERO,
-    }
-}
-
 /// `faults` gets the time and the node of each address.
 fn assert_passes(topology: Topology, faults: impl FnOnce(Duration, &[usize]) -> Vec<Fault>) {
     let run = simulate(0, topology, Level::Events, faults);
@@ -28,7 +16,7 @@ fn assert_passes(topology: Topology, faults: impl FnOnce(Duration, &[usize]) -> 
 #[test]
 fn an_idle_node_takes_nothing_while_all_links_are_dead() {
     for protocol in [Protocol::Arp, Protocol::Bgp] {
-        assert_passes(topology(protocol, 5), |start, _| {
+        assert_passes(Topology::new(protocol, 5), |start, _| {
             vec![Fault { kind: FaultKind::AllLinksDead, start, duration: Duration::from_secs(5) }]
         });
     }
@@ -37,7 +25,7 @@ fn an_idle_node_takes_nothing_while_all_links_are_dead() {
 #[test]
 fn a_node_that_starts_while_the_router_is_down_takes_nothing_by_connecting_first() {
     const NODES: usize = 4;
-    assert_passes(topology(Protocol::Bgp, NODES), |start, owners| {
+    assert_passes(Topology::new(Protocol::Bgp, NODES), |start, owners| {
         let idle = (0..NODES).find(|node| !owners.contains(node)).unwrap();
         let kind = FaultKind::RouterRestart { last: (idle + 1) % NODES, stagger: Duration::from_secs(1) };
         let restart = Fault { kind, start, duration: Duration::from_secs(6) };
@@ -52,7 +40,7 @@ fn a_restart_of_the_only_api_server_that_only_some_health_checks_notice_moves_no
     let kind = FaultKind::ApiRestart { forbidden_for, is_denial_exposed: false };
     // The refusal meets each phase of the health checks and the renewals.
     for delay in (0..1000).step_by(125).map(Duration::from_millis) {
-        assert_passes(topology(Protocol::Arp, 3), |start, _| {
+        assert_passes(Topology::new(Protocol::Arp, 3), |start, _| {
             vec![Fault { kind, start: start + delay, duration: forbidden_for + Duration::from_millis(400) }]
         });
     }
@@ -62,7 +50,7 @@ fn a_restart_of_the_only_api_server_that_only_some_health_checks_notice_moves_no
 fn an_owner_that_receives_nothing_is_replaced_early_on_either_api_network() {
     for protocol in [Protocol::Arp, Protocol::Bgp] {
         for (is_api_in_band, address) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
-            assert_passes(Topology { is_api_in_band, ..topology(protocol, 3) }, |start, owners| {
+            assert_passes(Topology { is_api_in_band, ..Topology::new(protocol, 3) }, |start, owners| {
                 vec![Fault { kind: FaultKind::InboundLoss(owners[address]), start, duration: Duration::from_secs(3) }]
             });
         }
@@ -73,7 +61,7 @@ fn an_owner_that_receives_nothing_is_replaced_early_on_either_api_network() {
 fn an_api_whose_latency_is_close_to_the_renew_deadline_moves_nothing() {
     for protocol in [Protocol::Arp, Protocol::Bgp] {
         for latency in [2200, 2600, 2850, 2990].map(Duration::from_millis) {
-            assert_passes(topology(protocol, 4), |start, _| {
+            assert_passes(Topology::new(protocol, 4), |start, _| {
                 vec![Fault { kind: FaultKind::SlowApi { latency }, start, duration: Duration::from_secs(13) }]
             });
         }
@@ -82,7 +70,7 @@ fn an_api_whose_latency_is_close_to_the_renew_deadline_moves_nothing() {
 
 #[test]
 fn the_only_other_node_takes_nothing_if_it_starts_while_the_router_is_down() {
-    assert_passes(topology(Protocol::Bgp, 2), |start, owners| {
+    assert_passes(Topology::new(Protocol::Bgp, 2), |start, owners| {
         let other = 1 - owners[CONTROL_PLANE];
         // The other node's addresses have moved before the router fails, and it is back before the router.
         let absence = Fault { kind: FaultKind::Kill(other), start, duration: Duration::from_secs(10) };

@@ -7,19 +7,58 @@ use std::ops::Range;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::defect::Defect;
 use super::fault::{DeletedLease, Fault, FaultKind};
 
-/// The number of addresses. The first is the control-plane VIP, and the others belong to one Service each.
+/// The number of addresses with Services. The first is the control-plane VIP, and each Service has one.
 pub(super) const ADDRESSES: usize = 3;
 /// The index of the control-plane VIP.
 pub(super) const CONTROL_PLANE: usize = 0;
+/// The racks of [`Fabric::LeafSpine`], over which the nodes are dealt out.
+pub(super) const RACKS: usize = 3;
+const NODE_AS: u32 = 65_000;
+const ROUTER_AS: u32 = 65_100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Arp,
     Bgp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fabric {
+    /// One router in an AS of its own.
+    Router,
+    /// One router in the nodes' AS.
+    Ibgp,
+    /// One router, and node 0 in another AS than the other nodes.
+    MixedAs,
+    /// A spine, and a leaf with an AS of its own in each rack.
+    LeafSpine,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LeaseStore {
+    Api,
+    /// Node 0 runs kube-vip.
+    ApiWithKubeVip,
+    Members,
+}
+
+/// How the faults of a run are chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Schedule {
+    /// One fault or two overlapping ones, as in the soak test.
+    Round,
+    /// Many overlapping faults.
+    Storm,
+    /// One planned move after another.
+    Planned,
+    /// The health checks of one node or of all keep failing and recovering.
+    Flapping,
 }
 
 /// What stays the same throughout a run.
@@ -35,6 +74,60 @@ pub(super) struct Topology {
     pub(super) api_latency: Duration,
     /// How late the kernels remove an expired address.
     pub(super) expiry_delay: Duration,
+    pub(super) schedule: Schedule,
+    pub(super) store: LeaseStore,
+    pub(super) has_services: bool,
+    pub(super) has_heartbeats: bool,
+    pub(super) fabric: Fabric,
+    /// The routers' hold time or BFD detection time. With `None`, a failed node's routes stay until it returns.
+    pub(super) router_timeout: Option<Duration>,
+    pub(super) has_path_fence: bool,
+    pub(super) has_standby: bool,
+    pub(super) defect: Option<Defect>,
+}
+
+impl Topology {
+    /// A cluster with the default settings that reaches the API over a management network.
+    pub(super) const fn new(protocol: Protocol, nodes: usize) -> Self {
+        Self {
+            protocol,
+            nodes,
+            spreads_services: matches!(protocol, Protocol::Bgp),
+            is_api_in_band: false,
+            api_latency: Duration::from_millis(10),
+            expiry_delay: Duration::ZERO,
+            schedule: Schedule::Round,
+            store: LeaseStore::Api,
+            has_services: true,
+            has_heartbeats: true,
+            fabric: Fabric::Router,
+            router_timeout: None,
+            has_path_fence: false,
+            has_standby: false,
+            defect: None,
+        }
+    }
+
+    pub(super) const fn addresses(&self) -> usize {
+        if self.has_services { ADDRESSES } else { 1 }
+    }
+
+    pub(super) fn runs_kube_vip(&self, node: usize) -> bool {
+        self.store == LeaseStore::ApiWithKubeVip && node == 0
+    }
+
+    pub(super) fn node_as(&self, node: usize) -> u32 {
+        if self.fabric == Fabric::MixedAs && node == 0 { NODE_AS + 1 } else { NODE_AS }
+    }
+
+    /// The AS of the node's router.
+    pub(super) fn router_as(&self, node: usize) -> u32 {
+        match self.fabric {
+            Fabric::Router | Fabric::MixedAs => ROUTER_AS,
+            Fabric::Ibgp => NODE_AS,
+            Fabric::LeafSpine => ROUTER_AS + u32::try_from(node % RACKS).unwrap(),
+        }
+    }
 }
 
 /// The seeded generator of one run's topology and faults.
@@ -48,28 +141,174 @@ impl Scenario {
     pub(super) fn new(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let protocol = if seed.is_multiple_of(2) { Protocol::Arp } else { Protocol::Bgp };
+        let nodes = random.random_range(3..=5);
         let topology = Topology {
-            protocol,
-            nodes: random.random_range(3..=5),
             spreads_services: protocol == Protocol::Bgp || random.random_bool(0.5),
             is_api_in_band: random.random_bool(0.5),
             api_latency: Duration::from_millis(random.random_range(2..40)),
             expiry_delay: Duration::from_millis(random.random_range(0..400)),
+            ..Topology::new(protocol, nodes)
         };
-        Self { topology, seed, random }
+        let mut scenario = Self { topology, seed, random };
+        match seed % 30 {
+            6..12 | 18..22 | 25 | 27 => scenario.vary(Schedule::Storm),
+            14..18 => scenario.vary(Schedule::Round),
+            22 | 23 if seed % 120 < 30 => scenario.vary(Schedule::Flapping),
+            22 | 23 => scenario.vary(Schedule::Planned),
+            _ => {}
+        }
+        scenario
     }
 
-    /// One round, as in the soak test: one fault or two overlapping ones. Most of them hit one of `owners`, which has
-    /// the node of each address.
+    /// Draws the fabric and, except for a round, the settings that are not the default.
+    fn vary(&mut self, schedule: Schedule) {
+        let Self { topology, random, .. } = self;
+        let is_bgp = topology.protocol == Protocol::Bgp;
+        topology.schedule = schedule;
+        if is_bgp {
+            let fabrics = [Fabric::Router, Fabric::Ibgp, Fabric::MixedAs, Fabric::LeafSpine, Fabric::LeafSpine];
+            topology.fabric = *fabrics.choose(random).unwrap();
+        }
+        if schedule == Schedule::Round {
+            return;
+        }
+
+        topology.store = match random.random_range(0..4) {
+            0 => LeaseStore::Members,
+            1 if is_bgp && schedule == Schedule::Storm => LeaseStore::ApiWithKubeVip,
+            _ => LeaseStore::Api,
+        };
+        topology.has_services =
+            topology.store == LeaseStore::Api && schedule != Schedule::Flapping && random.random_bool(0.5);
+        if !topology.has_services {
+            topology.nodes = 3;
+            topology.has_heartbeats = random.random_bool(0.5);
+        }
+        if is_bgp {
+            topology.router_timeout = [None, Some(900), Some(9000)].choose(random).unwrap().map(Duration::from_millis);
+            topology.has_path_fence = random.random_bool(0.4);
+            topology.has_standby = random.random_bool(0.3);
+        }
+    }
+
+    /// The faults of the run. Most of them hit one of `owners`, which has the node of each address.
     pub(super) fn faults(&mut self, now: Duration, owners: &[usize]) -> Vec<Fault> {
         let start = now + self.random_millis(0..1000);
-        // Random faults would rarely combine like these, so four seeds in thirty are reserved for them. The first
-        // combination needs ARP, which even seeds use.
-        match self.seed % 30 {
-            24 | 26 => self.flap_in_holdover(start, owners),
-            28 | 29 => self.death_under_slow_api(start, owners),
-            _ => self.random_faults(start, owners),
+        match (self.topology.schedule, self.seed % 30) {
+            (Schedule::Storm, _) => self.storm(start, owners),
+            (Schedule::Planned, _) => self.planned_moves(start, owners),
+            (Schedule::Flapping, _) => self.flapping_health(start, owners),
+            (Schedule::Round, 14 | 15) => self.departure(start, owners),
+            // Random faults would rarely combine like these. The first combination needs ARP, which even seeds use.
+            (Schedule::Round, 24 | 26) => self.flap_in_holdover(start, owners),
+            (Schedule::Round, 28 | 29) => self.death_under_slow_api(start, owners),
+            (Schedule::Round, _) => self.random_faults(start, owners),
         }
+    }
+
+    /// A shutdown, a drain or failing binds. A fault of a node overlaps half of them.
+    fn departure(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
+        let kinds = [FaultKind::Shutdown, FaultKind::Drain, FaultKind::BindFailure];
+        let first = self.fault_among(&kinds, start, owners);
+        if self.random.random_bool(0.5) {
+            return vec![first];
+        }
+        let second_start = self.time_during(&first);
+        vec![first, self.node_fault(second_start, owners)]
+    }
+
+    fn storm(&mut self, mut start: Duration, owners: &[usize]) -> Vec<Fault> {
+        let kinds = [
+            FaultKind::Shutdown,
+            FaultKind::Shutdown,
+            FaultKind::Kill,
+            FaultKind::Drain,
+            FaultKind::BindFailure,
+            FaultKind::Suspend,
+            FaultKind::WallClockStep,
+            FaultKind::ErraticApi,
+            FaultKind::ErraticApi,
+            FaultKind::WatchStall,
+        ];
+        let mut faults = match self.random.random_range(0..8) {
+            0 => self.interrupted_handover(start, owners[CONTROL_PLANE]),
+            1 => self.restart_of_followers(start, owners[CONTROL_PLANE]),
+            _ => vec![self.node_fault(start, owners)],
+        };
+        // Without Services, a run is several times faster.
+        for _ in 0..if self.topology.has_services { 5 } else { 12 } {
+            start += self.random_millis(0..6000);
+            faults.push(match self.random.random_range(0..10) {
+                0..4 => self.node_fault(start, &[]),
+                4..8 => self.fault_among(&kinds, start, &[]),
+                8 => self.shared_fault(start, &[]),
+                _ => {
+                    let kinds = [
+                        FaultKind::Annotation,
+                        FaultKind::Restore,
+                        FaultKind::CandidatesDenied,
+                        FaultKind::HeartbeatsBlocked,
+                    ];
+                    Fault { kind: *kinds.choose(&mut self.random).unwrap(), start, duration: self.fault_duration() }
+                }
+            });
+        }
+        if self.topology.store == LeaseStore::Members {
+            // Members require less skew than a step causes.
+            faults.retain(|fault| !matches!(fault.kind, FaultKind::WallClockStep(_)));
+        }
+        faults
+    }
+
+    /// The leader dies while it offers the lease to frozen candidates, which find the offer when it is outdated.
+    fn interrupted_handover(&mut self, start: Duration, leader: usize) -> Vec<Fault> {
+        let duration = self.random_millis(6000..12_000);
+        let candidates = (0..self.topology.nodes).filter(|node| *node != leader && !self.topology.runs_kube_vip(*node));
+        let kinds = candidates.map(FaultKind::Pause).chain([FaultKind::Shutdown(leader)]);
+        let mut faults: Vec<Fault> = kinds.map(|kind| Fault { kind, start, duration }).collect();
+        faults.push(Fault { kind: FaultKind::PowerLoss(leader), start: start + self.random_millis(0..1500), duration });
+        faults
+    }
+
+    /// All other nodes forget the leader while it is cut off from the lease store.
+    fn restart_of_followers(&mut self, start: Duration, leader: usize) -> Vec<Fault> {
+        let mut faults = vec![Fault { kind: FaultKind::ApiPartition(leader), start, duration: self.fault_duration() }];
+        for node in (0..self.topology.nodes).filter(|node| *node != leader) {
+            faults.push(Fault { kind: FaultKind::Kill(node), start, duration: self.random_millis(50..1000) });
+        }
+        faults
+    }
+
+    fn planned_moves(&mut self, mut start: Duration, owners: &[usize]) -> Vec<Fault> {
+        let kinds = [FaultKind::Shutdown, FaultKind::Shutdown, FaultKind::Drain, FaultKind::LocalApiRestart];
+        let mut faults = Vec::new();
+        for targets in [owners, &[], &[]] {
+            let fault = self.fault_among(&kinds, start, targets);
+            // A restarted member votes again by then.
+            start = fault.end() + Duration::from_secs(8);
+            faults.push(fault);
+        }
+        faults
+    }
+
+    fn flapping_health(&mut self, first: Duration, owners: &[usize]) -> Vec<Fault> {
+        let nodes = if self.random.random_bool(0.3) { owners.to_vec() } else { (0..self.topology.nodes).collect() };
+        let mut faults = Vec::new();
+        for node in nodes {
+            let mut start = first;
+            for _ in 0..10 {
+                start += self.random_millis(3000..12_000);
+                let duration = self.random_millis(1000..5000);
+                faults.push(Fault { kind: FaultKind::LocalApiRestart(node), start, duration });
+                start += duration;
+            }
+        }
+        faults
+    }
+
+    fn fault_among(&mut self, kinds: &[fn(usize) -> FaultKind], start: Duration, owners: &[usize]) -> Fault {
+        let kind = kinds.choose(&mut self.random).unwrap();
+        Fault { kind: kind(self.victim(owners)), start, duration: self.fault_duration() }
     }
 
     /// One fault of a node (30 %) or of all nodes (20 %), or such a fault overlapped by one of a node (20 % and 30 %).

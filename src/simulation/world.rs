@@ -8,16 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use rand::rngs::StdRng;
+use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::api::{Response, Selector, Store};
+use super::api::{Lease, Response, Selector, Store};
 use super::checker::Checker;
+use super::clock::Clock;
 use super::fault::{Fault, FaultKind};
 use super::host::{Host, SessionPath};
 use super::network::{GATEWAY, Network};
-use super::process::{Context, Identity, Input, Output, Process, Settings};
-use super::scenario::{ADDRESSES, Protocol, Topology};
+use super::process::{self, Context, Identity, Input, Output, Program, Settings};
+use super::scenario::{ADDRESSES, LeaseStore, Protocol, Schedule, Topology};
 use super::trace::{Level, Trace};
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
@@ -27,6 +28,8 @@ use requests::{Call, Watch};
 const START: Instant = Instant::from_boot(Duration::from_secs(100));
 /// The delays in milliseconds after which the processes first start.
 const START_DELAYS: std::ops::Range<u64> = 0..500;
+/// The shortest time from the exit of a process to the start of the next.
+const RESTART_TIME: Duration = Duration::from_millis(50);
 /// The time that a frame takes on the LAN.
 const LAN_LATENCY: Duration = Duration::from_micros(200);
 /// A process that is due this often without the clock advancing would spin in production.
@@ -56,7 +59,9 @@ enum Event {
 /// A simulated machine, with its kernel and the vipcast process if that runs.
 struct Node {
     host: Host,
-    process: Option<Process>,
+    process: Option<(Identity, Box<dyn Program>)>,
+    /// When the process or the kernel is next due.
+    wake_at: Option<Instant>,
     /// The inputs that the process has not handled yet.
     inbox: Vec<Input>,
     watches: BTreeMap<Selector, Watch>,
@@ -64,12 +69,35 @@ struct Node {
     boots: u64,
 }
 
+impl Node {
+    fn new(topology: &Topology, random: &mut Xoshiro256PlusPlus) -> Self {
+        let (max_drift_ppm, max_offset_micros) = match (topology.schedule, topology.store) {
+            // The bounds of a round assume clocks that NTP keeps in step.
+            (Schedule::Round, _) => (500, 100_000),
+            // docs/without-kubernetes.md: the skew between members must stay below the lease duration.
+            (_, LeaseStore::Members) => (10_000, 900_000),
+            _ => (10_000, 30_000_000),
+        };
+        let drift_ppm = random.random_range(-max_drift_ppm..=max_drift_ppm);
+        let clock = Clock::new(START, drift_ppm, random.random_range(-max_offset_micros..=max_offset_micros));
+        let host = Host::new(clock, topology.expiry_delay);
+        Self { host, process: None, wake_at: None, inbox: Vec::new(), watches: BTreeMap::new(), boots: 0 }
+    }
+
+    fn push(&mut self, now: Instant, input: Input) {
+        if self.process.is_some() {
+            self.inbox.push(input);
+        }
+        self.wake_at = Some(now);
+    }
+}
+
 /// The whole simulated cluster: its nodes, network and API server, and the checker that observes them.
 pub(super) struct World {
     pub(super) now: Instant,
     topology: Topology,
     settings: Rc<Settings>,
-    random: StdRng,
+    random: Xoshiro256PlusPlus,
     /// The scheduled events, ordered by time, and then by the order in which they were scheduled.
     events: BTreeMap<(Instant, u64), Event>,
     /// The last ID given to an event, a call or a process.
@@ -77,6 +105,8 @@ pub(super) struct World {
     nodes: Vec<Node>,
     network: Network,
     store: Store,
+    /// The control-plane Lease for [`FaultKind::Restore`].
+    backup: Option<Lease>,
     /// The IDs of the calls whose caller is still waiting.
     open_calls: BTreeSet<u64>,
     /// For each address, the node that last announced it to the gateway.
@@ -90,24 +120,19 @@ pub(super) struct World {
 impl World {
     /// A cluster whose processes start within half a second.
     pub(super) fn new(seed: u64, topology: Topology, level: Level) -> Self {
-        let new_node = |_| Node {
-            host: Host::new(topology.expiry_delay),
-            process: None,
-            inbox: Vec::new(),
-            watches: BTreeMap::new(),
-            boots: 0,
-        };
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let nodes = (0..topology.nodes).map(|_| Node::new(&topology, &mut random)).collect();
         let mut world = Self {
             now: START,
             topology,
             settings: Settings::of(&topology),
-            // The scenario draws from `seed`, and this sequence must differ.
-            random: StdRng::seed_from_u64(!seed),
+            random,
             events: BTreeMap::new(),
             last_id: 0,
-            nodes: (0..topology.nodes).map(new_node).collect(),
+            nodes,
             network: Network::new(topology),
             store: Store::default(),
+            backup: None,
             open_calls: BTreeSet::new(),
             arp_cache: [None; ADDRESSES],
             must_observe: true,
@@ -141,16 +166,19 @@ impl World {
 
     /// When the next event, kernel timer or process is due.
     fn next_instant(&self) -> Option<Instant> {
-        let mut next = self.events.first_key_value().map(|((at, _), _)| *at);
-        for (index, node) in self.nodes.iter().enumerate() {
-            next = earliest(next, node.host.deadline(self.now));
-            if let Some(process) = &node.process
-                && !self.is_paused(index)
-            {
-                next = earliest(next, if node.inbox.is_empty() { process.deadline() } else { Some(self.now) });
-            }
-        }
-        next
+        let next_event = self.events.first_key_value().map(|((at, _), _)| *at);
+        self.nodes.iter().map(|node| node.wake_at).fold(next_event, earliest)
+    }
+
+    fn wake_time(&self, index: usize) -> Option<Instant> {
+        let node = &self.nodes[index];
+        let process_deadline = match &node.process {
+            _ if self.is_paused(index) => None,
+            Some((_, process)) if node.inbox.is_empty() => process.deadline().map(|at| node.host.clock.time_of(at)),
+            Some(_) => Some(self.now),
+            None => None,
+        };
+        earliest(process_deadline, node.host.deadline(self.now))
     }
 
     fn step(&mut self) {
@@ -158,10 +186,14 @@ impl World {
             self.handle(event);
         }
         for node in 0..self.nodes.len() {
-            self.run_process(node);
-            self.run_kernel(node);
+            if self.nodes[node].wake_at.is_some_and(|at| at <= self.now) {
+                self.run_process(node);
+                self.run_kernel(node);
+                self.nodes[node].wake_at = self.wake_time(node);
+            }
         }
-        if self.must_observe {
+        // A process that is still due has not finished its reaction.
+        if self.must_observe && self.next_instant().is_none_or(|next| next > self.now) {
             self.observe();
         }
     }
@@ -195,33 +227,39 @@ impl World {
     }
 
     fn process_id(&self, node: usize) -> Option<u64> {
-        self.nodes[node].process.as_ref().map(|process| process.identity.id)
+        self.nodes[node].process.as_ref().map(|(identity, _)| identity.id)
     }
 
     fn deliver(&mut self, node: usize, process: u64, input: Input) {
         if self.process_id(node) == Some(process) {
-            self.nodes[node].inbox.push(input);
+            self.nodes[node].push(self.now, input);
         }
     }
 
     fn is_paused(&self, node: usize) -> bool {
-        self.network.has(FaultKind::Pause(node))
+        self.network.has(FaultKind::Pause(node)) || self.network.has(FaultKind::Suspend(node))
     }
 
     fn is_running(&self, node: usize) -> bool {
         self.nodes[node].process.is_some() && !self.is_paused(node)
     }
 
+    /// Starts a process, unless one runs or a fault prevents it.
     fn start(&mut self, index: usize) {
+        let obstacles = [FaultKind::Kill(index), FaultKind::PowerLoss(index), FaultKind::Shutdown(index)];
+        if self.nodes[index].process.is_some() || obstacles.into_iter().any(|kind| self.network.has(kind)) {
+            return;
+        }
+
         let identity = Identity { node: index, boot: self.nodes[index].boots, id: self.new_id() };
         let node = &mut self.nodes[index];
-        node.process = Some(Process::new(self.now, identity, &self.settings, &node.host));
+        node.process =
+            Some((identity, process::start(node.host.clock.now(self.now), identity, &self.settings, &node.host)));
+        node.wake_at = Some(self.now);
         if self.topology.protocol == Protocol::Bgp {
             node.host.session.close(Some(self.now + LAN_LATENCY));
         }
-        for selector in Selector::ALL {
-            self.restart_watch(index, selector);
-        }
+        self.restart_watches(index);
     }
 
     fn stop(&mut self, index: usize) {
@@ -231,22 +269,23 @@ impl World {
         node.watches.clear();
         node.host.session.close(None);
         node.host.session.sent.clear();
+        self.must_observe = true;
     }
 
     fn notify_of_kernel_change(&mut self, node: usize) {
         self.must_observe = true;
-        if self.nodes[node].process.is_some() {
-            self.nodes[node].inbox.push(Input::KernelChanged);
-        }
+        self.nodes[node].push(self.now, Input::KernelChanged);
     }
 
     fn run_kernel(&mut self, node: usize) {
-        let mut is_changed = self.nodes[node].host.expire(self.now);
+        let host = &mut self.nodes[node].host;
+        let mut is_changed = host.expire(host.clock.now(self.now));
         if self.topology.protocol == Protocol::Bgp {
             let path = SessionPath {
                 is_connected: self.network.connects(node, GATEWAY),
                 router_accepts: self.network.router_accepts(self.now, node),
                 is_process_running: self.is_running(node),
+                router_timeout: self.topology.router_timeout,
             };
             is_changed |= self.nodes[node].host.session.update(self.now, path, &mut self.random);
         }
@@ -258,15 +297,15 @@ impl World {
     fn run_process(&mut self, index: usize) {
         let is_paused = self.is_paused(index);
         let node = &mut self.nodes[index];
-        let Some(process) = &mut node.process else { return };
-        let is_due = !node.inbox.is_empty() || process.deadline().is_some_and(|at| self.now >= at);
-        if is_paused || !is_due {
+        let Some((identity, process)) = &mut node.process else { return };
+        if is_paused {
             return;
         }
 
-        let identity = process.identity;
+        let identity = *identity;
         let mut context = Context {
-            now: self.now,
+            now: node.host.clock.now(self.now),
+            time: self.now,
             node: index,
             host: &mut node.host,
             network: &self.network,
@@ -289,6 +328,11 @@ impl World {
             Output::Request(caller, request) => self.send_request(sender, caller, request),
             Output::RestartWatch(selector) => self.restart_watch(sender.node, selector),
             Output::Reconciled => self.must_observe = true,
+            Output::Member(to, message) => self.send_to_member(sender.node, to, message),
+            Output::Exit => {
+                self.stop(sender.node);
+                self.schedule(self.now + RESTART_TIME, Event::Start(sender.node));
+            }
         }
     }
 

@@ -3,14 +3,22 @@
 use std::time::Duration;
 
 use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
-use crate::simulation::scenario::{CONTROL_PLANE, Protocol, Topology};
+use crate::simulation::scenario::{CONTROL_PLANE, LeaseStore, Protocol, Schedule, Topology};
 
 const LEASE_DURATION: Duration = Duration::from_secs(5);
 const RENEW_DEADLINE: Duration = Duration::from_secs(3);
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
-/// docs/design/testing.md: a shorter pause or loss of frames justifies no move.
-const MIN_PATH_FAULT: Duration = Duration::from_millis(400);
+/// 95 % of the lease duration, on a clock that is 1 % slow.
+const MAX_ENTITLEMENT: Duration = Duration::from_millis(4800);
+/// After three takeovers within 45 s, a leader stays for 10 s. Nodes measure both late and on drifting clocks.
+const FLAP_WINDOW: Duration = Duration::from_secs(40);
+const MIN_DWELL: Duration = Duration::from_millis(9800);
+/// A node reports failing binds after this time, and retries them once per retry period.
+const BIND_GRACE: Duration = Duration::from_secs(2);
+
+/// docs/failover.md: a shorter pause or loss of frames justifies no move.
+const MIN_PATH_FAULT: Duration = Duration::from_millis(300);
 /// docs/design/testing.md: a shorter API partition justifies no move.
 const MIN_API_PARTITION: Duration = Duration::from_millis(1400);
 
@@ -72,14 +80,59 @@ impl Rules<'_> {
         kind.is_api_outage() || is_partition || (breaks_link && self.topology.is_api_in_band)
     }
 
-    /// After its Lease is deleted, leaders can overlap for a renew deadline, two retry periods and the watch lag.
-    pub(super) fn allows_two_lease_holders(&self, now: Duration) -> bool {
-        let deleted_at = self.last_fault_end(|kind| kind == FaultKind::Deletion(DeletedLease::ControlPlane));
-        self.is_control_plane() && now < deleted_at + RENEW_DEADLINE + RETRY_PERIOD * 2 + self.api_latency()
+    /// Whether the fault deletes or restores a Lease that records the address's owner.
+    fn loses_record(&self, kind: FaultKind) -> bool {
+        match kind {
+            FaultKind::Deletion(DeletedLease::ControlPlane) | FaultKind::Restore => {
+                self.is_control_plane() && self.topology.store != LeaseStore::Members
+            }
+            FaultKind::Deletion(DeletedLease::Plan) => !self.is_control_plane(),
+            _ => false,
+        }
+    }
+
+    /// Whether the last term and the set of stale routes may be lost. Members lose them if one restarts, and
+    /// forms a majority with one that has missed a write.
+    pub(super) fn may_have_lost_record(&self, now: Duration) -> bool {
+        let restarts = self.faults.iter().filter(|fault| {
+            matches!(fault.kind, FaultKind::Kill(_) | FaultKind::PowerLoss(_) | FaultKind::Shutdown(_))
+        });
+        if self.topology.store == LeaseStore::Members {
+            return self.topology.schedule == Schedule::Storm && restarts.count() > 0;
+        }
+        self.faults.iter().any(|fault| self.loses_record(fault.kind) && now >= fault.end())
+    }
+
+    /// Whether the node may still rely on a deadline from before its clock stopped.
+    pub(super) fn has_outdated_clock(&self, now: Duration, node: usize) -> bool {
+        now < self.last_fault_end(|kind| kind == FaultKind::Suspend(node)) + LEASE_DURATION
+    }
+
+    /// Whether a leader must have stopped, if it sent its last stored write at `renewed`.
+    pub(super) fn has_expired(&self, now: Duration, node: usize, renewed: Duration) -> bool {
+        let are_writes_known = self.is_control_plane() && self.topology.store != LeaseStore::Members;
+        are_writes_known && now > renewed + MAX_ENTITLEMENT && !self.has_outdated_clock(now, node)
+    }
+
+    pub(super) fn is_within_dwell_time(&self, now: Duration, takeovers: &[Duration]) -> bool {
+        let [.., first, _, last] = *takeovers else { return false };
+        self.topology.schedule == Schedule::Flapping && last - first < FLAP_WINDOW && now - last < MIN_DWELL
+    }
+
+    /// After its Lease is deleted or restored, leaders can overlap for a renew deadline, two retry periods and the
+    /// watch lag.
+    pub(super) fn allows_lease_holders(&self, now: Duration, holders: &[usize]) -> bool {
+        let overlap = RENEW_DEADLINE + RETRY_PERIOD * 2 + self.api_latency();
+        let mut losses = self.faults.iter().filter(|fault| self.loses_record(fault.kind)).map(Fault::end);
+        let follows_loss = self.is_control_plane() && losses.any(|at| (at..at + overlap).contains(&now));
+        follows_loss || holders.iter().filter(|node| !self.has_outdated_clock(now, **node)).count() <= 1
     }
 
     /// When all but one of `responders`, which have overlapped from `since`, must have stopped.
     pub(super) fn single_responder_deadline(&self, since: Duration, responders: &[usize]) -> Duration {
+        if self.topology.schedule == Schedule::Storm {
+            return self.overlap_deadline_in_storm(since, responders);
+        }
         if !self.is_arp() {
             // The old owner withdraws 0.75 s after the API has shown it the successor's confirmation.
             let confirmed_from = since.max(self.last_fault_end(|kind| self.blocks_api(kind)));
@@ -96,12 +149,26 @@ impl Rules<'_> {
         since.max(healed_at) + if is_lenient { LENIENT_ARP_OVERLAP } else { ARP_OVERLAP }
     }
 
+    fn overlap_deadline_in_storm(&self, since: Duration, responders: &[usize]) -> Duration {
+        // Holdover lasts for as long as the faults do. Without it, every address and route expires with its lease.
+        let delays_expiry = |kind| match kind {
+            _ if !self.is_control_plane() => true,
+            FaultKind::Suspend(node) => responders.contains(&node),
+            _ => self.loses_record(kind),
+        };
+        since.max(self.last_fault_end(delays_expiry)) + LEASE_DURATION
+    }
+
     /// When an address that has been unserved from `since` must be served again. `owner` served it last.
     pub(super) fn recovery_deadline(&self, since: Duration, owner: Option<usize>) -> Duration {
         // The cluster is starting.
         let Some(owner) = owner else { return since + LEASE_DURATION };
         match self.faults {
             [] => since,
+            _ if matches!(self.topology.schedule, Schedule::Planned | Schedule::Flapping) => since,
+            _ if self.topology.schedule == Schedule::Storm => {
+                self.deadline_for_any_faults(since.max(self.last_fault_end(|_| true)))
+            }
             [fault] => self.deadline_for_one_fault(since, owner, fault),
             [first, second] if self.is_flap_in_holdover(first, second) => since.max(second.end()) + FLAP_RECOVERY,
             _ => self.deadline_for_any_faults(since),
@@ -114,6 +181,10 @@ impl Rules<'_> {
         let early_takeover = since + EARLY_TAKEOVER + request_time;
         let lease_expiry = fault.start + LEASE_DURATION + RETRY_PERIOD + request_time;
         match fault.kind {
+            // A kernel that is back before the takeover answers probes, as after SIGKILL.
+            FaultKind::PowerLoss(node) if node == owner && self.is_arp() && fault.duration < EARLY_TAKEOVER => {
+                lease_expiry
+            }
             FaultKind::PowerLoss(node)
             | FaultKind::CarrierLoss(node)
             | FaultKind::DeadLink(node)
@@ -128,6 +199,7 @@ impl Rules<'_> {
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner && self.is_arp() => lease_expiry,
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner => early_takeover,
             FaultKind::ApiPartition(node) if node == owner => lease_expiry,
+            FaultKind::BindFailure(node) if node == owner => since + BIND_GRACE + RETRY_PERIOD + request_time,
             FaultKind::Deletion(DeletedLease::ControlPlane) if self.is_control_plane() => lease_expiry,
             FaultKind::Deletion(DeletedLease::Member(node)) if node == owner && !self.is_control_plane() => {
                 lease_expiry
@@ -166,6 +238,10 @@ impl Rules<'_> {
         if self.faults.is_empty() {
             return true;
         }
+        // A storm has too many causes to rule out any move.
+        if self.topology.schedule == Schedule::Storm {
+            return true;
+        }
 
         // A node that is cut off from two others may have lost both successors.
         let is_cut_from = |other: usize| {
@@ -182,18 +258,26 @@ impl Rules<'_> {
         match fault.kind {
             // A node knows of its lost carrier at once, and cannot know for how long.
             FaultKind::PowerLoss(node) | FaultKind::Kill(node) | FaultKind::CarrierLoss(node) => node == from,
-            FaultKind::Pause(node)
+            FaultKind::Shutdown(node) | FaultKind::Drain(node) | FaultKind::BindFailure(node) => node == from,
+            FaultKind::Suspend(node)
+            | FaultKind::Pause(node)
             | FaultKind::DeadLink(node)
             | FaultKind::InboundLoss(node)
             | FaultKind::OutboundLoss(node) => node == from && fault.duration >= MIN_PATH_FAULT,
-            FaultKind::ApiPartition(node) => node == from && fault.duration >= MIN_API_PARTITION,
+            FaultKind::ErraticApi(node) | FaultKind::ApiPartition(node) => {
+                node == from && fault.duration >= MIN_API_PARTITION
+            }
             FaultKind::LocalApiRestart(node) => node == from && self.is_control_plane(),
-            FaultKind::Deletion(DeletedLease::ControlPlane) => self.is_control_plane(),
+            FaultKind::Restore | FaultKind::Deletion(DeletedLease::ControlPlane) => self.is_control_plane(),
             FaultKind::Deletion(DeletedLease::Member(node)) => node == from && !self.is_control_plane(),
             FaultKind::Deletion(DeletedLease::Services | DeletedLease::Plan | DeletedLease::Candidate(_))
             | FaultKind::OneWayPartition { .. }
             | FaultKind::AllLinksDead
             | FaultKind::HeartbeatsBlocked
+            | FaultKind::WallClockStep(_)
+            | FaultKind::WatchStall(_)
+            | FaultKind::CandidatesDenied
+            | FaultKind::Annotation
             | FaultKind::ApiStall
             | FaultKind::ApiRestart { .. }
             | FaultKind::SlowApi { .. }

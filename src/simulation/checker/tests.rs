@@ -20,18 +20,11 @@ fn violation(kind: FaultKind, timeline: &[(u64, &[usize])]) -> Option<Property> 
 }
 
 fn checker() -> Checker {
-    Checker::new(Topology {
-        protocol: Protocol::Arp,
-        nodes: 3,
-        spreads_services: false,
-        is_api_in_band: false,
-        api_latency: Duration::from_millis(10),
-        expiry_delay: Duration::ZERO,
-    })
+    Checker::new(Topology::new(Protocol::Arp, 3))
 }
 
 fn served_by(responders: &[usize]) -> Observation {
-    Observation { serving: responders.last().copied(), responders: responders.to_vec(), lease_holders: Vec::new() }
+    Observation { serving: responders.last().copied(), responders: responders.to_vec(), ..Observation::default() }
 }
 
 #[test]
@@ -63,4 +56,17 @@ fn only_a_fault_of_the_owner_justifies_a_move() {
     let moved_by = |kind| violation(kind, &[(2000, &[1])]);
     let needless = Some(Property::NoMoveWithoutCause);
     assert_eq!([FaultKind::Kill(0), FaultKind::Kill(2), FaultKind::ApiStall].map(moved_by), [None, needless, needless]);
+}
+
+#[test]
+fn a_new_holder_needs_a_higher_term() {
+    let followed_by = |next_term| {
+        let mut checker = checker();
+        for (node, term) in [(0, 7), (1, next_term)] {
+            let observation = Observation { lease_holders: vec![node], term: Some(term), ..served_by(&[node]) };
+            checker.observe(Duration::from_secs(100), SERVICE, observation);
+        }
+        checker.violation.map(|violation| violation.property)
+    };
+    assert_eq!([8, 7].map(followed_by), [None, Some(Property::TermsIncrease)]);
 }

@@ -1,24 +1,34 @@
-//! Runs the shipped `Reconciler` as the announcer's task does. Kernel requests take no time and never fail.
+//! Runs the shipped `Reconciler` as the announcer's task does. Only a conflict probe takes time.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::arp::Arp;
 use super::settings::Settings;
 use super::{Context, Output};
-use crate::announcer::operation::{FinishedJob, Operation, Request};
-use crate::announcer::reconciler::{BindPolicy, Reconciler};
+use crate::announcer::backends::bind_policy;
+use crate::announcer::operation::{FinishedJob, JobError, Operation, Request};
+use crate::announcer::reconciler::Reconciler;
 use crate::announcer::{Directive, Directives};
-use crate::base::observed::{AnnouncerState, BackendStatus};
+use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure};
 use crate::base::time::{Instant, lifetime};
 use crate::base::vip::{Facts, Nodes, Vip};
-use crate::simulation::host::{Host, Route, Session};
+use crate::host::net::Binding;
+use crate::simulation::defect::Defect;
+use crate::simulation::fault::FaultKind;
+use crate::simulation::host::{Host, Route};
 use crate::simulation::world::earliest;
+
+const PROBE_TIME: Duration = Duration::from_millis(60);
 
 /// Binds and announces the addresses that the node's claims and grants allow.
 pub(super) struct Announcer {
     reconciler: Reconciler,
-    /// `None` with BGP, where addresses have no lifetime either.
+    /// `None` with BGP.
     arp: Option<Arp>,
+    sets_lifetimes: bool,
+    /// The request that waits for a conflict probe, and when that ends.
+    probing: Option<(Instant, Request)>,
     /// The host's addresses after the last poll. The kernel reports those that have expired since.
     bound_addresses: BTreeSet<Vip>,
     /// What the reconciler last told the backends to announce.
@@ -31,9 +41,11 @@ pub(super) struct Announcer {
 impl Announcer {
     pub(super) fn new(now: Instant, settings: &Settings, host: &Host) -> Self {
         let arp = settings.config.arp.as_ref().map(|arp| Arp::new(now, arp.every));
-        let policy = BindPolicy { expires: arp.is_some(), detects_conflicts: false, binds_services: true };
+        let policy = bind_policy(&settings.config);
         let bound_addresses: BTreeSet<Vip> = host.addresses.keys().copied().collect();
         Self {
+            sets_lifetimes: policy.expires && settings.topology.defect != Some(Defect::NoLifetime),
+            probing: None,
             reconciler: Reconciler::new(now, policy, bound_addresses.clone()),
             arp,
             bound_addresses,
@@ -58,9 +70,14 @@ impl Announcer {
         }
     }
 
-    /// Whether the address is announced, and would not be yielded to another node.
-    pub(super) fn relies_on_lease(&self, vip: Vip) -> bool {
-        self.directives.announcement(&vip).is_some_and(|announcement| !announcement.tenure.yields())
+    /// The term in which the address is announced, unless it would be yielded to another node.
+    pub(super) fn leased_term(&self, vip: Vip) -> Option<u64> {
+        self.directives.announcement(&vip).filter(|announcement| !announcement.tenure.yields())?.term
+    }
+
+    pub(super) fn is_idle(&self, context: &Context<'_>) -> bool {
+        let has_grace_period = self.arp.is_some() && !self.state.backend.outstanding.is_empty();
+        self.probing.is_none() && !has_grace_period && !context.is_due(self.deadline)
     }
 
     /// Returns whether the state has changed.
@@ -72,18 +89,31 @@ impl Announcer {
         self.reconciler.set_facts(facts);
 
         self.reconcile(context);
-        while let Some(request) = self.reconciler.next_job(now, usize::MAX) {
+        while let Some(request) = self.next_request(now) {
             let job = self.run(context, request);
             self.reconciler.finish(now, job, |_| false);
             self.reconcile(context);
         }
         self.bound_addresses = context.host.addresses.keys().copied().collect();
         self.deadline = earliest(self.reconciler.deadline(now), self.arp.as_ref().and_then(|arp| arp.deadline(now)));
+        self.deadline = earliest(self.deadline, self.probing.as_ref().map(|(end, _)| *end));
         context.outputs.push(Output::Reconciled);
 
         let is_changed = self.state != *self.reconciler.state();
         self.state = self.reconciler.state().clone();
         is_changed
+    }
+
+    fn next_request(&mut self, now: Instant) -> Option<Request> {
+        if self.probing.is_some() {
+            return self.probing.take_if(|(end, _)| now >= *end).map(|(_, request)| request);
+        }
+        let request = self.reconciler.next_job(now, usize::MAX)?;
+        if request.bindings.iter().any(|binding| binding.gives_way) {
+            self.probing = Some((now + PROBE_TIME, request));
+            return None;
+        }
+        Some(request)
     }
 
     fn reconcile(&mut self, context: &mut Context<'_>) {
@@ -93,7 +123,7 @@ impl Announcer {
             }
             match &mut self.arp {
                 Some(arp) => arp.apply(context, &self.directives),
-                None => advertise(&mut context.host.session, &self.directives),
+                None => advertise(context.host, &self.directives),
             }
         });
     }
@@ -106,29 +136,48 @@ impl Announcer {
             let was_bound = context.host.addresses.contains_key(vip);
             let outcome = match operation {
                 Operation::Bind | Operation::Share(_) | Operation::Renew => {
-                    let until = bindings[position].until;
-                    let seconds = self.arp.is_some().then(|| lifetime(until, context.now).unwrap());
-                    context.host.bind(context.now, *vip, seconds);
-                    !was_bound
+                    self.bind(context, &bindings[position]).map(|()| !was_bound).map_err(JobError::Refused)
                 }
-                Operation::Unbind => context.host.addresses.remove(vip).is_some(),
-                Operation::Check => was_bound,
+                Operation::Unbind => Ok(context.host.addresses.remove(vip).is_some()),
+                Operation::Check => Ok(was_bound),
                 Operation::Probe => unreachable!("the simulation has no L2Advertisements"),
             };
-            outcomes.push(Ok(outcome));
+            outcomes.push(outcome);
         }
         FinishedJob { operation, vips, outcomes }
+    }
+
+    fn bind(&self, context: &mut Context<'_>, binding: &Binding) -> Result<(), BindFailure> {
+        if context.network.has(FaultKind::BindFailure(context.node)) {
+            return Err(BindFailure::local("bind: refused"));
+        }
+        let vip = Vip::new(binding.address);
+        if binding.gives_way && !context.host.addresses.contains_key(&vip) {
+            let users = &context.network.bound_on[Settings::index_of(vip)];
+            if users.iter().any(|user| *user != context.node && context.network.connects(context.node, *user)) {
+                return Err(BindFailure { text: "bind: address conflict".to_owned(), is_everywhere: true });
+            }
+        }
+
+        let mut seconds = None;
+        if self.sets_lifetimes {
+            seconds = Some(lifetime(binding.until, context.now).ok_or_else(|| BindFailure::local("bind: too late"))?);
+        }
+        context.host.bind(context.now, vip, seconds);
+        Ok(())
     }
 }
 
 /// Passes the routes to the BGP session, and reports which of them the router has.
-fn advertise(session: &mut Session, directives: &Directives) -> BackendStatus {
+fn advertise(host: &mut Host, directives: &Directives) -> BackendStatus {
+    let session = &mut host.session;
     session.sent.clear();
     for (vip, directive) in &directives.vips {
         if let Directive::Announce(announcement) = directive {
-            let preference = announcement.preference;
-            let until = announcement.until(&directives.deadlines).end();
-            let route = Route { prepend: preference.prepend, med: preference.med, term: announcement.term, until };
+            if let Some(until) = announcement.until(&directives.deadlines).end() {
+                session.deadlines.insert(*vip, host.clock.time_of(until));
+            }
+            let route = Route { preference: announcement.preference, term: announcement.term };
             session.sent.insert(*vip, route);
         }
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::settings::node_name;
+use super::settings::{Settings, node_name};
 use super::{Caller, Context, Identity, Output};
 use crate::base::time::Instant;
-use crate::base::vip::Condition;
+use crate::base::vip::{Condition, Peering};
 use crate::ownership::election::candidates::{CandidateRecord, PERIOD, PERIOD_JITTER};
 use crate::ownership::election::directory::{CandidateReport, Directory, WithdrawnTerms};
 use crate::ownership::election::record::{MicroTime, Version};
@@ -24,6 +24,8 @@ pub(in crate::simulation) struct CandidateLease {
     candidate: Candidate,
     pub(in crate::simulation) condition: Condition,
     contact: Option<Contact>,
+    peering: Option<Peering>,
+    withdrawn: WithdrawnTerms,
     renewed: MicroTime,
 }
 
@@ -46,6 +48,8 @@ pub(super) struct Candidacy {
     /// What the last write published, or was meant to.
     own_lease: CandidateLease,
     writer: WriterState,
+    /// The withdrawal that the next write confirms.
+    pub(super) withdrawn: WithdrawnTerms,
     pub(super) directory: Directory,
     pub(super) others: OtherCandidates,
     /// Whether the watch has delivered an event since the last poll.
@@ -54,17 +58,20 @@ pub(super) struct Candidacy {
 }
 
 impl Candidacy {
-    pub(super) fn new(now: Instant, identity: Identity, purpose: Purpose, retry_period: Duration) -> Self {
+    pub(super) fn new(now: Instant, identity: Identity, purpose: Purpose, settings: &Settings) -> Self {
         let candidate = Candidate { node: node_name(identity.node), instance: identity.instance(purpose) };
         Self {
             purpose,
             name: LeaseName::Candidate(purpose, identity.node),
-            retry_period,
+            retry_period: settings.lease(purpose).retry_period,
+            withdrawn: WithdrawnTerms::new(),
             directory: Directory::new(now, &candidate.node),
             own_lease: CandidateLease {
                 candidate,
                 condition: Condition::default(),
                 contact: None,
+                peering: settings.peering(identity.node),
+                withdrawn: WithdrawnTerms::new(),
                 renewed: MicroTime(0),
             },
             writer: WriterState::Idle { renew_at: now, version: None },
@@ -113,11 +120,13 @@ impl Candidacy {
     /// Writes the Lease if it is due or outdated. Returns whether the other candidates have changed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, condition: &Condition, contact: Option<&Contact>) -> bool {
         let is_outdated = self.own_lease.condition != *condition || self.own_lease.contact.as_ref() != contact;
+        let has_confirmation = !self.withdrawn.is_empty() && self.withdrawn != self.own_lease.withdrawn;
         if let WriterState::Idle { renew_at, version } = &self.writer
-            && (is_outdated || context.now >= *renew_at)
+            && (is_outdated || has_confirmation || context.now >= *renew_at)
         {
             self.own_lease.condition = condition.clone();
             self.own_lease.contact = contact.cloned();
+            self.own_lease.withdrawn.clone_from(&self.withdrawn);
             if version.is_some() {
                 self.write(context, version.clone());
             } else {
@@ -151,5 +160,11 @@ fn candidate_report(lease: &Lease) -> CandidateReport {
         version: lease.version.clone(),
     };
     let contact = content.contact.clone();
-    CandidateReport { record, contact, peering: None, withdrawn: WithdrawnTerms::new(), priority: Priority::default() }
+    CandidateReport {
+        record,
+        contact,
+        peering: content.peering.clone(),
+        withdrawn: content.withdrawn.clone(),
+        priority: Priority::default(),
+    }
 }

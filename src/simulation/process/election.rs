@@ -1,6 +1,6 @@
 //! Runs the shipped participant in the election for one lease, as `election::LeaseElection` does.
 //!
-//! All nodes have the default priority and peer with one router, so priorities and the AS-path fence have no effect.
+//! All nodes have the default priority.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,17 +11,18 @@ use super::heartbeats::{Client, Heartbeats};
 use super::settings::{Settings, node_name};
 use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Grant, Nodes, ObjectName};
-use crate::ownership::election::elector::{Action, Attempt, Elector, Input, ReadFailed, WriteError};
+use crate::base::time::{Instant, Until};
+use crate::base::vip::{Condition, Facts, Grant, NodeHealth, Nodes, ObjectName, Peering};
+use crate::ownership::election::elector::{Action, Attempt, Elector, Event, Input, ReadFailed, WriteError};
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::participant::{Observation, Participant, Policy};
 use crate::ownership::election::presence::PresenceTracker;
-use crate::ownership::election::record::Record;
+use crate::ownership::election::record::{INSTANCE, OFFER, Record};
 use crate::ownership::election::{AnnounceRule, Leadership};
 use crate::ownership::legacy::{Census, Holder};
-use crate::ownership::stale_routes::stale_bound;
+use crate::ownership::stale_routes::fence_bound;
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
+use crate::simulation::defect::Defect;
 use crate::simulation::trace::Level;
 use crate::simulation::world::earliest;
 
@@ -34,9 +35,20 @@ pub(super) struct Role {
     pub(super) census: Census,
 }
 
+/// How far the election's shutdown has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Running,
+    HandingOver,
+    HandedOver,
+    Releasing,
+    Released,
+}
+
 enum InFlight {
     Read(Attempt),
-    Write(Attempt),
+    /// With the time at which it was sent.
+    Write(Attempt, Instant),
 }
 
 /// This node's part in the election for the control-plane lease or the Services lease.
@@ -59,6 +71,15 @@ pub(super) struct Election {
     /// What the election allowed this node to announce at the last poll.
     grant: Grant,
     pub(super) role: Role,
+    pub(super) phase: Phase,
+    peering: Option<Peering>,
+    /// Whether the router has just the routes that this node advertises.
+    pub(super) is_synced: bool,
+    defect: Option<Defect>,
+    /// How long the last successful write took.
+    write_time: Duration,
+    /// The grant that a defect keeps in force.
+    prolonged: Grant,
     deadline: Option<Instant>,
 }
 
@@ -69,8 +90,10 @@ impl Election {
         let node = node_name(identity.node);
 
         let mut elector = Elector::new(lease.clone(), &node, identity.instance(purpose));
-        elector.set_fence(Fence::new(bgp.local_as, bgp.as_path_fence));
-        let rule = AnnounceRule::new(node, None, lease.renew_deadline).without_bootstrap();
+        if bgp.is_on {
+            elector.set_fence(Fence::new(settings.topology.node_as(identity.node), bgp.as_path_fence));
+        }
+        let rule = AnnounceRule::new(node, settings.standby_prepend(), lease.renew_deadline).without_bootstrap();
         let mut participant = Participant::new(elector, rule.clone());
         let is_control_plane = purpose == Purpose::ControlPlane;
         participant.set_policy(Policy {
@@ -86,20 +109,26 @@ impl Election {
             nodes: Nodes::Holder(lease.lease()),
             lease: lease.lease(),
             participant,
-            candidacy: Candidacy::new(now, identity, purpose, lease.retry_period),
+            candidacy: Candidacy::new(now, identity, purpose, settings),
             presence: PresenceTracker::default(),
-            stale_route_time: stale_bound(Some(bgp.hold_time)),
+            stale_route_time: fence_bound(Some(bgp.hold_time)),
             in_flight: None,
             inputs: Vec::new(),
             is_outdated: true,
             grant: Grant::UNKNOWN,
             role: Role::default(),
+            phase: Phase::Running,
+            peering: settings.peering(identity.node),
+            is_synced: false,
+            defect: settings.topology.defect,
+            write_time: Duration::ZERO,
+            prolonged: Grant::UNKNOWN,
             deadline: Some(now),
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        earliest(self.deadline, self.candidacy.deadline)
+        if self.phase == Phase::Released { None } else { earliest(self.deadline, self.candidacy.deadline) }
     }
 
     pub(super) const fn invalidate(&mut self, now: Instant) {
@@ -107,8 +136,20 @@ impl Election {
         self.deadline = Some(now);
     }
 
+    pub(super) fn hand_over(&mut self, context: &Context<'_>) {
+        self.phase = Phase::HandingOver;
+        self.participant.elector_mut().hand_over(context.moment());
+        self.invalidate(context.now);
+    }
+
+    pub(super) fn release(&mut self, context: &Context<'_>) {
+        self.phase = Phase::Releasing;
+        self.participant.elector_mut().release(context.moment());
+        self.invalidate(context.now);
+    }
+
     pub(super) fn handle_watch_event(&mut self, now: Instant, event: WatchEvent) {
-        let (version, record) = match event {
+        let (version, mut record) = match event {
             WatchEvent::List { version, leases } => match leases.first() {
                 Some(lease) => (lease.version.clone(), Some(election_record(lease))),
                 None => (version, None),
@@ -116,6 +157,11 @@ impl Election {
             WatchEvent::Changed(lease) => (lease.version.clone(), Some(election_record(&lease))),
             WatchEvent::Deleted { version, .. } => (version, None),
         };
+        if self.defect == Some(Defect::StaleOffer)
+            && let Some(record) = &mut record
+        {
+            revive_offer(record);
+        }
         self.inputs.push(Input::Watched { version, record });
         self.deadline = Some(now);
     }
@@ -124,7 +170,10 @@ impl Election {
         let response = response.map(|lease| lease.as_ref().map(election_record));
         self.inputs.push(match self.in_flight.take().unwrap() {
             InFlight::Read(attempt) => Input::Read { attempt, result: response.map_err(|_| ReadFailed) },
-            InFlight::Write(attempt) => {
+            InFlight::Write(attempt, sent) => {
+                if response.is_ok() {
+                    self.write_time = now - sent;
+                }
                 Input::Written { attempt, result: response.map(Option::unwrap).map_err(write_error) }
             }
         });
@@ -146,6 +195,7 @@ impl Election {
         }
         if std::mem::take(&mut self.is_outdated) {
             self.presence.update(facts, announcer);
+            self.update_fence(at.now);
             self.update_inputs(context, health, heartbeats);
         }
 
@@ -158,10 +208,56 @@ impl Election {
         heartbeats.set_interest(at.now, Client::Elector(self.purpose), self.participant.elector().interest(at.now));
         self.deadline = self.participant.next_deadline(at.now);
         self.publish(at.now);
-        self.grant
+        self.confirm_withdrawal(at.now);
+        self.grant_with_defect(at.now)
+    }
+
+    fn grant_with_defect(&mut self, now: Instant) -> Grant {
+        let extension = match self.defect {
+            Some(Defect::NoDeadline) => Duration::from_secs(60),
+            Some(Defect::DeadlineFromResponse) => self.write_time,
+            Some(Defect::EarlyRelease) => Duration::ZERO,
+            _ => return self.grant,
+        };
+        if let Grant::Advertise { until: Until::At(end), term: term @ Some(_), tenure, preference } = self.grant {
+            self.prolonged = Grant::Advertise { until: Until::At(end + extension), term, tenure, preference };
+        }
+        if self.prolonged.is_active(now) { self.prolonged } else { self.grant }
+    }
+
+    fn update_fence(&mut self, now: Instant) {
+        let Some(peering) = &self.peering else { return };
+        let rivals = self.candidacy.directory.rivals();
+        let fence = self.participant.elector_mut().fence_mut();
+        fence.set_synced(now, self.is_synced);
+        for (node, rival) in rivals {
+            // A candidacy covers only this lease.
+            for term in rival.withdrawn.values() {
+                fence.record_withdrawal(now, node, *term);
+            }
+        }
+        self.participant.require_fence(peering, rivals);
+    }
+
+    /// Confirms in the candidate Lease that this node's route is gone, if the leader still has to beat it.
+    fn confirm_withdrawal(&mut self, now: Instant) {
+        let Some(term) = self.participant.elector().awaited_withdrawal() else {
+            return self.candidacy.withdrawn.clear();
+        };
+        let is_withdrawn = match self.grant {
+            Grant::Advertise { term: None, .. } => true,
+            Grant::Advertise { .. } if self.grant.is_active(now) => false,
+            _ => self.presence.presence(&self.lease).is_absent && !self.presence.has_unclaimed(),
+        };
+        if is_withdrawn && self.is_synced && self.candidacy.withdrawn.insert(self.lease.to_string(), term) != Some(term)
+        {
+            self.candidacy.deadline = Some(now);
+        }
     }
 
     fn poll_candidacy(&mut self, context: &mut Context<'_>, condition: &Condition, heartbeats: &mut Heartbeats) {
+        let drained = drained();
+        let condition = if self.phase == Phase::Running { condition } else { &drained };
         if self.candidacy.poll(context, condition, heartbeats.evidence.own.as_ref()) {
             let directory = &self.candidacy.directory;
             heartbeats.set_interest(context.now, Client::Candidacy(self.purpose), directory.interest());
@@ -172,8 +268,12 @@ impl Election {
 
     fn update_inputs(&mut self, context: &Context<'_>, health: &HealthMonitor, heartbeats: &Heartbeats) {
         let presence = self.presence.presence(&self.lease);
+        let condition = health.condition(self.purpose);
+        // A drained leader skips the dwell time.
+        let skips_dwell = self.defect == Some(Defect::NoDwell) && condition.health == NodeHealth::Unhealthy;
+        let drained = drained();
         let observation = Observation {
-            condition: health.condition(self.purpose),
+            condition: if skips_dwell { &drained } else { condition },
             is_worker: self.purpose == Purpose::ControlPlane && health.is_worker(),
             refused_at: if self.purpose == Purpose::ControlPlane { health.refused_at() } else { None },
             has_other_servers: true,
@@ -196,13 +296,18 @@ impl Election {
                     Request::Get(name)
                 }
                 Action::Create { attempt, record } | Action::Update { attempt, record } => {
-                    self.in_flight = Some(InFlight::Write(attempt));
+                    self.in_flight = Some(InFlight::Write(attempt, context.now));
                     // A record that has never been stored has an empty version.
                     let version = if record.version.0.is_empty() { None } else { Some(record.version.clone()) };
                     Request::Put { name, version, content: Rc::new(Content::Election(record)) }
                 }
                 Action::Report(event) => {
                     context.log(Level::Events, format_args!("{:?} lease: {event:?}", self.purpose));
+                    match event {
+                        Event::HandedOver { .. } if self.phase == Phase::HandingOver => self.phase = Phase::HandedOver,
+                        Event::Released { .. } => self.phase = Phase::Released,
+                        _ => {}
+                    }
                     continue;
                 }
             };
@@ -228,7 +333,23 @@ impl Election {
     }
 }
 
-fn election_record(lease: &Lease) -> Record {
+fn drained() -> Condition {
+    Condition { health: NodeHealth::Drained, ..Condition::default() }
+}
+
+/// Rewrites an offer that kube-vip has preserved as if kube-vip had made it.
+fn revive_offer(record: &mut Record) -> Option<()> {
+    if record.is_of_vipcast() {
+        return None;
+    }
+    let (_, successor) = record.annotations.get(OFFER)?.rsplit_once(' ')?;
+    let offer = format!("{} {} {successor}", record.term()?, record.spec.renew_time?.0);
+    let instance = format!("{}/stale", record.spec.holder()?);
+    record.annotations.extend([(OFFER.to_owned(), offer), (INSTANCE.to_owned(), instance)]);
+    Some(())
+}
+
+pub(super) fn election_record(lease: &Lease) -> Record {
     let Content::Election(record) = &*lease.content else { panic!("{lease:?} is no election Lease") };
     Record { version: lease.version.clone(), uid: lease.uid.to_string(), ..record.clone() }
 }

@@ -1,15 +1,16 @@
 //! Derives the node's conditions with the shipped health gate and condition tracker, as `health::monitor` does.
-//!
-//! Binding never fails in the simulation, so the node is always able to serve.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt as _;
 
 use super::Context;
 use super::settings::Settings;
+use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::Condition;
+use crate::base::vip::{Condition, Facts, Owner};
+use crate::ownership::health::monitor::CoverageTracker;
 use crate::ownership::health::{
     CheckPolicy, CheckResult, ConditionTracker, Gate, Health, Observation, PathState, Sessions,
 };
@@ -34,6 +35,8 @@ pub(super) struct HealthMonitor {
     check_timeout: Duration,
     needs_session: bool,
     has_listed_services: bool,
+    /// For the control plane. Placement moves a failing address of a Service by itself.
+    coverage: CoverageTracker,
     for_control_plane: ConditionTracker,
     for_services: ConditionTracker,
     pub(super) deadline: Option<Instant>,
@@ -49,6 +52,7 @@ impl HealthMonitor {
             check_timeout: check.timeout,
             needs_session: settings.config.bgp.is_on,
             has_listed_services: false,
+            coverage: CoverageTracker::new(Owner::is_control_plane),
             for_control_plane: ConditionTracker::new(now, is_elected),
             for_services: ConditionTracker::new(now, is_elected),
             deadline: Some(now),
@@ -76,6 +80,13 @@ impl HealthMonitor {
         self.deadline = Some(now);
     }
 
+    pub(super) fn update_coverage(&mut self, now: Instant, facts: &Facts, announcer: &AnnouncerState) {
+        let evaluated_count = self.coverage.update(now, facts, announcer, &BTreeMap::new());
+        if evaluated_count > 0 {
+            self.deadline = Some(now);
+        }
+    }
+
     /// Returns whether a condition or [`Self::refused_at`] has changed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, evidence: &Evidence) -> bool {
         let now = context.now;
@@ -85,18 +96,20 @@ impl HealthMonitor {
         }
         if let Some(check) = self.check.take_if(|check| now >= check.ends_at) {
             // A check that was waiting succeeds if the fault has ended meanwhile.
-            let has_recovered =
-                check.ends_at > check.started_at && context.network.api_state(now, context.node) == ApiState::Available;
+            let has_recovered = check.ends_at > check.started_at
+                && context.network.api_state(context.time, context.node) == ApiState::Available;
             let outcome = if has_recovered { CheckResult::Good } else { check.outcome };
             self.gate.record(check.started_at, now, outcome, context.random.random());
         }
 
         let path = self.path(context);
         let outage = evidence.outage();
-        let observe = |health| Observation { health, path: &path, outage, is_drained: false, coverage: None };
+        let is_drained = context.network.has(FaultKind::Drain(context.node));
+        let observe = |health, coverage| Observation { health, path: &path, outage, is_drained, coverage };
         let services_health = if self.has_listed_services { Health::OFF } else { Health::UNKNOWN };
-        let have_services_changed = self.for_services.update(now, observe(&services_health));
-        let has_control_plane_changed = self.for_control_plane.update(now, observe(self.gate.health()));
+        let have_services_changed = self.for_services.update(now, observe(&services_health, None));
+        let has_control_plane_changed =
+            self.for_control_plane.update(now, observe(self.gate.health(), self.coverage.coverage()));
 
         let check_at = self.check.as_ref().map_or(self.gate.next_check(), |check| check.ends_at);
         let change_at = earliest(self.for_services.next_deadline(now), self.for_control_plane.next_deadline(now));
@@ -116,7 +129,7 @@ impl HealthMonitor {
         let started_at = context.now;
         let is_restarting = context.network.has(FaultKind::LocalApiRestart(context.node));
         let state =
-            if is_restarting { ApiState::Refusing } else { context.network.api_state(started_at, context.node) };
+            if is_restarting { ApiState::Refusing } else { context.network.api_state(context.time, context.node) };
         let (ends_at, outcome) = match state {
             ApiState::Available => (started_at, CheckResult::Good),
             ApiState::Refusing => (started_at, CheckResult::Refused("refused".to_owned())),

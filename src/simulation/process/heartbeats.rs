@@ -64,7 +64,9 @@ impl Heartbeats {
         let key = key_of(identity);
         let address = SocketAddr::new(node_address(identity.node), settings.config.heartbeat_port);
         let mut detector = Detector::new(key, settings.config.heartbeat_interval.unwrap());
-        detector.set_own(now, Ok(Contact::new(node_name(identity.node), address, key)));
+        if settings.topology.has_heartbeats {
+            detector.set_own(now, Ok(Contact::new(node_name(identity.node), address, key)));
+        }
         Self {
             key,
             detector,

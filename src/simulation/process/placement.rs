@@ -12,7 +12,7 @@ use super::settings::{INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, no
 use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts};
+use crate::base::vip::{Condition, Facts, Grant, NodeHealth, Nodes, Preference, Tenure};
 use crate::controller::placement::placer::{Placer, PlacerInputs};
 use crate::controller::placement::profile::ProfileInputs;
 use crate::controller::placement::proxy::Proxy;
@@ -23,7 +23,7 @@ use crate::ownership::liveness::Evidence;
 use crate::ownership::placement::agent::{self, AgentSettings, Command, WatchScope};
 use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::membership::{self, RequestFailure};
-use crate::ownership::placement::report::{Attachment, Profile, Report, Stored};
+use crate::ownership::placement::report::{Attachment, MemberState, OriginSource, Profile, Report, Stored};
 use crate::ownership::placement::roster::ObservedLease;
 use crate::ownership::placement::storage::{Form, Head, PlanWrite, StorageLimits};
 use crate::ownership::stale_routes::stale_bound;
@@ -42,6 +42,8 @@ pub(in crate::simulation) struct MemberLease {
 pub(super) struct NodeInputs<'a> {
     pub(super) condition: &'a Condition,
     pub(super) role: Role,
+    pub(super) is_synced: bool,
+    pub(super) is_leaving: bool,
     pub(super) served: &'a AnnouncerState,
 }
 
@@ -57,7 +59,8 @@ enum CommandStep {
 /// A process's placer, and the state of its requests to the simulated API.
 pub(super) struct Placement {
     settings: Rc<Settings>,
-    placer: Placer,
+    pub(super) placer: Placer,
+    health: NodeHealth,
     /// Whether the request in flight for this node's member Lease is a read.
     is_reading_member: bool,
     command: Option<CommandStep>,
@@ -85,6 +88,7 @@ impl Placement {
         Self {
             settings: settings.clone(),
             placer,
+            health: NodeHealth::Unknown,
             is_reading_member: false,
             command: None,
             has_output: false,
@@ -156,9 +160,11 @@ impl Placement {
         let now = context.now;
         let inventory = Inventory::new();
         self.placer.agent.set_evidence(now, heartbeats.evidence.clone());
+        self.placer.agent.set_synced(node.is_synced);
+        self.health = node.condition.health;
         self.placer.set_announced(node.served, &BTreeMap::new());
         if std::mem::take(&mut self.is_outdated) {
-            let profile = self.current_profile(context, node.condition, &inventory);
+            let profile = self.current_profile(context, node, &inventory);
             self.placer.set_profile(profile);
         }
 
@@ -191,22 +197,23 @@ impl Placement {
     }
 
     /// What this node publishes about its health and its link. `None` until its health is known.
-    fn current_profile(&self, context: &Context<'_>, condition: &Condition, inventory: &Inventory) -> Option<Profile> {
+    fn current_profile(&self, context: &Context<'_>, node: &NodeInputs<'_>, inventory: &Inventory) -> Option<Profile> {
         let bgp = &self.settings.config.bgp;
         let mut static_profile = Profile::default();
         if bgp.is_on {
-            static_profile.asn = Some(bgp.local_as);
+            static_profile.asn = Some(self.settings.topology.node_as(context.node));
+            static_profile.origin = Some(OriginSource::Plan);
             static_profile.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
         }
         let inputs = ProfileInputs {
-            health: condition.health,
-            sessions: condition.established_sessions,
-            peering: None,
+            health: node.condition.health,
+            sessions: node.condition.established_sessions,
+            peering: self.settings.peering(context.node),
             proxy: Proxy::Healthy,
             node: &self.placer.agent.settings().node,
             inventory,
             honors_exclude_label: false,
-            is_leaving: false,
+            is_leaving: node.is_leaving,
             links: &Links::new(),
             named: self.placer.interfaces(),
         };
@@ -242,8 +249,28 @@ impl Placement {
             return false;
         }
         let previous_facts = facts.clone();
-        self.placer.write_facts(now, None, facts);
+        self.placer.write_facts(now, self.standby_grant(now, facts), facts);
         *facts != previous_facts
+    }
+
+    fn standby_grant(&self, now: Instant, facts: &Facts) -> Option<Grant> {
+        let prepend = self.placer.agent.standby_prepend(now, self.settings.standby_prepend()?);
+        match facts.grant(&Nodes::Holder(self.settings.lease(Purpose::Services).lease())) {
+            Grant::Advertise { until, .. } if self.health == NodeHealth::Healthy => Some(Grant::Advertise {
+                until,
+                term: None,
+                tenure: Tenure::Settled,
+                preference: Preference::worst(prepend),
+            }),
+            _ => None,
+        }
+    }
+
+    /// Whether the member Lease is stored as revoked, or the node cannot write it.
+    pub(super) fn is_released(&self) -> bool {
+        let agent = &self.placer.agent;
+        let cannot_write = agent.failure().is_some() || self.placer.profile().is_none();
+        cannot_write || agent.membership().stored_state() == Some(MemberState::Revoked)
     }
 
     fn send_request(&mut self, context: &mut Context<'_>, request: membership::Request) {

@@ -7,13 +7,14 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::base::keyed::Set;
-use crate::base::vip::{Claim, Nodes, Vip};
+use crate::base::vip::{Claim, Nodes, Peering, Vip};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::{HostState, Readiness, ServiceCache, ServiceObject};
 use crate::ownership::liveness::AnnounceMode;
+use crate::ownership::session::configured_standby_prepend;
 use crate::settings::{self, Command, Config, LeaseConfig, RawConfig, ServicesConfig, options};
 use crate::simulation::api::Purpose;
-use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, Protocol, Topology};
+use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, LeaseStore, Protocol, Topology};
 
 pub(super) const INTERFACE: &str = "eth0";
 /// The LAN.
@@ -23,6 +24,7 @@ pub(super) const SUBNET_PREFIX: u8 = 24;
 const FIRST_VIP: usize = 100;
 
 pub(in crate::simulation) struct Settings {
+    pub(super) topology: Topology,
     pub(super) config: Config,
     pub(super) announce_mode: AnnounceMode,
     /// The Services, which never change.
@@ -32,21 +34,34 @@ pub(in crate::simulation) struct Settings {
 impl Settings {
     pub(in crate::simulation) fn of(topology: &Topology) -> Rc<Self> {
         let vip = Self::vip(CONTROL_PLANE).address().to_string();
-        let mut flags =
-            vec![("controlplane", "true"), ("leaderElection", "true"), ("services", "true"), ("address", &vip)];
+        let mut flags = vec![("controlplane", "true"), ("leaderElection", "true"), ("address", &vip)];
         match topology.protocol {
             Protocol::Arp => flags.extend([("arp", "true"), ("interface", INTERFACE)]),
             Protocol::Bgp => flags.extend([("bgp", "true"), ("bgppeers", "10.0.0.254:65001")]),
         }
-        if topology.spreads_services {
-            flags.push(("servicesElection", "true"));
+        let optional_flags = [
+            (topology.has_services, ("services", "true")),
+            (topology.has_services && topology.spreads_services, ("servicesElection", "true")),
+            (topology.has_path_fence, ("bgpASPathFence", "3")),
+            (topology.has_standby, ("bgpStandby", "true")),
+        ];
+        flags.extend(optional_flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
+        if topology.store == LeaseStore::Members {
+            flags.extend([
+                ("leaderElectionType", "members"),
+                ("localPeer", "n0:10.0.0.1:10000"),
+                ("remotePeers", "n1:10.0.0.2:10000,n2:10.0.0.3:10000"),
+                ("controlPlaneHealthCheckAddress", "http://localhost/readyz"),
+                ("controlPlaneHealthCheckPeriodSeconds", "1"),
+                ("controlPlaneHealthCheckTimeoutSeconds", "1"),
+            ]);
         }
 
         let flags = flags.into_iter().map(|(name, value)| (options::named(name).unwrap(), value.to_owned()));
         let raw = RawConfig::new(flags, []);
         let config = settings::check(&raw, Command::Manager, &settings::HostFacts::elsewhere(&raw)).unwrap().config;
-        let reconciled = reconcile(config.services.clone().unwrap());
-        Rc::new(Self { announce_mode: AnnounceMode::of(&config), config, reconciled })
+        let reconciled = config.services.clone().map(reconcile).unwrap_or_default();
+        Rc::new(Self { topology: *topology, announce_mode: AnnounceMode::of(&config), config, reconciled })
     }
 
     pub(in crate::simulation) fn vip(index: usize) -> Vip {
@@ -59,6 +74,19 @@ impl Settings {
 
     pub(in crate::simulation) fn request_timeout(&self) -> Duration {
         self.lease(Purpose::ControlPlane).renew_deadline
+    }
+
+    /// `None` without BGP.
+    pub(super) fn peering(&self, node: usize) -> Option<Peering> {
+        if !self.config.bgp.is_on {
+            return None;
+        }
+        let router_as = [self.topology.router_as(node)].into();
+        Some(Peering { local_as: self.topology.node_as(node), router_as, has_local_router: false })
+    }
+
+    pub(super) fn standby_prepend(&self) -> Option<u8> {
+        self.config.bgp.standby.then(|| configured_standby_prepend(self.config.bgp.as_path_fence))
     }
 
     pub(super) fn services(&self) -> &ServicesConfig {

@@ -1,16 +1,23 @@
 //! Injects and heals the faults. Most of them act only through `Network`; the others also change a node or the API.
 
+use std::rc::Rc;
+
 use super::World;
-use crate::simulation::api::{LeaseName, Purpose};
+use crate::base::time::Instant;
+use crate::simulation::api::{Content, LeaseName, Purpose, Request};
 use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
+use crate::simulation::process::Input;
 use crate::simulation::trace::Level;
+
+const CONTROL_PLANE_LEASE: LeaseName = LeaseName::Election(Purpose::ControlPlane);
+const WALL_STEP_MICROS: i64 = 20_000_000;
 
 impl World {
     pub(super) fn inject(&mut self, fault: Fault) {
         self.trace.write(Level::Events, self.now, format_args!("FAULT {:?}", fault.kind));
         self.network.faults.push(fault);
         self.checker.add_fault(fault);
-        self.must_observe = true;
+        self.wake_all();
         match fault.kind {
             FaultKind::Kill(node) => self.stop(node),
             FaultKind::PowerLoss(node) => {
@@ -19,10 +26,20 @@ impl World {
                 self.nodes[node].boots += 1;
             }
             FaultKind::CarrierLoss(node) => self.update_carrier(node),
+            FaultKind::Suspend(node) => self.nodes[node].host.clock.stop(self.now, Instant::from_boot(fault.end())),
+            FaultKind::WallClockStep(node) => self.nodes[node].host.clock.wall_offset_micros -= WALL_STEP_MICROS,
+            FaultKind::Shutdown(node) => self.nodes[node].push(self.now, Input::Terminate),
+            FaultKind::Drain(node) => self.notify_of_kernel_change(node),
+            FaultKind::BindFailure(node) => {
+                self.nodes[node].host.addresses.clear();
+                self.notify_of_kernel_change(node);
+            }
+            FaultKind::Annotation => self.annotate(),
+            FaultKind::Restore => self.backup = self.store.get(CONTROL_PLANE_LEASE),
             FaultKind::ApiRestart { .. } => self.restart_all_watches(),
             FaultKind::RouterRestart { .. } => self.close_all_sessions(),
             FaultKind::Deletion(lease) => self.delete(match lease {
-                DeletedLease::ControlPlane => LeaseName::Election(Purpose::ControlPlane),
+                DeletedLease::ControlPlane => CONTROL_PLANE_LEASE,
                 DeletedLease::Services => LeaseName::Election(Purpose::Services),
                 DeletedLease::Plan => LeaseName::Plan,
                 DeletedLease::Member(node) => LeaseName::Member(node),
@@ -36,19 +53,38 @@ impl World {
     pub(super) fn heal(&mut self, fault: Fault) {
         self.trace.write(Level::Events, self.now, format_args!("HEALED {:?}", fault.kind));
         self.network.faults.retain(|other| *other != fault);
-        self.must_observe = true;
+        self.wake_all();
         match fault.kind {
-            FaultKind::Kill(node) | FaultKind::PowerLoss(node) => {
-                let is_still_down =
-                    self.network.has(FaultKind::Kill(node)) || self.network.has(FaultKind::PowerLoss(node));
-                if !is_still_down {
-                    self.start(node);
+            FaultKind::Kill(node) | FaultKind::PowerLoss(node) | FaultKind::Shutdown(node) => self.start(node),
+            FaultKind::WallClockStep(node) => self.nodes[node].host.clock.wall_offset_micros += WALL_STEP_MICROS,
+            FaultKind::Drain(node) => self.notify_of_kernel_change(node),
+            FaultKind::Restore => {
+                if let Some(lease) = self.backup.take() {
+                    self.store.restore(lease);
+                    self.restart_all_watches();
                 }
             }
             FaultKind::CarrierLoss(node) => self.update_carrier(node),
             // The other faults have left nothing to undo.
             _ => {}
         }
+    }
+
+    fn wake_all(&mut self) {
+        self.must_observe = true;
+        for node in &mut self.nodes {
+            node.wake_at = Some(self.now);
+        }
+    }
+
+    fn annotate(&mut self) {
+        let Some(lease) = self.store.get(CONTROL_PLANE_LEASE) else { return };
+        let Content::Election(record) = &*lease.content else { panic!("{lease:?} is no election Lease") };
+        let mut record = record.clone();
+        record.annotations.insert("example.com/note".to_owned(), lease.version.0.clone());
+        let content = Rc::new(Content::Election(record));
+        self.store.execute(Request::Put { name: lease.name, version: Some(lease.version), content }).unwrap();
+        self.notify_watches(lease.name.selector());
     }
 
     fn update_carrier(&mut self, node: usize) {
@@ -58,11 +94,7 @@ impl World {
 
     fn close_all_sessions(&mut self) {
         for index in 0..self.nodes.len() {
-            let node = &mut self.nodes[index];
-            node.host.session.received.clear();
-            if node.process.is_some() {
-                node.host.session.close(Some(self.now));
-            }
+            self.nodes[index].host.session.reset(self.now);
             self.notify_of_kernel_change(index);
         }
     }

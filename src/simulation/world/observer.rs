@@ -3,18 +3,25 @@
 use super::World;
 use crate::base::vip::Vip;
 use crate::simulation::checker::Observation;
+use crate::simulation::fabric;
+use crate::simulation::host::Route;
 use crate::simulation::network::GATEWAY;
 use crate::simulation::process::Settings;
-use crate::simulation::scenario::{ADDRESSES, Protocol};
+use crate::simulation::scenario::{CONTROL_PLANE, Protocol};
 use crate::simulation::trace::Level;
 
 impl World {
     pub(super) fn observe(&mut self) {
         self.must_observe = false;
-        for address in 0..ADDRESSES {
+        for address in 0..self.topology.addresses() {
+            let vip = Settings::vip(address);
+            self.network.bound_on[address] =
+                self.nodes_where(|node| self.nodes[node].host.addresses.contains_key(&vip));
             let observation = self.observation(address);
             if observation != *self.checker.observation(address) {
                 self.trace.write(Level::Events, self.now, format_args!("ADDRESS {address}: {observation:?}"));
+                let routes = self.routes(vip);
+                self.trace.write(Level::Details, self.now, format_args!("routes: {routes:?}"));
             }
             self.checker.observe(self.now.since_boot(), address, observation);
         }
@@ -23,19 +30,38 @@ impl World {
     fn observation(&self, address: usize) -> Observation {
         let vip = Settings::vip(address);
         let responders = self.nodes_where(|node| self.responds(node, vip));
+        let routes = self.routes(vip);
+        let next_hops = fabric::next_hops(&self.topology, &routes);
+        // With BGP, kube-proxy accepts a Service's traffic without a bound address.
+        let accepts_traffic = |node| address != CONTROL_PLANE || self.network.bound_on[address].contains(&node);
         let serving = match self.topology.protocol {
             // A client whose cached entry fails sends a new ARP request.
             Protocol::Arp => {
                 let cached = self.arp_cache[address].filter(|node| responders.contains(node));
                 cached.or(responders.first().copied())
             }
-            Protocol::Bgp => self.best_route(vip).filter(|node| self.network.connects(*node, GATEWAY)),
+            Protocol::Bgp => next_hops
+                .first()
+                .copied()
+                .filter(|node| self.network.connects(*node, GATEWAY) && accepts_traffic(*node)),
         };
-        let lease_holders = self.nodes_where(|node| {
-            let process = self.nodes[node].process.as_ref();
-            self.is_running(node) && process.is_some_and(|process| process.relies_on_lease(self.now, vip))
-        });
-        Observation { serving, responders, lease_holders }
+
+        let lease_holders = self.nodes_where(|node| self.leased_term(node, vip).is_some());
+        let mut observation = Observation { serving, responders, lease_holders, ..Observation::default() };
+        if let [leader] = observation.lease_holders[..] {
+            observation.term = self.leased_term(leader, vip);
+            let session = &self.nodes[leader].host.session;
+            let is_delivered = session.received.get(&vip) == session.sent.get(&vip);
+            observation.is_misrouted =
+                is_delivered && fabric::breaks_fence(&self.topology, &routes, &next_hops, leader);
+        }
+        observation
+    }
+
+    fn leased_term(&self, index: usize, vip: Vip) -> Option<u64> {
+        let node = &self.nodes[index];
+        let (_, process) = node.process.as_ref()?;
+        if self.is_paused(index) { None } else { process.leased_term(node.host.clock.now(self.now), vip) }
     }
 
     fn nodes_where(&self, predicate: impl Fn(usize) -> bool) -> Vec<usize> {
@@ -47,16 +73,16 @@ impl World {
         let host = &self.nodes[node].host;
         let has_address = match self.topology.protocol {
             Protocol::Arp => host.addresses.contains_key(&vip),
-            Protocol::Bgp => self.is_running(node) && host.session.received.contains_key(&vip),
+            Protocol::Bgp => {
+                self.is_running(node) && host.session.received.get(&vip).is_some_and(|route| !route.is_standby())
+            }
         };
         has_address && self.network.connects(node, GATEWAY)
     }
 
-    /// The node with the shortest AS path, then the lowest MED, then the lowest router ID, as BIRD decides.
-    fn best_route(&self, vip: Vip) -> Option<usize> {
+    /// The routes that the routers have, each with its node.
+    fn routes(&self, vip: Vip) -> Vec<(usize, Route)> {
         let routes = self.nodes.iter().map(|node| node.host.session.received.get(&vip));
-        let routes_by_node = routes.enumerate().filter_map(|(node, route)| Some((node, route?)));
-        let (best_node, _) = routes_by_node.min_by_key(|(node, route)| (route.prepend, route.med, *node))?;
-        Some(best_node)
+        routes.enumerate().filter_map(|(node, route)| Some((node, *route?))).collect()
     }
 }

@@ -5,9 +5,12 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use super::{Event, World};
-use crate::simulation::api::{ApiError, LeaseName, Request, Response, Selector};
+use crate::base::time::Instant;
+use crate::simulation::api::{ApiError, LeaseName, Purpose, Request, Response, Selector};
+use crate::simulation::fault::FaultKind;
 use crate::simulation::network::ApiState;
-use crate::simulation::process::{Caller, Identity, Input};
+use crate::simulation::process::{Caller, Identity, Input, Message};
+use crate::simulation::scenario::LeaseStore;
 use crate::simulation::trace::Level;
 
 /// The delays in milliseconds after which TCP or a watch tries again.
@@ -20,6 +23,7 @@ const ONE_WAY_SHARES: std::ops::Range<f64> = 0.45..0.55;
 pub(super) struct Call {
     id: u64,
     sender: Identity,
+    sent: Instant,
     caller: Caller,
     request: Request,
     /// Whether the request has reached the server, which then executes it even if the caller has given up.
@@ -36,7 +40,10 @@ pub(super) struct Watch {
 
 impl World {
     /// The time for one direction of a request.
-    fn api_delay(&mut self) -> Duration {
+    fn api_delay(&mut self, node: usize) -> Duration {
+        if self.network.has(FaultKind::ErraticApi(node)) && self.random.random_ratio(1, 3) {
+            return Duration::from_millis(self.random.random_range(0..4000));
+        }
         self.network.api_latency().mul_f64(self.random.random_range(ONE_WAY_SHARES))
     }
 
@@ -44,14 +51,28 @@ impl World {
         Duration::from_millis(self.random.random_range(RETRY_DELAYS))
     }
 
+    /// Members share the network and the faults of the API's clients.
+    pub(super) fn send_to_member(&mut self, from: usize, to: usize, message: Message) {
+        let Some(process) = self.process_id(to) else { return };
+        let input = Input::Member(from, message);
+        if from == to {
+            return self.deliver(to, process, input);
+        }
+        let is_cut = [from, to].into_iter().any(|node| self.network.api_state(self.now, node) == ApiState::Unreachable);
+        if !is_cut {
+            let arrival = self.now + self.api_delay(from);
+            self.schedule(arrival, Event::Deliver { node: to, process, input });
+        }
+    }
+
     /// Schedules both the arrival of a request and its timeout. The caller gets whichever response comes first.
     pub(super) fn send_request(&mut self, sender: Identity, caller: Caller, request: Request) {
-        let call = Call { id: self.new_id(), sender, caller, request, has_arrived: false };
+        let call = Call { id: self.new_id(), sender, sent: self.now, caller, request, has_arrived: false };
         self.open_calls.insert(call.id);
 
         let timeout = self.now + self.settings.request_timeout();
         self.schedule(timeout, Event::Response(call.clone(), Err(ApiError::Unavailable)));
-        let arrival = self.now + self.api_delay();
+        let arrival = self.now + self.api_delay(sender.node);
         self.schedule(arrival, Event::Request(call));
     }
 
@@ -71,16 +92,22 @@ impl World {
                 return self.schedule(retry_at, Event::Request(call));
             }
         };
-        let arrival = self.now + self.api_delay();
+        let arrival = self.now + self.api_delay(call.sender.node);
         self.schedule(arrival, Event::Response(call, response));
     }
 
     fn execute(&mut self, call: &Call) -> Response {
+        if matches!(call.caller, Caller::Candidacy(_)) && self.network.has(FaultKind::CandidatesDenied) {
+            return Err(ApiError::Forbidden);
+        }
         let response = self.store.execute(call.request.clone());
         if let (Request::Put { name, content, .. }, Ok(_)) = (&call.request, &response) {
             let node = call.sender.node;
             self.trace.write(Level::Details, self.now, format_args!("api: n{node} wrote {name:?}: {content}"));
             self.notify_watches(name.selector());
+            if *name == LeaseName::Election(Purpose::ControlPlane) {
+                self.checker.note_renewal(node, call.sent.since_boot());
+            }
         }
         response
     }
@@ -109,9 +136,9 @@ impl World {
         self.notify_watches(name.selector());
     }
 
-    fn notify_watches(&mut self, selector: Selector) {
+    pub(super) fn notify_watches(&mut self, selector: Selector) {
         for node in 0..self.nodes.len() {
-            let arrival = self.now + self.api_delay();
+            let arrival = self.now + self.api_delay(node);
             self.schedule(arrival, Event::Watch { node, selector, revision: Some(self.store.revision()) });
         }
     }
@@ -125,10 +152,20 @@ impl World {
 
     pub(super) fn restart_all_watches(&mut self) {
         for node in 0..self.nodes.len() {
-            if self.nodes[node].process.is_none() {
-                continue;
-            }
-            for selector in Selector::ALL {
+            self.restart_watches(node);
+        }
+    }
+
+    pub(super) fn restart_watches(&mut self, node: usize) {
+        if self.nodes[node].process.is_none() || self.topology.store == LeaseStore::Members {
+            return;
+        }
+        for selector in Selector::ALL {
+            let is_for_control_plane = matches!(
+                selector,
+                Selector::Election(Purpose::ControlPlane) | Selector::Candidates(Purpose::ControlPlane)
+            );
+            if is_for_control_plane || self.topology.has_services {
                 self.restart_watch(node, selector);
             }
         }
@@ -137,7 +174,8 @@ impl World {
     /// Delivers a watch's events up to `revision`, or up to the latest if that is `None`. It retries while the API is
     /// down.
     pub(super) fn advance_watch(&mut self, index: usize, selector: Selector, revision: Option<usize>) {
-        let is_available = self.network.api_state(self.now, index) == ApiState::Available;
+        let is_available = self.network.api_state(self.now, index) == ApiState::Available
+            && !self.network.has(FaultKind::WatchStall(index));
         let node = &mut self.nodes[index];
         let Some(watch) = node.watches.get_mut(&selector) else { return };
         if watch.is_catching_up && revision.is_some() {
@@ -156,6 +194,8 @@ impl World {
             None => vec![self.store.list(selector)],
         };
         watch.revision = watch.revision.max(Some(to));
-        node.inbox.extend(events.into_iter().map(|event| Input::Watch(selector, event)));
+        for event in events {
+            node.push(self.now, Input::Watch(selector, event));
+        }
     }
 }

@@ -1,0 +1,97 @@
+//! The commands of `gobgp-testbed/run simulate`.
+
+use std::ops::Range;
+use std::panic::catch_unwind;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+
+use super::defect::Defect;
+use super::scenario::Scenario;
+use super::trace::Level;
+use super::{run, shrink, summary};
+
+const USAGE: &str = "usage: simulate N | FIRST..END | trace N | defects [FIRST..END]";
+/// Lines of a seed, the property that it breaks, and the fault of the product.
+const KNOWN_FAILURES: &str = include_str!("known-failures.txt");
+/// The seeds among which each defect must show.
+const DEFECT_SEEDS: Range<u64> = 0..20_000;
+
+#[derive(PartialEq)]
+enum Verdict {
+    Passed,
+    KnownFailure,
+    Failed,
+}
+
+pub(crate) fn execute(args: &[&str]) -> Result<(), String> {
+    match args {
+        ["defects"] => find_defects(),
+        ["defects", seeds] => find_defects().and(execute(&[seeds])),
+        ["trace", seed] => {
+            let seed = parse_seed(seed)?;
+            let run = shrink(seed, run(seed, None, Level::Details), Level::Details);
+            print!("{}{}", run.trace, summary(seed, &run));
+            Ok(())
+        }
+        [seeds] => match seeds.split_once("..") {
+            Some((first, end)) => check_seeds(parse_seed(first)?..parse_seed(end)?),
+            None => check_seeds(parse_seed(seeds)?..parse_seed(seeds)?.saturating_add(1)),
+        },
+        _ => Err(USAGE.to_owned()),
+    }
+}
+
+fn parse_seed(text: &str) -> Result<u64, String> {
+    text.parse().map_err(|_| format!("invalid seed '{text}'; {USAGE}"))
+}
+
+/// Runs the seeds on all CPUs.
+fn check_seeds(seeds: Range<u64>) -> Result<(), String> {
+    if seeds.is_empty() {
+        return Err(format!("the range {seeds:?} is empty"));
+    }
+    let next = AtomicU64::new(seeds.start);
+    let work = || -> Vec<Verdict> {
+        let claimed = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        claimed.take_while(|seed| seeds.contains(seed)).map(check_seed).collect()
+    };
+    let verdicts: Vec<Verdict> = thread::scope(|scope| {
+        let cpus = thread::available_parallelism().map_or(1, usize::from);
+        let workers: Vec<_> = (0..cpus).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    });
+
+    let count = |kind| verdicts.iter().filter(|verdict| **verdict == kind).count();
+    let [passed, known, failed] = [Verdict::Passed, Verdict::KnownFailure, Verdict::Failed].map(count);
+    println!("seeds {seeds:?}: {passed} passed, {known} known failures, {failed} new failures");
+    if failed == 0 { Ok(()) } else { Err("`gobgp-testbed/run simulate trace N` explains a failure".to_owned()) }
+}
+
+fn check_seed(seed: u64) -> Verdict {
+    let Ok(run) = catch_unwind(|| run(seed, None, Level::Off)) else {
+        println!("seed {seed}: panicked");
+        return Verdict::Failed;
+    };
+    let Some(property) = run.property() else { return Verdict::Passed };
+    let key = format!("{seed} {property:?} ");
+    if let Some(line) = KNOWN_FAILURES.lines().find(|line| line.starts_with(&key)) {
+        println!("known failure: seed {line}");
+        return Verdict::KnownFailure;
+    }
+    print!("{}", summary(seed, &shrink(seed, run, Level::Off)));
+    Verdict::Failed
+}
+
+/// Finds for each defect a seed that breaks the expected property, and passes without the defect.
+fn find_defects() -> Result<(), String> {
+    let mut missed = Vec::new();
+    for (defect, property) in Defect::ALL {
+        let mut seeds = DEFECT_SEEDS.filter(|seed| defect.can_show_in(&Scenario::new(*seed).topology));
+        let outcome = |seed, defect| run(seed, defect, Level::Off).property();
+        match seeds.find(|seed| outcome(*seed, Some(defect)) == Some(property) && outcome(*seed, None).is_none()) {
+            Some(seed) => println!("injected defect {defect:?} breaks {property:?} in seed {seed}"),
+            None => missed.push(defect),
+        }
+    }
+    if missed.is_empty() { Ok(()) } else { Err(format!("no seed finds the injected defects {missed:?}")) }
+}
