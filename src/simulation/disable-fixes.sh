@@ -31,12 +31,13 @@ for fix in "${fixes[@]}"; do
 done
 [ "${1-}" != --patch ] || exit 0
 
-cargo test --locked -p vipcast --lib --no-run
+seeds=${SIMULATION_SEEDS:-0..1000}
+gobgp-testbed/run simulate "$seeds"
 
 status=0
 for fix in "${fixes[@]}"; do
     IFS='|' read -r name property _ <<<"$fix"
-    output=$(DISABLED_FIX=$name cargo test --locked -p vipcast --lib simulation::clusters 2>&1 || true)
+    output=$(DISABLED_FIX=$name gobgp-testbed/run simulate "$seeds" 2>&1 || true)
     count=$(grep -c "^  $property at " <<<"$output" || true)
     echo "$name: $count seeds break $property"
     [ "$count" -gt 0 ] || status=1

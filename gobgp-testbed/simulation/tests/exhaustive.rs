@@ -15,11 +15,10 @@ use std::time::Duration;
 use stateright::{Checker, Model, Property};
 use vipcast::config::LeaseConfig;
 use vipcast::election::elector::{Action as ElectorAction, Attempt, Elector, Input, Moment, WriteError};
-use vipcast::election::record::{MicroTime, OFFER, Record, Spec, Version};
+use vipcast::election::record::{INSTANCE, MicroTime, OFFER, Record, Spec, Version};
 use vipcast::election::{Candidate, Leadership, Others, instance};
 use vipcast::time::Instant;
 use vipcast::vip::Fitness as NodeHealth;
-use vipcast_simulation::as_if_offered;
 
 const NODES: usize = 2;
 /// The node that acquires the lease in the initial state.
@@ -570,4 +569,23 @@ fn shutdown_with_a_claim_by_client_go() {
 fn a_stale_offer_is_found_to_steal_the_lease() {
     let budget = Budget { leaps: 1, shutdowns: 1, claims: 1, accepts_stale_offers: true, ..EMPTY_BUDGET };
     explore("stale offer", budget).assert_any_discovery(LEGITIMATE_TAKEOVER);
+}
+
+/// A deliberate defect: rewrites an old offer as if the holder had made it in this record.
+fn as_if_offered(mut record: Record) -> Record {
+    let Some(offer) = record.annotations.get(OFFER) else { return record };
+    // An offer is the term, the renewal time and the successor's instance, separated by spaces.
+    let to = offer.rsplit(' ').next().unwrap_or_default();
+    let Some(term) = record.term() else { return record };
+    let Some(renewed) = record.spec.renew_time else { return record };
+    let Some(holder) = record.spec.holder() else { return record };
+    let offer = format!("{term} {} {to}", renewed.0);
+
+    // An offer counts only in a record that vipcast wrote.
+    if !record.is_of_vipcast() {
+        let instance = format!("{holder}/stale");
+        record.annotations.insert(INSTANCE.to_owned(), instance);
+    }
+    record.annotations.insert(OFFER.to_owned(), offer);
+    record
 }
