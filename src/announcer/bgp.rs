@@ -1,7 +1,7 @@
 //! The BGP backend: passes routes to the speaker and reads their delivery state from the peers' status.
 //!
 //! Routes have two sources. A VIP with a directive gets a host route. A BGPAdvertisement names the routes of its
-//! Services itself, and may aggregate several into one prefix ([`prefixes`]).
+//! Services itself, and may aggregate several into one prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;

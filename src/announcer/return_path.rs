@@ -1,7 +1,7 @@
 //! `--symmetricReturnPath`: sends replies from a VIP out of the network on which the request arrived.
 //!
-//! This task follows the VIPs, the links and the BGP peers, lets [`plan`] choose a gateway for each interface, and
-//! keeps the kernel's policy rules in line with that. It repairs them if another program removes them.
+//! This task follows the VIPs, the links and the BGP peers, chooses a gateway for each interface, and keeps the
+//! kernel's policy rules in line with that. It repairs them if another program removes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

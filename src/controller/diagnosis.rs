@@ -1,7 +1,6 @@
 //! Keeps the findings about each Service current. The status and the Events both show these. Performs no I/O.
 //!
-//! [`checks`] says what is wrong now. This file decides which Services to check, and holds a finding back while it may
-//! be a normal step, such as pods that are starting.
+//! A finding is held back while it may be a normal step, such as pods that are starting.
 //!
 //! A node does not watch all others. If it has a *doubt* that any node announces a Service, it asks for a *survey*: one
 //! list of the member Leases.

@@ -1,6 +1,4 @@
 //! Publishes the findings about Services, and records them and each announcement as Events.
-//!
-//! [`notices`] decides which Events this node records, and [`scheduler`] when.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The task that writes the load balancer status and the `vipHost` annotation of Services.
 //!
-//! [`queue`] decides which Service is written when, and [`update`] performs a write. This file runs a few writes at
-//! once. Each needs its own [`Route`], which tracks the API server that its requests go to.
+//! [`queue`] decides which Service is written when. This file runs a few writes at once. Each needs its own [`Route`],
+//! which tracks the API server that its requests go to.
 
 mod queue;
 

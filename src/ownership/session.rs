@@ -18,7 +18,7 @@
 //! 2. [`Session::confirm`] once it is known to be stored.
 //! 3. [`Session::renew`] if it holds the Lease. Only this step grants an entitlement.
 //!
-//! Both callers also share the rules in `fence`, `handover` and `instance`.
+//! Both callers also share the rules for the fence, the end of a handover and the instance identity.
 //!
 //! The session performs no I/O and reads no clock.
 

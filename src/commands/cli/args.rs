@@ -1,5 +1,4 @@
-//! Parses the command line into an [`Action`]. [`definition`] declares what clap accepts, and [`usage_error`] explains
-//! what it rejects.
+//! Parses the command line into an [`Action`], and explains what it rejects.
 
 use std::ffi::OsString;
 

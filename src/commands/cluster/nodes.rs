@@ -1,7 +1,7 @@
 //! Requests the status of each process.
 //!
 //! A workstation may not be able to reach the nodes, so a process has several paths: each of its addresses, and then
-//! the API server's pod proxy. [`fallback`] tries them in that order, and the first status wins.
+//! the API server's pod proxy. They are tried in that order, and the first status wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Leases Service addresses by DHCP and records them in annotations. The node that allocates Service addresses
 //! maintains the leases. Without such a node, all nodes maintain them under the same client identity.
 //!
-//! This file starts and stops one [`lease`] task for each Service and IP family.
+//! This file starts and stops one task for each Service and IP family.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

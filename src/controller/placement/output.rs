@@ -1,11 +1,11 @@
 //! Turns the agent's state into claims, roles and the verdicts that the status and the Service writers use.
 //!
 //! Reconciliation derives claims and verdicts as if each address followed a lease, or were announced by all nodes.
-//! *Rendering* corrects them: [`planned`] applies the plan, which names one node per address, and [`ecmp`] withholds
-//! the addresses that an unhealthy or unselected node should not announce.
+//! *Rendering* corrects them: it applies the plan, which names one node per address, and withholds the addresses that
+//! an unhealthy or unselected node should not announce.
 //!
 //! The output is kept between renderings. This file finds the addresses and Services whose inputs have changed, and
-//! [`render`] computes each of them again.
+//! computes each of them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

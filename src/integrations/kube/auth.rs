@@ -1,6 +1,6 @@
 //! Client authentication: the token, certificate and impersonation headers of a kubeconfig's user.
 //!
-//! This module reads them, with the precedence that client-go applies. `cache` decides when they are read again.
+//! This module reads them, with the precedence that client-go applies, and decides when they are read again.
 
 use std::ffi::OsString;
 use std::io::{self, Read as _};

@@ -1,5 +1,4 @@
-//! Loads and validates the API server address and credentials. `search` decides which kubeconfig or service account
-//! they come from.
+//! Loads and validates the API server address and credentials, from a kubeconfig or a service account.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;

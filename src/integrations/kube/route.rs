@@ -1,8 +1,8 @@
 //! Failover and hedged requests across the API servers, for one caller.
 //!
 //! All callers share one list of API servers, or *endpoints*, in order of preference. A [`Route`] is one caller's
-//! position in that list. It stays with an endpoint until a call fails or another endpoint responds sooner
-//! (`failover`), and returns to the first once that is ready again (`failback`).
+//! position in that list. It stays with an endpoint until a call fails or another endpoint responds sooner, and returns
+//! to the first once that is ready again.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, ready};

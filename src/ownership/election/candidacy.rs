@@ -1,7 +1,7 @@
 //! Publishes this node's health in its candidate Lease and watches the other nodes' Leases.
 //!
-//! [`super::candidates`] explains candidate Leases, and `document` has their format. The `writer` and the
-//! `watcher` open their own sessions on the lease store, so they never block the election or wait for it.
+//! [`super::candidates`] explains candidate Leases. The writer and the watcher open their own sessions on the lease
+//! store, so they never block the election or wait for it.
 
 use std::collections::BTreeMap;
 use std::io;

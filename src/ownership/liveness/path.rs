@@ -3,8 +3,6 @@
 //! Heartbeats must use that network, because on another one they would hide its failure. The path consists of the
 //! addresses for heartbeats, the node's rack, and its *witnesses*: the gateway or routers whose answers to ARP or NDP
 //! show that the node's own link works. See "Paths" in docs/design/failover.md.
-//!
-//! `lan` finds the path in ARP mode, and `bgp` otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

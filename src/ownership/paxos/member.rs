@@ -1,8 +1,7 @@
 //! The local member of the election: its state, and its connections to the other members.
 //!
 //! Each Lease is one *register*, with an acceptor of its own on every member. A value is *chosen* once a majority has
-//! accepted it. `proposals` reads and writes registers, `requests` responds to the members, and `startup` decides when
-//! this member may vote.
+//! accepted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -8,8 +8,8 @@
 //! - a preferred node, if the Service asks to fail back;
 //! - a *newcomer*, a node that has only just joined, if the unit was placed recently.
 //!
-//! [`Chooser::choose`] narrows the nodes down in three steps, each in a module of its own: `eligible` finds those that
-//! can serve the unit, `health` compares their faults, and `moves` decides whether a move is worth its interruption.
+//! [`Chooser::choose`] narrows the nodes down in three steps: it finds those that can serve the unit, compares their
+//! faults, and decides whether a move is worth its interruption.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;

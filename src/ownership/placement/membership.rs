@@ -7,8 +7,6 @@
 //!
 //! The session also *fences* the node, which suspends the entitlement, when its successors stop acknowledging
 //! heartbeats. They may then revoke the epoch early.
-//!
-//! `reading` decides what a Lease means that this process finds in the API, such as that of its predecessor.
 
 use std::time::Duration;
 

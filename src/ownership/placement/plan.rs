@@ -1,4 +1,4 @@
-//! The plan: the owner of every placed address. `document` has its stored form.
+//! The plan: the owner of every placed address, and its stored form.
 //!
 //! The coordinator writes the plan. It advances an entry to the next [`Phase`] when the owner has acknowledged the
 //! last:

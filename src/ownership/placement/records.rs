@@ -1,7 +1,7 @@
 //! Stores the plan and the member reports in Lease objects, which kube-vip's RBAC rules already allow.
 //!
 //! Each record is JSON in one annotation, and the Lease's labels decide which nodes' watches show it. This module names
-//! and decodes the Leases, `watching` turns them into events for the agent, and `writing` carries out its requests.
+//! and decodes the Leases, turns them into events for the agent, and carries out its requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

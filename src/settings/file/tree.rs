@@ -1,4 +1,4 @@
-//! A YAML or JSON document as a tree with source locations. [`parser`] builds it.
+//! A YAML or JSON document as a tree with source locations.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

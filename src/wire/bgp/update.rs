@@ -1,4 +1,4 @@
-//! Encodes UPDATE messages (RFC 4271 §4.3). The `decoding` module validates received ones.
+//! Encodes UPDATE messages (RFC 4271 §4.3), and validates received ones.
 
 use ipnetwork::IpNetwork;
 

@@ -1,6 +1,4 @@
 //! The service account and the minimal RBAC rules for a configuration.
-//!
-//! [`rules`] decides what the account may do, and in which namespaces. This module turns that into roles and bindings.
 
 use std::collections::BTreeSet;
 

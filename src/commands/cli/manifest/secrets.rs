@@ -1,7 +1,7 @@
 //! Keeps passwords and tokens out of manifests: an option with a secret is replaced by one that names a file.
 //!
 //! A static pod cannot reference a Secret, so it mounts a host directory. A DaemonSet mounts a Secret at the same path.
-//! In both cases vipcast reads files and picks up changes to them. [`instructions`] explains how to create them.
+//! In both cases vipcast reads files and picks up changes to them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
