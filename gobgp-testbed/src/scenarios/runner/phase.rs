@@ -35,20 +35,6 @@ const ONE_PER_CPU: &[&str] = &[
     "83-connections",
 ];
 
-/// Name prefixes of the scenarios that start whole machines. Each keeps one CPU busy on average and both at times, but
-/// tolerates one other such scenario. The kubeadm scenarios need only a site and the others a cluster, so the two
-/// workers of this phase take one group each, and two kubeadm clusters never run at once.
-const MACHINES: &[&str] = &[
-    // Several kubeadm nodes. `kubeadm join` does not retry every request that times out.
-    "56-kubeadm",
-    "56-ordinary-cluster",
-    // An emulated virtual machine.
-    "71-lan-vlan-on-bond",
-    "80-services-ipvs",
-    "80-services-vlan",
-    "82-metallb-vrf",
-];
-
 /// Name prefixes of the scenarios that run alone, mostly because they count lost packets or measure milliseconds.
 const EXCLUSIVE: &[&str] = &[
     // With 2 s of API latency, a renewal has a margin of only 0.5 s.
@@ -73,6 +59,14 @@ const EXCLUSIVE: &[&str] = &[
     "72-fast-steady",
     // Starts kubectl and helm many times while it measures outages.
     "82-metallb-migration",
+    // Several kubeadm nodes. `kubeadm join` does not retry every request that times out.
+    "56-kubeadm",
+    "56-ordinary-cluster",
+    // An emulated virtual machine. With less than a CPU, its programs time out although no sentinel stalls.
+    "71-lan-vlan-on-bond",
+    "80-services-ipvs",
+    "80-services-vlan",
+    "82-metallb-vrf",
 ];
 
 /// A group of scenarios that run with the same number of workers.
@@ -82,21 +76,17 @@ pub(super) enum Phase {
     Ordinary,
     /// See [`ONE_PER_CPU`].
     OnePerCpu,
-    /// See [`MACHINES`].
-    Machines,
     /// See [`EXCLUSIVE`].
     Exclusive,
 }
 
 impl Phase {
-    pub(super) const ALL: [Self; 4] = [Self::Ordinary, Self::OnePerCpu, Self::Machines, Self::Exclusive];
+    pub(super) const ALL: [Self; 3] = [Self::Ordinary, Self::OnePerCpu, Self::Exclusive];
 
     /// The phase of the scenario with this name. If several lists match, the one with fewer workers applies.
     pub(super) fn of(name: &str) -> Self {
         if has_prefix(name, EXCLUSIVE) {
             Self::Exclusive
-        } else if has_prefix(name, MACHINES) {
-            Self::Machines
         } else if has_prefix(name, ONE_PER_CPU) {
             Self::OnePerCpu
         } else {
@@ -109,7 +99,6 @@ impl Phase {
         let limit = match self {
             Self::Ordinary => max_workers,
             Self::OnePerCpu => cpus,
-            Self::Machines => cpus.min(2),
             Self::Exclusive => 1,
         };
         limit.min(max_workers)
@@ -121,7 +110,6 @@ impl fmt::Display for Phase {
         f.write_str(match self {
             Self::Ordinary => "ordinary",
             Self::OnePerCpu => "one-per-CPU",
-            Self::Machines => "machines",
             Self::Exclusive => "exclusive",
         })
     }
@@ -135,29 +123,12 @@ fn has_prefix(name: &str, prefixes: &[&str]) -> bool {
 mod tests {
     use super::*;
     use crate::scenarios::all;
-    use crate::scenarios::runner::durations::Durations;
-    use crate::scenarios::runner::plan::{Job, Plan, WorkerKind};
 
     #[test]
     fn every_prefix_matches_a_scenario() {
-        let prefixes = ONE_PER_CPU.iter().chain(MACHINES).chain(EXCLUSIVE);
+        let prefixes = ONE_PER_CPU.iter().chain(EXCLUSIVE);
         let unknown: Vec<&&str> =
             prefixes.filter(|prefix| !all().any(|scenario| scenario.name.starts_with(**prefix))).collect();
         assert_eq!(unknown, Vec::<&&str>::new());
-    }
-
-    #[test]
-    fn one_worker_runs_all_kubeadm_clusters_and_the_other_all_virtual_machines() {
-        let scenarios = all().filter(|scenario| Phase::of(scenario.name) == Phase::Machines);
-        let mut plan = Plan::new(Job::list(scenarios, None), &Durations::default(), Phase::Machines.workers(20, 8));
-        assert_eq!(plan.workers(), 2);
-
-        // The first worker is the faster one, and must not help the second when it has finished.
-        for runs_kubeadm in [false, true] {
-            let mut kind = WorkerKind::Site;
-            while let Some(job) = plan.next(&mut kind) {
-                assert_eq!(job.scenario.name.starts_with("56-"), runs_kubeadm, "{job}");
-            }
-        }
     }
 }
