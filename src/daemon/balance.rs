@@ -1,6 +1,7 @@
 //! A TCP load balancer that proxies connections to healthy backends, typically the cluster's API servers.
 //!
 //! Each CPU has a relay thread, separate from the main runtime, so traffic cannot delay BGP or leader election.
+//! The threads take turns to accept, and a connection stays on its thread.
 
 mod checks;
 mod discovery;
@@ -13,43 +14,45 @@ mod transfer;
 pub(crate) use servers::follow;
 pub use servers::{Backend, Backends, ProbeProtocol};
 
+use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
-use std::os::fd::AsFd;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::thread::{self, available_parallelism};
 use std::time::Duration;
 
-use relay::Pair;
-use servers::Connection;
+use relay::{KEY_STEP, Pair, Pairs, SERVER_BIT};
+use rustix::buffer::spare_capacity;
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::io::Errno;
+use rustix::net::{SocketFlags, accept_with};
+use rustix::time::Timespec;
+use servers::{Candidates, Connection};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::TcpStream;
-use tokio::runtime::Builder;
-use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
 
-use crate::protocols::dns;
+use crate::base::clock::now;
+use crate::base::time::Instant;
 
 /// After this timeout, the next backend is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
-/// The client's connection is reset if no backend accepts within this time.
+/// After this time no further backend is tried, and the client's connection is reset.
 const TOTAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
-/// Delay after a failed `accept`.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
+/// How often to check for stalled connections, and to accept again after a failure.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// Length of the kernel's accept queue.
 const BACKLOG: i32 = 4096;
-/// Every new connection wakes all accepting threads, so their number is limited.
-const MAX_ACCEPT_THREADS: usize = 4;
-/// Connected pairs queued per relay thread. If the queue is full, the connecting task waits.
-const RELAY_QUEUE: usize = 64;
+/// Bounds the work that is done before the timeouts are checked.
+const EVENTS_PER_POLL: usize = 64;
+/// The epoll token of the listeners. The keys of connections are higher.
+const LISTENER: u64 = 0;
 /// TCP keepalive: the idle time before the first probe, and the number of unanswered probes that close a connection.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_PROBES: u32 = 4;
 /// The interval between keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Listens on `address`, and returns the port and one handle to the socket per accepting thread. Port 0 picks a free
-/// port.
+/// Listens on `address`, and returns the port and the socket. Port 0 picks a free port.
 ///
 /// The threads share one socket. With `SO_REUSEPORT`, the kernel would silently split the connections between vipcast
 /// and any other process that listens on the port with that option, as HAProxy does by default.
@@ -58,13 +61,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// If the port is in use or cannot be bound.
 pub fn listen(address: SocketAddr) -> io::Result<(u16, Vec<TcpListener>)> {
     let listener = bind(address)?;
-    let accept_threads = cpu_count().min(MAX_ACCEPT_THREADS);
-    let handles = (0..accept_threads).map(|_| listener.try_clone()).collect::<io::Result<_>>()?;
-    Ok((listener.local_addr()?.port(), handles))
-}
-
-fn cpu_count() -> usize {
-    available_parallelism().map_or(1, usize::from)
+    Ok((listener.local_addr()?.port(), vec![listener]))
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -87,18 +84,31 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 /// # Errors
 /// When a thread cannot be started.
 pub fn serve(listeners: Vec<TcpListener>, backends: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
-    let relay_count = cpu_count().max(listeners.len());
-    let (relays, queues): (Vec<_>, Vec<_>) = (0..relay_count).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
-
-    // Every thread relays. The first threads also accept, one for each listener.
-    let mut listeners = listeners.into_iter();
-    for queue in queues {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        if let Some(listener) = listeners.next() {
-            runtime.spawn(accept_clients(listener, redirected_only, backends.clone(), relays.clone()));
+    let cpu_count = available_parallelism().map_or(1, usize::from);
+    let epolls = (0..cpu_count).map(|_| epoll::create(CreateFlags::CLOEXEC).map(Arc::new));
+    let epolls = epolls.collect::<Result<Vec<_>, _>>()?;
+    for (index, epoll) in epolls.iter().enumerate() {
+        let flags = if index == 0 { EventFlags::ONESHOT | EventFlags::IN } else { EventFlags::ONESHOT };
+        for listener in &listeners {
+            epoll::add(epoll, listener, EventData::new_u64(LISTENER), flags)?;
         }
+    }
+
+    let listeners: Arc<[TcpListener]> = listeners.into();
+    for (epoll, next_epoll) in epolls.iter().zip(epolls.iter().cycle().skip(1)) {
+        let relay = RelayThread {
+            epoll: epoll.clone(),
+            next_epoll: next_epoll.clone(),
+            listeners: listeners.clone(),
+            redirected_only,
+            is_accept_paused: false,
+            backends: backends.clone(),
+            last_key: LISTENER,
+            attempts: BTreeMap::new(),
+            pairs: Pairs::new(),
+        };
         thread::Builder::new().name("balancer".to_owned()).spawn(move || {
-            if let Err(error) = runtime.block_on(relay::run(queue)) {
+            if let Err(error) = relay.run() {
                 tracing::error!(
                     reason = %error,
                     event = "balancer_thread_failed",
@@ -110,34 +120,160 @@ pub fn serve(listeners: Vec<TcpListener>, backends: &Arc<Backends>, redirected_o
     Ok(())
 }
 
-/// Accepts clients and distributes them over the relay threads in round-robin order.
-async fn accept_clients(
-    listener: TcpListener,
+/// A client that has no backend yet.
+struct WaitingClient {
+    stream: TcpStream,
+    candidates: Candidates,
+    give_up_at: Instant,
+}
+
+/// A connection to a backend that is being opened.
+struct Attempt {
+    client: WaitingClient,
+    server: TcpStream,
+    backend: Arc<Backend>,
+    deadline: Instant,
+}
+
+/// Accepts clients, connects them to backends and relays their data, all on one epoll instance.
+struct RelayThread {
+    epoll: Arc<OwnedFd>,
+    /// That of the thread whose turn to accept comes next.
+    next_epoll: Arc<OwnedFd>,
+    listeners: Arc<[TcpListener]>,
     redirected_only: bool,
+    /// Whether this thread keeps its turn until the next sweep, because `accept` has failed.
+    is_accept_paused: bool,
     backends: Arc<Backends>,
-    relays: Vec<mpsc::Sender<Pair>>,
-) {
-    let listener = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::error!(
-                reason = %error,
-                event = "balancer_listener_lost",
-                "failed to register the load balancer's listening socket; please report this bug"
-            );
-            return;
-        }
-    };
-    for relay in relays.iter().cycle() {
-        match listener.accept().await {
-            Ok((client, _)) if redirected_only && !was_redirected(&client) => reset(&client),
-            Ok((client, _)) => {
-                tokio::spawn(dispatch(client, backends.clone(), relay.clone()));
+    /// Keys are never reused, so a late event cannot reach a newer socket.
+    last_key: u64,
+    /// By key, which is also the order of their deadlines.
+    attempts: BTreeMap<u64, Attempt>,
+    pairs: Pairs,
+}
+
+impl RelayThread {
+    fn run(mut self) -> io::Result<()> {
+        let mut events = Vec::with_capacity(EVENTS_PER_POLL);
+        let mut sweep_at = now();
+        loop {
+            let needs_sweep = self.is_accept_paused || !self.pairs.is_empty();
+            let first_deadline = self.attempts.values().next().map(|attempt| attempt.deadline);
+            let wake_at = first_deadline.into_iter().chain(needs_sweep.then_some(sweep_at)).min();
+            let timeout = wake_at.and_then(|at| Timespec::try_from(at - now()).ok());
+            let count = match epoll::wait(&self.epoll, spare_capacity(&mut events), timeout.as_ref()) {
+                Err(Errno::INTR) => continue,
+                result => result?,
+            };
+            for event in events.drain(..) {
+                match event.data.u64() {
+                    // An idle thread takes one client, which spreads them evenly. A busy one polls less often.
+                    LISTENER => self.accept(count)?,
+                    token => self.handle_event(token, event.flags),
+                }
             }
-            // Usually the file descriptor limit.
-            Err(_) => sleep(ACCEPT_BACKOFF).await,
+
+            let now = now();
+            self.expire_attempts(now);
+            if now >= sweep_at {
+                sweep_at = now + SWEEP_INTERVAL;
+                self.pairs.sweep();
+                if self.is_accept_paused {
+                    self.accept(1)?;
+                }
+            }
         }
     }
+
+    /// Accepts up to `limit` clients per listener, and passes the turn on.
+    fn accept(&mut self, limit: usize) -> io::Result<()> {
+        self.is_accept_paused = false;
+        for listener in self.listeners.clone().iter() {
+            for _ in 0..limit {
+                match accept_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC) {
+                    Ok(client) => self.admit(client.into()),
+                    Err(Errno::AGAIN) => break,
+                    // Usually the file descriptor limit.
+                    Err(_) => {
+                        self.is_accept_paused = true;
+                        return Ok(());
+                    }
+                }
+            }
+            let flags = EventFlags::ONESHOT | EventFlags::IN;
+            epoll::modify(&self.next_epoll, listener, EventData::new_u64(LISTENER), flags)?;
+        }
+        Ok(())
+    }
+
+    fn admit(&mut self, stream: TcpStream) {
+        if self.redirected_only && !was_redirected(&stream) {
+            return reset(&stream);
+        }
+        let candidates = self.backends.round_robin();
+        self.try_next_backend(WaitingClient { stream, candidates, give_up_at: now() + TOTAL_CONNECT_TIMEOUT });
+    }
+
+    /// Starts the client's next attempt, or resets it.
+    fn try_next_backend(&mut self, mut client: WaitingClient) {
+        while now() < client.give_up_at
+            && let Some((backend, address)) = client.candidates.pop()
+        {
+            self.last_key += KEY_STEP;
+            match connect(address, self.last_key | SERVER_BIT, &self.epoll) {
+                Ok(server) => {
+                    let deadline = now() + CONNECT_TIMEOUT;
+                    self.attempts.insert(self.last_key, Attempt { client, server, backend, deadline });
+                    return;
+                }
+                // A local resource shortage does not count against the backend.
+                Err(error) if is_local_exhaustion(&error) => {}
+                Err(_) => client.candidates.record_failure(&backend),
+            }
+        }
+        reset(&client.stream);
+    }
+
+    fn handle_event(&mut self, token: u64, flags: EventFlags) {
+        let key = token & !SERVER_BIT;
+        match self.attempts.remove(&key) {
+            Some(attempt) => self.finish_attempt(key, attempt, !flags.contains(EventFlags::ERR)),
+            None => self.pairs.handle_event(token, flags, &self.epoll),
+        }
+    }
+
+    fn expire_attempts(&mut self, now: Instant) {
+        while let Some(first) = self.attempts.first_entry()
+            && first.get().deadline <= now
+        {
+            let (key, attempt) = first.remove_entry();
+            // Its event may be waiting behind others.
+            let is_connected = attempt.server.peer_addr().is_ok();
+            self.finish_attempt(key, attempt, is_connected);
+        }
+    }
+
+    fn finish_attempt(&mut self, key: u64, Attempt { client, server, backend, .. }: Attempt, is_connected: bool) {
+        if is_connected {
+            self.pairs.add(key, Pair::new(client.stream, server, Connection::new(backend)), &self.epoll);
+        } else {
+            drop(server);
+            client.candidates.record_failure(&backend);
+            self.try_next_backend(client);
+        }
+    }
+}
+
+/// Starts to connect. `epoll` reports the result with `token`.
+fn connect(address: SocketAddr, token: u64, epoll: &OwnedFd) -> io::Result<TcpStream> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
+    socket.set_tcp_nodelay(true)?;
+    match rustix::net::connect(&socket, &address) {
+        Err(Errno::INPROGRESS) => {}
+        result => result?,
+    }
+    epoll::add(epoll, &socket, EventData::new_u64(token), EventFlags::OUT)?;
+    Ok(socket.into())
 }
 
 /// Whether the client originally connected to a different port.
@@ -147,33 +283,6 @@ fn was_redirected(client: &TcpStream) -> bool {
     let Some(original) = original.ok().and_then(|address| address.as_socket()) else { return false };
     let local_port = client.local_addr().ok().map(|address| address.port());
     local_port != Some(original.port())
-}
-
-/// Connects a client to a backend and hands the pair to a relay thread.
-async fn dispatch(client: TcpStream, backends: Arc<Backends>, relay: mpsc::Sender<Pair>) {
-    let Ok(Some((backend, stream))) = timeout(TOTAL_CONNECT_TIMEOUT, connect_to_backend(&backends)).await else {
-        return reset(&client);
-    };
-    if let Ok(pair) = Pair::new(client, stream, Connection::new(backend)) {
-        let _ = relay.send(pair).await;
-    }
-}
-
-/// Tries the backends in round-robin order until one accepts.
-async fn connect_to_backend(backends: &Backends) -> Option<(Arc<Backend>, TcpStream)> {
-    for backend in backends.round_robin() {
-        match timeout(CONNECT_TIMEOUT, dns::connect(&backend.address)).await {
-            Ok(Ok(stream)) => {
-                let _ = stream.set_nodelay(true);
-                let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
-                return Some((backend, stream));
-            }
-            // A local resource shortage does not count against the backend.
-            Ok(Err(error)) if is_local_exhaustion(&error) => {}
-            Ok(Err(_)) | Err(_) => backend.record_failure(),
-        }
-    }
-    None
 }
 
 fn keepalive() -> TcpKeepalive {

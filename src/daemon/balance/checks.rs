@@ -48,7 +48,7 @@ pub(super) fn start_checks(
     let backend = Arc::new(Backend::new(address, health_rx));
 
     let checker = Checker { backend: backend.clone(), protocol, vips, prober: None, speaks_http };
-    let task = tokio::spawn(async move {
+    let checks = async move {
         let subject = format!("load balancer backend {}", checker.backend.address);
         if let Err(error) = probe(CHECK_POLICY, CHECK_TIMEOUT, checker, health, Some(subject)).await {
             tracing::error!(
@@ -57,7 +57,9 @@ pub(super) fn start_checks(
                 "health check of a load balancer backend stopped"
             );
         }
-    });
+    };
+    let named = backend.clone();
+    let task = tokio::spawn(async move { tokio::join!(named.follow_name(), checks) });
     CheckedBackend { backend, health_check: task.abort_handle() }
 }
 

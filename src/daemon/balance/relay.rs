@@ -10,63 +10,23 @@ use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use rustix::buffer::spare_capacity;
-use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
-use rustix::time::Timespec;
-use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
-use tokio::sync::mpsc::Receiver;
-use tokio::task::yield_now;
-use tokio::time::{MissedTickBehavior, interval};
+use rustix::event::epoll::{self, EventData, EventFlags};
+use socket2::SockRef;
 
-use super::reset;
 use super::servers::Connection;
 use super::transfer::{Buffers, ReadMode, Remainder, Transfer};
+use super::{keepalive, reset};
 use crate::base::clock::now;
 use crate::base::time::Instant;
 
-/// These two limits bound the work that is done before new connections are handled.
-const EVENTS_PER_POLL: usize = 64;
-const POLLS_PER_YIELD: usize = 4;
 /// Set in the epoll token of a backend's socket. The other bits are the key of its pair.
-const SERVER_BIT: u64 = 1;
+pub(super) const SERVER_BIT: u64 = 1;
 /// The distance between the keys of consecutive pairs, which leaves [`SERVER_BIT`] clear.
-const KEY_STEP: u64 = 2;
-/// How often to check for stalled connections.
-const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const KEY_STEP: u64 = 2;
 /// A connection to an unresponsive backend is reset after this long without data from it.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client has to read the remaining response after a write to the backend failed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Relays data for every received pair until the process exits.
-pub(super) async fn run(mut new_pairs: Receiver<Pair>) -> io::Result<()> {
-    #[expect(deprecated, reason = "an OwnedFd is the sound case; the replacement is an unsafe function")]
-    let epoll = AsyncFd::new(epoll::create(CreateFlags::CLOEXEC)?)?;
-    let mut pairs = Pairs::new();
-    let mut sweep = interval(SWEEP_INTERVAL);
-    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
-    loop {
-        tokio::select! {
-            Some(pair) = new_pairs.recv() => {
-                pairs.add(pair, epoll.get_ref());
-                // Drain the queue, so that busy connections do not delay new ones.
-                while let Ok(pair) = new_pairs.try_recv() {
-                    pairs.add(pair, epoll.get_ref());
-                }
-            }
-            ready = epoll.readable() => {
-                let mut ready = ready?;
-                let is_busy = pairs.poll_batches(&mut ready);
-                // Yield under sustained load, so that the accept task is not starved.
-                if is_busy {
-                    yield_now().await;
-                }
-            }
-            _ = sweep.tick(), if !pairs.by_key.is_empty() => pairs.reset_stalled(),
-        }
-    }
-}
 
 /// A client's socket, and the socket to the backend that serves it.
 pub(super) struct Pair {
@@ -76,6 +36,8 @@ pub(super) struct Pair {
     backend: Connection,
     /// When data last moved towards the client.
     last_response: Instant,
+    /// Whether the backend's socket has TCP keepalive. It takes four system calls, which a short connection saves.
+    has_keepalive: bool,
 }
 
 /// Selects one of the two sockets of a pair.
@@ -109,15 +71,8 @@ struct Side {
 }
 
 impl Side {
-    fn new(stream: tokio::net::TcpStream) -> io::Result<Self> {
-        Ok(Self {
-            stream: stream.into_std()?,
-            mode: ReadMode::Buffered,
-            pending: None,
-            write_failed: false,
-            is_broken: false,
-            interest: None,
-        })
+    const fn new(stream: TcpStream, interest: Option<EventFlags>) -> Self {
+        Self { stream, mode: ReadMode::Buffered, pending: None, write_failed: false, is_broken: false, interest }
     }
 
     /// Reads once from this socket, which has `role`, and passes the data or the EOF on to `other`.
@@ -176,12 +131,10 @@ impl Side {
 }
 
 impl Pair {
-    pub(super) fn new(
-        client: tokio::net::TcpStream,
-        server: tokio::net::TcpStream,
-        backend: Connection,
-    ) -> io::Result<Self> {
-        Ok(Self { client: Side::new(client)?, server: Side::new(server)?, backend, last_response: now() })
+    /// `server` is still registered for the event that has reported its connection.
+    pub(super) fn new(client: TcpStream, server: TcpStream, backend: Connection) -> Self {
+        let server = Side::new(server, Some(EventFlags::OUT));
+        Self { client: Side::new(client, None), server, backend, last_response: now(), has_keepalive: false }
     }
 
     /// Handles an epoll event on one of the two sockets.
@@ -252,25 +205,22 @@ impl Pair {
 }
 
 /// The connections of one relay thread.
-struct Pairs {
+pub(super) struct Pairs {
     /// Keys are even, which leaves [`SERVER_BIT`] free.
     by_key: HashMap<u64, Pair>,
-    /// Keys are never reused, so a late event cannot reach a newer pair.
-    next_key: u64,
-    /// The buffer for the results of `epoll_wait`.
-    events: Vec<Event>,
     buffers: Buffers,
 }
 
 impl Pairs {
-    fn new() -> Self {
-        let buffers = Buffers::new();
-        Self { by_key: HashMap::new(), next_key: 0, events: Vec::with_capacity(EVENTS_PER_POLL), buffers }
+    pub(super) fn new() -> Self {
+        Self { by_key: HashMap::new(), buffers: Buffers::new() }
     }
 
-    fn add(&mut self, mut pair: Pair, epoll: &OwnedFd) {
-        let key = self.next_key;
-        self.next_key += KEY_STEP;
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
+    pub(super) fn add(&mut self, key: u64, mut pair: Pair, epoll: &OwnedFd) {
         match pair.update_interest(key, epoll) {
             Ok(()) => {
                 self.by_key.insert(key, pair);
@@ -279,46 +229,32 @@ impl Pairs {
         }
     }
 
-    /// Handles up to [`POLLS_PER_YIELD`] batches of events. Returns whether more may be waiting.
-    fn poll_batches(&mut self, ready: &mut AsyncFdReadyGuard<'_, OwnedFd>) -> bool {
-        for _ in 0..POLLS_PER_YIELD {
-            let result = ready.try_io(|epoll| self.poll(epoll.get_ref()));
-            if result.is_err() {
-                return false;
-            }
+    pub(super) fn handle_event(&mut self, token: u64, flags: EventFlags, epoll: &OwnedFd) {
+        let key = token & !SERVER_BIT;
+        let role = if token & SERVER_BIT == 0 { Role::Client } else { Role::Server };
+        // An earlier event of this batch may have removed the pair.
+        let Some(pair) = self.by_key.get_mut(&key) else { return };
+
+        let mut result = pair.handle_event(role, flags, &mut self.buffers);
+        if result.is_ok() && !pair.has_ended() {
+            result = pair.update_interest(key, epoll);
         }
-        true
+        if result.is_err() {
+            pair.reset();
+        }
+        if result.is_err() || pair.has_ended() {
+            self.by_key.remove(&key);
+        }
     }
 
-    /// Handles one batch of epoll events. Fails with `WouldBlock` if there are none, which clears tokio's readiness.
-    fn poll(&mut self, epoll: &OwnedFd) -> io::Result<()> {
-        epoll::wait(epoll, spare_capacity(&mut self.events), Some(&Timespec::default()))?;
-        if self.events.is_empty() {
-            return Err(ErrorKind::WouldBlock.into());
-        }
-        for event in self.events.drain(..) {
-            let token = event.data.u64();
-            let key = token & !SERVER_BIT;
-            let role = if token & SERVER_BIT == 0 { Role::Client } else { Role::Server };
-            // An earlier event of this batch may have removed the pair.
-            let Some(pair) = self.by_key.get_mut(&key) else { continue };
-
-            let result = pair.handle_event(role, event.flags, &mut self.buffers);
-            let result = result.and_then(|()| pair.update_interest(key, epoll));
-            if result.is_err() {
-                pair.reset();
-            }
-            if result.is_err() || pair.has_ended() {
-                self.by_key.remove(&key);
-            }
-        }
-        Ok(())
-    }
-
-    /// Resets stalled connections, so that their clients reconnect to another backend.
-    fn reset_stalled(&mut self) {
+    /// Resets stalled connections, so that their clients reconnect to another backend. Enables keepalive on new ones.
+    pub(super) fn sweep(&mut self) {
         for (_, pair) in self.by_key.extract_if(|_, pair| pair.is_stalled()) {
             pair.reset();
+        }
+        for pair in self.by_key.values_mut().filter(|pair| !pair.has_keepalive) {
+            let _ = SockRef::from(&pair.server.stream).set_tcp_keepalive(&keepalive());
+            pair.has_keepalive = true;
         }
     }
 }

@@ -3,7 +3,8 @@
 //! A backend is *responsive* while it answers probes, even with errors, and then keeps its connections. It is *ready*
 //! if it is also not failing its checks or connection attempts, and is then preferred for new connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -12,6 +13,8 @@ use crate::base::clock::now;
 use crate::base::publish;
 use crate::integrations::kube::Vips;
 use crate::ownership::health::{Health, HealthState};
+use crate::protocols::dns;
+use crate::settings::split_host_port;
 
 /// A backend is unresponsive once a probe has been pending for this long.
 const UNRESPONSIVE_AFTER_MS: u64 = 1600;
@@ -40,6 +43,8 @@ pub enum ProbeProtocol {
 pub struct Backend {
     /// `HOST:PORT`.
     pub address: String,
+    /// What `address` resolves to.
+    resolved: publish::Sender<Vec<SocketAddr>>,
     /// The result of the health checks.
     health: publish::Receiver<Health>,
     /// When the oldest unanswered probe was sent, in milliseconds since boot.
@@ -78,6 +83,7 @@ impl Backend {
     /// A backend that has not been probed yet, and counts as ready.
     pub(super) fn new(address: String, health: publish::Receiver<Health>) -> Self {
         Self {
+            resolved: publish::Sender::new(address.parse::<SocketAddr>().into_iter().collect()),
             address,
             health,
             pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
@@ -88,10 +94,17 @@ impl Backend {
         }
     }
 
-    /// Records a failed connection attempt. Other backends are preferred until this one answers a probe.
-    pub(super) fn record_failure(&self) {
-        self.failures.fetch_add(1, Ordering::Relaxed);
-        self.has_failed_connection.store(true, Ordering::Relaxed);
+    /// Keeps resolving a host name. Returns at once for an IP address.
+    pub(super) async fn follow_name(&self) {
+        if self.address.parse::<SocketAddr>().is_ok() {
+            return;
+        }
+        let Some((host, port)) = split_host_port(&self.address) else { return };
+        dns::watch(&[host.to_owned()], |results| {
+            let addresses = results.into_iter().flatten().flatten();
+            self.resolved.set(addresses.map(|address| SocketAddr::new(address, port)).collect());
+        })
+        .await;
     }
 
     /// Puts the backend back into the rotation after a failed connection attempt.
@@ -142,6 +155,24 @@ impl Backend {
     }
 }
 
+/// The addresses that remain to be tried for one client.
+pub(super) struct Candidates(VecDeque<(Arc<Backend>, SocketAddr)>);
+
+impl Candidates {
+    pub(super) fn pop(&mut self) -> Option<(Arc<Backend>, SocketAddr)> {
+        self.0.pop_front()
+    }
+
+    /// Records a failed attempt. After a backend's last address, others are preferred until it answers a probe.
+    pub(super) fn record_failure(&self, backend: &Arc<Backend>) {
+        let has_other_address = self.0.front().is_some_and(|(next, _)| Arc::ptr_eq(next, backend));
+        if !has_other_address {
+            backend.failures.fetch_add(1, Ordering::Relaxed);
+            backend.has_failed_connection.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
 /// The backends of one load balancer.
 #[derive(Debug, Default)]
 pub struct Backends {
@@ -159,14 +190,18 @@ impl Backends {
 
     /// The ready backends in round-robin order, then the unready but responsive ones, which may only be waiting for
     /// etcd.
-    pub(super) fn round_robin(&self) -> Vec<Arc<Backend>> {
+    pub(super) fn round_robin(&self) -> Candidates {
         let backends = self.all();
         let responsive = backends.iter().filter(|backend| backend.is_responsive()).cloned();
         let (mut ready, unready): (Vec<_>, Vec<_>) = responsive.partition(|backend| backend.is_ready());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len().max(1);
         ready.rotate_left(turn);
-        ready.extend(unready);
-        ready
+
+        let mut candidates = VecDeque::new();
+        for backend in ready.iter().chain(&unready) {
+            candidates.extend(backend.resolved.get().iter().map(|address| (backend.clone(), *address)));
+        }
+        Candidates(candidates)
     }
 }
 

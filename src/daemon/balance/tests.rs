@@ -2,7 +2,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::base::clock::now;
@@ -14,10 +15,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts a load balancer with one backend, and returns its address and backend list.
 async fn balancer(server: &TcpListener, protocol: ProbeProtocol) -> (SocketAddr, Arc<Backends>) {
+    balancer_for(vec![server.local_addr().unwrap().to_string()], protocol).await
+}
+
+async fn balancer_for(backends: Vec<String>, protocol: ProbeProtocol) -> (SocketAddr, Arc<Backends>) {
     let servers = Arc::new(Backends::default());
-    let wanted = publish::constant(vec![server.local_addr().unwrap().to_string()]);
+    let wanted = publish::constant(backends);
     tokio::spawn(follow(servers.clone(), wanted, protocol, publish::constant(Vec::new())));
-    wait_until("the server is known", || !servers.all().is_empty()).await;
+    wait_until("the server is known", || servers.round_robin().pop().is_some()).await;
     let (port, listeners) = listen(LOOPBACK).unwrap();
     serve(listeners, &servers, false).unwrap();
     ((LOOPBACK.ip(), port).into(), servers)
@@ -51,6 +56,32 @@ async fn client(address: SocketAddr, server: &TcpListener) -> (TcpStream, TcpStr
 /// Whether a response reaches the client.
 async fn is_served(client: &mut TcpStream, server: &mut TcpStream) -> bool {
     server.write_all(b"answer").await.is_ok() && client.read_exact(&mut [0; 6]).await.is_ok()
+}
+
+#[tokio::test]
+async fn a_backend_may_have_a_host_name() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
+    let backend = format!("localhost:{}", server.local_addr().unwrap().port());
+    let (address, _servers) = balancer_for(vec![backend], ProbeProtocol::Unknown).await;
+    let (mut client, mut accepted, _others) = client(address, &server).await;
+    assert!(is_served(&mut client, &mut accepted).await);
+}
+
+#[tokio::test]
+async fn a_client_is_reset_after_every_backend_has_refused() {
+    // Bound sockets that do not listen.
+    let sockets = [(); 2].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
+    let mut backends = Vec::new();
+    for socket in &sockets {
+        socket.bind(LOOPBACK).unwrap();
+        backends.push(socket.local_addr().unwrap().to_string());
+    }
+    let (address, servers) = balancer_for(backends, ProbeProtocol::Unknown).await;
+    let exchange = async { TcpStream::connect(address).await?.read(&mut [0]).await };
+    let result = timeout(TIMEOUT, exchange).await.unwrap();
+    assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
+    let counts: Vec<_> = servers.all().iter().map(|backend| backend.counts()).collect();
+    assert_eq!(counts, [[0, 0, 1]; 2]);
 }
 
 #[tokio::test]
