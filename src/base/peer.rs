@@ -14,6 +14,10 @@ use crate::wire::bgp::Family;
 
 /// The well-known TCP port of BGP (RFC 4271 §8.2.1).
 pub(crate) const BGP_PORT: u16 = 179;
+/// The shortest hold time other than zero (RFC 4271 §4.2).
+pub(crate) const MIN_HOLD_SECONDS: u64 = 3;
+/// The ratio that RFC 4271 §4.4 suggests.
+pub(crate) const KEEPALIVES_PER_HOLD_TIME: u32 = 3;
 
 /// The configuration of a peer.
 #[derive(Clone, Debug)]

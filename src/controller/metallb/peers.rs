@@ -16,7 +16,9 @@ use super::object::{Kind, Object};
 use super::schema::{self, Invalid, invalid};
 use super::specs::{PeerSpec, any_of};
 use super::store::Store;
-use crate::base::peer::{BGP_PORT, BfdSettings, DeclaredPeer, Hops, LocalEnd, PeerSettings};
+use crate::base::peer::{
+    BGP_PORT, BfdSettings, DeclaredPeer, Hops, KEEPALIVES_PER_HOLD_TIME, LocalEnd, MIN_HOLD_SECONDS, PeerSettings,
+};
 use crate::base::vip::PeerHost;
 use crate::controller::model::AnyOf;
 use crate::settings::{is_interface_name, password_rules, shortened};
@@ -26,10 +28,6 @@ use crate::wire::bgp::Family;
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
 /// The hold time in seconds that RFC 4271 §10 suggests.
 const DEFAULT_HOLD_TIME: u64 = 90;
-/// The shortest hold time other than 0, in seconds (RFC 4271 §4.2).
-const MIN_HOLD_TIME: u64 = 3;
-/// The number of keepalives per hold time (RFC 4271 §4.4).
-const KEEPALIVES_PER_HOLD_TIME: u64 = 3;
 /// The shortest delay between connection attempts, in seconds.
 const MIN_CONNECT_TIME: u64 = 1;
 /// The longest timer, in seconds.
@@ -184,14 +182,15 @@ struct Timers {
 /// Parses `holdTime` and `keepaliveTime`. If only one is set, the other is derived from it.
 fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<Timers, Invalid> {
     let configured_keepalive = parse_seconds("keepaliveTime", &spec.keepalive)?;
-    let implied_hold = configured_keepalive.map(|keepalive| (keepalive * KEEPALIVES_PER_HOLD_TIME).min(MAX_TIMER));
+    let ratio = u64::from(KEEPALIVES_PER_HOLD_TIME);
+    let implied_hold = configured_keepalive.map(|keepalive| (keepalive * ratio).min(MAX_TIMER));
     let configured_hold = parse_seconds("holdTime", &spec.hold_time)?;
     let hold = configured_hold.or(implied_hold).unwrap_or(DEFAULT_HOLD_TIME);
-    if hold != 0 && hold < MIN_HOLD_TIME {
-        return Err(invalid!("holdTime {hold}s is too short; expected 0s or at least {MIN_HOLD_TIME}s"));
+    if hold != 0 && hold < MIN_HOLD_SECONDS {
+        return Err(invalid!("holdTime {hold}s is too short; expected 0s or at least {MIN_HOLD_SECONDS}s"));
     }
 
-    let default_keepalive = hold / KEEPALIVES_PER_HOLD_TIME;
+    let default_keepalive = hold / ratio;
     let keepalive = match configured_keepalive {
         // MetalLB's conversion webhook writes 0s for an omitted value.
         None | Some(0) => default_keepalive,

@@ -11,6 +11,7 @@ use super::peers;
 use super::provided::{self, ProviderState};
 use super::reader::{Reader, Validated};
 use super::vip_options::{VipOptions, check_community_size};
+use crate::base::peer::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
 use crate::base::vip::Vip;
 use crate::settings::options::{
     ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec,
@@ -18,11 +19,8 @@ use crate::settings::options::{
 use crate::settings::scalar::decimal;
 use crate::settings::{BgpConfig, PeerSettings, before_colon, peer};
 
-/// The range of a hold time other than zero (RFC 4271 §4.2).
-pub(super) const MIN_HOLD_SECONDS: u64 = 3;
+/// The longest hold time (RFC 4271 §4.2).
 const MAX_HOLD_SECONDS: u64 = 65_535;
-/// The ratio that RFC 4271 §4.4 suggests.
-pub(super) const KEEPALIVES_PER_HOLD_TIME: u32 = 3;
 
 /// The BGP configuration.
 pub(super) fn parse_bgp(

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::bgp::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
 use super::reader::Reader;
+use crate::base::peer::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
 use crate::settings::options::{
     BGP_PEER_OPTIONS, BGP_PEERS, HEALTH_PERIOD, HOLD_TIME, KEEPALIVE, LEASE_DURATION, Spec,
 };

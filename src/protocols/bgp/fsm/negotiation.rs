@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Config, SEND_HOLD_WITHOUT_HOLD};
+use crate::base::peer::KEEPALIVES_PER_HOLD_TIME;
 use crate::wire::bgp::{AS_TRANS, Capability, Family, MULTIPROTOCOL, Notification, Open, Session, error};
 
 /// KEEPALIVEs are never sent more often than this (RFC 4271 §4.4), jitter included.
@@ -52,7 +53,7 @@ impl Config {
         let families = peer_families(open).intersection(&self.families).copied().collect();
         let four_octet_as = open.capabilities.iter().any(|c| matches!(c, Capability::FourOctetAs(_)));
         // RFC 4271 §4.4: at most a third of the Hold Time.
-        let keepalive = hold_time.map(|hold| (hold / 3).min(self.keepalive).max(MIN_KEEPALIVE));
+        let keepalive = hold_time.map(|hold| (hold / KEEPALIVES_PER_HOLD_TIME).min(self.keepalive).max(MIN_KEEPALIVE));
         Ok(Negotiated {
             hold_time,
             keepalive,
