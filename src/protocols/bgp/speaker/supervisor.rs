@@ -457,8 +457,10 @@ impl Supervisor {
     /// Keeps a status for exactly the peers that have a task, a configuration or a rejected declaration.
     fn reconcile_statuses(&self, statuses: &mut BTreeMap<PeerKey, PeerStatus>) {
         let Sessions { config, rejected, .. } = &self.sessions;
-        let is_configured = |key: &PeerKey| config.peers.iter().any(|peer| peer.key() == *key);
-        statuses.retain(|key, _| self.peers.contains_key(key) || is_configured(key) || rejected.contains_key(key));
+        let configured: BTreeMap<_, _> = config.peers.iter().map(|peer| (peer.key(), peer)).collect();
+        statuses.retain(|key, _| {
+            self.peers.contains_key(key) || configured.contains_key(key) || rejected.contains_key(key)
+        });
 
         // A rejected declaration has no task, but the operator must still see why its session is down.
         for (key, reason) in rejected.iter().filter(|(key, _)| !self.peers.contains_key(*key)) {
@@ -467,7 +469,7 @@ impl Supervisor {
             status.last_error = Some(reason.clone());
         }
         for (key, status) in statuses {
-            let peer = config.peers.iter().find(|peer| peer.key() == *key);
+            let peer = configured.get(key);
             status.local_as = peer.and_then(|peer| peer.overrides).map(|overrides| overrides.local_as);
             status.names = peer.map(|peer| peer.names.clone()).unwrap_or_default();
         }
