@@ -43,9 +43,7 @@ export control_socket=/run/vipcast.sock
 start
 until ip netns exec lan arping -qc 1 -w 1 -I vlan 192.168.50.75; do :; done
 echo "seen: $(ip -o -4 address show to 192.168.50.75 | awk '{ print $2, $4 }')"
-# On the emulated CPU, a request can take longer than the command waits.
-until status=$($PROGRAM status); [ -n "$status" ]; do sleep 1; done
-echo "seen: $(echo "$status" | grep -o 'VLANs.*' | tr -s ' ')"
+echo "seen: $($PROGRAM status | grep -o 'VLANs.*' | tr -s ' ')"
 # The next process must remove the VLAN that the killed one created.
 kill -KILL $vipcast
 request lan0.200
