@@ -20,6 +20,13 @@ pub(crate) struct AnnouncerState {
     pub(crate) backend: BackendStatus,
 }
 
+impl AnnouncerState {
+    /// Whether the bound addresses, their failures or the warnings differ.
+    pub(crate) fn bindings_differ(&self, other: &Self) -> bool {
+        self.bound != other.bound || self.failures != other.failures || self.backend.warnings != other.backend.warnings
+    }
+}
+
 /// A failure to bind or unbind an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BindFailure {

@@ -136,6 +136,24 @@ impl<T> Receiver<T> {
     }
 }
 
+impl<T: Send + Sync + 'static> Receiver<T> {
+    /// A channel that follows every value, but wakes its receivers only if `differs` from the last one. Other changes
+    /// then wake one task, however many receivers there are.
+    pub(crate) fn filtered(mut self, differs: fn(&T, &T) -> bool) -> Self {
+        let (sender, receiver) = watch::channel(self.get_and_update());
+        tokio::spawn(async move {
+            while self.changed().await.is_ok() {
+                let new = self.get_and_update();
+                sender.send_if_modified(|current| {
+                    let old = std::mem::replace(current, new);
+                    differs(&old, current)
+                });
+            }
+        });
+        Self(receiver)
+    }
+}
+
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
@@ -169,6 +187,21 @@ mod tests {
         assert_eq!(receiver.has_changed().ok(), Some(false));
         sender.send(1);
         assert_eq!(receiver.has_changed().ok(), Some(true));
+    }
+
+    #[tokio::test]
+    async fn a_filtered_channel_follows_every_value_but_wakes_only_for_a_difference() {
+        let (sender, receiver) = channel(10);
+        let mut tens = receiver.filtered(|old, new| old / 10 != new / 10);
+        sender.set(11);
+        tokio::task::yield_now().await;
+        assert_eq!((*tens.get(), tens.has_changed().ok()), (11, Some(false)));
+
+        sender.set(20);
+        drop(sender);
+        assert!(tens.changed().await.is_ok());
+        assert_eq!(*tens.get(), 20);
+        assert!(tens.changed().await.is_err());
     }
 
     #[tokio::test]

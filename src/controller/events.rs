@@ -84,7 +84,7 @@ impl DiagnosisInputs {
             pools: self.pools.as_mut().and_then(PoolSource::get_and_update),
             pool_name: self.pool_name.clone(),
             inventory: Option::clone(&self.inventory.get_and_update()).unwrap_or_default(),
-            sessions: sessions(&self.peers.get(), &self.nodes.get_and_update(), &view.node),
+            sessions: sessions(&self.peers.get_and_update(), &self.nodes.get_and_update(), &view.node),
             is_disconnected: view.placements.is_disconnected,
         };
         let reconciled = Reconciled::clone(&self.reconciled.get_and_update());
@@ -92,15 +92,14 @@ impl DiagnosisInputs {
     }
 
     /// Waits for a change. Cancel safe.
-    async fn changed(&mut self, last_sessions: Sessions, node: &str) {
-        let nodes = self.nodes.get();
+    async fn changed(&mut self) {
         tokio::select! {
             Ok(()) = self.reconciled.changed() => {}
             Some(Ok(())) = OptionFuture::from(self.pools.as_mut().map(PoolSource::changed)) => {}
             Ok(()) = self.pool_errors.changed() => {}
             Ok(()) = self.inventory.changed() => {}
             Ok(()) = self.nodes.changed() => {}
-            Ok(_) = self.peers.wait_for(|peers| sessions(peers, &nodes, node) != last_sessions) => {}
+            Ok(()) = self.peers.changed() => {}
             else => std::future::pending().await,
         }
     }
@@ -163,7 +162,7 @@ impl ServiceWriter {
             let wake_at = [scheduler.next(), diagnosis.next(), diagnosis.next_survey(view)].into_iter().flatten().min();
             tokio::select! {
                 () = watch.changed() => {}
-                () = inputs.changed(diagnosis.sessions(), &self.node) => {}
+                () = inputs.changed() => {}
                 Some(()) = OptionFuture::from(wake_at.map(sleep_until)) => {}
             }
         }

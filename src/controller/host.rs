@@ -64,8 +64,8 @@ impl HostWatch {
                 poll_at = now() + GATEWAY_POLL_INTERVAL;
             }
 
-            let peers = self.peers.get();
-            let announcer = self.announcer.get();
+            let peers = self.peers.get_and_update();
+            let announcer = self.announcer.get_and_update();
             state.peers = peers.keys().map(|key| key.host.clone()).collect();
             state.reserved = self.reserved_addresses(&state.peers, &last_gateways);
             state.bound = announcer.bound.clone();
@@ -78,8 +78,6 @@ impl HostWatch {
             host.set(state.clone());
 
             let wake_at = conflicts.next_deadline().map_or(poll_at, |at| at.min(poll_at));
-            // The announcer and the peers change with every route, which this state does not depend on.
-            let differs = |new: &AnnouncerState| new.bound != announcer.bound || new.failures != announcer.failures;
             let result = tokio::select! {
                 result = self.links.changed() => {
                     self.read_links(&mut state);
@@ -96,10 +94,10 @@ impl HostWatch {
                 }
                 // Only ARP mode has a prober.
                 Ok(()) = self.probes.changed() => Ok(()),
-                result = self.announcer.wait_for(differs) => result.map(drop),
+                result = self.announcer.changed() => result,
                 result = self.placements.changed() => result,
                 result = self.vips.changed() => result,
-                result = self.peers.wait_for(|new| new.keys().ne(peers.keys())) => result.map(drop),
+                result = self.peers.changed() => result,
                 result = self.api.changed() => result,
                 () = sleep_until(wake_at) => Ok(()),
             };

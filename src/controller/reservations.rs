@@ -94,7 +94,7 @@ pub(super) fn publish_host(
     let name = lease_name(election, &config.node_name);
     let mut store = OwnedStore::new(KubernetesStore::new(api.clone()).session("reserved addresses"), owners.clone());
     let mut links = inputs.links.clone();
-    let mut peers = inputs.peers.clone();
+    let mut peers = inputs.sessions.clone();
     let mut vips = inputs.vips.clone();
     async move {
         let mut stored = None;

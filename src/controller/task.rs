@@ -61,6 +61,10 @@ pub(crate) struct ControllerInputs {
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) links: publish::Receiver<Links>,
     pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// Like `peers`, but a route wakes nobody.
+    pub(crate) sessions: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// Like `announcer`, but an advertisement wakes nobody.
+    pub(crate) bindings: publish::Receiver<AnnouncerState>,
     /// The peers of this node that API objects declare.
     pub(crate) declared_peers: publish::Sender<Vec<DeclaredPeer>>,
     /// What the speaker does not honour of them.
@@ -171,6 +175,7 @@ pub(crate) fn start(
         announcer: inputs.announcer.clone(),
         links: inputs.links.clone(),
         peers: inputs.peers.clone(),
+        sessions: inputs.sessions.clone(),
         liveness: inputs.liveness.clone(),
     };
     let setup = PlacementSetup::new(config, services, &lease, interface, store, channels);
@@ -288,9 +293,9 @@ impl Controller<'_> {
             api: self.api.clone(),
             nodes: self.nodes.addresses(self.api),
             placements: placements.clone(),
-            announcer: self.inputs.announcer.clone(),
+            announcer: self.inputs.bindings.clone(),
             links: self.inputs.links.clone(),
-            peers: self.inputs.peers.clone(),
+            peers: self.inputs.sessions.clone(),
             vips: self.inputs.vips.clone(),
             cluster,
             probes,
@@ -331,7 +336,7 @@ impl Controller<'_> {
             }
         }
         if config.metallb_namespace.is_some() {
-            let guard = firewall::loops::run(inputs.announcer.clone(), inputs.links.clone(), inputs.vips.clone());
+            let guard = firewall::loops::run(inputs.bindings.clone(), inputs.links.clone(), inputs.vips.clone());
             tasks.spawn("forwarding loop guard", guard);
         }
 
@@ -387,7 +392,7 @@ impl Controller<'_> {
             pool_errors,
             inventory: self.nodes.inventory(self.api),
             nodes: self.nodes.addresses(self.api),
-            peers: self.inputs.peers.clone(),
+            peers: self.inputs.sessions.clone(),
             records: Some(Records::new(lease, services)),
             findings: self.inputs.findings.clone(),
         };

@@ -69,7 +69,6 @@ impl Checks {
                 peers = sources.peers.get();
                 routes.set(state::check_routes(&peers).into_iter().collect());
             }
-            let announcer = sources.announcer.get();
             let snapshot = sources.snapshot();
             let mut findings = state::check_all(&self.config.get(), &snapshot, now());
             if let Some(member) = &sources.member {
@@ -84,8 +83,8 @@ impl Checks {
 
             let pause_ends_at = now() + MIN_INTERVAL;
             tokio::select! {
-                Ok(_) = sources.announcer.wait_for(|new| state::addresses_differ(&announcer, new)) => {}
-                Ok(_) = sources.peers.wait_for(|new| state::sessions_differ(&peers, new)) => {}
+                Ok(()) = sources.announcer.changed() => {}
+                Ok(()) = sources.peers.changed() => {}
                 Ok(()) = sources.condition.changed() => {}
                 Ok(()) = sources.for_services.changed() => {}
                 Ok(()) = sources.reload.changed() => {}

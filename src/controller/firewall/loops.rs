@@ -42,7 +42,7 @@ pub(in crate::controller) async fn run(
 
         sleep_until(now() + UPDATE_INTERVAL).await;
         tokio::select! {
-            changed = announcer.wait_for(|state| state.bound != present) => if changed.is_err() { return },
+            changed = announcer.changed() => if changed.is_err() { return },
             changed = links.changed() => if changed.is_err() { return },
         }
     }

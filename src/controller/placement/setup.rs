@@ -41,6 +41,8 @@ pub(crate) struct Channels {
     pub(crate) announcer: Receiver<AnnouncerState>,
     pub(crate) links: Receiver<Links>,
     pub(crate) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// Like `peers`, but a route wakes nobody.
+    pub(crate) sessions: Receiver<BTreeMap<PeerKey, PeerStatus>>,
     pub(crate) liveness: Liveness,
     pub(crate) connections: connections::Handle,
 }
@@ -100,14 +102,14 @@ impl PlacementSetup {
             services: services.clone(),
             static_profile: static_profile(services, announce_mode, bgp, config.bgp_origin, interface),
             peering: match bgp {
-                Some(_) => watch_peering(config, channels.peers.clone()),
+                Some(_) => watch_peering(config, channels.sessions.clone()),
                 None => publish::constant(None),
             },
             is_synced: match bgp {
                 Some(_) if config.places_services() => watch_sync(config, channels.peers.clone(), &channels.liveness),
                 Some(_) | None => publish::constant(false),
             },
-            silent_sessions: watch_silent_sessions(channels.peers.clone()),
+            silent_sessions: watch_silent_sessions(channels.sessions.clone()),
             honors_exclude_label: config.honors_exclude_label,
             proxy: config.kube_proxy_health,
             standby: match bgp {

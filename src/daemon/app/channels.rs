@@ -35,10 +35,14 @@ pub(super) struct Channels {
     pub(super) facts: publish::Receiver<Facts>,
     /// Which VIPs are bound and advertised.
     pub(super) announcer: publish::Receiver<AnnouncerState>,
+    /// Like `announcer`, but an advertisement wakes nobody.
+    bindings: publish::Receiver<AnnouncerState>,
     /// The host's network interfaces.
     pub(super) links: publish::Receiver<Links>,
     /// The state of each BGP session.
     pub(super) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// Like `peers`, but a route wakes nobody.
+    sessions: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// The peers that MetalLB's BGPPeer objects declare, on their way from the controller to the speaker.
     declared_peers: publish::Sender<Vec<DeclaredPeer>>,
     /// What the speaker reports back about those peers.
@@ -77,8 +81,9 @@ impl Channels {
     ) -> Self {
         let links = announcer.links.clone();
         let peers = announcer.speaker.status();
+        let sessions = peers.clone().filtered(PeerStatus::sessions_differ);
         let fenced = announcer.fenced.clone();
-        let liveness = liveness::start(tasks, config, &announcer.interface, links.clone(), peers.clone(), fenced);
+        let liveness = liveness::start(tasks, config, &announcer.interface, links.clone(), sessions.clone(), fenced);
 
         let (declared_peers, declared) = publish::channel(Vec::new());
         if config.metallb_namespace.is_some() {
@@ -90,8 +95,10 @@ impl Channels {
         Self {
             facts: facts.subscribe(),
             announcer: announcer.state.clone(),
+            bindings: announcer.state.clone().filtered(AnnouncerState::bindings_differ),
             links,
             peers,
+            sessions,
             declared_peers,
             peer_problems: announcer.speaker.problems(),
             vips,
@@ -107,6 +114,8 @@ impl Channels {
             announcer: self.announcer.clone(),
             links: self.links.clone(),
             peers: self.peers.clone(),
+            sessions: self.sessions.clone(),
+            bindings: self.bindings.clone(),
             declared_peers: self.declared_peers.clone(),
             peer_problems: self.peer_problems.clone(),
             vips: self.vips.clone(),
@@ -120,7 +129,7 @@ impl Channels {
             facts: self.facts.clone(),
             announcer: self.announcer.clone(),
             links: self.links.clone(),
-            peers: self.peers.clone(),
+            peers: self.sessions.clone(),
         }
     }
 
@@ -130,6 +139,7 @@ impl Channels {
             announcer: self.announcer.clone(),
             links: self.links.clone(),
             peers: self.peers.clone(),
+            sessions: self.sessions.clone(),
             vips: self.vips.clone(),
             drained: self.drained.clone(),
             liveness: self.liveness.clone(),
@@ -140,6 +150,7 @@ impl Channels {
         groups::Subscriptions {
             announcer: self.announcer.clone(),
             peers: self.peers.clone(),
+            sessions: self.sessions.clone(),
             drained: self.drained.clone(),
             liveness: self.liveness.clone(),
         }
@@ -150,6 +161,7 @@ impl Channels {
     }
 
     pub(super) fn for_checks(&self, config: publish::Receiver<Config>, interface: String, sources: Sources) -> Checks {
+        let sources = Sources { announcer: self.bindings.clone(), peers: self.sessions.clone(), ..sources };
         Checks { config, interface, links: self.links.clone(), sources, list: self.findings.clone() }
     }
 

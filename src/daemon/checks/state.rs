@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::findings::{Code, Finding, Kind, Severity};
-use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::daemon::hooks::Progress;
@@ -50,20 +49,6 @@ pub(super) fn check_all(config: &Config, snapshot: &Snapshot, now: Instant) -> V
     findings.extend(check_leases(config, snapshot, now));
     findings.extend(check_balancers(snapshot));
     findings
-}
-
-/// Whether more than the advertisements has changed, so that the checks should run at once.
-pub(super) fn addresses_differ(old: &AnnouncerState, new: &AnnouncerState) -> bool {
-    old.bound != new.bound || old.failures != new.failures || old.backend.warnings != new.backend.warnings
-}
-
-/// Like [`addresses_differ`], for the sessions.
-pub(super) fn sessions_differ(old: &BTreeMap<PeerKey, PeerStatus>, new: &BTreeMap<PeerKey, PeerStatus>) -> bool {
-    let differs = |(old, new): (&PeerStatus, &PeerStatus)| {
-        let has_new_error = old.last_error != new.last_error || old.mismatch != new.mismatch;
-        has_new_error || old.state != new.state || old.unsendable != new.unsendable
-    };
-    old.keys().ne(new.keys()) || old.values().zip(new.values()).any(differs)
 }
 
 /// Splits a message that ends with its remedy.

@@ -39,6 +39,8 @@ use node::{NodeContext, Outputs};
 pub(crate) struct Subscriptions {
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// Like `peers`, but a route wakes nobody.
+    pub(crate) sessions: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// Whether the node is drained.
     pub(crate) drained: publish::Receiver<bool>,
     pub(crate) liveness: Liveness,

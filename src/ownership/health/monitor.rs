@@ -33,6 +33,8 @@ pub(crate) struct Subscriptions {
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) links: publish::Receiver<Links>,
     pub(crate) peers: publish::Receiver<PeerStatuses>,
+    /// Like `peers`, but a route wakes nobody.
+    pub(crate) sessions: publish::Receiver<PeerStatuses>,
     /// The virtual IPs of the control plane.
     pub(crate) vips: Vips,
     /// Whether the node is drained.
@@ -240,14 +242,15 @@ impl Monitor {
             let at = now();
             self.evaluate(at, outage);
 
-            // Only the coverage depends on the claims and the announcer.
+            // Only the coverage depends on the routes, the claims and the announcer.
             let tracks_coverage = self.coverage.is_some();
             tokio::select! {
                 Ok(()) = self.inputs.links.changed() => self.update_links(),
-                Ok(()) = self.inputs.peers.changed() => self.update_peers(),
+                Ok(()) = self.inputs.sessions.changed() => self.update_peers(),
                 Ok(()) = self.health.changed() => {}
                 Ok(()) = self.inputs.drained.changed() => {}
                 Some(()) = outage_changed(&mut evidence, outage) => {}
+                Ok(()) = self.inputs.peers.changed(), if tracks_coverage => self.update_peers(),
                 Ok(()) = self.inputs.facts.changed(), if tracks_coverage => {}
                 Ok(()) = self.inputs.announcer.changed(), if tracks_coverage => {}
                 () = timer.until(self.tracker.next_deadline(at)) => {}

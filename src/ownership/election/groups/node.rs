@@ -69,7 +69,7 @@ impl NodeContext {
         // The configured hold time applies until a session has negotiated one.
         let initial_bound = stale_routes::fence_bound(Some(config.bgp.hold_time));
         let (stale_bound_tx, stale_bound) = publish::channel(initial_bound);
-        tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.peers.clone(), stale_bound_tx));
+        tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.sessions.clone(), stale_bound_tx));
 
         let bgp = &config.bgp;
         let fence = if bgp.is_on {
@@ -82,9 +82,9 @@ impl NodeContext {
             instance: instance::for_control_plane(config),
             store,
             fence,
-            peering: watch_peering(config, inputs.peers.clone()),
+            peering: watch_peering(config, inputs.sessions.clone()),
             is_synced: stale_routes::watch_sync(config, inputs.peers.clone(), &inputs.liveness),
-            silent_sessions: watch_silent_sessions(inputs.peers),
+            silent_sessions: watch_silent_sessions(inputs.sessions),
             standby_prepend: if bgp.standby { Some(configured_standby_prepend(bgp.as_path_fence)) } else { None },
             stale_bound,
             announcer: inputs.announcer,

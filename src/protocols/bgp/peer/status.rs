@@ -102,6 +102,17 @@ impl PeerStatus {
         }
     }
 
+    /// Whether anything differs besides the routes that were sent.
+    pub(crate) fn sessions_differ(old: &BTreeMap<PeerKey, Self>, new: &BTreeMap<PeerKey, Self>) -> bool {
+        let without_routes = |status: &Self| Self {
+            outstanding: Set::new(),
+            announced: Map::new(),
+            paths: Map::new(),
+            ..status.clone()
+        };
+        old.keys().ne(new.keys()) || old.values().map(without_routes).ne(new.values().map(without_routes))
+    }
+
     /// Whether the session is up.
     pub(crate) const fn established(&self) -> bool {
         matches!(self.state, StateName::Established)
