@@ -101,8 +101,10 @@ impl Backend {
         }
         let Some((host, port)) = split_host_port(&self.address) else { return };
         dns::watch(&[host.to_owned()], |results| {
-            let addresses = results.into_iter().flatten().flatten();
-            self.resolved.set(addresses.map(|address| SocketAddr::new(address, port)).collect());
+            // The last addresses outlast a DNS outage.
+            for addresses in results.into_iter().flatten() {
+                self.resolved.set(addresses.into_iter().map(|address| SocketAddr::new(address, port)).collect());
+            }
         })
         .await;
     }
