@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::base::vip::{Attributes, Interface, ObjectName, PeerHost, Vip};
+use crate::compat::config::ServicesConfig;
 use crate::compat::convert::{Released, convert_fields};
 use crate::compat::vip::{Claim, Nodes};
 use crate::controller::evidence::Evidence;
@@ -23,7 +24,6 @@ pub use crate::controller::{
     Ingress, LoadBalancer, Port, Readiness, ReservedBy as Whose, ServiceCache as Services, ServiceObject as Object,
     ServiceSpec as Spec, ServiceStatus as Status, StatusCondition as Condition,
 };
-use crate::settings::ServicesConfig;
 
 #[cfg(feature = "daemon")]
 pub use tasks::{Assigner, Leaser, Writer, follow, follow_nodes, follow_pool};
@@ -48,6 +48,12 @@ pub mod ipam {
 }
 
 impl Services {
+    /// Creates an empty cache.
+    #[must_use]
+    pub fn new(config: ServicesConfig) -> Self {
+        Self::empty(config.to_internal())
+    }
+
     /// Adds or updates a Service.
     pub fn see(&mut self, object: &Object) {
         self.apply(object);
@@ -182,7 +188,7 @@ pub struct Wanted {
 /// Parses a Service. Returns `None` if vipcast does not manage it.
 #[must_use]
 pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
-    Released::from_internal(&controller::read(object, config))
+    Released::from_internal(&controller::read(object, &config.to_internal()))
 }
 
 impl Wanted {

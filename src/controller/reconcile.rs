@@ -131,9 +131,7 @@ struct Dirty {
 }
 
 impl ServiceCache {
-    /// Creates an empty cache.
-    #[must_use]
-    pub fn new(config: ServicesConfig) -> Self {
+    pub(crate) fn empty(config: ServicesConfig) -> Self {
         Self {
             address_limit: addresses::address_limit(config.election),
             config,

@@ -453,7 +453,7 @@ fn default_lease() -> LeaseConfig {
 
 /// An empty cache with the optional features applied.
 pub(super) fn new_cache(config: &Config, services: &ServicesConfig) -> ServiceCache {
-    let mut cache = ServiceCache::new(services.clone());
+    let mut cache = ServiceCache::empty(services.clone());
     cache.selects_interface = config.selects_interface;
     if config.metallb_namespace.is_some() {
         cache.use_pool_objects();

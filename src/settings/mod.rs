@@ -58,13 +58,14 @@ pub use reference::{compatibility, reference};
 #[cfg(feature = "daemon")]
 pub(crate) use scalar::{go_bool, split_host_port};
 pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
-pub use services::{Class, Election, PoolName, ServicesConfig, attributes};
+pub(crate) use services::ServicesConfig;
+pub use services::{Class, Election, PoolName, attributes};
 pub use shutdown::{GRACE_PERIOD, SHUTDOWN_ALLOWANCE};
+pub(crate) use types::{ArpConfig, BgpConfig, Config, Priority};
 pub use types::{
-    ArpConfig, BalancerConfig, DnsMode, EtcdConfig, LeaseConfig, LeaseStoreKind, LogConfig, LogFormat, LogLevel,
-    MemberConfig, MembersConfig, NamesConfig, PrefixLengths, RouteKind, TableConfig,
+    BalancerConfig, DnsMode, EtcdConfig, LeaseConfig, LeaseStoreKind, LogConfig, LogFormat, LogLevel, MemberConfig,
+    MembersConfig, NamesConfig, PrefixLengths, RouteKind, TableConfig,
 };
-pub(crate) use types::{BgpConfig, Config, Priority};
 pub(crate) use typo::distance;
 pub use typo::intended_variable;
 

@@ -8,41 +8,39 @@ use crate::base::vip::{Attributes, Interface};
 
 /// Which Services vipcast manages, and how it serves them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServicesConfig {
+pub(crate) struct ServicesConfig {
     /// The namespace to watch. `None` means all namespaces.
-    pub namespace: Option<String>,
+    pub(crate) namespace: Option<String>,
     /// The load balancer class to match.
-    pub class: Class,
+    pub(crate) class: Class,
     /// Which nodes serve a Service.
-    pub election: Election,
+    pub(crate) election: Election,
     /// Whether a Service can request its own lease regardless of `election`.
-    pub leases_on_demand: bool,
+    pub(crate) leases_on_demand: bool,
     /// The lease whose holder serves all Services and allocates addresses. `None` if no election is needed.
-    pub lease: Option<LeaseConfig>,
+    pub(crate) lease: Option<LeaseConfig>,
     /// The default interface for Service addresses.
-    pub interface: Interface,
+    pub(crate) interface: Interface,
     /// Whether Endpoints are read in place of EndpointSlices.
-    pub reads_endpoints: bool,
+    pub(crate) reads_endpoints: bool,
     /// Whether traffic to a Service address is dropped unless it is for a Service port.
-    pub closes_ports: bool,
+    pub(crate) closes_ports: bool,
     /// Whether addresses are written to the Service status.
-    pub writes_status: bool,
+    pub(crate) writes_status: bool,
     /// The address pool. `None` disables allocation.
-    pub pool: Option<PoolName>,
+    pub(crate) pool: Option<PoolName>,
     /// The control-plane VIPs that another process manages. Services must not use them.
-    pub reserved: Vec<IpAddr>,
+    pub(crate) reserved: Vec<IpAddr>,
 }
 
 impl ServicesConfig {
     /// Whether Services can have their own leases.
-    #[must_use]
-    pub fn has_own_leases(&self) -> bool {
+    pub(crate) fn has_own_leases(&self) -> bool {
         self.leases_on_demand || self.election == Election::Each
     }
 
     /// The lease that is needed even without Services, because its holder serves all of them or allocates addresses.
-    #[must_use]
-    pub fn for_all(&self) -> Option<&LeaseConfig> {
+    pub(crate) fn for_all(&self) -> Option<&LeaseConfig> {
         if self.election == Election::One || self.pool.is_some() { self.lease.as_ref() } else { None }
     }
 }

@@ -244,11 +244,11 @@ impl Default for PrefixLengths {
 
 /// ARP and NDP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ArpConfig {
+pub(crate) struct ArpConfig {
     /// The interval between announcements after the initial burst.
-    pub every: Duration,
+    pub(crate) every: Duration,
     /// Whether a new cluster claims a VIP despite an address conflict.
-    pub take_address: bool,
+    pub(crate) take_address: bool,
 }
 
 /// Routing-table mode: kernel routes for a local routing daemon to advertise.

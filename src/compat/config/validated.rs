@@ -1,6 +1,6 @@
 //! The released forms of a validated configuration. They lack the newer options, which get their defaults.
 //!
-//! Preserves `Config` and `Checked` in `vipcast::config`, and converts them to those of `settings`.
+//! Preserves `Config`, its parts and `Checked` in `vipcast::config`, and converts them to those of `settings`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::BgpConfig;
-use crate::base::vip::{Attributes, Vip};
+use crate::base::vip::{Attributes, Interface, Vip};
 use crate::compat::convert::{Released, convert_fields};
 use crate::settings::{
-    self, ArpConfig, BalancerConfig, Capability, EgressConfig, Finding, HealthConfig, KeepConnectionsConfig,
-    LeaseConfig, LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PrefixLengths, Priority, ProviderConfig,
-    RuntimeInputs, ServicesConfig, TableConfig,
+    self, BalancerConfig, Capability, Class, EgressConfig, Election, Finding, HealthConfig, KeepConnectionsConfig,
+    LeaseConfig, LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PoolName, PrefixLengths, Priority,
+    ProviderConfig, RuntimeInputs, TableConfig,
 };
 
 // Defaults of the options that the released type lacks. A test compares them with the option table.
@@ -137,12 +137,12 @@ impl Config {
 convert_fields! {
     Config => settings::Config,
     cloned: [
-        node_name, vips, names, vip_attributes, vip_leases, prefix_lengths, interface, api_port, arp, table, provider,
-        eip, depends_on_labels, election, balancers, services, health, kubeconfig, control_socket, health_port, http,
+        node_name, vips, names, vip_attributes, vip_leases, prefix_lengths, interface, api_port, table, provider,
+        eip, depends_on_labels, election, balancers, health, kubeconfig, control_socket, health_port, http,
         labels_node, drain_on_cordon, log
     ],
     renamed: [register = lease_store],
-    converted: [bgp = bgp],
+    converted: [arp = arp, bgp = bgp, services = services],
     newer: |_| {
         kubernetes_addr: String::new(),
         arp_burst_rate: ARP_BURST_RATE,
@@ -164,6 +164,66 @@ convert_fields! {
         hooks: None,
         egress: EgressConfig::default(),
     }
+}
+
+/// ARP and NDP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArpConfig {
+    /// The interval between announcements after the initial burst.
+    pub every: Duration,
+    /// Whether a new cluster claims a VIP despite an address conflict.
+    pub take_address: bool,
+}
+
+convert_fields! { ArpConfig => settings::ArpConfig, cloned: [every, take_address] }
+
+/// Which Services vipcast manages, and how it serves them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServicesConfig {
+    /// The namespace to watch. `None` means all namespaces.
+    pub namespace: Option<String>,
+    /// The load balancer class to match.
+    pub class: Class,
+    /// Which nodes serve a Service.
+    pub election: Election,
+    /// Whether a Service can request its own lease regardless of `election`.
+    pub leases_on_demand: bool,
+    /// The lease whose holder serves all Services and allocates addresses. `None` if no election is needed.
+    pub lease: Option<LeaseConfig>,
+    /// The default interface for Service addresses.
+    pub interface: Interface,
+    /// Whether Endpoints are read in place of EndpointSlices.
+    pub reads_endpoints: bool,
+    /// Whether traffic to a Service address is dropped unless it is for a Service port.
+    pub closes_ports: bool,
+    /// Whether addresses are written to the Service status.
+    pub writes_status: bool,
+    /// The address pool. `None` disables allocation.
+    pub pool: Option<PoolName>,
+    /// The control-plane VIPs that another process manages. Services must not use them.
+    pub reserved: Vec<IpAddr>,
+}
+
+impl ServicesConfig {
+    /// Whether Services can have their own leases.
+    #[must_use]
+    pub fn has_own_leases(&self) -> bool {
+        self.to_internal().has_own_leases()
+    }
+
+    /// The lease that is needed even without Services, because its holder serves all of them or allocates addresses.
+    #[must_use]
+    pub fn for_all(&self) -> Option<&LeaseConfig> {
+        self.to_internal().for_all().and(self.lease.as_ref())
+    }
+}
+
+convert_fields! {
+    ServicesConfig => settings::ServicesConfig,
+    cloned: [
+        namespace, class, election, leases_on_demand, lease, interface, reads_endpoints, closes_ports, writes_status,
+        pool, reserved
+    ]
 }
 
 /// A valid configuration.

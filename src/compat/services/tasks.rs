@@ -17,6 +17,7 @@ use super::{Asked, Host, Services};
 use crate::base::findings::Publisher;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
+use crate::compat::config::ServicesConfig;
 use crate::compat::convert::Released;
 use crate::compat::vip::{Facts, Nodes};
 use crate::compat::{self, channel};
@@ -28,7 +29,7 @@ use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::nodes::NodeWatch;
-use crate::settings::{PoolName, ServicesConfig};
+use crate::settings::PoolName;
 
 /// The inputs of the tasks that write to Services.
 #[derive(Clone, Debug)]
@@ -92,7 +93,7 @@ impl Assigner {
         let source = PoolSource::ConfigMap(channel::import(pool, Pool::clone));
         let writer = writer.into_internal();
         let (errors, mut current_errors) = publish::channel(Default::default());
-        let allocator = Allocator { lease, config, source, writer: writer.clone(), errors };
+        let allocator = Allocator { lease, config: config.to_internal(), source, writer: writer.clone(), errors };
 
         // The released allocator records its errors as Events itself.
         let record_errors = async {

@@ -45,7 +45,7 @@ impl Node {
         let has_objects = matches!(pools, Pools::Objects(_));
         let pool = if has_objects { None } else { Some(pool_name.clone()) };
         let mut cache =
-            ServiceCache::new(ServicesConfig { interface: Interface::Usual, pool, ..config(Election::One) });
+            ServiceCache::empty(ServicesConfig { interface: Interface::Usual, pool, ..config(Election::One) });
         if has_objects {
             cache.use_pool_objects();
         }

@@ -106,7 +106,7 @@ pub(in super::super) fn services(
     objects: &[ServiceObject],
     endpoints: &[(&str, &[&str])],
 ) -> ServiceCache {
-    let mut services = ServiceCache::new(config(election));
+    let mut services = ServiceCache::empty(config(election));
     services.replace(objects.iter().cloned());
     let readiness = |nodes: &[&str]| {
         let mut readiness = Readiness::default();
@@ -242,7 +242,7 @@ fn local_services_that_share_an_address_have_the_same_pods() {
 
 #[test]
 fn the_result_is_incomplete_until_all_lists_arrive() {
-    let mut services = ServiceCache::new(config(Election::None));
+    let mut services = ServiceCache::empty(config(Election::None));
     services.replace([object("web", 1, 1, 80, "Cluster")].into_iter());
     assert!(services.desired_for(&host()).is_incomplete);
     services.replace_endpoints(std::iter::empty());
@@ -496,7 +496,7 @@ fn denied_endpoints_affect_only_policy_local() {
     let served = |services: &mut ServiceCache| -> Vec<IpAddr> {
         services.desired_for(&host()).verdicts.into_iter().flat_map(|verdict| verdict.served).collect()
     };
-    let mut starting = ServiceCache::new(config(Election::None));
+    let mut starting = ServiceCache::empty(config(Election::None));
     starting.replace(objects.iter().cloned());
     assert!(starting.desired_for(&host()).is_incomplete);
     starting.mark_endpoints_denied();

@@ -129,7 +129,7 @@ fn reconcile(config: ServicesConfig) -> Reconciled {
     let mut readiness = Readiness::default();
     readiness.add_endpoint(Some("n0"), true, true);
 
-    let mut cache = ServiceCache::new(config);
+    let mut cache = ServiceCache::empty(config);
     cache.replace(services.iter().cloned());
     cache
         .replace_endpoints(services.iter().map(|service| (service.full_name(), "slice".to_owned(), readiness.clone())));
