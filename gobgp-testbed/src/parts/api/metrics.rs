@@ -20,8 +20,12 @@ impl Api {
 
     /// The number of watches on a resource that this server has open, including its own.
     pub(crate) fn open_watches(&self, resource: &str) -> Result<u64> {
-        let parts = ["apiserver_longrunning_requests{", "verb=\"WATCH\"", &format!(",resource=\"{resource}\"")];
-        self.metric(&parts)
+        let count = |name| self.metric::<u64>(&[name, "verb=\"WATCH\"", &format!(",resource=\"{resource}\"")]);
+        match count("apiserver_longrunning_requests{")? {
+            // The name before Kubernetes 1.23.
+            0 => count("apiserver_longrunning_gauge{"),
+            watches => Ok(watches),
+        }
     }
 
     /// The sum of the series whose line contains all `parts`.

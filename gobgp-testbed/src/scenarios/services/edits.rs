@@ -110,9 +110,7 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     vipcast.wait_log(&event("garp_sent"), TIMEOUT)?;
 
     // Replacing the Service drops its annotation, but it keeps the address.
-    let original_manifest = manifest(&json!({"name": "web"}), WEB_PORT);
-    let (code, response) = api.request("PUT", &format!("{SERVICES}/web"), Some(&original_manifest))?;
-    ensure!(code == OK, "PUT web: {code} {response}");
+    replace(&api, &format!("{SERVICES}/web"), manifest(&json!({"name": "web"}), WEB_PORT))?;
     wait_allocated(&web, &[&address])?;
 
     // The Service whose edit causes a port conflict is refused, although it is the older one.
@@ -186,4 +184,20 @@ fn expect_strict_mode_enforced(api: &Api) -> Result<()> {
     guest.wait_status(&[&shared_ip], TIMEOUT)?;
     existing_service.wait_status(&[&outside_ip], TIMEOUT)?;
     api.delete(&owner_path)
+}
+
+/// Replaces a Service. Kubernetes 1.21 requires the version and the fields that it has allocated.
+fn replace(api: &Api, path: &str, mut manifest: Value) -> Result<()> {
+    // The request conflicts if vipcast writes to the Service meanwhile.
+    wait::until("the Service to be replaced", TIMEOUT, || {
+        let (_, stored) = api.request("GET", path, None)?;
+        for (parent, field) in [("/metadata", "resourceVersion"), ("/spec", "clusterIP"), ("/spec", "ipFamilies")] {
+            let value = stored.pointer(&format!("{parent}/{field}")).context(field)?;
+            let object = manifest.pointer_mut(parent).and_then(Value::as_object_mut).context(parent)?;
+            object.insert(field.to_owned(), value.clone());
+        }
+        let (code, response) = api.request("PUT", path, Some(&manifest))?;
+        ensure!(code == OK, "PUT {path}: {code} {response}");
+        Ok(())
+    })
 }
