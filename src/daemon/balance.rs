@@ -135,6 +135,14 @@ struct Attempt {
     deadline: Instant,
 }
 
+/// How an [`Attempt`] has ended.
+#[derive(Clone, Copy)]
+enum Outcome {
+    Connected,
+    Refused,
+    TimedOut,
+}
+
 /// Accepts clients, connects them to backends and relays their data, all on one epoll instance.
 struct RelayThread {
     epoll: Arc<OwnedFd>,
@@ -228,7 +236,7 @@ impl RelayThread {
                 }
                 // A local resource shortage does not count against the backend.
                 Err(error) if is_local_exhaustion(&error) => {}
-                Err(_) => client.candidates.record_failure(&backend),
+                Err(_) => client.candidates.record_refusal(&backend),
             }
         }
         reset(&client.stream);
@@ -237,7 +245,8 @@ impl RelayThread {
     fn handle_event(&mut self, token: u64, flags: EventFlags) {
         let key = token & !SERVER_BIT;
         match self.attempts.remove(&key) {
-            Some(attempt) => self.finish_attempt(key, attempt, !flags.contains(EventFlags::ERR)),
+            Some(attempt) if flags.contains(EventFlags::ERR) => self.finish_attempt(key, attempt, Outcome::Refused),
+            Some(attempt) => self.finish_attempt(key, attempt, Outcome::Connected),
             None => self.pairs.handle_event(token, flags, &self.epoll),
         }
     }
@@ -248,19 +257,22 @@ impl RelayThread {
         {
             let (key, attempt) = first.remove_entry();
             // Its event may be waiting behind others.
-            let is_connected = attempt.server.peer_addr().is_ok();
-            self.finish_attempt(key, attempt, is_connected);
+            let outcome = if attempt.server.peer_addr().is_ok() { Outcome::Connected } else { Outcome::TimedOut };
+            self.finish_attempt(key, attempt, outcome);
         }
     }
 
-    fn finish_attempt(&mut self, key: u64, Attempt { client, server, backend, .. }: Attempt, is_connected: bool) {
-        if is_connected {
-            self.pairs.add(key, Pair::new(client.stream, server, Connection::new(backend)), &self.epoll);
-        } else {
-            drop(server);
-            client.candidates.record_failure(&backend);
-            self.try_next_backend(client);
+    fn finish_attempt(&mut self, key: u64, Attempt { mut client, server, backend, .. }: Attempt, outcome: Outcome) {
+        match outcome {
+            Outcome::Connected => {
+                let pair = Pair::new(client.stream, server, Connection::new(backend));
+                return self.pairs.add(key, pair, &self.epoll);
+            }
+            Outcome::Refused => client.candidates.record_refusal(&backend),
+            Outcome::TimedOut => client.candidates.record_failure(&backend),
         }
+        drop(server);
+        self.try_next_backend(client);
     }
 }
 

@@ -8,8 +8,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use super::CONNECT_TIMEOUT;
 use super::checks::{CheckedBackend, start_checks};
-use crate::base::clock::now;
+use crate::base::clock::{now, timeout_at};
 use crate::base::publish;
 use crate::integrations::kube::Vips;
 use crate::ownership::health::{Health, HealthState};
@@ -101,7 +102,7 @@ impl Backend {
         }
         let Some((host, port)) = split_host_port(&self.address) else { return };
         dns::watch(&[host.to_owned()], |results| {
-            // The last addresses outlast a DNS outage.
+            // After a failed lookup, the health check decides whether the last addresses are still used.
             for addresses in results.into_iter().flatten() {
                 self.resolved.set(addresses.into_iter().map(|address| SocketAddr::new(address, port)).collect());
             }
@@ -165,13 +166,19 @@ impl Candidates {
         self.0.pop_front()
     }
 
-    /// Records a failed attempt. After a backend's last address, others are preferred until it answers a probe.
-    pub(super) fn record_failure(&self, backend: &Arc<Backend>) {
+    /// Records a refused attempt. The backend may listen on another of its addresses.
+    pub(super) fn record_refusal(&mut self, backend: &Arc<Backend>) {
         let has_other_address = self.0.front().is_some_and(|(next, _)| Arc::ptr_eq(next, backend));
         if !has_other_address {
-            backend.failures.fetch_add(1, Ordering::Relaxed);
-            backend.has_failed_connection.store(true, Ordering::Relaxed);
+            self.record_failure(backend);
         }
+    }
+
+    /// Gives up on a backend. Others are preferred until it answers a probe.
+    pub(super) fn record_failure(&mut self, backend: &Arc<Backend>) {
+        self.0.retain(|(other, _)| !Arc::ptr_eq(other, backend));
+        backend.failures.fetch_add(1, Ordering::Relaxed);
+        backend.has_failed_connection.store(true, Ordering::Relaxed);
     }
 }
 
@@ -230,6 +237,11 @@ pub(crate) async fn follow(
                 .or_insert_with(|| start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone()));
             all.push(checked.backend.clone());
         }
+        // Clients would be reset while a new name has no address.
+        let deadline = now() + CONNECT_TIMEOUT;
+        for backend in &all {
+            timeout_at(deadline, backend.resolved.subscribe().wait_for(|addresses| !addresses.is_empty())).await;
+        }
         *backends.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
 
         // If the addresses can no longer change, keep the current backends.
@@ -237,5 +249,29 @@ pub(crate) async fn follow(
         if changed.is_err() {
             std::future::pending::<()>().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_leads_to_the_next_address_and_a_timeout_to_the_next_backend() {
+        let backend = |name: &str| Arc::new(Backend::new(name.to_owned(), publish::constant(Health::UNKNOWN)));
+        let named = backend("api.example:6443");
+        named.resolved.set((1..=5).map(|last| ([192, 0, 2, last], 6443).into()).collect());
+        let backends = Backends::default();
+        *backends.all.write().unwrap() = vec![named.clone(), backend("192.0.2.9:6443")].into();
+
+        let mut candidates = backends.round_robin();
+        candidates.pop();
+        candidates.record_refusal(&named);
+        assert_eq!(candidates.pop().unwrap().1.to_string(), "192.0.2.2:6443");
+        assert!(named.is_ready());
+
+        candidates.record_failure(&named);
+        assert_eq!(candidates.pop().unwrap().1.to_string(), "192.0.2.9:6443");
+        assert!(!named.is_ready());
     }
 }
