@@ -196,15 +196,16 @@ impl RelayThread {
     /// Accepts up to `limit` clients per listener, and passes the turn on.
     fn accept(&mut self, limit: usize) -> io::Result<()> {
         self.is_accept_paused = false;
-        for listener in self.listeners.clone().iter() {
+        'listeners: for listener in self.listeners.clone().iter() {
             for _ in 0..limit {
                 match accept_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC) {
                     Ok(client) => self.admit(client.into()),
                     Err(Errno::AGAIN) => break,
+                    Err(Errno::CONNABORTED | Errno::INTR | Errno::PROTO) => {}
                     // Usually the file descriptor limit.
                     Err(_) => {
                         self.is_accept_paused = true;
-                        return Ok(());
+                        continue 'listeners;
                     }
                 }
             }
