@@ -21,6 +21,10 @@ const RECOVERY_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_s
 /// A process that is still disconnected this long after its start has tried to connect, and failed.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
 
+/// A node can report a dead path after it works again, by up to five default heartbeat intervals. The lease duration
+/// is this many times as long.
+const DETECTION_LAG_DIVISOR: u32 = 10;
+
 /// Something that can fail on all nodes at once, and that ends without an operator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
@@ -171,6 +175,10 @@ pub(crate) fn shared(owner: &Member, other: &Member, grace_until: Option<Instant
     let failed_after_recovery = is_order_reliable && owner.failed_at > other.recovered_at;
     if !failed_after_recovery {
         impairments.extend(&profile.recovered);
+    }
+    let detection_lag = owner.report.duration() / DETECTION_LAG_DIVISOR;
+    if owner.failed_at.saturating_since(other.recovered_at) < detection_lag {
+        impairments.extend(profile.recovered.get(&Impairment::Disconnected));
     }
 
     // Announcements fail on an interface without carrier, so the owner's failure to announce has the same cause.

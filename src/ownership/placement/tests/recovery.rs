@@ -130,3 +130,13 @@ fn a_new_address_avoids_a_node_with_a_suspected_fault() {
     cluster.run(SETTLE);
     assert_eq!(owners(&cluster), [Some(0), Some(1)]);
 }
+
+#[test]
+fn an_owner_that_reports_a_dead_path_just_after_the_others_have_recovered_keeps_its_addresses() {
+    let mut cluster = three();
+    set(&mut cluster, &[1, 2], Some(Impairment::Disconnected), SECOND);
+    set(&mut cluster, &[1, 2], None, SECOND / 4);
+    set(&mut cluster, &[0], Some(Impairment::Disconnected), SECOND);
+    set(&mut cluster, &[0], None, SECOND * 20);
+    assert_eq!(owners(&cluster), [Some(0)]);
+}
