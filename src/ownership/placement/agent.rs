@@ -286,15 +286,19 @@ impl Agent {
             self.is_dirty = true;
         }
 
-        let is_slow = self.membership.sent_at().is_some_and(|sent| at.now > sent + self.settings.lease.retry_period);
         match response {
             Response::Failed(RequestFailure::Unavailable(_)) => self.note_slow_request(at.now),
             Response::Wrote(_) => self.note_renewal(at.now),
             // A write that has timed out is followed by a read, and the grace period must last until the next write.
-            Response::Read(_) if is_slow => self.note_slow_request(at.now),
+            Response::Read(_) if self.has_slow_request(at.now) => self.note_slow_request(at.now),
             Response::Failed(RequestFailure::Conflict | RequestFailure::Denied(_)) | Response::Read(_) => {}
         }
         self.update_membership(at, response);
+    }
+
+    /// Whether a request for the member Lease has been in flight for more than a retry period.
+    fn has_slow_request(&self, now: Instant) -> bool {
+        self.membership.sent_at().is_some_and(|sent| now > sent + self.settings.lease.retry_period)
     }
 
     /// Gives the other members time to renew, because a request for the member Lease has failed or was slow.
@@ -435,6 +439,10 @@ impl Agent {
         // A new coordinator may have missed an API outage, after which the owners need time to renew.
         if self.is_coordinator && !was_coordinator && self.has_long_expired_owner(at.now) {
             self.grace.note_outage(at.now);
+        }
+        // After an outage, a revocation could overtake the response that starts the grace period.
+        if self.is_coordinator && self.has_slow_request(at.now) {
+            self.note_slow_request(at.now);
         }
 
         // The duties come first, because the successors are ranked by the addresses that this node serves.

@@ -140,3 +140,17 @@ fn an_owner_that_reports_a_dead_path_just_after_the_others_have_recovered_keeps_
     set(&mut cluster, &[0], None, SECOND * 20);
     assert_eq!(owners(&cluster), [Some(0)]);
 }
+
+#[test]
+fn a_coordinator_whose_own_renewal_still_hangs_gives_an_owner_time_to_renew() {
+    let mut cluster = running(2, Strategy::Spread, vec![demand(0), demand(1)]);
+    let before = owners(&cluster);
+    assert_ne!(before[0], before[1]);
+
+    // One renewal of each node outlasts the lease. A revocation would arrive at once.
+    cluster.latency = SECOND * 6;
+    cluster.run(SECOND * 2);
+    cluster.latency = Duration::ZERO;
+    cluster.run(SECOND * 20);
+    assert_eq!(owners(&cluster), before);
+}
