@@ -156,7 +156,7 @@ impl Recoveries {
 }
 
 /// Whether a member is disconnected, suspects that it is, or has just recovered from that.
-fn was_recently_disconnected(profile: &Profile) -> bool {
+pub(super) fn was_recently_disconnected(profile: &Profile) -> bool {
     let lists = [&profile.impairments, &profile.suspected, &profile.recovered];
     lists.iter().any(|impairments| impairments.contains(&Impairment::Disconnected))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::super::plan::Plan;
 use super::super::planner::{Decision, PlannerInputs};
+use super::super::recovery::was_recently_disconnected;
 use super::super::report::MemberState;
 use super::super::storage::Form;
 use super::legacy::LeaseStep;
@@ -30,7 +31,7 @@ impl Agent {
     /// information.
     pub(super) fn decide(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Option<Decision> {
         let term = inputs.term?;
-        if !self.can_plan() {
+        if !self.can_plan() || self.has_unreported_disconnection(at.now) {
             return None;
         }
 
@@ -75,6 +76,16 @@ impl Agent {
         let is_denied_under_plan = self.plan_store.base().is_some() && self.failures.was_member_denied();
         let cannot_join = self.membership.is_taken() || is_denied_under_plan;
         is_member || cannot_join
+    }
+
+    /// Whether the roster shows this node as connected throughout, although it was not. The planner would give it the
+    /// addresses of nodes that have reported the same fault.
+    fn has_unreported_disconnection(&self, now: Instant) -> bool {
+        let Some(own_member) = self.roster.get(&self.settings.node) else { return false };
+        // The Lease expires if the report cannot be stored, which ends the wait.
+        let is_candidate = own_member.report.instance == self.settings.instance && own_member.is_alive(now);
+        let is_reported = was_recently_disconnected(&own_member.report.profile);
+        is_candidate && !is_reported && was_recently_disconnected(&self.profile)
     }
 
     /// Whether a member that may still run cannot read a sharded plan. Its liveness does not tell, because all members

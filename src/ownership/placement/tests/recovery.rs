@@ -154,3 +154,16 @@ fn a_coordinator_whose_own_renewal_still_hangs_gives_an_owner_time_to_renew() {
     cluster.run(SECOND * 20);
     assert_eq!(owners(&cluster), before);
 }
+
+#[test]
+fn a_coordinator_that_has_not_yet_reported_its_own_dead_path_takes_nothing() {
+    let mut cluster = running(2, Strategy::Spread, vec![demand(0), demand(1)]);
+    let before = owners(&cluster);
+    let coordinator = cluster.coordinator();
+
+    cluster.latency = SECOND / 2;
+    set(&mut cluster, &[coordinator], Some(Impairment::Disconnected), STEP);
+    cluster.latency = Duration::ZERO;
+    set(&mut cluster, &[1 - coordinator], Some(Impairment::Disconnected), SECOND * 3);
+    assert_eq!(owners(&cluster), before);
+}
