@@ -26,6 +26,9 @@ const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// this time, even if they test their path only after the coordinator has passed the report on to their cell.
 const SUSPICION_INTERVALS: u32 = 15;
 
+/// A process whose first read ends this many retry periods after its start may have waited through an API outage.
+const LATE_START_PERIODS: u32 = 2;
+
 /// An idle member renews as rarely as a candidate of an election.
 const IDLE_RENEWAL_PERIOD: Duration = candidates::PERIOD;
 const MICROS_PER_MILLI: i64 = 1000;
@@ -76,6 +79,8 @@ pub(crate) struct Membership {
     session: Session,
     /// A previous process on this host may have left addresses that expire at this time.
     inherited_until: Option<Instant>,
+    /// When the agent was first polled.
+    started_at: Option<Instant>,
     in_flight: Option<InFlight>,
     /// Since when the API has denied the requests.
     denied_since: Option<Instant>,
@@ -107,6 +112,7 @@ impl Membership {
             stored: StoredLease::Unknown,
             epoch: None,
             inherited_until: None,
+            started_at: None,
             in_flight: None,
             denied_since: None,
             earliest_request_at: boot_time,
@@ -114,6 +120,11 @@ impl Membership {
             renew_at: boot_time,
             cell: None,
         }
+    }
+
+    /// Notes the time of the first call. No request is sent until the Services are listed, which needs the API too.
+    pub(super) fn note_start(&mut self, now: Instant) {
+        self.started_at.get_or_insert(now);
     }
 
     pub(crate) const fn epoch(&self) -> Option<Epoch> {
@@ -351,7 +362,9 @@ impl Membership {
         if let Some(group) = &previous.group {
             // Its successors may have taken its addresses, so this process may have to wait before it serves them.
             let was_revoked = previous.state == MemberState::Revoked;
-            self.session.inherit_absence(now, group, was_revoked);
+            let longest_start = self.config.retry_period * LATE_START_PERIODS;
+            let is_late = self.started_at.is_some_and(|at| now > at + longest_start);
+            self.session.inherit_absence(now, group, was_revoked || is_late);
         }
         // The process stays in its predecessor's cell, because only those members can tell whether they have replaced
         // it.

@@ -44,6 +44,8 @@ pub(super) struct Node {
     pub(super) profile: Profile,
     /// Requests fail and the watch is silent.
     pub(super) is_cut_off: bool,
+    /// The process has not listed the Services yet, and so has no profile.
+    pub(super) is_listing: bool,
     /// The API forbids its member Lease.
     pub(super) is_denied: bool,
     /// Requests work, but watch events are held back.
@@ -150,6 +152,7 @@ impl Cluster {
             agent: None,
             profile: Profile { interface: "eth0".to_owned(), links: vec![subnet("eth0", 0)], ..Profile::default() },
             is_cut_off: false,
+            is_listing: false,
             is_denied: false,
             is_lagging: false,
             has_dead_watch: false,
@@ -439,7 +442,7 @@ impl Cluster {
         let is_holder = node.usurps || self.holder.is_some_and(|(holder, _)| holder == index);
         let local = &|address| node.local.get(&address).cloned().unwrap_or(LocalState::Absent);
         let inputs = AgentInputs {
-            profile: Some(&node.profile),
+            profile: if node.is_listing { None } else { Some(&node.profile) },
             demands: &self.by_address,
             inventory: &self.inventory,
             holder: Holder::Placing,

@@ -210,6 +210,26 @@ fn an_owner_that_restarts_just_after_an_api_outage_does_not_take_its_addresses_b
 }
 
 #[test]
+fn a_restarted_owner_that_sends_its_first_request_after_an_api_outage_does_not_take_its_addresses_back() {
+    for failed in 0..3 {
+        let mut cluster = monitored(3, AnnounceMode::Arp, (0..6).map(demand).collect());
+        set_outage(&mut cluster, true, SECOND * 6);
+        cluster.power_off(failed);
+        cluster.run(SECOND);
+        let during = owners(&cluster);
+
+        cluster.nodes[failed].is_listing = true;
+        cluster.start(failed, false);
+        cluster.run(SECOND * 3);
+        cluster.nodes[failed].is_listing = false;
+        cluster.nodes[failed].is_cut_off = false;
+        cluster.run(SECOND / 2);
+        set_outage(&mut cluster, false, SECOND * 10);
+        assert_eq!(owners(&cluster), during, "{failed}");
+    }
+}
+
+#[test]
 fn a_successor_that_regains_its_own_address_does_not_replace_a_live_owner() {
     let mut cluster = monitored(3, AnnounceMode::Arp, (0..2).map(demand).collect());
     let before = owners(&cluster);
