@@ -132,6 +132,16 @@ pub(super) enum WatchEvent {
     Deleted { name: LeaseName, version: Version },
 }
 
+impl WatchEvent {
+    pub(super) fn leases(&self) -> &[Lease] {
+        match self {
+            Self::List { leases, .. } => leases,
+            Self::Changed(lease) => std::slice::from_ref(lease),
+            Self::Deleted { .. } => &[],
+        }
+    }
+}
+
 /// The current Leases and the history of their changes, as etcd keeps them.
 #[derive(Default)]
 pub(super) struct Store {

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::fault::Fault;
 use super::scenario::{CONTROL_PLANE, Protocol, Topology};
 use rules::Rules;
@@ -21,10 +23,39 @@ pub(super) struct Observation {
     pub(super) responders: Vec<usize>,
     /// The running nodes that announce the address under a lease, and would not yield it.
     pub(super) lease_holders: Vec<usize>,
+    /// The nodes whose process advertises a standby route.
+    pub(super) standbys: Vec<usize>,
     /// The term of the only lease holder.
     pub(super) term: Option<u64>,
     /// Whether a router prefers a route that the only lease holder's should beat.
     pub(super) is_misrouted: bool,
+}
+
+/// A stored version of the control-plane Lease.
+#[derive(Default)]
+pub(super) struct LeaseRecord {
+    pub(super) writer: usize,
+    pub(super) stored_at: Duration,
+    pub(super) is_held: bool,
+    /// In Unix microseconds. The two annotations are valid only if they repeat it.
+    pub(super) renew_time: Option<i64>,
+    pub(super) offer: Option<String>,
+    pub(super) failover: Option<String>,
+}
+
+impl LeaseRecord {
+    fn is_offered_to(&self, node: usize) -> bool {
+        let (Some(offer), Some(renew_time)) = (&self.offer, self.renew_time) else { return false };
+        offer.contains(&format!(" {renew_time} n{node}/"))
+    }
+
+    fn has_successor(&self, node: usize) -> bool {
+        let Some(failover) = &self.failover else { return false };
+        let notice: Value = serde_json::from_str(failover).unwrap();
+        let name = format!("n{node}");
+        let mut successors = notice["group"]["successors"].as_array().into_iter().flatten();
+        notice["renewed"].as_i64() == self.renew_time && successors.any(|successor| successor["node"] == name)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +68,10 @@ pub(super) enum Property {
     NoMoveWithoutCause,
     /// The control plane's leader stops before its last stored renewal expires.
     LeadershipExpires,
+    /// A standby route to the control plane ends once its node has seen no renewal for too long.
+    StandbyExpires,
+    /// A node takes the control-plane Lease only if that is free, has expired, or names it.
+    LegitimateTakeover,
     TermsIncrease,
     NewestRouteWins,
     /// Flapping health moves the lease no more often than the dwell time allows.
@@ -82,6 +117,9 @@ pub(super) struct Checker {
     addresses: Vec<AddressHistory>,
     /// When each node sent its last stored write of the control-plane Lease.
     renewals: Vec<Duration>,
+    /// When each node last got a new version of that Lease.
+    sightings: Vec<Duration>,
+    record: Option<LeaseRecord>,
     /// The nodes that have served a Service.
     service_owners: BTreeSet<usize>,
     /// The first violation.
@@ -96,13 +134,24 @@ impl Checker {
             faults: Vec::new(),
             addresses,
             renewals: vec![Duration::ZERO; topology.nodes],
+            sightings: vec![Duration::ZERO; topology.nodes],
+            record: None,
             service_owners: BTreeSet::new(),
             violation: None,
         }
     }
 
-    pub(super) fn note_renewal(&mut self, node: usize, sent: Duration) {
-        self.renewals[node] = self.renewals[node].max(sent);
+    /// Records a stored write of the control-plane Lease, which was sent at `sent`.
+    pub(super) fn note_write(&mut self, sent: Duration, record: LeaseRecord) {
+        if self.violation.is_none() {
+            self.violation = self.check_takeover(&record);
+        }
+        self.renewals[record.writer] = self.renewals[record.writer].max(sent);
+        self.record = Some(record);
+    }
+
+    pub(super) fn note_sighting(&mut self, node: usize, now: Duration) {
+        self.sightings[node] = now;
     }
 
     pub(super) fn add_fault(&mut self, fault: Fault) {
@@ -167,7 +216,24 @@ impl Checker {
         if self.topology.runs_kube_vip(node) { None } else { Some((observation.term?, node)) }
     }
 
-    /// Checks the lease holder's deadline, route and term.
+    fn check_takeover(&self, next: &LeaseRecord) -> Option<Violation> {
+        let rules = Rules { topology: &self.topology, faults: &self.faults, address: CONTROL_PLANE };
+        let previous = self.record.as_ref()?;
+        let LeaseRecord { writer, stored_at: at, .. } = *next;
+        let is_takeover = previous.is_held && previous.writer != writer;
+        if !is_takeover || self.topology.runs_kube_vip(writer) || rules.may_have_lost_record(at) {
+            return None;
+        }
+
+        let age = at - previous.stored_at;
+        if age >= rules.shortest_lease() || previous.is_offered_to(writer) || previous.has_successor(writer) {
+            return None;
+        }
+        let description = format!("is claimed by n{writer}, {age:.3?} after a write of n{}", previous.writer);
+        Some(Violation { property: Property::LegitimateTakeover, address: CONTROL_PLANE, at, description })
+    }
+
+    /// Checks the lease holder's deadline, route and term, and the standbys' deadlines.
     fn check_leader(&self, now: Duration, address: usize, next: &Observation) -> Option<Violation> {
         let rules = Rules { topology: &self.topology, faults: &self.faults, address };
         let history = &self.addresses[address];
@@ -185,6 +251,12 @@ impl Checker {
         if rules.may_have_lost_record(now) || next.lease_holders.iter().any(|node| rules.has_outdated_clock(now, *node))
         {
             return None;
+        }
+        for &node in &history.current.standbys {
+            let seen = self.sightings[node];
+            if rules.has_standby_expired(now, node, seen) {
+                return violation(Property::StandbyExpires, format!("has the standby n{node}, informed at {seen:.3?}"));
+            }
         }
         if next.is_misrouted {
             return violation(Property::NewestRouteWins, format!("is not routed to {:?}", next.lease_holders));

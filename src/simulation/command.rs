@@ -11,15 +11,12 @@ use super::trace::Level;
 use super::{run, shrink, summary};
 
 const USAGE: &str = "usage: simulate N | FIRST..END | trace N | defects [FIRST..END]";
-/// Lines of a seed, the property that it breaks, and the fault of the product.
-const KNOWN_FAILURES: &str = include_str!("known-failures.txt");
 /// The seeds among which each defect must show.
 const DEFECT_SEEDS: Range<u64> = 0..20_000;
 
 #[derive(PartialEq)]
 enum Verdict {
     Passed,
-    KnownFailure,
     Failed,
 }
 
@@ -62,8 +59,8 @@ fn check_seeds(seeds: Range<u64>) -> Result<(), String> {
     });
 
     let count = |kind| verdicts.iter().filter(|verdict| **verdict == kind).count();
-    let [passed, known, failed] = [Verdict::Passed, Verdict::KnownFailure, Verdict::Failed].map(count);
-    println!("seeds {seeds:?}: {passed} passed, {known} known failures, {failed} new failures");
+    let [passed, failed] = [Verdict::Passed, Verdict::Failed].map(count);
+    println!("seeds {seeds:?}: {passed} passed, {failed} failed");
     if failed == 0 { Ok(()) } else { Err("`gobgp-testbed/run simulate trace N` explains a failure".to_owned()) }
 }
 
@@ -72,11 +69,8 @@ fn check_seed(seed: u64) -> Verdict {
         println!("seed {seed}: panicked");
         return Verdict::Failed;
     };
-    let Some(property) = run.property() else { return Verdict::Passed };
-    let key = format!("{seed} {property:?} ");
-    if let Some(line) = KNOWN_FAILURES.lines().find(|line| line.starts_with(&key)) {
-        println!("known failure: seed {line}");
-        return Verdict::KnownFailure;
+    if run.violation.is_none() {
+        return Verdict::Passed;
     }
     print!("{}", summary(seed, &shrink(seed, run, Level::Off)));
     Verdict::Failed

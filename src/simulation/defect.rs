@@ -13,6 +13,10 @@ pub(super) enum Defect {
     ShortStandbyPath,
     /// A leader that cannot renew keeps its grant.
     NoDeadline,
+    /// A standby keeps its route without a renewal.
+    NoStandbyDeadline,
+    /// A process that hangs keeps its session.
+    NoWatchdog,
     /// An entitlement counts from the response to a renewal instead of from its request.
     DeadlineFromResponse,
     /// A terminating leader releases the lease at once, and keeps its grant.
@@ -31,15 +35,17 @@ pub(super) enum Defect {
 
 impl Defect {
     /// Each defect, and the property that it must break.
-    pub(super) const ALL: [(Self, Property); 12] = [
+    pub(super) const ALL: [(Self, Property); 14] = [
         (Self::NoMedFence, Property::NewestRouteWins),
         (Self::NoOriginFence, Property::NewestRouteWins),
         (Self::NoPathFence, Property::NewestRouteWins),
         (Self::ShortStandbyPath, Property::NewestRouteWins),
         (Self::NoDeadline, Property::LeadershipExpires),
+        (Self::NoStandbyDeadline, Property::StandbyExpires),
+        (Self::NoWatchdog, Property::OneOwner),
         (Self::DeadlineFromResponse, Property::LeadershipExpires),
         (Self::EarlyRelease, Property::OneOwner),
-        (Self::StaleOffer, Property::OneOwner),
+        (Self::StaleOffer, Property::LegitimateTakeover),
         (Self::NoHandover, Property::ServedAgain),
         (Self::NoDwell, Property::MovesAreDamped),
         (Self::NoLifetime, Property::OneOwner),
@@ -52,7 +58,11 @@ impl Defect {
             Self::NoMedFence => topology.protocol == Protocol::Bgp,
             Self::NoOriginFence => topology.fabric == Fabric::LeafSpine,
             Self::NoPathFence => topology.has_path_fence,
-            Self::ShortStandbyPath => topology.has_standby,
+            Self::ShortStandbyPath | Self::NoStandbyDeadline => topology.has_standby,
+            Self::NoWatchdog => {
+                let can_hang = topology.schedule == Schedule::Storm && topology.store == LeaseStore::Api;
+                can_hang && topology.protocol == Protocol::Bgp && topology.router_timeout.is_none()
+            }
             Self::NoDeadline | Self::DeadlineFromResponse => topology.schedule == Schedule::Storm,
             Self::EarlyRelease | Self::NoHandover => topology.schedule == Schedule::Planned,
             Self::StaleOffer => topology.store == LeaseStore::ApiWithKubeVip,

@@ -1,4 +1,4 @@
-//! The routers' choice among the routes to one address (RFC 4271 §9.1.2.2). Updates between routers take no time.
+//! The routers' choice among the routes to one address (RFC 4271 §9.1.2.2). They all apply an update at once.
 
 use std::cmp::Reverse;
 

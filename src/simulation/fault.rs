@@ -24,6 +24,8 @@ pub(super) enum FaultKind {
     Kill(usize),
     /// SIGSTOP. The kernel keeps running.
     Pause(usize),
+    /// The async runtime is stuck. The threads for heartbeats and the watchdog keep running.
+    Hang(usize),
     /// A paused virtual machine. Its kernel and its clock stop too.
     Suspend(usize),
     /// SIGTERM. The next process starts when the fault has ended and this one has exited.
@@ -72,6 +74,8 @@ pub(super) enum FaultKind {
         last: usize,
         stagger: Duration,
     },
+    /// The node's second router closes its session, and accepts no other.
+    SecondSessionLoss(usize),
     Deletion(DeletedLease),
     /// Another client annotates the control-plane Lease.
     Annotation,

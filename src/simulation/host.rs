@@ -1,6 +1,6 @@
 //! A node's kernel: its addresses, its carrier, and both ends of its BGP session.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use rand::RngExt as _;
@@ -12,6 +12,8 @@ use crate::base::vip::{Preference, Vip};
 
 /// The delays between the speaker's attempts to restore a session, in milliseconds.
 const RECONNECT_DELAYS: std::ops::Range<u64> = 375..500;
+/// How long after a route's deadline the watchdog resets its session.
+const WATCHDOG_GRACE: Duration = Duration::from_millis(100);
 
 /// The state that the kernel keeps for a node. It outlives the vipcast process.
 pub(super) struct Host {
@@ -22,11 +24,19 @@ pub(super) struct Host {
     /// How late an expired address is removed.
     expiry_delay: Duration,
     pub(super) session: Session,
+    pub(super) forwarding: Forwarding,
 }
 
 impl Host {
     pub(super) fn new(clock: Clock, expiry_delay: Duration) -> Self {
-        Self { clock, addresses: BTreeMap::new(), has_carrier: true, expiry_delay, session: Session::default() }
+        Self {
+            clock,
+            addresses: BTreeMap::new(),
+            has_carrier: true,
+            expiry_delay,
+            session: Session::default(),
+            forwarding: Forwarding::default(),
+        }
     }
 
     /// Binds an address or renews it. `lifetime` is in seconds.
@@ -42,10 +52,13 @@ impl Host {
         self.addresses.len() != previous_count
     }
 
-    /// The true time at which [`Self::expire`] or [`Session::update`] next has something to do.
+    /// The true time at which the kernel, the session or the router next has something to do.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         let expiries = self.addresses.values().flatten().map(|expiry| self.clock.time_of(*expiry));
-        let timers = [self.session.connect_at, self.session.drop_at, self.session.withdrawal_deadline()];
+        let session = &self.session;
+        let next_update = self.forwarding.pending.front().map(|(at, _)| *at);
+        let timers =
+            [session.connect_at, session.drop_at, session.watchdog_at, session.withdrawal_deadline(), next_update];
         expiries.chain(timers.into_iter().flatten()).filter(|at| now < *at).min()
     }
 }
@@ -63,13 +76,51 @@ impl Route {
     }
 }
 
+/// The routes of one node by which the routers forward. They follow the received ones with a delay.
+#[derive(Default)]
+pub(super) struct Forwarding {
+    pub(super) routes: BTreeMap<Vip, Route>,
+    /// The next versions of `routes`, in order, each with the earliest true time at which it applies.
+    pending: VecDeque<(Instant, BTreeMap<Vip, Route>)>,
+}
+
+impl Forwarding {
+    /// Returns whether the routes have changed.
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        received: &BTreeMap<Vip, Route>,
+        max_delay: Duration,
+        random: &mut Xoshiro256PlusPlus,
+    ) -> bool {
+        let latest = self.pending.back().map_or(&self.routes, |(_, routes)| routes);
+        if latest != received {
+            let delay = if max_delay.is_zero() { Duration::ZERO } else { max_delay.mul_f64(random.random()) };
+            self.pending.push_back((now + delay, received.clone()));
+        }
+
+        let due_count = self.pending.iter().take_while(|(at, _)| *at <= now).count();
+        let Some((_, routes)) = self.pending.drain(..due_count).next_back() else { return false };
+        self.routes = routes;
+        true
+    }
+}
+
+/// Which parts of the speaker run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Speaker {
+    Running,
+    OnlyWatchdog,
+    Stopped,
+}
+
 /// What a session depends on.
 #[derive(Clone, Copy)]
 pub(super) struct SessionPath {
     /// Whether TCP works between the node and the router.
     pub(super) is_connected: bool,
     pub(super) router_accepts: bool,
-    pub(super) is_process_running: bool,
+    pub(super) speaker: Speaker,
     pub(super) router_timeout: Option<Duration>,
 }
 
@@ -82,6 +133,8 @@ pub(super) struct Session {
     connect_at: Option<Instant>,
     /// When the router drops the routes of a node that has gone silent.
     drop_at: Option<Instant>,
+    /// When the watchdog resets the session of a speaker that hangs.
+    watchdog_at: Option<Instant>,
     /// When the node's ownership of each address ends. The router does not know it.
     pub(super) deadlines: BTreeMap<Vip, Instant>,
     /// The routes that the process wants to advertise.
@@ -109,8 +162,10 @@ impl Session {
     /// Connects, and delivers the routes. Returns whether either end has changed.
     pub(super) fn update(&mut self, now: Instant, path: SessionPath, random: &mut Xoshiro256PlusPlus) -> bool {
         let was_established = self.is_established;
-        if path.is_process_running {
-            self.run_timers(now, path, random);
+        match path.speaker {
+            Speaker::Running => self.run_timers(now, path, random),
+            Speaker::OnlyWatchdog => self.run_watchdog(now),
+            Speaker::Stopped => {}
         }
 
         let is_dropped = self.run_router_timer(now, path);
@@ -131,7 +186,7 @@ impl Session {
     fn run_router_timer(&mut self, now: Instant, path: SessionPath) -> bool {
         let Some(timeout) = path.router_timeout else { return false };
         let is_open = self.is_established || !self.received.is_empty();
-        if !is_open || (path.is_connected && path.is_process_running) {
+        if !is_open || (path.is_connected && path.speaker == Speaker::Running) {
             self.drop_at = None;
             return false;
         }
@@ -147,6 +202,14 @@ impl Session {
         self.received.clear();
         if self.is_established {
             self.close(Some(now + Duration::from_millis(1)));
+        }
+    }
+
+    fn run_watchdog(&mut self, now: Instant) {
+        let deadlines = self.sent.keys().chain(self.received.keys()).filter_map(|vip| self.deadlines.get(vip));
+        self.watchdog_at = deadlines.min().map(|deadline| *deadline + WATCHDOG_GRACE);
+        if self.is_established && self.watchdog_at.is_some_and(|at| now >= at) {
+            self.close(Some(now));
         }
     }
 

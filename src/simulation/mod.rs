@@ -37,8 +37,6 @@ use world::World;
 
 /// Long enough for all owners to name their successors.
 const WARM_UP: Duration = Duration::from_secs(4);
-/// How long a run continues after its last fault: a lease duration and two retry periods.
-const COOL_DOWN: Duration = Duration::from_secs(7);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The outcome of one simulation.
@@ -81,7 +79,8 @@ fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Dur
     }
 
     // The checker's deadlines end a run whose addresses never settle.
-    let end = faults.iter().map(Fault::end).max().unwrap_or_default() + COOL_DOWN;
+    let cool_down = topology.timers.lease_duration() + topology.timers.retry_period() * 2;
+    let end = faults.iter().map(Fault::end).max().unwrap_or_default() + cool_down;
     while world.checker.violation.is_none() && (world.now.since_boot() < end || !world.checker.is_settled()) {
         world.run_for(CHECK_INTERVAL);
     }
@@ -116,7 +115,7 @@ fn summary(seed: u64, run: &Run) -> String {
 
 #[test]
 fn the_first_seeds_and_those_that_have_found_a_fault_pass() {
-    for seeds in ["0..60", "244", "360", "463"] {
+    for seeds in ["0..60", "244", "360", "463", "4663", "4996", "12274", "12574", "14910"] {
         assert_eq!(command::execute(&[seeds]), Ok(()));
     }
 }

@@ -27,6 +27,7 @@ use std::rc::Rc;
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::api::{Purpose, Request, Response, Selector, WatchEvent};
+use super::fault::FaultKind;
 use super::host::Host;
 use super::network::Network;
 use super::scenario::{CONTROL_PLANE, LeaseStore};
@@ -168,10 +169,15 @@ struct Process {
     facts: Facts,
     announcer: Announcer,
     shutdown: Option<Shutdown>,
+    /// The inputs that wait while the runtime hangs. `None` while it runs.
+    backlog: Option<Vec<Input>>,
 }
 
 impl Program for Process {
     fn deadline(&self) -> Option<Instant> {
+        if self.backlog.is_some() {
+            return self.heartbeats.deadline;
+        }
         let mut deadline = earliest(self.heartbeats.deadline, self.health.deadline);
         deadline = self.elections.iter().map(Election::deadline).fold(deadline, earliest);
         deadline = earliest(deadline, self.placement.as_ref().and_then(|placement| placement.deadline));
@@ -195,8 +201,13 @@ impl Program for Process {
             }
         }
         self.run_heartbeats(context);
+        if context.network.has(FaultKind::Hang(context.node)) {
+            self.backlog.get_or_insert_default().extend(inputs);
+            return;
+        }
 
-        for input in inputs {
+        let backlog = self.backlog.take().unwrap_or_default();
+        for input in backlog.into_iter().chain(inputs) {
             self.dispatch(context, input);
         }
         self.run_health(context);
@@ -224,6 +235,7 @@ impl Process {
             },
             announcer: Announcer::new(now, settings, host),
             shutdown: None,
+            backlog: None,
         }
     }
 

@@ -48,6 +48,45 @@ pub(super) enum LeaseStore {
     Members,
 }
 
+/// The lease duration, the renew deadline and the retry period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Timers {
+    Default,
+    /// Those in the manifests of kube-vip 1.1 and later.
+    Long,
+}
+
+impl Timers {
+    pub(super) const fn lease_duration(self) -> Duration {
+        match self {
+            Self::Default => Duration::from_secs(5),
+            Self::Long => Duration::from_secs(15),
+        }
+    }
+
+    pub(super) const fn renew_deadline(self) -> Duration {
+        match self {
+            Self::Default => Duration::from_secs(3),
+            Self::Long => Duration::from_secs(10),
+        }
+    }
+
+    pub(super) const fn retry_period(self) -> Duration {
+        match self {
+            Self::Default => Duration::from_secs(1),
+            Self::Long => Duration::from_secs(2),
+        }
+    }
+
+    /// Stretches a time that was chosen for the default lease.
+    pub(super) fn stretch(self, time: Duration) -> Duration {
+        match self {
+            Self::Default => time,
+            Self::Long => time * 3,
+        }
+    }
+}
+
 /// How the faults of a run are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Schedule {
@@ -76,11 +115,16 @@ pub(super) struct Topology {
     pub(super) expiry_delay: Duration,
     pub(super) schedule: Schedule,
     pub(super) store: LeaseStore,
+    pub(super) timers: Timers,
     pub(super) has_services: bool,
     pub(super) has_heartbeats: bool,
     pub(super) fabric: Fabric,
     /// The routers' hold time or BFD detection time. With `None`, a failed node's routes stay until it returns.
     pub(super) router_timeout: Option<Duration>,
+    /// The longest time that the routers take to apply an update that they have acknowledged.
+    pub(super) router_delay: Duration,
+    /// Whether each node also has a session with a router that the clients do not use.
+    pub(super) has_second_router: bool,
     pub(super) has_path_fence: bool,
     pub(super) has_standby: bool,
     pub(super) defect: Option<Defect>,
@@ -98,10 +142,13 @@ impl Topology {
             expiry_delay: Duration::ZERO,
             schedule: Schedule::Round,
             store: LeaseStore::Api,
+            timers: Timers::Default,
             has_services: true,
             has_heartbeats: true,
             fabric: Fabric::Router,
             router_timeout: None,
+            router_delay: Duration::ZERO,
+            has_second_router: false,
             has_path_fence: false,
             has_standby: false,
             defect: None,
@@ -188,13 +235,18 @@ impl Scenario {
             topology.router_timeout = [None, Some(900), Some(9000)].choose(random).unwrap().map(Duration::from_millis);
             topology.has_path_fence = random.random_bool(0.4);
             topology.has_standby = random.random_bool(0.3);
+            topology.router_delay = Duration::from_millis(*[0, 50, 500].choose(random).unwrap());
+            topology.has_second_router = random.random_bool(0.3);
+        }
+        if topology.store != LeaseStore::Members && schedule != Schedule::Flapping && random.random_bool(0.15) {
+            topology.timers = Timers::Long;
         }
     }
 
     /// The faults of the run. Most of them hit one of `owners`, which has the node of each address.
     pub(super) fn faults(&mut self, now: Duration, owners: &[usize]) -> Vec<Fault> {
         let start = now + self.random_millis(0..1000);
-        match (self.topology.schedule, self.seed % 30) {
+        let mut faults = match (self.topology.schedule, self.seed % 30) {
             (Schedule::Storm, _) => self.storm(start, owners),
             (Schedule::Planned, _) => self.planned_moves(start, owners),
             (Schedule::Flapping, _) => self.flapping_health(start, owners),
@@ -203,7 +255,12 @@ impl Scenario {
             (Schedule::Round, 24 | 26) => self.flap_in_holdover(start, owners),
             (Schedule::Round, 28 | 29) => self.death_under_slow_api(start, owners),
             (Schedule::Round, _) => self.random_faults(start, owners),
+        };
+        for fault in &mut faults {
+            fault.start = start + self.topology.timers.stretch(fault.start - start);
+            fault.duration = self.topology.timers.stretch(fault.duration);
         }
+        faults
     }
 
     /// A shutdown, a drain or failing binds. A fault of a node overlaps half of them.
@@ -218,7 +275,7 @@ impl Scenario {
     }
 
     fn storm(&mut self, mut start: Duration, owners: &[usize]) -> Vec<Fault> {
-        let kinds = [
+        let mut kinds: Vec<fn(usize) -> FaultKind> = vec![
             FaultKind::Shutdown,
             FaultKind::Shutdown,
             FaultKind::Kill,
@@ -230,6 +287,12 @@ impl Scenario {
             FaultKind::ErraticApi,
             FaultKind::WatchStall,
         ];
+        if self.topology.store == LeaseStore::Api {
+            kinds.push(FaultKind::Hang);
+        }
+        if self.topology.has_second_router {
+            kinds.push(FaultKind::SecondSessionLoss);
+        }
         let mut faults = match self.random.random_range(0..8) {
             0 => self.interrupted_handover(start, owners[CONTROL_PLANE]),
             1 => self.restart_of_followers(start, owners[CONTROL_PLANE]),
@@ -280,7 +343,11 @@ impl Scenario {
     }
 
     fn planned_moves(&mut self, mut start: Duration, owners: &[usize]) -> Vec<Fault> {
-        let kinds = [FaultKind::Shutdown, FaultKind::Shutdown, FaultKind::Drain, FaultKind::LocalApiRestart];
+        let mut kinds: Vec<fn(usize) -> FaultKind> =
+            vec![FaultKind::Shutdown, FaultKind::Shutdown, FaultKind::Drain, FaultKind::LocalApiRestart];
+        if self.topology.has_second_router {
+            kinds.push(FaultKind::SecondSessionLoss);
+        }
         let mut faults = Vec::new();
         for targets in [owners, &[], &[]] {
             let fault = self.fault_among(&kinds, start, targets);

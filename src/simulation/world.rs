@@ -14,8 +14,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::api::{Lease, Response, Selector, Store};
 use super::checker::Checker;
 use super::clock::Clock;
+use super::defect::Defect;
 use super::fault::{Fault, FaultKind};
-use super::host::{Host, SessionPath};
+use super::host::{Host, SessionPath, Speaker};
 use super::network::{GATEWAY, Network};
 use super::process::{self, Context, Identity, Input, Output, Program, Settings};
 use super::scenario::{ADDRESSES, LeaseStore, Protocol, Schedule, Topology};
@@ -65,6 +66,8 @@ struct Node {
     /// The inputs that the process has not handled yet.
     inbox: Vec<Input>,
     watches: BTreeMap<Selector, Watch>,
+    /// The last version of the control-plane Lease that has reached the process.
+    seen: Option<Lease>,
     /// How often the node has rebooted.
     boots: u64,
 }
@@ -81,7 +84,7 @@ impl Node {
         let drift_ppm = random.random_range(-max_drift_ppm..=max_drift_ppm);
         let clock = Clock::new(START, drift_ppm, random.random_range(-max_offset_micros..=max_offset_micros));
         let host = Host::new(clock, topology.expiry_delay);
-        Self { host, process: None, wake_at: None, inbox: Vec::new(), watches: BTreeMap::new(), boots: 0 }
+        Self { host, process: None, wake_at: None, inbox: Vec::new(), watches: BTreeMap::new(), seen: None, boots: 0 }
     }
 
     fn push(&mut self, now: Instant, input: Input) {
@@ -244,6 +247,14 @@ impl World {
         self.nodes[node].process.is_some() && !self.is_paused(node)
     }
 
+    fn speaker(&self, node: usize) -> Speaker {
+        let is_hung = self.network.has(FaultKind::Hang(node));
+        if !self.is_running(node) || (is_hung && self.topology.defect == Some(Defect::NoWatchdog)) {
+            return Speaker::Stopped;
+        }
+        if is_hung { Speaker::OnlyWatchdog } else { Speaker::Running }
+    }
+
     /// Starts a process, unless one runs or a fault prevents it.
     fn start(&mut self, index: usize) {
         let obstacles = [FaultKind::Kill(index), FaultKind::PowerLoss(index), FaultKind::Shutdown(index)];
@@ -267,6 +278,7 @@ impl World {
         node.process = None;
         node.inbox.clear();
         node.watches.clear();
+        node.seen = None;
         node.host.session.close(None);
         node.host.session.sent.clear();
         self.must_observe = true;
@@ -284,10 +296,13 @@ impl World {
             let path = SessionPath {
                 is_connected: self.network.connects(node, GATEWAY),
                 router_accepts: self.network.router_accepts(self.now, node),
-                is_process_running: self.is_running(node),
+                speaker: self.speaker(node),
                 router_timeout: self.topology.router_timeout,
             };
-            is_changed |= self.nodes[node].host.session.update(self.now, path, &mut self.random);
+            let Host { session, forwarding, .. } = &mut self.nodes[node].host;
+            is_changed |= session.update(self.now, path, &mut self.random);
+            self.must_observe |=
+                forwarding.update(self.now, &session.received, self.topology.router_delay, &mut self.random);
         }
         if is_changed {
             self.notify_of_kernel_change(node);

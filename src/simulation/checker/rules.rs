@@ -1,16 +1,15 @@
-//! The documented limits and exceptions for one address, with the default lease of 5, 3 and 1 s.
+//! The documented limits and exceptions for one address. Those for a round assume the default lease.
 
 use std::time::Duration;
 
 use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
-use crate::simulation::scenario::{CONTROL_PLANE, LeaseStore, Protocol, Schedule, Topology};
+use crate::simulation::scenario::{CONTROL_PLANE, Fabric, LeaseStore, Protocol, Schedule, Topology};
 
-const LEASE_DURATION: Duration = Duration::from_secs(5);
-const RENEW_DEADLINE: Duration = Duration::from_secs(3);
-const RETRY_PERIOD: Duration = Duration::from_secs(1);
-
-/// 95 % of the lease duration, on a clock that is 1 % slow.
-const MAX_ENTITLEMENT: Duration = Duration::from_millis(4800);
+/// The share of the lease duration for which a renewal entitles a leader.
+const MAX_ENTITLEMENT: f64 = 0.95;
+/// The true seconds that a second takes on the fastest clock and on the slowest.
+const FAST_SECOND: f64 = 0.99;
+const SLOW_SECOND: f64 = 1.0102;
 /// After three takeovers within 45 s, a leader stays for 10 s. Nodes measure both late and on drifting clocks.
 const FLAP_WINDOW: Duration = Duration::from_secs(40);
 const MIN_DWELL: Duration = Duration::from_millis(9800);
@@ -59,6 +58,24 @@ impl Rules<'_> {
         self.topology.protocol == Protocol::Arp
     }
 
+    const fn lease_duration(&self) -> Duration {
+        self.topology.timers.lease_duration()
+    }
+
+    const fn retry_period(&self) -> Duration {
+        self.topology.timers.retry_period()
+    }
+
+    /// The true time after which a record can have expired.
+    pub(super) fn shortest_lease(&self) -> Duration {
+        self.lease_duration().mul_f64(FAST_SECOND)
+    }
+
+    /// Whether the checker gets the writes and reads of the address's Lease.
+    fn is_lease_known(&self) -> bool {
+        self.is_control_plane() && self.topology.store != LeaseStore::Members
+    }
+
     /// The longest round-trip time of an API request so far.
     fn api_latency(&self) -> Duration {
         let latency = |fault: &Fault| match fault.kind {
@@ -105,13 +122,22 @@ impl Rules<'_> {
 
     /// Whether the node may still rely on a deadline from before its clock stopped.
     pub(super) fn has_outdated_clock(&self, now: Duration, node: usize) -> bool {
-        now < self.last_fault_end(|kind| kind == FaultKind::Suspend(node)) + LEASE_DURATION
+        now < self.last_fault_end(|kind| kind == FaultKind::Suspend(node)) + self.lease_duration()
     }
 
     /// Whether a leader must have stopped, if it sent its last stored write at `renewed`.
     pub(super) fn has_expired(&self, now: Duration, node: usize, renewed: Duration) -> bool {
-        let are_writes_known = self.is_control_plane() && self.topology.store != LeaseStore::Members;
-        are_writes_known && now > renewed + MAX_ENTITLEMENT && !self.has_outdated_clock(now, node)
+        let entitlement = self.lease_duration().mul_f64(MAX_ENTITLEMENT * SLOW_SECOND);
+        self.is_lease_known() && now > renewed + entitlement && !self.has_outdated_clock(now, node)
+    }
+
+    /// Whether a standby must have withdrawn, if the last new record reached it at `seen`.
+    pub(super) fn has_standby_expired(&self, now: Duration, node: usize, seen: Duration) -> bool {
+        // A process that is stuck reads the record when it resumes.
+        let stops = [FaultKind::Pause(node), FaultKind::Suspend(node), FaultKind::Hang(node)];
+        let read_at = seen.max(self.last_fault_end(|kind| stops.contains(&kind)));
+        let lifetime = (self.lease_duration() + self.retry_period()).mul_f64(SLOW_SECOND);
+        self.is_lease_known() && now > read_at + lifetime
     }
 
     pub(super) fn is_within_dwell_time(&self, now: Duration, takeovers: &[Duration]) -> bool {
@@ -122,7 +148,7 @@ impl Rules<'_> {
     /// After its Lease is deleted or restored, leaders can overlap for a renew deadline, two retry periods and the
     /// watch lag.
     pub(super) fn allows_lease_holders(&self, now: Duration, holders: &[usize]) -> bool {
-        let overlap = RENEW_DEADLINE + RETRY_PERIOD * 2 + self.api_latency();
+        let overlap = self.topology.timers.renew_deadline() + self.retry_period() * 2 + self.api_latency();
         let mut losses = self.faults.iter().filter(|fault| self.loses_record(fault.kind)).map(Fault::end);
         let follows_loss = self.is_control_plane() && losses.any(|at| (at..at + overlap).contains(&now));
         follows_loss || holders.iter().filter(|node| !self.has_outdated_clock(now, **node)).count() <= 1
@@ -156,16 +182,18 @@ impl Rules<'_> {
             FaultKind::Suspend(node) => responders.contains(&node),
             _ => self.loses_record(kind),
         };
-        since.max(self.last_fault_end(delays_expiry)) + LEASE_DURATION
+        since.max(self.last_fault_end(delays_expiry)) + self.lease_duration()
     }
 
     /// When an address that has been unserved from `since` must be served again. `owner` served it last.
     pub(super) fn recovery_deadline(&self, since: Duration, owner: Option<usize>) -> Duration {
         // The cluster is starting.
-        let Some(owner) = owner else { return since + LEASE_DURATION };
+        let Some(owner) = owner else { return since + self.lease_duration() };
         match self.faults {
-            [] => since,
-            _ if matches!(self.topology.schedule, Schedule::Planned | Schedule::Flapping) => since,
+            [] => since + self.handover_gap(),
+            _ if matches!(self.topology.schedule, Schedule::Planned | Schedule::Flapping) => {
+                since + self.handover_gap()
+            }
             _ if self.topology.schedule == Schedule::Storm => {
                 self.deadline_for_any_faults(since.max(self.last_fault_end(|_| true)))
             }
@@ -175,11 +203,20 @@ impl Rules<'_> {
         }
     }
 
+    /// Where MED does not decide and the other fences are exhausted, routers use the old owner's route until they have
+    /// applied its withdrawal.
+    const fn handover_gap(&self) -> Duration {
+        match self.topology.fabric {
+            Fabric::Router | Fabric::Ibgp => Duration::ZERO,
+            Fabric::MixedAs | Fabric::LeafSpine => self.topology.router_delay,
+        }
+    }
+
     /// docs/failover.md gives a bound for each single fault.
     fn deadline_for_one_fault(&self, since: Duration, owner: usize, fault: &Fault) -> Duration {
         let request_time = self.api_latency() * ONE_FAULT_REQUESTS;
         let early_takeover = since + EARLY_TAKEOVER + request_time;
-        let lease_expiry = fault.start + LEASE_DURATION + RETRY_PERIOD + request_time;
+        let lease_expiry = fault.start + self.lease_duration() + self.retry_period() + request_time;
         match fault.kind {
             // A kernel that is back before the takeover answers probes, as after SIGKILL.
             FaultKind::PowerLoss(node) if node == owner && self.is_arp() && fault.duration < EARLY_TAKEOVER => {
@@ -199,16 +236,18 @@ impl Rules<'_> {
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner && self.is_arp() => lease_expiry,
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner => early_takeover,
             FaultKind::ApiPartition(node) if node == owner => lease_expiry,
-            FaultKind::BindFailure(node) if node == owner => since + BIND_GRACE + RETRY_PERIOD + request_time,
+            FaultKind::BindFailure(node) if node == owner => since + BIND_GRACE + self.retry_period() + request_time,
             FaultKind::Deletion(DeletedLease::ControlPlane) if self.is_control_plane() => lease_expiry,
             FaultKind::Deletion(DeletedLease::Member(node)) if node == owner && !self.is_control_plane() => {
                 lease_expiry
             }
-            FaultKind::RouterRestart { .. } => fault.end() + RETRY_PERIOD,
+            FaultKind::RouterRestart { .. } => fault.end() + self.retry_period(),
             // An owner probes its path once a second, and waits two retry periods for a successor that does not answer.
-            FaultKind::AllLinksDead => fault.end() + RETRY_PERIOD * 3 + request_time,
+            FaultKind::AllLinksDead => fault.end() + self.retry_period() * 3 + request_time,
             // Only Services have holdover.
-            kind if kind.is_api_outage() && self.is_control_plane() => fault.end() + RETRY_PERIOD * 2 + request_time,
+            kind if kind.is_api_outage() && self.is_control_plane() => {
+                fault.end() + self.retry_period() * 2 + request_time
+            }
             // No other single fault may interrupt the address.
             _ => since,
         }
@@ -228,7 +267,10 @@ impl Rules<'_> {
 
         // The Services lease and then the owner's epoch expire, and each node gets two retry periods after an outage.
         // A slow API adds five renewals of the coordinator, and the requests of both takeovers.
-        possible_from + LEASE_DURATION * 2 + RETRY_PERIOD * 2 + self.api_latency() * SEVERAL_FAULTS_REQUESTS
+        possible_from
+            + self.lease_duration() * 2
+            + self.retry_period() * 2
+            + self.api_latency() * SEVERAL_FAULTS_REQUESTS
     }
 
     /// Whether a fault justifies that the address leaves the node `from`. See the table of the soak test in
@@ -261,13 +303,16 @@ impl Rules<'_> {
             FaultKind::Shutdown(node) | FaultKind::Drain(node) | FaultKind::BindFailure(node) => node == from,
             FaultKind::Suspend(node)
             | FaultKind::Pause(node)
+            | FaultKind::Hang(node)
             | FaultKind::DeadLink(node)
             | FaultKind::InboundLoss(node)
             | FaultKind::OutboundLoss(node) => node == from && fault.duration >= MIN_PATH_FAULT,
             FaultKind::ErraticApi(node) | FaultKind::ApiPartition(node) => {
                 node == from && fault.duration >= MIN_API_PARTITION
             }
-            FaultKind::LocalApiRestart(node) => node == from && self.is_control_plane(),
+            FaultKind::LocalApiRestart(node) | FaultKind::SecondSessionLoss(node) => {
+                node == from && self.is_control_plane()
+            }
             FaultKind::Restore | FaultKind::Deletion(DeletedLease::ControlPlane) => self.is_control_plane(),
             FaultKind::Deletion(DeletedLease::Member(node)) => node == from && !self.is_control_plane(),
             FaultKind::Deletion(DeletedLease::Services | DeletedLease::Plan | DeletedLease::Candidate(_))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Checker, Observation, Property};
+use super::{Checker, LeaseRecord, Observation, Property};
 use crate::simulation::fault::{Fault, FaultKind};
 use crate::simulation::scenario::{Protocol, Topology};
 
@@ -69,4 +69,19 @@ fn a_new_holder_needs_a_higher_term() {
         checker.violation.map(|violation| violation.property)
     };
     assert_eq!([8, 7].map(followed_by), [None, Some(Property::TermsIncrease)]);
+}
+
+#[test]
+fn a_takeover_needs_an_expiry_or_an_offer_in_the_replaced_record() {
+    let claimed = |seconds, offer: &str| {
+        let mut checker = checker();
+        let offer = Some(offer.to_owned());
+        let held = LeaseRecord { is_held: true, renew_time: Some(42), offer, ..LeaseRecord::default() };
+        checker.note_write(Duration::ZERO, held);
+        let stored_at = Duration::from_secs(seconds);
+        checker.note_write(stored_at, LeaseRecord { writer: 1, stored_at, is_held: true, ..LeaseRecord::default() });
+        checker.violation.map(|violation| violation.property)
+    };
+    assert_eq!([claimed(5, ""), claimed(4, "7 42 n1/a")], [None; 2]);
+    assert_eq!([claimed(4, "7 41 n1/a"), claimed(4, "7 42 n2/a")], [Some(Property::LegitimateTakeover); 2]);
 }

@@ -213,10 +213,16 @@ impl Election {
     }
 
     fn grant_with_defect(&mut self, now: Instant) -> Grant {
+        if self.defect == Some(Defect::NoStandbyDeadline)
+            && let Grant::Advertise { term: None, tenure, preference, .. } = self.grant
+        {
+            self.prolonged = Grant::Advertise { until: Until::Forever, term: None, tenure, preference };
+        }
         let extension = match self.defect {
             Some(Defect::NoDeadline) => Duration::from_secs(60),
             Some(Defect::DeadlineFromResponse) => self.write_time,
             Some(Defect::EarlyRelease) => Duration::ZERO,
+            Some(Defect::NoStandbyDeadline) if self.grant.term().is_none() => Duration::ZERO,
             _ => return self.grant,
         };
         if let Grant::Advertise { until: Until::At(end), term: term @ Some(_), tenure, preference } = self.grant {

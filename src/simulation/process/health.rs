@@ -34,6 +34,7 @@ pub(super) struct HealthMonitor {
     check: Option<Check>,
     check_timeout: Duration,
     needs_session: bool,
+    has_second_router: bool,
     has_listed_services: bool,
     /// For the control plane. Placement moves a failing address of a Service by itself.
     coverage: CoverageTracker,
@@ -51,6 +52,7 @@ impl HealthMonitor {
             check: None,
             check_timeout: check.timeout,
             needs_session: settings.config.bgp.is_on,
+            has_second_router: settings.topology.has_second_router,
             has_listed_services: false,
             coverage: CoverageTracker::new(Owner::is_control_plane),
             for_control_plane: ConditionTracker::new(now, is_elected),
@@ -141,7 +143,7 @@ impl HealthMonitor {
         Check { started_at, ends_at, outcome }
     }
 
-    /// The node has one link, and with BGP one session.
+    /// The node has one link. A second BGP session shares all faults of the first.
     fn path(&self, context: &Context<'_>) -> PathState {
         let link_error = if context.host.has_carrier { None } else { Some("no carrier".to_owned()) };
         if !self.needs_session {
@@ -151,6 +153,9 @@ impl HealthMonitor {
         let is_established = context.host.session.is_established;
         let sessions =
             if is_established { link_error.map_or(Sessions::Established, Sessions::LinkDown) } else { Sessions::None };
-        PathState { lan_error: None, sessions: Some(sessions), established_sessions: is_established.into() }
+        let is_second_lost = context.network.has(FaultKind::SecondSessionLoss(context.node));
+        let has_second = is_established && self.has_second_router && !is_second_lost;
+        let established_sessions = usize::from(is_established) + usize::from(has_second);
+        PathState { lan_error: None, sessions: Some(sessions), established_sessions }
     }
 }

@@ -14,7 +14,7 @@ use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::session::configured_standby_prepend;
 use crate::settings::{self, Command, Config, LeaseConfig, RawConfig, ServicesConfig, options};
 use crate::simulation::api::Purpose;
-use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, LeaseStore, Protocol, Topology};
+use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, LeaseStore, Protocol, Timers, Topology};
 
 pub(super) const INTERFACE: &str = "eth0";
 /// The LAN.
@@ -46,6 +46,9 @@ impl Settings {
             (topology.has_standby, ("bgpStandby", "true")),
         ];
         flags.extend(optional_flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
+        if topology.timers == Timers::Long {
+            flags.extend([("leaseDuration", "15"), ("leaseRenewDuration", "10"), ("leaseRetry", "2")]);
+        }
         if topology.store == LeaseStore::Members {
             flags.extend([
                 ("leaderElectionType", "members"),

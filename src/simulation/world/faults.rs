@@ -29,7 +29,7 @@ impl World {
             FaultKind::Suspend(node) => self.nodes[node].host.clock.stop(self.now, Instant::from_boot(fault.end())),
             FaultKind::WallClockStep(node) => self.nodes[node].host.clock.wall_offset_micros -= WALL_STEP_MICROS,
             FaultKind::Shutdown(node) => self.nodes[node].push(self.now, Input::Terminate),
-            FaultKind::Drain(node) => self.notify_of_kernel_change(node),
+            FaultKind::Drain(node) | FaultKind::SecondSessionLoss(node) => self.notify_of_kernel_change(node),
             FaultKind::BindFailure(node) => {
                 self.nodes[node].host.addresses.clear();
                 self.notify_of_kernel_change(node);
@@ -57,7 +57,7 @@ impl World {
         match fault.kind {
             FaultKind::Kill(node) | FaultKind::PowerLoss(node) | FaultKind::Shutdown(node) => self.start(node),
             FaultKind::WallClockStep(node) => self.nodes[node].host.clock.wall_offset_micros += WALL_STEP_MICROS,
-            FaultKind::Drain(node) => self.notify_of_kernel_change(node),
+            FaultKind::Drain(node) | FaultKind::SecondSessionLoss(node) => self.notify_of_kernel_change(node),
             FaultKind::Restore => {
                 if let Some(lease) = self.backup.take() {
                     self.store.restore(lease);

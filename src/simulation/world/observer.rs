@@ -4,6 +4,7 @@ use super::World;
 use crate::base::vip::Vip;
 use crate::simulation::checker::Observation;
 use crate::simulation::fabric;
+use crate::simulation::fault::FaultKind;
 use crate::simulation::host::Route;
 use crate::simulation::network::GATEWAY;
 use crate::simulation::process::Settings;
@@ -47,11 +48,12 @@ impl World {
         };
 
         let lease_holders = self.nodes_where(|node| self.leased_term(node, vip).is_some());
-        let mut observation = Observation { serving, responders, lease_holders, ..Observation::default() };
+        let standbys = self.nodes_where(|node| self.stands_by(node, vip));
+        let mut observation = Observation { serving, responders, lease_holders, standbys, ..Observation::default() };
         if let [leader] = observation.lease_holders[..] {
             observation.term = self.leased_term(leader, vip);
-            let session = &self.nodes[leader].host.session;
-            let is_delivered = session.received.get(&vip) == session.sent.get(&vip);
+            let host = &self.nodes[leader].host;
+            let is_delivered = host.forwarding.routes.get(&vip) == host.session.sent.get(&vip);
             observation.is_misrouted =
                 is_delivered && fabric::breaks_fence(&self.topology, &routes, &next_hops, leader);
         }
@@ -61,28 +63,34 @@ impl World {
     fn leased_term(&self, index: usize, vip: Vip) -> Option<u64> {
         let node = &self.nodes[index];
         let (_, process) = node.process.as_ref()?;
-        if self.is_paused(index) { None } else { process.leased_term(node.host.clock.now(self.now), vip) }
+        let is_stuck = self.is_paused(index) || self.network.has(FaultKind::Hang(index));
+        if is_stuck { None } else { process.leased_term(node.host.clock.now(self.now), vip) }
+    }
+
+    fn stands_by(&self, node: usize, vip: Vip) -> bool {
+        self.nodes[node].host.session.sent.get(&vip).is_some_and(Route::is_standby)
     }
 
     fn nodes_where(&self, predicate: impl Fn(usize) -> bool) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| predicate(*node)).collect()
     }
 
-    /// Whether the node answers the gateway's ARP requests, or maintains a route at the router.
+    /// Whether the node answers the gateway's ARP requests, or maintains a route that the router has applied.
     fn responds(&self, node: usize, vip: Vip) -> bool {
         let host = &self.nodes[node].host;
         let has_address = match self.topology.protocol {
             Protocol::Arp => host.addresses.contains_key(&vip),
             Protocol::Bgp => {
-                self.is_running(node) && host.session.received.get(&vip).is_some_and(|route| !route.is_standby())
+                let routes = [host.session.received.get(&vip), host.forwarding.routes.get(&vip)];
+                self.is_running(node) && routes.into_iter().all(|route| route.is_some_and(|route| !route.is_standby()))
             }
         };
         has_address && self.network.connects(node, GATEWAY)
     }
 
-    /// The routes that the routers have, each with its node.
+    /// The routes that the routers use, each with its node.
     fn routes(&self, vip: Vip) -> Vec<(usize, Route)> {
-        let routes = self.nodes.iter().map(|node| node.host.session.received.get(&vip));
+        let routes = self.nodes.iter().map(|node| node.host.forwarding.routes.get(&vip));
         routes.enumerate().filter_map(|(node, route)| Some((node, *route?))).collect()
     }
 }

@@ -6,7 +6,8 @@ use rand::RngExt as _;
 
 use super::{Event, World};
 use crate::base::time::Instant;
-use crate::simulation::api::{ApiError, LeaseName, Purpose, Request, Response, Selector};
+use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector};
+use crate::simulation::checker::LeaseRecord;
 use crate::simulation::fault::FaultKind;
 use crate::simulation::network::ApiState;
 use crate::simulation::process::{Caller, Identity, Input, Message};
@@ -42,7 +43,8 @@ impl World {
     /// The time for one direction of a request.
     fn api_delay(&mut self, node: usize) -> Duration {
         if self.network.has(FaultKind::ErraticApi(node)) && self.random.random_ratio(1, 3) {
-            return Duration::from_millis(self.random.random_range(0..4000));
+            let delay = Duration::from_millis(self.random.random_range(0..4000));
+            return self.topology.timers.stretch(delay);
         }
         self.network.api_latency().mul_f64(self.random.random_range(ONE_WAY_SHARES))
     }
@@ -105,8 +107,16 @@ impl World {
             let node = call.sender.node;
             self.trace.write(Level::Details, self.now, format_args!("api: n{node} wrote {name:?}: {content}"));
             self.notify_watches(name.selector());
-            if *name == LeaseName::Election(Purpose::ControlPlane) {
-                self.checker.note_renewal(node, call.sent.since_boot());
+            if let (LeaseName::Election(Purpose::ControlPlane), Content::Election(record)) = (name, &**content) {
+                let record = LeaseRecord {
+                    writer: node,
+                    stored_at: self.now.since_boot(),
+                    is_held: record.spec.holder().is_some(),
+                    renew_time: record.spec.renew_time.map(|time| time.0),
+                    offer: record.annotations.get("vipcast.io/offer").cloned(),
+                    failover: record.annotations.get("vipcast.io/failover").cloned(),
+                };
+                self.checker.note_write(call.sent.since_boot(), record);
             }
         }
         response
@@ -127,8 +137,22 @@ impl World {
         if let Err(error) = &response {
             self.trace.write(Level::Details, self.now, format_args!("n{node} {:?}: {error:?}", call.caller));
         }
+        if let Ok(Some(lease)) = &response
+            && self.process_id(node) == Some(call.sender.id)
+        {
+            self.note_sighting(node, lease);
+        }
         self.open_calls.remove(&call.id);
         self.deliver(node, call.sender.id, Input::Response(call.caller, response));
+    }
+
+    /// Tells the checker when a process gets a version of the control-plane Lease that differs from its last one.
+    fn note_sighting(&mut self, index: usize, lease: &Lease) {
+        let node = &mut self.nodes[index];
+        if lease.name == LeaseName::Election(Purpose::ControlPlane) && node.seen.as_ref() != Some(lease) {
+            node.seen = Some(lease.clone());
+            self.checker.note_sighting(index, self.now.since_boot());
+        }
     }
 
     pub(super) fn delete(&mut self, name: LeaseName) {
@@ -195,7 +219,10 @@ impl World {
         };
         watch.revision = watch.revision.max(Some(to));
         for event in events {
-            node.push(self.now, Input::Watch(selector, event));
+            for lease in event.leases() {
+                self.note_sighting(index, lease);
+            }
+            self.nodes[index].push(self.now, Input::Watch(selector, event));
         }
     }
 }
