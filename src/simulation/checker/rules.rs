@@ -172,7 +172,21 @@ impl Rules<'_> {
         });
         let stops_process = |fault: &Fault| matches!(fault.kind, FaultKind::Kill(_) | FaultKind::Pause(_));
         let is_lenient = self.faults.len() > 1 || self.faults.iter().any(stops_process);
-        since.max(healed_at) + if is_lenient { LENIENT_ARP_OVERLAP } else { ARP_OVERLAP }
+        let deadline = since.max(healed_at) + if is_lenient { LENIENT_ARP_OVERLAP } else { ARP_OVERLAP };
+        responders.iter().filter_map(|node| self.unattended_until(*node)).fold(deadline, Duration::max)
+    }
+
+    /// docs/design/failover.md: a host that was unreachable while its process was stopped can answer until the address
+    /// expires. `None` for any other host.
+    fn unattended_until(&self, node: usize) -> Option<Duration> {
+        let stops = [FaultKind::Kill(node), FaultKind::Pause(node)];
+        let stop = self.faults.iter().find(|fault| stops.contains(&fault.kind))?;
+        let link_fault = self.faults.iter().find(|fault| fault.kind.broken_link() == Some(node))?;
+        if link_fault.end() < stop.start || stop.end() < link_fault.start {
+            return None;
+        }
+        let expiry = stop.start + self.lease_duration() + self.topology.expiry_delay;
+        Some(expiry.min(stop.end() + LENIENT_ARP_OVERLAP))
     }
 
     fn overlap_deadline_in_storm(&self, since: Duration, responders: &[usize]) -> Duration {
