@@ -159,7 +159,7 @@ build_programs() {
     kubernetes=$(awk '$1 == "k8s.io/kubernetes" { print $2 }' "$directory/go.mod")
     minor=${kubernetes#v1.}
     local build=(env CGO_ENABLED=0 go build -C "$directory" -trimpath -buildvcs=false)
-    quiet "building Kubernetes, kube-vip, gobgp, helm and kustomize (about 6 minutes)" \
+    quiet "building Kubernetes, kube-vip, gobgp, helm and kustomize (6 to 22 minutes on two cores)" \
         "${build[@]}" -o "$bin/" \
         -ldflags "-s -w -X $version.gitVersion=$kubernetes -X $version.gitMajor=1 -X $version.gitMinor=${minor%%.*}" \
         ./... tool
@@ -167,7 +167,7 @@ build_programs() {
         ln -sf kubernetes "$bin/$name"
     done
     # A leader election candidate built with an old client-go.
-    quiet "building contend-old (half a minute)" \
+    quiet "building contend-old (about a minute)" \
         "${build[@]}" -modfile=old.mod -ldflags '-s -w' -o "$bin/contend-old" ./contend
     echo "$stamp" >"$bin/.kubernetes.stamp"
 }
@@ -176,7 +176,7 @@ build_programs() {
 build_metallb() {
     local module=go.universe.tf/metallb directory name
     ! up_to_date metallb-controller "$METALLB" || return 0
-    quiet "building MetalLB (about 2 minutes)" \
+    quiet "building MetalLB (2 to 5 minutes on two cores)" \
         env CGO_ENABLED=0 GOBIN="$bin" go install -trimpath -ldflags '-s -w' "$module"/{controller,speaker}"@v$METALLB"
     for name in controller speaker; do
         mv "$bin/$name" "$bin/metallb-$name"
@@ -199,7 +199,7 @@ build_release() {
     mkdir -p "$directory"
     # With the times of the commit, cargo would take the release that it built before for this one.
     git -C "$repo" archive "$commit" | tar -x --touch -C "$directory"
-    quiet "building the release $commit (about 2 minutes)" \
+    quiet "building the release $commit (2 to 7 minutes on two cores)" \
         "$cargo" build --locked --manifest-path "$directory/Cargo.toml" --target-dir "${target:?}" --bin vipcast
     cp --remove-destination "$target/debug/vipcast" "$bin/$name"
     rm -r "$directory"

@@ -69,7 +69,7 @@ qemu-user-static qemu-${triplet%%-*}-static"
         rustup target list --installed | grep -qx "$rust_target" || quiet "installing the Rust target $rust_target" \
             rustup target add "$rust_target"
     fi
-    quiet "building the image for $1 (several minutes)" build_image "$platform" "$rust_target" "$triplet" "$archive" "$version"
+    quiet "building the image for $1 (7 to 30 minutes on two cores)" build_image "$platform" "$rust_target" "$triplet" "$archive" "$version"
     say "$archive: $(stat -c %s "$archive") bytes, $(digest "$archive")"
 }
 
