@@ -385,6 +385,10 @@ impl Elector {
         if self.shutdown != Shutdown::Running || holding.release_at.is_some() {
             return None;
         }
+        // An address that no node has served yet is not worth keeping, and may belong to another host.
+        if holding.record.is_unserved() && !holding.announced {
+            return None;
+        }
 
         let tenure = if self.is_ending() { Tenure::Ending } else { Tenure::Settled };
         self.session.holdover_grant(now, tenure, holding.term)

@@ -265,10 +265,6 @@ impl Participant {
         let tenure = self.tenure();
         let lease_grant = self.rule.grant(now, &leadership, self.health, self.access).at(tenure);
         let lease_grant = self.elector.fence().apply(lease_grant);
-        // An address that no node has served yet is not worth keeping, and may belong to another host.
-        if self.history.is_unserved() {
-            return lease_grant;
-        }
         self.elector.holdover(now).unwrap_or(lease_grant)
     }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::ownership::election::elector::tracker::IMMEDIATE_RETRIES;
+use crate::ownership::election::record::UNSERVED;
+use crate::ownership::liveness::AnnounceMode;
 
 #[test]
 fn creates_an_absent_lease_and_counts_from_before_it_was_sent() {
@@ -335,4 +337,28 @@ fn removed_annotations_do_not_end_the_leadership() {
     assert_eq!(handle(&mut e, 2000, watch_event(stripped)), []);
     let Some(Action::Update { record, .. }) = timeout(&mut e, 3000).pop() else { panic!("no renewal") };
     assert_eq!((record.version, record.annotations), (version(11), wanted));
+}
+
+#[test]
+fn the_first_leader_holds_over_once_it_has_announced_even_if_the_lease_does_not_say_so() {
+    for has_announced in [false, true] {
+        let mut e = elector();
+        e.set_announce_mode(AnnounceMode::Arp, true);
+        timeout(&mut e, 900);
+        let request = handle(&mut e, 1000, read_response(1, None)).pop();
+        let Some(Action::Create { record: mut claim, .. }) = request else { panic!("no claim") };
+        claim.version = version(10);
+        claim.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
+        handle(&mut e, 1200, write_response(2, claim));
+        if has_announced {
+            e.record_announcement(at(1300), EPOCH + 1);
+        }
+
+        // No renewal is answered.
+        for when in (1500..=20_000).step_by(500) {
+            timeout(&mut e, when);
+        }
+        assert_eq!(e.holdover(ms(20_000)).is_some(), has_announced);
+        assert_eq!(e.protection(ms(20_000)).unwrap().is_holding_over, has_announced);
+    }
 }
