@@ -134,7 +134,7 @@ pub(crate) enum Step<V> {
     Send(Request<V>),
     /// The register holds this value.
     Done(Option<Versioned<V>>),
-    /// The version did not match. Nothing was written.
+    /// The version did not match. This attempt has written nothing.
     Mismatch,
     /// Retry with a round above this ballot.
     Preempted(Ballot),

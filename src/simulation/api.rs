@@ -116,6 +116,8 @@ pub(super) enum Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ApiError {
     Conflict,
+    /// A conflict after an earlier attempt, which may still be applied.
+    UncertainConflict,
     Forbidden,
     /// A refused connection or a timeout. A write may still be applied.
     Unavailable,

@@ -36,7 +36,7 @@ pub enum Trouble {
 impl Trouble {
     const fn from_internal(internal: ProposalError) -> Self {
         match internal {
-            ProposalError::Mismatch => Self::Differs,
+            ProposalError::Mismatch | ProposalError::UncertainMismatch => Self::Differs,
             ProposalError::Contended => Self::Contended,
             ProposalError::NoMajority { needed, members, voting } => Self::NoMajority { needed, members, voting },
         }

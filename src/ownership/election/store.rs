@@ -46,7 +46,7 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
 
     /// Replaces the Lease that has the same `resourceVersion`, or creates one if `lease` has none. Returns the stored
     /// Lease. The write may have been applied despite [`CallError::Failed`], or despite [`Rejection::Doubled`], a
-    /// conflict after the request was sent to several servers.
+    /// conflict after the request was sent more than once.
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease>;
 
     /// Lists the Leases in `scope`, then streams their changes. The stream never ends: it lists again after an error,

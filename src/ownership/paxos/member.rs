@@ -253,7 +253,8 @@ impl Member {
     /// Runs an operation on the named register within `time_limit`, and returns the resulting value.
     ///
     /// # Errors
-    /// On a version mismatch, contention or a missing quorum. Without a quorum the write may still have been applied.
+    /// On a version mismatch, contention or a missing quorum. Only [`ProposalError::Mismatch`] rules out that the write
+    /// is applied.
     pub(crate) async fn propose(
         &self,
         name: &str,
@@ -267,13 +268,16 @@ impl Member {
 
         let deadline = now() + time_limit;
         let mut retries = self.retries();
+        let mut has_sent_value = false;
         let attempts = async {
             loop {
-                match self.attempt(name, &operation, deadline).await {
+                match self.attempt(name, &operation, deadline, &mut has_sent_value).await {
                     Err(error @ (ProposalError::Contended | ProposalError::NoMajority { .. })) => {
                         retries.back_off(error).await
                     }
-                    result @ (Ok(_) | Err(ProposalError::Mismatch)) => return result,
+                    result @ (Ok(_) | Err(ProposalError::Mismatch | ProposalError::UncertainMismatch)) => {
+                        return result;
+                    }
                 }
             }
         };
@@ -295,7 +299,7 @@ impl Member {
                     return None;
                 }
                 // A read completes a write that only a minority has accepted.
-                if let Ok(chosen_value) = self.attempt(&name, &Operation::Read, deadline).await {
+                if let Ok(chosen_value) = self.attempt(&name, &Operation::Read, deadline, &mut false).await {
                     return chosen_value;
                 }
             }
@@ -314,12 +318,13 @@ impl Member {
         accepted_ballot == Some(ballot) && !is_learned
     }
 
-    /// Runs an operation with one ballot.
+    /// Runs an operation with one ballot. `has_sent_value` records whether any attempt at it has reached phase 2.
     async fn attempt(
         &self,
         name: &str,
         operation: &Operation<Value>,
         deadline: Instant,
+        has_sent_value: &mut bool,
     ) -> Result<Option<Versioned<Value>>, ProposalError> {
         let ballot = self.next_ballot();
         let (mut proposer, mut request) = Proposer::new(self.members(), ballot, operation.clone());
@@ -331,6 +336,7 @@ impl Member {
             }
 
             let is_write = matches!(request, Request::Accept(..));
+            *has_sent_value |= is_write;
             match self.run_phase(name, &mut proposer, request).await? {
                 Step::Send(next) => request = next,
                 Step::Done(None) => return Ok(None),
@@ -341,6 +347,7 @@ impl Member {
                     self.mark_not_new();
                     return Ok(Some(value));
                 }
+                Step::Mismatch if *has_sent_value => return Err(ProposalError::UncertainMismatch),
                 Step::Mismatch => return Err(ProposalError::Mismatch),
                 Step::Preempted(higher) => {
                     self.0.round.fetch_max(higher.round, Ordering::Relaxed);
@@ -602,6 +609,9 @@ pub(crate) enum ProposalError {
     /// The version did not match.
     #[error("the value was modified concurrently")]
     Mismatch,
+    /// The version did not match in a retry. The value of an earlier attempt may have been chosen, or may yet be.
+    #[error("the value was modified concurrently, perhaps after this write")]
+    UncertainMismatch,
     /// Other proposers preempted every attempt.
     #[error("the proposal was preempted by other members")]
     Contended,

@@ -363,6 +363,7 @@ pub(super) fn election_record(lease: &Lease) -> Record {
 fn write_error(error: ApiError) -> WriteError {
     match error {
         ApiError::Conflict => WriteError::Conflict,
+        ApiError::UncertainConflict => WriteError::HedgedConflict,
         ApiError::Forbidden | ApiError::Unavailable => WriteError::Failed(format!("{error:?}")),
     }
 }

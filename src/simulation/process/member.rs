@@ -48,6 +48,8 @@ struct Proposal {
     name: LeaseName,
     operation: Operation<Lease>,
     attempt: Option<Attempt>,
+    /// Whether any attempt has reached phase 2.
+    has_sent_value: bool,
     retry_at: Instant,
     deadline: Instant,
 }
@@ -194,7 +196,15 @@ impl Member {
 
     fn propose(&mut self, start: Instant, client: Client, name: LeaseName, operation: Operation<Lease>) {
         let deadline = start + self.process.settings.request_timeout();
-        self.proposals.push(Proposal { client, name, operation, attempt: None, retry_at: start, deadline });
+        self.proposals.push(Proposal {
+            client,
+            name,
+            operation,
+            attempt: None,
+            has_sent_value: false,
+            retry_at: start,
+            deadline,
+        });
     }
 
     /// Ends the proposals whose time is up, and starts the attempts that are due.
@@ -218,6 +228,7 @@ impl Member {
         let attempt = proposal.attempt.as_mut().unwrap();
         attempt.request = context.random.random();
         attempt.is_write = matches!(request, paxos::Request::Accept(..));
+        proposal.has_sent_value |= attempt.is_write;
         self.broadcast(context, &Message::Request(attempt.request, proposal.name, request));
         self.proposals.push(Proposal { retry_at: context.now + ATTEMPT_TIMEOUT, ..proposal });
     }
@@ -236,6 +247,9 @@ impl Member {
                 self.round = self.round.max(higher.round);
                 let retry_at = context.now + Duration::from_millis(context.random.random_range(BACKOFF));
                 self.proposals.push(Proposal { attempt: None, retry_at, ..proposal });
+            }
+            Some(Step::Mismatch) if proposal.has_sent_value => {
+                self.finish(context, proposal, Err(ApiError::UncertainConflict));
             }
             Some(Step::Mismatch) => self.finish(context, proposal, Err(ApiError::Conflict)),
             Some(Step::Done(None)) => self.finish(context, proposal, Ok(None)),

@@ -326,7 +326,7 @@ fn stored_plan(lease: &Lease) -> Option<Stored<Option<Head>>> {
 
 fn request_failure(error: ApiError) -> RequestFailure {
     match error {
-        ApiError::Conflict => RequestFailure::Conflict,
+        ApiError::Conflict | ApiError::UncertainConflict => RequestFailure::Conflict,
         ApiError::Forbidden => RequestFailure::Denied("forbidden".to_owned()),
         ApiError::Unavailable => RequestFailure::Unavailable("unavailable".to_owned()),
     }

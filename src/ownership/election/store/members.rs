@@ -15,7 +15,7 @@ use crate::base::clock;
 use crate::base::files;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, WatchScope, WatchUpdate};
+use crate::integrations::kube::{CallError, Rejection, WatchScope, WatchUpdate};
 use crate::ownership::paxos::{Learned, Member, Operation, ProposalError, Versioned};
 use crate::settings::MembersConfig;
 
@@ -109,6 +109,7 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
         Ok(Some(stored)) => decode(stored),
         // A successful replacement always returns its value.
         Ok(None) | Err(ProposalError::Mismatch) => Err(conflict(&lease)),
+        Err(ProposalError::UncertainMismatch) => Err(CallError::Answer(Rejection::Doubled)),
         Err(error @ (ProposalError::NoMajority { .. } | ProposalError::Contended)) => Err(call_error(error)),
     }
 }
