@@ -132,7 +132,6 @@ impl Participant {
 
     /// Passes the node's state to the elector.
     pub(crate) fn observe(&mut self, at: Moment, observation: Observation<'_>) {
-        // The elector must know the grace period before it learns of a successor, or it could hand over at once.
         self.update_recovery(at.now, &observation);
         let successors = self.possible_successors(&observation);
 
@@ -140,10 +139,11 @@ impl Participant {
         self.elector.set_worker(observation.is_worker);
         self.elector.set_has_addresses(!observation.is_withdrawn);
         self.elector.set_stale_bound(observation.stale);
-        self.elector.set_health(at, self.health);
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = observation.others.are_unknown && observation.has_other_servers;
-        self.elector.set_candidates(at, OtherCandidates { healthy: successors.clone(), are_unknown });
+        self.elector.replace_candidates(OtherCandidates { healthy: successors.clone(), are_unknown });
+        // The elector acts only now, so the grace period, the candidates and the health are of the same moment.
+        self.elector.set_health(at, self.health);
 
         if observation.is_withdrawn {
             self.elector.record_withdrawal(at);

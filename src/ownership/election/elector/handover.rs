@@ -94,15 +94,21 @@ pub(super) enum ReleaseOutcome {
 }
 
 impl Elector {
-    /// Updates the other candidates, and forgets the offers to those that are no longer healthy.
+    /// Updates the other candidates, and acts on them.
     pub(crate) fn set_candidates(&mut self, at: Moment, others: OtherCandidates) {
         self.apply_elapsed_time(at.now);
+        self.replace_candidates(others);
+        self.advance(at);
+    }
+
+    /// Updates the other candidates, and forgets the offers to those that are no longer healthy. It takes effect with
+    /// the next input.
+    pub(crate) fn replace_candidates(&mut self, others: OtherCandidates) {
         if self.others != others {
             self.others = others;
             // A change to one candidate must not repeat the offers to the others.
             self.offers.tried.retain(|tried| self.others.healthy.iter().any(|other| other.instance == *tried));
         }
-        self.advance(at);
     }
 
     /// Sets from when a healthy leader hands over to the most preferred candidate.
