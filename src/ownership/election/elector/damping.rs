@@ -27,6 +27,9 @@ const OUTAGE_THRESHOLD: Duration = Duration::from_secs(3);
 /// How long after a stall the leader's health check gets to recover.
 const STALL_RECOVERY_TIME: Duration = Duration::from_secs(5);
 
+/// For how many heartbeat intervals after its renewal a leader that was fenced makes no offer because of a fault.
+const PATH_RECOVERY_INTERVALS: u32 = 3;
+
 /// How long after an outage a leader waits for its watch of the candidates. Its own candidate Lease may be unwritable.
 const MAX_WATCH_DELAY: Duration = Duration::from_secs(20);
 
@@ -61,7 +64,7 @@ pub(super) struct Damping {
     holder: Option<String>,
     /// The times of the last [`FLAP_THRESHOLD`] changes of holder, oldest first.
     moves: VecDeque<Instant>,
-    /// The end of the grace period after a stall of the lease store.
+    /// The end of the grace period after a stall of the lease store, or after this node was fenced.
     recovered_at: Option<Instant>,
     /// Whether the last write took [`STALL_THRESHOLD`] or longer.
     was_slow: bool,
@@ -107,6 +110,13 @@ impl Damping {
                 return;
             }
         };
+    }
+
+    /// Records that a fenced leader has renewed. Nobody has taken over, so the others may have lost their path too. It
+    /// may just have returned for all, before heartbeats or the candidates' reports can show that.
+    pub(super) fn record_fenced_renewal(&mut self, now: Instant, heartbeat_interval: Duration) {
+        let path_tested_at = now + heartbeat_interval * PATH_RECOVERY_INTERVALS;
+        self.recovered_at = self.recovered_at.max(Some(path_tested_at));
     }
 
     pub(super) const fn record_failed_request(&mut self) {

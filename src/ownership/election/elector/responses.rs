@@ -368,6 +368,9 @@ impl Elector {
     /// Passes a confirmed write to the session.
     fn confirm_in_session(&mut self, now: Instant, write: &Write) {
         let notice = FailoverNotice::of(&write.record);
+        if self.session.is_fenced() {
+            self.damping.record_fenced_renewal(now, self.session.evidence().interval);
+        }
         let waited = self.session.confirm(now, write.sent, notice.group);
         self.damping.record_write(now, waited);
 
