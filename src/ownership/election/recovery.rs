@@ -89,8 +89,10 @@ impl FaultHistory {
 pub(crate) struct Recovery {
     /// This process's faults.
     own: FaultHistory,
-    /// How long this node may take to recover after the first other one has. It depends on the kind of fault.
-    recovery_time: Duration,
+    /// When this node first lacked its connection during its current fault.
+    connection_lost_at: Option<Instant>,
+    /// Whether its fault is now a failed health check.
+    is_unhealthy: bool,
     /// Whether this node has no BGP session.
     is_disconnected: bool,
     /// The other candidates' faults, by instance ID, because a restarted process may have another configuration.
@@ -107,7 +109,13 @@ impl Recovery {
     ) {
         self.own.update(now, own);
         self.is_disconnected = own.sessions == 0;
-        self.recovery_time = if own.health == NodeHealth::Unhealthy { HEALTH_CHECK_TIME } else { RECONNECT_TIME };
+        self.is_unhealthy = own.health == NodeHealth::Unhealthy;
+        let has_lost_sessions = self.own.had_sessions && own.sessions == 0;
+        if !matches!(self.own.state, FaultState::FailingSince(_)) {
+            self.connection_lost_at = None;
+        } else if own.health == NodeHealth::Disconnected || has_lost_sessions {
+            self.connection_lost_at.get_or_insert(now);
+        }
 
         // Rebuilding the map forgets the processes that are no longer candidates.
         let mut previous = std::mem::take(&mut self.others);
@@ -178,7 +186,9 @@ impl Recovery {
             }
         }
         let first_recovery = recoveries.into_iter().min()?;
-        Some(first_recovery + self.recovery_time)
+        // A connection that is lost only after another node has recovered is no part of the shared fault.
+        let is_reconnecting = !self.is_unhealthy && self.connection_lost_at.is_some_and(|at| at <= first_recovery);
+        Some(first_recovery + if is_reconnecting { RECONNECT_TIME } else { HEALTH_CHECK_TIME })
     }
 }
 
@@ -209,6 +219,11 @@ mod tests {
         assert_eq!(grace_after(&[[UP; 3], [DOWN; 3], [DOWN, UP, DOWN], [DOWN, UP, UP]]), Some(14));
         assert_eq!(grace_after(&[[UP; 3], [JUST_LOST; 3], [DOWN, UP, UP]]), Some(14));
         assert_eq!(grace_after(&[[UP; 3], [UNHEALTHY; 3], [UNHEALTHY, UP, UP]]), Some(7));
+    }
+
+    #[test]
+    fn a_connection_that_is_lost_after_the_others_have_recovered_does_not_prolong_the_grace() {
+        assert_eq!(grace_after(&[[UP; 3], [UNHEALTHY; 3], [UNHEALTHY, UP, UP], [DOWN, UP, UP]]), Some(7));
     }
 
     #[test]
