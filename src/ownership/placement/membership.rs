@@ -174,7 +174,12 @@ impl Membership {
 
     /// Whether the API has only just begun to deny an active member, as a server does for a moment after it starts.
     pub(crate) fn is_denied_briefly(&self, now: Instant) -> bool {
-        self.session.was_renewed() && self.denied_since.is_some_and(|since| now < since + self.config.duration)
+        self.session.was_renewed() && self.is_denial_new(now)
+    }
+
+    /// Whether the API has been denying the requests for less than a lease duration.
+    pub(super) fn is_denial_new(&self, now: Instant) -> bool {
+        self.denied_since.is_some_and(|since| now < since + self.config.duration)
     }
 
     /// The state in the last confirmed write.

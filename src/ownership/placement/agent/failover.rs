@@ -133,8 +133,8 @@ impl Agent {
     /// The processes to which the detector sends this node's own heartbeats.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
         let mut interest = self.membership.session().interest(now);
-        // A store that rejects requests is reachable.
-        if self.failures.is_denied() {
+        // A store that rejects requests is reachable, but an API server that has just started rejects the owners too.
+        if self.failures.is_denied() && !self.membership.is_denial_new(now) {
             interest.is_store_failing = false;
         }
         interest
