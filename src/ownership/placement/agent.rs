@@ -358,7 +358,6 @@ impl Agent {
 
     /// Evaluates if necessary, and returns the requests to send and when to poll again.
     pub(crate) fn poll(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Actions {
-        self.membership.note_start(at.now);
         let Some(profile) = inputs.profile else { return Actions::default() };
         self.poll_failover(at.now);
         let is_changed = self.is_dirty || self.next_evaluation().is_some_and(|deadline| at.now >= deadline);

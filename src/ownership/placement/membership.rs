@@ -10,12 +10,12 @@
 
 use std::time::Duration;
 
-use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report, Stored};
+use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report};
 use super::succession::{Cell, CellReport};
 use crate::base::time::Instant;
 use crate::ownership::election::candidates::{self, GONE_AFTER};
 use crate::ownership::election::elector::Moment;
-use crate::ownership::election::record::Version;
+use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::liveness::{AnnounceMode, Extension};
 use crate::ownership::session::{HoldoverPolicy, Session, is_same_host};
 use crate::settings::LeaseConfig;
@@ -25,9 +25,6 @@ const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// For how many heartbeat intervals a fenced node only suspects that it is disconnected. The other nodes report within
 /// this time, even if they test their path only after the coordinator has passed the report on to their cell.
 const SUSPICION_INTERVALS: u32 = 15;
-
-/// A process whose first read ends this many retry periods after its start may have waited through an API outage.
-const LATE_START_PERIODS: u32 = 2;
 
 /// An idle member renews as rarely as a candidate of an election.
 const IDLE_RENEWAL_PERIOD: Duration = candidates::PERIOD;
@@ -79,8 +76,6 @@ pub(crate) struct Membership {
     session: Session,
     /// A previous process on this host may have left addresses that expire at this time.
     inherited_until: Option<Instant>,
-    /// When the agent was first polled.
-    started_at: Option<Instant>,
     in_flight: Option<InFlight>,
     /// Since when the API has denied the requests.
     denied_since: Option<Instant>,
@@ -112,7 +107,6 @@ impl Membership {
             stored: StoredLease::Unknown,
             epoch: None,
             inherited_until: None,
-            started_at: None,
             in_flight: None,
             denied_since: None,
             earliest_request_at: boot_time,
@@ -120,11 +114,6 @@ impl Membership {
             renew_at: boot_time,
             cell: None,
         }
-    }
-
-    /// Notes the time of the first call. No request is sent until the Services are listed, which needs the API too.
-    pub(super) fn note_start(&mut self, now: Instant) {
-        self.started_at.get_or_insert(now);
     }
 
     pub(crate) const fn epoch(&self) -> Option<Epoch> {
@@ -363,13 +352,14 @@ impl Membership {
     }
 
     /// Continues from the last report of the previous process on this node.
-    fn inherit(&mut self, now: Instant, previous: &Report) {
+    fn inherit(&mut self, at: Moment, previous: &Report, renewed: Option<MicroTime>) {
         if let Some(group) = &previous.group {
             // Its successors may have taken its addresses, so this process may have to wait before it serves them.
             let was_revoked = previous.state == MemberState::Revoked;
-            let longest_start = self.config.retry_period * LATE_START_PERIODS;
-            let is_late = self.started_at.is_some_and(|at| now > at + longest_start);
-            self.session.inherit_absence(now, group, was_revoked || is_late);
+            // A record that is this old and still not revoked suggests an API outage. Its time is this node's own.
+            let age_micros = renewed.map_or(0, |renewed| at.wall.0.abs_diff(renewed.0));
+            let is_overdue = Duration::from_micros(age_micros) > self.config.renew_deadline;
+            self.session.inherit_absence(at.now, group, was_revoked || is_overdue);
         }
         // The process stays in its predecessor's cell, because only those members can tell whether they have replaced
         // it.
@@ -379,13 +369,14 @@ impl Membership {
     }
 
     /// Applies a consistent read, which decides whether the epoch continues. `stored` is `None` if the Lease does not
-    /// exist, and its value is `None` if the report cannot be parsed.
-    fn handle_read(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
+    /// exist.
+    fn handle_read(&mut self, at: Moment, stored: Option<OwnLease>) {
         let version = stored.as_ref().map(|stored| stored.version.clone());
-        let report = stored.and_then(|stored| stored.value);
+        let renewed = stored.as_ref().and_then(|stored| stored.renewed);
+        let report = stored.and_then(|stored| stored.report);
         let is_first_read = self.epoch.is_none() && !self.is_taken();
         if is_first_read && let Some(previous) = &report {
-            self.inherit(at.now, previous);
+            self.inherit(at, previous, renewed);
         }
 
         let unrevoked_report = report.filter(|report| report.state != MemberState::Revoked);
@@ -496,11 +487,20 @@ pub(crate) enum Request {
 /// The outcome of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Response {
-    /// The Lease, if it exists. Its report is `None` if it cannot be parsed.
-    Read(Option<Stored<Option<Box<Report>>>>),
+    /// The Lease, if it exists.
+    Read(Option<OwnLease>),
     /// The write was stored as this version.
     Wrote(Version),
     Failed(RequestFailure),
+}
+
+/// This node's member Lease, as a read returns it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OwnLease {
+    pub(crate) version: Version,
+    /// `None` if it cannot be parsed.
+    pub(crate) report: Option<Box<Report>>,
+    pub(crate) renewed: Option<MicroTime>,
 }
 
 /// Why a request for a placement record failed.

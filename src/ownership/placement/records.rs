@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 
 use super::agent::{Command, WatchEvent, WatchScope};
-use super::membership::{Request, RequestFailure, Response};
+use super::membership::{OwnLease, Request, RequestFailure, Response};
 use super::report::{Impairment, MemberState, Report, Stored};
 use super::roster::ObservedLease;
 use super::storage::{Head, PlanWrite, SLOTS, Shard, ShardLease};
@@ -166,6 +166,11 @@ fn with_version<T>(lease: &Lease, value: T) -> Stored<T> {
     Stored { version: resource_version(lease), value }
 }
 
+fn renew_time(lease: &Lease) -> Option<MicroTime> {
+    let time = lease.spec.as_ref()?.renew_time.as_ref()?;
+    Some(MicroTime(time.0.as_microsecond()))
+}
+
 fn resource_version(lease: &Lease) -> Version {
     Version(lease.metadata.resource_version.clone().unwrap_or_default())
 }
@@ -264,11 +269,7 @@ impl Records {
         if !is_named(lease, &self.member(&report.node)) {
             return None;
         }
-        let renew_time = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
-        Some(ObservedLease {
-            report: with_version(lease, report),
-            renewed: renew_time.map(|time| MicroTime(time.0.as_microsecond())),
-        })
+        Some(ObservedLease { report: with_version(lease, report), renewed: renew_time(lease) })
     }
 }
 
@@ -317,8 +318,8 @@ impl Records {
     ) -> Result<Response, CallError> {
         *stored_lease = store.get(self.member(node), self.timeout).await?;
         let Some(lease) = stored_lease else { return Ok(Response::Read(None)) };
-        let report = decode_report(lease).map(Box::new);
-        Ok(Response::Read(Some(with_version(lease, report))))
+        let Stored { version, value: report } = with_version(lease, decode_report(lease).map(Box::new));
+        Ok(Response::Read(Some(OwnLease { version, report, renewed: renew_time(lease) })))
     }
 
     async fn write_member(

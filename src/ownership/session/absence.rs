@@ -64,7 +64,7 @@ impl Session {
     }
 
     /// Begins an absence if a successor in `group` may have replaced the previous process on this node. `is_in_doubt`
-    /// is whether that process's hold on the Lease has been ended, or this one has had to wait for its first request.
+    /// is whether that process's hold on the Lease has been ended, or its renewal is long overdue.
     pub(crate) fn inherit_absence(&mut self, now: Instant, group: &Group, is_in_doubt: bool) {
         let Some(tracker) = &mut self.absence_tracker else { return };
         // A successor revokes that hold as soon as the API returns, but the addresses stay unassigned while the

@@ -22,7 +22,7 @@ use crate::ownership::election::record::MicroTime;
 use crate::ownership::liveness::Evidence;
 use crate::ownership::placement::agent::{self, AgentSettings, Command, WatchScope};
 use crate::ownership::placement::choice::Strategy;
-use crate::ownership::placement::membership::{self, RequestFailure};
+use crate::ownership::placement::membership::{self, OwnLease, RequestFailure};
 use crate::ownership::placement::report::{Attachment, MemberState, OriginSource, Profile, Report, Stored};
 use crate::ownership::placement::roster::ObservedLease;
 use crate::ownership::placement::storage::{Form, Head, PlanWrite, StorageLimits};
@@ -129,8 +129,9 @@ impl Placement {
     pub(super) fn handle_member_response(&mut self, context: &Context<'_>, evidence: &Arc<Evidence>, result: Response) {
         let response = match result {
             Ok(lease) if self.is_reading_member => {
-                let report = lease.as_ref().and_then(observed_lease).map(|observed| observed.report);
-                let stored = report.map(|Stored { version, value }| Stored { version, value: Some(Box::new(value)) });
+                let stored = lease.as_ref().and_then(observed_lease).map(|ObservedLease { report, renewed }| {
+                    OwnLease { version: report.version, report: Some(Box::new(report.value)), renewed }
+                });
                 membership::Response::Read(stored)
             }
             Ok(lease) => membership::Response::Wrote(lease.unwrap().version),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::super::agent::{Agent, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
 use super::super::choice::Strategy;
 use super::super::demand::{Age, Demand, Demands};
-use super::super::membership::{Request, RequestFailure, Response};
+use super::super::membership::{OwnLease, Request, RequestFailure, Response};
 use super::super::plan::Plan;
 use super::super::progress::LocalState;
 use super::super::report::{Attachment, Profile, Report, Stored};
@@ -526,10 +526,13 @@ impl Cluster {
             }
             Message::Command(_) if is_cut_off => Message::Result(Err(unavailable())),
             Message::Request(Request::Read, _) => {
-                let stored = self.members.get(&self.nodes[index].name).map(|(stored, ..)| stored.clone());
-                Message::Response(Response::Read(
-                    stored.map(|Stored { version, value }| Stored { version, value: Some(value.into()) }),
-                ))
+                let stored = self.members.get(&self.nodes[index].name).cloned();
+                let lease = stored.map(|(Stored { version, value }, renewed, _)| OwnLease {
+                    version,
+                    report: Some(value.into()),
+                    renewed: Some(renewed),
+                });
+                Message::Response(Response::Read(lease))
             }
             Message::Request(Request::Write { version, mut report }, is_holder) => {
                 if !self.nodes[index].knows_cells {
