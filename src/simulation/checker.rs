@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::fault::Fault;
+use super::fault::{Fault, FaultKind};
 use super::scenario::{CONTROL_PLANE, Protocol, Topology};
 use rules::Rules;
 
@@ -258,13 +258,14 @@ impl Checker {
                 return violation(Property::StandbyExpires, format!("has the standby n{node}, informed at {seen:.3?}"));
             }
         }
-        if next.is_misrouted {
+        if next.is_misrouted && !rules.may_have_outdated_fence(now) {
             return violation(Property::NewestRouteWins, format!("is not routed to {:?}", next.lease_holders));
         }
 
         let (term, node) = self.term_in(next)?;
         let (previous_term, previous_node) = history.term?;
-        if term < previous_term || (term == previous_term && node != previous_node) {
+        let is_reused = term < previous_term || (term == previous_term && node != previous_node);
+        if is_reused && !rules.may_have_lost_term() {
             return violation(Property::TermsIncrease, format!("has term {term} after {previous_term}"));
         }
         if node != previous_node && rules.is_within_dwell_time(now, &history.takeovers) {
@@ -273,15 +274,19 @@ impl Checker {
         None
     }
 
-    /// Whether overlapping faults have left all Services on the node `from`, which now hands one over without a gap
-    /// to a node that has had none. A new cluster does that for 30 s.
+    /// Whether overlapping faults leave all Services to the node `from`, which now hands one over to a node that has
+    /// had none. A new cluster does that for 30 s.
     fn is_spreading(&self, address: usize, from: usize, to: usize) -> bool {
-        let mut services = self.addresses[CONTROL_PLANE + 1..].iter();
-        let serves_all = services.all(|history| history.owner == Some(from) && history.unserved_since.is_none());
+        let rules = Rules { topology: &self.topology, faults: &self.faults, address };
+        let mut owners = self.addresses[CONTROL_PLANE + 1..].iter().filter_map(|history| history.owner);
+        let gets_all = owners.all(|owner| owner == from || rules.justifies_move(owner));
+        let are_links_dead = self.faults.iter().any(|fault| fault.kind == FaultKind::AllLinksDead);
+        let causes_gap = self.addresses[address].unserved_since.is_some() && !are_links_dead;
         self.topology.spreads_services
             && address != CONTROL_PLANE
             && self.faults.len() > 1
-            && serves_all
+            && gets_all
+            && !causes_gap
             && !self.service_owners.contains(&to)
     }
 
@@ -313,6 +318,7 @@ impl Checker {
         if let (Some(from), Some(to)) = (history.owner, self.owner_in(next))
             && from != to
             && !rules.justifies_move(from)
+            && !rules.excuses_move(to)
             && !self.is_spreading(address, from, to)
         {
             return violation(Property::NoMoveWithoutCause, now, format!("moved from n{from} to n{to}"));

@@ -125,6 +125,17 @@ impl Rules<'_> {
         now < self.last_fault_end(|kind| kind == FaultKind::Suspend(node)) + self.lease_duration()
     }
 
+    /// Whether a coordinator whose clock has stopped may write the plan from an outdated set of stale routes.
+    pub(super) fn may_have_outdated_fence(&self, now: Duration) -> bool {
+        !self.is_control_plane() && (0..self.topology.nodes).any(|node| self.has_outdated_clock(now, node))
+    }
+
+    /// docs/design/placement.md: the plan forgets the term of an ARP address that has no owner. Only a storm leaves
+    /// one without an owner while the clocks differ.
+    pub(super) fn may_have_lost_term(&self) -> bool {
+        self.is_arp() && !self.is_control_plane() && self.topology.schedule == Schedule::Storm
+    }
+
     /// Whether a leader must have stopped, if it sent its last stored write at `renewed`.
     pub(super) fn has_expired(&self, now: Duration, node: usize, renewed: Duration) -> bool {
         let entitlement = self.lease_duration().mul_f64(MAX_ENTITLEMENT * SLOW_SECOND);
@@ -176,13 +187,17 @@ impl Rules<'_> {
         responders.iter().filter_map(|node| self.unattended_until(*node)).fold(deadline, Duration::max)
     }
 
-    /// docs/design/failover.md: a host that was unreachable while its process was stopped can answer until the address
-    /// expires. `None` for any other host.
+    /// docs/design/failover.md: a host whose process is stopped while another node replaces it can answer until the
+    /// address expires. `None` for any other host.
     fn unattended_until(&self, node: usize) -> Option<Duration> {
         let stops = [FaultKind::Kill(node), FaultKind::Pause(node)];
         let stop = self.faults.iter().find(|fault| stops.contains(&fault.kind))?;
-        let link_fault = self.faults.iter().find(|fault| fault.kind.broken_link() == Some(node))?;
-        if link_fault.end() < stop.start || stop.end() < link_fault.start {
+        let cause = self.faults.iter().find(|fault| match fault.kind {
+            FaultKind::OneWayPartition { from, to } => from == node || to == node,
+            FaultKind::ApiPartition(other) | FaultKind::Shutdown(other) | FaultKind::Drain(other) => other == node,
+            kind => kind.broken_link() == Some(node),
+        })?;
+        if cause.end() < stop.start || stop.end() < cause.start {
             return None;
         }
         let expiry = stop.start + self.lease_duration() + self.topology.expiry_delay;
@@ -307,6 +322,25 @@ impl Rules<'_> {
         };
         let is_cut_from_two = (0..self.topology.nodes).filter(|other| is_cut_from(*other)).count() >= 2;
         is_cut_from_two || self.faults.iter().any(|fault| self.causes_move(fault, from))
+    }
+
+    /// Whether two overlapping faults may move a Service to the node `to` although its owner has no fault of its own.
+    /// See "Recovery from shared faults" and "Takeover during an outage" in docs/design/failover.md.
+    pub(super) fn excuses_move(&self, to: usize) -> bool {
+        let [first, second] = self.faults else { return false };
+        if self.is_control_plane() || first.end() < second.start {
+            return false;
+        }
+        match (first.kind, second.kind) {
+            // A node that cannot report its dead link looks healthier than the owners.
+            (
+                FaultKind::AllLinksDead,
+                FaultKind::Kill(_) | FaultKind::PowerLoss(_) | FaultKind::Pause(_) | FaultKind::ApiPartition(_),
+            ) => true,
+            // A replaced owner resumes if the coordinator is too slow to confirm its successor.
+            (FaultKind::SlowApi { .. }, kind) => self.is_arp() && kind.broken_link() == Some(to),
+            _ => false,
+        }
     }
 
     /// Whether this fault alone justifies that the address leaves the node `from`.

@@ -54,10 +54,21 @@ impl World {
             observation.term = self.leased_term(leader, vip);
             let host = &self.nodes[leader].host;
             let is_delivered = host.forwarding.routes.get(&vip) == host.session.sent.get(&vip);
+            let is_converging = next_hops.iter().any(|node| *node != leader && self.is_replacing_route(*node, vip));
             observation.is_misrouted =
-                is_delivered && fabric::breaks_fence(&self.topology, &routes, &next_hops, leader);
+                is_delivered && !is_converging && fabric::breaks_fence(&self.topology, &routes, &next_hops, leader);
         }
         observation
+    }
+
+    /// Whether the node may have confirmed a withdrawal that routers have not applied. They acknowledge an update before
+    /// they apply it, and a standby does not wait even for that.
+    fn is_replacing_route(&self, node: usize, vip: Vip) -> bool {
+        let host = &self.nodes[node].host;
+        let applied = host.forwarding.routes.get(&vip);
+        let has_standby_routes = self.topology.has_standby && vip == Settings::vip(CONTROL_PLANE);
+        let is_unacknowledged = has_standby_routes && self.is_running(node) && applied != host.session.sent.get(&vip);
+        applied != host.session.received.get(&vip) || is_unacknowledged
     }
 
     fn leased_term(&self, index: usize, vip: Vip) -> Option<u64> {
