@@ -246,7 +246,7 @@ impl Monitor {
             let tracks_coverage = self.coverage.is_some();
             tokio::select! {
                 Ok(()) = self.inputs.links.changed() => self.update_links(),
-                Ok(()) = self.inputs.sessions.changed() => self.update_peers(),
+                Ok(()) = self.inputs.sessions.changed(), if !tracks_coverage => self.update_peers(),
                 Ok(()) = self.health.changed() => {}
                 Ok(()) = self.inputs.drained.changed() => {}
                 Some(()) = outage_changed(&mut evidence, outage) => {}
