@@ -207,7 +207,7 @@ impl Detector {
                 if !is_accepted {
                     return None;
                 }
-                Body::Acknowledgement { is_replaced: self.interest.replaced.contains(&from) }
+                Body::Acknowledgement { is_replaced: self.interest.is_replaced(from) }
             }
             Body::Query { leader } => {
                 // A process that does not know the leader has promised it nothing.

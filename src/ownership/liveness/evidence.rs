@@ -23,8 +23,8 @@ pub(crate) struct Interest {
     pub(crate) groups: Vec<Group>,
     /// Whether this node's requests to the lease store fail. Every message passes that on.
     pub(crate) is_store_failing: bool,
-    /// The leaders whose addresses this node serves during an API outage.
-    pub(crate) replaced: BTreeSet<Key>,
+    /// The nodes whose addresses this node serves during an API outage.
+    pub(crate) replaced: BTreeSet<String>,
 }
 
 impl Interest {
@@ -33,8 +33,14 @@ impl Interest {
         self.targets.extend_from_slice(&other.targets);
         self.groups.extend_from_slice(&other.groups);
         self.is_store_failing |= other.is_store_failing;
-        self.replaced.extend(&other.replaced);
+        self.replaced.extend(other.replaced.iter().cloned());
         self
+    }
+
+    /// Whether this node serves the addresses of the process's node. The key of a restarted process may be known only
+    /// from its candidate Lease.
+    pub(super) fn is_replaced(&self, key: Key) -> bool {
+        self.replaced.iter().any(|node| self.contacts().any(|contact| contact.key == key && contact.node == *node))
     }
 
     /// All processes that are mentioned. Of several addresses for one key, the last is the most recent.

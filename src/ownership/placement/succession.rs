@@ -252,10 +252,10 @@ impl Succession {
         self.replaced_owners.keys()
     }
 
-    /// The heartbeat keys of those owners. Acknowledgements tell them that they have been replaced.
-    pub(crate) fn replaced_keys(&self, roster: &Roster) -> BTreeSet<Key> {
+    /// The names by which the detector knows those owners. Acknowledgements tell them that they have been replaced.
+    pub(crate) fn replaced_names(&self, roster: &Roster) -> BTreeSet<String> {
         let contacts = self.replaced().filter_map(|node| roster.get(node)?.report.contact.as_ref());
-        contacts.map(|contact| contact.key).collect()
+        contacts.map(|contact| contact.node.clone()).collect()
     }
 
     /// Until when this node may serve the interim addresses.

@@ -115,7 +115,7 @@ impl Agent {
 
     /// The processes whose packets the detector accepts, and the owners that it may have to monitor.
     pub(crate) fn directory(&self) -> Interest {
-        let mut interest = Interest { replaced: self.succession.replaced_keys(&self.roster), ..Interest::default() };
+        let mut interest = Interest { replaced: self.succession.replaced_names(&self.roster), ..Interest::default() };
         interest.peers.extend(self.former_peers.contacts().cloned());
         for (node, Member { report, .. }) in self.roster.iter() {
             if self.is_own_node(node) {
