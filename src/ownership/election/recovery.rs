@@ -38,6 +38,8 @@ struct FaultHistory {
     /// When it was first seen to wait for its first BGP session.
     starting_since: Option<Instant>,
     state: FaultState,
+    /// Whether it has kept its connection throughout its last fault.
+    has_failed_check_only: bool,
 }
 
 /// A process fails while it is unhealthy or has lost all its BGP sessions.
@@ -54,10 +56,11 @@ impl FaultHistory {
         if report.sessions > 0 {
             self.had_sessions = true;
         }
+        let has_lost_sessions = self.had_sessions && report.sessions == 0;
         let is_failing = match report.health {
             NodeHealth::Disconnected | NodeHealth::Unhealthy => true,
             // A node still counts as healthy for a second after its last session has ended.
-            NodeHealth::Healthy => self.had_sessions && report.sessions == 0,
+            NodeHealth::Healthy => has_lost_sessions,
             // Startup and a drain are not faults.
             NodeHealth::Unknown | NodeHealth::Starting | NodeHealth::Drained => false,
         };
@@ -72,8 +75,12 @@ impl FaultHistory {
         let was_failing = matches!(self.state, FaultState::FailingSince(_));
         if is_failing && !was_failing {
             self.state = FaultState::FailingSince(now);
+            self.has_failed_check_only = true;
         } else if was_failing && !is_failing {
             self.state = FaultState::RecoveredAt(now);
+        }
+        if has_lost_sessions || report.health == NodeHealth::Disconnected {
+            self.has_failed_check_only = false;
         }
     }
 
@@ -89,9 +96,7 @@ impl FaultHistory {
 pub(crate) struct Recovery {
     /// This process's faults.
     own: FaultHistory,
-    /// When this node first lacked its connection during its current fault.
-    connection_lost_at: Option<Instant>,
-    /// Whether its fault is now a failed health check.
+    /// Whether this node's fault is a failed health check.
     is_unhealthy: bool,
     /// Whether this node has no BGP session.
     is_disconnected: bool,
@@ -110,12 +115,6 @@ impl Recovery {
         self.own.update(now, own);
         self.is_disconnected = own.sessions == 0;
         self.is_unhealthy = own.health == NodeHealth::Unhealthy;
-        let has_lost_sessions = self.own.had_sessions && own.sessions == 0;
-        if !matches!(self.own.state, FaultState::FailingSince(_)) {
-            self.connection_lost_at = None;
-        } else if own.health == NodeHealth::Disconnected || has_lost_sessions {
-            self.connection_lost_at.get_or_insert(now);
-        }
 
         // Rebuilding the map forgets the processes that are no longer candidates.
         let mut previous = std::mem::take(&mut self.others);
@@ -157,7 +156,9 @@ impl Recovery {
     pub(crate) fn grace_until<'a>(&self, successors: impl Iterator<Item = &'a str>) -> Option<Instant> {
         let FaultState::FailingSince(failed_at) = self.own.state else { return None };
         let mut recoveries = Vec::new();
+        let mut is_loss_shared = false;
         for instance in successors {
+            is_loss_shared |= self.others.get(instance).is_some_and(|other| !other.has_failed_check_only);
             // A process that started during the fault and could not connect either has shared it.
             let connected_late_at = self.others.get(instance).and_then(FaultHistory::connected_late_at);
             if let Some(at) = connected_late_at
@@ -186,8 +187,8 @@ impl Recovery {
             }
         }
         let first_recovery = recoveries.into_iter().min()?;
-        // A connection that is lost only after another node has recovered is no part of the shared fault.
-        let is_reconnecting = !self.is_unhealthy && self.connection_lost_at.is_some_and(|at| at <= first_recovery);
+        // If the others have only failed their health check, this node's lost connection is its own fault.
+        let is_reconnecting = !self.is_unhealthy && is_loss_shared;
         Some(first_recovery + if is_reconnecting { RECONNECT_TIME } else { HEALTH_CHECK_TIME })
     }
 }
@@ -222,8 +223,9 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_is_lost_after_the_others_have_recovered_does_not_prolong_the_grace() {
+    fn a_connection_that_only_the_leader_loses_does_not_prolong_the_grace() {
         assert_eq!(grace_after(&[[UP; 3], [UNHEALTHY; 3], [UNHEALTHY, UP, UP], [DOWN, UP, UP]]), Some(7));
+        assert_eq!(grace_after(&[[UP; 3], [DOWN, UNHEALTHY, UNHEALTHY], [DOWN, UP, UP]]), Some(7));
     }
 
     #[test]
