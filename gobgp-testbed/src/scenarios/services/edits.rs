@@ -10,7 +10,7 @@ use super::pool::{POOL, POOL_NAME};
 use super::{KUBE_SYSTEM_SERVICES, SERVICES_LEASE, lan_address, lan_spec, write_foreign_status};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::http_status::OK;
+use crate::http_status::{CONFLICT, OK};
 use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::api::Api;
@@ -189,7 +189,7 @@ fn expect_strict_mode_enforced(api: &Api) -> Result<()> {
 /// Replaces a Service. Kubernetes 1.21 requires the version and the fields that it has allocated.
 fn replace(api: &Api, path: &str, mut manifest: Value) -> Result<()> {
     // The request conflicts if vipcast writes to the Service meanwhile.
-    wait::until("the Service to be replaced", TIMEOUT, || {
+    let (code, response) = wait::until("the Service to be replaced", TIMEOUT, || {
         let (_, stored) = api.request("GET", path, None)?;
         for (parent, field) in [("/metadata", "resourceVersion"), ("/spec", "clusterIP"), ("/spec", "ipFamilies")] {
             let value = stored.pointer(&format!("{parent}/{field}")).context(field)?;
@@ -197,7 +197,9 @@ fn replace(api: &Api, path: &str, mut manifest: Value) -> Result<()> {
             object.insert(field.to_owned(), value.clone());
         }
         let (code, response) = api.request("PUT", path, Some(&manifest))?;
-        ensure!(code == OK, "PUT {path}: {code} {response}");
-        Ok(())
-    })
+        ensure!(code != CONFLICT, "PUT {path}: {response}");
+        Ok((code, response))
+    })?;
+    ensure!(code == OK, "PUT {path}: {code} {response}");
+    Ok(())
 }
