@@ -8,7 +8,6 @@ use anyhow::{Result, ensure};
 
 use crate::clock::as_millis;
 use crate::lab::{Lab, VIP, VIP6};
-use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::RouterKind;
 use crate::parts::tcp_traffic::{ConnectionChange, PersistentClient, TcpAttempt, TcpProbe, TrafficPattern, serve};
@@ -221,7 +220,7 @@ impl Impact {
             failures.retain(|attempt| !is_unreachable(attempt));
         }
         ensure!(failures.is_empty(), "{}: new connections failed: {failures:?}", self.family);
-        timing!(self.lost_pings <= MAX_LOST_PINGS, "{}: {} pings lost at 500 per second", self.family, self.lost_pings);
+        ensure!(self.lost_pings <= MAX_LOST_PINGS, "{}: {} pings lost at 500 per second", self.family, self.lost_pings);
         Ok(())
     }
 }

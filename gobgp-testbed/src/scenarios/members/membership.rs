@@ -15,7 +15,6 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, node_address6, node_host_number, node_ipv4};
 use crate::lan::{AddressMonitor, vip};
-use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -176,7 +175,7 @@ pub(super) fn member_replacement(site: &mut Site) -> Result<()> {
     print_timing("outage during member replacement", probe.longest_gap(started, clock::now())?);
 
     ensure!(dual_owned <= MAX_TOTAL_OVERLAP, "dual ownership for {dual_owned:?}");
-    timing!(lost <= MAX_LOST_PINGS, "{lost} pings were lost");
+    ensure!(lost <= MAX_LOST_PINGS, "{lost} pings were lost");
 
     // Do not leave the address behind for the next scenario.
     members.stop(JOINING_MEMBER)
