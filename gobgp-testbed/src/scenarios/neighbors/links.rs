@@ -171,8 +171,7 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
     let program = paths::vipcast()?.display().to_string();
     let args = machine::with_slow_timers(spec).args().join(" ");
     let script = BOND_SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &program);
-    let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(machine::TIMEOUT)?;
+    let machine = machine::run(cluster.site.node(1)?, &script)?;
 
     let expected = [
         "br1.100 192.168.50.75/32",

@@ -75,8 +75,7 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
     let program = paths::vipcast()?.display().to_string();
     let script = SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &program).replace("$CURL", &curl_args);
 
-    let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(machine::TIMEOUT)?;
+    let machine = machine::run(cluster.site.node(1)?, &script)?;
 
     let expected = [
         "lan0.100 192.168.50.75/32",

@@ -88,8 +88,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let spec = machine::with_slow_timers(spec);
     let script = SCRIPT.replace("$ARGS", &spec.args().join(" "));
     let script = script.replace("$PROGRAM", &paths::vipcast()?.display().to_string());
-    let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(machine::TIMEOUT)?;
+    let machine = machine::run(cluster.site.node(1)?, &script)?;
 
     let expected = [
         "red: next_hop: 192.168.60.11, BFD is up",

@@ -100,8 +100,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
     }
     script = script.replace("$ARGS", &forwarder_spec.args().join(" "));
 
-    let machine = machine::start(cluster.site.node(1)?, &script)?;
-    machine.wait_exit(machine::TIMEOUT)?;
+    let machine = machine::run(cluster.site.node(1)?, &script)?;
 
     // The direct connection to the outside server shows that egress is in force: it enters the tunnel or is dropped.
     let expected = [
