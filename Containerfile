@@ -1,5 +1,6 @@
 # A scratch image with one static binary, available as /vipcast and /kube-vip:
 #   podman build -t docker.io/library/vipcast:0.1.0 --build-arg VIPCAST_COMMIT=$(git rev-parse HEAD) .
+# Add `--output target/bin` to get the binary too.
 # To migrate a kube-vip manifest, change `image:`.
 # `gobgp-testbed/run image` builds it with the host toolchain.
 ARG TOOLCHAIN=docker.io/library/rust:1.95-bookworm
@@ -18,10 +19,10 @@ ARG VIPCAST_COMMIT
 ARG TARGET
 ENV RUSTFLAGS="-C target-feature=+crt-static"
 RUN target="${TARGET:-$(rustc -vV | sed -n 's/^host: //p')}" \
-    && cargo rustc --locked --release --package vipcast --bin vipcast --target "$target" -- \
+    && cargo rustc --locked --profile dist --package vipcast --bin vipcast --target "$target" -- \
         -C link-arg=-Wl,-z,pack-relative-relocs \
     && mkdir /image \
-    && cp "target/$target/release/vipcast" /image/vipcast \
+    && cp "target/$target/dist/vipcast" /image/vipcast \
     && ln /image/vipcast /image/kube-vip
 
 FROM scratch

@@ -98,8 +98,8 @@ write_stand_in_cargo() {
     cat >"$1/bin/cargo" <<'CARGO'
 #!/bin/sh
 while [ "${1:?no --target}" != --target ]; do shift; done
-mkdir -p "target/$2/release"
-echo "$2" >"target/$2/release/vipcast"
+mkdir -p "target/$2/dist"
+echo "$2" >"target/$2/dist/vipcast"
 CARGO
     chmod +x "$1/bin/cargo"
 }
