@@ -3,9 +3,10 @@
 # Sourced by gobgp-testbed/run, which defines say, die, quiet, $repo, $cargo, $bin and $logs.
 
 readonly RUST_MIN=1.95 GO_MIN=1.26
-readonly CARGO_DENY=0.20.2 CARGO_FUZZ=0.13.2 CARGO_SBOM=0.10.0 METALLB=0.16.2
-# The releases that the upgrade scenarios start from: the last one without heartbeats, and those with them.
-readonly PREVIOUS=baa83df LATER_RELEASES="79f0222 3aa90bb"
+readonly METALLB=0.16.2
+readonly CONDA_PACKAGES=(kubernetes-{server,node,client}"==1.34.3" "kubernetes-helm==3.19.0" "kustomize==5.8.1")
+# The compiler spends much of its time on debug information, which the linker drops, and on garbage collection.
+readonly GO_ENVIRONMENT=(CGO_ENABLED=0 GOGC=400 "GOFLAGS=-trimpath -gcflags=all=-dwarf=false")
 
 # Each line has a Debian package and a file or command that it installs. Packages for the demo:
 readonly BASICS="
@@ -39,15 +40,11 @@ chromium        chromium
 dnsmasq-base    dnsmasq
 kea-dhcp4-server kea-dhcp4
 kea-dhcp6-server kea-dhcp6
-qemu-system-x86 qemu-system-x86_64
 busybox-static  /usr/share/doc/busybox-static
 git             git
 jq              jq
 openssl         openssl
 python3         /usr/bin/python3
-lowdown         lowdown
-shellcheck      shellcheck
-systemd         systemd-analyze
 "
 # Services installed by these packages, which must not be started on the host.
 readonly SERVICES="docker-registry:docker-registry bird2:bird frr:frr openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd containernetworking-plugins:cni-dhcp.socket containernetworking-plugins:cni-dhcp"
@@ -144,40 +141,76 @@ disable_services() {
 
 # ---- cached builds -------------------------------------------------------------------------------------------------
 
-build_parts() {
+# select_kubernetes TIER: provides Kubernetes, Helm and kustomize for the `first` tier or for `all`.
+select_kubernetes() {
     [ -z "${KUBEBUILDER_ASSETS:-}" ] || [ -x "$KUBEBUILDER_ASSETS/kube-apiserver" ] ||
         die "$KUBEBUILDER_ASSETS/kube-apiserver is not executable; install it or unset KUBEBUILDER_ASSETS"
-    build_programs
-    build_machine
+    if [ "$1" = first ] && type -P micromamba >/dev/null; then
+        install_kubernetes
+    else
+        build_kubernetes
+    fi
 }
 
-# Programs that are missing or too old in Debian. One Go module lets them share compiled dependencies.
+# Programs that are missing or too old in Debian and conda-forge. One Go module lets them share compiled dependencies.
 build_programs() {
-    local stamp directory=$repo/gobgp-testbed/programs version=k8s.io/component-base/version kubernetes minor name
-    stamp=$(cd "$directory" && go env GOVERSION && sha256sum ./*/*.go ./*.mod ./*.sum)
-    ! up_to_date kubernetes "$stamp" || return 0
-    kubernetes=$(awk '$1 == "k8s.io/kubernetes" { print $2 }' "$directory/go.mod")
-    minor=${kubernetes#v1.}
-    local build=(env CGO_ENABLED=0 go build -C "$directory" -trimpath -buildvcs=false)
-    quiet "building Kubernetes, kube-vip, gobgp, helm and kustomize (6 to 22 minutes on two cores)" \
-        "${build[@]}" -o "$bin/" \
-        -ldflags "-s -w -X $version.gitVersion=$kubernetes -X $version.gitMajor=1 -X $version.gitMinor=${minor%%.*}" \
-        ./... tool
-    for name in kube-apiserver kube-proxy kubeadm kubectl kubelet; do
-        ln -sf kubernetes "$bin/$name"
-    done
+    local stamp
+    stamp=$(go_stamp contend etcd pause)
+    ! up_to_date "$bin/kube-vip" "$stamp" || return 0
+    quiet "building kube-vip, GoBGP and etcd (3 to 6 minutes on two cores)" go_build -ldflags '-s -w' -o "$bin/" \
+        ./contend ./etcd ./pause github.com/kube-vip/kube-vip github.com/osrg/gobgp/v4/cmd/{gobgp,gobgpd}
     # A leader election candidate built with an old client-go.
     quiet "building contend-old (about a minute)" \
-        "${build[@]}" -modfile=old.mod -ldflags '-s -w' -o "$bin/contend-old" ./contend
-    echo "$stamp" >"$bin/.kubernetes.stamp"
+        go_build -modfile=old.mod -ldflags '-s -w' -o "$bin/contend-old" ./contend
+    mark_built "$bin/kube-vip" "$stamp"
+}
+
+# Installs conda-forge's Kubernetes, Helm and kustomize, and selects them.
+install_kubernetes() {
+    local prefix=$TESTBED_CACHE/kubernetes-conda
+    export TESTBED_KUBERNETES=$prefix/bin
+    ! up_to_date "$TESTBED_KUBERNETES/kubectl" "${CONDA_PACKAGES[*]}" || return 0
+    rm -rf "$prefix"
+    quiet "installing Kubernetes, Helm and kustomize from conda-forge" \
+        micromamba create --yes --root-prefix "$TESTBED_CACHE/micromamba" --prefix "$prefix" \
+        --override-channels --channel conda-forge "${CONDA_PACKAGES[@]}"
+    mark_built "$TESTBED_KUBERNETES/kubectl" "${CONDA_PACKAGES[*]}"
+}
+
+# Builds the Kubernetes, Helm and kustomize of programs/go.mod, and selects them.
+build_kubernetes() {
+    local stamp version=k8s.io/component-base/version release minor name
+    export TESTBED_KUBERNETES=$TESTBED_CACHE/kubernetes-source/bin
+    stamp=$(go_stamp kubernetes)
+    ! up_to_date "$TESTBED_KUBERNETES/kubectl" "$stamp" || return 0
+    release=$(awk '$1 == "k8s.io/kubernetes" { print $2 }' "$repo/gobgp-testbed/programs/go.mod")
+    minor=${release#v1.}
+    quiet "building Kubernetes, Helm and kustomize (6 to 18 minutes on two cores)" go_build -o "$TESTBED_KUBERNETES/" \
+        -ldflags "-s -w -X $version.gitVersion=$release -X $version.gitMajor=1 -X $version.gitMinor=${minor%%.*}" \
+        ./kubernetes helm.sh/helm/v3/cmd/helm sigs.k8s.io/kustomize/kustomize/v5
+    for name in kube-{apiserver,controller-manager,proxy,scheduler} kubeadm kubectl kubelet; do
+        ln -sf kubernetes "$TESTBED_KUBERNETES/$name"
+    done
+    mark_built "$TESTBED_KUBERNETES/kubectl" "$stamp"
+}
+
+# go_stamp PROGRAM..: identifies the sources of these directories in programs/.
+go_stamp() (
+    cd "$repo/gobgp-testbed/programs"
+    go env GOVERSION
+    sha256sum "${@/%//main.go}" ./*.mod ./*.sum
+)
+
+go_build() {
+    env "${GO_ENVIRONMENT[@]}" go build -C "$repo/gobgp-testbed/programs" -buildvcs=false "$@"
 }
 
 # MetalLB's programs, CRDs and Helm chart. It pins its own dependencies, so it is not part of the shared Go module.
 build_metallb() {
     local module=go.universe.tf/metallb directory name
-    ! up_to_date metallb-controller "$METALLB" || return 0
+    ! up_to_date "$bin/metallb-controller" "$METALLB" || return 0
     quiet "building MetalLB (2 to 5 minutes on two cores)" \
-        env CGO_ENABLED=0 GOBIN="$bin" go install -trimpath -ldflags '-s -w' "$module"/{controller,speaker}"@v$METALLB"
+        env "${GO_ENVIRONMENT[@]}" GOBIN="$bin" go install -ldflags '-s -w' "$module"/{controller,speaker}"@v$METALLB"
     for name in controller speaker; do
         mv "$bin/$name" "$bin/metallb-$name"
     done
@@ -185,40 +218,43 @@ build_metallb() {
     rm -rf "$bin"/metallb-{crds,chart}
     cp -r --no-preserve=mode "$directory/config/crd/bases" "$bin/metallb-crds"
     cp -r --no-preserve=mode "$directory/charts/metallb" "$bin/metallb-chart"
-    echo "$METALLB" >"$bin/.metallb-controller.stamp"
+    mark_built "$bin/metallb-controller" "$METALLB"
 }
 
-# build_release NAME COMMIT: builds an earlier release for the upgrade scenarios. It shares the target directory for its
-# dependencies, so it must be built before the current sources. A shallow clone lacks the commit, and those scenarios are
-# then reported as skipped.
+# build_release COMMIT: builds an earlier release for the upgrade scenarios. A shallow clone lacks the commit, and those
+# scenarios are then reported as skipped.
 build_release() {
-    local name=$1 commit=$2 directory=$TESTBED_CACHE/previous
-    ! up_to_date "$name" "$commit" || return 0
+    local commit=$1 directory=$TESTBED_CACHE/previous
+    ! up_to_date "$bin/vipcast-$commit" "$commit" || return 0
     git -C "$repo" cat-file -e "$commit^{commit}" 2>/dev/null || return 0
     rm -rf "$directory"
     mkdir -p "$directory"
     # With the times of the commit, cargo would take the release that it built before for this one.
     git -C "$repo" archive "$commit" | tar -x --touch -C "$directory"
+    # The release shares the compiled dependencies of the current sources. An empty test gives them the same features.
+    echo '//! Empty.' >"$directory/tests/empty.rs"
     quiet "building the release $commit (2 to 7 minutes on two cores)" \
-        "$cargo" build --locked --manifest-path "$directory/Cargo.toml" --target-dir "${target:?}" --bin vipcast
-    cp --remove-destination "$target/debug/vipcast" "$bin/$name"
+        env CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false "$cargo" build --locked --workspace --bin vipcast --test empty \
+        --manifest-path "$directory/Cargo.toml" --target-dir "${target:?}"
+    cp --remove-destination "$target/debug/vipcast" "$bin/vipcast-$commit"
     rm -r "$directory"
-    echo "$commit" >"$bin/.$name.stamp"
+    mark_built "$bin/vipcast-$commit" "$commit"
 }
 
 # Debian's kernel and an initramfs, for scenarios that need features the host kernel may lack.
 build_machine() {
     local stamp directory=$TESTBED_CACHE/machine
     [ "$(uname -m)" = x86_64 ] || return 0
+    install_packages "qemu-system-x86 qemu-system-x86_64"
     stamp=$(sha256sum <"$repo/gobgp-testbed/machine/init")
-    ! up_to_date machine.initrd "$stamp" || return 0
+    ! up_to_date "$bin/machine.initrd" "$stamp" || return 0
     rm -rf "$directory"
     mkdir -p "$directory"
     quiet "fetching Debian's kernel" fetch_kernel "$directory"
     quiet "building the initramfs" build_initramfs "$directory" "$bin/machine.initrd"
     cp "$directory"/boot/vmlinuz-* "$bin/machine.kernel"
     rm -r "$directory"
-    echo "$stamp" >"$bin/.machine.initrd.stamp"
+    mark_built "$bin/machine.initrd" "$stamp"
 }
 
 fetch_kernel() (
@@ -247,6 +283,12 @@ build_initramfs() (
     chmod +x "$2"
 )
 
+# up_to_date PROGRAM STAMP: whether the program at this path was built from the sources that STAMP identifies.
 up_to_date() {
-    [ -x "$bin/$1" ] && [ -f "$bin/.$1.stamp" ] && [ "$(<"$bin/.$1.stamp")" = "$2" ]
+    local file=${1%/*}/.${1##*/}.stamp
+    [ -x "$1" ] && [ -f "$file" ] && [ "$(<"$file")" = "$2" ]
+}
+
+mark_built() {
+    echo "$2" >"${1%/*}/.${1##*/}.stamp"
 }

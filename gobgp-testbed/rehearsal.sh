@@ -19,7 +19,7 @@ run_rehearse() {
     require_rust
     require_go
     install_packages "$REHEARSAL_PACKAGES"
-    build_programs
+    select_kubernetes first
     # The packages take their manual page and shell completions from this binary.
     build_testbed
     unlock
@@ -129,8 +129,8 @@ check_registry() {
     done
 
     export HELM_REGISTRY_CONFIG=$target/helm.json
-    "$bin/helm" registry login "$registry" --username "$REGISTRY_USER" --password-stdin <<<"$GH_TOKEN"
-    "$bin/helm" template "oci://${1%:*}/charts/vipcast" --version "$(version)" | grep -F "image: \"$1\""
+    "$TESTBED_KUBERNETES/helm" registry login "$registry" --username "$REGISTRY_USER" --password-stdin <<<"$GH_TOKEN"
+    "$TESTBED_KUBERNETES/helm" template "oci://${1%:*}/charts/vipcast" --version "$(version)" | grep -F "image: \"$1\""
 }
 
 # check_release_page DIRECTORY IMAGE

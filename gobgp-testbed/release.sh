@@ -2,6 +2,11 @@
 # Release artifacts. Sourced by gobgp-testbed/run, which defines say, die, quiet, cargo_tool, $repo, $cargo, $bin, $target
 # and $everything.
 
+readonly CARGO_SBOM=0.10.0
+readonly PACKAGING="
+lowdown         lowdown
+systemd         systemd-analyze
+"
 readonly BUILDERS="
 buildah buildah
 jq      jq
@@ -20,7 +25,7 @@ armhf linux/arm/v7 armv7-unknown-linux-gnueabihf arm-linux-gnueabihf
 # native binary.
 run_image() {
     local architecture
-    prepare_prerequisites
+    prepare_prerequisites all
     build_testbed
     build_release_binary
     for architecture; do
@@ -136,6 +141,7 @@ run_release() {
     grep -q "^## $version\b" docs/CHANGELOG.md || die "docs/CHANGELOG.md has no entry for $version"
     run_image amd64 arm64 armhf
     lock
+    install_packages "$PACKAGING"
     assemble_artifacts "$directory" "$image"
     cargo_tool cargo-sbom "$CARGO_SBOM" "about a minute"
     "$bin/cargo-sbom" --cargo-package vipcast --output-format spdx_json_2_3 >"$directory/vipcast-$version.spdx.json"
@@ -154,7 +160,7 @@ run_publish() {
     lock
     require_go
     install_packages "$PUBLISHERS"
-    build_programs
+    select_kubernetes first
     publish "$target/release-$(version)" "$image"
 }
 
@@ -211,7 +217,7 @@ publish() (
     chart=$directory/vipcast-chart-$(version).tgz
     [ -f "$directory/SHA256SUMS" ] || die "$directory has no release; run gobgp-testbed/run release ${image%:*}"
     (cd "$directory" && sha256sum --check --quiet SHA256SUMS) || die "files in $directory have changed since the build"
-    grep -qF "image: \"$image\"" <<<"$("$bin/helm" template "$chart")" ||
+    grep -qF "image: \"$image\"" <<<"$("$TESTBED_KUBERNETES/helm" template "$chart")" ||
         die "the chart does not use the image $image; run gobgp-testbed/run release ${image%:*}"
 
     scratch=$(mktemp -d)
@@ -220,7 +226,7 @@ publish() (
     export REGISTRY_AUTH_FILE=$scratch/auth.json HELM_REGISTRY_CONFIG=$scratch/auth.json
     local_buildah login --username "$REGISTRY_USER" --password-stdin "${image%%/*}" <<<"$GH_TOKEN"
     quiet "pushing the image" push_image "$directory" "$image" "$scratch/digest"
-    quiet "pushing the chart" "$bin/helm" push "$chart" "oci://${image%:*}/charts"
+    quiet "pushing the chart" "$TESTBED_KUBERNETES/helm" push "$chart" "oci://${image%:*}/charts"
     release_notes "$image" "$(<"$scratch/digest")" >"$scratch/notes.md"
     quiet "writing the release page" write_release_page "$directory" "$scratch/notes.md"
     say "published $image@$(<"$scratch/digest")"
@@ -294,10 +300,11 @@ CONTROL
     rm -r "$root"
 }
 
-# Checks release packaging on every test run, without the slow image build.
+# Checks release packaging without the slow image build.
 check_packaging() {
     local copied missing root dpkg
-    shellcheck --severity=warning --external-sources gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/*.sh
+    # Building an earlier release replaces the files in target/debug that Cargo does not name by their hash.
+    "$cargo" build --locked "${everything[@]}" --lib --bins --tests
     copied=$(sed -n 's/^COPY \([[:alpha:]].*\) .*/\1/p' Containerfile | tr ' \n' '||')
     missing=$(tr ' ' '\n' <"$target/debug/vipcast.d" | sed "1d; s,^$repo/,," | grep -vE "^(${copied%|})(/|$)") || true
     [ -z "$missing" ] || die "the build needs $missing, which the Containerfile does not copy"
@@ -322,7 +329,6 @@ check_packaging() {
 # Links the debug build statically, as the Containerfile does, and tests that it never uses the host's NSS modules.
 try_static() {
     local program=$target/testbed/vipcast-static
-    "$cargo" build --locked "${everything[@]}" --lib --tests
     rustc --edition 2024 -C target-feature=+crt-static -C strip=debuginfo -L "dependency=$target/debug/deps" \
         --extern "vipcast=$target/debug/libvipcast.rlib" -o "$program" src/main.rs
     check_ignores_nss "$program"

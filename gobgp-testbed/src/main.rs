@@ -16,10 +16,13 @@ Test vipcast against real routers and Kubernetes API servers in network namespac
 Usage: testbed COMMAND
 
 Tests:
-  test [--workers N] [--repeat N] [NAME...]
-                                Run all scenarios, or those whose name contains a NAME, in parallel. Only set-up and
-                                timing failures are retried, once. --repeat runs each N times, without retries
-  list                          List the scenarios
+  test [--all] [--workers N] [--repeat N] [NAME...]
+                                Run the scenarios of the first tier, of both (--all), or those whose name contains a
+                                NAME, in parallel. Only set-up, timing and starved failures are retried, once.
+                                --repeat runs each N times, without retries
+  prerequisites [--all] [NAME...]
+                                List the programs that gobgp-testbed/run builds only for these scenarios
+  list                          List the scenarios and their tiers
   interop [NAME...]             Test every router with every session type; a full run writes docs/interop.md
   soak MINUTES [--mode arp|bgp] [--seed N]
                                 Inject random faults, and check ownership and the cause of every move
@@ -51,6 +54,7 @@ Other commands:
 
 Environment:
   TESTBED_CACHE                 Cache directory (default: ~/.cache/vipcast-testbed)
+  TESTBED_KUBERNETES            Directory with Kubernetes, helm and kustomize (default: those built in the cache)
   VIPCAST_BIN                   The vipcast binary to test (default: next to this program)
   KUBEBUILDER_ASSETS            Directory with kube-apiserver and, optionally, etcd";
 
@@ -101,6 +105,7 @@ fn run_suite_command(args: &[&str]) -> Result<ExitCode> {
         ["handover", count] => scenarios::handovers(count.parse().context("handover requires a number")?)?,
         ["interop", names @ ..] => interop::run(names)?,
         ["soak", arguments @ ..] => soak::run(arguments)?,
+        ["prerequisites", arguments @ ..] => scenarios::prerequisites(arguments)?,
         ["list"] => scenarios::list(),
         ["work", dir] => scenarios::work(Path::new(dir))?,
         other => run_internal_command(other)?,

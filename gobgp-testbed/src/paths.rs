@@ -51,20 +51,31 @@ fn cache_dir() -> Result<PathBuf> {
     Ok(home.join(".cache/vipcast-testbed"))
 }
 
-/// A program built from Go and cached: `$TESTBED_CACHE/bin/<name>`.
+/// A program that `gobgp-testbed/run` has built: `$TESTBED_CACHE/bin/<name>`.
 ///
 /// # Errors
 /// If it has not been built.
 pub fn cached(name: &str) -> Result<PathBuf> {
-    require_existing(cache_dir()?.join("bin").join(name), "gobgp-testbed/run setup builds it")
+    require_existing(cache_dir()?.join("bin").join(name), "use gobgp-testbed/run, which builds it")
 }
 
-/// The file that records the duration of each scenario.
+/// A Kubernetes component, `helm` or `kustomize`, from the directory in `TESTBED_KUBERNETES`. The default is the one
+/// that was built from source.
 ///
 /// # Errors
-/// If there is no cache.
-pub fn durations() -> Result<PathBuf> {
-    Ok(cache_dir()?.join("durations"))
+/// If it is missing.
+pub fn kubernetes(name: &str) -> Result<PathBuf> {
+    let dir = match path_from_environment("TESTBED_KUBERNETES") {
+        Some(dir) => dir,
+        None => cache_dir()?.join("kubernetes-source/bin"),
+    };
+    require_existing(dir.join(name), "use gobgp-testbed/run, which installs it")
+}
+
+/// The file in which a test run updates the scenarios' durations, from `TESTBED_DURATIONS`.
+#[must_use]
+pub fn durations() -> Option<PathBuf> {
+    path_from_environment("TESTBED_DURATIONS")
 }
 
 /// The file for a screenshot of the status page, from `TESTBED_PICTURE`.
@@ -89,7 +100,7 @@ fn envtest_asset(name: &str) -> Option<PathBuf> {
 /// # Errors
 /// If it is missing.
 pub fn kube_apiserver() -> Result<PathBuf> {
-    envtest_asset("kube-apiserver").map_or_else(|| cached("kube-apiserver"), Ok)
+    envtest_asset("kube-apiserver").map_or_else(|| kubernetes("kube-apiserver"), Ok)
 }
 
 /// The etcd server.

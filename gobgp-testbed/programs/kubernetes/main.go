@@ -1,4 +1,4 @@
-// Kubernetes is a multi-call binary of the upstream Kubernetes components and etcd, at the versions pinned in go.mod.
+// Kubernetes is a multi-call binary of the upstream Kubernetes components, at the version pinned in go.mod.
 // The name under which it is invoked selects the component.
 package main
 
@@ -6,12 +6,9 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/signal"
 	"path/filepath"
-	"syscall"
 
 	"github.com/spf13/cobra"
-	"go.etcd.io/etcd/server/v3/etcdmain"
 	"k8s.io/component-base/cli"
 	_ "k8s.io/component-base/logs/json/register"          // --logging-format=json
 	_ "k8s.io/component-base/metrics/prometheus/clientgo" // client-go's metrics
@@ -43,13 +40,6 @@ func main() {
 		errors.HandleError(kubeadm.Run())
 	case "kubectl":
 		kubectl.CheckErr(cli.RunNoErrOutput(cmd.NewDefaultKubectlCommand()))
-	case "etcd":
-		etcdmain.Main(os.Args)
-	case "pause":
-		// The sandbox container, which keeps a pod's namespaces alive until it is terminated.
-		signals := make(chan os.Signal, 1)
-		signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
-		<-signals
 	default:
 		fmt.Fprintf(os.Stderr, "unknown Kubernetes component %q\n", name)
 		os.Exit(2)

@@ -32,7 +32,7 @@ pub(super) fn start_in(mode: ProxyMode, node: &Host, address: Ipv4Addr, kubeconf
         ProxyMode::Nftables => "nftables",
     };
     node.sysctl(&["net.ipv4.ip_forward=1"])?;
-    node.spawn("kubeproxy", &paths::cached("kube-proxy")?, |command| {
+    node.spawn("kubeproxy", &paths::kubernetes("kube-proxy")?, |command| {
         command.args([
             format!("--kubeconfig={}", kubeconfig.display()),
             format!("--hostname-override={}", node.name()),

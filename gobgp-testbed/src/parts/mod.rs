@@ -43,6 +43,7 @@ pub mod probe;
 pub mod prometheus;
 pub mod readme;
 mod records;
+pub mod release;
 pub mod responders;
 pub mod rib;
 pub mod router;

@@ -49,7 +49,7 @@ impl Node {
         fs::set_permissions(dir.join("systemctl"), Permissions::from_mode(0o755))?;
 
         // The node's commands find the stand-in `systemctl` first, and then the programs under test.
-        let kubernetes = paths::cached("kubernetes")?;
+        let kubernetes = paths::kubernetes("kubelet")?;
         let vipcast = paths::vipcast()?;
         let kubernetes_dir = kubernetes.parent().unwrap_or(Path::new("/")).display();
         let vipcast_dir = vipcast.parent().unwrap_or(Path::new("/")).display();

@@ -19,6 +19,7 @@ mod upgrade;
 
 use self::fabric_upgrade::Fence;
 use super::{Run, Scenario};
+use crate::parts::release::Release;
 
 pub(super) const FAST: &[Scenario] = &[
     Scenario {
@@ -62,7 +63,7 @@ pub(super) const FAST: &[Scenario] = &[
     },
     Scenario {
         name: "72-fast-upgrade",
-        description: "BGP: a rolling upgrade from the previous release and the rollback lose no traffic, and its \
+        description: "BGP: a rolling upgrade from baa83df and the rollback lose no traffic, and its \
              leader is not preempted",
         run: Run::Cluster(upgrade::run),
     },
@@ -126,12 +127,17 @@ pub(super) const FAST: &[Scenario] = &[
         name: "75-fabric-upgrade",
         description: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping \
              to the VIP or to Services",
-        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, "79f0222", Fence::Enabled)),
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Format3, Fence::Enabled)),
     },
     Scenario {
         name: "75-fabric-upgrade-defaults",
         description: "as above, from 3aa90bb with the README's flags: each step loses at most two pings",
-        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, "3aa90bb", Fence::Default)),
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Format4, Fence::Default)),
+    },
+    Scenario {
+        name: "75-fabric-upgrade-latest",
+        description: "as above, from the latest release",
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Latest, Fence::Default)),
     },
     Scenario {
         name: "76-steady-router",

@@ -81,7 +81,7 @@ mod worker;
 use anyhow::Result;
 
 pub use handover::handovers;
-pub use runner::{churn, list, run_tests};
+pub use runner::{churn, list, prerequisites, run_tests};
 pub use worker::work;
 
 use crate::cluster::Cluster;

@@ -7,7 +7,10 @@ mod phase;
 mod plan;
 mod pool;
 mod report;
+mod tier;
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
@@ -20,20 +23,38 @@ use self::phase::Phase;
 use self::plan::{Job, Plan};
 use self::pool::{Pool, Verbosity};
 use self::report::{Attempt, Report};
-use super::{all, bad_input};
-use crate::clock;
+use self::tier::{Prerequisite, Tier};
+use super::{Scenario, all, bad_input};
 use crate::outcome::Outcome;
 use crate::run::Run;
 use crate::site::{Site, check_tools};
+use crate::{clock, paths};
 
 /// Scenarios mostly wait, so there are more workers than CPUs. They all run only while CPU time is spare.
 const WORKERS_PER_TWO_CPUS: usize = 5;
 
-/// Prints the name and description of every scenario.
+/// Prints the name, tier and description of every scenario.
 pub fn list() {
     for scenario in all() {
-        println!("{:24} {}", scenario.name, scenario.description);
+        let tier = match Tier::of(scenario.name) {
+            Tier::First => 1,
+            Tier::Second => 2,
+        };
+        println!("{:28} {tier}  {}", scenario.name, scenario.description);
     }
+}
+
+/// Prints what `gobgp-testbed/run` must build before `test` can run with these arguments.
+///
+/// # Errors
+/// If an argument is invalid or a name matches no scenario.
+pub fn prerequisites(arguments: &[&str]) -> Result<()> {
+    let scenarios = select(&Options::parse(arguments)?)?;
+    let needed: BTreeSet<_> = scenarios.iter().filter_map(|scenario| Prerequisite::of(scenario.name)).collect();
+    for prerequisite in needed {
+        println!("{prerequisite}");
+    }
+    Ok(())
 }
 
 /// Runs the scenario `21-churn` with `count` connections. This may take minutes.
@@ -46,7 +67,7 @@ pub fn churn(count: u32) -> Result<()> {
     bad_input::churn(&mut site, count)
 }
 
-/// Runs `test [--workers N] [--repeat N] [NAME...]`.
+/// Runs `test [--all] [--workers N] [--repeat N] [NAME...]`.
 ///
 /// A scenario that failed in set-up, only missed a timing bound or was starved is retried once, alone. Any other
 /// failure is final, and so is every failure with `--repeat`.
@@ -54,14 +75,16 @@ pub fn churn(count: u32) -> Result<()> {
 /// # Errors
 /// If an argument is invalid, no scenario matches or a required tool is missing.
 pub fn run_tests(arguments: &[&str]) -> Result<ExitCode> {
-    let Options { filters, workers, repeat } = Options::parse(arguments)?;
-    let selected = Job::list(all().filter(|scenario| is_selected(scenario.name, &filters)), repeat);
-    ensure!(!selected.is_empty(), "no scenario matches {filters:?}; see `testbed list`");
+    let options = Options::parse(arguments)?;
+    let scenarios = select(&options)?;
+    let left_out = all().count() - scenarios.len();
+    let Options { filters, workers, repeat, .. } = options;
+    let selected = Job::list(scenarios.into_iter(), repeat);
     check_tools()?;
 
     let mut run = Run::begin()?;
     let retry_dir = run.dir().join("retry");
-    std::fs::create_dir(&retry_dir)?;
+    fs::create_dir(&retry_dir)?;
 
     let verbosity = if filters.is_empty() { Verbosity::Failures } else { Verbosity::All };
     let mut scheduler = Scheduler::new(workers, verbosity);
@@ -79,18 +102,31 @@ pub fn run_tests(arguments: &[&str]) -> Result<ExitCode> {
 
     // Tear down first, so that the totals are the last line of output.
     drop(run);
+    if filters.is_empty() && left_out > 0 {
+        println!("The {left_out} scenarios of the second tier did not run; `gobgp-testbed/run test --all` runs them.");
+    }
     println!("\n{report}");
 
     for attempt in report.results().filter(|attempt| attempt.outcome == Outcome::Passed) {
         scheduler.durations.record(attempt.name, attempt.duration);
     }
-    scheduler.durations.save()?;
+    if let Some(file) = paths::durations() {
+        fs::write(file, scheduler.durations.to_string())?;
+    }
     Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Without filters, every scenario is selected.
-fn is_selected(name: &str, filters: &[&str]) -> bool {
-    filters.is_empty() || filters.iter().any(|filter| matches_filter(name, filter))
+/// The scenarios that match a filter or, without filters, those of the tiers.
+fn select(options: &Options<'_>) -> Result<Vec<&'static Scenario>> {
+    let Options { tier, filters, .. } = options;
+    if filters.is_empty() {
+        return Ok(all().filter(|scenario| Tier::of(scenario.name) <= *tier).collect());
+    }
+    for filter in filters {
+        let is_known = all().any(|scenario| matches_filter(scenario.name, filter));
+        ensure!(is_known, "no scenario matches {filter:?}; see `testbed list`");
+    }
+    Ok(all().filter(|scenario| filters.iter().any(|filter| matches_filter(scenario.name, filter))).collect())
 }
 
 /// A filter that is a complete name selects only that scenario. Any other filter matches as a substring.
@@ -111,7 +147,7 @@ impl Scheduler {
     fn new(max_workers: Option<usize>, verbosity: Verbosity) -> Self {
         let cpus = available_parallelism().map_or(1, usize::from);
         let max_workers = max_workers.unwrap_or((WORKERS_PER_TWO_CPUS * cpus).div_ceil(2));
-        Self { cpus, max_workers, verbosity, durations: Durations::load() }
+        Self { cpus, max_workers, verbosity, durations: Durations::committed() }
     }
 
     /// Runs the jobs one phase after the other, and writes their logs to `dir`.
@@ -144,5 +180,29 @@ impl Scheduler {
     fn run_jobs(&self, dir: &Path, jobs: Vec<Job>, workers: usize) -> Vec<Attempt> {
         let plan = Plan::new(jobs, &self.durations, workers);
         Pool::new(dir, plan, self.cpus, self.verbosity).run()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn selected(arguments: &[&str]) -> Result<Vec<&'static str>> {
+        let scenarios = select(&Options::parse(arguments)?)?;
+        Ok(scenarios.iter().map(|scenario| scenario.name).collect())
+    }
+
+    #[test]
+    fn the_second_tier_runs_with_all_or_by_name() {
+        let first_tier = selected(&[]).unwrap();
+        assert!(first_tier.contains(&"75-fabric-upgrade-latest"));
+        assert!(!first_tier.contains(&"82-metallb-vrf"));
+        assert_eq!(selected(&["--all"]).unwrap().len(), all().count());
+        assert_eq!(selected(&["82-metallb-vrf"]).unwrap(), ["82-metallb-vrf"]);
+    }
+
+    #[test]
+    fn a_mistyped_name_is_an_error_beside_a_correct_one() {
+        assert!(selected(&["03-kill", "03-kil1"]).is_err());
     }
 }

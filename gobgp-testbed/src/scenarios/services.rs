@@ -173,13 +173,18 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-upgrade",
-        description: "a rolling upgrade from the previous release, and the rollback, keep one owner per address",
+        description: "a rolling upgrade from baa83df, and the rollback, keep one owner per address",
         run: Run::Cluster(upgrade::one_lease),
     },
     Scenario {
         name: "80-services-upgrade-each",
         description: "the same with --servicesElection, whose leases stay in force while the previous release runs",
         run: Run::Cluster(upgrade::with_election),
+    },
+    Scenario {
+        name: "80-services-upgrade-latest",
+        description: "the same from the latest release, whose plan stays in force",
+        run: Run::Cluster(upgrade::from_latest),
     },
     Scenario {
         name: "80-services-shards",

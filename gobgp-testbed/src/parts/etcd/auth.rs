@@ -23,12 +23,8 @@ impl Etcd {
     /// If etcd does not start or rejects a command.
     pub fn start_with_auth(member_host: MemberHost, pki: &Pki) -> Result<Self> {
         let (_, address) = member_host;
-        // Debian's etcd lacks `--listen-client-http-urls`, so this uses the one in the Kubernetes binary. That binary
-        // runs the program that its file name selects.
-        let program = pki.ca.with_file_name("etcd");
-        if !program.exists() {
-            std::os::unix::fs::symlink(paths::cached("kubernetes")?, &program)?;
-        }
+        // Debian's etcd lacks `--listen-client-http-urls`, so this uses the one that was built from source.
+        let program = paths::cached("etcd")?;
 
         let initial_cluster = format_initial_cluster(std::slice::from_ref(&member_host));
         let http_flag = format!("--listen-client-http-urls={}", Self::http_only_endpoints(address).join(","));

@@ -145,7 +145,7 @@ impl Installation {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig.display());
         let cache = format!("--cache-dir={}", self.api.host.file("kubectl").display());
         let args: Vec<&str> = [kubeconfig.as_str(), &cache].into_iter().chain(args.split(' ')).collect();
-        self.api.host.exec(paths::cached("kubectl")?, &args)
+        self.api.host.exec(paths::kubernetes("kubectl")?, &args)
     }
 
     /// The objects that `vipcast manifest` prints with these arguments.

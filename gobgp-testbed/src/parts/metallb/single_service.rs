@@ -100,6 +100,6 @@ impl<'a> Kubectl<'a> {
     fn run(&self, arguments: &str) -> Result<()> {
         let mut args = vec!["--kubeconfig", &self.kubeconfig];
         args.extend(arguments.split(' '));
-        self.host.exec(paths::cached("kubectl")?, &args).map(drop)
+        self.host.exec(paths::kubernetes("kubectl")?, &args).map(drop)
     }
 }

@@ -77,7 +77,7 @@ pub fn busybox_image(dir: &Path) -> Result<PathBuf> {
 /// # Errors
 /// If a file cannot be written.
 pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
-    let kubeadm = paths::cached("kubeadm")?;
+    let kubeadm = paths::kubernetes("kubeadm")?;
     // Without a version, kubeadm would look up the latest release on the internet.
     let version = capture(Command::new(&kubeadm).args(["version", "-o", "short"]))?;
     let image_list =
@@ -85,11 +85,17 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
     let names: Vec<&str> = image_list.lines().chain(["registry.k8s.io/pause:latest"]).collect();
 
     let root = dir.join("kubernetes");
-    let programs = root.join("usr/local/bin");
-    copy_into(&root, &paths::cached("kubernetes")?, "/usr/local/bin/kubernetes")?;
-    // The Kubernetes binary runs the program that its file name selects.
-    for applet in ["etcd", "kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "pause"] {
-        symlink("kubernetes", programs.join(applet))?;
+    // conda-forge's programs need the dynamic loader, which `ldd` lists only for a program that also has libraries.
+    copy_libraries(&root, Path::new("/bin/true"))?;
+    for name in ["etcd", "pause"] {
+        copy_into(&root, &paths::cached(name)?, &format!("/usr/local/bin/{name}"))?;
+    }
+    for name in ["kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler"] {
+        // Built from source, the components are links to one large binary, which the image needs only once.
+        let program = paths::kubernetes(name)?.canonicalize()?;
+        let target = format!("/usr/local/lib/{}", program.file_name().unwrap_or_default().display());
+        copy_into(&root, &program, &target)?;
+        symlink(&target, root.join("usr/local/bin").join(name))?;
     }
     pack_image(&root, "/usr/local/bin/pause", &names)
 }

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::Layout;
 use crate::lab::node_numbers;
-use crate::outcome::skip;
+use crate::parts::release::Release;
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::{clock, paths};
@@ -25,7 +25,7 @@ const FENCE_STEP: u8 = 3;
 pub(super) enum Fence {
     /// The whole fabric prefers the successor's route before the old one is withdrawn.
     Enabled,
-    /// Earlier releases send the ORIGIN IGP, which no successor's route can displace. Their leaf then has no route from
+    /// Releases up to 3aa90bb send the ORIGIN IGP, which no successor's route can displace. Their leaf then has no route from
     /// the withdrawal until the spine sends the other one.
     Default,
 }
@@ -50,10 +50,8 @@ impl Fence {
 }
 
 /// Replaces the nodes one at a time, first with the current release and then with the earlier `release` again.
-pub(super) fn run(cluster: &mut Cluster, release: &str, fence: Fence) -> Result<()> {
-    let Ok(old_release) = paths::cached(&format!("vipcast-{release}")) else {
-        return skip(&format!("the release {release} was not built, because this checkout lacks its commit"));
-    };
+pub(super) fn run(cluster: &mut Cluster, release: Release, fence: Fence) -> Result<()> {
+    let old_release = release.program()?;
     let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| fence.configure(spec, &old_release))?;
     for router in racks.fabric.routers() {
         // On a busy machine, a router that waits for a CPU would lose pings. Real-time scheduling is best effort.

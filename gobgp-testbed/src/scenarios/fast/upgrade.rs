@@ -13,11 +13,11 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, VIP, VIP6, next_node, node_address, node_numbers};
 use crate::nodes::{Fault, Nodes};
-use crate::outcome::skip;
+use crate::parts::release::Release;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::health::candidate_lease::{Health, expect_health};
-use crate::{clock, paths, wait};
+use crate::{clock, wait};
 
 /// Four times the delay of an early takeover, and shorter than the lease.
 const LINK_FAILURE: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ const LINK_FAILURE: Duration = Duration::from_secs(2);
 const NOTICE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Release {
+enum Version {
     /// The last release without heartbeats.
     Previous,
     Current,
@@ -33,13 +33,11 @@ enum Release {
 
 /// Upgrades the followers and then the leader, and rolls back in the same order. The client must notice no step.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let Ok(previous_binary) = paths::cached("vipcast-previous") else {
-        return skip("the previous release was not built, because this checkout lacks its commit");
-    };
+    let previous_binary = Release::Format2.program()?;
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let mut rollout = Rollout { cluster, nodes: Nodes::default(), bird, previous_binary };
     for node in node_numbers() {
-        rollout.start(node, Release::Previous)?;
+        rollout.start(node, Version::Previous)?;
     }
     let client = Client::routed(&rollout.cluster.site)?.dual_stack()?;
     let leader = client.wait_owner()?;
@@ -47,21 +45,21 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let second_follower = next_node(first_follower);
 
     let from = clock::now();
-    rollout.replace(first_follower, Release::Current)?;
-    rollout.replace(second_follower, Release::Current)?;
+    rollout.replace(first_follower, Version::Current)?;
+    rollout.replace(second_follower, Version::Current)?;
     client.expect_outage_below("upgrade of the followers", from, MAX_GAP)?;
     rollout.expect_not_preempted(leader)?;
     // Wait for replies to resume, so that the link failure does not count as an outage of the next step.
     client.wait_owner()?;
 
     let from = clock::now();
-    rollout.replace(leader, Release::Current)?;
+    rollout.replace(leader, Version::Current)?;
     rollout.wait_heartbeats()?;
     client.expect_outage_below("upgrade of the leader", from, MAX_GAP)?;
 
     let from = clock::now();
     for node in [first_follower, second_follower, leader] {
-        rollout.replace(node, Release::Previous)?;
+        rollout.replace(node, Version::Previous)?;
     }
     client.expect_outage_below("rollback", from, MAX_GAP)
 }
@@ -76,9 +74,9 @@ struct Rollout<'a> {
 
 impl Rollout<'_> {
     /// Starts a node, and waits until it could take over.
-    fn start(&mut self, node: u8, release: Release) -> Result<()> {
+    fn start(&mut self, node: u8, version: Version) -> Result<()> {
         let mut spec = self.cluster.spec(node, &[&self.bird])?.flag("address", format!("{VIP},{VIP6}"));
-        if release == Release::Previous {
+        if version == Version::Previous {
             spec = spec.program(self.previous_binary.clone());
         }
         self.nodes.start(&mut self.cluster.site, node, spec)?;
@@ -87,9 +85,9 @@ impl Rollout<'_> {
     }
 
     /// Stops a node gracefully, and starts it with this release.
-    fn replace(&mut self, node: u8, release: Release) -> Result<()> {
+    fn replace(&mut self, node: u8, version: Version) -> Result<()> {
         self.nodes.vipcast(node)?.terminate(TIMEOUT)?;
-        self.start(node, release)
+        self.start(node, version)
     }
 
     /// Waits until the leader has successors that acknowledge its heartbeats.

@@ -40,7 +40,7 @@ pub(super) fn render(host: &Host, chart: &Path, values: &str) -> Result<Vec<Valu
 fn render_for(host: &Host, chart: &Path, namespace: &str, version: &str, values: &str) -> Result<Vec<Value>> {
     let chart = chart.display().to_string();
     let args = ["template", "vipcast", &chart, "--namespace", namespace, "--kube-version", version, "--set", values];
-    let mut objects = documents(&host.exec(paths::cached("helm")?, &args)?)?;
+    let mut objects = documents(&host.exec(paths::kubernetes("helm")?, &args)?)?;
     // A template that renders nothing leaves an empty document.
     objects.retain(|object| !object.is_null());
     Ok(objects)
@@ -54,7 +54,7 @@ fn find_kind<'a>(objects: &'a [Value], kind: &str) -> Result<&'a Value> {
 /// kustomize base, which a unit test compares with `vipcast manifest`.
 pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
     let chart = docs("chart");
-    host.exec(paths::cached("helm")?, &["lint", "--strict", &chart.display().to_string()])?;
+    host.exec(paths::kubernetes("helm")?, &["lint", "--strict", &chart.display().to_string()])?;
 
     check_defaults(host, &chart, base)?;
     check_invalid_values(host, &chart)?;
@@ -225,7 +225,7 @@ fn check_flow_schema(host: &Host, chart: &Path) -> Result<()> {
     fs::create_dir_all(&overlay)?;
     host.exec("cp", &["-rT", &docs("kustomize").display().to_string(), &overlay.join("base").display().to_string()])?;
     fs::write(overlay.join("kustomization.yaml"), "{namespace: lb, resources: [base, base/flowschema]}")?;
-    let built = documents(&host.exec(paths::cached("kustomize")?, &["build", &overlay.display().to_string()])?)?;
+    let built = documents(&host.exec(paths::kubernetes("kustomize")?, &["build", &overlay.display().to_string()])?)?;
     let rendered = render_for(host, chart, "lb", "1.29.0", WITH_VIP)?;
     let spec = find_kind(&built, "FlowSchema")?.get("spec");
     ensure!(spec == find_kind(&rendered, "FlowSchema")?.get("spec"), "the overlay's FlowSchema has {spec:?}");

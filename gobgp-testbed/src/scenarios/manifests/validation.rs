@@ -51,7 +51,7 @@ pub(super) fn packages(cluster: &mut Cluster) -> Result<()> {
     make_account(&api, "kube-vip")?;
     let node = cluster.site.node(1)?;
     let directory = chart::docs("kustomize").display().to_string();
-    let yaml = node.exec(paths::cached("kustomize")?, &["build", &directory])?;
+    let yaml = node.exec(paths::kubernetes("kustomize")?, &["build", &directory])?;
     let base = documents(&yaml)?;
     chart::check(node, &base)?;
 

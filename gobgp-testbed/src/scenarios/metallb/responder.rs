@@ -13,12 +13,13 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, next_node, node_address, node_host_number, node_numbers};
-use crate::outcome::{skip, timing};
+use crate::outcome::timing;
 use crate::parts::api::NODES;
 use crate::parts::arp::Observer;
 use crate::parts::egress::{AnnounceMode, EGRESS, EgressFixture, wait_sources};
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::pods::{Pod, set_ready_endpoints};
+use crate::parts::release::Release;
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::RouterKind;
 use crate::parts::service::Service;
@@ -55,9 +56,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 
 /// The release 3aa90bb binds the addresses, and filters their ports.
 pub(super) fn upgrade(cluster: &mut Cluster) -> Result<()> {
-    let Ok(previous) = paths::cached("vipcast-3aa90bb") else {
-        return skip("the release 3aa90bb was not built, because this checkout lacks its commit");
-    };
+    let previous = Release::Format4.program()?;
     let mut fixture = Fixture::start(cluster, &previous)?;
     ensure!(expect_clean_kernels(cluster).is_err(), "the earlier release has bound nothing");
 

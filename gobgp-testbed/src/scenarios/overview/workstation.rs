@@ -50,7 +50,7 @@ impl Workstation {
 
     /// Runs `kubectl vipcast`.
     pub(super) fn run(&self, args: &[&str]) -> Result<Output> {
-        let mut command = self.host.command(paths::cached("kubectl")?);
+        let mut command = self.host.command(paths::kubernetes("kubectl")?);
         command.env("PATH", format!("{}:{}", self.plugins.display(), paths::SYSTEM_PATH));
         Ok(command.env("KUBECONFIG", &self.kubeconfig).arg("vipcast").args(args).output()?)
     }
@@ -62,7 +62,7 @@ impl Workstation {
         let manifest = self.host.exec(paths::vipcast()?, &args)?;
         fs::write(&file, manifest)?;
 
-        let mut command = self.host.command(paths::cached("kubectl")?);
+        let mut command = self.host.command(paths::kubernetes("kubectl")?);
         command.env("KUBECONFIG", &self.admin_kubeconfig).arg("--cache-dir").arg(self.host.file("cache"));
         capture(command.args([verb, "-f"]).arg(&file)).map(drop)
     }

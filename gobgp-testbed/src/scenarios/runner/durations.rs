@@ -1,23 +1,18 @@
-//! How long each scenario took when it last passed. The runner keeps this in the cache, to start slow scenarios first.
+//! How long each scenario takes, so that the runner can start slow scenarios first. The figures are committed in
+//! `gobgp-testbed/durations.txt`.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fmt;
 use std::time::Duration;
 
-use anyhow::Result;
-
-use crate::paths;
-
 /// The durations by scenario name.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Durations(BTreeMap<String, Duration>);
 
 impl Durations {
-    /// Reads the file of an earlier run. It only affects the order, so a missing file or an invalid line is ignored.
-    pub(super) fn load() -> Self {
-        let Ok(path) = paths::durations() else { return Self::default() };
-        let text = fs::read_to_string(path).unwrap_or_default();
-        Self(text.lines().filter_map(parse_line).collect())
+    /// The committed durations. They only affect the order, so an invalid line is ignored.
+    pub(super) fn committed() -> Self {
+        Self(include_str!("../../../durations.txt").lines().filter_map(parse_line).collect())
     }
 
     pub(super) fn of(&self, name: &str) -> Option<Duration> {
@@ -27,17 +22,32 @@ impl Durations {
     pub(super) fn record(&mut self, name: &str, duration: Duration) {
         self.0.insert(name.to_owned(), duration);
     }
+}
 
-    pub(super) fn save(&self) -> Result<()> {
-        let lines = self.0.iter().map(|(name, duration)| format!("{name} {:.1}\n", duration.as_secs_f64()));
-        fs::write(paths::durations()?, lines.collect::<String>())?;
-        Ok(())
+/// The format of the committed file.
+impl fmt::Display for Durations {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(name, duration)| writeln!(f, "{name} {:.0}", duration.as_secs_f64()))
     }
 }
 
 /// Parses `NAME SECONDS`.
 fn parse_line(line: &str) -> Option<(String, Duration)> {
     let (name, seconds) = line.split_once(' ')?;
-    let duration = Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?;
-    Some((name.to_owned(), duration))
+    Some((name.to_owned(), Duration::from_secs(seconds.parse().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenarios::all;
+
+    #[test]
+    fn the_committed_file_is_read_whole_and_names_only_scenarios() {
+        let durations = Durations::committed();
+        assert_eq!(durations.to_string(), include_str!("../../../durations.txt"));
+        for name in durations.0.keys() {
+            assert!(all().any(|scenario| scenario.name == name), "{name}");
+        }
+    }
 }

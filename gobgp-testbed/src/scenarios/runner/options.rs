@@ -2,10 +2,14 @@
 
 use anyhow::{Context, Result, bail};
 
+use super::tier::Tier;
+
 /// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Options<'a> {
-    /// Scenario names or parts of them. An empty list selects all scenarios.
+    /// The last tier that runs if there are no filters.
+    pub(super) tier: Tier,
+    /// Scenario names or parts of them, which select from both tiers.
     pub(super) filters: Vec<&'a str>,
     /// The default depends on the number of CPUs.
     pub(super) workers: Option<usize>,
@@ -19,9 +23,12 @@ impl<'a> Options<'a> {
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
+                "--all" => options.tier = Tier::Second,
                 "--workers" => options.workers = Some(parse_count(argument, arguments.next())?),
                 "--repeat" => options.repeat = Some(parse_count(argument, arguments.next())?),
-                _ if argument.starts_with("--") => bail!("test accepts --workers N and --repeat N, got {argument:?}"),
+                _ if argument.starts_with("--") => {
+                    bail!("test accepts --all, --workers N and --repeat N, got {argument:?}")
+                }
                 _ => options.filters.push(argument),
             }
         }
@@ -42,8 +49,11 @@ mod tests {
 
     #[test]
     fn options_and_names_come_in_any_order() {
-        let parsed = Options::parse(&["72", "--repeat", "10", "bfd", "--workers", "1"]).unwrap();
-        assert_eq!(parsed, Options { filters: vec!["72", "bfd"], workers: Some(1), repeat: Some(10) });
+        let parsed = Options::parse(&["72", "--repeat", "10", "bfd", "--all", "--workers", "1"]).unwrap();
+        assert_eq!(
+            parsed,
+            Options { tier: Tier::Second, filters: vec!["72", "bfd"], workers: Some(1), repeat: Some(10) }
+        );
         for invalid in [&["--repeat"][..], &["--repeat", "0"], &["--workers", "bfd"], &["--often"]] {
             assert!(Options::parse(invalid).is_err(), "{invalid:?}");
         }

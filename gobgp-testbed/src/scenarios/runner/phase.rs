@@ -69,6 +69,10 @@ const EXCLUSIVE: &[&str] = &[
     "82-metallb-vrf",
 ];
 
+/// Name prefixes of the scenarios that mostly watch, for minutes. They take no CPU's slot, although a list above matches:
+/// in the ordinary phase, only the CPU time that they use delays others.
+const WATCHING: &[&str] = &["75-fabric-stale"];
+
 /// A group of scenarios that run with the same number of workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -83,9 +87,11 @@ pub(super) enum Phase {
 impl Phase {
     pub(super) const ALL: [Self; 3] = [Self::Ordinary, Self::OnePerCpu, Self::Exclusive];
 
-    /// The phase of the scenario with this name. If several lists match, the one with fewer workers applies.
+    /// The phase of the scenario with this name. If both timed lists match, the one with fewer workers applies.
     pub(super) fn of(name: &str) -> Self {
-        if has_prefix(name, EXCLUSIVE) {
+        if has_prefix(name, WATCHING) {
+            Self::Ordinary
+        } else if has_prefix(name, EXCLUSIVE) {
             Self::Exclusive
         } else if has_prefix(name, ONE_PER_CPU) {
             Self::OnePerCpu
@@ -126,7 +132,7 @@ mod tests {
 
     #[test]
     fn every_prefix_matches_a_scenario() {
-        let prefixes = ONE_PER_CPU.iter().chain(EXCLUSIVE);
+        let prefixes = ONE_PER_CPU.iter().chain(EXCLUSIVE).chain(WATCHING);
         let unknown: Vec<&&str> =
             prefixes.filter(|prefix| !all().any(|scenario| scenario.name.starts_with(**prefix))).collect();
         assert_eq!(unknown, Vec::<&&str>::new());

@@ -13,9 +13,9 @@ use serde_json::Value;
 use super::lan_spec;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::outcome::skip;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::arp;
+use crate::parts::release::Release;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::{paths, wait};
@@ -29,9 +29,7 @@ const SHARD_LEASE: &str = "plndr-svcs-lock-placement.shard-0";
 
 /// Two nodes are upgraded from a release that cannot shard the plan, and rolled back. Each address keeps one owner.
 pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
-    let Ok(previous_release) = paths::cached("vipcast-79f0222") else {
-        return skip("the release 79f0222 was not built, because this checkout lacks its commit");
-    };
+    let previous_release = Release::Format3.program()?;
     let api = cluster.api(1)?;
     for number in 0..SERVICE_COUNT {
         arp::service(&api, number)?;

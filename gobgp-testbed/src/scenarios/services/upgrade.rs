@@ -1,4 +1,4 @@
-//! A rolling upgrade from the release before placement, and the rollback.
+//! A rolling upgrade of nodes that serve Services by ARP, and the rollback.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -13,15 +13,16 @@ use super::{SECOND_NEIGHBOR, WEB_HOST, lan_address, lan_spec};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lan::AddressMonitor;
-use crate::outcome::{skip, timing};
+use crate::outcome::timing;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::probe::Probe;
+use crate::parts::release::Release;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, neighbor_host, print_timing, wait_first_reply};
-use crate::{clock, paths, wait};
+use crate::{clock, wait};
 
 /// The longest dual ownership in one step: a handover, or the fallback from placement to leases.
 const MAX_OVERLAP: Duration = Duration::from_millis(2500);
@@ -32,8 +33,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(10);
 const LAST_NODE: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Release {
-    /// Decides who serves an address by leases alone, without a placement plan.
+enum Version {
     Previous,
     Current,
 }
@@ -47,31 +47,38 @@ struct Launcher {
 }
 
 impl Launcher {
-    fn start(&self, cluster: &mut Cluster, number: u8, release: Release) -> Result<Rc<Process>> {
+    fn start(&self, cluster: &mut Cluster, number: u8, version: Version) -> Result<Rc<Process>> {
         let spec = (self.configure)(lan_spec(cluster, number)?);
-        match release {
-            Release::Previous => cluster.site.vipcast(number, &spec.program(self.previous_binary.clone())),
-            Release::Current => cluster.site.vipcast(number, &spec),
+        match version {
+            Version::Previous => cluster.site.vipcast(number, &spec.program(self.previous_binary.clone())),
+            Version::Current => cluster.site.vipcast(number, &spec),
         }
     }
 }
 
-/// Upgrades nodes that run without `--servicesElection`.
+/// Upgrades nodes that run without `--servicesElection`, from the release before placement.
 pub(super) fn one_lease(cluster: &mut Cluster) -> Result<()> {
-    upgrade_and_roll_back(cluster, |spec| spec)
+    upgrade_and_roll_back(cluster, Release::Format2, |spec| spec)
 }
 
-/// Upgrades nodes that run with `--servicesElection`.
+/// Upgrades nodes that run with `--servicesElection`, from the release before placement.
 pub(super) fn with_election(cluster: &mut Cluster) -> Result<()> {
-    upgrade_and_roll_back(cluster, |spec| spec.switch("servicesElection"))
+    upgrade_and_roll_back(cluster, Release::Format2, |spec| spec.switch("servicesElection"))
+}
+
+/// Upgrades nodes that run with `--servicesElection`. The two releases read each other's plan.
+pub(super) fn from_latest(cluster: &mut Cluster) -> Result<()> {
+    upgrade_and_roll_back(cluster, Release::Latest, |spec| spec.switch("servicesElection"))
 }
 
 /// Restarts one node after the other with the current release, then with the previous one. `configure` adds flags to
 /// both.
-fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<()> {
-    let Ok(previous_binary) = paths::cached("vipcast-previous") else {
-        return skip("the previous release was not built, because this checkout lacks its commit");
-    };
+fn upgrade_and_roll_back(
+    cluster: &mut Cluster,
+    previous: Release,
+    configure: fn(VipcastSpec) -> VipcastSpec,
+) -> Result<()> {
+    let previous_binary = previous.program()?;
     let launcher = Launcher { previous_binary, configure };
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
     let addresses = [0, 1, 2, 3].map(|index| lan_address(WEB_HOST + index));
@@ -79,23 +86,23 @@ fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> Vi
 
     let mut vipcasts = Vec::new();
     for number in 1..=LAST_NODE {
-        vipcasts.push(launcher.start(cluster, number, Release::Previous)?);
+        vipcasts.push(launcher.start(cluster, number, Version::Previous)?);
     }
     wait_settled(cluster, &addresses, &[1, 2, 3])?;
 
     let probes = start_probes(cluster, &addresses)?;
 
-    for (phase, release) in [("upgrade", Release::Current), ("rollback", Release::Previous)] {
+    for (phase, version) in [("upgrade", Version::Current), ("rollback", Version::Previous)] {
         let started = clock::now();
         let mut longest_overlap = Duration::ZERO;
         for (vipcast, number) in vipcasts.iter_mut().zip(1..) {
             let from = clock::now();
             vipcast.term()?;
             vipcast.wait_exit(TIMEOUT)?;
-            *vipcast = launcher.start(cluster, number, release)?;
+            *vipcast = launcher.start(cluster, number, version)?;
 
-            // Placement starts only after the last node is upgraded.
-            if release == Release::Current && number == LAST_NODE {
+            // Placement starts only when the last node has a release that supports it.
+            if version == Version::Current && number == LAST_NODE {
                 vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
             }
             wait_settled(cluster, &addresses, &[number])?;

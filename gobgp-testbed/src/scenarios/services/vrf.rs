@@ -129,7 +129,7 @@ fn apply_metallb_objects(api: &Api) -> Result<()> {
 fn start_proxy(cluster: &Cluster) -> Result<(Process, PathBuf)> {
     let node = cluster.site.node(1)?;
     let admin = cluster.admin_kubeconfig(1)?;
-    let proxy = node.spawn("proxy", &paths::cached("kubectl")?, |command| {
+    let proxy = node.spawn("proxy", &paths::kubernetes("kubectl")?, |command| {
         command.args(["proxy", "--port=8001", "--accept-hosts=^10.0.2.2$", "--kubeconfig"]).arg(&admin);
         // vipcast must not discover the API servers, which require TLS.
         command.arg("--reject-paths=/namespaces/default/endpoint");

@@ -43,7 +43,7 @@ impl Guide {
         fs::write(home.join("metallb-handover.sh"), SCRIPT)?;
         symlink(paths::vipcast()?, home.join("bin/vipcast"))?;
         for program in ["kubectl", "helm"] {
-            symlink(paths::cached(program)?, home.join("bin").join(program))?;
+            symlink(paths::kubernetes(program)?, home.join("bin").join(program))?;
         }
 
         // Helm prefers a directory to a repository of the same name.

@@ -93,7 +93,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
 
     for (name, path) in [
         ("$PROGRAM", paths::vipcast()?),
-        ("$PROXY", paths::cached("kube-proxy")?),
+        ("$PROXY", paths::kubernetes("kube-proxy")?),
         ("$KUBECONFIG", cluster.admin_kubeconfig(1)?),
     ] {
         script = script.replace(name, &path.display().to_string());

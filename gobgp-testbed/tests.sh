@@ -1,0 +1,182 @@
+# shellcheck shell=bash
+# The tiers of tests and the static checks; see docs/CONTRIBUTING.md.
+# Sourced by gobgp-testbed/run, which defines its helpers, $repo, $cargo, $target, $testbed, $bin, $logs and $everything.
+
+readonly SIMULATION_SEEDS=5000 CARGO_DENY=0.20.2
+readonly LINTERS="
+python3         /usr/bin/python3
+shellcheck      shellcheck
+"
+# BGP, ARP, routing tables, the member election, Services, MetalLB's objects and the load balancer.
+readonly QUICK_SCENARIOS=(01-main-job 71-lan-both-families 72-table-bird 43-members-bgp 80-services-pool
+    82-metallb-mistakes 81-balancer)
+
+run_test() {
+    local tier=first selection=() repeat=() names=()
+    if [ "$*" = --quick ]; then
+        run_quick_test
+        return
+    fi
+    while [ $# -gt 0 ]; do
+        case $1 in
+            --quick) die "test: --quick takes no other arguments" ;;
+            --all) tier=all selection=(--all) ;;
+            # proptest reads the variable. Without it, each test keeps its own number of cases.
+            --full) export PROPTEST_CASES=${PROPTEST_CASES:-20000} ;;
+            --repeat)
+                [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || die "test: --repeat takes a number of at least 1, got '${2:-}'"
+                repeat=(--repeat "$2")
+                shift
+                ;;
+            -*) die "test: unknown option '$1'" ;;
+            *) names+=("$1") ;;
+        esac
+        shift
+    done
+
+    if [ ${#names[@]} -gt 0 ]; then
+        prepare_scenarios "$tier" "${selection[@]}" "${names[@]}"
+        unlock
+    else
+        run_tests_before_scenarios "$tier" "${selection[@]}"
+    fi
+    verbose "scenarios" "$testbed" test "${selection[@]}" "${repeat[@]}" "${names[@]}"
+    wait_for_jobs
+    print_summary
+}
+
+# run_tests_before_scenarios TIER [--all]: also starts the checks that run in the CPU time which the scenarios leave.
+run_tests_before_scenarios() {
+    local tier=$1
+    check_prerequisites
+    check_formatting
+    install_packages "$LINTERS"
+    [ "$tier" = first ] || install_packages "$PACKAGING"
+    # The compilers have long phases on one core, so Go and Rust are built side by side.
+    start_job "building Go programs" build_go_programs "$tier"
+    build_testbed --bins --tests
+    wait_for_jobs
+    select_kubernetes "$tier"
+    build_prerequisites "${@:2}"
+
+    run_unit_tests
+    [ "$tier" = first ] || quiet "release packaging" check_packaging
+    unlock
+    start_spare_job "lints" lint "${@:2}"
+    start_spare_job "simulation" simulate defects "0..$SIMULATION_SEEDS"
+}
+
+build_go_programs() {
+    build_programs
+    select_kubernetes "$1"
+    build_metallb
+}
+
+run_quick_test() {
+    check_prerequisites
+    check_formatting
+    build_programs
+    select_kubernetes first
+    # This compiles the library and its tests side by side.
+    quiet "building the unit tests" "$cargo" test --locked "${everything[@]}" --lib "${DEV_FEATURES[@]}" --no-run
+    build_testbed
+    build_prerequisites "${QUICK_SCENARIOS[@]}"
+    unlock
+
+    start_job "unit tests" run_unit_tests --lib
+    quiet "one scenario per mode" "$testbed" test "${QUICK_SCENARIOS[@]}"
+    tail -n 1 "$(log_file "one scenario per mode")"
+    quiet "clippy" check_lints
+    wait_for_jobs
+    print_summary
+}
+
+# prepare_scenarios TIER [--all] [NAME..]: builds what these scenarios run.
+prepare_scenarios() {
+    prepare_prerequisites "$1"
+    build_testbed
+    build_prerequisites "${@:2}"
+}
+
+# build_prerequisites [--all] [NAME..]: builds the programs that only some scenarios need, if these are among them.
+build_prerequisites() {
+    local prerequisites prerequisite
+    prerequisites=$("$testbed" prerequisites "$@")
+    for prerequisite in $prerequisites; do
+        case $prerequisite in
+            machine) build_machine ;;
+            metallb) build_metallb ;;
+            release-*) build_release "${prerequisite#release-}" ;;
+            *) die "the testbed asks for the unknown prerequisite '$prerequisite'" ;;
+        esac
+    done
+}
+
+# run_unit_tests [TARGETS..]: the tests spend most of their time waiting, so several share a CPU.
+run_unit_tests() {
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))} verbose "unit tests" "$cargo" test --locked "${everything[@]}" "$@"
+}
+
+# ---- static checks -------------------------------------------------------------------------------------------------
+
+run_lint() {
+    [ $# -eq 0 ] || [ "$*" = --all ] || die "lint accepts only --all, got '$*'"
+    lock
+    require_rust
+    require_go
+    install_packages "$LINTERS"
+    check_formatting
+    quiet "clippy" check_lints
+    quiet "the pure core and the demo" "$cargo" check --locked --package vipcast --package gobgp-testbed --no-default-features
+    quiet "exported Rust items" check_exports
+    quiet "shellcheck" shellcheck --severity=warning --external-sources --check-sourced \
+        gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/*.sh
+    quiet "gofmt and go vet" check_go
+    # The fuzz targets are outside the workspace. Without --locked, this command updates their lock file.
+    quiet "lock file of the fuzz targets" "$cargo" update --locked --workspace --manifest-path bgp-fixtures/fuzz/Cargo.toml
+    [ $# -eq 0 ] || check_dependencies
+    print_summary
+}
+
+check_formatting() {
+    local component
+    for component in fmt clippy; do
+        "$cargo" $component --version >/dev/null 2>&1 ||
+            die "rustfmt and clippy are needed: rustup component add rustfmt clippy"
+    done
+    quiet "formatting" "$cargo" fmt --all --check
+}
+
+check_lints() {
+    "$cargo" clippy --locked "${everything[@]}" --all-targets -- -D warnings
+}
+
+check_go() {
+    local unformatted
+    unformatted=$(gofmt -l gobgp-testbed/programs)
+    [ -z "$unformatted" ] || die "run gofmt -w on $unformatted"
+    env "${GO_ENVIRONMENT[@]}" go vet -C gobgp-testbed/programs ./etcd ./pause
+}
+
+check_dependencies() {
+    cargo_tool cargo-deny "$CARGO_DENY" "2 to 6 minutes on two cores"
+    local deny=("$bin/cargo-deny" --locked --workspace --config .deny.toml)
+    quiet "licences, banned crates, sources" "${deny[@]}" check --hide-inclusion-graph bans licenses sources
+    check_advisories "${deny[@]}"
+}
+
+# The advisory database is on GitHub. If it is unreachable, report that now and again in the summary.
+check_advisories() {
+    if timeout 120 "$@" fetch db >"$logs/advisory-db.log" 2>&1; then
+        quiet "known vulnerabilities" "$@" check --disable-fetch advisories
+    else
+        unchecked="NOT CHECKED: known vulnerabilities. The advisory database (https://github.com/RustSec/advisory-db)
+    could not be fetched ($logs/advisory-db.log); run \`gobgp-testbed/run lint --all\` with access to GitHub."
+        say "$unchecked"
+    fi
+}
+
+print_summary() {
+    say "finished without failures in $((SECONDS / 60)) min $((SECONDS % 60)) s"
+    [ -z "${unchecked:-}" ] || say "$unchecked"
+}
