@@ -5,14 +5,27 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        # A change gets the first tier, a release both tiers, and the nightly run also the soak tests and the fuzzers.
+        command: >-
+          ${{ fromJSON(
+            (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
+              && '["test --all", "soak 30 --mode arp", "soak 30 --mode bgp", "fuzz"]'
+            || startsWith(github.ref, 'refs/tags/v') && '["test --all"]'
+            || '["test"]') }}
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: ${{ matrix.command == 'test' && 90 || 180 }}
     # The testbed needs Debian's packages, network namespaces and cgroups. Its
     # containerd cannot keep snapshots on the container's own overlay file system.
     container:
@@ -22,15 +35,19 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade scenarios build the previous release.
+          # The upgrade scenarios build earlier releases.
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
           go-version: "1.26"
           cache-dependency-path: gobgp-testbed/programs/*.sum
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: rustup component add rustfmt clippy
-      - run: .ci/run
+      - run: gobgp-testbed/run ${{ matrix.command }}
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')
