@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use crate::announcer::arp::ArpSettings;
-use crate::announcer::arp_backend::LanBackend;
+use crate::announcer::arp::{ArpSettings, LanBackend};
 use crate::announcer::backend::Pair;
 use crate::announcer::bgp::Overrides;
-use crate::announcer::metal;
+use crate::announcer::elastic_ip::equinix_metal;
 use crate::announcer::reconciler::BindPolicy;
 use crate::announcer::{ArpBackend, Backend, BgpBackend, ElasticIpStatuses, TableBackend};
 use crate::base::publish;
@@ -62,7 +61,7 @@ pub(crate) fn all(
     // Clean up after vipcast processes that have died on this host.
     tokio::spawn(net::remove_abandoned());
 
-    let elastic_ip = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips));
+    let elastic_ip = config.eip.clone().map(|metal| equinix_metal::start(tasks, metal, &config.vips));
     let (elastic_ip, elastic_ip_statuses) = elastic_ip.unzip();
 
     // MetalLB's objects can advertise an address by BGP or ARP even if the flags enable neither.

@@ -1,7 +1,8 @@
 //! The announcer's interface to the kernel.
 //!
 //! In ARP mode an address has a *lifetime*, after which the kernel removes it. Many addresses can share the lifetime of
-//! one *anchor* address; see [`super::sharing`]. The names in this file are part of the released Rust API.
+//! one *anchor* address; see [`super::reconciler::shared_lifetime`]. The names in this file are part of the
+//! released Rust API.
 
 use std::future::Future;
 use std::net::IpAddr;

@@ -2,6 +2,9 @@
 //!
 //! The [`Facts`] hold *claims*, which request addresses, and *grants*, which allow this node to serve them. The result
 //! equals that of [`crate::base::vip::desired_of`], but an update evaluates only the VIPs that a change affects.
+//!
+//! A grant says what this node may do with all VIPs of one lease or role, and until when. It is renewed often, and may
+//! cover thousands of VIPs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,15 +19,6 @@ pub(crate) struct DesiredVips {
     facts: Facts,
     grants: GrantIndex,
     vips: VipSet,
-}
-
-/// What an update has affected.
-#[derive(Debug)]
-pub(crate) struct Changes {
-    /// The VIPs whose claims or grants have changed or ended. A renewal affects only those with several grants.
-    pub(crate) vips: BTreeSet<Vip>,
-    /// The grants whose deadline has changed.
-    pub(crate) renewed: Vec<GrantKey>,
 }
 
 impl DesiredVips {
@@ -65,13 +59,19 @@ impl DesiredVips {
     }
 }
 
-// Finds the VIPs that a change or the end of a grant affects.
-//
-// A grant says what this node may do with all VIPs of one lease or role, and until when. It is renewed often,
-// and may cover thousands of VIPs. The index tells a renewal, which only moves a deadline, from a change that needs
-// those VIPs to be evaluated again.
+/// What an update has affected.
+#[derive(Debug)]
+pub(crate) struct Changes {
+    /// The VIPs whose claims or grants have changed or ended. A renewal affects only those with several grants.
+    pub(crate) vips: BTreeSet<Vip>,
+    /// The grants whose deadline has changed.
+    pub(crate) renewed: Vec<GrantKey>,
+}
 
 /// The claimed VIPs by grant, and the deadlines of those grants.
+///
+/// It finds the VIPs that a change or the end of a grant affects. It tells a renewal, which only moves a deadline, from
+/// a change that needs those VIPs to be evaluated again.
 #[derive(Debug, Default)]
 struct GrantIndex {
     groups: BTreeMap<GrantKey, GrantGroup>,
@@ -80,38 +80,6 @@ struct GrantIndex {
     /// When each active grant ends.
     ends: BTreeSet<(Instant, GrantKey)>,
     deadlines: Deadlines,
-}
-
-/// The VIPs that have a claim under one grant.
-#[derive(Debug, Default)]
-struct GrantGroup {
-    vips: BTreeSet<Vip>,
-    /// Those with a claim under another grant too. The grant that expires later wins, so a renewal affects them.
-    contended: BTreeSet<Vip>,
-    /// `None` until the first refresh.
-    summary: Option<GrantSummary>,
-    /// When the grant ends, as recorded in [`GrantIndex::ends`].
-    end: Option<Instant>,
-}
-
-/// Everything about a grant that its VIPs depend on. A renewal leaves it unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct GrantSummary {
-    grant: RoleGrant,
-    is_active: bool,
-}
-
-impl GrantSummary {
-    fn new(mut grant: RoleGrant, is_active: bool) -> Self {
-        match &mut grant {
-            // An advertisement only refers to its grant's deadline, so any fixed value can stand for it.
-            RoleGrant::Own { until, .. } | RoleGrant::Uniform(Grant::Advertise { until: Until::At(until), .. }) => {
-                *until = Instant::from_boot(Duration::ZERO);
-            }
-            RoleGrant::Uniform(Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_)) => {}
-        }
-        Self { grant, is_active }
-    }
 }
 
 impl GrantIndex {
@@ -215,6 +183,38 @@ impl GrantIndex {
             Grant::Advertise { until, .. } => Some(until),
             Grant::Bind { .. } | Grant::Withdraw(_) => None,
         }
+    }
+}
+
+/// The VIPs that have a claim under one grant.
+#[derive(Debug, Default)]
+struct GrantGroup {
+    vips: BTreeSet<Vip>,
+    /// Those with a claim under another grant too. The grant that expires later wins, so a renewal affects them.
+    contended: BTreeSet<Vip>,
+    /// `None` until the first refresh.
+    summary: Option<GrantSummary>,
+    /// When the grant ends, as recorded in [`GrantIndex::ends`].
+    end: Option<Instant>,
+}
+
+/// Everything about a grant that its VIPs depend on. A renewal leaves it unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct GrantSummary {
+    grant: RoleGrant,
+    is_active: bool,
+}
+
+impl GrantSummary {
+    fn new(mut grant: RoleGrant, is_active: bool) -> Self {
+        match &mut grant {
+            // An advertisement only refers to its grant's deadline, so any fixed value can stand for it.
+            RoleGrant::Own { until, .. } | RoleGrant::Uniform(Grant::Advertise { until: Until::At(until), .. }) => {
+                *until = Instant::from_boot(Duration::ZERO);
+            }
+            RoleGrant::Uniform(Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_)) => {}
+        }
+        Self { grant, is_active }
     }
 }
 

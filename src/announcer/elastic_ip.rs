@@ -1,16 +1,22 @@
 //! The Elastic IP backend: assigns addresses to this node's device while it holds the lease, and releases them
 //! afterwards.
 //!
+//! [`ElasticIpBackend`] passes the directives to a task, [`ElasticIpSync`], which calls a provider's [`ElasticIpApi`].
+//! [`equinix_metal`] is such a provider.
+//!
 //! The provider reports no changes, so the task works in *rounds*: it looks up the assignments, corrects them as
-//! [`super::eip`] decides, and pauses. A change of the desired assignments cancels the round and starts a new one.
+//! [`assignment`] decides, and pauses. A change of the desired assignments cancels the round and starts a new one.
+
+pub(crate) mod assignment;
+pub(super) mod equinix_metal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use self::assignment::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use crate::announcer::backend::{Backend, Directives};
-use crate::announcer::eip::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::observed::BackendStatus;
 use crate::base::publish;
@@ -28,23 +34,116 @@ const CANCEL_DELAY: Duration = Duration::from_millis(200);
 /// A move takes at most two steps: unassign and assign.
 const MAX_STEPS: usize = 2;
 
-/// The provider could not look up an address. The text follows "failed to ".
-#[derive(Debug, thiserror::Error)]
-#[error("find the Elastic IP {address}: {reason}")]
-struct LookupError {
-    address: IpAddr,
-    reason: String,
+/// The announcer's handle to the Elastic IP task.
+#[derive(Debug)]
+pub(crate) struct ElasticIpBackend {
+    directives: publish::Sender<Directives>,
+    statuses: publish::Receiver<ElasticIpStatuses>,
 }
 
-type Lookup = Result<Assignee, LookupError>;
+impl Backend for ElasticIpBackend {
+    fn apply(&mut self, directives: &Directives) {
+        self.directives.set(directives.clone());
+    }
 
-/// What a round does with the assignments that it looks up.
-#[derive(Clone, Copy, Debug)]
-enum RoundKind {
-    /// Only records them, to test the API.
-    ReadOnly,
-    Correcting,
+    /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
+    fn status(&mut self) -> Option<BackendStatus> {
+        let mut status = BackendStatus::default();
+        let elastic_ips = self.statuses.get_and_update();
+        for (vip, elastic_ip) in elastic_ips.iter() {
+            if elastic_ip.is_assigned()
+                && let Some(term) = elastic_ip.seen_in
+            {
+                status.advertised.insert(*vip, term);
+            }
+        }
+        Some(status)
+    }
+
+    async fn changed(&mut self) -> bool {
+        self.statuses.changed().await.is_ok()
+    }
 }
+
+/// The observed state of one address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ElasticIpStatus {
+    /// Whether it is assigned to this node's device; `None`: not known.
+    pub here: Option<bool>,
+    /// The term in which the assignment was observed. It is valid for that term only.
+    pub seen_in: Option<u64>,
+    /// The last error.
+    pub failure: Option<String>,
+}
+
+impl ElasticIpStatus {
+    /// Whether the assignment to this device was confirmed in this term.
+    #[must_use]
+    pub fn is_here_in(&self, term: u64) -> bool {
+        self.is_assigned() && self.seen_in == Some(term)
+    }
+
+    /// Whether the address is known to be assigned to this device.
+    fn is_assigned(&self) -> bool {
+        self.here == Some(true)
+    }
+
+    /// Whether the address is known not to be assigned to this device.
+    fn is_released(&self) -> bool {
+        self.here == Some(false)
+    }
+
+    const fn record_unassigned(&mut self) {
+        self.here = Some(false);
+    }
+
+    /// Makes the assignment unknown, because a request may be changing it.
+    const fn forget_assignment(&mut self) {
+        self.here = None;
+    }
+
+    /// The address is assigned to this device. `term` is `None` if this node is not the leader.
+    const fn assigned(term: Option<u64>) -> Self {
+        Self { here: Some(true), seen_in: term, failure: None }
+    }
+
+    /// The result of a lookup in `term`.
+    const fn observed(assignee: &Assignee, term: Option<u64>) -> Self {
+        match assignee {
+            Assignee::ThisDevice { .. } => Self::assigned(term),
+            Assignee::Unassigned | Assignee::OtherDevice { .. } => {
+                Self { here: Some(false), seen_in: None, failure: None }
+            }
+        }
+    }
+}
+
+/// The observed state of all addresses.
+pub type ElasticIpStatuses = BTreeMap<Vip, ElasticIpStatus>;
+
+/// A provider's Elastic IP API. A cancelled call may still take effect.
+pub(crate) trait ElasticIpApi: Send + 'static {
+    /// Looks up the assignments of these addresses.
+    fn look_up(&mut self, addresses: &[IpAddr]) -> impl Future<Output = Result<Assignments, ApiFailure>> + Send;
+    /// Assigns an unassigned address to this device.
+    fn assign(&mut self, address: IpAddr) -> impl Future<Output = Result<(), ApiFailure>> + Send;
+    /// Removes an assignment. An unknown ID counts as success.
+    fn unassign(&mut self, id: &str) -> impl Future<Output = Result<(), ApiFailure>> + Send;
+}
+
+/// A failed API request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ApiFailure {
+    /// The operation and cause; follows "failed to ".
+    pub(crate) text: String,
+    /// When to try again.
+    pub(crate) retry_delay: Duration,
+    /// Whether the provider requested the delay. Otherwise a leadership change ends it early.
+    pub(crate) is_delay_requested: bool,
+}
+
+/// The assignment of each address, or the lookup error.
+pub(crate) type Assignments = BTreeMap<IpAddr, Result<Assignee, String>>;
 
 /// The task that reconciles Elastic IP assignments.
 #[derive(Debug)]
@@ -366,6 +465,24 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     }
 }
 
+/// What a round does with the assignments that it looks up.
+#[derive(Clone, Copy, Debug)]
+enum RoundKind {
+    /// Only records them, to test the API.
+    ReadOnly,
+    Correcting,
+}
+
+/// The provider could not look up an address. The text follows "failed to ".
+#[derive(Debug, thiserror::Error)]
+#[error("find the Elastic IP {address}: {reason}")]
+struct LookupError {
+    address: IpAddr,
+    reason: String,
+}
+
+type Lookup = Result<Assignee, LookupError>;
+
 /// The other device to which the address is assigned.
 fn other_device(assignee: &Assignee) -> Option<&str> {
     match assignee {
@@ -373,121 +490,6 @@ fn other_device(assignee: &Assignee) -> Option<&str> {
         Assignee::Unassigned | Assignee::ThisDevice { .. } => None,
     }
 }
-
-/// A failed API request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ApiFailure {
-    /// The operation and cause; follows "failed to ".
-    pub(crate) text: String,
-    /// When to try again.
-    pub(crate) retry_delay: Duration,
-    /// Whether the provider requested the delay. Otherwise a leadership change ends it early.
-    pub(crate) is_delay_requested: bool,
-}
-
-/// The assignment of each address, or the lookup error.
-pub(crate) type Assignments = BTreeMap<IpAddr, Result<Assignee, String>>;
-
-/// A provider's Elastic IP API. A cancelled call may still take effect.
-pub(crate) trait ElasticIpApi: Send + 'static {
-    /// Looks up the assignments of these addresses.
-    fn look_up(&mut self, addresses: &[IpAddr]) -> impl Future<Output = Result<Assignments, ApiFailure>> + Send;
-    /// Assigns an unassigned address to this device.
-    fn assign(&mut self, address: IpAddr) -> impl Future<Output = Result<(), ApiFailure>> + Send;
-    /// Removes an assignment. An unknown ID counts as success.
-    fn unassign(&mut self, id: &str) -> impl Future<Output = Result<(), ApiFailure>> + Send;
-}
-
-/// The observed state of one address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ElasticIpStatus {
-    /// Whether it is assigned to this node's device; `None`: not known.
-    pub here: Option<bool>,
-    /// The term in which the assignment was observed. It is valid for that term only.
-    pub seen_in: Option<u64>,
-    /// The last error.
-    pub failure: Option<String>,
-}
-
-impl ElasticIpStatus {
-    /// Whether the assignment to this device was confirmed in this term.
-    #[must_use]
-    pub fn is_here_in(&self, term: u64) -> bool {
-        self.is_assigned() && self.seen_in == Some(term)
-    }
-
-    /// Whether the address is known to be assigned to this device.
-    fn is_assigned(&self) -> bool {
-        self.here == Some(true)
-    }
-
-    /// Whether the address is known not to be assigned to this device.
-    fn is_released(&self) -> bool {
-        self.here == Some(false)
-    }
-
-    const fn record_unassigned(&mut self) {
-        self.here = Some(false);
-    }
-
-    /// Makes the assignment unknown, because a request may be changing it.
-    const fn forget_assignment(&mut self) {
-        self.here = None;
-    }
-
-    /// The address is assigned to this device. `term` is `None` if this node is not the leader.
-    const fn assigned(term: Option<u64>) -> Self {
-        Self { here: Some(true), seen_in: term, failure: None }
-    }
-
-    /// The result of a lookup in `term`.
-    const fn observed(assignee: &Assignee, term: Option<u64>) -> Self {
-        match assignee {
-            Assignee::ThisDevice { .. } => Self::assigned(term),
-            Assignee::Unassigned | Assignee::OtherDevice { .. } => {
-                Self { here: Some(false), seen_in: None, failure: None }
-            }
-        }
-    }
-}
-
-/// The observed state of all addresses.
-pub type ElasticIpStatuses = BTreeMap<Vip, ElasticIpStatus>;
-
-/// The announcer's handle to the Elastic IP task.
-#[derive(Debug)]
-pub(crate) struct ElasticIpBackend {
-    directives: publish::Sender<Directives>,
-    statuses: publish::Receiver<ElasticIpStatuses>,
-}
-
-impl Backend for ElasticIpBackend {
-    fn apply(&mut self, directives: &Directives) {
-        self.directives.set(directives.clone());
-    }
-
-    /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
-    fn status(&mut self) -> Option<BackendStatus> {
-        let mut status = BackendStatus::default();
-        let elastic_ips = self.statuses.get_and_update();
-        for (vip, elastic_ip) in elastic_ips.iter() {
-            if elastic_ip.is_assigned()
-                && let Some(term) = elastic_ip.seen_in
-            {
-                status.advertised.insert(*vip, term);
-            }
-        }
-        Some(status)
-    }
-
-    async fn changed(&mut self) -> bool {
-        self.statuses.changed().await.is_ok()
-    }
-}
-
-// Cancels API requests that this node may no longer make.
-//
-// A round of requests can outlast a lease. A node that went on would take the address away from its successor.
 
 /// Why a round was not finished.
 enum RoundError {
@@ -501,6 +503,8 @@ enum RoundError {
 type DesiredAssignments = BTreeMap<Vip, DesiredAssignment>;
 
 /// Cancels API requests when the desired assignment changes or ownership expires.
+///
+/// A round of requests can outlast a lease. A node that went on would take the address away from its successor.
 struct RequestGuard {
     directives: publish::Receiver<Directives>,
     /// The desired assignments at the start of the round.

@@ -21,7 +21,8 @@ pub(crate) struct Request {
 pub(crate) enum Operation {
     /// Bind addresses, or verify that they are bound.
     Bind,
-    /// Bind or verify addresses that share one lifetime, which ends by this deadline. See [`super::sharing`].
+    /// Bind or verify addresses that share one lifetime, which ends by this deadline. See
+    /// [`super::reconciler::shared_lifetime`].
     Share(Until),
     /// Extend their lifetimes.
     Renew,

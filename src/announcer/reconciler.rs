@@ -7,7 +7,7 @@
 //! queues into jobs, and [`outcome`] applies their results.
 //!
 //! In ARP mode the kernel expires each address with its lease. Many VIPs may share the lifetime of one *anchor* address;
-//! [`super::sharing`] explains that, and when a member of it is *overdue*.
+//! [`shared_lifetime`] explains that, and when a member of it is *overdue*.
 //!
 //! A VIP that the process *answers for* needs nothing from the kernel. It counts as bound once its conflict probe, if it
 //! needs one, has found no other host.
@@ -19,6 +19,7 @@ mod next_job;
 mod outcome;
 mod pending;
 mod round_robin;
+mod shared_lifetime;
 mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,12 +27,12 @@ use std::time::Duration;
 
 use self::pending::{Pending, Queue, Step};
 use self::round_robin::RoundRobin;
+use self::shared_lifetime::Sharing;
 use self::verification::Verification;
 use super::backend::Directives;
 use super::desired::DesiredVips;
 use super::operation::Operation;
 use super::schedule::{AddressState, directive};
-use super::sharing::Sharing;
 use crate::base::observed::{AnnouncerState, BackendStatus};
 use crate::base::time::{Instant, UNBIND_LEAD};
 use crate::base::vip::{Claim, DesiredVip, Facts, Leftovers, Lifetimes, Vip};

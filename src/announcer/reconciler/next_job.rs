@@ -1,7 +1,7 @@
 //! Chooses the next kernel job: one operation on a batch of VIPs.
 //!
 //! Only one job runs at a time, so the order in [`Reconciler::choose_job`] decides what may have to wait. The exception
-//! is a renewal of the anchor, the address whose lifetime many VIPs share ([`crate::announcer::sharing`]).
+//! is a renewal of the anchor, the address whose lifetime many VIPs share ([`super::shared_lifetime`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::pending::Step;
+use super::shared_lifetime::VipRange;
 use super::verification::Scope;
 use super::{ANCHOR, Reconciler, RunningJob};
 use crate::announcer::operation::{Operation, Request};
-use crate::announcer::sharing::VipRange;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::{Announcement, DesiredVip, Interface, Tenure, Vip};
 use crate::host::net::Binding;

@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use crate::announcer::sharing::VipRange;
+use super::shared_lifetime::VipRange;
 use crate::base::vip::Vip;
 
 /// A position in a set of VIPs that may change between turns.

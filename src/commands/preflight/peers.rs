@@ -7,7 +7,8 @@ use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::{Check, Verdict};
-use crate::announcer::{backends, speaker};
+use crate::announcer::backends;
+use crate::announcer::bgp::speaker;
 use crate::base::clock::now;
 use crate::host::net::{Identity, router_id};
 use crate::protocols::bgp::{

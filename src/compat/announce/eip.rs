@@ -5,7 +5,7 @@
 //! `AssignmentHistory`.
 
 use super::Order;
-use crate::announcer::eip::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
+use crate::announcer::elastic_ip::assignment::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use crate::base::time::Instant;
 use crate::base::vip::Deadlines;
 use crate::compat::convert::Released;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::announcing::AnnouncerHandles;
-use crate::announcer::{ElasticIpStatuses, return_path, speaker};
+use crate::announcer::bgp::speaker;
+use crate::announcer::{ElasticIpStatuses, return_path};
 use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};

@@ -16,7 +16,8 @@ use futures::future::OptionFuture;
 use tokio::task::AbortHandle;
 
 use super::cleanup::Cleanup;
-use crate::announcer::{is_kernel_timeout, restart, return_path};
+use crate::announcer::bgp::restart;
+use crate::announcer::{is_kernel_timeout, return_path};
 use crate::base::clock::{now, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;

@@ -9,7 +9,8 @@ use std::net::IpAddr;
 
 use super::report::describe_changes;
 use super::{Reloader, Trigger};
-use crate::announcer::{backends, speaker};
+use crate::announcer::backends;
+use crate::announcer::bgp::speaker;
 use crate::base::vip::Vip;
 use crate::daemon::telemetry;
 use crate::host::net;

@@ -1,16 +1,15 @@
-//! The routing table backend: installs kernel routes for a routing daemon on the node to advertise.
+//! The task that adds and removes the routes.
 //!
-//! Routes are changed in a separate task, so that a slow kernel does not block the announcer.
+//! A change of the VIPs touches only their routes. The whole table is listed periodically, after a failure, and when
+//! another program removes a route with our protocol number.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::announcer::backend::{Backend, Directives};
 use crate::announcer::job::{KERNEL_TIMEOUT, with_timeout};
 use crate::base::clock::{Timer, now};
 use crate::base::keyed::{Map, Set};
-use crate::base::observed::{BackendStatus, Recipient};
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::{Facts, Vip};
@@ -19,136 +18,8 @@ use crate::host::net::{self, Addresses};
 
 /// The delay before a failed operation is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The announcer's handle to the routing table task.
-#[derive(Debug)]
-pub(crate) struct TableBackend {
-    /// The name of the table in the status.
-    name: String,
-    /// The VIPs that should have a route.
-    desired: publish::Sender<Set<Vip>>,
-    routes: publish::Receiver<InstalledRoutes>,
-    /// The directives as last applied.
-    applied: Directives,
-    /// The routes as last read.
-    observed: InstalledRoutes,
-    status: BackendStatus,
-}
-
-/// What the [`RouteInstaller`] reports after each reconciliation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct InstalledRoutes {
-    /// The installed routes, each with its installation time.
-    installed: Map<Vip, Instant>,
-    /// The VIPs that the last reconciliation was asked to install. A VIP for which the directives differ from this set
-    /// may be in flight.
-    desired: Set<Vip>,
-    /// The last error.
-    failure: Option<String>,
-}
-
-impl TableBackend {
-    /// Creates the backend and its task. Stale routes to `vips` from a previous run are removed.
-    pub(crate) fn new(
-        table: net::Table,
-        removes_orphans: bool,
-        host: Addresses,
-        vips: &[Vip],
-        facts: publish::Receiver<Facts>,
-    ) -> (Self, RouteInstaller) {
-        let (desired, desired_rx) = publish::channel(Set::new());
-        let (routes, routes_rx) = publish::channel(InstalledRoutes::default());
-        let backend = Self::with_channels(table.id, desired, routes_rx);
-
-        let installer = RouteInstaller::new(table, removes_orphans, host, vips, facts, desired_rx, routes);
-        (backend, installer)
-    }
-
-    fn with_channels(id: u32, desired: publish::Sender<Set<Vip>>, routes: publish::Receiver<InstalledRoutes>) -> Self {
-        Self {
-            name: format!("table {id}"),
-            desired,
-            routes,
-            applied: Directives::default(),
-            observed: InstalledRoutes::default(),
-            status: BackendStatus::default(),
-        }
-    }
-
-    /// Updates the status of one VIP.
-    fn update_status(&mut self, vip: Vip) {
-        let announcement = self.applied.announcement(&vip);
-        let installed_at = self.observed.installed.get(&vip);
-        // The task may be adding the route right now.
-        let is_in_flight = announcement.is_some() != self.observed.desired.contains(&vip);
-        let is_missing = announcement.is_some() && installed_at.is_none();
-        let failure = if is_missing { self.observed.failure.as_ref() } else { None };
-
-        let term = if installed_at.is_some() { announcement.and_then(|announcement| announcement.term) } else { None };
-        let recipients = installed_at.map(|since| vec![Recipient { name: self.name.clone(), since: *since }]);
-
-        self.status.outstanding.put(vip, installed_at.is_some() || is_in_flight);
-        self.status.advertised.put(vip, term);
-        self.status.recipients.put(vip, recipients);
-        self.status.warnings.put(vip, failure.map(|failure| format!("failed to {failure}")));
-    }
-}
-
-impl Backend for TableBackend {
-    fn apply(&mut self, directives: &Directives) {
-        let previous = std::mem::replace(&mut self.applied, directives.clone());
-        let mut desired = Set::clone(&self.desired.get());
-        for &vip in directives.vips.changed_keys(&previous.vips) {
-            desired.put(vip, directives.announcement(&vip).is_some());
-            self.update_status(vip);
-        }
-        self.desired.set(desired);
-    }
-
-    fn status(&mut self) -> Option<BackendStatus> {
-        let routes = self.routes.get_and_update();
-        let previous = std::mem::replace(&mut self.observed, InstalledRoutes::clone(&routes));
-        let mut changed: BTreeSet<Vip> = routes.installed.changed_keys(&previous.installed).copied().collect();
-        changed.extend(routes.desired.changed_keys(&previous.desired));
-        // The error is shown for every VIP whose route is missing.
-        if routes.failure != previous.failure {
-            changed.extend(self.applied.vips.keys());
-        }
-        for vip in changed {
-            self.update_status(vip);
-        }
-        Some(self.status.clone())
-    }
-
-    async fn changed(&mut self) -> bool {
-        self.routes.changed().await.is_ok()
-    }
-}
-
-// The task that adds and removes the routes.
-//
-// A change of the VIPs touches only their routes. The whole table is listed periodically, after a failure, and when
-// another program removes a route with our protocol number.
-
 /// How often the routes are verified.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The routes that a reconciliation considers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scope {
-    /// Those that have changed since the last one. The table is not listed.
-    Changed,
-    /// All routes. The table is listed, which finds the changes of other programs.
-    All,
-}
-
-/// The input of one reconciliation.
-struct Survey {
-    /// The VIPs in its [`Scope`].
-    vips: BTreeSet<Vip>,
-    /// Those that have a route.
-    present: BTreeSet<Vip>,
-}
 
 /// The task that keeps the routes in one kernel routing table in line with the announced VIPs.
 #[derive(Debug)]
@@ -172,7 +43,7 @@ pub(crate) struct RouteInstaller {
 }
 
 impl RouteInstaller {
-    fn new(
+    pub(super) fn new(
         table: net::Table,
         removes_orphans: bool,
         host: Addresses,
@@ -345,16 +216,43 @@ impl RouteInstaller {
     }
 }
 
+/// What the [`RouteInstaller`] reports after each reconciliation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct InstalledRoutes {
+    /// The installed routes, each with its installation time.
+    pub(super) installed: Map<Vip, Instant>,
+    /// The VIPs that the last reconciliation was asked to install. A VIP for which the directives differ from this set
+    /// may be in flight.
+    pub(super) desired: Set<Vip>,
+    /// The last error.
+    pub(super) failure: Option<String>,
+}
+
+/// The routes that a reconciliation considers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    /// Those that have changed since the last one. The table is not listed.
+    Changed,
+    /// All routes. The table is listed, which finds the changes of other programs.
+    All,
+}
+
+/// The input of one reconciliation.
+struct Survey {
+    /// The VIPs in its [`Scope`].
+    vips: BTreeSet<Vip>,
+    /// Those that have a route.
+    present: BTreeSet<Vip>,
+}
+
 fn addresses<'a>(vips: impl Iterator<Item = &'a Vip>) -> Vec<IpAddr> {
     vips.map(|vip| vip.address()).collect()
 }
 
-// Remembers which routes belong to this process. Performs no I/O.
-//
-// A route carries only a protocol number, which another program on the node may use too. An unwanted route is
-// therefore removed only if this process, or a previous run of it, may have added it.
-
 /// The VIPs whose routes this process removes when they are not wanted.
+///
+/// A route carries only a protocol number, which another program on the node may use too. An unwanted route is
+/// therefore removed only if this process, or a previous run of it, may have added it.
 #[derive(Debug)]
 struct ManagedRoutes {
     /// The VIPs that are never forgotten.
@@ -391,54 +289,7 @@ impl ManagedRoutes {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use rand::{RngExt as _, SeedableRng as _};
-
     use super::*;
-    use crate::announcer::Directive;
-    use crate::base::time::Until;
-    use crate::base::vip::Announcement;
-
-    const TABLE_ID: u32 = 198;
-
-    #[test]
-    fn the_status_agrees_with_that_of_a_new_backend() {
-        let mut random = rand::rngs::StdRng::seed_from_u64(1);
-        let routes = publish::Sender::new(InstalledRoutes::default());
-        let new_backend = || TableBackend::with_channels(TABLE_ID, publish::Sender::default(), routes.subscribe());
-        let mut backend = new_backend();
-        let mut directives = Directives::default();
-        for step in 0..1000 {
-            let vip = Vip::new([192, 0, 2, random.random_range(0..4)].into());
-            let announcement =
-                Announcement { term: Some(random.random_range(1..3)), ..Announcement::new(Until::Forever) };
-            let mut observed = InstalledRoutes::clone(&routes.get());
-            match random.random_range(0..4) {
-                // The VIP is announced or withdrawn.
-                0 => {
-                    let directive = random.random_bool(0.5).then_some(Directive::Announce(announcement.into()));
-                    directives.vips.put(vip, directive);
-                }
-                // Its route appears or disappears.
-                1 => {
-                    let installed_at = random.random_bool(0.5).then_some(Instant::from_boot(Duration::ZERO));
-                    observed.installed.put(vip, installed_at);
-                }
-                // The installer catches up.
-                2 => observed.desired = Set::clone(&backend.desired.get()),
-                // The installer fails or recovers.
-                _ => observed.failure = random.random_bool(0.3).then(|| "add".to_owned()),
-            }
-            routes.set(observed);
-
-            let mut fresh = new_backend();
-            fresh.apply(&directives);
-            backend.apply(&directives);
-            assert_eq!(backend.status(), fresh.status(), "step {step}");
-            assert_eq!(backend.desired.get(), fresh.desired.get(), "step {step}");
-        }
-    }
 
     fn vip(last: u8) -> Vip {
         Vip::new([192, 0, 2, last].into())

@@ -3,7 +3,7 @@
 //! The API has no atomic move: one assignment is deleted and another created. Deletion is by ID, so it never removes a
 //! newer assignment. Assigning an address that is already assigned fails.
 
-use super::backend::Directive;
+use crate::announcer::backend::Directive;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::Deadlines;
 

@@ -1,9 +1,9 @@
-//! Elastic IPs of Equinix Metal, for [`crate::announcer::ElasticIpSync`].
+//! Elastic IPs of Equinix Metal, for [`ElasticIpSync`].
 
 use std::net::IpAddr;
 
-use crate::announcer::eip::Assignee;
-use crate::announcer::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatuses, ElasticIpSync};
+use super::assignment::Assignee;
+use super::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatuses, ElasticIpSync};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Vip;

@@ -4,8 +4,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use super::responders::Responders;
 use super::{Announcements, InterfaceKind, LinkAnnouncer, LinkFault};
+use crate::announcer::arp::responders::Responders;
 use crate::base::clock::now;
 use crate::base::keyed::Set;
 use crate::base::time::Instant;
@@ -73,7 +73,7 @@ fn find_link(links: &Links, interface: &str, primary_name: &mut String) -> Resul
     Ok((index, mac))
 }
 
-pub(in crate::announcer) fn log_socket_failure(interface: &str, reason: &str) {
+pub(in crate::announcer::arp) fn log_socket_failure(interface: &str, reason: &str) {
     tracing::warn!(interface, reason, event = "lan_socket_failed", "ARP/NDP socket failed; retrying");
 }
 

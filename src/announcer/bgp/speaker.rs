@@ -1,4 +1,5 @@
-//! Configures the BGP speaker, with the peers from the settings and those that MetalLB's objects declare.
+//! Configures the BGP speaker: the peers from the settings, those that MetalLB's objects declare, and the host's
+//! addresses that may be next hops. It also warns if a negotiated hold time is too long for the lease duration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -18,6 +19,8 @@ use crate::settings::{Config, LeaseConfig, ROUTER_SLACK};
 
 /// The pause after the kernel did not list the links.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum hold time, in seconds (RFC 4271 §4.2).
+const MIN_HOLD_TIME: u64 = 3;
 
 /// The speaker's configuration. No session may use a VIP as its source, because the VIP can move to another node.
 pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
@@ -60,18 +63,56 @@ pub(crate) async fn follow_declared_peers(
     }
 }
 
-// Compares the negotiated hold times with the lease duration.
-//
-// A router keeps the route of an unreachable leader until its hold timer expires. If another node can take the lease
-// before that, the router has both routes, and only their attributes make it choose the new one.
+/// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
+pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>, publish::Receiver<HostAddresses>) {
+    let (watch, links_rx) = open_link_watch().await;
+    tasks.spawn("link watch", watch.run());
 
-/// The minimum hold time, in seconds (RFC 4271 §4.2).
-const MIN_HOLD_TIME: u64 = 3;
+    let mut links = links_rx.clone();
+    let (sender, addresses) = publish::channel(host_addresses(&links.get_and_update()));
+    tasks.spawn("address watch", async move {
+        while links.changed().await.is_ok() {
+            let current = host_addresses(&links.get_and_update());
+            sender.set(current);
+        }
+    });
+    (links_rx, addresses)
+}
+
+/// Retries until the kernel lists the links.
+async fn open_link_watch() -> (LinkWatch, publish::Receiver<Links>) {
+    let mut log_throttle = LogThrottle::default();
+    loop {
+        let error = match LinkWatch::new().await {
+            Ok(opened) => return opened,
+            Err(error) => error,
+        };
+        if log_throttle.should_log(now(), &error.to_string()) {
+            tracing::warn!(
+                reason = %error,
+                event = "link_watch_failed",
+                "failed to list network interfaces; retrying every second"
+            );
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// The addresses that may be next hops. `links` does not list this node's VIPs. In IPVS mode, kube-proxy binds every
+/// Service address to one interface, which is left out so that a new Service does not make each peer reselect its next
+/// hops.
+fn host_addresses(links: &Links) -> HostAddresses {
+    let eligible = links.values().filter(|link| !link.is_for_ipvs());
+    eligible.map(|link| (link.name.clone(), link.addresses())).collect()
+}
 
 /// Logs once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
 ///
 /// With the default lease that is true of every hold time, so it is a warning only if routes never expire
 /// (hold time 0).
+///
+/// A router keeps the route of an unreachable leader until its hold timer expires. If another node can take the lease
+/// before that, the router has both routes, and only their attributes make it choose the new one.
 pub(crate) fn warn_of_long_holds(
     mut status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     lease: LeaseConfig,
@@ -144,49 +185,6 @@ fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option
         hold.as_secs(),
         earliest_takeover.as_secs(),
     ))
-}
-
-/// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
-pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>, publish::Receiver<HostAddresses>) {
-    let (watch, links_rx) = open_link_watch().await;
-    tasks.spawn("link watch", watch.run());
-
-    let mut links = links_rx.clone();
-    let (sender, addresses) = publish::channel(host_addresses(&links.get_and_update()));
-    tasks.spawn("address watch", async move {
-        while links.changed().await.is_ok() {
-            let current = host_addresses(&links.get_and_update());
-            sender.set(current);
-        }
-    });
-    (links_rx, addresses)
-}
-
-/// Retries until the kernel lists the links.
-async fn open_link_watch() -> (LinkWatch, publish::Receiver<Links>) {
-    let mut log_throttle = LogThrottle::default();
-    loop {
-        let error = match LinkWatch::new().await {
-            Ok(opened) => return opened,
-            Err(error) => error,
-        };
-        if log_throttle.should_log(now(), &error.to_string()) {
-            tracing::warn!(
-                reason = %error,
-                event = "link_watch_failed",
-                "failed to list network interfaces; retrying every second"
-            );
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// The addresses that may be next hops. `links` does not list this node's VIPs. In IPVS mode, kube-proxy binds every
-/// Service address to one interface, which is left out so that a new Service does not make each peer reselect its next
-/// hops.
-fn host_addresses(links: &Links) -> HostAddresses {
-    let eligible = links.values().filter(|link| !link.is_for_ipvs());
-    eligible.map(|link| (link.name.clone(), link.addresses())).collect()
 }
 
 #[cfg(test)]
