@@ -1,6 +1,8 @@
 //! What the announcer has observed of this node's VIPs. Elections, placement and the status read it.
 //!
 //! A *backend* is one mechanism that announces VIPs: BGP, ARP and NDP, a routing table or Elastic IPs.
+//!
+//! [`CombinedStatus`] merges the reports of several backends into one.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -2,6 +2,8 @@
 //!
 //! `std::time::Instant` stops during suspend, so a lease measured with it could be used after it expired. These types
 //! use CLOCK_BOOTTIME instead. This module is pure; [`crate::base::clock`] reads the clock.
+//!
+//! It also has the timers that several areas share, the [`lifetime`] of a kernel address, and the [`LogThrottle`].
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -17,7 +19,6 @@ pub const FOREVER: u32 = u32::MAX;
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 // The daemon's timers from which `vipcast check` also estimates outages.
-
 /// A successor promises not to take over for this many heartbeat intervals after it has received a heartbeat.
 pub(crate) const PROMISE_INTERVALS: u32 = 5;
 /// The minimum time that a leader holds the lease before a health-related handover, if the lease has moved repeatedly.
