@@ -44,6 +44,7 @@ const PURE: &[&str] = &[
     "src/commands/cluster/address.rs",
     "src/commands/cluster/data.rs",
     "src/commands/cluster/discovery.rs",
+    "src/commands/cluster/overview",
     "src/commands/cluster/overview.rs",
     "src/commands/cluster/pod.rs",
     "src/commands/cluster/pools.rs",

@@ -1,4 +1,7 @@
 //! Parses the command line into an [`Action`], and explains what it rejects.
+//!
+//! The clap definition generates the flags of the daemon from the option table. [`UsageError`] replaces clap's own
+//! messages, because they quote the offending argument, which may be part of a password.
 
 use std::ffi::OsString;
 
@@ -24,19 +27,31 @@ const FIX_HINTS: &str = "fix-hints";
 /// Collects the positional arguments of the daemon, which kube-vip ignores.
 const POSITIONAL: &str = "positional";
 
-/// The flags of `check`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CheckFlags {
-    /// Print only JSON.
-    pub json: bool,
-    /// Also print commands that fix the problems.
-    pub fix_hints: bool,
-    /// Validate only the configuration, skipping the host, router and API checks.
-    pub offline: bool,
-}
+/// The options that `-h` lists, each with a one-line summary.
+const COMMON_OPTIONS: &[(&str, &str)] = &[
+    ("address", "control-plane VIPs: IP addresses or DNS names"),
+    ("interface", "interface to bind the VIPs to"),
+    ("bgp", "advertise the VIPs over BGP"),
+    ("localAS", "local AS number"),
+    ("bgppeers", "BGP peers as host:AS, separated by commas"),
+    ("arp", "announce the VIPs with gratuitous ARP and NDP"),
+    ("services", "serve LoadBalancer Services"),
+    ("servicesPool", "ConfigMap with their address pools"),
+    ("metallbNamespace", "use MetalLB's pools in this namespace"),
+    ("leaderElection", "announce only from the node that holds the lease"),
+    ("config-file", "configuration file (YAML or JSON)"),
+];
 
-/// Daemon options with their values, in command-line order.
-pub(crate) type Flags = Vec<(&'static Spec, String)>;
+const EXAMPLES: &str = "\
+Examples:
+  vipcast manager --bgp --leaderElection --interface lo --address 10.88.0.40 \\
+      --localAS 65000 --bgppeers 10.77.0.1:65001
+  vipcast manager --arp --leaderElection --interface ens192 --address 192.168.0.75
+  vipcast manifest services --addressRange 192.168.0.200-192.168.0.220";
+const PRECEDENCE_HELP: &str = "\
+    As in kube-vip, an environment variable takes precedence over a flag; a conflict is logged as a warning.\n\
+    Set a boolean flag with \"=\", for example --bgp=false.\n\
+    All other kube-vip flags are accepted too; `vipcast reference compatibility` lists their effects.";
 
 /// What the command line requests.
 pub(crate) enum Action {
@@ -63,6 +78,20 @@ pub(crate) struct DaemonArgs {
     /// Set if positional arguments were ignored.
     pub(crate) warning: Option<Finding>,
 }
+
+/// The flags of `check`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckFlags {
+    /// Print only JSON.
+    pub json: bool,
+    /// Also print commands that fix the problems.
+    pub fix_hints: bool,
+    /// Validate only the configuration, skipping the host, router and API checks.
+    pub offline: bool,
+}
+
+/// Daemon options with their values, in command-line order.
+pub(crate) type Flags = Vec<(&'static Spec, String)>;
 
 /// Parses a command line that starts with the program name. A second program path is skipped, because old kube-vip
 /// manifests pass `/kube-vip` twice.
@@ -192,32 +221,6 @@ fn daemon_flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, St
         values.into_iter().flatten().map(move |value| (spec, value.clone()))
     })
 }
-
-/// The options that `-h` lists, each with a one-line summary.
-const COMMON_OPTIONS: &[(&str, &str)] = &[
-    ("address", "control-plane VIPs: IP addresses or DNS names"),
-    ("interface", "interface to bind the VIPs to"),
-    ("bgp", "advertise the VIPs over BGP"),
-    ("localAS", "local AS number"),
-    ("bgppeers", "BGP peers as host:AS, separated by commas"),
-    ("arp", "announce the VIPs with gratuitous ARP and NDP"),
-    ("services", "serve LoadBalancer Services"),
-    ("servicesPool", "ConfigMap with their address pools"),
-    ("metallbNamespace", "use MetalLB's pools in this namespace"),
-    ("leaderElection", "announce only from the node that holds the lease"),
-    ("config-file", "configuration file (YAML or JSON)"),
-];
-
-const EXAMPLES: &str = "\
-Examples:
-  vipcast manager --bgp --leaderElection --interface lo --address 10.88.0.40 \\
-      --localAS 65000 --bgppeers 10.77.0.1:65001
-  vipcast manager --arp --leaderElection --interface ens192 --address 192.168.0.75
-  vipcast manifest services --addressRange 192.168.0.200-192.168.0.220";
-const PRECEDENCE_HELP: &str = "\
-    As in kube-vip, an environment variable takes precedence over a flag; a conflict is logged as a warning.\n\
-    Set a boolean flag with \"=\", for example --bgp=false.\n\
-    All other kube-vip flags are accepted too; `vipcast reference compatibility` lists their effects.";
 
 /// A subcommand that takes the options of the daemon.
 fn daemon_command(name: &'static str, about: &'static str) -> Clap {

@@ -26,6 +26,8 @@ use crate::integrations::kube::CallError;
 const CONCURRENCY: usize = 32;
 /// Bounds how far the nodes' references to other nodes are followed.
 const MAX_DISCOVERY_ROUNDS: usize = 3;
+/// How long the first request may take before the other paths are tried as well.
+const FALLBACK_DELAY: Duration = Duration::from_millis(500);
 
 /// Why the status of one process could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -134,17 +136,12 @@ async fn query_through_proxy(api: Api, path: String) -> Result<StatusReply, Node
     Ok(StatusReply { status, address: None })
 }
 
-// Tries several paths to one process in order of preference, without waiting for a slow one to time out.
-//
-// This is a policy for [`hedge::call`], whose "servers" are the indexes of the attempts here.
-
-/// How long the first request may take before the other paths are tried as well.
-const FALLBACK_DELAY: Duration = Duration::from_millis(500);
-
 /// One way to get a `T`. Each call starts a new request.
 pub(super) type Attempt<T> = Box<dyn Fn() -> BoxFuture<'static, Result<T, NodeError>>>;
 
 /// The first success, or all errors. Each attempt must end within `timeout`.
+///
+/// Tries several paths to one process in order of preference, without waiting for a slow one to time out.
 pub(super) async fn first_success<T: Send + 'static>(
     attempts: &[Attempt<T>],
     timeout: Duration,
@@ -183,6 +180,8 @@ fn start_attempt<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result
 }
 
 /// Starts the next attempt after a failure, and all remaining ones after [`FALLBACK_DELAY`].
+///
+/// This is a policy for [`hedge::call`], whose "servers" are the indexes of the attempts here.
 struct InOrder {
     /// The indexes of the attempts that have not started.
     untried: Range<usize>,

@@ -1,0 +1,468 @@
+//! Runs an operation on each of the node's processes, and combines the results.
+//!
+//! A node can run one process for the control plane and one for Services, each with a control socket. Here `own` is the
+//! socket that the flag, the variable or the default selects, and `others` are the sockets beside it. A command acts on
+//! all of them unless it names one.
+
+use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
+
+use serde::Serialize;
+
+use super::{ConnectionWait, ControlRequest, Operation};
+use crate::base::text::{escape, escape_json};
+use crate::commands::cli::processes::{SOCKET_OFF, other_sockets};
+use crate::daemon::control::client;
+use crate::daemon::control::protocol::{Command, Request};
+use crate::daemon::status::document::NodeStatus;
+use crate::daemon::status::table;
+use crate::settings::options::CONTROL_SOCKET;
+
+/// The result of a drain that leaves no process of the node serving.
+const NODE_IS_IDLE: &str = "nothing is announced or bound here";
+
+/// Why a command has no result.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::commands::cli) enum Error {
+    #[error("the control socket is disabled (control_socket is off)")]
+    Disabled,
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    #[error("{}", .0.unready_message())]
+    NotReady(Box<NodeStatus>),
+    #[error(
+        "no process listens on {}; if this node runs only the one at {}, select it with --controlSocket",
+        .own.display(),
+        .other.display()
+    )]
+    OnlyOtherProcess { own: PathBuf, other: PathBuf },
+    #[error("failed to encode the status: {0}")]
+    Encode(#[from] serde_json::Error),
+}
+
+/// Where the command runs.
+#[derive(Debug, Default)]
+pub(in crate::commands::cli) struct Caller {
+    /// The value of `control_socket`. Like `--controlSocket`, it selects one process.
+    pub socket_variable: Option<String>,
+    /// Whether it runs in vipcast's container rather than on the host.
+    pub is_in_image: bool,
+}
+
+/// What the command prints.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::commands::cli) struct Outcome {
+    /// The output for stdout.
+    pub text: String,
+    /// The sockets that were skipped, for stderr.
+    pub notes: Vec<String>,
+    /// The failures of single processes. Any of them fails the command.
+    pub errors: Vec<String>,
+}
+
+/// The response of one process.
+struct Reply {
+    socket: PathBuf,
+    result: Result<NodeStatus, Error>,
+}
+
+impl Reply {
+    fn request(operation: &Operation, socket: PathBuf) -> Self {
+        let result = execute(operation, &socket);
+        Self { socket, result }
+    }
+
+    /// A socket without a listener is worth a note, because its process has crashed and may come back.
+    fn skip_note(&self) -> Option<String> {
+        if !self.is_stale_socket() {
+            return None;
+        }
+        Some(format!("skipped {}: its process is not running", self.socket.display()))
+    }
+
+    /// A process that does not respond counts as serving, because nothing shows that it has stopped.
+    fn may_serve(&self) -> bool {
+        match &self.result {
+            Ok(status) => !status.drain.done,
+            Err(_) => self.has_process(),
+        }
+    }
+
+    /// Whether a process listens on the socket, even if the request failed.
+    const fn has_process(&self) -> bool {
+        let is_missing_socket = matches!(self.result, Err(Error::Client(client::Error::Absent(_))));
+        !is_missing_socket && !self.is_stale_socket()
+    }
+
+    /// Whether the socket file exists, but refuses connections.
+    const fn is_stale_socket(&self) -> bool {
+        matches!(self.result, Err(Error::Client(client::Error::Deserted(_))))
+    }
+}
+
+/// Sends the request to the processes that it concerns.
+pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) -> Result<Outcome, Error> {
+    let own = selected_socket(request, caller);
+    if own.as_os_str() == SOCKET_OFF {
+        return Err(Error::Disabled);
+    }
+
+    let operation = &request.what;
+    if concerns_whole_node(request, caller) {
+        let others = other_sockets(&own);
+        return send_to_all(operation, own, others);
+    }
+    // The result of a drain must state whether the node is idle, which also depends on the other processes.
+    if matches!(operation, Operation::Drain { .. }) {
+        return drain_selected_process(operation, &own, &other_sockets(&own));
+    }
+    send_to_all(operation, own, Vec::new())
+}
+
+/// Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
+fn selected_socket(request: &ControlRequest, caller: &Caller) -> PathBuf {
+    let default = caller.socket_variable.as_deref().unwrap_or(CONTROL_SOCKET.default);
+    request.socket.clone().unwrap_or_else(|| default.into())
+}
+
+/// Waits until the processes that `request` has drained have no open connections.
+pub(in crate::commands::cli) fn wait_for_connections(
+    request: &ControlRequest,
+    caller: &Caller,
+    wait: ConnectionWait,
+) -> Result<(), Error> {
+    let own = selected_socket(request, caller);
+    let others = if concerns_whole_node(request, caller) { other_sockets(&own) } else { Vec::new() };
+    let query = Operation::Status { json: false, ready: false };
+    let replies = others.into_iter().chain([own]).map(|socket| Reply::request(&query, socket));
+    for Reply { socket, .. } in Vec::from_iter(replies.filter(Reply::has_process)) {
+        client::wait_for_connections(&socket, wait.timeout)?;
+    }
+    Ok(())
+}
+
+/// Whether the request goes to all processes of the node instead of the selected one.
+fn concerns_whole_node(request: &ControlRequest, caller: &Caller) -> bool {
+    let names_socket = request.socket.is_some() || caller.socket_variable.is_some();
+    // A pod's probes run `status`. They must neither pass nor fail because of another pod.
+    let may_be_probe = caller.is_in_image && matches!(request.what, Operation::Status { .. });
+    !names_socket && !may_be_probe
+}
+
+/// Drains the process at `own`, and names those of `others` that still serve. They are only queried.
+fn drain_selected_process(drain: &Operation, own: &Path, others: &[PathBuf]) -> Result<Outcome, Error> {
+    let status = execute(drain, own)?;
+
+    let query = Operation::Status { json: false, ready: false };
+    let replies = others.iter().map(|socket| Reply::request(&query, socket.clone()));
+    let serving: Vec<Reply> = replies.filter(Reply::may_serve).collect();
+    if serving.is_empty() {
+        return Ok(Outcome { text: drain_message(&status, NODE_IS_IDLE), ..Outcome::default() });
+    }
+
+    // An operator who reads that the node is idle may reboot it.
+    let mut text = drain_message(&status, "only the selected process has stopped serving");
+    for Reply { socket, .. } in serving {
+        let socket = escape(&socket.to_string_lossy());
+        text.push_str(&format!(
+            "the vipcast process at {socket} is not drained; run `vipcast drain --controlSocket {socket}`, or drain \
+             all processes by setting neither --controlSocket nor control_socket\n"
+        ));
+    }
+    Ok(Outcome { text, ..Outcome::default() })
+}
+
+/// Runs `operation` on the process at `own` and on those at `others`. Sockets without a process are skipped.
+///
+/// If only one process runs, its error fails the call. The errors of several are listed in the outcome.
+fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Result<Outcome, Error> {
+    // The requests run concurrently, so that all processes start to drain at once and share one timeout.
+    let threads: Vec<_> = others.into_iter().map(|socket| spawn_request(operation.clone(), socket)).collect();
+    let own = Reply::request(operation, own);
+    let others: Vec<Reply> = threads.into_iter().map(join).collect();
+
+    // Upgrade scripts wait for `--ready` while the control-plane process restarts, so another one cannot stand in.
+    if matches!(operation, Operation::Status { ready: true, .. })
+        && !own.has_process()
+        && let Some(other) = others.iter().find(|other| other.has_process())
+    {
+        return Err(Error::OnlyOtherProcess { own: own.socket, other: other.socket.clone() });
+    }
+
+    // With no other process, a missing one at `own` is an error instead of being skipped.
+    if !others.iter().any(Reply::has_process) {
+        let notes = others.iter().filter_map(Reply::skip_note).collect();
+        let status = own.result?;
+        return Ok(Outcome { text: format_result(operation, &status)?, notes, errors: Vec::new() });
+    }
+
+    let mut replies: Vec<Reply> = [own].into_iter().chain(others).collect();
+    let mut outcome = Outcome { notes: replies.iter().filter_map(Reply::skip_note).collect(), ..Outcome::default() };
+    replies.retain(Reply::has_process);
+    // The output of a single process is not labelled with its socket.
+    match <[Reply; 1]>::try_from(replies) {
+        Ok([only]) => outcome.text = format_result(operation, &only.result?)?,
+        Err(several) => combine_replies(operation, several, &mut outcome)?,
+    }
+    Ok(outcome)
+}
+
+fn spawn_request(operation: Operation, socket: PathBuf) -> JoinHandle<Reply> {
+    thread::spawn(move || Reply::request(&operation, socket))
+}
+
+fn join(thread: JoinHandle<Reply>) -> Reply {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Runs `operation` on the process at `socket`, and returns that process's status afterwards.
+fn execute(operation: &Operation, socket: &Path) -> Result<NodeStatus, Error> {
+    match operation {
+        Operation::Status { ready, .. } => {
+            let status = client::send(socket, &Request::new(Command::Status))?;
+            if *ready && !status.is_ready() {
+                return Err(Error::NotReady(Box::new(status)));
+            }
+            Ok(status)
+        }
+        Operation::Drain { persistent, timeout } => Ok(client::drain(socket, *persistent, *timeout)?),
+        Operation::Undrain => Ok(client::send(socket, &Request::new(Command::Undrain))?),
+        Operation::Log(level) => {
+            let request = Request { level: Some(level.clone()), ..Request::new(Command::Log) };
+            Ok(client::send(socket, &request)?)
+        }
+    }
+}
+
+/// The JSON output for several processes. Scripts that read the fields of the first one keep working.
+#[derive(Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    first: &'a NodeStatus,
+    other_processes: &'a [Process],
+}
+
+/// The status of one process, with the socket that identifies it.
+#[derive(Serialize)]
+struct Process {
+    control_socket: String,
+    #[serde(flatten)]
+    status: NodeStatus,
+}
+
+/// Adds the results of several processes, each under the path of its socket.
+fn combine_replies(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) -> Result<(), Error> {
+    let mut processes = Vec::new();
+    for Reply { socket, result } in replies {
+        let control_socket = socket.display().to_string();
+        match result {
+            Ok(status) => processes.push(Process { control_socket, status }),
+            Err(error) => outcome.errors.push(format!("{control_socket}: {error}")),
+        }
+    }
+
+    if matches!(operation, Operation::Status { json: true, .. }) {
+        if let Some((first, other_processes)) = processes.split_first() {
+            outcome.text = format_json(&Document { first: &first.status, other_processes })?;
+        }
+        return Ok(());
+    }
+
+    let is_table = matches!(operation, Operation::Status { .. });
+    // A process that failed to drain may still serve, so it takes success everywhere to call the node idle.
+    let is_node_idle = outcome.errors.is_empty() && processes.iter().all(|process| process.status.drain.done);
+    for Process { control_socket, status } in &processes {
+        let socket = escape(control_socket);
+        let text = if matches!(operation, Operation::Drain { .. }) && !is_node_idle {
+            drain_message(status, "this process has stopped serving, but another may still serve")
+        } else {
+            format_result(operation, status)?
+        };
+        let section = if is_table { format!("{socket}:\n{text}\n") } else { format!("{socket}: {text}") };
+        outcome.text.push_str(&section);
+    }
+    Ok(())
+}
+
+/// The output for one process.
+fn format_result(operation: &Operation, status: &NodeStatus) -> Result<String, Error> {
+    Ok(match operation {
+        Operation::Status { json: true, .. } => format_json(status)?,
+        Operation::Status { json: false, .. } => table::render(status),
+        Operation::Drain { .. } => drain_message(status, NODE_IS_IDLE),
+        Operation::Undrain => undrain_message(status),
+        Operation::Log(level) => format!("{}: log level set to {level}\n", status.node),
+    })
+}
+
+fn format_json(document: &impl Serialize) -> Result<String, serde_json::Error> {
+    Ok(escape_json(&serde_json::to_string_pretty(document)?) + "\n")
+}
+
+/// `result` describes what a completed drain has achieved.
+fn drain_message(status: &NodeStatus, result: &str) -> String {
+    let persistently = if status.drain.persistent { ", persistently" } else { "" };
+    if status.drain.done {
+        let count: usize = status.service_features.iter().flat_map(|all| all.kept_connections.values()).sum();
+        let connections = match count {
+            0 => String::new(),
+            _ => format!("; open connections still pass through it ({count}), and --wait waits for them"),
+        };
+        return format!("{} is drained{persistently}: {result}{connections}\n", status.node);
+    }
+    format!("{} is draining{persistently}; see vipcast status for progress\n", status.node)
+}
+
+/// `undrain` cancels only a drain that was requested. One that a cordon causes remains.
+fn undrain_message(status: &NodeStatus) -> String {
+    if status.drain.drained {
+        return format!("{} stays drained, because the node is cordoned\n", status.node);
+    }
+    format!("{} is not drained\n", status.node)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::os::unix::net::UnixListener;
+    use std::time::Duration;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::commands::cli::processes::tests::Dir;
+    use crate::daemon::control::protocol::Response;
+    use crate::daemon::status::document::VERSION;
+
+    const DRAIN: Operation = Operation::Drain { persistent: false, timeout: Duration::from_secs(5) };
+    const JSON: Operation = Operation::Status { json: true, ready: false };
+    const READY: Operation = Operation::Status { json: false, ready: true };
+
+    fn status(state: &str) -> NodeStatus {
+        let mut status = NodeStatus { version: VERSION, node: "n1".to_owned(), ..NodeStatus::default() };
+        status.health.state = state.to_owned();
+        status
+    }
+
+    /// A process in this health state, which drains at once. It answers one request.
+    fn process(dir: &Dir, name: &str, state: &str) -> PathBuf {
+        process_with(dir, name, status(state))
+    }
+
+    fn process_with(dir: &Dir, name: &str, mut status: NodeStatus) -> PathBuf {
+        let socket = dir.0.join(name);
+        let listener = UnixListener::bind(&socket).unwrap();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
+            if serde_json::from_str::<Request>(&line).unwrap().command == Command::Drain {
+                status.drain.done = true;
+            }
+            stream.write_all(&serde_json::to_vec(&Response::Status(Box::new(status))).unwrap()).unwrap();
+        });
+        socket
+    }
+
+    #[test]
+    fn a_drain_reaches_every_process_and_names_a_stale_socket() {
+        let dir = Dir::new("drain");
+        let own = process(&dir, "a.sock", "fit");
+        let other = process(&dir, "b.sock", "services-only");
+        // Connecting to a file without a listener is refused.
+        let stale = dir.0.join("c.sock");
+        std::fs::write(&stale, "").unwrap();
+
+        let line = |socket: &Path| format!("{}: n1 is drained: nothing is announced or bound here\n", socket.display());
+        let notes = vec![format!("skipped {}: its process is not running", stale.display())];
+        let expected = Outcome { text: line(&own) + &line(&other), notes, errors: Vec::new() };
+        assert_eq!(send_to_all(&DRAIN, own, vec![other, stale]).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_node_is_not_reported_as_idle_until_every_process_has_drained() {
+        for other in [Ok(status("services-only")), Err(Error::Disabled)] {
+            let mut idle = status("fit");
+            idle.drain.done = true;
+            let replies =
+                vec![Reply { socket: "a".into(), result: Ok(idle) }, Reply { socket: "b".into(), result: other }];
+            let mut outcome = Outcome::default();
+            combine_replies(&DRAIN, replies, &mut outcome).unwrap();
+            let expected = "a: n1 is drained: this process has stopped serving, but another may still serve";
+            assert_eq!(outcome.text.lines().next(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn draining_one_process_names_those_that_still_serve() {
+        let dir = Dir::new("drain-one");
+        let own = process(&dir, "services.sock", "services-only");
+        let others = [process(&dir, "vipcast.sock", "fit")];
+
+        let other = others[0].display();
+        let text = format!(
+            "n1 is drained: only the selected process has stopped serving\nthe vipcast process at {other} is not drained; \
+         run `vipcast drain --controlSocket {other}`, or drain all processes by setting neither --controlSocket nor \
+         control_socket\n"
+        );
+        assert_eq!(drain_selected_process(&DRAIN, &own, &others).unwrap(), Outcome { text, ..Outcome::default() });
+    }
+
+    #[test]
+    fn draining_the_last_serving_process_reports_an_idle_node() {
+        let dir = Dir::new("drain-last");
+        let own = process(&dir, "a.sock", "fit");
+        let mut idle = status("services-only");
+        idle.drain.done = true;
+        let stale = dir.0.join("c.sock");
+        std::fs::write(&stale, "").unwrap();
+        let others = [process_with(&dir, "b.sock", idle), stale];
+
+        let text = "n1 is drained: nothing is announced or bound here\n".to_owned();
+        assert_eq!(drain_selected_process(&DRAIN, &own, &others).unwrap(), Outcome { text, ..Outcome::default() });
+    }
+
+    #[test]
+    fn the_only_process_prints_as_if_it_had_been_named() {
+        let dir = Dir::new("worker");
+        let services = process(&dir, "services.sock", "services-only");
+        let expected = Outcome { text: format_json(&status("services-only")).unwrap(), ..Outcome::default() };
+        assert_eq!(send_to_all(&JSON, dir.0.join("vipcast.sock"), vec![services]).unwrap(), expected);
+    }
+
+    #[test]
+    fn the_json_of_several_processes_extends_that_of_the_first() {
+        let dir = Dir::new("json");
+        let other = process(&dir, "b.sock", "services-only");
+        let mut second = json!(status("services-only"));
+        second["control_socket"] = json!(other);
+        let mut expected = json!(status("fit"));
+        expected["other_processes"] = json!([second]);
+
+        let outcome = send_to_all(&JSON, process(&dir, "a.sock", "fit"), vec![other]).unwrap();
+        assert_eq!(serde_json::from_str::<Value>(&outcome.text).unwrap(), expected);
+    }
+
+    #[test]
+    fn readiness_needs_the_own_process_and_all_others() {
+        let dir = Dir::new("ready");
+        let unhealthy = process(&dir, "b.sock", "unfit");
+        let expected = format!("{}: n1 is not ready (state: unhealthy)", unhealthy.display());
+        assert_eq!(send_to_all(&READY, process(&dir, "a.sock", "fit"), vec![unhealthy]).unwrap().errors, [expected]);
+
+        let result = send_to_all(&READY, dir.0.join("absent.sock"), vec![process(&dir, "c.sock", "services-only")]);
+        assert!(matches!(result, Err(Error::OnlyOtherProcess { .. })), "{result:?}");
+    }
+
+    #[test]
+    fn a_named_socket_and_a_probe_concern_one_process() {
+        let request = |socket: Option<&str>, what| ControlRequest { socket: socket.map(Into::into), what };
+        let host = Caller::default();
+        let image = Caller { is_in_image: true, ..Caller::default() };
+        let variable = Caller { socket_variable: Some("/s".to_owned()), ..Caller::default() };
+        let scopes = |request| [&host, &image, &variable].map(|caller| concerns_whole_node(&request, caller));
+
+        assert_eq!(scopes(request(None, DRAIN)), [true, true, false]);
+        assert_eq!(scopes(request(None, READY)), [true, false, false]);
+        assert_eq!(scopes(request(Some("/s"), DRAIN)), [false, false, false]);
+    }
+}
