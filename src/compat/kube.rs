@@ -2,6 +2,11 @@
 //!
 //! Preserves the released `vipcast::kube`. It re-exports `integrations::kube` under the released names, and converts
 //! [`Settings`] to `EndpointSettings`.
+//!
+//! [`Etcd`] converts to the daemon's `EtcdConfig` in its deprecated `endpoints`. Of the HTTP health checks, [`Asker`]
+//! wraps the daemon's `HttpProber`, [`Pulse`] wraps `BackendProber`, and [`Question`] converts to `ProbeTarget`.
+//!
+//! The released names cannot change. To *ask*, or to *take* a pulse, is to send one probe.
 
 pub(super) mod adapter;
 pub mod leases;
@@ -101,9 +106,6 @@ impl Https {
     }
 }
 
-// Preserves the released `vipcast::kube::Etcd`, which its deprecated `endpoints` converts to the daemon's
-// `EtcdConfig`.
-
 /// etcd's endpoints and the certificate files for them.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
@@ -115,13 +117,6 @@ pub struct Etcd {
     /// The client certificate and its key.
     pub certificate: Option<(PathBuf, PathBuf)>,
 }
-
-// HTTP health checks.
-//
-// Preserves these parts of the released `vipcast::kube`. [`Asker`] wraps the daemon's `HttpProber`, [`Pulse`] wraps
-// `BackendProber`, and [`Question`] converts to `ProbeTarget`.
-//
-// The released names cannot change. To *ask*, or to *take* a pulse, is to send one probe.
 
 /// The URL to check and how to verify its server.
 #[derive(Clone, Debug)]

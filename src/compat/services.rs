@@ -5,6 +5,15 @@
 //!
 //! The released names cannot change. `Wanted` is the request of one Service, `Asked` is the desired state of all, and
 //! to *see* an object is to apply it.
+//!
+//! | Released type | Converts to the daemon's |
+//! |---|---|
+//! | [`Wanted`] | `ServiceRequest` |
+//! | [`Origin`] | `AddressSource` |
+//! | [`ByDhcp`] | `DhcpRequest` |
+//! | [`Host`] | `HostState` |
+//! | [`Verdict`] | `ServiceVerdict` |
+//! | [`Asked`] | `DesiredServices` |
 
 #[cfg(feature = "daemon")]
 mod tasks;
@@ -106,38 +115,6 @@ impl Pool {
     }
 }
 
-// The parsed request of one Service.
-//
-// Preserves these parts of the released `vipcast::services`, whose names cannot change. [`Wanted`] converts to the
-// daemon's `ServiceRequest`, [`Origin`] to `AddressSource`, and [`ByDhcp`] to `DhcpRequest`.
-
-/// The source of a Service's addresses.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Origin {
-    /// The annotation or `loadBalancerIP`.
-    Words,
-    /// A status written by another controller.
-    Status,
-    /// The Service requests no address and is eligible for allocation.
-    #[default]
-    None,
-    /// The Service is being deleted or is ignored.
-    Over,
-}
-
-/// A request for an address by DHCP.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ByDhcp {
-    /// Whether to use DHCPv6.
-    pub is_v6: bool,
-    /// The hostname to send.
-    pub host: String,
-    /// The MAC address, if configured.
-    pub mac: Option<[u8; 6]>,
-    /// The leased or requested address.
-    pub known: Option<IpAddr>,
-}
-
 /// The validated request of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
@@ -185,12 +162,6 @@ pub struct Wanted {
     pub refusals: Vec<String>,
 }
 
-/// Parses a Service. Returns `None` if vipcast does not manage it.
-#[must_use]
-pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
-    Released::from_internal(&controller::read(object, &config.to_internal()))
-}
-
 impl Wanted {
     /// Whether a node has already served the Service at this address. A status alone does not show that: another load
     /// balancer may have written it, and may still be answering.
@@ -204,6 +175,41 @@ impl Wanted {
     pub fn goes_with(&self, other: &Self) -> bool {
         self.to_internal().can_share_with(&other.to_internal())
     }
+}
+
+convert_fields! {
+    Wanted => ServiceRequest,
+    cloned: [
+        uid, created, addresses, families, ports, is_local, selector, interface, lease, attributes, ingress,
+        awaits_cleanup, vip_host
+    ],
+    renamed: [
+        one_is_enough = allows_single_stack, without_endpoints = allows_no_endpoints,
+        own_election = wants_dedicated_lease, is_assigned = is_status_ours, is_open = skips_port_filter,
+        refusals = errors
+    ],
+    converted: [by_dhcp = dhcp_requests, origin = address_source],
+    newer: |_| { marks: BTreeSet::new(), keep_connections: Default::default() }
+}
+
+/// Parses a Service. Returns `None` if vipcast does not manage it.
+#[must_use]
+pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
+    Released::from_internal(&controller::read(object, &config.to_internal()))
+}
+
+/// The source of a Service's addresses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Origin {
+    /// The annotation or `loadBalancerIP`.
+    Words,
+    /// A status written by another controller.
+    Status,
+    /// The Service requests no address and is eligible for allocation.
+    #[default]
+    None,
+    /// The Service is being deleted or is ignored.
+    Over,
 }
 
 impl Released for Origin {
@@ -228,6 +234,19 @@ impl Released for Origin {
     }
 }
 
+/// A request for an address by DHCP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ByDhcp {
+    /// Whether to use DHCPv6.
+    pub is_v6: bool,
+    /// The hostname to send.
+    pub host: String,
+    /// The MAC address, if configured.
+    pub mac: Option<[u8; 6]>,
+    /// The leased or requested address.
+    pub known: Option<IpAddr>,
+}
+
 impl Released for ByDhcp {
     type Internal = DhcpRequest;
 
@@ -241,26 +260,6 @@ impl Released for ByDhcp {
         DhcpRequest { is_v6, hostname: host, mac, preferred_address: known }
     }
 }
-
-convert_fields! {
-    Wanted => ServiceRequest,
-    cloned: [
-        uid, created, addresses, families, ports, is_local, selector, interface, lease, attributes, ingress,
-        awaits_cleanup, vip_host
-    ],
-    renamed: [
-        one_is_enough = allows_single_stack, without_endpoints = allows_no_endpoints,
-        own_election = wants_dedicated_lease, is_assigned = is_status_ours, is_open = skips_port_filter,
-        refusals = errors
-    ],
-    converted: [by_dhcp = dhcp_requests, origin = address_source],
-    newer: |_| { marks: BTreeSet::new(), keep_connections: Default::default() }
-}
-
-// The input and the result of reconciliation.
-//
-// Preserves these parts of the released `vipcast::services`. [`Host`] converts to the daemon's `HostState`,
-// [`Verdict`] to `ServiceVerdict`, and [`Asked`] to `DesiredServices`.
 
 /// The host state that reconciliation depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -283,6 +282,23 @@ pub struct Host {
     pub nodes: Option<BTreeSet<IpAddr>>,
     /// Address conflicts detected on the LAN while binding, each with its error message.
     pub answered_elsewhere: BTreeMap<IpAddr, String>,
+}
+
+impl Host {
+    fn to_internal(&self) -> HostState {
+        HostState {
+            node: self.node.clone(),
+            addresses: self.addresses.iter().copied().collect(),
+            floating: self.floating.iter().copied().collect(),
+            bound: self.bound.iter().copied().map(Vip::new).collect(),
+            peers: self.peers.clone(),
+            interfaces: self.interfaces.iter().cloned().collect(),
+            reserved: self.reserved.clone().into_iter().collect(),
+            nodes: self.nodes.as_ref().map(|nodes| nodes.iter().copied().collect()),
+            answered_elsewhere: self.answered_elsewhere.clone().into_iter().collect(),
+            ..HostState::default()
+        }
+    }
 }
 
 /// The result of reconciling one Service.
@@ -316,6 +332,14 @@ pub struct Verdict {
     pub awaits_cleanup: bool,
 }
 
+convert_fields! {
+    Verdict => ServiceVerdict,
+    cloned: [name, addresses, interface, served, refusals, is_status_wrong, needs_address, awaits_cleanup],
+    renamed: [why_not = unserved_reason, is_general = is_reason_cluster_wide, is_here = is_served_here],
+    converted: [wanted = request, nodes = nodes],
+    newer: |_| { pool_request: None, evidence: Evidence::default() }
+}
+
 /// The desired state of all Services on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
@@ -329,31 +353,6 @@ pub struct Asked {
     pub reserved: BTreeMap<IpAddr, Whose>,
     /// Whether an initial list is still outstanding.
     pub is_incomplete: bool,
-}
-
-impl Host {
-    fn to_internal(&self) -> HostState {
-        HostState {
-            node: self.node.clone(),
-            addresses: self.addresses.iter().copied().collect(),
-            floating: self.floating.iter().copied().collect(),
-            bound: self.bound.iter().copied().map(Vip::new).collect(),
-            peers: self.peers.clone(),
-            interfaces: self.interfaces.iter().cloned().collect(),
-            reserved: self.reserved.clone().into_iter().collect(),
-            nodes: self.nodes.as_ref().map(|nodes| nodes.iter().copied().collect()),
-            answered_elsewhere: self.answered_elsewhere.clone().into_iter().collect(),
-            ..HostState::default()
-        }
-    }
-}
-
-convert_fields! {
-    Verdict => ServiceVerdict,
-    cloned: [name, addresses, interface, served, refusals, is_status_wrong, needs_address, awaits_cleanup],
-    renamed: [why_not = unserved_reason, is_general = is_reason_cluster_wide, is_here = is_served_here],
-    converted: [wanted = request, nodes = nodes],
-    newer: |_| { pool_request: None, evidence: Evidence::default() }
 }
 
 impl Released for Asked {

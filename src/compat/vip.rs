@@ -1,7 +1,13 @@
-//! The desired state.
+//! The desired state: requests to serve an address, what a node may do with them, its health, and the VIPs that result.
 //!
 //! Preserves the released `vipcast::vip`. It re-exports the types of `base::vip` that are unchanged, and converts the
-//! others.
+//! others, because `base::vip` makes the decisions. [`Wish`] converts to the daemon's `DesiredVip`, [`Mandate`] to
+//! `Grant`, [`Fitness`] to `NodeHealth`, and each other type to that of the same name. The daemon's `Claim` and `Nodes`
+//! also cover placed addresses. [`Lifetimes`] wraps the daemon's type, and reduces a [`VipSet`] to its deadlines.
+//!
+//! The released names cannot change. A *mandate* is what the daemon calls a grant: what an election allows this node to
+//! do with the addresses of one lease. To *speak* is to advertise, and to be *silent* is to withdraw. *Fit* means
+//! healthy, and a node is *heard* by the routers to which it is connected.
 
 mod deprecated;
 
@@ -16,180 +22,6 @@ use crate::wire::bgp::Origin;
 #[doc(hidden)]
 #[allow(deprecated, reason = "re-exports deprecated items")]
 pub use deprecated::{Holder, Standing};
-
-// Requests to serve an address.
-//
-// Preserves `Claim` and `Nodes` in the released `vipcast::vip`. They convert to the daemon's types of the same names,
-// which also cover placed addresses.
-
-/// A request to serve an address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
-    /// The address.
-    pub vip: Vip,
-    /// The source of the request.
-    pub owner: Owner,
-    /// Which nodes serve it.
-    pub nodes: Nodes,
-    /// The interface to bind on.
-    pub interface: Interface,
-    /// The configured route attributes.
-    pub attributes: Attributes,
-    /// Whether no node is known to have served the address before.
-    pub is_new: bool,
-}
-
-impl Claim {
-    /// A control-plane claim with default settings.
-    #[must_use]
-    pub fn new(vip: Vip, nodes: Nodes) -> Self {
-        Self::from_internal(&vip::Claim::new(vip, nodes.to_internal()))
-    }
-}
-
-impl Released for Claim {
-    type Internal = vip::Claim;
-
-    fn from_internal(internal: &vip::Claim) -> Self {
-        let vip::Claim { vip, owner, nodes, interface, attributes, is_new, .. } = internal.clone();
-        Self { vip, owner, nodes: Nodes::from_internal(&nodes), interface, attributes, is_new }
-    }
-
-    fn to_internal(&self) -> vip::Claim {
-        let Self { vip, owner, nodes, interface, attributes, is_new } = self.clone();
-        vip::Claim { owner, interface, attributes, is_new, ..vip::Claim::new(vip, nodes.to_internal()) }
-    }
-}
-
-/// Which nodes serve a claim.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Nodes {
-    /// The holder of this lease.
-    Holder(ObjectName),
-    /// Every node with a healthy API server.
-    Fit,
-    /// Every node that is not drained.
-    All,
-}
-
-impl Nodes {
-    /// The lease, if there is one.
-    #[must_use]
-    pub const fn lease(&self) -> Option<&ObjectName> {
-        match self {
-            Self::Holder(lease) => Some(lease),
-            Self::Fit | Self::All => None,
-        }
-    }
-}
-
-impl Released for Nodes {
-    type Internal = vip::Nodes;
-
-    fn from_internal(internal: &vip::Nodes) -> Self {
-        match internal {
-            vip::Nodes::Holder(lease) => Self::Holder(lease.clone()),
-            vip::Nodes::Healthy => Self::Fit,
-            vip::Nodes::All => Self::All,
-            // No released function places addresses. No Lease has this name, because it has no namespace.
-            vip::Nodes::Placed(_) => Self::Holder(ObjectName::new("", "placed")),
-        }
-    }
-
-    fn to_internal(&self) -> vip::Nodes {
-        match self {
-            Self::Holder(lease) => vip::Nodes::Holder(lease.clone()),
-            Self::Fit => vip::Nodes::Healthy,
-            Self::All => vip::Nodes::All,
-        }
-    }
-}
-
-// The health of a node.
-//
-// Preserves these parts of the released `vipcast::vip`. [`Fitness`] converts to the daemon's `NodeHealth`, and
-// [`Condition`] to its type of that name.
-//
-// The released names cannot change. *Fit* means healthy, and a node is *heard* by the routers to which it is
-// connected.
-
-/// The node's health, which decides whether it may advertise VIPs or hold a lease.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Fitness {
-    /// Not checked yet. The node neither acquires nor releases anything.
-    #[default]
-    Unknown,
-    /// The API server is healthy and a router is connected.
-    Fit,
-    /// The API server is healthy, but no router has connected yet. The node acquires free leases but accepts no
-    /// handover.
-    Starting,
-    /// The API server is healthy, but no router is connected or some VIP cannot be served. Healthy nodes take
-    /// precedence.
-    Unheard,
-    /// The API server is unhealthy. The node acquires only a lease that has been free for a long time.
-    Unfit,
-    /// The node is drained and its API server is healthy. It acquires only a lease that no other node takes.
-    Drained,
-}
-
-/// The health that a node reports.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Condition {
-    /// The health state.
-    pub fitness: Fitness,
-    /// Why the node is unhealthy; empty if it is healthy.
-    pub reason: String,
-    /// The number of connected routers.
-    pub heard_by: usize,
-}
-
-impl Fitness {
-    pub(super) const fn into_internal(self) -> NodeHealth {
-        match self {
-            Self::Unknown => NodeHealth::Unknown,
-            Self::Fit => NodeHealth::Healthy,
-            Self::Starting => NodeHealth::Starting,
-            Self::Unheard => NodeHealth::Disconnected,
-            Self::Unfit => NodeHealth::Unhealthy,
-            Self::Drained => NodeHealth::Drained,
-        }
-    }
-}
-
-impl Released for Fitness {
-    type Internal = NodeHealth;
-
-    fn from_internal(internal: &NodeHealth) -> Self {
-        match internal {
-            NodeHealth::Unknown => Self::Unknown,
-            NodeHealth::Healthy => Self::Fit,
-            NodeHealth::Starting => Self::Starting,
-            NodeHealth::Disconnected => Self::Unheard,
-            NodeHealth::Unhealthy => Self::Unfit,
-            NodeHealth::Drained => Self::Drained,
-        }
-    }
-
-    fn to_internal(&self) -> NodeHealth {
-        self.into_internal()
-    }
-}
-
-convert_fields! {
-    Condition => vip::Condition,
-    cloned: [reason],
-    renamed: [heard_by = established_sessions],
-    converted: [fitness = health]
-}
-
-// The VIPs to bind and advertise.
-//
-// Preserves these parts of the released `vipcast::vip`. [`Wish`] converts to the daemon's `DesiredVip`, and the other
-// types to those of the same name in `base::vip`, which makes the decisions.
-//
-// The released names cannot change. A *mandate* is what the daemon calls a grant: what an election allows this node to
-// do.
 
 /// The inputs that determine which VIPs are bound and advertised.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -280,31 +112,6 @@ pub fn desired_of(facts: &Facts, owners: fn(&Owner) -> bool, now: Instant) -> (V
     (vips.collect(), next)
 }
 
-/// The advertisement of a VIP.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Announcement {
-    /// When ownership expires. Nothing may refresh the advertisement after that.
-    pub until: Until,
-    /// The leader's term, or `None` if this node is not an elected leader.
-    pub term: Option<u64>,
-    /// The phase of the leadership.
-    pub tenure: Tenure,
-    /// The path attributes to use unless `attributes` overrides them.
-    pub preference: Preference,
-    /// The interface to bind on.
-    pub interface: Interface,
-    /// The configured route attributes.
-    pub attributes: Attributes,
-}
-
-impl Announcement {
-    /// An advertisement with default settings.
-    #[must_use]
-    pub fn new(until: Until) -> Self {
-        Self::from_internal(&vip::Announcement::new(until))
-    }
-}
-
 /// What this node should do with one VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
@@ -316,9 +123,6 @@ pub enum Wish {
     /// Bind it, then announce it.
     Announce(Announcement),
 }
-
-/// The complete desired state of this node's VIPs.
-pub type VipSet = BTreeMap<Vip, Wish>;
 
 impl Wish {
     /// When ownership expires.
@@ -343,6 +147,52 @@ impl Wish {
     #[must_use]
     pub fn is_bound(&self) -> bool {
         *self.interface() != Interface::None
+    }
+}
+
+impl Released for Wish {
+    type Internal = DesiredVip;
+
+    fn from_internal(internal: &DesiredVip) -> Self {
+        match internal {
+            DesiredVip::Bind { until } => Self::Bind { until: *until },
+            DesiredVip::Announce(announcement) => Self::Announce(Announcement::from_internal(announcement)),
+        }
+    }
+
+    fn to_internal(&self) -> DesiredVip {
+        match self {
+            Self::Bind { until } => DesiredVip::Bind { until: *until },
+            Self::Announce(announcement) => DesiredVip::Announce(announcement.to_internal().into()),
+        }
+    }
+}
+
+/// The complete desired state of this node's VIPs.
+pub type VipSet = BTreeMap<Vip, Wish>;
+
+/// The advertisement of a VIP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Announcement {
+    /// When ownership expires. Nothing may refresh the advertisement after that.
+    pub until: Until,
+    /// The leader's term, or `None` if this node is not an elected leader.
+    pub term: Option<u64>,
+    /// The phase of the leadership.
+    pub tenure: Tenure,
+    /// The path attributes to use unless `attributes` overrides them.
+    pub preference: Preference,
+    /// The interface to bind on.
+    pub interface: Interface,
+    /// The configured route attributes.
+    pub attributes: Attributes,
+}
+
+impl Announcement {
+    /// An advertisement with default settings.
+    #[must_use]
+    pub fn new(until: Until) -> Self {
+        Self::from_internal(&vip::Announcement::new(until))
     }
 }
 
@@ -375,88 +225,86 @@ impl Released for Announcement {
     }
 }
 
-impl Released for Wish {
-    type Internal = DesiredVip;
+/// A request to serve an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// The address.
+    pub vip: Vip,
+    /// The source of the request.
+    pub owner: Owner,
+    /// Which nodes serve it.
+    pub nodes: Nodes,
+    /// The interface to bind on.
+    pub interface: Interface,
+    /// The configured route attributes.
+    pub attributes: Attributes,
+    /// Whether no node is known to have served the address before.
+    pub is_new: bool,
+}
 
-    fn from_internal(internal: &DesiredVip) -> Self {
-        match internal {
-            DesiredVip::Bind { until } => Self::Bind { until: *until },
-            DesiredVip::Announce(announcement) => Self::Announce(Announcement::from_internal(announcement)),
-        }
+impl Claim {
+    /// A control-plane claim with default settings.
+    #[must_use]
+    pub fn new(vip: Vip, nodes: Nodes) -> Self {
+        Self::from_internal(&vip::Claim::new(vip, nodes.to_internal()))
+    }
+}
+
+impl Released for Claim {
+    type Internal = vip::Claim;
+
+    fn from_internal(internal: &vip::Claim) -> Self {
+        let vip::Claim { vip, owner, nodes, interface, attributes, is_new, .. } = internal.clone();
+        Self { vip, owner, nodes: Nodes::from_internal(&nodes), interface, attributes, is_new }
     }
 
-    fn to_internal(&self) -> DesiredVip {
+    fn to_internal(&self) -> vip::Claim {
+        let Self { vip, owner, nodes, interface, attributes, is_new } = self.clone();
+        vip::Claim { owner, interface, attributes, is_new, ..vip::Claim::new(vip, nodes.to_internal()) }
+    }
+}
+
+/// Which nodes serve a claim.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Nodes {
+    /// The holder of this lease.
+    Holder(ObjectName),
+    /// Every node with a healthy API server.
+    Fit,
+    /// Every node that is not drained.
+    All,
+}
+
+impl Nodes {
+    /// The lease, if there is one.
+    #[must_use]
+    pub const fn lease(&self) -> Option<&ObjectName> {
         match self {
-            Self::Bind { until } => DesiredVip::Bind { until: *until },
-            Self::Announce(announcement) => DesiredVip::Announce(announcement.to_internal().into()),
+            Self::Holder(lease) => Some(lease),
+            Self::Fit | Self::All => None,
         }
     }
 }
 
-// Tracks kernel address lifetimes and schedules their renewal.
-//
-// Preserves the released `vipcast::vip::Lifetimes`. It wraps the daemon's type of that name, and reduces a [`VipSet`]
-// to its deadlines.
+impl Released for Nodes {
+    type Internal = vip::Nodes;
 
-/// The earliest time at which the kernel expires each address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lifetimes(vip::Lifetimes);
-
-impl Lifetimes {
-    /// Records that the lifetime is being set now.
-    pub fn tell(&mut self, vip: Vip, until: Until, now: Instant) {
-        self.0.record(vip, until, now);
+    fn from_internal(internal: &vip::Nodes) -> Self {
+        match internal {
+            vip::Nodes::Holder(lease) => Self::Holder(lease.clone()),
+            vip::Nodes::Healthy => Self::Fit,
+            vip::Nodes::All => Self::All,
+            // No released function places addresses. No Lease has this name, because it has no namespace.
+            vip::Nodes::Placed(_) => Self::Holder(ObjectName::new("", "placed")),
+        }
     }
 
-    /// Forgets an address that was removed or whose lifetime is unknown.
-    pub fn forget(&mut self, vip: &Vip) {
-        self.0.forget(vip);
-    }
-
-    /// The addresses whose lifetime can be extended. Those of a few other leases are renewed with them.
-    #[must_use]
-    pub fn due(&self, wanted: &VipSet, now: Instant) -> Vec<Vip> {
-        self.0.due(&deadlines(wanted), now)
-    }
-
-    /// When a final extension is due if the lease is not renewed.
-    #[must_use]
-    pub fn next(&self, wanted: &VipSet, now: Instant) -> Option<Instant> {
-        self.0.next(&deadlines(wanted), now)
-    }
-}
-
-fn deadlines(wanted: &VipSet) -> BTreeMap<Vip, Until> {
-    wanted.iter().map(|(vip, wish)| (*vip, wish.until())).collect()
-}
-
-// What a node may do with the addresses of one lease.
-//
-// Preserves these parts of the released `vipcast::vip`. [`Mandate`] converts to the daemon's `Grant`, and the other
-// types to those of the same name.
-//
-// The released names cannot change. To *speak* is to advertise, and to be *silent* is to withdraw.
-
-/// The path attributes by which routers choose between nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Preference {
-    /// MULTI_EXIT_DISC (RFC 4271 §5.1.4): the lower wins. `None` sends none.
-    pub med: Option<u32>,
-    /// LOCAL_PREF on iBGP sessions (RFC 4271 §5.1.5): the higher wins. `None` sends 100.
-    pub local_pref: Option<u32>,
-    /// The number of AS path prepends in addition to the configured ones, for routers that do not compare MED. eBGP
-    /// only.
-    pub prepend: u8,
-}
-
-/// The released type has no ORIGIN, and stands for IGP.
-impl Preference {
-    const fn from_internal(internal: vip::Preference) -> Self {
-        Self { med: internal.med, local_pref: internal.local_pref, prepend: internal.prepend }
-    }
-
-    const fn to_internal(self) -> vip::Preference {
-        vip::Preference { med: self.med, local_pref: self.local_pref, prepend: self.prepend, origin: Origin::Igp }
+    fn to_internal(&self) -> vip::Nodes {
+        match self {
+            Self::Holder(lease) => vip::Nodes::Holder(lease.clone()),
+            Self::Fit => vip::Nodes::Healthy,
+            Self::All => vip::Nodes::All,
+        }
     }
 }
 
@@ -519,6 +367,50 @@ impl Mandate {
     }
 }
 
+impl Released for Mandate {
+    type Internal = Grant;
+
+    fn from_internal(internal: &Grant) -> Self {
+        Self::from_grant(*internal)
+    }
+
+    fn to_internal(&self) -> Grant {
+        match *self {
+            Self::Speak { until, term, tenure, preference } => Grant::Advertise {
+                until,
+                term,
+                tenure: tenure.to_internal(preference),
+                preference: preference.to_internal(),
+            },
+            Self::Bind { until } => Grant::Bind { until },
+            Self::Silent(leftovers) => Grant::Withdraw(leftovers),
+        }
+    }
+}
+
+/// The path attributes by which routers choose between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Preference {
+    /// MULTI_EXIT_DISC (RFC 4271 §5.1.4): the lower wins. `None` sends none.
+    pub med: Option<u32>,
+    /// LOCAL_PREF on iBGP sessions (RFC 4271 §5.1.5): the higher wins. `None` sends 100.
+    pub local_pref: Option<u32>,
+    /// The number of AS path prepends in addition to the configured ones, for routers that do not compare MED. eBGP
+    /// only.
+    pub prepend: u8,
+}
+
+/// The released type has no ORIGIN, and stands for IGP.
+impl Preference {
+    const fn from_internal(internal: vip::Preference) -> Self {
+        Self { med: internal.med, local_pref: internal.local_pref, prepend: internal.prepend }
+    }
+
+    const fn to_internal(self) -> vip::Preference {
+        vip::Preference { med: self.med, local_pref: self.local_pref, prepend: self.prepend, origin: Origin::Igp }
+    }
+}
+
 /// The phase of a leadership, which decides how an address conflict on the LAN is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Tenure {
@@ -552,23 +444,104 @@ impl Tenure {
     }
 }
 
-impl Released for Mandate {
-    type Internal = Grant;
+/// The node's health, which decides whether it may advertise VIPs or hold a lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Fitness {
+    /// Not checked yet. The node neither acquires nor releases anything.
+    #[default]
+    Unknown,
+    /// The API server is healthy and a router is connected.
+    Fit,
+    /// The API server is healthy, but no router has connected yet. The node acquires free leases but accepts no
+    /// handover.
+    Starting,
+    /// The API server is healthy, but no router is connected or some VIP cannot be served. Healthy nodes take
+    /// precedence.
+    Unheard,
+    /// The API server is unhealthy. The node acquires only a lease that has been free for a long time.
+    Unfit,
+    /// The node is drained and its API server is healthy. It acquires only a lease that no other node takes.
+    Drained,
+}
 
-    fn from_internal(internal: &Grant) -> Self {
-        Self::from_grant(*internal)
-    }
-
-    fn to_internal(&self) -> Grant {
-        match *self {
-            Self::Speak { until, term, tenure, preference } => Grant::Advertise {
-                until,
-                term,
-                tenure: tenure.to_internal(preference),
-                preference: preference.to_internal(),
-            },
-            Self::Bind { until } => Grant::Bind { until },
-            Self::Silent(leftovers) => Grant::Withdraw(leftovers),
+impl Fitness {
+    pub(super) const fn into_internal(self) -> NodeHealth {
+        match self {
+            Self::Unknown => NodeHealth::Unknown,
+            Self::Fit => NodeHealth::Healthy,
+            Self::Starting => NodeHealth::Starting,
+            Self::Unheard => NodeHealth::Disconnected,
+            Self::Unfit => NodeHealth::Unhealthy,
+            Self::Drained => NodeHealth::Drained,
         }
     }
+}
+
+impl Released for Fitness {
+    type Internal = NodeHealth;
+
+    fn from_internal(internal: &NodeHealth) -> Self {
+        match internal {
+            NodeHealth::Unknown => Self::Unknown,
+            NodeHealth::Healthy => Self::Fit,
+            NodeHealth::Starting => Self::Starting,
+            NodeHealth::Disconnected => Self::Unheard,
+            NodeHealth::Unhealthy => Self::Unfit,
+            NodeHealth::Drained => Self::Drained,
+        }
+    }
+
+    fn to_internal(&self) -> NodeHealth {
+        self.into_internal()
+    }
+}
+
+/// The health that a node reports.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Condition {
+    /// The health state.
+    pub fitness: Fitness,
+    /// Why the node is unhealthy; empty if it is healthy.
+    pub reason: String,
+    /// The number of connected routers.
+    pub heard_by: usize,
+}
+
+convert_fields! {
+    Condition => vip::Condition,
+    cloned: [reason],
+    renamed: [heard_by = established_sessions],
+    converted: [fitness = health]
+}
+
+/// The earliest time at which the kernel expires each address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lifetimes(vip::Lifetimes);
+
+impl Lifetimes {
+    /// Records that the lifetime is being set now.
+    pub fn tell(&mut self, vip: Vip, until: Until, now: Instant) {
+        self.0.record(vip, until, now);
+    }
+
+    /// Forgets an address that was removed or whose lifetime is unknown.
+    pub fn forget(&mut self, vip: &Vip) {
+        self.0.forget(vip);
+    }
+
+    /// The addresses whose lifetime can be extended. Those of a few other leases are renewed with them.
+    #[must_use]
+    pub fn due(&self, wanted: &VipSet, now: Instant) -> Vec<Vip> {
+        self.0.due(&deadlines(wanted), now)
+    }
+
+    /// When a final extension is due if the lease is not renewed.
+    #[must_use]
+    pub fn next(&self, wanted: &VipSet, now: Instant) -> Option<Instant> {
+        self.0.next(&deadlines(wanted), now)
+    }
+}
+
+fn deadlines(wanted: &VipSet) -> BTreeMap<Vip, Until> {
+    wanted.iter().map(|(vip, wish)| (*vip, wish.until())).collect()
 }
