@@ -4,6 +4,8 @@
 //!
 //! A node does not watch all others. If it has a *doubt* that any node announces a Service, it asks for a *survey*: one
 //! list of the member Leases.
+//!
+//! [`Checker`] decides what is wrong with one Service now. The daemon and `vipcast check` both run it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -45,23 +47,6 @@ const SURVEY_LIFETIME: Duration = Duration::from_secs(300);
 
 /// A member Lease of this age has no running writer, even if the clocks differ by minutes.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
-
-/// The inputs besides the [`View`].
-#[derive(Debug, Default)]
-pub(super) struct Observations {
-    pub(super) reconciled: Reconciled,
-    pub(super) pool_errors: PoolErrors,
-    /// A change of this affects all Services.
-    pub(super) context: Context,
-}
-
-/// A finding that applies now.
-#[derive(Debug)]
-struct Entry {
-    finding: Finding,
-    /// When it has lasted long enough to be reported.
-    due: Instant,
-}
 
 /// The findings about all Services.
 #[derive(Debug, Default)]
@@ -200,72 +185,26 @@ impl Diagnosis {
     }
 }
 
+/// The inputs besides the [`View`].
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    pub(super) reconciled: Reconciled,
+    pub(super) pool_errors: PoolErrors,
+    /// A change of this affects all Services.
+    pub(super) context: Context,
+}
+
+/// A finding that applies now.
+#[derive(Debug)]
+struct Entry {
+    finding: Finding,
+    /// When it has lasted long enough to be reported.
+    due: Instant,
+}
+
 /// Whether a finding is never a normal step, so that it is reported at once.
 pub(super) fn is_certain(finding: &Finding) -> bool {
     [INVALID_REQUEST, OUTSIDE_POOL, POOL_FULL, NO_USABLE_POOL].contains(&finding.code)
-}
-
-/// The inputs that all Services share.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Context {
-    pub(super) pools: Option<Pools>,
-    pub(super) pool_name: Option<PoolName>,
-    pub(super) inventory: Arc<Inventory>,
-    pub(super) sessions: Sessions,
-    /// Whether this node has no BGP session or carrier, and needs one for elected addresses.
-    pub(super) is_disconnected: bool,
-}
-
-/// The BGP sessions of this node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Sessions {
-    #[default]
-    NoPeers,
-    Established,
-    Down,
-    /// None is established, and none can be: all peers are nodes, and not only this one, which may run a router.
-    NoRouter,
-}
-
-impl Sessions {
-    /// The state of a node without a session. An unnumbered peer has no address.
-    pub(super) fn down(peers: &[Option<IpAddr>], nodes: &BTreeMap<String, Vec<IpAddr>>, own_name: &str) -> Self {
-        let mut state = Self::NoPeers;
-        for peer in peers {
-            match nodes.iter().find(|(_, addresses)| peer.is_some_and(|peer| addresses.contains(&peer))) {
-                None => return Self::Down,
-                Some((node, _)) if node != own_name => state = Self::NoRouter,
-                Some(_) if state == Self::NoPeers => state = Self::Down,
-                Some(_) => {}
-            }
-        }
-        state
-    }
-
-    pub(super) const fn are_down(self) -> bool {
-        matches!(self, Self::Down | Self::NoRouter)
-    }
-}
-
-/// The nodes that run vipcast. Empty if they are unknown.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Members(Vec<Report>);
-
-impl Members {
-    /// `now` is the time since 1970.
-    pub(super) fn new(leases: Vec<ObservedLease>, now: Duration) -> Self {
-        let oldest = now.saturating_sub(ABANDONED_AFTER).as_secs();
-        let renewed = leases.into_iter().filter(|lease| lease.renewed.is_none_or(|time| oldest < time.seconds()));
-        Self(renewed.map(|lease| lease.report.value).collect())
-    }
-
-    pub(super) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn running(&self) -> impl Iterator<Item = &Report> {
-        self.0.iter().filter(|report| report.state != MemberState::Revoked)
-    }
 }
 
 /// One Service, and all that this node knows about it.
@@ -478,6 +417,69 @@ impl Checker<'_> {
         };
         let covering = model.bgp.iter().filter(|bgp| bgp.coverage.covers(&pool.name, &request.labels));
         covering.map(|bgp| &bgp.coverage.nodes).collect()
+    }
+}
+
+/// The inputs that all Services share.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Context {
+    pub(super) pools: Option<Pools>,
+    pub(super) pool_name: Option<PoolName>,
+    pub(super) inventory: Arc<Inventory>,
+    pub(super) sessions: Sessions,
+    /// Whether this node has no BGP session or carrier, and needs one for elected addresses.
+    pub(super) is_disconnected: bool,
+}
+
+/// The BGP sessions of this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Sessions {
+    #[default]
+    NoPeers,
+    Established,
+    Down,
+    /// None is established, and none can be: all peers are nodes, and not only this one, which may run a router.
+    NoRouter,
+}
+
+impl Sessions {
+    /// The state of a node without a session. An unnumbered peer has no address.
+    pub(super) fn down(peers: &[Option<IpAddr>], nodes: &BTreeMap<String, Vec<IpAddr>>, own_name: &str) -> Self {
+        let mut state = Self::NoPeers;
+        for peer in peers {
+            match nodes.iter().find(|(_, addresses)| peer.is_some_and(|peer| addresses.contains(&peer))) {
+                None => return Self::Down,
+                Some((node, _)) if node != own_name => state = Self::NoRouter,
+                Some(_) if state == Self::NoPeers => state = Self::Down,
+                Some(_) => {}
+            }
+        }
+        state
+    }
+
+    pub(super) const fn are_down(self) -> bool {
+        matches!(self, Self::Down | Self::NoRouter)
+    }
+}
+
+/// The nodes that run vipcast. Empty if they are unknown.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Members(Vec<Report>);
+
+impl Members {
+    /// `now` is the time since 1970.
+    pub(super) fn new(leases: Vec<ObservedLease>, now: Duration) -> Self {
+        let oldest = now.saturating_sub(ABANDONED_AFTER).as_secs();
+        let renewed = leases.into_iter().filter(|lease| lease.renewed.is_none_or(|time| oldest < time.seconds()));
+        Self(renewed.map(|lease| lease.report.value).collect())
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Report> {
+        self.0.iter().filter(|report| report.state != MemberState::Revoked)
     }
 }
 

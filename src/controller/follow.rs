@@ -2,6 +2,8 @@
 //! this node.
 //!
 //! Updates of Services and endpoints come in bursts, so they are reconciled in batches. Other inputs apply at once.
+//!
+//! The watches of Services and endpoints, and the resolver of their DNS names, put all updates into one queue.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -19,12 +19,6 @@ pub(super) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external
 /// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
 const MAX_SEARCH: u128 = 1 << 17;
 
-/// The name of a pool: that of its IPAddressPool, or its key in the ConfigMap.
-pub(crate) type PoolId = Arc<str>;
-
-/// From the first to the last address, both of one family.
-pub(crate) type Range = (IpAddr, IpAddr);
-
 /// The pools and advertisements of a cluster. Selectors of nodes, namespaces and pools are already resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Model {
@@ -52,6 +46,12 @@ impl Model {
     }
 }
 
+/// The name of a pool: that of its IPAddressPool, or its key in the ConfigMap.
+pub(crate) type PoolId = Arc<str>;
+
+/// From the first to the last address, both of one family.
+pub(crate) type Range = (IpAddr, IpAddr);
+
 /// Addresses that Services may be given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AddressPool {
@@ -66,6 +66,52 @@ pub(crate) struct AddressPool {
     pub(crate) is_descending: bool,
     /// `None` admits every Service, and is tried after the pools that have a scope.
     pub(crate) scope: Option<PoolScope>,
+}
+
+impl AddressPool {
+    /// Whether an address is in one of the ranges, even if the pool avoids it.
+    pub(crate) fn spans(&self, address: IpAddr) -> bool {
+        self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&address))
+    }
+
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        self.spans(address) && !self.avoids(address)
+    }
+
+    pub(crate) fn has_family(&self, is_v6: bool) -> bool {
+        self.ranges_of(is_v6).next().is_some()
+    }
+
+    /// Whether a Service in this namespace and with these labels may be given an address.
+    pub(crate) fn admits(&self, namespace: &str, labels: &Labels) -> bool {
+        let Some(scope) = &self.scope else { return true };
+        let has_namespace = scope.namespaces.as_ref().is_none_or(|namespaces| namespaces.contains(namespace));
+        has_namespace && scope.services.matches(labels)
+    }
+
+    /// The first address of a family in search order that `is_available` accepts.
+    pub(crate) fn find(&self, is_v6: bool, is_available: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+        for (first, last) in self.ranges_of(is_v6) {
+            let first = number(first);
+            let last = number(last);
+            for offset in 0..=(last - first).min(MAX_SEARCH) {
+                let number = if self.is_descending { last - offset } else { first + offset };
+                let candidate = address(number, is_v6);
+                if is_available(candidate) && !self.avoids(candidate) && is_valid_vip(candidate) {
+                    return Some(candidate);
+                }
+            }
+        }
+        None
+    }
+
+    fn ranges_of(&self, is_v6: bool) -> impl Iterator<Item = Range> {
+        self.ranges.iter().copied().filter(move |(first, _)| first.is_ipv6() == is_v6)
+    }
+
+    fn avoids(&self, address: IpAddr) -> bool {
+        self.avoids_ends && matches!(address, IpAddr::V4(v4) if matches!(v4.octets(), [.., 0 | 255]))
+    }
 }
 
 /// The Services that a pool admits.
@@ -146,52 +192,6 @@ impl BgpAdvertisement {
             local_pref: self.local_pref,
             prepend: self.prepend,
         }
-    }
-}
-
-impl AddressPool {
-    /// Whether an address is in one of the ranges, even if the pool avoids it.
-    pub(crate) fn spans(&self, address: IpAddr) -> bool {
-        self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&address))
-    }
-
-    pub(crate) fn contains(&self, address: IpAddr) -> bool {
-        self.spans(address) && !self.avoids(address)
-    }
-
-    pub(crate) fn has_family(&self, is_v6: bool) -> bool {
-        self.ranges_of(is_v6).next().is_some()
-    }
-
-    /// Whether a Service in this namespace and with these labels may be given an address.
-    pub(crate) fn admits(&self, namespace: &str, labels: &Labels) -> bool {
-        let Some(scope) = &self.scope else { return true };
-        let has_namespace = scope.namespaces.as_ref().is_none_or(|namespaces| namespaces.contains(namespace));
-        has_namespace && scope.services.matches(labels)
-    }
-
-    /// The first address of a family in search order that `is_available` accepts.
-    pub(crate) fn find(&self, is_v6: bool, is_available: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
-        for (first, last) in self.ranges_of(is_v6) {
-            let first = number(first);
-            let last = number(last);
-            for offset in 0..=(last - first).min(MAX_SEARCH) {
-                let number = if self.is_descending { last - offset } else { first + offset };
-                let candidate = address(number, is_v6);
-                if is_available(candidate) && !self.avoids(candidate) && is_valid_vip(candidate) {
-                    return Some(candidate);
-                }
-            }
-        }
-        None
-    }
-
-    fn ranges_of(&self, is_v6: bool) -> impl Iterator<Item = Range> {
-        self.ranges.iter().copied().filter(move |(first, _)| first.is_ipv6() == is_v6)
-    }
-
-    fn avoids(&self, address: IpAddr) -> bool {
-        self.avoids_ends && matches!(address, IpAddr::V4(v4) if matches!(v4.octets(), [.., 0 | 255]))
     }
 }
 

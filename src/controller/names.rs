@@ -18,35 +18,12 @@ const MAX_NAMES: usize = 256;
 /// How long another node's answer takes precedence. It exceeds the lifetime of the resolver's cache.
 const ADOPTION_TIME: Duration = Duration::from_secs(35);
 
-/// The result of one lookup.
-pub(super) type Lookup = std::io::Result<Vec<IpAddr>>;
-
 /// The Services that request DNS names, and the answers for those names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     services: BTreeMap<ObjectName, NamedService>,
     /// An entry for each name that is being resolved.
     answers: BTreeMap<String, Answer>,
-}
-
-/// A Service that requests at least one name.
-#[derive(Clone, Debug)]
-struct NamedService {
-    /// As the API has it, with its names.
-    object: ServiceObject,
-    adoption: Adoption,
-}
-
-/// Whether this node follows the status in place of its own DNS answers.
-///
-/// It does so for [`ADOPTION_TIME`] after another node has written an address that this node's answers lack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Adoption {
-    None,
-    /// The status has such an address. The next round of lookups starts the time limit.
-    Started,
-    /// The status takes precedence until this time.
-    Until(Instant),
 }
 
 impl Names {
@@ -177,6 +154,29 @@ impl Names {
     }
 }
 
+/// The result of one lookup.
+pub(super) type Lookup = std::io::Result<Vec<IpAddr>>;
+
+/// A Service that requests at least one name.
+#[derive(Clone, Debug)]
+struct NamedService {
+    /// As the API has it, with its names.
+    object: ServiceObject,
+    adoption: Adoption,
+}
+
+/// Whether this node follows the status in place of its own DNS answers.
+///
+/// It does so for [`ADOPTION_TIME`] after another node has written an address that this node's answers lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Adoption {
+    None,
+    /// The status has such an address. The next round of lookups starts the time limit.
+    Started,
+    /// The status takes precedence until this time.
+    Until(Instant),
+}
+
 impl Adoption {
     /// Starts or ends the time limit. Returns whether the adoption has just ended.
     fn advance(&mut self, now: Instant) -> bool {
@@ -192,48 +192,12 @@ impl Adoption {
     }
 }
 
-/// Whether each IP family of a Service is IPv6, IPv4 first.
-fn families_of(object: &ServiceObject) -> Vec<bool> {
-    [false, true].into_iter().filter(|is_v6| object.spec.has_family(*is_v6)).collect()
-}
-
-/// The addresses and names in the annotation. One beyond the limit is kept, so that validation reports the excess.
-fn annotation_items(object: &ServiceObject) -> impl Iterator<Item = &str> {
-    object.annotations.get(ADDRESSES).into_iter().flat_map(|text| listed(text)).take(MAX_ADDRESSES + 1)
-}
-
-fn is_listed(object: &ServiceObject, address: IpAddr) -> bool {
-    annotation_items(object).any(|item| item.parse() == Ok(address))
-}
-
-fn dns_names(object: &ServiceObject) -> impl Iterator<Item = String> {
-    annotation_items(object).filter_map(parse_dns_name)
-}
-
-/// The item in lower case, if it is a DNS name. The last label must start with a letter, so that a mistyped address is
-/// reported as one.
-fn parse_dns_name(item: &str) -> Option<String> {
-    let name = item.strip_suffix('.').unwrap_or(item);
-    let starts_with_letter = name.rsplit('.').next()?.starts_with(|c: char| c.is_ascii_alphabetic());
-    let is_name = starts_with_letter && is_dns_subdomain(&name.to_lowercase());
-    if is_name { Some(item.to_lowercase()) } else { None }
-}
-
 /// The result of all lookups of a name so far. A failure keeps the earlier addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Answer {
     /// The last known addresses of each family, in ascending order.
     addresses: BTreeSet<IpAddr>,
     state: LookupState,
-}
-
-/// The result of the last lookup.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum LookupState {
-    #[default]
-    Pending,
-    Resolved,
-    Failed(String),
 }
 
 impl Answer {
@@ -273,6 +237,42 @@ impl Answer {
         }
         *self != before
     }
+}
+
+/// The result of the last lookup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum LookupState {
+    #[default]
+    Pending,
+    Resolved,
+    Failed(String),
+}
+
+/// Whether each IP family of a Service is IPv6, IPv4 first.
+fn families_of(object: &ServiceObject) -> Vec<bool> {
+    [false, true].into_iter().filter(|is_v6| object.spec.has_family(*is_v6)).collect()
+}
+
+/// The addresses and names in the annotation. One beyond the limit is kept, so that validation reports the excess.
+fn annotation_items(object: &ServiceObject) -> impl Iterator<Item = &str> {
+    object.annotations.get(ADDRESSES).into_iter().flat_map(|text| listed(text)).take(MAX_ADDRESSES + 1)
+}
+
+fn is_listed(object: &ServiceObject, address: IpAddr) -> bool {
+    annotation_items(object).any(|item| item.parse() == Ok(address))
+}
+
+fn dns_names(object: &ServiceObject) -> impl Iterator<Item = String> {
+    annotation_items(object).filter_map(parse_dns_name)
+}
+
+/// The item in lower case, if it is a DNS name. The last label must start with a letter, so that a mistyped address is
+/// reported as one.
+fn parse_dns_name(item: &str) -> Option<String> {
+    let name = item.strip_suffix('.').unwrap_or(item);
+    let starts_with_letter = name.rsplit('.').next()?.starts_with(|c: char| c.is_ascii_alphabetic());
+    let is_name = starts_with_letter && is_dns_subdomain(&name.to_lowercase());
+    if is_name { Some(item.to_lowercase()) } else { None }
 }
 
 #[cfg(test)]

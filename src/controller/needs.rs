@@ -2,6 +2,10 @@
 //! Performs no I/O.
 //!
 //! Reconciliation derives the [`Needs`] from the annotations, and one task for each feature acts on them.
+//!
+//! [`FeatureRequests`] turns the annotations of one Service into its needs, and [`NeedsTable`] merges those of all
+//! Services and limits the number of VLANs. Only egress needs the addresses of endpoints, so [`PodCache`] keeps them
+//! only while a Service uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

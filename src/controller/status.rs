@@ -2,6 +2,10 @@
 //!
 //! [`queue`] decides which Service is written when. This file runs a few writes at once. Each needs its own [`Route`],
 //! which tracks the API server that its requests go to.
+//!
+//! One write brings the annotation and the status of a Service up to date, or lets its deletion finish. The status
+//! lists the ingress addresses. Other controllers write it too, so the condition [`ASSIGNED`] marks the addresses that
+//! vipcast wrote and may remove.
 
 mod queue;
 
@@ -34,14 +38,10 @@ use queue::{Outcome, ServiceUpdate, WriteQueue};
 
 /// Maximum number of concurrent writes.
 const CONCURRENCY: usize = 8;
-const CONDITIONS: &str = "/status/conditions";
 
-/// A write that has finished.
-struct Completion {
-    route: Route,
-    service: ObjectName,
-    result: Result<(), CallError>,
-}
+/// JSON pointers into a Service.
+const INGRESS: &str = "/status/loadBalancer/ingress";
+const CONDITIONS: &str = "/status/conditions";
 
 impl ServiceWriter {
     /// Updates Service statuses until the process exits.
@@ -82,6 +82,13 @@ impl ServiceWriter {
     }
 }
 
+/// A write that has finished.
+struct Completion {
+    route: Route,
+    service: ObjectName,
+    result: Result<(), CallError>,
+}
+
 const fn outcome_of(result: &Result<(), CallError>) -> Outcome {
     match result {
         Ok(()) | Err(CallError::Answer(_)) => Outcome::Answered,
@@ -110,13 +117,64 @@ async fn perform_write(mut route: Route, write: ServiceUpdate) -> Completion {
     Completion { route, service: write.verdict.name.clone(), result }
 }
 
-// Reads and sets the load balancer status in the JSON of a Service.
-//
-// The status lists the ingress addresses. Other controllers write it too, so the condition [`ASSIGNED`] marks the
-// addresses that vipcast wrote and may remove.
+/// Reads the Service, and writes the parts that are outdated. A later Service of the same name is left alone.
+async fn update_service(client: Client, write: ServiceUpdate) -> kube::Result<()> {
+    let ServiceUpdate { verdict, host, ingress, marks } = write;
+    let (namespace, name) = verdict.name.parts();
+    let api = dynamic_api(client, namespace);
+    let mut service = api.get(name).await?;
+    if service.metadata.uid.as_ref() != Some(&verdict.request.uid) {
+        return Ok(());
+    }
+    if verdict.awaits_cleanup {
+        // Remove the finalizer of the cloud provider that vipcast replaces.
+        service.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != CLEANUP);
+        return api.replace(name, &PostParams::default(), &service).await.map(drop);
+    }
 
-/// JSON pointers into a Service.
-const INGRESS: &str = "/status/loadBalancer/ingress";
+    let is_host_changed = set_vip_host(&mut service, &verdict, host);
+    let mut annotation_result = Ok(());
+    if is_host_changed {
+        match api.replace(name, &PostParams::default(), &service).await {
+            // The status has a permission of its own, so it is still written before this error is returned.
+            Err(kube::Error::Api(status)) if status.code == StatusCode::FORBIDDEN.as_u16() => {
+                annotation_result = Err(kube::Error::Api(status));
+            }
+            result => service = result?,
+        }
+    }
+
+    // Another node may have been faster.
+    let mut is_status_changed = false;
+    if let Some(ingress) = &ingress
+        && !has_ingress(&service.data, ingress)
+    {
+        set_ingress(&mut service.data, ingress);
+        is_status_changed = true;
+    }
+    // The marks do not apply to addresses that an allocator has written since the verdict.
+    if lists(&service.data, ingress.as_ref().unwrap_or(&verdict.request.ingress)) {
+        is_status_changed |= set_marks(&mut service.data, &marks);
+    }
+    if is_status_changed {
+        api.replace_status(name, &PostParams::default(), &service).await?;
+    }
+    annotation_result
+}
+
+/// Updates the `vipHost` annotation, and returns whether it has changed. `host` is `None` if no sole owner is known.
+fn set_vip_host(service: &mut DynamicObject, verdict: &ServiceVerdict, host: Option<String>) -> bool {
+    // The annotation does not carry over to a new address.
+    let has_new_address = verdict.addresses.iter().any(|address| !verdict.request.ingress.contains(address));
+    let annotations = service.metadata.annotations.get_or_insert_default();
+    let before = annotations.get(VIP_HOST).cloned();
+    let kept = if has_new_address { None } else { before.clone() };
+    match host.or(kept) {
+        Some(host) => annotations.insert(VIP_HOST.to_owned(), host),
+        None => annotations.remove(VIP_HOST),
+    };
+    annotations.get(VIP_HOST) != before.as_ref()
+}
 
 /// Whether the status already has these addresses and the matching condition.
 fn has_ingress(service: &Value, addresses: &[IpAddr]) -> bool {
@@ -196,68 +254,6 @@ pub(super) fn set_marks(service: &mut Value, marks: &BTreeSet<Mark>) -> bool {
         status.insert("conditions".to_owned(), conditions.into());
     }
     true
-}
-
-// Performs one write: brings the `vipHost` annotation and the status of a Service up to date, or lets its deletion
-// finish.
-
-/// Reads the Service, and writes the parts that are outdated. A later Service of the same name is left alone.
-async fn update_service(client: Client, write: ServiceUpdate) -> kube::Result<()> {
-    let ServiceUpdate { verdict, host, ingress, marks } = write;
-    let (namespace, name) = verdict.name.parts();
-    let api = dynamic_api(client, namespace);
-    let mut service = api.get(name).await?;
-    if service.metadata.uid.as_ref() != Some(&verdict.request.uid) {
-        return Ok(());
-    }
-    if verdict.awaits_cleanup {
-        // Remove the finalizer of the cloud provider that vipcast replaces.
-        service.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != CLEANUP);
-        return api.replace(name, &PostParams::default(), &service).await.map(drop);
-    }
-
-    let is_host_changed = set_vip_host(&mut service, &verdict, host);
-    let mut annotation_result = Ok(());
-    if is_host_changed {
-        match api.replace(name, &PostParams::default(), &service).await {
-            // The status has a permission of its own, so it is still written before this error is returned.
-            Err(kube::Error::Api(status)) if status.code == StatusCode::FORBIDDEN.as_u16() => {
-                annotation_result = Err(kube::Error::Api(status));
-            }
-            result => service = result?,
-        }
-    }
-
-    // Another node may have been faster.
-    let mut is_status_changed = false;
-    if let Some(ingress) = &ingress
-        && !has_ingress(&service.data, ingress)
-    {
-        set_ingress(&mut service.data, ingress);
-        is_status_changed = true;
-    }
-    // The marks do not apply to addresses that an allocator has written since the verdict.
-    if lists(&service.data, ingress.as_ref().unwrap_or(&verdict.request.ingress)) {
-        is_status_changed |= set_marks(&mut service.data, &marks);
-    }
-    if is_status_changed {
-        api.replace_status(name, &PostParams::default(), &service).await?;
-    }
-    annotation_result
-}
-
-/// Updates the `vipHost` annotation, and returns whether it has changed. `host` is `None` if no sole owner is known.
-fn set_vip_host(service: &mut DynamicObject, verdict: &ServiceVerdict, host: Option<String>) -> bool {
-    // The annotation does not carry over to a new address.
-    let has_new_address = verdict.addresses.iter().any(|address| !verdict.request.ingress.contains(address));
-    let annotations = service.metadata.annotations.get_or_insert_default();
-    let before = annotations.get(VIP_HOST).cloned();
-    let kept = if has_new_address { None } else { before.clone() };
-    match host.or(kept) {
-        Some(host) => annotations.insert(VIP_HOST.to_owned(), host),
-        None => annotations.remove(VIP_HOST),
-    };
-    annotations.get(VIP_HOST) != before.as_ref()
 }
 
 #[cfg(test)]

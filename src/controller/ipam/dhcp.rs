@@ -1,7 +1,8 @@
 //! Leases Service addresses by DHCP and records them in annotations. The node that allocates Service addresses
 //! maintains the leases. Without such a node, all nodes maintain them under the same client identity.
 //!
-//! This file starts and stops one task for each Service and IP family.
+//! [`DhcpLeaser`] starts and stops one task for each Service and IP family. That task obtains and renews the lease, and
+//! keeps its address in the Service's annotation.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -40,32 +41,6 @@ pub(crate) struct DhcpLeaser {
     pub(crate) interface: Arc<str>,
     /// Updates Services and records Events.
     pub(crate) writer: ServiceWriter,
-}
-
-/// What the task of a lease starts with. A change of it does not replace the task.
-struct LeaseStart {
-    /// The leased or requested address.
-    address: Option<IpAddr>,
-    /// The Service, for Events.
-    subject: Subject,
-}
-
-/// The task that maintains one lease.
-struct LeaseTask {
-    handle: AbortHandle,
-    /// Dropping it makes the task release its lease.
-    keep_alive: Option<oneshot::Sender<()>>,
-}
-
-impl LeaseTask {
-    /// Whether the task maintains its lease, and is not releasing it.
-    const fn is_active(&self) -> bool {
-        self.keep_alive.is_some()
-    }
-
-    fn start_release(&mut self) {
-        self.keep_alive = None;
-    }
 }
 
 impl DhcpLeaser {
@@ -150,6 +125,32 @@ impl DhcpLeaser {
             mac: request.mac,
             interface,
         }
+    }
+}
+
+/// What the task of a lease starts with. A change of it does not replace the task.
+struct LeaseStart {
+    /// The leased or requested address.
+    address: Option<IpAddr>,
+    /// The Service, for Events.
+    subject: Subject,
+}
+
+/// The task that maintains one lease.
+struct LeaseTask {
+    handle: AbortHandle,
+    /// Dropping it makes the task release its lease.
+    keep_alive: Option<oneshot::Sender<()>>,
+}
+
+impl LeaseTask {
+    /// Whether the task maintains its lease, and is not releasing it.
+    const fn is_active(&self) -> bool {
+        self.keep_alive.is_some()
+    }
+
+    fn start_release(&mut self) {
+        self.keep_alive = None;
     }
 }
 

@@ -28,31 +28,8 @@ const ALLOW_SHARE: &str = "allow-share";
 /// Stands for the namespaces without a key of their own.
 const GLOBAL: &str = "global";
 
-/// The result of an allocation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Allocation {
-    /// The addresses.
-    pub addresses: Vec<IpAddr>,
-    /// The interface to bind them to, if the ConfigMap names one.
-    pub interface: Option<String>,
-}
-
-/// The Services that use each address. An address with an empty list cannot be shared.
-pub(crate) type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
-
 /// The pool `0.0.0.0/32`, with which each Service gets its address by DHCP.
 const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-
-/// An entry of a pool that is no CIDR, range or address.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct InvalidRange(String);
-
-/// Shows the quoted entry, which messages include.
-impl fmt::Debug for InvalidRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.0)
-    }
-}
 
 /// The ConfigMap's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -206,15 +183,22 @@ impl Pool {
     }
 }
 
+/// The result of an allocation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Allocation {
+    /// The addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The interface to bind them to, if the ConfigMap names one.
+    pub interface: Option<String>,
+}
+
+/// The Services that use each address. An address with an empty list cannot be shared.
+pub(crate) type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
+
 /// Whether a key of the ConfigMap declares a pool.
 pub(crate) fn is_pool_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     matches!(key.split_once('-'), Some((CIDR | RANGE, _)))
-}
-
-/// The position of an address's family among the `earlier` addresses. A new family comes last.
-fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
-    earlier.iter().position(|old| old.is_ipv6() == address.is_ipv6()).unwrap_or(earlier.len())
 }
 
 /// The search for the addresses of one Service in one pool.
@@ -294,6 +278,11 @@ impl AddressSearch<'_> {
     }
 }
 
+/// The position of an address's family among the `earlier` addresses. A new family comes last.
+fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
+    earlier.iter().position(|old| old.is_ipv6() == address.is_ipv6()).unwrap_or(earlier.len())
+}
+
 /// Why a pool cannot supply an address. `key` is the pool's name, and `named` is the one that the Service requests.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PoolError {
@@ -327,6 +316,17 @@ pub(crate) enum PoolError {
         "{address} is in use; request another address, or share it with metallb.io/allow-shared-ip and different ports"
     )]
     InUse { address: IpAddr },
+}
+
+/// An entry of a pool that is no CIDR, range or address.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct InvalidRange(String);
+
+/// Shows the quoted entry, which messages include.
+impl fmt::Debug for InvalidRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.0)
+    }
 }
 
 /// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.

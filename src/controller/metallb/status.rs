@@ -32,6 +32,8 @@ const LIST_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after each object, so that a failover of many Services leaves the API server to the Leases.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+/// After this time, one write tests whether an upgrade of the CRD has added the dropped fields.
+const RETEST_INTERVAL: Duration = Duration::from_secs(3600);
 /// Kubernetes' limit for the value of a label.
 const MAX_LABEL_LENGTH: usize = 63;
 
@@ -309,14 +311,10 @@ fn observed_status(object: Object) -> ObservedStatus {
     ObservedStatus { uid: object.metadata.uid, status: object.status }
 }
 
-// Learns what the installed CRDs can store, so that a write without effect is not repeated. Performs no I/O.
-//
-// MetalLB 0.14 has no ServiceBGPStatus and no fields in a pool's status. The ServiceL2Status of 0.14.5 lacks the name
-// of the Service. The API server drops unknown fields, so such an object never equals the desired one.
-
-/// After this time, one write tests whether an upgrade of the CRD has added the dropped fields.
-const RETEST_INTERVAL: Duration = Duration::from_secs(3600);
-
+/// Learns what the installed CRDs can store, so that a write without effect is not repeated.
+///
+/// MetalLB 0.14 has no ServiceBGPStatus and no fields in a pool's status. The ServiceL2Status of 0.14.5 lacks the name
+/// of the Service. The API server drops unknown fields, so such an object never equals the desired one.
 #[derive(Default)]
 struct CrdSupport {
     /// The kinds that had no CRD at the last list.
