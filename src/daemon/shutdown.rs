@@ -1,4 +1,7 @@
 //! Signal handling. The first SIGTERM or SIGINT starts a graceful shutdown; the second exits immediately.
+//!
+//! The testbed sends other signals to make vipcast hang or crash. These have an effect only in builds with the feature
+//! `test-faults`.
 
 use std::io;
 
@@ -8,6 +11,8 @@ use crate::daemon::telemetry;
 
 /// The exit code after a second signal: 128 + SIGTERM.
 const FORCED_EXIT_CODE: i32 = 143;
+/// The number of tasks that an injected hang blocks. It exceeds the number of worker threads.
+const HANGING_TASKS: usize = 16;
 
 /// SIGTERM and SIGINT.
 #[derive(Debug)]
@@ -76,24 +81,6 @@ impl SignalStream {
     }
 }
 
-// Fault injection for the testbed, which sends a signal to make vipcast hang or crash.
-//
-// The signals have an effect only in builds with the feature `test-faults`.
-
-/// The number of tasks that an injected hang blocks. It exceeds the number of worker threads.
-const HANGING_TASKS: usize = 16;
-
-/// Waits for the signal in test builds (feature `test-faults`). Never returns in other builds.
-async fn wait_for_fault_signal(kind: SignalKind) {
-    if cfg!(feature = "test-faults")
-        && let Ok(mut signal) = signal(kind)
-    {
-        signal.recv().await;
-    } else {
-        std::future::pending().await
-    }
-}
-
 /// Fault injection for test builds: blocks every runtime thread on SIGUSR2. Never returns.
 pub async fn hang_on_demand() {
     wait_for_fault_signal(SignalKind::user_defined2()).await;
@@ -102,12 +89,6 @@ pub async fn hang_on_demand() {
         tokio::spawn(async { hang() });
     }
     hang();
-}
-
-fn hang() {
-    loop {
-        std::thread::park();
-    }
 }
 
 /// Fault injection for test builds: returns on SIGALRM, which requests an exit when this node next leads. Never returns
@@ -120,4 +101,21 @@ pub async fn death_on_demand() {
 /// Ends the process as SIGKILL would: nothing is withdrawn, unbound or released.
 pub fn die() -> ! {
     std::process::exit(FORCED_EXIT_CODE)
+}
+
+/// Waits for the signal in test builds (feature `test-faults`). Never returns in other builds.
+async fn wait_for_fault_signal(kind: SignalKind) {
+    if cfg!(feature = "test-faults")
+        && let Ok(mut signal) = signal(kind)
+    {
+        signal.recv().await;
+    } else {
+        std::future::pending().await
+    }
+}
+
+fn hang() {
+    loop {
+        std::thread::park();
+    }
 }

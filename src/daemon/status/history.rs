@@ -2,6 +2,8 @@
 //!
 //! Components do not report events. This task takes an [`Observation`] of their state after each change, and derives
 //! the events from its difference to the previous one. It can therefore miss a transient state.
+//!
+//! Kubernetes Events reuse some of the messages.
 
 use std::collections::BTreeMap;
 

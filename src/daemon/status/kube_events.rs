@@ -28,16 +28,6 @@ const WINDOW: Duration = Duration::from_secs(600);
 /// How long a topic must be quiet before its deferred notice is sent.
 const QUIET_PERIOD: Duration = Duration::from_secs(30);
 
-/// What a notice is about. Each topic has its own rate limit.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Topic {
-    Lease(ObjectName),
-    Health,
-    Session(PeerKey),
-    Address(Vip),
-    Failover(Incident),
-}
-
 /// Converts snapshot changes into rate-limited Events.
 #[derive(Debug)]
 pub(crate) struct EventRecorder {
@@ -72,6 +62,16 @@ impl EventRecorder {
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.limiter.next_due()
     }
+}
+
+/// What a notice is about. Each topic has its own rate limit.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    Lease(ObjectName),
+    Health,
+    Session(PeerKey),
+    Address(Vip),
+    Failover(Incident),
 }
 
 /// The changes between two observations that are relevant to the cluster.
@@ -170,16 +170,6 @@ struct RateLimiter {
     deferred: BTreeSet<(Instant, Topic)>,
 }
 
-/// The rate limit of one topic, which starts with its first notice.
-#[derive(Debug)]
-struct Window {
-    end: Instant,
-    /// The number of notices in this window, whether or not they were sent.
-    count: u32,
-    /// The latest deferred notice and its due time.
-    deferred: Option<(Instant, Notice)>,
-}
-
 impl RateLimiter {
     /// When the next deferred notice is due.
     fn next_due(&self) -> Option<Instant> {
@@ -223,6 +213,16 @@ impl RateLimiter {
         }
         notices
     }
+}
+
+/// The rate limit of one topic, which starts with its first notice.
+#[derive(Debug)]
+struct Window {
+    end: Instant,
+    /// The number of notices in this window, whether or not they were sent.
+    count: u32,
+    /// The latest deferred notice and its due time.
+    deferred: Option<(Instant, Notice)>,
 }
 
 impl Window {

@@ -2,23 +2,26 @@
 //!
 //! The findings come first, and alone decide the colour of the headline. Tables follow, and the internals are folded
 //! away. The page is complete without its script, which adds sorting, the filter and updates in place.
+//!
+//! [`addresses`] renders the first table, and [`html`] has the elements of the page.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod addresses;
+mod html;
+
+use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
-use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 
-use super::document::{
-    Balancer, BalancerServer, Event, NodeStatus, OtherNode, Peer, Pool, Vip, health_state, state_label,
-};
+use self::addresses::write_addresses;
+use self::html::{Cell, Table, Tone, escape_html};
+use super::document::{Balancer, BalancerServer, Event, NodeStatus, OtherNode, Peer, Pool, health_state, state_label};
 use super::failover::Failover;
 use super::features;
 use super::table::{age, describe_drain, describe_lease};
-use crate::base::findings::{Finding, Kind, Object, Severity};
-use crate::base::text::escape;
+use crate::base::findings::{Finding, Kind, Object};
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
@@ -133,295 +136,6 @@ fn write_footer(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
 /// A count with its noun in the singular or plural.
 fn pluralize(count: usize, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
-}
-
-// The table of addresses, with the problems first.
-//
-// Each Service of an address has its own row, because one can fail while another works. No row contains an age, so
-// the browser leaves a large table alone until something changes.
-
-/// What kubectl shows for a Service without an address.
-const NO_ADDRESS: &str = "<pending>";
-
-/// Identifies a row. Keys sort by the numeric address.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Key<'a> {
-    parsed: Option<IpAddr>,
-    address: &'a str,
-    /// `None` for the control plane.
-    service: Option<&'a str>,
-}
-
-#[derive(Clone)]
-struct Row {
-    state: State,
-    details: Vec<String>,
-}
-
-/// The state of a row, the most urgent first. Only a finding makes it an error or a warning.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum State {
-    Error,
-    /// No node announces it, or this node should and does not. The finding may be about the cause, such as a peer.
-    Unannounced,
-    Warning,
-    /// This node announces it, but not everywhere.
-    Partial,
-    Announced,
-    Standby,
-    /// This node is not meant to announce it.
-    NotHere,
-}
-
-fn write_addresses(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
-    let mut rows = vip_rows(status);
-    add_unserved(&mut rows, status);
-    add_findings(&mut rows, &status.findings);
-
-    // The red rows form one group, and so do those without a problem. The control plane leads each group.
-    let mut rows: Vec<_> = rows.into_iter().enumerate().collect();
-    rows.sort_by_key(|(_, (key, row))| (row.state.clamp(State::Unannounced, State::Announced), key.service.is_some()));
-    let cells = rows.into_iter().map(|(rank, (key, row))| {
-        let address = Cell::text(key.address).ranked(rank);
-        [address, row.state.cell(), Cell::text(key.service.unwrap_or("control plane")), Cell::lines(row.details)]
-    });
-
-    writeln!(f, r#"<section id="addresses"><div><h2>Addresses</h2><output></output>"#)?;
-    writeln!(f, r#"<input type="search" placeholder="Filter" aria-label="Filter the addresses" hidden></div>"#)?;
-    writeln!(f, "{}", Table::new(["Address", "State", "For", "Details"], cells))?;
-    writeln!(f, r#"<button id="show-more" hidden>Show more</button></section>"#)
-}
-
-fn vip_rows(status: &NodeStatus) -> BTreeMap<Key<'_>, Row> {
-    let standby: BTreeSet<&String> = status.standby.iter().collect();
-    let mut rows = BTreeMap::new();
-    for vip in &status.vips {
-        let row = Row { state: State::of(vip, standby.contains(&vip.address)), details: describe(vip) };
-        for service in &vip.services {
-            rows.insert(Key::new(&vip.address, Some(service)), row.clone());
-        }
-        if vip.services.is_empty() {
-            // An address that is only waiting to be unbound may have been a Service's.
-            let is_leftover = vip.bound && !vip.wanted;
-            rows.insert(Key::new(&vip.address, is_leftover.then_some("-")), row);
-        }
-    }
-    rows
-}
-
-fn describe(vip: &Vip) -> Vec<String> {
-    let mut details = Vec::new();
-    let recipients: Vec<&str> = vip.announced_to.iter().map(|announced| announced.peer.as_str()).collect();
-    if !recipients.is_empty() {
-        details.push(format!("to {}", recipients.join(", ")));
-    }
-    if !vip.withdrawing_from.is_empty() {
-        details.push(format!("being withdrawn from {}", vip.withdrawing_from.join(", ")));
-    }
-    details.extend(vip.why_not.clone());
-    details
-}
-
-/// Adds the Services that this node does not serve in full.
-fn add_unserved<'a>(rows: &mut BTreeMap<Key<'a>, Row>, status: &'a NodeStatus) {
-    let down: BTreeSet<&String> = status.services_down.iter().collect();
-    for service in &status.services {
-        let mut addresses: Vec<&str> = service.addresses.iter().map(String::as_str).collect();
-        let is_down = addresses.is_empty() || down.contains(&service.name);
-        if addresses.is_empty() {
-            addresses.push(NO_ADDRESS);
-        }
-        for address in addresses {
-            let key = Key::new(address, Some(&service.name));
-            let row = rows.entry(key).or_insert(Row { state: State::NotHere, details: Vec::new() });
-            if is_down && row.state == State::NotHere {
-                row.state = State::Unannounced;
-            }
-            row.details.extend(service.why_not.iter().chain(&service.refused).cloned());
-        }
-    }
-}
-
-/// Marks the rows whose address or Service has a finding.
-fn add_findings(rows: &mut BTreeMap<Key<'_>, Row>, findings: &[Finding]) {
-    let mut by_object = BTreeMap::<&Object, Vec<&Finding>>::new();
-    for finding in findings {
-        by_object.entry(&finding.object).or_default().push(finding);
-    }
-    for (key, row) in rows {
-        let objects = [Some(Kind::Address.named(key.address)), key.service.map(|name| Kind::Service.named(name))];
-        for finding in objects.iter().flatten().filter_map(|object| by_object.get(object)).flatten() {
-            row.add_finding(finding);
-        }
-    }
-}
-
-impl<'a> Key<'a> {
-    fn new(address: &'a str, service: Option<&'a str>) -> Self {
-        Self { parsed: address.parse().ok(), address, service }
-    }
-}
-
-impl Row {
-    fn add_finding(&mut self, finding: &Finding) {
-        let state = match finding.severity {
-            Severity::Error => State::Error,
-            Severity::Warning => State::Warning,
-        };
-        // An error says more than the status does, as in "waiting for an address".
-        if state == State::Error && self.state != State::Error {
-            self.details.clear();
-        }
-        self.state = self.state.min(state);
-        // The status may repeat the cause, with its remedy.
-        self.details.retain(|line| !line.contains(&finding.cause));
-        self.details.push(finding.cause.clone());
-    }
-}
-
-impl State {
-    const fn of(vip: &Vip, is_standby: bool) -> Self {
-        if !vip.wanted {
-            Self::NotHere
-        } else if !vip.is_served() {
-            Self::Unannounced
-        } else if vip.is_incomplete() {
-            Self::Partial
-        } else if is_standby {
-            Self::Standby
-        } else {
-            Self::Announced
-        }
-    }
-
-    fn cell(self) -> Cell {
-        let (tone, label) = match self {
-            Self::Error => (Tone::Bad, "error"),
-            Self::Warning => (Tone::Warning, "warning"),
-            Self::Unannounced => (Tone::Bad, "unannounced"),
-            Self::Partial => (Tone::Warning, "partial"),
-            Self::Announced => (Tone::Good, "announced"),
-            Self::Standby => (Tone::Neutral, "standby"),
-            Self::NotHere => (Tone::Neutral, "not here"),
-        };
-        Cell::state(tone, label).ranked(self as usize)
-    }
-}
-
-/// The colour of a headline, a finding or a state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tone {
-    Good,
-    Warning,
-    Bad,
-    Neutral,
-}
-
-impl Tone {
-    const fn attribute(self) -> &'static str {
-        match self {
-            Self::Good => r#" class="good""#,
-            Self::Warning => r#" class="warn""#,
-            Self::Bad => r#" class="bad""#,
-            Self::Neutral => "",
-        }
-    }
-}
-
-impl From<Severity> for Tone {
-    fn from(severity: Severity) -> Self {
-        match severity {
-            Severity::Error => Self::Bad,
-            Severity::Warning => Self::Warning,
-        }
-    }
-}
-
-/// A table cell.
-struct Cell {
-    html: String,
-    /// What the script sorts by, if not the text.
-    rank: Option<usize>,
-}
-
-impl Cell {
-    const fn new(html: String) -> Self {
-        Self { html, rank: None }
-    }
-
-    fn text(text: &str) -> Self {
-        Self::new(escape_html(text))
-    }
-
-    fn lines(lines: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        let lines: Vec<String> = lines.into_iter().map(|line| escape_html(line.as_ref())).collect();
-        Self::new(lines.join(" <br>"))
-    }
-
-    fn state(tone: Tone, text: &str) -> Self {
-        Self::new(format!("<em{}>{}</em>", tone.attribute(), escape_html(text)))
-    }
-
-    /// Anyone with write access to Leases controls the URL, so only plain HTTP makes a link.
-    fn link(text: &str, url: Option<&str>) -> Self {
-        match url {
-            Some(url) if url.starts_with("http://") => {
-                Self::new(format!(r#"<a href="{}">{}</a>"#, escape_html(url), escape_html(text)))
-            }
-            Some(_) | None => Self::text(text),
-        }
-    }
-
-    fn bar(tone: Tone, value: u64, max: u64) -> Self {
-        let class = tone.attribute();
-        Self::new(format!(r#"<progress{class} aria-label="usage" value="{value}" max="{max}"></progress>"#))
-    }
-
-    fn ranked(self, rank: usize) -> Self {
-        Self { rank: Some(rank), ..self }
-    }
-}
-
-/// A table with `N` columns.
-struct Table<const N: usize> {
-    columns: [&'static str; N],
-    rows: Vec<[Cell; N]>,
-}
-
-impl<const N: usize> Table<N> {
-    fn new(columns: [&'static str; N], rows: impl IntoIterator<Item = [Cell; N]>) -> Self {
-        Self { columns, rows: rows.into_iter().collect() }
-    }
-
-    /// Writes a heading and the table, unless it is empty.
-    fn write_section(&self, f: &mut Formatter<'_>, heading: &'static str) -> fmt::Result {
-        if self.rows.is_empty() {
-            return Ok(());
-        }
-        writeln!(f, "<h2>{heading}</h2>\n{self}")
-    }
-}
-
-impl<const N: usize> Display for Table<N> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "<table><thead><tr><th>{}<tbody>", self.columns.join("<th>"))?;
-        for row in &self.rows {
-            f.write_str("<tr>")?;
-            for Cell { html, rank } in row {
-                match rank {
-                    Some(rank) => write!(f, r#"<td data-rank="{rank}">{html}"#)?,
-                    None => write!(f, "<td>{html}")?,
-                }
-            }
-            writeln!(f, "</tr>")?;
-        }
-        f.write_str("</table>")
-    }
-}
-
-/// Escapes text for HTML. Much of it comes from routers, API servers and other nodes.
-fn escape_html(text: &str) -> String {
-    escape(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 fn write_tables(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {

@@ -1,4 +1,18 @@
-//! Builds the status document from a snapshot of the node's components. Each submodule builds one part of it.
+//! Builds the status document from a snapshot of the node's components: health, elections, peers, Services and VIPs.
+//!
+//! A VIP is listed if the control plane or a Service requests it, which is called a *claim*, or if it is still bound. A
+//! claim from MetalLB's BGPAdvertisements names its own *routes*, which may be shorter prefixes for some peers only.
+//! Any other claim is announced as a host route, or on the LAN.
+//!
+//! The `why_not` field explains why a VIP is not fully announced. A VIP passes three stages, and the first that is
+//! incomplete gives the reason:
+//!
+//! 1. The election, placement or health check gives this node a [`Grant`] to serve it.
+//! 2. The announcer binds it.
+//! 3. Every peer or LAN receives the announcement.
+//!
+//! The routes that MetalLB's BGPAdvertisements name need no binding, and are explained separately.
+//! `commands::cluster::overview::vips` recognises some of these sentences by their text.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -31,11 +45,8 @@ use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, StatusMessage};
 /// Why a member of the election is not ready.
 const NOT_VOTING: &str = "this election member is not voting yet";
 const NO_HOLDER: &str = "the lease has no known holder";
-
-/// Reads both clocks. All times in one document refer to one such reading.
-pub(crate) fn moment() -> Moment {
-    Moment { now: now(), wall: wall() }
-}
+/// Why a VIP is not announced under the bootstrap rule.
+const BOOTSTRAP: &str = "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)";
 
 /// The inputs of the status document, apart from failover and the optional features.
 pub(crate) struct Report<'a> {
@@ -436,6 +447,101 @@ impl Report<'_> {
         let names = self.snapshot.services.by_age().into_iter().map(|verdict| verdict.name.to_string());
         names.filter(|name| down.contains(name)).collect()
     }
+
+    fn vips(&self) -> Vec<document::Vip> {
+        let claims = self.snapshot.claims();
+        let mut services = BTreeMap::<Vip, Vec<String>>::new();
+        for claim in &claims {
+            if let Owner::Service(name) = &claim.owner {
+                let names = services.entry(claim.vip).or_default();
+                names.push(name.to_string());
+                // A Service that uses both ARP and BGP has two claims, which are adjacent.
+                names.dedup();
+            }
+        }
+
+        // Several Services may share a VIP. It gets one entry, based on its first claim.
+        let mut listed_vips = BTreeSet::new();
+        let mut vips = Vec::new();
+        for claim in claims {
+            let is_first_claim = listed_vips.insert(claim.vip);
+            if is_first_claim {
+                let services = services.remove(&claim.vip).unwrap_or_default();
+                vips.push(document::Vip { services, ..self.vip(claim.vip, Some(claim)) });
+            }
+        }
+        // An address that is still bound stays visible after its last claim has gone.
+        for vip in self.snapshot.announcer.bound.iter().filter(|vip| !listed_vips.contains(vip)) {
+            vips.push(self.vip(*vip, None));
+        }
+        vips
+    }
+
+    /// A VIP's status, without its Services. `claim` is `None` if the VIP is no longer configured.
+    fn vip(&self, vip: Vip, claim: Option<&Claim>) -> document::Vip {
+        let desired = self.snapshot.facts.desired(vip, self.moment.now);
+        let bound = self.snapshot.announcer.bound.contains(&vip);
+        let routes: Vec<&Route> = self.snapshot.facts.routed(vip).flat_map(|claim| claim.via.routes()).collect();
+
+        let why_not = if desired.is_none() && !routes.is_empty() {
+            // The VIP is served only through its routes, which `why_routes_missing` covers.
+            None
+        } else {
+            self.why_unannounced(vip, desired.as_ref(), claim)
+        };
+        let reasons: Vec<String> = why_not.into_iter().chain(self.why_routes_missing(vip, &routes)).collect();
+
+        let is_desired = desired.is_some() || !routes.is_empty();
+        let prefixes = self.prefixes(vip);
+        document::Vip {
+            address: vip.address().to_string(),
+            services: Vec::new(),
+            wanted: is_desired,
+            bound,
+            announced_to: self.announced_to(vip, &routes),
+            withdrawing_from: if is_desired { Vec::new() } else { self.withdrawing_from(&prefixes) },
+            why_not: join_reasons(&reasons),
+        }
+    }
+
+    /// The host route of a VIP, and the prefixes that its claims name.
+    fn prefixes(&self, vip: Vip) -> BTreeSet<IpNetwork> {
+        let routes = self.snapshot.facts.claims_of(vip).flat_map(|claim| claim.via.routes());
+        routes.map(|route| route.prefix(vip)).chain([vip.network()]).collect()
+    }
+
+    /// The peers, LANs and routing tables that have the VIP, or one of its `routes`.
+    fn announced_to(&self, vip: Vip, routes: &[&Route]) -> Vec<Announced> {
+        let mut recipients = Vec::new();
+        for (key, peer) in &self.snapshot.peers {
+            let prefixes = routes.iter().filter(|route| route.is_for(&peer.names)).map(|route| route.prefix(vip));
+            let received = prefixes.chain([vip.network()]).filter_map(|prefix| peer.announced.get(&prefix));
+            if let Some(route) = received.min_by_key(|route| route.since) {
+                recipients.push(Announced { peer: key.to_string(), since: Since::new(route.since, &self.moment) });
+            }
+        }
+        for recipient in self.snapshot.announcer.backend.recipients.get(&vip).into_iter().flatten() {
+            let since = Since::new(recipient.since, &self.moment);
+            recipients.push(Announced { peer: recipient.name.clone(), since });
+        }
+        recipients
+    }
+
+    /// The peers that may not have received the withdrawal of one of these prefixes yet.
+    fn withdrawing_from(&self, prefixes: &BTreeSet<IpNetwork>) -> Vec<String> {
+        let mut peers = Vec::new();
+        for (key, peer) in &self.snapshot.peers {
+            if prefixes.iter().any(|prefix| peer.outstanding.contains(prefix) && !peer.announced.contains_key(prefix)) {
+                peers.push(key.to_string());
+            }
+        }
+        peers
+    }
+}
+
+/// Reads both clocks. All times in one document refer to one such reading.
+pub(crate) fn moment() -> Moment {
+    Moment { now: now(), wall: wall() }
 }
 
 fn report_balancer(balancer: &Balancer) -> document::Balancer {
@@ -542,20 +648,14 @@ fn bfd_session(bfd: &bfd::SessionStatus, moment: &Moment) -> document::Bfd {
     }
 }
 
-// Explains why a VIP is not fully announced: the `why_not` field of the status document.
-//
-// A VIP passes three stages, and the first that is incomplete gives the reason:
-//
-// 1. The election, placement or health check gives this node a [`Grant`] to serve it.
-// 2. The announcer binds it.
-// 3. Every peer or LAN receives the announcement.
-//
-// The routes that MetalLB's BGPAdvertisements name need no binding, and are explained separately.
-//
-// `commands::cluster::overview::vips` recognises some of these sentences by their text.
-
-/// Why a VIP is not announced under the bootstrap rule.
-const BOOTSTRAP: &str = "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)";
+fn report_service(verdict: &ServiceVerdict) -> document::Service {
+    document::Service {
+        name: verdict.name.to_string(),
+        addresses: verdict.addresses.iter().map(ToString::to_string).collect(),
+        why_not: verdict.unserved_reason.clone(),
+        refused: verdict.refusals.clone(),
+    }
+}
 
 /// A prefix that a peer should have, but does not.
 struct MissingRoute<'a> {
@@ -598,113 +698,6 @@ fn why_not_advertised(prefix: IpNetwork, key: &PeerKey, peer: &PeerStatus) -> St
 
 fn join_reasons(reasons: &[String]) -> Option<String> {
     if reasons.is_empty() { None } else { Some(reasons.join("; ")) }
-}
-
-fn report_service(verdict: &ServiceVerdict) -> document::Service {
-    document::Service {
-        name: verdict.name.to_string(),
-        addresses: verdict.addresses.iter().map(ToString::to_string).collect(),
-        why_not: verdict.unserved_reason.clone(),
-        refused: verdict.refusals.clone(),
-    }
-}
-
-// The VIPs of the status document, and where each is announced.
-//
-// A VIP is listed if the control plane or a Service requests it, which is called a *claim*, or if it is still bound.
-// A claim from MetalLB's BGPAdvertisements names its own *routes*, which may be shorter prefixes for some peers only.
-// Any other claim is announced as a host route, or on the LAN.
-
-impl Report<'_> {
-    fn vips(&self) -> Vec<document::Vip> {
-        let claims = self.snapshot.claims();
-        let mut services = BTreeMap::<Vip, Vec<String>>::new();
-        for claim in &claims {
-            if let Owner::Service(name) = &claim.owner {
-                let names = services.entry(claim.vip).or_default();
-                names.push(name.to_string());
-                // A Service that uses both ARP and BGP has two claims, which are adjacent.
-                names.dedup();
-            }
-        }
-
-        // Several Services may share a VIP. It gets one entry, based on its first claim.
-        let mut listed_vips = BTreeSet::new();
-        let mut vips = Vec::new();
-        for claim in claims {
-            let is_first_claim = listed_vips.insert(claim.vip);
-            if is_first_claim {
-                let services = services.remove(&claim.vip).unwrap_or_default();
-                vips.push(document::Vip { services, ..self.vip(claim.vip, Some(claim)) });
-            }
-        }
-        // An address that is still bound stays visible after its last claim has gone.
-        for vip in self.snapshot.announcer.bound.iter().filter(|vip| !listed_vips.contains(vip)) {
-            vips.push(self.vip(*vip, None));
-        }
-        vips
-    }
-
-    /// A VIP's status, without its Services. `claim` is `None` if the VIP is no longer configured.
-    fn vip(&self, vip: Vip, claim: Option<&Claim>) -> document::Vip {
-        let desired = self.snapshot.facts.desired(vip, self.moment.now);
-        let bound = self.snapshot.announcer.bound.contains(&vip);
-        let routes: Vec<&Route> = self.snapshot.facts.routed(vip).flat_map(|claim| claim.via.routes()).collect();
-
-        let why_not = if desired.is_none() && !routes.is_empty() {
-            // The VIP is served only through its routes, which `why_routes_missing` covers.
-            None
-        } else {
-            self.why_unannounced(vip, desired.as_ref(), claim)
-        };
-        let reasons: Vec<String> = why_not.into_iter().chain(self.why_routes_missing(vip, &routes)).collect();
-
-        let is_desired = desired.is_some() || !routes.is_empty();
-        let prefixes = self.prefixes(vip);
-        document::Vip {
-            address: vip.address().to_string(),
-            services: Vec::new(),
-            wanted: is_desired,
-            bound,
-            announced_to: self.announced_to(vip, &routes),
-            withdrawing_from: if is_desired { Vec::new() } else { self.withdrawing_from(&prefixes) },
-            why_not: join_reasons(&reasons),
-        }
-    }
-
-    /// The host route of a VIP, and the prefixes that its claims name.
-    fn prefixes(&self, vip: Vip) -> BTreeSet<IpNetwork> {
-        let routes = self.snapshot.facts.claims_of(vip).flat_map(|claim| claim.via.routes());
-        routes.map(|route| route.prefix(vip)).chain([vip.network()]).collect()
-    }
-
-    /// The peers, LANs and routing tables that have the VIP, or one of its `routes`.
-    fn announced_to(&self, vip: Vip, routes: &[&Route]) -> Vec<Announced> {
-        let mut recipients = Vec::new();
-        for (key, peer) in &self.snapshot.peers {
-            let prefixes = routes.iter().filter(|route| route.is_for(&peer.names)).map(|route| route.prefix(vip));
-            let received = prefixes.chain([vip.network()]).filter_map(|prefix| peer.announced.get(&prefix));
-            if let Some(route) = received.min_by_key(|route| route.since) {
-                recipients.push(Announced { peer: key.to_string(), since: Since::new(route.since, &self.moment) });
-            }
-        }
-        for recipient in self.snapshot.announcer.backend.recipients.get(&vip).into_iter().flatten() {
-            let since = Since::new(recipient.since, &self.moment);
-            recipients.push(Announced { peer: recipient.name.clone(), since });
-        }
-        recipients
-    }
-
-    /// The peers that may not have received the withdrawal of one of these prefixes yet.
-    fn withdrawing_from(&self, prefixes: &BTreeSet<IpNetwork>) -> Vec<String> {
-        let mut peers = Vec::new();
-        for (key, peer) in &self.snapshot.peers {
-            if prefixes.iter().any(|prefix| peer.outstanding.contains(prefix) && !peer.announced.contains_key(prefix)) {
-                peers.push(key.to_string());
-            }
-        }
-        peers
-    }
 }
 
 #[cfg(test)]

@@ -1,3 +1,4 @@
+use super::text::WIDTH;
 use super::*;
 use crate::daemon::status::document::tests::example;
 use crate::daemon::status::document::{Drain, LastHolder, Leadership, Mode, Role};

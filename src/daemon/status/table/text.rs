@@ -1,0 +1,120 @@
+//! Lays out terminal output: aligned columns, labelled fields and wrapped lines. Pure.
+
+use crate::base::findings::Finding;
+use crate::base::text::escape;
+
+/// The column at which lines wrap.
+pub(super) const WIDTH: usize = 100;
+/// The number of findings shown. The JSON document has all of them.
+const MAX_FINDINGS: usize = 20;
+/// The width of the label column of [`Text::field`].
+const LABEL_WIDTH: usize = 8;
+/// The spacing between the columns of a table.
+const COLUMN_GAP: &str = "  ";
+/// The units of durations, which stay on the same line as their number.
+const UNITS: [&str; 5] = ["ms", "s", "min", "h", "d"];
+
+/// Builds terminal output from tables and wrapped lines. Cells and values are escaped.
+#[derive(Default)]
+pub(crate) struct Text(pub(crate) String);
+
+impl Text {
+    pub(crate) fn blank(&mut self) {
+        self.0.push('\n');
+    }
+
+    /// Adds a table whose columns are as wide as their widest cell.
+    pub(crate) fn rows(&mut self, head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
+        let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
+        let rows = rows.into_iter().map(|row| row.iter().map(|cell| escape(cell)).collect());
+        let table: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
+
+        let columns = table.iter().map(Vec::len).max().unwrap_or_default();
+        let mut widths = vec![0_usize; columns];
+        for row in &table {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
+        }
+
+        for row in &table {
+            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+            let line = cells.collect::<Vec<_>>().join(COLUMN_GAP);
+            self.push_line(&line);
+        }
+    }
+
+    /// Adds a value with a label of at most [`LABEL_WIDTH`] characters.
+    pub(crate) fn field(&mut self, name: &str, value: &str) {
+        self.wrap_hanging(&format!("{name:LABEL_WIDTH$}"), value);
+    }
+
+    /// Adds wrapped text, indenting continuation lines by two more spaces.
+    pub(crate) fn line(&mut self, indent: &str, sentence: &str) {
+        self.wrap(indent, &format!("{indent}  "), sentence);
+    }
+
+    /// Adds findings, each with a note after its cause, and its remedy below.
+    pub(crate) fn findings<'a>(&mut self, findings: impl ExactSizeIterator<Item = (&'a Finding, String)>) {
+        let hidden = findings.len().saturating_sub(MAX_FINDINGS);
+        for (Finding { severity, object, cause, remedy, .. }, note) in findings.take(MAX_FINDINGS) {
+            self.field(&severity.name().to_uppercase(), &format!("{object}: {cause}{note}"));
+            self.field("", &format!("→ {remedy}"));
+        }
+        if hidden > 0 {
+            self.field("", &format!("{hidden} more findings; use --json for all"));
+        }
+    }
+
+    /// Adds indented lines below a table.
+    pub(crate) fn remarks(&mut self, remarks: impl IntoIterator<Item = String>) {
+        for remark in remarks {
+            self.line("  ", &remark);
+        }
+    }
+
+    /// Adds wrapped text after `head`, with a hanging indent.
+    pub(super) fn wrap_hanging(&mut self, head: &str, sentence: &str) {
+        self.wrap(head, &" ".repeat(head.chars().count()), sentence);
+    }
+
+    /// Wraps at [`WIDTH`]. The first line starts with `first`, and the others with `continuation`.
+    fn wrap(&mut self, first: &str, continuation: &str, sentence: &str) {
+        let mut line = first.to_owned();
+        let mut has_text = false;
+        for word in split_words(&escape(sentence)) {
+            let width_with_word = line.chars().count() + " ".len() + word.chars().count();
+            // A word that is longer than a line is not split.
+            if has_text && width_with_word > WIDTH {
+                self.push_line(&line);
+                continuation.clone_into(&mut line);
+                has_text = false;
+            }
+            if has_text {
+                line.push(' ');
+            }
+            line.push_str(&word);
+            has_text = true;
+        }
+        self.push_line(&line);
+    }
+
+    fn push_line(&mut self, line: &str) {
+        self.0.push_str(line.trim_end());
+        self.0.push('\n');
+    }
+}
+
+/// Splits text into words, keeping each number with its unit.
+fn split_words(sentence: &str) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    for word in sentence.split(' ') {
+        let without_punctuation = word.trim_end_matches(|c: char| !c.is_alphanumeric());
+        let is_unit = UNITS.contains(&without_punctuation);
+        match words.last_mut() {
+            Some(number) if is_unit => *number += &format!(" {word}"),
+            Some(_) | None => words.push(word.to_owned()),
+        }
+    }
+    words
+}
