@@ -115,76 +115,6 @@ pub(super) async fn list() -> Result<Vec<Record>, Error> {
     Ok(records)
 }
 
-/// What the kernel says about an address on one interface, or about one local route.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Record {
-    pub(super) address: IpAddr,
-    /// Only the fields that depend neither on the configuration nor on which processes are running.
-    pub(super) entry: AddressEntry,
-    /// The vipcast that has marked it.
-    pub(super) owner: Option<u32>,
-    /// Holds the owner's number even on kernels that do not store the rest of the mark.
-    pub(super) metric: Option<u32>,
-    /// Whether it is a /32 or /128.
-    pub(super) is_host: bool,
-    pub(super) is_deprecated: bool,
-    /// Whether it belongs to a point-to-point link, which can have it once for each peer.
-    has_peer: bool,
-}
-
-impl Record {
-    pub(super) fn of_address(message: &AddressMessage) -> Option<Self> {
-        let address = address_of(message)?;
-        let entry = AddressEntry {
-            index: message.header.index,
-            length: message.header.prefix_len,
-            scope: message.header.scope,
-            is_node_address: is_node_address(message),
-            is_never_source: is_never_source(message),
-            ..AddressEntry::default()
-        };
-        let is_peer =
-            |attribute: &AddressAttribute| matches!(attribute, AddressAttribute::Address(ip) if *ip != address);
-        Some(Self {
-            address,
-            entry,
-            owner: owner_of(message),
-            metric: metric(message),
-            is_host: is_host(message),
-            is_deprecated: message.header.flags.contains(AddressHeaderFlags::Deprecated),
-            has_peer: message.attributes.iter().any(is_peer),
-        })
-    }
-
-    fn of_route(route: LocalRoute) -> Self {
-        Self {
-            address: route.address,
-            entry: AddressEntry { route_of: Some(route.owner), ..AddressEntry::default() },
-            owner: Some(route.owner),
-            metric: Some(route.owner),
-            is_host: true,
-            is_deprecated: false,
-            has_peer: false,
-        }
-    }
-
-    /// Whether both describe the same kernel object, given that the addresses are equal.
-    fn is_same(&self, other: &Self) -> bool {
-        self.entry.index == other.entry.index
-            && self.entry.length == other.entry.length
-            && self.entry.route_of == other.entry.route_of
-    }
-
-    /// Whether it gives the node an IPv4 subnet, in which a VIP may have a shorter prefix than /32.
-    const fn is_in_subnet(&self) -> bool {
-        self.address.is_ipv4() && !self.is_host && !self.is_deprecated && self.owner.is_none()
-    }
-}
-
-/// A notification does not describe its change in full, so everything has to be listed again.
-#[derive(Debug, PartialEq, Eq)]
-struct Outdated;
-
 /// All records by address.
 #[derive(Debug)]
 struct AddressTable {
@@ -292,6 +222,76 @@ impl AddressTable {
             }
         }
         Some(stored)
+    }
+}
+
+/// A notification does not describe its change in full, so everything has to be listed again.
+#[derive(Debug, PartialEq, Eq)]
+struct Outdated;
+
+/// What the kernel says about an address on one interface, or about one local route.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Record {
+    pub(super) address: IpAddr,
+    /// Only the fields that depend neither on the configuration nor on which processes are running.
+    pub(super) entry: AddressEntry,
+    /// The vipcast that has marked it.
+    pub(super) owner: Option<u32>,
+    /// Holds the owner's number even on kernels that do not store the rest of the mark.
+    pub(super) metric: Option<u32>,
+    /// Whether it is a /32 or /128.
+    pub(super) is_host: bool,
+    pub(super) is_deprecated: bool,
+    /// Whether it belongs to a point-to-point link, which can have it once for each peer.
+    has_peer: bool,
+}
+
+impl Record {
+    pub(super) fn of_address(message: &AddressMessage) -> Option<Self> {
+        let address = address_of(message)?;
+        let entry = AddressEntry {
+            index: message.header.index,
+            length: message.header.prefix_len,
+            scope: message.header.scope,
+            is_node_address: is_node_address(message),
+            is_never_source: is_never_source(message),
+            ..AddressEntry::default()
+        };
+        let is_peer =
+            |attribute: &AddressAttribute| matches!(attribute, AddressAttribute::Address(ip) if *ip != address);
+        Some(Self {
+            address,
+            entry,
+            owner: owner_of(message),
+            metric: metric(message),
+            is_host: is_host(message),
+            is_deprecated: message.header.flags.contains(AddressHeaderFlags::Deprecated),
+            has_peer: message.attributes.iter().any(is_peer),
+        })
+    }
+
+    fn of_route(route: LocalRoute) -> Self {
+        Self {
+            address: route.address,
+            entry: AddressEntry { route_of: Some(route.owner), ..AddressEntry::default() },
+            owner: Some(route.owner),
+            metric: Some(route.owner),
+            is_host: true,
+            is_deprecated: false,
+            has_peer: false,
+        }
+    }
+
+    /// Whether both describe the same kernel object, given that the addresses are equal.
+    fn is_same(&self, other: &Self) -> bool {
+        self.entry.index == other.entry.index
+            && self.entry.length == other.entry.length
+            && self.entry.route_of == other.entry.route_of
+    }
+
+    /// Whether it gives the node an IPv4 subnet, in which a VIP may have a shorter prefix than /32.
+    const fn is_in_subnet(&self) -> bool {
+        self.address.is_ipv4() && !self.is_host && !self.is_deprecated && self.owner.is_none()
     }
 }
 

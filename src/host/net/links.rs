@@ -37,6 +37,11 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a failed listing is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The dummy interface on which kube-proxy binds Service addresses in IPVS mode.
+const IPVS: &str = "kube-ipvs0";
+/// The same for kube-router.
+const KUBE_ROUTER_IPVS: &str = "kube-dummy-if";
+
 /// A network interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
@@ -57,57 +62,6 @@ pub struct Link {
     is_port: bool,
     /// Whether it resolves addresses by broadcast, unlike a loopback, dummy or tunnel interface.
     has_arp: bool,
-}
-
-/// All links by index.
-pub type Links = BTreeMap<u32, Link>;
-
-/// Names the interface whose missing carrier disconnects this link, if any. A bridge has carrier while any pod's port
-/// does, so only its external ports count.
-#[must_use]
-pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
-    let Some(link) = links.get(&index) else { return Some(format!("the link with index {index}")) };
-    if !link.has_carrier {
-        return Some(link.name.clone());
-    }
-    // A VLAN is connected through the ports of its parent.
-    let parent = link.vlan_of.unwrap_or(index);
-    let uplinks: Vec<&Link> = links.values().filter(|port| port.uplink_of == Some(parent)).collect();
-    // A link without external ports is not a bridge or bond that depends on them.
-    if uplinks.is_empty() || uplinks.iter().any(|port| port.has_carrier) {
-        return None;
-    }
-    let names: Vec<&str> = uplinks.iter().map(|port| port.name.as_str()).collect();
-    let parent = links.get(&parent).unwrap_or(link);
-    Some(format!("{} of {}", names.join(" and "), parent.name))
-}
-
-/// The dummy interface on which kube-proxy binds Service addresses in IPVS mode.
-const IPVS: &str = "kube-ipvs0";
-/// The same for kube-router.
-const KUBE_ROUTER_IPVS: &str = "kube-dummy-if";
-
-/// An address of a link. vipcast's VIPs and other addresses that cannot be a source are not tracked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Address {
-    network: IpNetwork,
-    rank: Rank,
-    /// Whether it looks like another program's VIP: a deprecated host address, as kube-vip binds them.
-    is_vip: bool,
-}
-
-/// How suitable an address is for identifying this host, from worst to best.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    /// Duplicate address detection is pending or has failed.
-    Unusable,
-    /// A /32 or /128 without a lifetime. It may be another program's VIP, which can move to another host at any time.
-    Floating,
-    /// Its preferred lifetime has ended.
-    Deprecated,
-    /// A secondary IPv4 address or a temporary IPv6 address.
-    Secondary,
-    Primary,
 }
 
 impl Link {
@@ -195,6 +149,52 @@ impl Link {
             !is_host_prefix && is_routable(&network.ip())
         })
     }
+}
+
+/// All links by index.
+pub type Links = BTreeMap<u32, Link>;
+
+/// Names the interface whose missing carrier disconnects this link, if any. A bridge has carrier while any pod's port
+/// does, so only its external ports count.
+#[must_use]
+pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
+    let Some(link) = links.get(&index) else { return Some(format!("the link with index {index}")) };
+    if !link.has_carrier {
+        return Some(link.name.clone());
+    }
+    // A VLAN is connected through the ports of its parent.
+    let parent = link.vlan_of.unwrap_or(index);
+    let uplinks: Vec<&Link> = links.values().filter(|port| port.uplink_of == Some(parent)).collect();
+    // A link without external ports is not a bridge or bond that depends on them.
+    if uplinks.is_empty() || uplinks.iter().any(|port| port.has_carrier) {
+        return None;
+    }
+    let names: Vec<&str> = uplinks.iter().map(|port| port.name.as_str()).collect();
+    let parent = links.get(&parent).unwrap_or(link);
+    Some(format!("{} of {}", names.join(" and "), parent.name))
+}
+
+/// An address of a link. vipcast's VIPs and other addresses that cannot be a source are not tracked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Address {
+    network: IpNetwork,
+    rank: Rank,
+    /// Whether it looks like another program's VIP: a deprecated host address, as kube-vip binds them.
+    is_vip: bool,
+}
+
+/// How suitable an address is for identifying this host, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// Duplicate address detection is pending or has failed.
+    Unusable,
+    /// A /32 or /128 without a lifetime. It may be another program's VIP, which can move to another host at any time.
+    Floating,
+    /// Its preferred lifetime has ended.
+    Deprecated,
+    /// A secondary IPv4 address or a temporary IPv6 address.
+    Secondary,
+    Primary,
 }
 
 /// Whether an address is neither a loopback nor a link-local address.

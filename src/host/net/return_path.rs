@@ -9,6 +9,10 @@
 //!
 //! Each such interface is a [`Network`]. It claims a [`Slot`], which gives it a packet mark, a routing table and rule
 //! priorities that no other interface or vipcast process on this host uses.
+//!
+//! `rp_filter` ignores the packet mark unless `src_valid_mark` is on, so it is turned on, and off again when no rule
+//! needs it. A `nop` rule records that vipcast changed the setting, so that another process can restore it after a
+//! crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -43,20 +47,13 @@ const MAX_SLOTS: u32 = 16;
 /// The first routing table and the first rule priority.
 const BASE_NUMBER: u32 = 1180;
 const RULES_PER_SLOT: u32 = 4;
+/// The priority of the `nop` rules that record a change of `src_valid_mark`, just before the rules of the first slot.
+const RECORD_PRIORITY: u32 = BASE_NUMBER - 1;
 
 /// From linux/ip.h.
 const IPV4_DEVCONF_SRC_VMARK: u16 = 24;
 const OFF: u32 = 0;
 const ON: u32 = 1;
-
-/// An interface whose replies need policy routing.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Network {
-    pub(crate) index: u32,
-    pub(crate) name: String,
-    /// The next hop for each IP version that has one. A point-to-point link needs no address.
-    pub(crate) gateways: BTreeMap<IpVersion, Option<IpAddr>>,
-}
 
 /// This process's part of the kernel state. All methods block.
 #[derive(Debug)]
@@ -68,14 +65,6 @@ pub(crate) struct ReturnPath {
     marking: Option<Marking>,
     /// The interfaces on which a vipcast process has turned `src_valid_mark` on.
     changed_interfaces: BTreeSet<String>,
-}
-
-/// The nftables table and what it was built from.
-#[derive(Debug)]
-struct Marking {
-    firewall: Firewall,
-    networks: Vec<(Slot, Network)>,
-    vips: BTreeSet<IpAddr>,
 }
 
 impl ReturnPath {
@@ -155,6 +144,23 @@ impl ReturnPath {
     }
 }
 
+/// An interface whose replies need policy routing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Network {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    /// The next hop for each IP version that has one. A point-to-point link needs no address.
+    pub(crate) gateways: BTreeMap<IpVersion, Option<IpAddr>>,
+}
+
+/// The nftables table and what it was built from.
+#[derive(Debug)]
+struct Marking {
+    firewall: Firewall,
+    networks: Vec<(Slot, Network)>,
+    vips: BTreeSet<IpAddr>,
+}
+
 /// One pass over the routes, rules and sysctls. It continues after a failed change, and collects the errors.
 struct SyncPass<'a> {
     socket: Socket,
@@ -199,68 +205,69 @@ impl SyncPass<'_> {
     }
 }
 
-/// One next hop of a default route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DefaultRoute {
-    pub(crate) version: IpVersion,
-    /// Whether it is in the main table and applies to all source addresses.
-    pub(crate) is_main: bool,
-    pub(crate) metric: u32,
-    /// The index of the outgoing interface.
-    pub(crate) index: u32,
-    /// `None` on a point-to-point link.
-    pub(crate) gateway: Option<IpAddr>,
-}
+/// A small number that identifies one network on this host. Its packet marks, routing table and rule priorities are
+/// derived from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Slot(u32);
 
-/// The default routes of all tables except vipcast's own.
-pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
-    let mut defaults = Vec::new();
-    for version in IpVersion::ALL {
-        let mut filter = RouteMessage::default();
-        filter.header.address_family = version.family();
-        filter.header.kind = RouteType::Unicast;
-
-        let routes = dump::routes(filter, DEFAULT_ROUTE_PREFIX_LENGTH, move |route| foreign_next_hops(version, &route));
-        defaults.extend(routes.await?.into_iter().flatten());
+impl Slot {
+    /// The slot that uses this routing table, if any.
+    fn of_table(table: u32) -> Option<Self> {
+        Self::from_number(table.checked_sub(BASE_NUMBER)?)
     }
-    Ok(defaults)
-}
 
-/// The next hops of another program's unicast route. Kernels before 4.20 ignore the dump's filter, so this repeats it.
-fn foreign_next_hops(version: IpVersion, route: &RouteMessage) -> Option<Vec<DefaultRoute>> {
-    let RouteHeader { address_family, kind, protocol, .. } = route.header;
-    if address_family != version.family() || kind != RouteType::Unicast || u8::from(protocol) == PROTOCOL {
-        return None;
+    /// The slot that uses this rule priority, if any.
+    fn of_priority(priority: u32) -> Option<Self> {
+        Self::from_number(priority.checked_sub(BASE_NUMBER)? / RULES_PER_SLOT)
     }
-    Some(next_hops(version, route))
+
+    const fn from_number(number: u32) -> Option<Self> {
+        if number < MAX_SLOTS { Some(Self(number)) } else { None }
+    }
+
+    const fn table(self) -> u32 {
+        BASE_NUMBER + self.0
+    }
+
+    const fn first_priority(self) -> u32 {
+        BASE_NUMBER + self.0 * RULES_PER_SLOT
+    }
+
+    pub(super) const fn number(self) -> u32 {
+        self.0
+    }
 }
 
-/// One entry for an ordinary route, and one per next hop for a multipath route.
-fn next_hops(version: IpVersion, route: &RouteMessage) -> Vec<DefaultRoute> {
-    let is_main = route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.source_prefix_length == 0;
-    let mut metric = 0;
-    let mut hops = Vec::new();
-    for attribute in &route.attributes {
-        match attribute {
-            RouteAttribute::Priority(value) => metric = *value,
-            RouteAttribute::Oif(index) => hops.push((*index, gateway(&route.attributes))),
-            RouteAttribute::MultiPath(paths) => {
-                hops.extend(paths.iter().map(|hop| (hop.interface_index, gateway(&hop.attributes))));
+/// Exclusive use of a slot. It is an abstract Unix socket, which all pods in the host's network namespace see and which
+/// disappears with the process.
+#[derive(Debug)]
+struct Claim {
+    slot: Slot,
+    _socket: UnixDatagram,
+}
+
+impl Claim {
+    fn new(slot: Slot) -> io::Result<Self> {
+        let name = SocketAddr::from_abstract_name(format!("vipcast-return-path-{}", slot.0))?;
+        Ok(Self { slot, _socket: UnixDatagram::bind_addr(&name)? })
+    }
+
+    /// Claims the first free slot for which `mask` has a mark.
+    fn first_free(mask: MarkMask) -> io::Result<Self> {
+        let count = mask.networks().min(MAX_SLOTS);
+        for slot in (0..count).map(Slot) {
+            match Self::new(slot) {
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {}
+                result => return result,
             }
-            _ => {}
         }
+        let remedy = if count < MAX_SLOTS { "; add a free bit to --fwmarkMask" } else { "" };
+        Err(io::Error::other(format!("all {count} are in use on this node{remedy}")))
     }
-    hops.into_iter().map(|(index, gateway)| DefaultRoute { version, is_main, metric, index, gateway }).collect()
-}
 
-fn gateway(attributes: &[RouteAttribute]) -> Option<IpAddr> {
-    attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
-        RouteAttribute::Gateway(RouteAddress::Inet6(v6)) | RouteAttribute::Via(RouteVia::Inet6(v6)) => {
-            Some(IpAddr::V6(*v6))
-        }
-        _ => None,
-    })
+    const fn slot(&self) -> Slot {
+        self.slot
+    }
 }
 
 /// The default route that a network's table should have.
@@ -496,78 +503,6 @@ fn desired_rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str
     [end, request, hairpin, reply]
 }
 
-/// A small number that identifies one network on this host. Its packet marks, routing table and rule priorities are
-/// derived from it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Slot(u32);
-
-impl Slot {
-    /// The slot that uses this routing table, if any.
-    fn of_table(table: u32) -> Option<Self> {
-        Self::from_number(table.checked_sub(BASE_NUMBER)?)
-    }
-
-    /// The slot that uses this rule priority, if any.
-    fn of_priority(priority: u32) -> Option<Self> {
-        Self::from_number(priority.checked_sub(BASE_NUMBER)? / RULES_PER_SLOT)
-    }
-
-    const fn from_number(number: u32) -> Option<Self> {
-        if number < MAX_SLOTS { Some(Self(number)) } else { None }
-    }
-
-    const fn table(self) -> u32 {
-        BASE_NUMBER + self.0
-    }
-
-    const fn first_priority(self) -> u32 {
-        BASE_NUMBER + self.0 * RULES_PER_SLOT
-    }
-
-    pub(super) const fn number(self) -> u32 {
-        self.0
-    }
-}
-
-/// Exclusive use of a slot. It is an abstract Unix socket, which all pods in the host's network namespace see and which
-/// disappears with the process.
-#[derive(Debug)]
-struct Claim {
-    slot: Slot,
-    _socket: UnixDatagram,
-}
-
-impl Claim {
-    fn new(slot: Slot) -> io::Result<Self> {
-        let name = SocketAddr::from_abstract_name(format!("vipcast-return-path-{}", slot.0))?;
-        Ok(Self { slot, _socket: UnixDatagram::bind_addr(&name)? })
-    }
-
-    /// Claims the first free slot for which `mask` has a mark.
-    fn first_free(mask: MarkMask) -> io::Result<Self> {
-        let count = mask.networks().min(MAX_SLOTS);
-        for slot in (0..count).map(Slot) {
-            match Self::new(slot) {
-                Err(error) if error.kind() == ErrorKind::AddrInUse => {}
-                result => return result,
-            }
-        }
-        let remedy = if count < MAX_SLOTS { "; add a free bit to --fwmarkMask" } else { "" };
-        Err(io::Error::other(format!("all {count} are in use on this node{remedy}")))
-    }
-
-    const fn slot(&self) -> Slot {
-        self.slot
-    }
-}
-
-// Turns `src_valid_mark` on, without which `rp_filter` ignores the packet mark, and off again when no rule needs it.
-//
-// A `nop` rule records that vipcast changed the setting, so that another process can restore it after a crash.
-
-/// The priority of those `nop` rules, just before the rules of the first slot.
-const RECORD_PRIORITY: u32 = BASE_NUMBER - 1;
-
 /// Turns the setting on for the IPv4 `networks`, and off on the recorded interfaces that no longer need it.
 ///
 /// `changed_interfaces` remembers the interfaces that had a record, in case another program removes the rule.
@@ -631,6 +566,70 @@ fn is_turned_off(name: &str) -> Result<bool, StepError> {
 
 fn set_valid_mark(interface: &str, value: u32) -> RouteNetlinkMessage {
     SetLink(set_ipv4_option(interface, IPV4_DEVCONF_SRC_VMARK, value))
+}
+
+/// One next hop of a default route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DefaultRoute {
+    pub(crate) version: IpVersion,
+    /// Whether it is in the main table and applies to all source addresses.
+    pub(crate) is_main: bool,
+    pub(crate) metric: u32,
+    /// The index of the outgoing interface.
+    pub(crate) index: u32,
+    /// `None` on a point-to-point link.
+    pub(crate) gateway: Option<IpAddr>,
+}
+
+/// The default routes of all tables except vipcast's own.
+pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
+    let mut defaults = Vec::new();
+    for version in IpVersion::ALL {
+        let mut filter = RouteMessage::default();
+        filter.header.address_family = version.family();
+        filter.header.kind = RouteType::Unicast;
+
+        let routes = dump::routes(filter, DEFAULT_ROUTE_PREFIX_LENGTH, move |route| foreign_next_hops(version, &route));
+        defaults.extend(routes.await?.into_iter().flatten());
+    }
+    Ok(defaults)
+}
+
+/// The next hops of another program's unicast route. Kernels before 4.20 ignore the dump's filter, so this repeats it.
+fn foreign_next_hops(version: IpVersion, route: &RouteMessage) -> Option<Vec<DefaultRoute>> {
+    let RouteHeader { address_family, kind, protocol, .. } = route.header;
+    if address_family != version.family() || kind != RouteType::Unicast || u8::from(protocol) == PROTOCOL {
+        return None;
+    }
+    Some(next_hops(version, route))
+}
+
+/// One entry for an ordinary route, and one per next hop for a multipath route.
+fn next_hops(version: IpVersion, route: &RouteMessage) -> Vec<DefaultRoute> {
+    let is_main = route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.source_prefix_length == 0;
+    let mut metric = 0;
+    let mut hops = Vec::new();
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Priority(value) => metric = *value,
+            RouteAttribute::Oif(index) => hops.push((*index, gateway(&route.attributes))),
+            RouteAttribute::MultiPath(paths) => {
+                hops.extend(paths.iter().map(|hop| (hop.interface_index, gateway(&hop.attributes))));
+            }
+            _ => {}
+        }
+    }
+    hops.into_iter().map(|(index, gateway)| DefaultRoute { version, is_main, metric, index, gateway }).collect()
+}
+
+fn gateway(attributes: &[RouteAttribute]) -> Option<IpAddr> {
+    attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
+        RouteAttribute::Gateway(RouteAddress::Inet6(v6)) | RouteAttribute::Via(RouteVia::Inet6(v6)) => {
+            Some(IpAddr::V6(*v6))
+        }
+        _ => None,
+    })
 }
 
 #[cfg(test)]

@@ -1,7 +1,11 @@
-//! The nftables table that translates and forwards egress connections.
+//! The nftables tables that translate, forward and guard egress connections.
 //!
 //! On the node that owns an address, SNAT gives it to the selected connections. A *guarded* policy's connections must
 //! not leave with any other address, so other nodes mark them for the tunnel to the owner, or drop them.
+//!
+//! The translating table disappears with the process, after which the pods' packets would leave with the node's
+//! address. The guard is a second table that stays and drops them. Tables that outlive their process are removed here
+//! too.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,6 +32,8 @@ use crate::wire::udp::UDP;
 
 /// The first NAT chain that translates a connection wins, and CNI plugins masquerade at the standard priority.
 const BEFORE_MASQUERADING: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
+/// Runs after all source NAT, so that it sees the address with which a packet leaves.
+const AFTER_SNAT: i32 = libc::NF_IP_PRI_NAT_SRC + 10;
 /// Only the confirmation of conntrack entries comes later.
 const AFTER_ALL_FILTERS: i32 = libc::NF_IP_PRI_LAST - 1;
 /// `IPS_DST_NAT`: the conntrack status bit of a connection whose destination was translated.
@@ -44,6 +50,9 @@ const SENDERS: &str = "senders";
 const EXEMPT: &str = "exempt";
 /// The sets of pod and Service networks.
 const CLUSTER: &str = "cluster";
+
+/// The chain that marks the packets that IPVS may handle.
+const IPVS: &str = "ipvs";
 
 impl Firewall {
     /// Translates, marks or drops the connections of the plan's pods. `mtu` is that of the tunnel.
@@ -250,55 +259,14 @@ fn into_tunnel() -> Statement {
     Field::OutputName.is_interface(NAME)
 }
 
-// The egress guard, and the removal of tables that outlive their process.
-//
-// The translating table disappears with the process, after which the pods' packets would leave with the node's
-// address. The guard is a second table that stays and drops them.
-
-/// Runs after all source NAT, so that it sees the address with which a packet leaves.
-const AFTER_SNAT: i32 = libc::NF_IP_PRI_NAT_SRC + 10;
-
-// Builds the matches that select the connections of an egress policy, and the sets that they refer to.
-//
-// The translating table and the guard need the same matches, but sets cannot be shared between tables.
-
-/// The chain that marks the packets that IPVS may handle.
-const IPVS: &str = "ipvs";
-
-/// The table that a selector is for.
-#[derive(Clone, Copy)]
-enum Table {
-    /// Selects local and forwarded pods.
-    Translation,
-    /// Selects local pods, which expire after [`GUARD_LIFETIME`].
-    Guard,
-}
-
 /// Adds the selectors of one table.
+///
+/// A selector is the matches for the connections of a policy, and the sets that they refer to. The translating table
+/// and the guard need the same matches, but sets cannot be shared between tables.
 struct SelectorBuilder<'a> {
     plan: &'a Plan,
     mask: MarkMask,
     table: Table,
-}
-
-/// The connections of one policy.
-struct Selector<'a> {
-    /// The policy's position in the plan, which is the suffix of its set names.
-    number: usize,
-    policy: &'a Policy,
-    /// The matches that select the connections. They are valid in any chain that runs after DNAT.
-    matches: Statement,
-}
-
-impl Selector<'_> {
-    /// The name of the set with the selected pods.
-    fn pods_set(&self) -> String {
-        self.set_name("pods")
-    }
-
-    fn set_name(&self, prefix: &str) -> String {
-        format!("{prefix}{}", self.number)
-    }
 }
 
 impl<'a> SelectorBuilder<'a> {
@@ -363,6 +331,35 @@ impl<'a> SelectorBuilder<'a> {
         selector.matches = matches.concat();
         selector
     }
+}
+
+/// The connections of one policy.
+struct Selector<'a> {
+    /// The policy's position in the plan, which is the suffix of its set names.
+    number: usize,
+    policy: &'a Policy,
+    /// The matches that select the connections. They are valid in any chain that runs after DNAT.
+    matches: Statement,
+}
+
+impl Selector<'_> {
+    /// The name of the set with the selected pods.
+    fn pods_set(&self) -> String {
+        self.set_name("pods")
+    }
+
+    fn set_name(&self, prefix: &str) -> String {
+        format!("{prefix}{}", self.number)
+    }
+}
+
+/// The table that a selector is for.
+#[derive(Clone, Copy)]
+enum Table {
+    /// Selects local and forwarded pods.
+    Translation,
+    /// Selects local pods, which expire after [`GUARD_LIFETIME`].
+    Guard,
 }
 
 /// Marks the packets that `pods` send to this node, and returns the match for all others.

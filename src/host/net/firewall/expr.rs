@@ -38,8 +38,16 @@ const NFTA_REJECT_TYPE: u16 = 1;
 const NFTA_CT_DREG: u16 = 1;
 const NFTA_CT_KEY: u16 = 2;
 const NFTA_CT_DIRECTION: u16 = 3;
+const NFTA_CT_SREG: u16 = 4;
 pub(super) const IP_CT_DIR_ORIGINAL: u8 = 0;
 const IP_CT_DIR_REPLY: u8 = 1;
+const NFTA_FIB_DREG: u16 = 1;
+const NFTA_FIB_RESULT: u16 = 2;
+const NFTA_FIB_FLAGS: u16 = 3;
+const NFT_FIB_RESULT_OIF: u32 = 1;
+const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
+const NFTA_FIB_F_SADDR: u32 = 1;
+const NFTA_FIB_F_DADDR: u32 = 2;
 
 const IPV4_SOURCE_OFFSET: u32 = 12;
 const IPV6_SOURCE_OFFSET: u32 = 8;
@@ -66,13 +74,6 @@ const IPV6_ADDRESS_LENGTH: u32 = 16;
 /// Every statement starts at this register. Longer values continue in the following registers.
 const REGISTER: Register = Register::Reg32_00;
 const REGISTER_LENGTH: u32 = 4;
-const NFTA_FIB_DREG: u16 = 1;
-const NFTA_FIB_RESULT: u16 = 2;
-const NFTA_FIB_FLAGS: u16 = 3;
-const NFT_FIB_RESULT_OIF: u32 = 1;
-const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
-const NFTA_FIB_F_SADDR: u32 = 1;
-const NFTA_FIB_F_DADDR: u32 = 2;
 
 /// The expressions of one match or statement. A rule is a sequence of these.
 pub(super) type Statement = Vec<Expressions>;
@@ -424,9 +425,6 @@ pub(super) fn octets(address: IpAddr) -> Vec<u8> {
         IpAddr::V6(v6) => v6.octets().to_vec(),
     }
 }
-
-// From linux/netfilter/nf_tables.h.
-const NFTA_CT_SREG: u16 = 4;
 
 /// vipcast's bits of a mark.
 #[derive(Clone, Copy)]
