@@ -2,70 +2,31 @@
 //!
 //! Clusters are set up with Go tools, so this accepts what Go accepts beyond the rustls defaults: P-521 keys, X.509 v1
 //! client certificates, CA bundles with unusable entries, and a server certificate that is itself in the CA bundle.
+//!
+//! [`provider`] adds P-521, and [`Verifier`] composes the chain, name and signature checks of rustls.
+
+mod provider;
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use p521::ecdsa::signature::Signer as _;
-use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
-use p521::ecdsa::{Signature, VerifyingKey};
-use p521::pkcs8::EncodePublicKey as _;
-use ring::digest;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::{self, CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms};
+use tokio_rustls::rustls::crypto;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, InvalidSignature, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm,
-    SubjectPublicKeyInfoDer, UnixTime, alg_id,
-};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
-use tokio_rustls::rustls::{
-    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureAlgorithm, SignatureScheme,
-};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Encode as _};
 
+use self::provider::PROVIDER;
 use crate::base::files;
 
 /// Size limit of a certificate or key file. A distribution's whole CA bundle is about 250 kB.
 const MAX_PEM_BYTES: u64 = 4 << 20;
-
-const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
-
-/// Why a certificate or key cannot be used. The message starts with the path, if there is one.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum TlsError {
-    #[error("{}: no such file; check the path and that it is mounted into the pod", .0.display())]
-    Missing(PathBuf),
-    #[error("{}: is a directory; kubelet creates one if a hostPath volume without a type does not exist", .0.display())]
-    Directory(PathBuf),
-    #[error("{}: {}", .0.display(), .1)]
-    Read(PathBuf, io::Error),
-    #[error("{}: {}", .0.display(), .1)]
-    Bundle(PathBuf, PemError),
-    #[error("{} and {}: {reason}", .certificate.display(), .key.display())]
-    Identity { certificate: PathBuf, key: PathBuf, reason: PemError },
-    #[error(transparent)]
-    Config(#[from] Error),
-}
-
-/// What is wrong with the content of a certificate or key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PemError {
-    #[error("no certificate found; expected PEM")]
-    NoCa,
-    #[error("the client certificate is not a PEM-encoded X.509 certificate")]
-    InvalidCertificate,
-    #[error("the client key is not an unencrypted PEM key")]
-    InvalidKey,
-    #[error("unsupported client key; use RSA with 2048 to 4096 bits, ECDSA P-256, P-384 or P-521, or Ed25519")]
-    UnsupportedKey,
-    #[error("the client key does not match the client certificate")]
-    KeyMismatch,
-}
 
 /// Which server certificates a client accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -83,35 +44,6 @@ impl Trust {
     pub(crate) fn from_file(path: &Path) -> Result<Self, TlsError> {
         read_cas(path).map(Self::Cas)
     }
-}
-
-/// Reads a CA bundle. Blocks.
-pub(super) fn read_cas(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    parse_cas(&read_pem(path)?).map_err(|error| TlsError::Bundle(path.to_owned(), error))
-}
-
-/// Parses a CA bundle and skips unusable entries.
-pub(crate) fn parse_cas(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    let is_usable = |ca: &CertificateDer<'_>| RootCertStore::empty().add(ca.clone()).is_ok();
-    let cas: Vec<_> = parse_certificates(pem).into_iter().filter(is_usable).collect();
-    if cas.is_empty() { Err(PemError::NoCa) } else { Ok(cas) }
-}
-
-/// Returns the certificates in PEM text, and skips all other blocks.
-fn parse_certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    // Each block is parsed separately, so that a damaged one does not hide the rest.
-    let text = String::from_utf8_lossy(pem);
-    let blocks = text.split("-----BEGIN ").skip(1).map(|block| format!("-----BEGIN {block}"));
-    blocks.filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok()).collect()
-}
-
-/// Reads a certificate or key file. Blocks.
-pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
-    files::read(path, MAX_PEM_BYTES).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => TlsError::Missing(path.to_owned()),
-        ErrorKind::IsADirectory => TlsError::Directory(path.to_owned()),
-        _ => TlsError::Read(path.to_owned(), error),
-    })
 }
 
 /// A client certificate chain and its private key.
@@ -157,13 +89,6 @@ impl PartialEq for Identity {
     }
 }
 
-/// A certificate's notBefore and notAfter, in seconds since the Unix epoch.
-pub(crate) fn validity_period(certificate: &CertificateDer<'_>) -> Option<(u64, u64)> {
-    let certificate = Certificate::from_der(certificate).ok()?;
-    let validity = certificate.tbs_certificate().validity();
-    Some((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
-}
-
 /// Builds a client configuration without ALPN. Blocks if it reads the system's CAs.
 pub(crate) fn client_config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
     anonymous_config(trust, Vec::new()).map(|config| with_identity(config, identity))
@@ -184,93 +109,72 @@ pub(super) fn with_identity(mut config: ClientConfig, identity: Option<&Identity
     config
 }
 
-/// A CA may sign with any of these digests. A handshake uses SHA-512 only.
-static P521_SHA256: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA256, digest: &digest::SHA256 };
-static P521_SHA384: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA384, digest: &digest::SHA384 };
-static P521_SHA512: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA512, digest: &digest::SHA512 };
-static FOR_CERTIFICATES: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA256, &P521_SHA384, &P521_SHA512];
-static FOR_HANDSHAKES: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA512];
-
-/// The provider that every TLS configuration uses.
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    let ring = crypto::ring::default_provider();
-    let WebPkiSupportedAlgorithms { all, mapping } = ring.signature_verification_algorithms;
-    // rustls requires static slices. They are leaked once per process.
-    let signature_verification_algorithms = WebPkiSupportedAlgorithms {
-        all: [all, FOR_CERTIFICATES].concat().leak(),
-        mapping: [mapping, &[(SCHEME, FOR_HANDSHAKES)]].concat().leak(),
-    };
-    Arc::new(CryptoProvider { signature_verification_algorithms, key_provider: &KeyLoader, ..ring })
-});
-
-/// Verifies ECDSA signatures on P-521 that use one digest.
-#[derive(Debug)]
-struct P521Verifier {
-    algorithm: AlgorithmIdentifier,
-    digest: &'static digest::Algorithm,
+/// Reads a CA bundle. Blocks.
+pub(super) fn read_cas(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    parse_cas(&read_pem(path)?).map_err(|error| TlsError::Bundle(path.to_owned(), error))
 }
 
-impl SignatureVerificationAlgorithm for P521Verifier {
-    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
-        let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
-        let hash = digest::digest(self.digest, message);
-        key.verify_prehash(hash.as_ref(), &signature).map_err(|_| InvalidSignature)
-    }
-
-    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
-        alg_id::ECDSA_P521
-    }
-
-    fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        self.algorithm
-    }
+/// Parses a CA bundle and skips unusable entries.
+pub(crate) fn parse_cas(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let is_usable = |ca: &CertificateDer<'_>| RootCertStore::empty().add(ca.clone()).is_ok();
+    let cas: Vec<_> = parse_certificates(pem).into_iter().filter(is_usable).collect();
+    if cas.is_empty() { Err(PemError::NoCa) } else { Ok(cas) }
 }
 
-/// Loads a private key with ring, or else as a P-521 key.
-#[derive(Debug)]
-struct KeyLoader;
-
-impl KeyProvider for KeyLoader {
-    fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
-        match crypto::ring::sign::any_supported_type(&der) {
-            Ok(key) => Ok(key),
-            Err(error) => {
-                let key = p521::SecretKey::from_der(der.secret_der()).map_err(|_| error)?;
-                Ok(Arc::new(P521Key(key)))
-            }
-        }
-    }
+/// Returns the certificates in PEM text, and skips all other blocks.
+fn parse_certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    // Each block is parsed separately, so that a damaged one does not hide the rest.
+    let text = String::from_utf8_lossy(pem);
+    let blocks = text.split("-----BEGIN ").skip(1).map(|block| format!("-----BEGIN {block}"));
+    blocks.filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok()).collect()
 }
 
-/// A client's private key on P-521, which signs the TLS handshake.
-#[derive(Clone, Debug)]
-struct P521Key(p521::SecretKey);
-
-impl SigningKey for P521Key {
-    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        if offered.contains(&SCHEME) { Some(Box::new(self.clone())) } else { None }
-    }
-
-    fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        Some(self.0.public_key().to_public_key_der().ok()?.into_vec().into())
-    }
-
-    fn algorithm(&self) -> SignatureAlgorithm {
-        SignatureAlgorithm::ECDSA
-    }
+/// Reads a certificate or key file. Blocks.
+pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
+    files::read(path, MAX_PEM_BYTES).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => TlsError::Missing(path.to_owned()),
+        ErrorKind::IsADirectory => TlsError::Directory(path.to_owned()),
+        _ => TlsError::Read(path.to_owned(), error),
+    })
 }
 
-impl Signer for P521Key {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signed = p521::ecdsa::SigningKey::from(&self.0).try_sign(message);
-        let signature: Signature = signed.map_err(|error| Error::General(error.to_string()))?;
-        Ok(signature.to_der().as_bytes().to_vec())
-    }
+/// A certificate's notBefore and notAfter, in seconds since the Unix epoch.
+pub(crate) fn validity_period(certificate: &CertificateDer<'_>) -> Option<(u64, u64)> {
+    let certificate = Certificate::from_der(certificate).ok()?;
+    let validity = certificate.tbs_certificate().validity();
+    Some((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
+}
 
-    fn scheme(&self) -> SignatureScheme {
-        SCHEME
-    }
+/// Why a certificate or key cannot be used. The message starts with the path, if there is one.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsError {
+    #[error("{}: no such file; check the path and that it is mounted into the pod", .0.display())]
+    Missing(PathBuf),
+    #[error("{}: is a directory; kubelet creates one if a hostPath volume without a type does not exist", .0.display())]
+    Directory(PathBuf),
+    #[error("{}: {}", .0.display(), .1)]
+    Read(PathBuf, io::Error),
+    #[error("{}: {}", .0.display(), .1)]
+    Bundle(PathBuf, PemError),
+    #[error("{} and {}: {reason}", .certificate.display(), .key.display())]
+    Identity { certificate: PathBuf, key: PathBuf, reason: PemError },
+    #[error(transparent)]
+    Config(#[from] Error),
+}
+
+/// What is wrong with the content of a certificate or key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PemError {
+    #[error("no certificate found; expected PEM")]
+    NoCa,
+    #[error("the client certificate is not a PEM-encoded X.509 certificate")]
+    InvalidCertificate,
+    #[error("the client key is not an unencrypted PEM key")]
+    InvalidKey,
+    #[error("unsupported client key; use RSA with 2048 to 4096 bits, ECDSA P-256, P-384 or P-521, or Ed25519")]
+    UnsupportedKey,
+    #[error("the client key does not match the client certificate")]
+    KeyMismatch,
 }
 
 /// Verifies a server like the default verifier of rustls, but also accepts a pinned certificate and alias names.
@@ -301,12 +205,6 @@ impl Verifier {
         let is_listed = cas.iter().any(|ca| ca.as_ref() == leaf.as_ref());
         is_listed && validity_period(leaf).is_some_and(|(from, to)| (from..=to).contains(&now.as_secs()))
     }
-}
-
-/// The system's CAs, or the built-in ones if it has none. Blocks.
-fn system_cas() -> Vec<CertificateDer<'static>> {
-    let native = rustls_native_certs::load_native_certs().certs;
-    if native.is_empty() { webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec() } else { native }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -360,6 +258,12 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         PROVIDER.signature_verification_algorithms.supported_schemes()
     }
+}
+
+/// The system's CAs, or the built-in ones if it has none. Blocks.
+fn system_cas() -> Vec<CertificateDer<'static>> {
+    let native = rustls_native_certs::load_native_certs().certs;
+    if native.is_empty() { webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec() } else { native }
 }
 
 #[cfg(test)]

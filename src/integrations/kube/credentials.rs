@@ -1,4 +1,6 @@
 //! Loads and validates the API server address and credentials, from a kubeconfig or a service account.
+//!
+//! They are found in the configured kubeconfig, in another well-known one, or in the pod's service account.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -17,6 +19,8 @@ use crate::integrations::http::url::{self, BaseUrl};
 
 /// The default kubeconfig.
 pub(super) const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
+/// The kubeconfig that bypasses RBAC, which kubeadm 1.29 and later writes next to `admin.conf`.
+const SUPER_ADMIN: &str = "super-admin.conf";
 /// The kubeconfigs of k3s and RKE2, tried if the default does not exist.
 const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
 /// Tried next, relative to the home directory, as in kube-vip.
@@ -24,6 +28,17 @@ const HOME_KUBECONFIG: &str = ".kube/config";
 /// Where the kubelet mounts a pod's service account.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const HTTPS_PORT: &str = "443";
+
+/// How to reach and authenticate to the cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Credentials {
+    /// The kubeconfig's server, with its TLS settings, proxy and authentication.
+    pub options: ClientOptions,
+    /// The default namespace of API clients.
+    pub namespace: String,
+    /// Changes when the kubeconfig or a certificate does.
+    pub fingerprint: u64,
+}
 
 /// Why no credentials could be loaded. Callers retry, because kubeadm or kubelet may not have written the file yet.
 /// Each message completes "failed to ".
@@ -64,20 +79,6 @@ impl CredentialsError {
     }
 }
 
-/// How to reach and authenticate to the cluster.
-#[derive(Clone, Debug)]
-pub(super) struct Credentials {
-    /// The kubeconfig's server, with its TLS settings, proxy and authentication.
-    pub options: ClientOptions,
-    /// The default namespace of API clients.
-    pub namespace: String,
-    /// Changes when the kubeconfig or a certificate does.
-    pub fingerprint: u64,
-}
-
-/// The kubeconfig that bypasses RBAC, which kubeadm 1.29 and later writes next to `admin.conf`.
-const SUPER_ADMIN: &str = "super-admin.conf";
-
 /// A kubeconfig or service account that has been read but not validated.
 pub(super) struct Source {
     /// Where the credentials were found, which may differ from the configured path.
@@ -85,31 +86,6 @@ pub(super) struct Source {
     pub context: CurrentContext,
     /// The bytes of the kubeconfig, for the fingerprint. Empty for a service account.
     content: Vec<u8>,
-}
-
-/// Loads the credentials and validates every field in use. Credential plugins are not run. Blocks.
-pub(super) fn load(path: &Path) -> Result<Credentials, CredentialsError> {
-    let source = find(path)?;
-    let credentials = source.credentials().map_err(|error| CredentialsError::invalid(&source.path, error))?;
-    let secrets = auth::from_files(&source.context).map_err(|error| CredentialsError::invalid(&source.path, error))?;
-    // The certificate may be in a file of its own, whose renewal leaves the kubeconfig unchanged.
-    let fingerprint = hash((credentials.fingerprint, secrets.identity.as_ref().map(Identity::chain)));
-    Ok(Credentials { fingerprint, ..credentials })
-}
-
-/// Like [`load`], but validates the user's certificate and token only when a request needs them. Blocks.
-pub(super) fn load_cluster(path: &Path) -> Result<Credentials, CredentialsError> {
-    let source = find(path)?;
-    source.credentials().map_err(|error| CredentialsError::invalid(&source.path, error))
-}
-
-/// Loads `super-admin.conf`, if it exists next to `path`. Blocks.
-pub(super) fn load_super_admin(path: &Path) -> Option<Result<Credentials, CredentialsError>> {
-    let sibling = path.with_file_name(SUPER_ADMIN);
-    if sibling == path || !sibling.is_file() {
-        return None;
-    }
-    Some(load(&sibling))
 }
 
 impl Source {
@@ -143,6 +119,31 @@ impl Source {
         let namespace = namespace.get().unwrap_or("default").to_owned();
         Ok(Credentials { options, namespace, fingerprint })
     }
+}
+
+/// Loads the credentials and validates every field in use. Credential plugins are not run. Blocks.
+pub(super) fn load(path: &Path) -> Result<Credentials, CredentialsError> {
+    let source = find(path)?;
+    let credentials = source.credentials().map_err(|error| CredentialsError::invalid(&source.path, error))?;
+    let secrets = auth::from_files(&source.context).map_err(|error| CredentialsError::invalid(&source.path, error))?;
+    // The certificate may be in a file of its own, whose renewal leaves the kubeconfig unchanged.
+    let fingerprint = hash((credentials.fingerprint, secrets.identity.as_ref().map(Identity::chain)));
+    Ok(Credentials { fingerprint, ..credentials })
+}
+
+/// Like [`load`], but validates the user's certificate and token only when a request needs them. Blocks.
+pub(super) fn load_cluster(path: &Path) -> Result<Credentials, CredentialsError> {
+    let source = find(path)?;
+    source.credentials().map_err(|error| CredentialsError::invalid(&source.path, error))
+}
+
+/// Loads `super-admin.conf`, if it exists next to `path`. Blocks.
+pub(super) fn load_super_admin(path: &Path) -> Option<Result<Credentials, CredentialsError>> {
+    let sibling = path.with_file_name(SUPER_ADMIN);
+    if sibling == path || !sibling.is_file() {
+        return None;
+    }
+    Some(load(&sibling))
 }
 
 /// Which server certificates the cluster's clients accept. Blocks.

@@ -32,53 +32,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a denied access review is cached.
 const DENIAL_CACHE_TTL: Duration = Duration::from_secs(60);
 
-/// The object that an Event is about.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Subject {
-    kind: &'static str,
-    api_version: &'static str,
-    /// `None` for a cluster-scoped object.
-    namespace: Option<String>,
-    name: String,
-    uid: String,
-}
-
-impl Subject {
-    /// A Service.
-    #[must_use]
-    pub fn service(namespace: &str, name: &str, uid: &str) -> Self {
-        Self::namespaced("v1", "Service", namespace, name, uid)
-    }
-
-    /// A Lease.
-    #[must_use]
-    pub fn lease(namespace: &str, name: &str, uid: &str) -> Self {
-        Self::namespaced("coordination.k8s.io/v1", "Lease", namespace, name, uid)
-    }
-
-    /// A namespaced object of any kind.
-    pub(crate) fn namespaced(
-        api_version: &'static str,
-        kind: &'static str,
-        namespace: &str,
-        name: &str,
-        uid: &str,
-    ) -> Self {
-        Self { kind, api_version, namespace: Some(namespace.to_owned()), name: name.to_owned(), uid: uid.to_owned() }
-    }
-
-    /// A Node. Its name serves as the UID, as in the Events of the kubelet, so that `kubectl describe node` shows them.
-    #[must_use]
-    pub fn node(name: &str) -> Self {
-        Self { kind: "Node", api_version: "v1", namespace: None, name: name.to_owned(), uid: name.to_owned() }
-    }
-
-    /// The namespace of Events about it. Those about a cluster-scoped object belong in `default`.
-    fn event_namespace(&self) -> &str {
-        self.namespace.as_deref().unwrap_or("default")
-    }
-}
-
 /// An Event to record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Notice {
@@ -156,15 +109,50 @@ impl fmt::Display for Notice {
     }
 }
 
-/// An Event that has not been written yet. A retry keeps its original timestamp.
-struct PendingEvent {
-    namespace: String,
-    event: Event,
+/// The object that an Event is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Subject {
+    kind: &'static str,
+    api_version: &'static str,
+    /// `None` for a cluster-scoped object.
+    namespace: Option<String>,
+    name: String,
+    uid: String,
 }
 
-impl PendingEvent {
-    fn new(notice: &Notice, node: &str) -> Self {
-        Self { namespace: notice.about.event_namespace().to_owned(), event: notice.event(node) }
+impl Subject {
+    /// A Service.
+    #[must_use]
+    pub fn service(namespace: &str, name: &str, uid: &str) -> Self {
+        Self::namespaced("v1", "Service", namespace, name, uid)
+    }
+
+    /// A Lease.
+    #[must_use]
+    pub fn lease(namespace: &str, name: &str, uid: &str) -> Self {
+        Self::namespaced("coordination.k8s.io/v1", "Lease", namespace, name, uid)
+    }
+
+    /// A namespaced object of any kind.
+    pub(crate) fn namespaced(
+        api_version: &'static str,
+        kind: &'static str,
+        namespace: &str,
+        name: &str,
+        uid: &str,
+    ) -> Self {
+        Self { kind, api_version, namespace: Some(namespace.to_owned()), name: name.to_owned(), uid: uid.to_owned() }
+    }
+
+    /// A Node. Its name serves as the UID, as in the Events of the kubelet, so that `kubectl describe node` shows them.
+    #[must_use]
+    pub fn node(name: &str) -> Self {
+        Self { kind: "Node", api_version: "v1", namespace: None, name: name.to_owned(), uid: name.to_owned() }
+    }
+
+    /// The namespace of Events about it. Those about a cluster-scoped object belong in `default`.
+    fn event_namespace(&self) -> &str {
+        self.namespace.as_deref().unwrap_or("default")
     }
 }
 
@@ -234,6 +222,18 @@ async fn create_event(
         }
         // A rejection means that the Event exists or that the namespace is terminating.
         Ok(_) | Err(CallError::Answer(_)) => Ok(()),
+    }
+}
+
+/// An Event that has not been written yet. A retry keeps its original timestamp.
+struct PendingEvent {
+    namespace: String,
+    event: Event,
+}
+
+impl PendingEvent {
+    fn new(notice: &Notice, node: &str) -> Self {
+        Self { namespace: notice.about.event_namespace().to_owned(), event: notice.event(node) }
     }
 }
 

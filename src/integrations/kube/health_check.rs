@@ -30,44 +30,6 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 /// How many of the failed checks in a response are reported.
 const MAX_REPORTED_CHECKS: usize = 3;
 
-/// The URL to check and how to verify its server.
-#[derive(Clone, Debug)]
-pub(crate) struct ProbeTarget {
-    /// The URL, http or https; never one of `vips`.
-    pub(crate) url: String,
-    /// The name that the certificate must carry, and that is sent (SNI); `None`: the host of the URL.
-    pub(crate) server_name: Option<String>,
-    /// The CA file for the server's certificate.
-    pub(crate) ca: Option<PathBuf>,
-    /// The kubeconfig (or else the service account). It supplies the CA if `ca` is unset, and credentials after a 401
-    /// or 403. `None`: use the system's CAs and send no credentials.
-    pub(crate) kubeconfig: Option<PathBuf>,
-    /// The current VIPs, which are never checked.
-    pub(crate) vips: Vips,
-    /// The configured API server, which replaces loopback if it is on this node.
-    pub(crate) kubernetes_addr: Option<BaseUrl>,
-}
-
-/// Why a health check failed.
-#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub enum ProbeError {
-    /// The status is not 200, or there is no response.
-    #[error("{0}")]
-    Failed(String),
-    /// The connection was refused.
-    #[error("{0}")]
-    Refused(String),
-    /// The check is misconfigured, for example with the wrong CA.
-    #[error("{0}")]
-    Fault(String),
-}
-
-impl ProbeError {
-    const fn is_misconfiguration(&self) -> bool {
-        matches!(self, Self::Fault(_))
-    }
-}
-
 /// An HTTP health check that reuses its connection.
 #[derive(Debug)]
 pub(crate) struct HttpProber {
@@ -80,20 +42,6 @@ pub(crate) struct HttpProber {
     reload_at: Instant,
     /// When the server last refused a connection. A 401 or 403 soon afterwards is attributed to its restart.
     refused_at: Option<Instant>,
-}
-
-/// The current client and what it was built from.
-struct Session {
-    client: Client,
-    settings: ProbeSettings,
-    /// Whether the client sends credentials.
-    is_authenticated: bool,
-}
-
-impl std::fmt::Debug for Session {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Session").field("is_authenticated", &self.is_authenticated).finish_non_exhaustive()
-    }
 }
 
 impl HttpProber {
@@ -186,6 +134,58 @@ impl HttpProber {
         let client = build_client(anonymous, self.target.vips.clone()).await?;
         self.session = Some(Session { client, settings, is_authenticated: false });
         Ok(true)
+    }
+}
+
+/// The URL to check and how to verify its server.
+#[derive(Clone, Debug)]
+pub(crate) struct ProbeTarget {
+    /// The URL, http or https; never one of `vips`.
+    pub(crate) url: String,
+    /// The name that the certificate must carry, and that is sent (SNI); `None`: the host of the URL.
+    pub(crate) server_name: Option<String>,
+    /// The CA file for the server's certificate.
+    pub(crate) ca: Option<PathBuf>,
+    /// The kubeconfig (or else the service account). It supplies the CA if `ca` is unset, and credentials after a 401
+    /// or 403. `None`: use the system's CAs and send no credentials.
+    pub(crate) kubeconfig: Option<PathBuf>,
+    /// The current VIPs, which are never checked.
+    pub(crate) vips: Vips,
+    /// The configured API server, which replaces loopback if it is on this node.
+    pub(crate) kubernetes_addr: Option<BaseUrl>,
+}
+
+/// Why a health check failed.
+#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
+pub enum ProbeError {
+    /// The status is not 200, or there is no response.
+    #[error("{0}")]
+    Failed(String),
+    /// The connection was refused.
+    #[error("{0}")]
+    Refused(String),
+    /// The check is misconfigured, for example with the wrong CA.
+    #[error("{0}")]
+    Fault(String),
+}
+
+impl ProbeError {
+    const fn is_misconfiguration(&self) -> bool {
+        matches!(self, Self::Fault(_))
+    }
+}
+
+/// The current client and what it was built from.
+struct Session {
+    client: Client,
+    settings: ProbeSettings,
+    /// Whether the client sends credentials.
+    is_authenticated: bool,
+}
+
+impl std::fmt::Debug for Session {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Session").field("is_authenticated", &self.is_authenticated).finish_non_exhaustive()
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! The watch starts with its first subscriber and covers only the local Node, unless a subscriber needs the addresses
 //! of all nodes or the local Node has to be found by its hostname label.
+//!
+//! It identifies the Node that vipcast runs on, and publishes the addresses and the inventory of all Nodes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,48 +25,6 @@ use crate::base::publish;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The impact of a denied list of all Nodes.
 pub(crate) const WITHOUT_ADDRESSES: &str = "Service addresses are not checked against the addresses of other nodes";
-
-/// The IP addresses of all nodes by name, InternalIPs first. `None` until the first list; empty if the account cannot
-/// list Nodes.
-pub(crate) type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
-
-/// The Node that vipcast runs on.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LocalNode {
-    pub(crate) name: String,
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) annotations: BTreeMap<String, String>,
-    pub(crate) is_cordoned: bool,
-}
-
-/// The result of looking for the local Node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Lookup {
-    /// No API server has replied yet, for this reason.
-    Pending(String),
-    /// The last known state, which is kept during an API outage.
-    Found(LocalNode),
-    /// The Node is missing, ambiguous or forbidden; the text includes the remedy.
-    Failed(String),
-}
-
-/// What the subscribers need.
-#[derive(Clone, Debug, Default)]
-struct Subscribers {
-    /// `None` until the first subscriber starts the watch.
-    api: Option<Endpoints>,
-    /// Whether a subscriber needs the local Node.
-    need_local_node: bool,
-    /// Whether a subscriber needs the addresses or the inventory of all Nodes.
-    need_all_nodes: bool,
-}
-
-/// What one subscriber needs.
-#[derive(Clone, Copy, Debug)]
-enum Interest {
-    LocalNode,
-    AllNodes,
-}
 
 /// A handle for subscribing to the watch.
 #[derive(Clone, Debug)]
@@ -121,6 +81,48 @@ impl NodeWatch {
             is_new_interest
         });
     }
+}
+
+/// The IP addresses of all nodes by name, InternalIPs first. `None` until the first list; empty if the account cannot
+/// list Nodes.
+pub(crate) type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
+
+/// The Node that vipcast runs on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LocalNode {
+    pub(crate) name: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) annotations: BTreeMap<String, String>,
+    pub(crate) is_cordoned: bool,
+}
+
+/// The result of looking for the local Node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Lookup {
+    /// No API server has replied yet, for this reason.
+    Pending(String),
+    /// The last known state, which is kept during an API outage.
+    Found(LocalNode),
+    /// The Node is missing, ambiguous or forbidden; the text includes the remedy.
+    Failed(String),
+}
+
+/// What the subscribers need.
+#[derive(Clone, Debug, Default)]
+struct Subscribers {
+    /// `None` until the first subscriber starts the watch.
+    api: Option<Endpoints>,
+    /// Whether a subscriber needs the local Node.
+    need_local_node: bool,
+    /// Whether a subscriber needs the addresses or the inventory of all Nodes.
+    need_all_nodes: bool,
+}
+
+/// What one subscriber needs.
+#[derive(Clone, Copy, Debug)]
+enum Interest {
+    LocalNode,
+    AllNodes,
 }
 
 /// The task that runs the watch and publishes its results.
@@ -227,12 +229,10 @@ fn open_watch(api: &Endpoints, select: Selector, denial_impact: Option<&'static 
     Watcher::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(denial_impact)
 }
 
-// Publishes the addresses and the inventory of all Nodes.
-//
-// The inventory is always published first, because the reconciliation of Services waits for the addresses and needs
-// the inventory by then.
-
 /// The channels for the state of all Nodes. Both hold `None` until the first list has succeeded or been denied.
+///
+/// The inventory is always published first, because the reconciliation of Services waits for the addresses and needs
+/// the inventory by then.
 #[derive(Default)]
 struct AllNodes {
     addresses: publish::Sender<NodeAddresses>,
@@ -310,12 +310,10 @@ fn inventory_key(node: &Node) -> String {
     node.name_any().to_lowercase()
 }
 
-// Identifies the Node that vipcast runs on.
-//
-// The configured node name is usually the host name, which need not be the name of the Node. The Node is then found by
-// its hostname label.
-
 /// Picks the local Node from the updates of a watch.
+///
+/// The configured node name is usually the host name, which need not be the name of the Node. The Node is then found by
+/// its hostname label.
 struct LocalNodeFinder {
     /// The configured node name.
     name: String,

@@ -3,6 +3,17 @@
 //! All callers share one list of API servers, or *endpoints*, in order of preference. A [`Route`] is one caller's
 //! position in that list. It stays with an endpoint until a call fails or another endpoint responds sooner, and returns
 //! to the first once that is ready again.
+//!
+//! A route logs why it moves to another endpoint:
+//!
+//! | Cause | Method | Log level |
+//! |---|---|---|
+//! | A call or a watch has failed. | `switch_after_error` | warning, rate-limited |
+//! | The server is slow, or its watch is idle. | `switch_without_error` | info |
+//! | Another route has found the server down. | `follow_failover` | info |
+//!
+//! In the first two cases this route is the first to notice, so it also has the endpoint list refreshed and the server
+//! probed.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, ready};
@@ -370,17 +381,6 @@ impl FailbackProbe {
         Some(task.await.unwrap_or(false))
     }
 }
-
-// Moves a [`Route`] to another endpoint, and logs why.
-//
-// | Cause | Method | Log level |
-// |---|---|---|
-// | A call or a watch has failed. | `switch_after_error` | warning, rate-limited |
-// | The server is slow, or its watch is idle. | `switch_without_error` | info |
-// | Another route has found the server down. | `follow_failover` | info |
-//
-// In the first two cases this route is the first to notice, so it also has the endpoint list refreshed and the server
-// probed.
 
 /// Rate-limits the two kinds of error separately, so that an outage does not delay the report of a missing permission.
 #[derive(Debug, Default)]

@@ -1,4 +1,8 @@
 //! The task that reloads credentials, discovers API servers and publishes the endpoint list.
+//!
+//! During `kubeadm init` it chooses between the kubeconfig and `super-admin.conf`. kubeadm grants `admin.conf` its
+//! permissions through the VIP, so the first node needs `super-admin.conf` to acquire the Lease. That file bypasses
+//! RBAC, so it is dropped for good once the kubeconfig may write Leases.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -26,19 +30,6 @@ const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How often credentials that cannot be used are read again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why the endpoint list could not be built.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum UpdateError {
-    #[error("failed to {0}")]
-    Credentials(#[from] CredentialsError),
-    #[error("failed to create a client for {name}: {reason}")]
-    Client { name: String, reason: SetupError },
-    #[error(transparent)]
-    Url(#[from] UrlError),
-    #[error(transparent)]
-    Task(#[from] JoinError),
-}
-
 /// The task that reloads credentials and discovers API servers.
 #[derive(Debug)]
 pub struct EndpointUpdater {
@@ -63,14 +54,6 @@ pub struct EndpointUpdater {
     uses_super_admin: bool,
     /// Whether the warning about `--port` has been logged.
     port_warning_logged: bool,
-}
-
-/// What a list is built from. Rebuilding it closes the connections, so that happens only if this changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct ListSource {
-    targets: Vec<Target>,
-    /// The fingerprint of the credentials.
-    fingerprint: u64,
 }
 
 impl EndpointUpdater {
@@ -280,6 +263,35 @@ impl EndpointUpdater {
     }
 }
 
+/// Why the endpoint list could not be built.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpdateError {
+    #[error("failed to {0}")]
+    Credentials(#[from] CredentialsError),
+    #[error("failed to create a client for {name}: {reason}")]
+    Client { name: String, reason: SetupError },
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
+
+/// What a list is built from. Rebuilding it closes the connections, so that happens only if this changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct ListSource {
+    targets: Vec<Target>,
+    /// The fingerprint of the credentials.
+    fingerprint: u64,
+}
+
+/// Whether an account may write Leases.
+enum LeaseAccess {
+    Allowed,
+    Denied,
+    /// No API server has responded to the access review.
+    Unknown,
+}
+
 /// Builds the clients. Blocks if it reads the system's CAs.
 fn build_endpoints(credentials: &Credentials, targets: &[Target], vips: &Vips) -> Result<Vec<Endpoint>, UpdateError> {
     targets.iter().map(|target| build_endpoint(credentials, target, vips.clone())).collect()
@@ -311,19 +323,6 @@ fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Res
         Ok(client) => Ok(Endpoint { name, client, another: target.is_other_node }),
         Err(reason) => Err(UpdateError::Client { name, reason }),
     }
-}
-
-// Chooses between the kubeconfig and `super-admin.conf` during `kubeadm init`.
-//
-// kubeadm grants `admin.conf` its permissions through the VIP, so the first node needs `super-admin.conf` to acquire
-// the Lease. That file bypasses RBAC, so it is dropped for good once the kubeconfig may write Leases.
-
-/// Whether an account may write Leases.
-enum LeaseAccess {
-    Allowed,
-    Denied,
-    /// No API server has responded to the access review.
-    Unknown,
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! The Equinix Metal API client. It finds this node's project and device, and reads the device's BGP neighbours.
+//! The Equinix Metal API client. It finds this node's project and device, reads the device's BGP neighbours, and looks
+//! up, assigns and unassigns Elastic IPs.
+//!
+//! A project *reserves* blocks of addresses. An *assignment* routes one address of a block to one device. Moving an
+//! address means deleting its assignment and creating another.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -275,15 +279,6 @@ impl Metal {
     }
 }
 
-fn display_name(device: &Device) -> String {
-    device.hostname.clone().unwrap_or_else(|| device.id.clone())
-}
-
-// Looks up, assigns and unassigns Elastic IPs.
-//
-// A project *reserves* blocks of addresses. An *assignment* routes one address of a block to one device. Moving an
-// address means deleting its assignment and creating another.
-
 /// The assignment of one address, or `None` if no device has it.
 type Lookup = Result<Option<Assignment>, LookupError>;
 
@@ -299,6 +294,10 @@ pub(crate) enum LookupError {
     /// An assignment that may be that of the address could not be read.
     #[error(transparent)]
     Unreadable(MetalError),
+}
+
+fn display_name(device: &Device) -> String {
+    device.hostname.clone().unwrap_or_else(|| device.id.clone())
 }
 
 /// Adds the remedy to an error that only the operator can fix.
