@@ -30,71 +30,6 @@ use desired::{DesiredRoute, DesiredRoutes, Policy};
 pub(crate) use path::Path;
 pub use path::{Profile, Unsendable};
 
-/// An update to send to the peer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingUpdate {
-    /// The advertisement, withdrawal or End-of-RIB marker.
-    pub update: Update,
-    /// Whether this re-advertises an unchanged route after a ROUTE-REFRESH (RFC 2918).
-    pub is_repeated: bool,
-}
-
-impl PendingUpdate {
-    /// Whether the update changes the peer's routes.
-    #[must_use]
-    pub(crate) const fn is_change(&self) -> bool {
-        !self.is_repeated && !matches!(self.update, Update::EndOfRib(_))
-    }
-}
-
-impl From<Update> for PendingUpdate {
-    fn from(update: Update) -> Self {
-        Self { update, is_repeated: false }
-    }
-}
-
-/// A route advertised to a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Advertised {
-    /// Since when the route has been continuously advertised.
-    pub since: Instant,
-    /// The leadership term for which the desired attributes were delivered. `None` if delivery is pending or the route
-    /// is not a leader's.
-    pub term: Option<u64>,
-}
-
-/// An advertised route.
-#[derive(Clone, Debug)]
-struct SentRoute {
-    path: Arc<Path>,
-    /// When the prefix was first advertised.
-    since: Instant,
-    /// When the route expires. It becomes a fixed time once the route is no longer desired, so that lease renewals do
-    /// not extend it.
-    deadline: Deadline,
-    /// The leadership term that requested these attributes.
-    term: Option<u64>,
-    /// The stream offset just past the advertisement, once known.
-    offset: Option<u64>,
-}
-
-/// A withdrawn route.
-#[derive(Clone, Debug)]
-struct WithdrawnRoute {
-    /// The deadline that the route had when it ceased to be desired.
-    deadline: Deadline,
-    /// The stream offset just past the withdrawal, once known.
-    offset: Option<u64>,
-}
-
-/// Updates that the peer has not acknowledged.
-#[derive(Clone, Debug)]
-struct Batch {
-    /// The stream offset just past the last one.
-    offset: u64,
-    prefixes: Vec<IpNetwork>,
-}
-
 /// The routes that one session should advertise, those that it has advertised, and the updates in between.
 #[derive(Clone, Debug)]
 pub(crate) struct AdjOut {
@@ -448,6 +383,71 @@ impl AdjOut {
         self.announced.put(prefix, advertised);
         self.paths.put(prefix, current.map(|sent| sent.path.clone()));
     }
+}
+
+/// An update to send to the peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingUpdate {
+    /// The advertisement, withdrawal or End-of-RIB marker.
+    pub update: Update,
+    /// Whether this re-advertises an unchanged route after a ROUTE-REFRESH (RFC 2918).
+    pub is_repeated: bool,
+}
+
+impl PendingUpdate {
+    /// Whether the update changes the peer's routes.
+    #[must_use]
+    pub(crate) const fn is_change(&self) -> bool {
+        !self.is_repeated && !matches!(self.update, Update::EndOfRib(_))
+    }
+}
+
+impl From<Update> for PendingUpdate {
+    fn from(update: Update) -> Self {
+        Self { update, is_repeated: false }
+    }
+}
+
+/// A route advertised to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Advertised {
+    /// Since when the route has been continuously advertised.
+    pub since: Instant,
+    /// The leadership term for which the desired attributes were delivered. `None` if delivery is pending or the route
+    /// is not a leader's.
+    pub term: Option<u64>,
+}
+
+/// An advertised route.
+#[derive(Clone, Debug)]
+struct SentRoute {
+    path: Arc<Path>,
+    /// When the prefix was first advertised.
+    since: Instant,
+    /// When the route expires. It becomes a fixed time once the route is no longer desired, so that lease renewals do
+    /// not extend it.
+    deadline: Deadline,
+    /// The leadership term that requested these attributes.
+    term: Option<u64>,
+    /// The stream offset just past the advertisement, once known.
+    offset: Option<u64>,
+}
+
+/// A withdrawn route.
+#[derive(Clone, Debug)]
+struct WithdrawnRoute {
+    /// The deadline that the route had when it ceased to be desired.
+    deadline: Deadline,
+    /// The stream offset just past the withdrawal, once known.
+    offset: Option<u64>,
+}
+
+/// Updates that the peer has not acknowledged.
+#[derive(Clone, Debug)]
+struct Batch {
+    /// The stream offset just past the last one.
+    offset: u64,
+    prefixes: Vec<IpNetwork>,
 }
 
 /// The number of routes that have each deadline.

@@ -38,9 +38,6 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The kernel's accept backlog.
 const BACKLOG: i32 = 32;
 
-/// The listening sockets, keyed by requested address.
-type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
-
 /// Accepts incoming connections and dispatches them to peers.
 #[derive(Debug)]
 pub(super) struct Listener {
@@ -265,6 +262,9 @@ impl Listener {
         }
     }
 }
+
+/// The listening sockets, keyed by requested address.
+type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
 
 fn bound_address(socket: &Socket) -> Option<SocketAddr> {
     socket.local_addr().ok()?.as_socket()

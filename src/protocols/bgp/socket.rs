@@ -2,6 +2,9 @@
 //!
 //! All options are set before the SYN is sent, and any failure aborts the attempt, so that a session never runs without
 //! its configured key, TTL or source address.
+//!
+//! The source address must never be a VIP, which moves to another node on failover. The kernel's choice is used unless
+//! it is one.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
@@ -175,53 +178,7 @@ impl Target {
     fn socket_error(&self, step: &'static str, source: io::Error) -> Error {
         Error::Socket { peer: self.peer.into(), step, source }
     }
-}
 
-/// Fails if `password` is empty, or too long for a TCP-MD5 key.
-pub(super) fn check_password_length(peer: PeerKey, password: &SecretString) -> Result<(), Error> {
-    let length = password.expose_secret().len();
-    if (1..=sockopt::MAX_KEY_LENGTH).contains(&length) { Ok(()) } else { Err(Error::PasswordLength(peer, length)) }
-}
-
-/// Whether the address is on a directly connected network.
-///
-/// # Errors
-/// Fails if the local addresses cannot be listed.
-pub fn is_directly_connected(address: IpAddr) -> io::Result<bool> {
-    Ok(sockopt::local_addresses()?.iter().any(|local| is_on_link(local, address)))
-}
-
-fn is_on_link(local: &LocalAddress, peer: IpAddr) -> bool {
-    IpNetwork::with_netmask(local.address, local.netmask).is_ok_and(|network| network.contains(peer))
-}
-
-/// The index of an interface.
-pub(super) fn interface_index(name: &str) -> io::Result<u32> {
-    // The ioctl needs a socket, of any kind.
-    let udp = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
-    Ok(rustix::net::netdevice::name_to_index(&udp, &primary_name(name))?)
-}
-
-/// How long the kernel waits for an acknowledgement (TCP_USER_TIMEOUT): 90% of the hold time, after which the peer
-/// would end the session anyway. `hold_time` is `None` if it is zero or not negotiated yet.
-pub(super) fn user_timeout(hold_time: Option<Duration>) -> Duration {
-    hold_time.unwrap_or(SEND_HOLD_WITHOUT_HOLD) * 9 / 10
-}
-
-/// Sets TCP_USER_TIMEOUT, the time that data may stay unacknowledged. Call this only once connected: Linux also applies
-/// it to the SYN, which would preempt the connect timeout and its TCP-MD5 diagnostics.
-///
-/// # Errors
-/// Returns the error from `setsockopt`.
-pub fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
-    SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
-}
-
-// Selects the source address of a session.
-//
-// It must never be a VIP, which moves to another node on failover. The kernel's choice is used unless it is one.
-
-impl Target {
     /// The address to bind to, or `None` if the kernel's choice is not a VIP.
     fn source_address(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<Option<IpAddr>, Error> {
         let peer = self.peer.ip();
@@ -276,6 +233,46 @@ impl Target {
         let local = udp.local_addr()?.as_socket().ok_or_else(|| io::Error::other("not an IP socket"))?;
         Ok(local.ip())
     }
+}
+
+/// Fails if `password` is empty, or too long for a TCP-MD5 key.
+pub(super) fn check_password_length(peer: PeerKey, password: &SecretString) -> Result<(), Error> {
+    let length = password.expose_secret().len();
+    if (1..=sockopt::MAX_KEY_LENGTH).contains(&length) { Ok(()) } else { Err(Error::PasswordLength(peer, length)) }
+}
+
+/// Whether the address is on a directly connected network.
+///
+/// # Errors
+/// Fails if the local addresses cannot be listed.
+pub fn is_directly_connected(address: IpAddr) -> io::Result<bool> {
+    Ok(sockopt::local_addresses()?.iter().any(|local| is_on_link(local, address)))
+}
+
+fn is_on_link(local: &LocalAddress, peer: IpAddr) -> bool {
+    IpNetwork::with_netmask(local.address, local.netmask).is_ok_and(|network| network.contains(peer))
+}
+
+/// The index of an interface.
+pub(super) fn interface_index(name: &str) -> io::Result<u32> {
+    // The ioctl needs a socket, of any kind.
+    let udp = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
+    Ok(rustix::net::netdevice::name_to_index(&udp, &primary_name(name))?)
+}
+
+/// How long the kernel waits for an acknowledgement (TCP_USER_TIMEOUT): 90% of the hold time, after which the peer
+/// would end the session anyway. `hold_time` is `None` if it is zero or not negotiated yet.
+pub(super) fn user_timeout(hold_time: Option<Duration>) -> Duration {
+    hold_time.unwrap_or(SEND_HOLD_WITHOUT_HOLD) * 9 / 10
+}
+
+/// Sets TCP_USER_TIMEOUT, the time that data may stay unacknowledged. Call this only once connected: Linux also applies
+/// it to the SYN, which would preempt the connect timeout and its TCP-MD5 diagnostics.
+///
+/// # Errors
+/// Returns the error from `setsockopt`.
+pub fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
 }
 
 #[cfg(test)]

@@ -34,19 +34,8 @@ const STALLED_START_DELAY: Duration = Duration::from_secs(3);
 /// How often the BFD path is refreshed while strict mode blocks a passive peer. Active peers do so on each attempt.
 const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A path on which BFD is about to start.
-#[derive(Debug)]
-struct PendingStart {
-    path: Path,
-    at: Instant,
-}
-
-/// What a new BFD status means for BGP. Both can apply, because status updates are coalesced.
-pub(super) struct PathChange {
-    pub(super) has_failed: bool,
-    /// A path that does not flap has come Up.
-    pub(super) has_recovered: bool,
-}
+/// The initial TTL assumed for the peer's packets.
+const DEFAULT_TTL: u8 = 64;
 
 /// A peer's BFD session.
 #[derive(Debug)]
@@ -229,6 +218,20 @@ impl Bfd {
     }
 }
 
+/// A path on which BFD is about to start.
+#[derive(Debug)]
+struct PendingStart {
+    path: Path,
+    at: Instant,
+}
+
+/// What a new BFD status means for BGP. Both can apply, because status updates are coalesced.
+pub(super) struct PathChange {
+    pub(super) has_failed: bool,
+    /// A path that does not flap has come Up.
+    pub(super) has_recovered: bool,
+}
+
 /// The path of a BGP connection with these endpoints.
 pub(super) fn path_between(local: SocketAddr, remote: SocketAddr, settings: &PeerSettings, ibgp: bool) -> Path {
     let scope = match local {
@@ -243,9 +246,6 @@ pub(super) fn path_between(local: SocketAddr, remote: SocketAddr, settings: &Pee
     let reach = hop_mode(settings.hops, ibgp, || is_neighbour(remote.ip()));
     Path { local: local.ip(), remote: remote.ip(), scope, interface, reach }
 }
-
-/// The initial TTL assumed for the peer's packets.
-const DEFAULT_TTL: u8 = 64;
 
 /// Selects single hop BFD for a single hop BGP session (RFC 5881 §1), otherwise multihop with a minimum TTL derived
 /// from the hop count. RFC 5883 specifies no initial TTL and BIRD uses 64, so 255 is assumed only with GTSM.

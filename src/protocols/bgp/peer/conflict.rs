@@ -37,6 +37,11 @@ const YIELD_DELAY: Duration = Duration::from_secs(1);
 /// The shortest time for which a router is assumed to keep a stale session: kube-vip's default hold time.
 const MIN_STALE_TIME: Duration = Duration::from_secs(30);
 
+/// The bounds of the hold-off, which otherwise equals the time since the speaker was first seen. The longest covers the
+/// usual Graceful Restart time and connect retry time, both 120 s.
+const MIN_HOLD_OFF: Duration = Duration::from_secs(10);
+const MAX_HOLD_OFF: Duration = Duration::from_secs(150);
+
 /// A peer's knowledge of other speakers.
 #[derive(Debug)]
 pub(super) struct Conflict {
@@ -266,11 +271,6 @@ async fn watch_attempts(endpoints: Endpoints) -> io::Result<WatchResult> {
 fn is_collision(reason: &Reason) -> bool {
     matches!(reason, Reason::Received(notification) if notification.error() == error::CEASE_COLLISION)
 }
-
-/// The bounds of the hold-off, which otherwise equals the time since the speaker was first seen. The longest covers the
-/// usual Graceful Restart time and connect retry time, both 120 s.
-const MIN_HOLD_OFF: Duration = Duration::from_secs(10);
-const MAX_HOLD_OFF: Duration = Duration::from_secs(150);
 
 /// The result of a search for another speaker's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,6 +29,13 @@ const HINT_MULTIHOP_OFF: &str = "the peer is not directly connected, and multiho
 /// The hint for a peer that is farther away than ttl-security allows.
 const HINT_TOO_MANY_HOPS: &str = "the peer is not directly connected, so it is more than 1 hop away";
 
+/// The probe timeout, which allows one SYN retransmission after a second.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The delay from the start of a connection attempt to its probe, which then finishes just before the attempt.
+const PROBE_DELAY: Duration = Duration::from_millis(3000);
+
+const _: () = assert!(PROBE_DELAY.as_millis() + PROBE_TIMEOUT.as_millis() < CONNECT_TIMEOUT.as_millis());
+
 /// Where a peer is, and what is known about the last attempt to reach it.
 #[derive(Debug)]
 pub(super) struct Dialer {
@@ -186,13 +193,6 @@ impl Dialer {
 fn read_netstat() -> String {
     std::fs::read_to_string("/proc/thread-self/net/netstat").unwrap_or_default()
 }
-
-/// The probe timeout, which allows one SYN retransmission after a second.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The delay from the start of a connection attempt to its probe, which then finishes just before the attempt.
-const PROBE_DELAY: Duration = Duration::from_millis(3000);
-
-const _: () = assert!(PROBE_DELAY.as_millis() + PROBE_TIMEOUT.as_millis() < CONNECT_TIMEOUT.as_millis());
 
 /// A TCP probe, cancelled on drop: connects, sends no data and closes with a reset. It shows whether the peer accepts a
 /// SYN with a given TCP-MD5 key, or with none, without disturbing the session.

@@ -14,16 +14,11 @@ use crate::protocols::bgp::settings::{Connect, PeerSettings};
 use crate::wire::bgp::error::BAD_PEER_AS;
 use crate::wire::bgp::{Message, MessageType, Origin, Outcome, Outgoing, Route, Update};
 
-/// A state transition of one connection, as it is logged and published.
-pub(super) struct Transition {
-    pub(super) side: Side,
-    pub(super) from: StateName,
-    pub(super) to: StateName,
-    /// The reason, with any diagnosis.
-    pub(super) text: String,
-    /// Whether an attempt or a session has ended unintentionally.
-    pub(super) is_failure: bool,
-}
+/// How many consecutive attempts with the same failure are logged.
+const LOGGED_REPEATS: u8 = 3;
+
+/// The maximum number of routes logged individually per iteration. The rest are logged as a count.
+const MAX_LOGGED_ROUTES: usize = 50;
 
 /// What a peer's reports remember across sessions.
 #[derive(Debug)]
@@ -173,6 +168,17 @@ impl Reporter {
     }
 }
 
+/// A state transition of one connection, as it is logged and published.
+pub(super) struct Transition {
+    pub(super) side: Side,
+    pub(super) from: StateName,
+    pub(super) to: StateName,
+    /// The reason, with any diagnosis.
+    pub(super) text: String,
+    /// Whether an attempt or a session has ended unintentionally.
+    pub(super) is_failure: bool,
+}
+
 /// Logs a malformed UPDATE for troubleshooting. Received routes are otherwise ignored.
 fn log_malformed_update(settings: &PeerSettings, outcome: &Outcome) {
     let (outcome, reason) = match outcome {
@@ -188,9 +194,6 @@ fn log_malformed_update(settings: &PeerSettings, outcome: &Outcome) {
         "received a malformed UPDATE"
     );
 }
-
-/// How many consecutive attempts with the same failure are logged.
-const LOGGED_REPEATS: u8 = 3;
 
 /// The failure of the latest attempts.
 #[derive(Debug, Default)]
@@ -216,9 +219,6 @@ impl RepeatedFailure {
         self.count <= LOGGED_REPEATS
     }
 }
-
-/// The maximum number of routes logged individually per iteration. The rest are logged as a count.
-const MAX_LOGGED_ROUTES: usize = 50;
 
 /// Logs one batch of updates.
 pub(super) struct UpdateLog<'a> {

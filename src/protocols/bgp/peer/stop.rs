@@ -17,6 +17,9 @@ use crate::wire::bgp::{Notification, error};
 /// The shutdown timeout if the handle is dropped without a stop request.
 pub(super) const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The timeout for closing a single session: delivering the withdrawals and the Cease, and waiting for EOF.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
+
 /// A request for an orderly shutdown.
 #[derive(Clone, Debug)]
 pub(in crate::protocols::bgp) struct StopRequest {
@@ -43,9 +46,6 @@ pub(super) enum StopCause {
     /// The last handle was dropped without one.
     HandlesDropped,
 }
-
-/// The timeout for closing a single session: delivering the withdrawals and the Cease, and waiting for EOF.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A shutdown in progress.
 #[derive(Debug, PartialEq, Eq)]

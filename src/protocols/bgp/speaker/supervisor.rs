@@ -2,6 +2,14 @@
 //!
 //! A change that needs a new session ends the peer's task. When a task exits, the supervisor starts a replacement with
 //! the current settings, or forgets the peer if it was removed.
+//!
+//! A reload of the flags, or a change of the declared peers, is applied to the running speaker in these steps:
+//!
+//! ```text
+//! validate ─► prepare new peers ─► update the listener ─► spawn new tasks ─► update existing tasks ─► publish
+//! ```
+//!
+//! Every step that can fail comes before the first task is touched, so an error changes nothing.
 
 use std::collections::BTreeMap;
 
@@ -56,12 +64,6 @@ pub(super) struct Supervisor {
     /// The handle of each task in `tasks`, including tasks that are shutting down.
     peers: BTreeMap<PeerKey, PeerTask>,
     tasks: JoinSet<()>,
-}
-
-/// A finished peer task.
-pub(super) struct TaskExit {
-    id: Id,
-    result: Result<(), JoinError>,
 }
 
 impl Supervisor {
@@ -278,88 +280,7 @@ impl Supervisor {
             }
         });
     }
-}
 
-/// Replaces the configured password with a newer one. A peer without a password gets none.
-fn with_password(settings: PeerSettings, passwords: &Passwords) -> PeerSettings {
-    let key = settings.key();
-    let password = settings.password.map(|configured| passwords.get(&key).cloned().unwrap_or(configured));
-    PeerSettings { password, ..settings }
-}
-
-/// Returns the configuration with the peers' current passwords.
-pub(super) fn with_passwords(config: SpeakerConfig, passwords: &Passwords) -> SpeakerConfig {
-    let peers = config.peers.into_iter().map(|peer| with_password(peer, passwords)).collect();
-    SpeakerConfig { peers, ..config }
-}
-
-fn initial_status(peer: &PeerSettings) -> PeerStatus {
-    PeerStatus::unknown(now(), peer.password.is_some())
-}
-
-/// A running or prepared peer task.
-#[derive(Debug)]
-struct PeerTask {
-    /// Sends new settings, or the request to exit, to the task.
-    desired: publish::Sender<DesiredPeer>,
-    /// The speaker configuration that the task started with, against which changes are compared.
-    initial_config: SpeakerConfig,
-    /// The peer settings that the task started with.
-    initial_settings: PeerSettings,
-    /// `None` until the task is spawned.
-    id: Option<Id>,
-    /// The queue of incoming connections for the replacement task.
-    incoming: Option<mpsc::Receiver<TcpStream>>,
-}
-
-impl PeerTask {
-    /// Updates the task's desired state. It is asked to exit if the new settings need a new session.
-    fn update(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
-        let effect = classify_change(&self.initial_config, &self.initial_settings, &sessions.config, settings);
-        let needs_reset = effect == Effect::Restarted;
-        // A task that was asked to exit has lost its connection queue, so it cannot resume.
-        let has_lost_queue = self.desired.get().exit_reason.is_some() && settings.accepts_incoming();
-        let must_exit = needs_reset || has_lost_queue;
-
-        if must_exit {
-            self.redirect_incoming(settings, listener);
-        }
-        let exit_reason = if must_exit { Some(ExitReason::Changed) } else { None };
-        self.desired.send(DesiredPeer { settings: settings.clone(), exit_reason });
-    }
-
-    /// Takes incoming connections away from the exiting task: they are queued for its replacement, or else rejected.
-    fn redirect_incoming(&mut self, settings: &PeerSettings, listener: &Listener) {
-        if settings.accepts_incoming() {
-            self.incoming = Some(listener.register(settings));
-        } else {
-            listener.unregister(&settings.key());
-            self.incoming = None;
-        }
-    }
-
-    /// Asks the task to withdraw its routes and exit, because its peer is no longer configured.
-    fn remove(&mut self, listener: &Listener) {
-        let key = self.initial_settings.key();
-        listener.unregister(&key);
-        self.incoming = None;
-        self.desired.update_if(|desired| {
-            let has_changed = desired.exit_reason != Some(ExitReason::Removed);
-            desired.exit_reason = Some(ExitReason::Removed);
-            has_changed
-        });
-    }
-}
-
-// Applies a reload of the flags, or a change of the declared peers, to the running speaker.
-//
-// ```text
-// validate ─► prepare new peers ─► update the listener ─► spawn new tasks ─► update existing tasks ─► publish
-// ```
-//
-// Every step that can fail comes before the first task is touched, so an error changes nothing.
-
-impl Supervisor {
     /// Applies a new configuration of the flags, and returns how their peers change. Nothing changes on error.
     pub(super) async fn configure(&mut self, mut flags: SpeakerConfig) -> Result<Changes, Error> {
         flags.check()?;
@@ -497,6 +418,83 @@ impl Supervisor {
         // Peers without an entry use the password from their settings, if any.
         self.passwords.send(passwords);
     }
+}
+
+/// A finished peer task.
+pub(super) struct TaskExit {
+    id: Id,
+    result: Result<(), JoinError>,
+}
+
+/// A running or prepared peer task.
+#[derive(Debug)]
+struct PeerTask {
+    /// Sends new settings, or the request to exit, to the task.
+    desired: publish::Sender<DesiredPeer>,
+    /// The speaker configuration that the task started with, against which changes are compared.
+    initial_config: SpeakerConfig,
+    /// The peer settings that the task started with.
+    initial_settings: PeerSettings,
+    /// `None` until the task is spawned.
+    id: Option<Id>,
+    /// The queue of incoming connections for the replacement task.
+    incoming: Option<mpsc::Receiver<TcpStream>>,
+}
+
+impl PeerTask {
+    /// Updates the task's desired state. It is asked to exit if the new settings need a new session.
+    fn update(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
+        let effect = classify_change(&self.initial_config, &self.initial_settings, &sessions.config, settings);
+        let needs_reset = effect == Effect::Restarted;
+        // A task that was asked to exit has lost its connection queue, so it cannot resume.
+        let has_lost_queue = self.desired.get().exit_reason.is_some() && settings.accepts_incoming();
+        let must_exit = needs_reset || has_lost_queue;
+
+        if must_exit {
+            self.redirect_incoming(settings, listener);
+        }
+        let exit_reason = if must_exit { Some(ExitReason::Changed) } else { None };
+        self.desired.send(DesiredPeer { settings: settings.clone(), exit_reason });
+    }
+
+    /// Takes incoming connections away from the exiting task: they are queued for its replacement, or else rejected.
+    fn redirect_incoming(&mut self, settings: &PeerSettings, listener: &Listener) {
+        if settings.accepts_incoming() {
+            self.incoming = Some(listener.register(settings));
+        } else {
+            listener.unregister(&settings.key());
+            self.incoming = None;
+        }
+    }
+
+    /// Asks the task to withdraw its routes and exit, because its peer is no longer configured.
+    fn remove(&mut self, listener: &Listener) {
+        let key = self.initial_settings.key();
+        listener.unregister(&key);
+        self.incoming = None;
+        self.desired.update_if(|desired| {
+            let has_changed = desired.exit_reason != Some(ExitReason::Removed);
+            desired.exit_reason = Some(ExitReason::Removed);
+            has_changed
+        });
+    }
+}
+
+/// Replaces the configured password with a newer one. A peer without a password gets none.
+fn with_password(settings: PeerSettings, passwords: &Passwords) -> PeerSettings {
+    let key = settings.key();
+    let password = settings.password.map(|configured| passwords.get(&key).cloned().unwrap_or(configured));
+    PeerSettings { password, ..settings }
+}
+
+/// Returns the configuration with the peers' current passwords.
+pub(super) fn with_passwords(config: SpeakerConfig, passwords: &Passwords) -> SpeakerConfig {
+    let peers = config.peers.into_iter().map(|peer| with_password(peer, passwords)).collect();
+    SpeakerConfig { peers, ..config }
+}
+
+fn initial_status(peer: &PeerSettings) -> PeerStatus {
+    PeerStatus::unknown(now(), peer.password.is_some())
 }
 
 #[cfg(test)]
