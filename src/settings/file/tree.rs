@@ -1,4 +1,7 @@
-//! A YAML or JSON document as a tree with source locations.
+//! A YAML or JSON document as a tree with source locations, built from the events of a YAML parser.
+//!
+//! The parser accepts YAML 1.2, which includes JSON. Limits on size, depth and alias expansion reject malicious input
+//! before it consumes resources.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,19 +16,14 @@ pub(super) const MAX_EXPANSION: usize = 4 << 20;
 const MAX_SHOWN_KEY: usize = 63;
 /// The maximum number of keys and values, including the copies made for anchors and aliases.
 const MAX_NODES: usize = 20_000;
+/// The maximum nesting depth. vipcast's format needs seven levels.
+const MAX_DEPTH: usize = 32;
 /// The YAML merge key (<https://yaml.org/type/merge.html>).
 const MERGE_KEY: &str = "<<";
 /// The parser's anchor ID for a value without an anchor.
 const NO_ANCHOR: usize = 0;
 /// The position of errors that concern the whole file.
 const START_OF_FILE: Position = Position { line: 1, column: 1 };
-
-/// A line and a column, both from 1.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Position {
-    pub line: usize,
-    pub column: usize,
-}
 
 /// A value and its location in the file. Not `Debug`, because the value may be a password.
 #[derive(Clone)]
@@ -34,36 +32,6 @@ pub(super) struct Node {
     /// The key path, such as `bgp.peers[0].as`. Empty for the root.
     pub path: String,
     pub value: Value,
-}
-
-/// The content of a [`Node`].
-#[derive(Clone)]
-pub(super) enum Value {
-    /// An unquoted scalar that is empty, `~` or `null`.
-    Null,
-    /// A scalar. `quoted` is true for quoted and block scalars, which are always strings.
-    Scalar {
-        text: String,
-        quoted: bool,
-    },
-    List(Vec<Node>),
-    /// Entries in file order, with unique keys.
-    Map(Vec<Entry>),
-}
-
-/// A key of a mapping, with its value.
-#[derive(Clone)]
-pub(super) struct Entry {
-    pub key: String,
-    pub at: Position,
-    pub value: Node,
-}
-
-/// A parse error and its position.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SyntaxError {
-    pub at: Position,
-    pub text: String,
 }
 
 impl Node {
@@ -124,6 +92,43 @@ impl Node {
     }
 }
 
+/// A line and a column, both from 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    pub line: usize,
+    pub column: usize,
+}
+
+/// The content of a [`Node`].
+#[derive(Clone)]
+pub(super) enum Value {
+    /// An unquoted scalar that is empty, `~` or `null`.
+    Null,
+    /// A scalar. `quoted` is true for quoted and block scalars, which are always strings.
+    Scalar {
+        text: String,
+        quoted: bool,
+    },
+    List(Vec<Node>),
+    /// Entries in file order, with unique keys.
+    Map(Vec<Entry>),
+}
+
+/// A key of a mapping, with its value.
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub key: String,
+    pub at: Position,
+    pub value: Node,
+}
+
+/// A parse error and its position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SyntaxError {
+    pub at: Position,
+    pub text: String,
+}
+
 /// The error for values that exceed [`MAX_EXPANSION`].
 pub(super) fn expansion_error(subject: &str) -> String {
     format!("{subject} expand beyond the limit of {} MiB; shorten the repeated values", MAX_EXPANSION >> 20)
@@ -135,14 +140,6 @@ pub(super) fn shown_key(key: &str) -> &str {
     let has_key_characters = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-./".contains(&byte));
     if has_key_length && has_key_characters { key } else { "(not shown)" }
 }
-
-// Builds the tree from the events of a YAML parser.
-//
-// The parser accepts YAML 1.2, which includes JSON. Limits on size, depth and alias expansion reject malicious input
-// before it consumes resources.
-
-/// The maximum nesting depth. vipcast's format needs seven levels.
-const MAX_DEPTH: usize = 32;
 
 /// Parses a file with a single YAML document.
 ///
@@ -199,59 +196,6 @@ fn build(text: &str) -> Result<Node, Vec<SyntaxError>> {
         Some(_) => Err(builder.errors),
         None => Err(vec![syntax_error(START_OF_FILE, "is empty; expected a mapping")]),
     }
-}
-
-fn syntax_error(at: Position, text: impl Into<String>) -> SyntaxError {
-    SyntaxError { at, text: text.into() }
-}
-
-/// A node without its key path, which `with_paths` adds once the tree is complete.
-fn new_node(at: Position, value: Value) -> Node {
-    Node { at, path: String::new(), value }
-}
-
-/// Assigns the key path of every node.
-fn with_paths(node: Node, path: String) -> Node {
-    let value = match node.value {
-        Value::List(items) => {
-            let items = items.into_iter().enumerate().map(|(index, item)| with_paths(item, format!("{path}[{index}]")));
-            Value::List(items.collect())
-        }
-        Value::Map(entries) => {
-            let dot = if path.is_empty() { "" } else { "." };
-            let entries = entries.into_iter().map(|entry| {
-                let value = with_paths(entry.value, format!("{path}{dot}{}", shown_key(&entry.key)));
-                Entry { value, ..entry }
-            });
-            Value::Map(entries.collect())
-        }
-        value => value,
-    };
-    Node { at: node.at, path, value }
-}
-
-/// The parser counts lines from 1, but columns from 0.
-fn position(span: &Span) -> Position {
-    Position { line: span.start.line(), column: span.start.col() + 1 }
-}
-
-/// Converts a parser error, omitting the one input character that it may quote.
-fn scan_error(error: &ScanError) -> SyntaxError {
-    let at = Position { line: error.marker().line(), column: error.marker().col() + 1 };
-    match error.kind() {
-        ErrorKind::UnexpectedCharacter { .. } => syntax_error(at, "is not YAML: an unexpected character"),
-        ErrorKind::RecursionLimitExceeded => syntax_error(at, format!("is nested deeper than {MAX_DEPTH} levels")),
-        kind => syntax_error(at, format!("is not YAML: {kind}")),
-    }
-}
-
-/// A list or mapping that is not complete yet.
-struct OpenCollection {
-    node: Node,
-    /// The parser's ID of its anchor, or [`NO_ANCHOR`].
-    anchor: usize,
-    /// In a mapping, the key whose value comes next.
-    pending_key: Option<(String, Position)>,
 }
 
 /// Builds the tree from parser events, and enforces the limits.
@@ -390,6 +334,59 @@ impl Builder {
             Value::Null | Value::Scalar { .. } => {}
         }
         Ok(())
+    }
+}
+
+/// A list or mapping that is not complete yet.
+struct OpenCollection {
+    node: Node,
+    /// The parser's ID of its anchor, or [`NO_ANCHOR`].
+    anchor: usize,
+    /// In a mapping, the key whose value comes next.
+    pending_key: Option<(String, Position)>,
+}
+
+fn syntax_error(at: Position, text: impl Into<String>) -> SyntaxError {
+    SyntaxError { at, text: text.into() }
+}
+
+/// A node without its key path, which `with_paths` adds once the tree is complete.
+fn new_node(at: Position, value: Value) -> Node {
+    Node { at, path: String::new(), value }
+}
+
+/// Assigns the key path of every node.
+fn with_paths(node: Node, path: String) -> Node {
+    let value = match node.value {
+        Value::List(items) => {
+            let items = items.into_iter().enumerate().map(|(index, item)| with_paths(item, format!("{path}[{index}]")));
+            Value::List(items.collect())
+        }
+        Value::Map(entries) => {
+            let dot = if path.is_empty() { "" } else { "." };
+            let entries = entries.into_iter().map(|entry| {
+                let value = with_paths(entry.value, format!("{path}{dot}{}", shown_key(&entry.key)));
+                Entry { value, ..entry }
+            });
+            Value::Map(entries.collect())
+        }
+        value => value,
+    };
+    Node { at: node.at, path, value }
+}
+
+/// The parser counts lines from 1, but columns from 0.
+fn position(span: &Span) -> Position {
+    Position { line: span.start.line(), column: span.start.col() + 1 }
+}
+
+/// Converts a parser error, omitting the one input character that it may quote.
+fn scan_error(error: &ScanError) -> SyntaxError {
+    let at = Position { line: error.marker().line(), column: error.marker().col() + 1 };
+    match error.kind() {
+        ErrorKind::UnexpectedCharacter { .. } => syntax_error(at, "is not YAML: an unexpected character"),
+        ErrorKind::RecursionLimitExceeded => syntax_error(at, format!("is nested deeper than {MAX_DEPTH} levels")),
+        kind => syntax_error(at, format!("is not YAML: {kind}")),
     }
 }
 
