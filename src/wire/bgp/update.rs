@@ -1,4 +1,7 @@
 //! Encodes UPDATE messages (RFC 4271 §4.3), and validates received ones.
+//!
+//! The routes of a received UPDATE are only counted, and it is validated under RFC 7606. Most attribute errors do not
+//! end the session: the attribute is discarded, or the routes are treated as withdrawn.
 
 use ipnetwork::IpNetwork;
 
@@ -161,10 +164,6 @@ fn join_fields(withdrawn: &[u8], attributes: &[u8], nlri: &[u8]) -> Vec<u8> {
     body.extend(nlri);
     body
 }
-
-// Validates a received UPDATE under RFC 7606. Its routes are only counted.
-//
-// Most attribute errors do not end the session: the attribute is discarded, or the routes are treated as withdrawn.
 
 /// # Errors
 /// Returns the errors for which RFC 7606 requires a session reset: inconsistent lengths, malformed NLRI, an
