@@ -5,22 +5,32 @@
 //! disk: a restarted member abstains until every earlier lease has expired ([`voting`]).
 
 #[cfg(feature = "daemon")]
+mod connection;
+#[cfg(feature = "daemon")]
 mod link;
 #[cfg(feature = "daemon")]
 mod member;
 #[cfg(feature = "daemon")]
-mod message;
+pub(crate) mod message;
+#[cfg(feature = "daemon")]
+pub(crate) mod proposal;
+#[cfg(feature = "daemon")]
+pub(crate) mod replica;
 #[cfg(feature = "daemon")]
 mod secret;
 #[cfg(feature = "daemon")]
 mod server;
+#[cfg(feature = "daemon")]
+pub(crate) mod startup;
 
 pub(crate) mod voting;
 
 #[cfg(feature = "daemon")]
 pub use member::Learned;
 #[cfg(feature = "daemon")]
-pub(crate) use member::{Member, ProposalError};
+pub(crate) use member::Member;
+#[cfg(feature = "daemon")]
+pub(crate) use proposal::ProposalError;
 
 use serde::{Deserialize, Serialize};
 

@@ -13,6 +13,7 @@ mod announcer;
 mod arp;
 mod candidacy;
 mod election;
+mod errors;
 mod health;
 mod heartbeats;
 mod kube_vip;

@@ -12,7 +12,8 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::message::{Connection, MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed, wall_micros};
+use super::connection::{Connection, encode, framed, wall_micros};
+use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
 use super::secret::MemberTls;
 use crate::base::clock::now;
 use crate::base::time::LogThrottle;
@@ -26,7 +27,7 @@ const MAX_CONNECTIONS: usize = 8;
 const ADDRESSES_PER_REQUEST: u32 = 3;
 
 /// Larger skew is logged. It affects the election only beyond
-/// [`crate::ownership::paxos::member::MAX_CLOCK_LEAD_MICROS`], when the member's ballots are ignored.
+/// [`crate::ownership::paxos::replica::MAX_CLOCK_LEAD_MICROS`], when the member's ballots are ignored.
 const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(5);
 
 /// The connections to one other member.

@@ -12,7 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed};
+use super::connection::{encode, framed};
+use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
 use super::secret::MemberTls;
 use crate::base::clock::now;
 use crate::base::time::LogThrottle;

@@ -1,7 +1,9 @@
-//! The member election. It answers a process's requests with the shipped proposer, acceptor and voting rule, as
+//! The member election. It answers a process's requests with the shipped replica, proposals and startup, as
 //! `paxos::Member` and its lease store do.
+//!
+//! No member is the preferred leader. A watch reads the registers that it knows to exist, and lists no names.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt as _;
@@ -10,55 +12,74 @@ use super::{Caller, Context, Input, Output, Process, Program};
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
 use crate::ownership::election::record::Version;
-use crate::ownership::paxos::voting::{Greeting, VotingState, founders};
-use crate::ownership::paxos::{self, Acceptor, Ballot, Operation, Proposer, Reply, Step, Versioned};
-use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
+use crate::ownership::election::store::members::call_error;
+use crate::ownership::paxos::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
+use crate::ownership::paxos::proposal::{Action, HostInputs, Proposal, ProposalResult, next_version};
+use crate::ownership::paxos::replica::{Effect, Replica};
+use crate::ownership::paxos::startup::{Startup, Verdict};
+use crate::ownership::paxos::voting::Greeting;
+use crate::ownership::paxos::{Operation, Versioned};
+use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Selector, WatchEvent};
 use crate::simulation::defect::Defect;
 use crate::simulation::host::Host;
 
-const GREETING_INTERVAL: Duration = Duration::from_millis(250);
-/// How long an attempt waits for a majority.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
-/// After this time, a member completes a write that it has accepted but not seen chosen.
-const LEARN_TIMEOUT: Duration = Duration::from_millis(200);
-/// The delays in milliseconds that separate duelling proposers.
-const BACKOFF: std::ops::Range<u64> = 5..80;
-
-/// A `u64` identifies the request that a reply belongs to.
+/// A `u64` identifies the broadcast.
 #[derive(Clone)]
 pub(in crate::simulation) enum Message {
-    Greet,
-    Greeting(Greeting),
-    Request(u64, LeaseName, paxos::Request<Lease>),
-    Reply(u64, Reply<Lease>),
-    Chosen(Ballot, Versioned<Lease>),
+    Request(u64, MemberRequest<Lease>),
+    /// `None` if the connection is refused.
+    Response(u64, Option<MemberResponse<Lease>>),
+}
+
+/// What a proposal or the startup waits for.
+#[derive(Clone, Copy)]
+enum Wait {
+    Timer(Instant),
+    Responses { broadcast: u64, missing: usize, timeout: Instant },
+}
+
+impl Wait {
+    const fn deadline(self) -> Instant {
+        match self {
+            Self::Timer(at) | Self::Responses { timeout: at, .. } => at,
+        }
+    }
+
+    /// Counts a response if it is awaited, and returns whether it is. The last one makes the deadline due.
+    fn count_response(&mut self, now: Instant, id: u64) -> bool {
+        let Self::Responses { broadcast, missing, timeout } = self else { return false };
+        if *broadcast != id {
+            return false;
+        }
+        *missing -= 1;
+        if *missing == 0 {
+            *timeout = now;
+        }
+        true
+    }
 }
 
 /// What a proposal is for.
+#[derive(Clone, Copy)]
 enum Client {
     Caller(Caller),
     /// The read with which a watch begins.
-    Watch,
-    /// Completes another member's write.
-    Completion(Ballot, Versioned<Lease>),
+    Watch(LeaseName),
+    Completion,
 }
 
-struct Proposal {
+struct RunningProposal {
     client: Client,
-    name: LeaseName,
-    operation: Operation<Lease>,
-    attempt: Option<Attempt>,
-    /// Whether any attempt has reached phase 2.
-    has_sent_value: bool,
-    retry_at: Instant,
-    deadline: Instant,
+    proposal: Proposal<Lease>,
+    wait: Wait,
 }
 
-struct Attempt {
-    ballot: Ballot,
-    proposer: Proposer<Lease>,
-    request: u64,
-    is_write: bool,
+struct RunningStartup {
+    startup: Startup,
+    /// This member's greeting when the round began.
+    own: Greeting,
+    greetings: Vec<Greeting>,
+    wait: Wait,
 }
 
 /// A process together with its part of the lease store.
@@ -66,123 +87,109 @@ pub(super) struct Member {
     process: Process,
     /// The responses and watch events for the process.
     inputs: Vec<Input>,
-    own: Greeting,
-    /// The answers to the last [`Message::Greet`], by node.
-    greetings: BTreeMap<usize, Greeting>,
-    /// The result of the last check. Two must agree, because a member may restart during one.
-    founders: Option<Vec<u64>>,
+    replica: Replica<Lease>,
     /// `None` once it votes.
-    greet_at: Option<Instant>,
-    abstains_until: Instant,
-    acceptors: BTreeMap<LeaseName, Acceptor<Lease>>,
-    learned: BTreeMap<LeaseName, Ballot>,
-    round: u64,
-    proposals: Vec<Proposal>,
+    startup: Option<RunningStartup>,
+    proposals: Vec<RunningProposal>,
+    /// The Leases of which the watch has delivered a chosen value.
+    watched: BTreeSet<LeaseName>,
 }
 
 impl Member {
     pub(super) fn new(now: Instant, id: u64, process: Process, host: &Host) -> Self {
         let settings = process.settings.clone();
+        let members = settings.topology.nodes;
         let is_hasty = settings.topology.defect == Some(Defect::HastyMember);
-        let state = if host.addresses.is_empty() { VotingState::New } else { VotingState::Waiting };
+        let lease_duration = if is_hasty { Duration::ZERO } else { settings.lease(Purpose::ControlPlane).duration };
+        let is_preferred_leader = false;
+        let replica = Replica::new(members, id, is_preferred_leader, host.addresses.is_empty());
+        let startup = RunningStartup {
+            startup: Startup::new(now, members, lease_duration),
+            own: replica.greeting().clone(),
+            greetings: Vec::new(),
+            wait: Wait::Timer(now),
+        };
         let mut member = Self {
             process,
             inputs: vec![Input::Watch(Selector::Candidates(Purpose::ControlPlane), empty_list())],
-            own: Greeting { process: id, state, leads: false },
-            greetings: BTreeMap::new(),
-            founders: None,
-            greet_at: Some(now),
-            abstains_until: if is_hasty { now } else { now + settings.lease(Purpose::ControlPlane).duration },
-            acceptors: BTreeMap::new(),
-            learned: BTreeMap::new(),
-            round: 0,
+            replica,
+            startup: Some(startup),
             proposals: Vec::new(),
+            watched: BTreeSet::new(),
         };
-        let candidates = (0..member.size()).map(|node| LeaseName::Candidate(Purpose::ControlPlane, node));
+        let candidates = (0..members).map(|node| LeaseName::Candidate(Purpose::ControlPlane, node));
         for name in candidates.chain([LeaseName::Election(Purpose::ControlPlane)]) {
-            member.propose(now, Client::Watch, name, Operation::Read);
+            member.propose(now, Client::Watch(name), name, Operation::Read);
         }
         member
     }
 
-    fn size(&self) -> usize {
-        self.process.settings.topology.nodes
+    fn broadcast(&self, context: &mut Context<'_>, request: &MemberRequest<Lease>) -> Wait {
+        let broadcast = context.random.random();
+        let members = self.replica.members();
+        context.outputs.extend((0..members).map(|to| Output::Member(to, Message::Request(broadcast, request.clone()))));
+        Wait::Responses { broadcast, missing: members, timeout: context.now + REQUEST_TIMEOUT }
     }
 
-    fn broadcast(&self, context: &mut Context<'_>, message: &Message) {
-        context.outputs.extend((0..self.size()).map(|to| Output::Member(to, message.clone())));
+    fn run_startup(&mut self, context: &mut Context<'_>) {
+        let Some(mut running) = self.startup.take_if(|running| context.now >= running.wait.deadline()) else { return };
+        running.wait = match running.wait {
+            Wait::Timer(_) => {
+                running.own = self.replica.greeting().clone();
+                running.greetings.clear();
+                self.broadcast(context, &MemberRequest::Greet)
+            }
+            Wait::Responses { .. } => match running.startup.evaluate(context.now, &running.own, &running.greetings) {
+                Verdict::Found(founders) => return self.replica.start_voting(founders),
+                Verdict::Join => return self.replica.start_voting(Vec::new()),
+                Verdict::GreetAt(next_round) => Wait::Timer(next_round),
+            },
+        };
+        self.startup = Some(running);
     }
 
-    fn check_founders(&mut self, context: &mut Context<'_>) {
-        self.greetings.remove(&context.node);
-        let others: Vec<Greeting> = std::mem::take(&mut self.greetings).into_values().collect();
-        let current = founders(&self.own, &others, self.size());
-        let is_confirmed = current.is_some() && current == self.founders;
-        if is_confirmed || context.now >= self.abstains_until {
-            self.own.state = VotingState::Open(if is_confirmed { current.unwrap() } else { Vec::new() });
-            self.greet_at = None;
+    fn handle_request(&mut self, context: &mut Context<'_>, from: usize, id: u64, request: MemberRequest<Lease>) {
+        let (response, effect) = self.replica.handle(wall_micros(context), request);
+        context.outputs.push(Output::Member(from, Message::Response(id, Some(response))));
+        match effect {
+            Some(Effect::Publish(chosen)) => {
+                let lease = chosen.value.value;
+                self.watched.insert(lease.name);
+                self.inputs.push(Input::Watch(lease.name.selector(), WatchEvent::Changed(lease)));
+            }
+            Some(Effect::Complete(accepted)) => {
+                self.add(Client::Completion, Proposal::completion(context.now, self.replica.members(), accepted));
+            }
+            None => {}
+        }
+    }
+
+    fn handle_response(&mut self, context: &mut Context<'_>, id: u64, response: Option<MemberResponse<Lease>>) {
+        let now = context.now;
+        if let Some(running) = &mut self.startup
+            && running.wait.count_response(now, id)
+        {
+            if let Some(MemberResponse::Greeting(greeting, _)) = response {
+                running.greetings.push(greeting);
+            }
             return;
         }
-        self.founders = current;
-        self.greet_at = Some(self.abstains_until.min(context.now + GREETING_INTERVAL));
-        self.broadcast(context, &Message::Greet);
-    }
 
-    fn mark_not_new(&mut self) {
-        if self.own.state == VotingState::New {
-            self.own.state = VotingState::Waiting;
+        let index = self.proposals.iter_mut().position(|running| running.wait.count_response(now, id));
+        let (Some(index), Some(response)) = (index, response) else { return };
+        let action = self.proposals[index].proposal.handle_response(&mut self.replica, host_inputs(context), response);
+        if let Some(action) = action {
+            let running = self.proposals.remove(index);
+            self.execute(context, running, action);
         }
     }
 
-    fn receive(&mut self, context: &mut Context<'_>, from: usize, message: Message) {
-        match message {
-            Message::Greet => context.outputs.push(Output::Member(from, Message::Greeting(self.own.clone()))),
-            Message::Greeting(greeting) => _ = self.greetings.insert(from, greeting),
-            Message::Request(..) if !matches!(self.own.state, VotingState::Open(_)) => {}
-            Message::Request(id, name, request) => {
-                let reply = self.acceptors.entry(name).or_default().handle(request.clone());
-                if let (Reply::Accepted, paxos::Request::Accept(ballot, value)) = (&reply, request) {
-                    self.cancel_completions(name, ballot);
-                    if self.learned.get(&name) < Some(&ballot) {
-                        self.propose(
-                            context.now + LEARN_TIMEOUT,
-                            Client::Completion(ballot, value),
-                            name,
-                            Operation::Read,
-                        );
-                    }
-                }
-                context.outputs.push(Output::Member(from, Message::Reply(id, reply)));
-            }
-            Message::Reply(id, reply) => self.handle_reply(context, id, reply),
-            Message::Chosen(ballot, chosen) => {
-                let name = chosen.value.name;
-                self.mark_not_new();
-                self.cancel_completions(name, ballot);
-                self.acceptors.entry(name).or_default().learn(ballot, chosen.clone());
-                if self.learned.get(&name) < Some(&ballot) {
-                    self.learned.insert(name, ballot);
-                    self.inputs.push(Input::Watch(name.selector(), WatchEvent::Changed(chosen.value)));
-                }
-            }
-        }
-    }
-
-    /// Drops the completions up to the ballot `latest`, apart from one whose own write that is.
-    fn cancel_completions(&mut self, name: LeaseName, latest: Ballot) {
-        self.proposals.retain(|proposal| {
-            let is_outdated = matches!(proposal.client, Client::Completion(ballot, _) if ballot <= latest);
-            let is_author = proposal.attempt.as_ref().is_some_and(|attempt| attempt.ballot == latest);
-            proposal.name != name || !is_outdated || is_author
-        });
-    }
-
-    fn handle_request(&mut self, context: &Context<'_>, caller: Caller, request: Request) {
+    fn handle_call(&mut self, context: &Context<'_>, caller: Caller, request: Request) {
         let (name, operation) = match request {
             Request::Get(name) => (name, Operation::Read),
             Request::Put { name, version, content } => {
                 let expected: Option<u64> = version.map(|version| version.0.parse().unwrap());
-                let number = wall_micros(context).max(expected.unwrap_or(0) + 1);
+                let number = next_version(expected, wall_micros(context));
                 let uid = match &*content {
                     Content::Election(record) if expected.is_some() => record.uid.parse().unwrap(),
                     _ => number.try_into().unwrap(),
@@ -194,120 +201,92 @@ impl Member {
         self.propose(context.now, Client::Caller(caller), name, operation);
     }
 
-    fn propose(&mut self, start: Instant, client: Client, name: LeaseName, operation: Operation<Lease>) {
-        let deadline = start + self.process.settings.request_timeout();
-        self.proposals.push(Proposal {
-            client,
-            name,
-            operation,
-            attempt: None,
-            has_sent_value: false,
-            retry_at: start,
-            deadline,
-        });
+    fn propose(&mut self, now: Instant, client: Client, name: LeaseName, operation: Operation<Lease>) {
+        let time_limit = self.process.settings.request_timeout();
+        self.add(client, Proposal::new(now, self.replica.members(), format!("{name:?}"), operation, time_limit));
     }
 
-    /// Ends the proposals whose time is up, and starts the attempts that are due.
+    fn add(&mut self, client: Client, (proposal, first_action): (Proposal<Lease>, Action<Lease>)) {
+        let Action::AttemptAt(start) = first_action else { panic!("a proposal begins with {first_action:?}") };
+        self.proposals.push(RunningProposal { client, proposal, wait: Wait::Timer(start) });
+    }
+
+    /// Ends the proposals whose time is up, and continues those whose wait is over.
     fn run_proposals(&mut self, context: &mut Context<'_>) {
-        for proposal in std::mem::take(&mut self.proposals) {
-            if context.now >= proposal.deadline {
-                self.finish(context, proposal, Err(ApiError::Unavailable));
-            } else if context.now >= proposal.retry_at {
-                self.round = self.round.max(wall_micros(context)) + 1;
-                let ballot = Ballot { round: self.round, by: self.own.process };
-                let (proposer, request) = Proposer::new(self.size(), ballot, proposal.operation.clone());
-                let attempt = Some(Attempt { ballot, proposer, request: 0, is_write: false });
-                self.send(context, Proposal { attempt, ..proposal }, request);
+        for mut running in std::mem::take(&mut self.proposals) {
+            if context.now >= running.proposal.deadline() {
+                self.finish(context.now, running.client, Err(running.proposal.timeout_error()));
+            } else if context.now >= running.wait.deadline() {
+                let host = host_inputs(context);
+                let action = match running.wait {
+                    Wait::Timer(_) => running.proposal.start_attempt(&mut self.replica, host),
+                    Wait::Responses { .. } => running.proposal.handle_end_of_responses(&self.replica, host),
+                };
+                self.execute(context, running, action);
             } else {
-                self.proposals.push(proposal);
+                self.proposals.push(running);
             }
         }
     }
 
-    fn send(&mut self, context: &mut Context<'_>, mut proposal: Proposal, request: paxos::Request<Lease>) {
-        let attempt = proposal.attempt.as_mut().unwrap();
-        attempt.request = context.random.random();
-        attempt.is_write = matches!(request, paxos::Request::Accept(..));
-        proposal.has_sent_value |= attempt.is_write;
-        self.broadcast(context, &Message::Request(attempt.request, proposal.name, request));
-        self.proposals.push(Proposal { retry_at: context.now + ATTEMPT_TIMEOUT, ..proposal });
-    }
-
-    fn handle_reply(&mut self, context: &mut Context<'_>, id: u64, reply: Reply<Lease>) {
-        let mut attempts = self.proposals.iter().map(|proposal| proposal.attempt.as_ref());
-        let Some(index) = attempts.position(|attempt| attempt.is_some_and(|attempt| attempt.request == id)) else {
-            return;
-        };
-        let mut proposal = self.proposals.remove(index);
-        let attempt = proposal.attempt.as_mut().unwrap();
-        match attempt.proposer.handle_reply(reply) {
-            None => self.proposals.push(proposal),
-            Some(Step::Send(request)) => self.send(context, proposal, request),
-            Some(Step::Preempted(higher)) => {
-                self.round = self.round.max(higher.round);
-                let retry_at = context.now + Duration::from_millis(context.random.random_range(BACKOFF));
-                self.proposals.push(Proposal { attempt: None, retry_at, ..proposal });
-            }
-            Some(Step::Mismatch) if proposal.has_sent_value => {
-                self.finish(context, proposal, Err(ApiError::UncertainConflict));
-            }
-            Some(Step::Mismatch) => self.finish(context, proposal, Err(ApiError::Conflict)),
-            Some(Step::Done(None)) => self.finish(context, proposal, Ok(None)),
-            Some(Step::Done(Some(chosen))) => {
-                self.mark_not_new();
-                if attempt.is_write {
-                    self.broadcast(context, &Message::Chosen(attempt.ballot, chosen.clone()));
+    fn execute(&mut self, context: &mut Context<'_>, running: RunningProposal, action: Action<Lease>) {
+        let wait = match action {
+            Action::Broadcast(request) => self.broadcast(context, &request),
+            Action::AttemptAt(start) => Wait::Timer(start),
+            Action::Expire => Wait::Timer(running.proposal.deadline()),
+            Action::Finish { announcements, result } => {
+                for announcement in &announcements {
+                    self.broadcast(context, announcement);
                 }
-                self.finish(context, proposal, Ok(Some(chosen.value)));
+                return self.finish(context.now, running.client, result);
             }
-        }
+        };
+        self.proposals.push(RunningProposal { wait, ..running });
     }
 
-    fn finish(&mut self, context: &mut Context<'_>, proposal: Proposal, response: Response) {
-        let name = proposal.name;
-        match (proposal.client, response) {
-            (Client::Caller(caller), response) => self.inputs.push(Input::Response(caller, response)),
-            // The watch has delivered a value already.
-            (Client::Watch, _) if self.learned.contains_key(&name) => {}
-            (Client::Watch, Err(_)) => self.propose(context.now, Client::Watch, name, Operation::Read),
-            (Client::Watch, Ok(None)) if matches!(name, LeaseName::Candidate(..)) => {}
-            (Client::Watch, Ok(lease)) => {
+    fn finish(&mut self, now: Instant, client: Client, result: ProposalResult<Lease>) {
+        let result = result.map(|stored| stored.map(|stored| stored.value));
+        match (client, result) {
+            (Client::Caller(caller), result) => {
+                let response = result.map_err(|error| ApiError::of(&call_error(error)));
+                self.inputs.push(Input::Response(caller, response));
+            }
+            (Client::Watch(name), _) if self.watched.contains(&name) => {}
+            (Client::Watch(name), Err(_)) => self.propose(now, client, name, Operation::Read),
+            (Client::Watch(LeaseName::Candidate(..)), Ok(None)) | (Client::Completion, _) => {}
+            (Client::Watch(name), Ok(lease)) => {
                 self.inputs.push(Input::Watch(name.selector(), lease.map_or_else(empty_list, WatchEvent::Changed)));
             }
-            (Client::Completion(ballot, accepted), Ok(Some(lease))) if lease == accepted.value => {
-                self.broadcast(context, &Message::Chosen(ballot, accepted));
-            }
-            (Client::Completion(..), _) => {}
         }
     }
 }
 
 impl Program for Member {
     fn step(&mut self, context: &mut Context<'_>, inputs: Vec<Input>) {
-        // Timeouts come first, because a process that was frozen may hold promises that the acceptors have forgotten.
-        self.run_proposals(context);
+        // A process that was frozen finds the responses first, as the runtime polls a future before its timeout.
         for input in inputs {
             match input {
-                Input::Member(from, message) => self.receive(context, from, message),
+                Input::Member(from, Message::Request(id, request)) => self.handle_request(context, from, id, request),
+                Input::Member(_, Message::Response(id, response)) => self.handle_response(context, id, response),
                 other => self.inputs.push(other),
             }
         }
-        if context.is_due(self.greet_at) {
-            self.check_founders(context);
-        }
+        self.run_proposals(context);
+        self.run_startup(context);
 
         self.process.step(context, std::mem::take(&mut self.inputs));
         for output in std::mem::take(&mut context.outputs) {
             match output {
-                Output::Request(caller, request) => self.handle_request(context, caller, request),
+                Output::Request(caller, request) => self.handle_call(context, caller, request),
                 other => context.outputs.push(other),
             }
         }
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let timers = self.proposals.iter().map(|proposal| proposal.retry_at.min(proposal.deadline));
-        timers.chain(self.greet_at).chain(self.process.deadline()).min()
+        let proposals = self.proposals.iter().map(|running| running.wait.deadline().min(running.proposal.deadline()));
+        let startup = self.startup.as_ref().map(|running| running.wait.deadline());
+        proposals.chain(startup).chain(self.process.deadline()).min()
     }
 
     fn leased_term(&self, now: Instant, vip: Vip) -> Option<u64> {
@@ -315,9 +294,12 @@ impl Program for Member {
     }
 }
 
-/// Versions and rounds follow the wall clock, because a restarted member has lost its last ones.
 fn wall_micros(context: &Context<'_>) -> u64 {
     context.moment().wall.0.try_into().unwrap()
+}
+
+fn host_inputs(context: &mut Context<'_>) -> HostInputs {
+    HostInputs { now: context.now, wall_micros: wall_micros(context), random: context.random.random() }
 }
 
 fn empty_list() -> WatchEvent {

@@ -55,7 +55,15 @@ impl World {
 
     /// Members share the network and the faults of the API's clients.
     pub(super) fn send_to_member(&mut self, from: usize, to: usize, message: Message) {
-        let Some(process) = self.process_id(to) else { return };
+        let Some(process) = self.process_id(to) else {
+            // The kernel refuses the connection.
+            if let Message::Request(id, _) = message
+                && !self.network.has(FaultKind::PowerLoss(to))
+            {
+                self.send_to_member(to, from, Message::Response(id, None));
+            }
+            return;
+        };
         let input = Input::Member(from, message);
         if from == to {
             return self.deliver(to, process, input);

@@ -16,6 +16,7 @@ use crate::base::files;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Rejection, WatchScope, WatchUpdate};
+use crate::ownership::paxos::proposal::next_version;
 use crate::ownership::paxos::{Learned, Member, Operation, ProposalError, Versioned};
 use crate::settings::MembersConfig;
 
@@ -94,10 +95,8 @@ async fn read(member: Member, key: String, timeout: Duration) -> Result<Option<L
 /// Replaces the Lease by compare-and-swap. Unlike in the other stores, the writer chooses the new version.
 async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Lease, CallError> {
     let expected_version = lease.metadata.resource_version.as_ref().and_then(|version| version.parse::<u64>().ok());
-    // Versions follow the wall clock, so none is reused after all members have restarted. They still rise if
-    // the clock is behind the previous version.
-    let now = u64::try_from(clock::wall().as_micros()).unwrap_or_default();
-    let version = expected_version.map_or(now, |previous| now.max(previous.saturating_add(1)));
+    let wall_micros = u64::try_from(clock::wall().as_micros()).unwrap_or_default();
+    let version = next_version(expected_version, wall_micros);
     // A recreated Lease must differ in its UID, and no version is used twice.
     if expected_version.is_none() {
         lease.metadata.uid = Some(version.to_string());
@@ -109,8 +108,7 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
         Ok(Some(stored)) => decode(stored),
         // A successful replacement always returns its value.
         Ok(None) | Err(ProposalError::Mismatch) => Err(conflict(&lease)),
-        Err(ProposalError::UncertainMismatch) => Err(CallError::Answer(Rejection::Doubled)),
-        Err(error @ (ProposalError::NoMajority { .. } | ProposalError::Contended)) => Err(call_error(error)),
+        Err(error) => Err(call_error(error)),
     }
 }
 
@@ -180,8 +178,12 @@ fn decode(Versioned { number: version, value }: Versioned<Value>) -> Result<Leas
     Ok(lease)
 }
 
-fn call_error(error: ProposalError) -> CallError {
-    CallError::Failed(error.to_string())
+pub(crate) fn call_error(error: ProposalError) -> CallError {
+    match error {
+        ProposalError::Mismatch => CallError::Answer(Rejection::Conflict),
+        ProposalError::UncertainMismatch => CallError::Answer(Rejection::Doubled),
+        ProposalError::NoMajority { .. } | ProposalError::Contended => CallError::Failed(error.to_string()),
+    }
 }
 
 #[cfg(test)]

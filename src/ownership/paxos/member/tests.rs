@@ -9,7 +9,8 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::base::clock::now;
-use crate::ownership::paxos::voting::founders;
+use crate::ownership::paxos::replica::MAX_CLOCK_LEAD_MICROS;
+use crate::ownership::paxos::voting::{VotingState, founders};
 use crate::ownership::paxos::{Operation, Reply, Request};
 
 const LEASE: Duration = Duration::from_secs(2);
@@ -32,6 +33,12 @@ fn start(all: &[MemberConfig], own: usize, secret: Option<&[u8]>) -> (Member, Jo
     let config = MembersConfig { own: all[own].clone(), others, leads: own == 0, key_file: None };
     let (member, run) = Member::create(config, secret, LEASE, true).unwrap();
     (member, tokio::spawn(run))
+}
+
+async fn wait_for_vote(member: &Member) {
+    let mut votes = member.0.votes.subscribe();
+    let result = timeout(LIMIT, votes.wait_for(|votes| *votes)).await;
+    assert!(result.unwrap().is_ok());
 }
 
 fn write(expected: Option<u64>, number: u64) -> Operation<Value> {
@@ -182,9 +189,7 @@ async fn slow_members_settle_after_many_unfinished_writes() {
         start(&seen, own, None)
     });
     for (member, _) in &members {
-        let mut state = member.0.state.subscribe();
-        let is_open = timeout(LIMIT, state.wait_for(|state| matches!(state, VotingState::Open(_)))).await;
-        assert!(is_open.unwrap().is_ok());
+        wait_for_vote(member).await;
     }
 
     // Duelling proposers have left each member with values that no other has accepted.
@@ -210,9 +215,11 @@ async fn slow_members_settle_after_many_unfinished_writes() {
 async fn a_clock_that_is_far_ahead_blocks_no_other_member() {
     let all = configs::<3>([127, 6, 0, 1]);
     let members = [0, 1, 2].map(|own| start(&all, own, None));
-    let mut ahead = Acceptor::default();
-    ahead.handle(Request::Prepare(Ballot { round: wall_micros() + 2 * MAX_CLOCK_LEAD_MICROS, by: 9 }));
-    members[0].0.0.acceptors.lock().unwrap().insert("a".to_owned(), ahead);
+    wait_for_vote(&members[0].0).await;
+    let ahead = wall_micros() + 2 * MAX_CLOCK_LEAD_MICROS;
+    let prepare = MemberRequest::Paxos("a".to_owned(), Request::Prepare(Ballot { round: ahead, by: 9 }));
+    let (promise, _) = members[0].0.with_replica(|replica| replica.handle(ahead, prepare));
+    assert_eq!(promise, MemberResponse::Reply(Reply::Current(None)));
     assert_eq!(number(&members[1].0, write(None, 1)).await, Ok(Some(1)));
     assert_eq!(number(&members[2].0, write(Some(1), 2)).await, Ok(Some(2)));
     // Its clock has been corrected.
