@@ -21,6 +21,8 @@ mod grant;
 pub(crate) mod groups;
 pub(crate) mod history;
 #[cfg(feature = "daemon")]
+mod holder;
+#[cfg(feature = "daemon")]
 mod lease;
 #[cfg(feature = "daemon")]
 pub(crate) mod names;
@@ -33,6 +35,8 @@ mod priority;
 pub(crate) mod record;
 #[cfg(feature = "daemon")]
 mod recovery;
+#[cfg(feature = "daemon")]
+pub(crate) mod response;
 #[cfg(feature = "daemon")]
 mod rivalry;
 #[cfg(feature = "daemon")]

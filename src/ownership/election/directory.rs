@@ -17,6 +17,39 @@ use crate::settings::Priority;
 /// For each lease that lists a stale route of a node: the term before which its routers have none of its routes.
 pub(crate) type WithdrawnTerms = BTreeMap<String, u64>;
 
+/// The number of leases for which a candidate Lease confirms a withdrawal. It bounds the size of that Lease.
+const MAX_WITHDRAWN_TERMS: usize = 256;
+
+/// Whether this node can confirm to the leader of a lease that its route is gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Confirmation {
+    /// The leader does not have to beat a route of this node.
+    NotNeeded,
+    /// The route is not withdrawn yet.
+    Pending,
+    /// The routes from before this term are withdrawn.
+    Withdrawn(u64),
+}
+
+impl Confirmation {
+    /// Updates the entry of `lease`. `is_synced` is whether the routers have just the routes that this node advertises.
+    /// Returns whether the candidate Lease has to be written at once.
+    pub(crate) fn apply(self, terms: &mut WithdrawnTerms, lease: &str, is_synced: bool) -> bool {
+        match self {
+            // The next periodic write is early enough to drop a confirmation.
+            Self::NotNeeded => {
+                terms.remove(lease);
+                false
+            }
+            Self::Withdrawn(term) if is_synced => {
+                let has_room = terms.len() < MAX_WITHDRAWN_TERMS || terms.contains_key(lease);
+                has_room && terms.insert(lease.to_owned(), term) != Some(term)
+            }
+            Self::Pending | Self::Withdrawn(_) => false,
+        }
+    }
+}
+
 /// The contents of one candidate Lease.
 pub(crate) struct CandidateReport {
     pub(crate) record: CandidateRecord,
@@ -139,5 +172,33 @@ impl Directory {
     pub(crate) fn interest(&self) -> Interest {
         let peers = self.rivals.values().filter_map(|rival| rival.contact.clone()).collect();
         Interest { peers, ..Interest::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_withdrawal_is_written_at_once_if_the_node_is_synced_and_dropped_lazily() {
+        let mut terms = WithdrawnTerms::new();
+        for (confirmation, is_synced, expected_write, expected_term) in [
+            (Confirmation::Pending, true, false, None),
+            (Confirmation::Withdrawn(7), false, false, None),
+            (Confirmation::Withdrawn(7), true, true, Some(7)),
+            (Confirmation::Withdrawn(7), true, false, Some(7)),
+            (Confirmation::Pending, true, false, Some(7)),
+            (Confirmation::NotNeeded, true, false, None),
+        ] {
+            let needs_write = confirmation.apply(&mut terms, "ns/a", is_synced);
+            assert_eq!((needs_write, terms.get("ns/a").copied()), (expected_write, expected_term));
+        }
+    }
+
+    #[test]
+    fn a_full_candidate_lease_only_updates_its_entries() {
+        let mut terms: WithdrawnTerms = (0..MAX_WITHDRAWN_TERMS).map(|lease| (lease.to_string(), 1)).collect();
+        let written = ["new", "0"].map(|lease| Confirmation::Withdrawn(2).apply(&mut terms, lease, true));
+        assert_eq!((written, terms.len()), ([false, true], MAX_WITHDRAWN_TERMS));
     }
 }

@@ -5,8 +5,6 @@
 //! next response, watch event, input or deadline.
 
 mod convert;
-pub(super) mod failure;
-mod holder;
 mod inputs;
 mod log;
 mod observe;
@@ -20,25 +18,20 @@ use futures::StreamExt as _;
 use crate::base::clock::{self, Timer};
 use crate::base::time::Instant;
 use crate::base::vip::Grant;
-use crate::integrations::kube::{CallError, Endpoints};
-use crate::ownership::election::AnnounceRule;
+use crate::integrations::kube::Endpoints;
 use crate::ownership::election::access::Access;
-use crate::ownership::election::directory::Rivals;
-use crate::ownership::election::elector::{Action, Elector, Event, Input, Moment};
+use crate::ownership::election::directory::{Confirmation, Rivals};
+use crate::ownership::election::elector::{Action, Event, Input, Moment};
 use crate::ownership::election::participant::{Observation, Participant, Policy};
 use crate::ownership::election::record::MicroTime;
+use crate::ownership::election::response::Response;
 use crate::ownership::election::state::ElectionState;
 use crate::ownership::election::store::{RENEWALS, SharedStore};
 use crate::ownership::liveness::{Client, Incident};
 use crate::settings::LeaseConfig;
-use failure::FailedCall;
-use holder::HolderTracker;
 pub(crate) use inputs::{ElectionInputs, FailoverInputs, Withdrawal};
-use requests::{Requests, Response};
+use requests::Requests;
 pub(crate) use shutdown::{Releaser, ShutdownCommand, ShutdownListener};
-
-/// The number of leases for which a candidate Lease confirms a withdrawal. It bounds the size of that Lease.
-const MAX_WITHDRAWN_TERMS: usize = 256;
 
 /// The outcome of an election so far. Its parts belong to one instant, so no reader pairs a new holder with an old
 /// role.
@@ -66,12 +59,6 @@ pub(crate) struct LeaseElection {
     detector: Client,
     /// Receives the commands of the [`Releaser`].
     shutdown: ShutdownListener,
-    /// The last rejection, to log it only once.
-    rejection: Option<String>,
-    /// The last failed request, until the election recovers from it.
-    failure: Option<FailedCall>,
-    /// Whether the holder is kube-vip, an older release or a current one.
-    holder: HolderTracker,
 }
 
 impl LeaseElection {
@@ -86,25 +73,18 @@ impl LeaseElection {
     ) -> (Self, Releaser) {
         let (releaser, shutdown) = Releaser::new();
         let identity = identity.to_lowercase();
-        let mut elector = Elector::new(config.clone(), &identity, instance);
-        elector.set_fence(inputs.fence.clone());
-
-        let standby_prepend = None;
-        let rule = AnnounceRule::new(identity.clone(), standby_prepend, config.renew_deadline);
+        let participant = Participant::new(config.clone(), &identity, instance, inputs.fence.clone());
         let failover = FailoverInputs::default();
         let election = Self {
             detector: failover.liveness.client(config.lease().to_string()),
             config,
             identity,
-            participant: Participant::new(elector, rule),
+            participant,
             endpoints: store.api_servers(),
             store,
             inputs,
             failover,
             shutdown,
-            rejection: None,
-            failure: None,
-            holder: HolderTracker::default(),
         };
         (election, releaser)
     }
@@ -154,7 +134,7 @@ impl LeaseElection {
                 biased;
                 () = self.failover.changed(awaits_check) => self.update_inputs(),
                 response = requests.response() => self.handle_response(response),
-                Some(input) = watch.next() => self.handle_input(input),
+                Some(input) = watch.next() => self.participant.handle(moment(), input),
                 Ok(()) = self.shutdown.command.changed() => self.apply_command(),
                 Ok(()) = self.inputs.condition.changed() => self.update_inputs(),
                 Ok(()) = self.inputs.others.changed() => self.update_inputs(),
@@ -169,26 +149,19 @@ impl LeaseElection {
 
     /// Passes the leader's protection and the heartbeats that the election needs to the failure detector.
     fn update_detector(&mut self, now: Instant) {
-        let elector = self.participant.elector();
-        self.detector.report(elector.protection(now));
-
-        let mut interest = elector.interest(now);
-        // A store that rejects requests is reachable.
-        if self.rejection.is_some() {
-            interest.is_store_failing = false;
-        }
-        self.detector.set_interest(interest);
+        self.detector.report(self.participant.elector().protection(now));
+        self.detector.set_interest(self.participant.interest(now));
     }
 
     /// The election's current outcome. It also updates the kind of the holder and the bootstrap rule.
     fn build_report(&mut self, now: Instant) -> Report {
         let leadership = self.participant.elector().leadership(now);
-        let holder = self.holder.update_kind(&leadership, &self.identity);
+        let holder = self.participant.holder_kind(&leadership);
         let state = ElectionState {
             leadership,
             history: self.participant.history().clone(),
             candidates: self.inputs.others.get().healthy.clone(),
-            failure: self.failure.clone(),
+            failure: self.participant.failure().cloned(),
             holder,
             failback: self.participant.elector().failback(),
         };
@@ -218,56 +191,25 @@ impl LeaseElection {
         self.participant.observe(moment(), observation);
     }
 
-    /// Passes the withdrawals that the rivals confirm to the route fence. Turns the ORIGIN fence on, and logs that, if
-    /// routers cannot compare this node's MED with a rival's.
+    /// Updates the route fence, and logs if that turns the ORIGIN fence on.
     fn update_fence(&mut self, rivals: &Rivals) {
         let is_synced = *self.failover.is_synced.get_and_update();
         let peering = self.failover.peering.get_and_update();
         let Some(own_peering) = &*peering else { return };
-
-        let now = clock::now();
-        let lease = self.config.lease().to_string();
-        let fence = self.participant.elector_mut().fence_mut();
-        fence.set_synced(now, is_synced);
-        for (node, rival) in rivals {
-            if let Some(term) = rival.withdrawn.get(&lease) {
-                fence.record_withdrawal(now, node, *term);
-            }
-        }
-
-        if let Some(node) = self.participant.require_fence(own_peering, rivals) {
-            log::fence_enabled(&lease, node);
+        if let Some(node) = self.participant.update_fence(clock::now(), own_peering, is_synced, rivals) {
+            log::fence_enabled(&self.config.lease().to_string(), node);
         }
     }
 
     /// Confirms in this node's candidate Lease that its route is gone, if the leader still has to beat it. Returns whether
     /// the confirmation waits for the withdrawal.
     fn confirm_withdrawal(&mut self, now: Instant, grant: Grant) -> bool {
-        let Some(term) = self.participant.elector().awaited_withdrawal() else {
-            // The next periodic write is early enough to drop a confirmation.
-            self.failover.withdrawn.update_if(|terms| {
-                terms.remove(&self.config.lease().to_string());
-                false
-            });
-            return false;
-        };
-
-        let is_withdrawn = match grant {
-            // A standby route has replaced the leader's.
-            Grant::Advertise { term: None, .. } => true,
-            // A handover still overlaps.
-            Grant::Advertise { .. } if grant.is_active(now) => false,
-            Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_) => self.inputs.withdrawal.is_complete(),
-        };
+        let confirmation = self.participant.confirmation(now, grant, || self.inputs.withdrawal.is_complete());
         // A session that was reset also completes a withdrawal, so this is read afterwards.
-        if is_withdrawn && *self.failover.is_synced.get() {
-            let lease = self.config.lease().to_string();
-            self.failover.withdrawn.update_if(|terms| {
-                let has_room = terms.len() < MAX_WITHDRAWN_TERMS || terms.contains_key(&lease);
-                has_room && terms.insert(lease, term) != Some(term)
-            });
-        }
-        !is_withdrawn
+        let is_synced = *self.failover.is_synced.get();
+        let lease = self.config.lease().to_string();
+        self.failover.withdrawn.update_if(|terms| confirmation.apply(terms, &lease, is_synced));
+        confirmation == Confirmation::Pending
     }
 
     fn apply_command(&mut self) {
@@ -287,45 +229,17 @@ impl LeaseElection {
         }
     }
 
-    /// Records how a request ended, for the log, the bootstrap rule and the status, and passes the response on.
-    fn handle_response(&mut self, Response { sent, input, outcome }: Response) {
-        // `Answer` is a rejection of the request itself. The store logs the failures of its servers.
-        let rejection = outcome.error.as_ref().filter(|error| matches!(error, CallError::Answer(_)));
-        self.log_rejection(rejection.map(ToString::to_string));
-        if let Some(is_denied) = outcome.is_read_denied() {
-            self.participant.record_read(sent, is_denied);
-        }
-        outcome.update_failure(clock::now(), &mut self.failure);
-        self.handle_input(input);
-    }
-
-    /// Passes a response or a watch event to the participant.
-    fn handle_input(&mut self, input: Input) {
-        if let Input::Written { result: Ok(record), .. } = &input
+    /// Passes a response to the participant, and logs a renewal or a new rejection.
+    fn handle_response(&mut self, response: Response) {
+        if let Input::Written { result: Ok(record), .. } = &response.input
             && record.spec.holder() == Some(&self.identity)
         {
             tracing::debug!(lease = self.config.name, event = "lease_renewed", "lease renewed");
         }
-        if let Some(record) = input.record() {
-            self.holder.observe(record, &self.identity);
-        }
-
-        let last_renewal = self.participant.history().renewed.clone();
-        self.participant.handle(moment(), input);
-        // A new renewal shows that the store works. A follower sends no further request that could show it.
-        if self.participant.history().renewed != last_renewal {
-            self.failure = None;
-        }
-    }
-
-    /// Logs a rejection unless it repeats the previous one.
-    fn log_rejection(&mut self, rejection: Option<String>) {
-        if let Some(reason) = &rejection
-            && self.rejection != rejection
-        {
+        // The store logs the failures of its servers.
+        if let Some(reason) = self.participant.handle_response(moment(), response) {
             log::request_rejected(&self.config.lease().to_string(), reason);
         }
-        self.rejection = rejection;
     }
 
     /// Executes the elector's actions. Returns `true` when the election has ended.
@@ -374,7 +288,7 @@ impl LeaseElection {
             self.detector.record(Incident::EarlyTakeover, None);
         }
         log::event(lease, event);
-        if let Some(holder) = self.holder.take_foreign_predecessor() {
+        if let Some(holder) = self.participant.take_foreign_predecessor() {
             log::foreign_predecessor(lease, &holder);
         }
     }

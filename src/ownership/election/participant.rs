@@ -5,16 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access::Access;
-use super::directory::Rivals;
+use super::directory::{Confirmation, Rivals};
 use super::elector::{Action, Elector, Event, Fault, Input, Loss, Moment};
+use super::fence::Fence;
 use super::history::History;
+use super::holder::HolderTracker;
 use super::priority::HealthyCandidate;
+use super::record::UNSERVED;
 use super::recovery::{HealthReport, Recovery};
+use super::response::{FailedCall, Response};
 use super::rivalry::SessionComparison;
-use super::{AnnounceRule, Candidate, OtherCandidates};
+use super::{AnnounceRule, Candidate, Leadership, OtherCandidates};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Grant, NodeHealth, Peering, Tenure};
-use crate::ownership::liveness::{AnnounceMode, Contact, Evidence};
+use crate::ownership::legacy::Holder;
+use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Interest};
+use crate::settings::LeaseConfig;
 
 /// Why a leader has lost the lease if it fenced itself.
 pub(crate) const FENCED_REASON: &str = "no successor acknowledged a heartbeat in time";
@@ -59,12 +65,22 @@ pub(crate) struct Observation<'a> {
 /// The elector, and the state from which its inputs are derived.
 #[derive(Debug)]
 pub(crate) struct Participant {
+    /// The lease's namespace and name.
+    lease: String,
+    /// This node's name in the Lease.
+    identity: String,
     elector: Elector,
     rule: AnnounceRule,
     health: NodeHealth,
     /// Whether this account may read the lease.
     access: Access,
+    /// Why the store has rejected the last request, if it has.
+    rejection: Option<String>,
+    /// The last failed request, until the election recovers from it.
+    failure: Option<FailedCall>,
     history: History,
+    /// Whether the holder is kube-vip, an older release or a current one.
+    holder: HolderTracker,
     /// Detects faults that all candidates share.
     recovery: Recovery,
     /// `None` unless [`Policy::compares_sessions`] is set.
@@ -74,14 +90,25 @@ pub(crate) struct Participant {
 }
 
 impl Participant {
-    /// A participant without heartbeats, holdover or priority.
-    pub(crate) fn new(elector: Elector, rule: AnnounceRule) -> Self {
+    /// A participant without heartbeats, holdover, standby routes or priority. `identity` is the node's name in lower
+    /// case, and `instance` is this process's ID.
+    pub(crate) fn new(config: LeaseConfig, identity: &str, instance: String, fence: Fence) -> Self {
+        let lease = config.lease().to_string();
+        let standby_prepend = None;
+        let rule = AnnounceRule::new(identity.to_owned(), standby_prepend, config.renew_deadline);
+        let mut elector = Elector::new(config, identity, instance);
+        elector.set_fence(fence);
         Self {
+            lease,
+            identity: identity.to_owned(),
             elector,
             rule,
             health: NodeHealth::Unknown,
             access: Access::Unknown,
+            rejection: None,
+            failure: None,
             history: History::default(),
+            holder: HolderTracker::default(),
             recovery: Recovery::default(),
             session_comparison: None,
             priority: None,
@@ -113,14 +140,52 @@ impl Participant {
         self.access
     }
 
-    /// Records whether a read that was sent at `sent` was forbidden.
-    pub(crate) fn record_read(&mut self, sent: Instant, is_denied: bool) {
-        self.access.record_read(sent, is_denied);
+    pub(crate) const fn failure(&self) -> Option<&FailedCall> {
+        self.failure.as_ref()
+    }
+
+    /// The kind of program that holds the lease. `leadership` is the elector's current one.
+    pub(crate) fn holder_kind(&mut self, leadership: &Leadership) -> Holder {
+        self.holder.update_kind(leadership, &self.identity)
+    }
+
+    /// The previous holder's name if it was not a vipcast. It is returned once.
+    pub(crate) fn take_foreign_predecessor(&mut self) -> Option<String> {
+        self.holder.take_foreign_predecessor()
+    }
+
+    /// Which heartbeats this election needs from the failure detector, and what they report.
+    pub(crate) fn interest(&self, now: Instant) -> Interest {
+        let mut interest = self.elector.interest(now);
+        // A store that rejects requests is reachable.
+        if self.rejection.is_some() {
+            interest.is_store_failing = false;
+        }
+        interest
+    }
+
+    /// Passes the withdrawals that the rivals confirm to the route fence. `is_synced` is whether this node's routers
+    /// have just the routes that it advertises. Returns the rival's node if the ORIGIN fence has just been turned on.
+    pub(crate) fn update_fence<'a>(
+        &mut self,
+        now: Instant,
+        own_peering: &Peering,
+        is_synced: bool,
+        rivals: &'a Rivals,
+    ) -> Option<&'a str> {
+        let fence = self.elector.fence_mut();
+        fence.set_synced(now, is_synced);
+        for (node, rival) in rivals {
+            if let Some(term) = rival.withdrawn.get(&self.lease) {
+                fence.record_withdrawal(now, node, *term);
+            }
+        }
+        self.require_fence(own_peering, rivals)
     }
 
     /// Turns the ORIGIN fence on if routers could not compare this node's MED with that of some candidate. Returns
     /// that candidate's node if the fence was off.
-    pub(crate) fn require_fence<'a>(&mut self, own_peering: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
+    fn require_fence<'a>(&mut self, own_peering: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
         for (node, rival) in rivals {
             if rival.peering.as_ref().is_some_and(|peering| own_peering.needs_origin_fence(peering)) {
                 let was_off = self.elector.fence_mut().require_origin();
@@ -225,10 +290,27 @@ impl Participant {
         self.elector.ranking_mut().update(now, own_priority, observation.condition.established_sessions, &candidates);
     }
 
-    /// Processes a watch event or a response.
+    /// Processes the result of a request. Returns the store's rejection, unless it repeats the previous one.
+    pub(crate) fn handle_response(&mut self, at: Moment, Response { sent, input, outcome }: Response) -> Option<&str> {
+        let previous_rejection = std::mem::replace(&mut self.rejection, outcome.rejection());
+        if let Some(is_denied) = outcome.is_read_denied() {
+            self.access.record_read(sent, is_denied);
+        }
+        outcome.update_failure(at.now, &mut self.failure);
+        self.handle(at, input);
+        if self.rejection == previous_rejection { None } else { self.rejection.as_deref() }
+    }
+
+    /// Processes a watch event.
     pub(crate) fn handle(&mut self, at: Moment, input: Input) {
         if let Some(record) = input.record() {
+            self.holder.observe(record, &self.identity);
+            let last_renewal = self.history.renewed.clone();
             self.history.observe(at.now, record);
+            // A new renewal shows that the store works. A follower sends no further request that could show it.
+            if self.history.renewed != last_renewal {
+                self.failure = None;
+            }
         }
         self.elector.handle(at, input);
     }
@@ -236,7 +318,13 @@ impl Participant {
     /// Returns the elector's next action, and records its events in the history.
     pub(crate) fn poll_action(&mut self, now: Instant) -> Option<Action> {
         self.history.is_ending = self.elector.is_ending();
-        let action = self.elector.poll_action()?;
+        let mut action = self.elector.poll_action()?;
+        if let Action::Create { record, .. } | Action::Update { record, .. } = &mut action
+            && record.is_new()
+        {
+            // No node has served a new Lease's VIPs, so their addresses may still belong to other hosts.
+            record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
+        }
         if let Action::Report(event) = &action {
             self.history.handle_event(event);
             // The elector reports self-fencing as an expiry, which would mislead the operator.
@@ -268,6 +356,22 @@ impl Participant {
         self.elector.holdover(now).unwrap_or(lease_grant)
     }
 
+    /// Whether this node can confirm that its route is gone, given its current `grant`. `are_vips_gone` is called only
+    /// if the result depends on it.
+    pub(crate) fn confirmation(
+        &self,
+        now: Instant,
+        grant: Grant,
+        are_vips_gone: impl FnOnce() -> bool,
+    ) -> Confirmation {
+        let Some(term) = self.elector.awaited_withdrawal() else { return Confirmation::NotNeeded };
+        if is_route_withdrawn(now, grant, are_vips_gone) {
+            Confirmation::Withdrawn(term)
+        } else {
+            Confirmation::Pending
+        }
+    }
+
     /// The phase of this node's term as leader.
     fn tenure(&self) -> Tenure {
         if self.elector.is_ending() {
@@ -279,3 +383,17 @@ impl Participant {
         }
     }
 }
+
+/// Whether the route that this node has advertised as the leader is gone.
+fn is_route_withdrawn(now: Instant, grant: Grant, are_vips_gone: impl FnOnce() -> bool) -> bool {
+    match grant {
+        // A standby route has replaced the leader's.
+        Grant::Advertise { term: None, .. } => true,
+        // A handover still overlaps.
+        Grant::Advertise { .. } if grant.is_active(now) => false,
+        Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_) => are_vips_gone(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

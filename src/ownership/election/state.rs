@@ -4,8 +4,8 @@ use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::ownership::election::history::History;
-use crate::ownership::election::lease::failure::FailedCall;
 use crate::ownership::election::priority::Failback;
+use crate::ownership::election::response::FailedCall;
 use crate::ownership::election::{Candidate, Leadership};
 use crate::ownership::legacy::Holder;
 

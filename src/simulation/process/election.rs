@@ -13,11 +13,12 @@ use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Condition, Facts, Grant, NodeHealth, Nodes, ObjectName, Peering};
-use crate::ownership::election::elector::{Action, Attempt, Elector, Event, Input, ReadFailed, WriteError};
+use crate::ownership::election::elector::{Action, Attempt, Event, Input};
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::participant::{Observation, Participant, Policy};
 use crate::ownership::election::presence::PresenceTracker;
 use crate::ownership::election::record::{INSTANCE, OFFER, Record};
+use crate::ownership::election::response;
 use crate::ownership::election::{AnnounceRule, Leadership};
 use crate::ownership::legacy::{Census, Holder};
 use crate::ownership::stale_routes::fence_bound;
@@ -46,9 +47,14 @@ pub(super) enum Phase {
 }
 
 enum InFlight {
-    Read(Attempt),
-    /// With the time at which it was sent.
-    Write(Attempt, Instant),
+    Read { attempt: Attempt, sent: Instant },
+    Write { attempt: Attempt, sent: Instant, is_creation: bool },
+}
+
+/// What the next poll passes to the participant.
+enum Delivery {
+    Watched(Input),
+    Response(response::Response),
 }
 
 /// This node's part in the election for the control-plane lease or the Services lease.
@@ -64,8 +70,7 @@ pub(super) struct Election {
     /// How long routers keep the routes of a failed node.
     stale_route_time: Duration,
     in_flight: Option<InFlight>,
-    /// The responses and watch events that the next poll passes to the elector.
-    inputs: Vec<Input>,
+    deliveries: Vec<Delivery>,
     /// Whether the health, the evidence, the candidates or the announcer's state have changed.
     is_outdated: bool,
     /// What the election allowed this node to announce at the last poll.
@@ -89,12 +94,12 @@ impl Election {
         let bgp = &settings.config.bgp;
         let node = node_name(identity.node);
 
-        let mut elector = Elector::new(lease.clone(), &node, identity.instance(purpose));
+        let mut fence = Fence::default();
         if bgp.is_on {
-            elector.set_fence(Fence::new(settings.topology.node_as(identity.node), bgp.as_path_fence));
+            fence = Fence::new(settings.topology.node_as(identity.node), bgp.as_path_fence);
         }
+        let mut participant = Participant::new(lease.clone(), &node, identity.instance(purpose), fence);
         let rule = AnnounceRule::new(node, settings.standby_prepend(), lease.renew_deadline).without_bootstrap();
-        let mut participant = Participant::new(elector, rule.clone());
         let is_control_plane = purpose == Purpose::ControlPlane;
         participant.set_policy(Policy {
             rule,
@@ -113,7 +118,7 @@ impl Election {
             presence: PresenceTracker::default(),
             stale_route_time: fence_bound(Some(bgp.hold_time)),
             in_flight: None,
-            inputs: Vec::new(),
+            deliveries: Vec::new(),
             is_outdated: true,
             grant: Grant::UNKNOWN,
             role: Role::default(),
@@ -162,21 +167,22 @@ impl Election {
         {
             revive_offer(record);
         }
-        self.inputs.push(Input::Watched { version, record });
+        self.deliveries.push(Delivery::Watched(Input::Watched { version, record }));
         self.deadline = Some(now);
     }
 
     pub(super) fn handle_response(&mut self, now: Instant, response: Response) {
-        let response = response.map(|lease| lease.as_ref().map(election_record));
-        self.inputs.push(match self.in_flight.take().unwrap() {
-            InFlight::Read(attempt) => Input::Read { attempt, result: response.map_err(|_| ReadFailed) },
-            InFlight::Write(attempt, sent) => {
-                if response.is_ok() {
+        let result = response.map(|lease| lease.as_ref().map(election_record)).map_err(ApiError::to_call_error);
+        let response = match self.in_flight.take().unwrap() {
+            InFlight::Read { attempt, sent } => response::Response::of_read(attempt, sent, result),
+            InFlight::Write { attempt, sent, is_creation } => {
+                if result.is_ok() {
                     self.write_time = now - sent;
                 }
-                Input::Written { attempt, result: response.map(Option::unwrap).map_err(write_error) }
+                response::Response::of_write(attempt, sent, is_creation, result.map(Option::unwrap))
             }
-        });
+        };
+        self.deliveries.push(Delivery::Response(response));
         self.deadline = Some(now);
     }
 
@@ -199,13 +205,16 @@ impl Election {
             self.update_inputs(context, health, heartbeats);
         }
 
-        for input in std::mem::take(&mut self.inputs) {
-            self.participant.handle(at, input);
+        for delivery in std::mem::take(&mut self.deliveries) {
+            match delivery {
+                Delivery::Watched(input) => self.participant.handle(at, input),
+                Delivery::Response(response) => _ = self.participant.handle_response(at, response),
+            }
         }
         self.participant.elector_mut().handle_timeout(at);
         self.execute_actions(context);
 
-        heartbeats.set_interest(at.now, Client::Elector(self.purpose), self.participant.elector().interest(at.now));
+        heartbeats.set_interest(at.now, Client::Elector(self.purpose), self.participant.interest(at.now));
         self.deadline = self.participant.next_deadline(at.now);
         self.publish(at.now);
         self.confirm_withdrawal(at.now);
@@ -233,30 +242,17 @@ impl Election {
 
     fn update_fence(&mut self, now: Instant) {
         let Some(peering) = &self.peering else { return };
-        let rivals = self.candidacy.directory.rivals();
-        let fence = self.participant.elector_mut().fence_mut();
-        fence.set_synced(now, self.is_synced);
-        for (node, rival) in rivals {
-            // A candidacy covers only this lease.
-            for term in rival.withdrawn.values() {
-                fence.record_withdrawal(now, node, *term);
-            }
-        }
-        self.participant.require_fence(peering, rivals);
+        self.participant.update_fence(now, peering, self.is_synced, self.candidacy.directory.rivals());
     }
 
-    /// Confirms in the candidate Lease that this node's route is gone, if the leader still has to beat it.
+    fn are_vips_gone(&self) -> bool {
+        self.presence.presence(&self.lease).is_absent && !self.presence.has_unclaimed()
+    }
+
     fn confirm_withdrawal(&mut self, now: Instant) {
-        let Some(term) = self.participant.elector().awaited_withdrawal() else {
-            return self.candidacy.withdrawn.clear();
-        };
-        let is_withdrawn = match self.grant {
-            Grant::Advertise { term: None, .. } => true,
-            Grant::Advertise { .. } if self.grant.is_active(now) => false,
-            _ => self.presence.presence(&self.lease).is_absent && !self.presence.has_unclaimed(),
-        };
-        if is_withdrawn && self.is_synced && self.candidacy.withdrawn.insert(self.lease.to_string(), term) != Some(term)
-        {
+        let confirmation = self.participant.confirmation(now, self.grant, || self.are_vips_gone());
+        let needs_write = confirmation.apply(&mut self.candidacy.withdrawn, &self.lease.to_string(), self.is_synced);
+        if needs_write {
             self.candidacy.deadline = Some(now);
         }
     }
@@ -287,7 +283,7 @@ impl Election {
             rivals: self.candidacy.directory.rivals(),
             evidence: heartbeats.evidence.clone(),
             stale: self.stale_route_time,
-            is_withdrawn: presence.is_absent && !self.presence.has_unclaimed(),
+            is_withdrawn: self.are_vips_gone(),
             announced: presence.advertised_in,
         };
         self.participant.observe(context.moment(), observation);
@@ -298,13 +294,13 @@ impl Election {
         while let Some(action) = self.participant.poll_action(context.now) {
             let request = match action {
                 Action::Get { attempt } => {
-                    self.in_flight = Some(InFlight::Read(attempt));
+                    self.in_flight = Some(InFlight::Read { attempt, sent: context.now });
                     Request::Get(name)
                 }
                 Action::Create { attempt, record } | Action::Update { attempt, record } => {
-                    self.in_flight = Some(InFlight::Write(attempt, context.now));
-                    // A record that has never been stored has an empty version.
-                    let version = if record.version.0.is_empty() { None } else { Some(record.version.clone()) };
+                    let is_creation = record.is_new();
+                    self.in_flight = Some(InFlight::Write { attempt, sent: context.now, is_creation });
+                    let version = if is_creation { None } else { Some(record.version.clone()) };
                     Request::Put { name, version, content: Rc::new(Content::Election(record)) }
                 }
                 Action::Report(event) => {
@@ -329,13 +325,12 @@ impl Election {
         }
         self.grant = grant;
 
-        self.role.term = match self.participant.elector().leadership(now) {
+        let leadership = self.participant.elector().leadership(now);
+        self.role.holder = self.participant.holder_kind(&leadership);
+        self.role.term = match leadership {
             Leadership::Held { term, successor: None, .. } => Some(term),
             Leadership::Held { .. } | Leadership::Follower { .. } => None,
         };
-        if self.participant.history().holder.is_some() {
-            self.role.holder = Holder::Placing;
-        }
     }
 }
 
@@ -358,12 +353,4 @@ fn revive_offer(record: &mut Record) -> Option<()> {
 pub(super) fn election_record(lease: &Lease) -> Record {
     let Content::Election(record) = &*lease.content else { panic!("{lease:?} is no election Lease") };
     Record { version: lease.version.clone(), uid: lease.uid.to_string(), ..record.clone() }
-}
-
-fn write_error(error: ApiError) -> WriteError {
-    match error {
-        ApiError::Conflict => WriteError::Conflict,
-        ApiError::UncertainConflict => WriteError::HedgedConflict,
-        ApiError::Forbidden | ApiError::Unavailable => WriteError::Failed(format!("{error:?}")),
-    }
 }

@@ -12,4 +12,13 @@ impl ApiError {
             CallError::Answer(_) | CallError::Denied(_) => panic!("no member reports {error:?}"),
         }
     }
+
+    pub(super) fn to_call_error(self) -> CallError {
+        match self {
+            Self::Conflict => CallError::Answer(Rejection::Conflict),
+            Self::UncertainConflict => CallError::Answer(Rejection::Doubled),
+            Self::Forbidden => CallError::Denied("forbidden".to_owned()),
+            Self::Unavailable => CallError::Failed("unavailable".to_owned()),
+        }
+    }
 }

@@ -1,12 +1,10 @@
-//! Converts between Lease objects and the elector's records, and maps write errors.
+//! Converts between Lease objects and the elector's records.
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
 
-use crate::integrations::kube::{CallError, Rejection};
-use crate::ownership::election::elector::WriteError;
 use crate::ownership::election::record::{MicroTime, Record, Spec, Version};
 use crate::settings::LeaseConfig;
 
@@ -66,17 +64,4 @@ fn to_record_time(time: &meta::MicroTime) -> MicroTime {
 /// `None` beyond the years that can be written (-9999 to 9999).
 fn to_api_time(MicroTime(micros): MicroTime) -> Option<meta::MicroTime> {
     Timestamp::from_microsecond(micros).ok().map(meta::MicroTime)
-}
-
-/// Classifies the error of a create or update request for the elector. `Answer` is a rejection by the store.
-pub(super) fn to_write_error(error: CallError, is_creation: bool) -> WriteError {
-    match error {
-        CallError::Answer(Rejection::Conflict) => WriteError::Conflict,
-        CallError::Answer(Rejection::AlreadyExists) => WriteError::AlreadyExists,
-        CallError::Answer(Rejection::Doubled) => WriteError::HedgedConflict,
-        // For a creation, "not found" means that the namespace is missing.
-        CallError::Answer(Rejection::NotFound(_)) if !is_creation => WriteError::NotFound,
-        CallError::Answer(rejection) => WriteError::Failed(rejection.to_string()),
-        CallError::Failed(text) | CallError::Denied(text) => WriteError::Failed(text),
-    }
 }

@@ -1,6 +1,6 @@
-//! Tracks what kind of program holds the lease: a current vipcast, an older one, or kube-vip.
+//! Tracks what kind of program holds the lease: a current vipcast, an older one, or kube-vip. Pure.
 //!
-//! The elector does not publish this. Service placement and the log need it, so the driver records it.
+//! The elector does not publish this. Service placement and the log need it, so the participant records it.
 
 use crate::ownership::election::Leadership;
 use crate::ownership::election::record::Record;

@@ -1,0 +1,113 @@
+use super::*;
+use crate::base::time::Until;
+use crate::base::vip::Preference;
+use crate::integrations::kube::{CallError, Rejection};
+use crate::ownership::election::record::{MicroTime, Record, Version};
+
+/// A healthy node, and the time.
+struct Node {
+    participant: Participant,
+    at: Moment,
+}
+
+impl Node {
+    fn new() -> Self {
+        let config = LeaseConfig {
+            name: "lock".to_owned(),
+            namespace: "ns".to_owned(),
+            duration: Duration::from_secs(5),
+            renew_deadline: Duration::from_secs(3),
+            retry_period: Duration::from_secs(1),
+        };
+        let at = Moment { now: Instant::from_boot(Duration::from_secs(100)), wall: MicroTime(0) };
+        let mut participant = Participant::new(config, "n1", "n1/a".to_owned(), Fence::default());
+        participant.elector_mut().set_health(at, NodeHealth::Healthy);
+        Self { participant, at }
+    }
+
+    /// Advances the time until the next write, and answers reads with `stored`. Passes on what `respond` returns for
+    /// the written record, and returns the rejection to log.
+    fn write(
+        &mut self,
+        stored: Option<&Record>,
+        respond: impl FnOnce(Record) -> Result<Record, CallError>,
+    ) -> Option<String> {
+        for _ in 0..100 {
+            self.participant.elector_mut().handle_timeout(self.at);
+            match self.participant.poll_action(self.at.now) {
+                Some(Action::Get { attempt }) => {
+                    let response = Response::of_read(attempt, self.at.now, Ok(stored.cloned()));
+                    self.participant.handle_response(self.at, response);
+                }
+                Some(Action::Create { attempt, record } | Action::Update { attempt, record }) => {
+                    let response = Response::of_write(attempt, self.at.now, record.is_new(), respond(record));
+                    return self.participant.handle_response(self.at, response).map(str::to_owned);
+                }
+                Some(Action::Report(_)) => {}
+                None => self.at.now = self.participant.next_deadline(self.at.now).unwrap(),
+            }
+        }
+        panic!("the elector sends no write");
+    }
+
+    /// Creates the Lease, and returns it as stored.
+    fn acquire(&mut self) -> Record {
+        let mut stored = Record::default();
+        self.write(None, |record| {
+            stored = Record { version: Version("1".to_owned()), uid: "u".to_owned(), ..record };
+            Ok(stored.clone())
+        });
+        stored
+    }
+
+    /// Whether the heartbeats report a failing store, once the last failure is no longer new.
+    fn reports_failing_store(&self) -> bool {
+        self.participant.interest(self.at.now + Duration::from_secs(5)).is_store_failing
+    }
+}
+
+fn rejected() -> CallError {
+    CallError::Answer(Rejection::Other { code: 400, reason: "BadRequest".to_owned(), message: "webhook".to_owned() })
+}
+
+#[test]
+fn a_new_lease_is_marked_as_unserved() {
+    assert!(Node::new().acquire().is_unserved());
+}
+
+#[test]
+fn a_store_that_rejects_renewals_is_not_reported_as_failing() {
+    let unavailable = CallError::Failed("timed out".to_owned());
+    let denied = CallError::Denied("forbidden".to_owned());
+    for (error, expected) in [(unavailable, true), (denied, true), (rejected(), false)] {
+        let mut node = Node::new();
+        let stored = node.acquire();
+        node.write(Some(&stored), |_| Err(error));
+        assert_eq!(node.reports_failing_store(), expected);
+    }
+}
+
+#[test]
+fn a_rejection_is_returned_for_the_log_and_kept_for_the_status() {
+    let mut node = Node::new();
+    let stored = node.acquire();
+    assert_eq!(node.write(Some(&stored), |_| Err(rejected())), Some(rejected().to_string()));
+    let cause = node.participant.failure().map(FailedCall::cause);
+    assert_eq!(cause, Some(format!("the last update failed: {}", rejected())));
+}
+
+#[test]
+fn a_route_is_withdrawn_once_it_is_replaced_or_its_vips_are_gone() {
+    let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
+    let preference = Preference::worst(0);
+    let grant = |term| Grant::Advertise { until: Until::At(at(5)), term, tenure: Tenure::Settled, preference };
+    for (now, grant, are_vips_gone, expected) in [
+        (4, grant(None), false, true),
+        (4, grant(Some(1)), true, false),
+        (6, grant(Some(1)), false, false),
+        (6, grant(Some(1)), true, true),
+        (4, Grant::UNKNOWN, false, false),
+    ] {
+        assert_eq!(is_route_withdrawn(at(now), grant, || are_vips_gone), expected, "{grant:?} at {now}");
+    }
+}
