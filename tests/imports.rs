@@ -126,6 +126,7 @@ const PURE: &[&str] = &[
     "src/ownership/election/history.rs",
     "src/ownership/election/holder.rs",
     "src/ownership/election/participant.rs",
+    "src/ownership/election/policy.rs",
     "src/ownership/election/presence.rs",
     "src/ownership/election/priority.rs",
     "src/ownership/election/record.rs",

@@ -29,6 +29,8 @@ pub(crate) mod names;
 #[cfg(feature = "daemon")]
 pub(crate) mod participant;
 #[cfg(feature = "daemon")]
+pub(crate) mod policy;
+#[cfg(feature = "daemon")]
 pub(crate) mod presence;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon has priorities"))]
 mod priority;

@@ -23,6 +23,7 @@ use crate::base::time::Instant;
 use crate::base::vip::{Facts, Grant, Nodes};
 use crate::ownership::claims;
 use crate::ownership::election::candidacy::CensusChannels;
+use crate::ownership::election::policy::{LeaseKind, Policy};
 pub(crate) use crate::ownership::election::state::{ElectionState, Elections};
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::{OtherNode, Releaser};
@@ -168,6 +169,7 @@ fn initial_elections(config: &Config) -> Elections {
 fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditions, node: NodeContext) -> Group {
     // The set of leases is fixed, and every node is eligible for each.
     let leases = claims::leases(config).into_iter().map(|lease| (lease.lease(), ALL_NODES)).collect();
+    let policy = Policy::of(config, LeaseKind::ControlPlane, &main);
     Group {
         main,
         leases: publish::constant(leases),
@@ -176,8 +178,8 @@ fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditio
         condition: conditions.for_control_plane.clone(),
         api_health: Some(conditions.health.clone()),
         node,
-        holdover_on_main_lease: config.preserves_vip,
-        holdover_on_other_leases: config.preserves_vip,
+        main_policy: policy.clone(),
+        other_policy: policy,
         census: None,
     }
 }
@@ -191,6 +193,8 @@ fn services_group(
     node: NodeContext,
     census: CensusChannels,
 ) -> Group {
+    let main_policy = Policy::of(config, LeaseKind::Services, &main);
+    let other_policy = Policy::of(config, LeaseKind::PerService, &main);
     Group {
         main,
         leases,
@@ -199,9 +203,8 @@ fn services_group(
         condition: conditions.for_services.clone(),
         api_health: None,
         node,
-        // With placement, the main lease only elects the coordinator.
-        holdover_on_main_lease: config.services_holdover && !config.places_services(),
-        holdover_on_other_leases: config.services_holdover,
+        main_policy,
+        other_policy,
         census: Some(census),
     }
 }

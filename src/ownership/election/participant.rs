@@ -10,6 +10,7 @@ use super::elector::{Action, Elector, Event, Fault, Input, Loss, Moment};
 use super::fence::Fence;
 use super::history::History;
 use super::holder::HolderTracker;
+use super::policy::Policy;
 use super::priority::HealthyCandidate;
 use super::record::UNSERVED;
 use super::recovery::{HealthReport, Recovery};
@@ -19,25 +20,11 @@ use super::{AnnounceRule, Candidate, Leadership, OtherCandidates};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Grant, NodeHealth, Peering, Tenure};
 use crate::ownership::legacy::Holder;
-use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Interest};
+use crate::ownership::liveness::{Contact, Evidence, Interest};
 use crate::settings::LeaseConfig;
 
 /// Why a leader has lost the lease if it fenced itself.
 pub(crate) const FENCED_REASON: &str = "no successor acknowledged a heartbeat in time";
-
-/// How an election fails over, apart from its timers.
-#[derive(Clone, Debug)]
-pub(crate) struct Policy {
-    /// Converts the leadership into a grant.
-    pub(crate) rule: AnnounceRule,
-    pub(crate) announce_mode: AnnounceMode,
-    /// Whether the leader keeps serving while the lease store is down.
-    pub(crate) wants_holdover: bool,
-    /// Whether a leader that loses some BGP sessions hands over.
-    pub(crate) compares_sessions: bool,
-    /// This node's priority, if priorities apply to the lease.
-    pub(crate) priority: Option<u8>,
-}
 
 /// What the node currently observes, apart from the Lease.
 pub(crate) struct Observation<'a> {

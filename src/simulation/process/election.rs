@@ -8,18 +8,18 @@ use std::time::Duration;
 use super::candidacy::Candidacy;
 use super::health::HealthMonitor;
 use super::heartbeats::{Client, Heartbeats};
-use super::settings::{Settings, node_name};
+use super::settings::Settings;
 use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Condition, Facts, Grant, NodeHealth, Nodes, ObjectName, Peering};
+use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::{Action, Attempt, Event, Input};
-use crate::ownership::election::fence::Fence;
-use crate::ownership::election::participant::{Observation, Participant, Policy};
+use crate::ownership::election::participant::{Observation, Participant};
+use crate::ownership::election::policy::{LeaseKind, Policy, initial_fence};
 use crate::ownership::election::presence::PresenceTracker;
 use crate::ownership::election::record::{INSTANCE, OFFER, Record};
 use crate::ownership::election::response;
-use crate::ownership::election::{AnnounceRule, Leadership};
 use crate::ownership::legacy::{Census, Holder};
 use crate::ownership::stale_routes::fence_bound;
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
@@ -91,24 +91,14 @@ pub(super) struct Election {
 impl Election {
     pub(super) fn new(now: Instant, identity: Identity, purpose: Purpose, settings: &Settings) -> Self {
         let lease = settings.lease(purpose);
-        let bgp = &settings.config.bgp;
-        let node = node_name(identity.node);
-
-        let mut fence = Fence::default();
-        if bgp.is_on {
-            fence = Fence::new(settings.topology.node_as(identity.node), bgp.as_path_fence);
-        }
-        let mut participant = Participant::new(lease.clone(), &node, identity.instance(purpose), fence);
-        let rule = AnnounceRule::new(node, settings.standby_prepend(), lease.renew_deadline).without_bootstrap();
-        let is_control_plane = purpose == Purpose::ControlPlane;
-        participant.set_policy(Policy {
-            rule,
-            announce_mode: settings.announce_mode,
-            // With placement, the Services lease only elects the coordinator.
-            wants_holdover: is_control_plane && settings.config.preserves_vip,
-            compares_sessions: is_control_plane,
-            priority: is_control_plane.then_some(settings.config.priority.value),
-        });
+        let config = &settings.node_config(identity.node);
+        let kind = match purpose {
+            Purpose::ControlPlane => LeaseKind::ControlPlane,
+            Purpose::Services => LeaseKind::Services,
+        };
+        let instance = identity.instance(purpose);
+        let mut participant = Participant::new(lease.clone(), &config.node_name, instance, initial_fence(config));
+        participant.set_policy(Policy::of(config, kind, lease));
         Self {
             purpose,
             nodes: Nodes::Holder(lease.lease()),
@@ -116,7 +106,7 @@ impl Election {
             participant,
             candidacy: Candidacy::new(now, identity, purpose, settings),
             presence: PresenceTracker::default(),
-            stale_route_time: fence_bound(Some(bgp.hold_time)),
+            stale_route_time: fence_bound(Some(config.bgp.hold_time)),
             in_flight: None,
             deliveries: Vec::new(),
             is_outdated: true,

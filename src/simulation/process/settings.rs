@@ -79,6 +79,14 @@ impl Settings {
         self.lease(Purpose::ControlPlane).renew_deadline
     }
 
+    /// The configuration with the name and the AS of one node.
+    pub(super) fn node_config(&self, node: usize) -> Config {
+        let mut config = self.config.clone();
+        config.node_name = node_name(node);
+        config.bgp.local_as = self.topology.node_as(node);
+        config
+    }
+
     /// `None` without BGP.
     pub(super) fn peering(&self, node: usize) -> Option<Peering> {
         if !self.config.bgp.is_on {

@@ -12,10 +12,8 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Condition, NodeHealth, ObjectName};
 use crate::ownership::election::candidacy::CensusChannels;
-use crate::ownership::election::participant::Policy;
-use crate::ownership::election::{
-    AnnounceRule, Candidacy, CandidateOutputs, OtherCandidates, Releaser, ShutdownCommand,
-};
+use crate::ownership::election::policy::Policy;
+use crate::ownership::election::{Candidacy, CandidateOutputs, OtherCandidates, Releaser, ShutdownCommand};
 use crate::ownership::health::Health;
 use crate::settings::{LeaseConfig, Priority};
 
@@ -40,10 +38,10 @@ pub(super) struct Group {
     /// The health check of the local API server. Only the control plane depends on it.
     pub(super) api_health: Option<publish::Receiver<Health>>,
     pub(super) node: NodeContext,
-    /// Whether the main lease's leader keeps serving while the lease store is down.
-    pub(super) holdover_on_main_lease: bool,
-    /// Whether the leaders of the other leases keep serving while the lease store is down.
-    pub(super) holdover_on_other_leases: bool,
+    /// How the election for the main lease fails over.
+    pub(super) main_policy: Policy,
+    /// How the elections for the other leases fail over.
+    pub(super) other_policy: Policy,
     /// The connection to Service placement. Only the group for Services has it.
     pub(super) census: Option<CensusChannels>,
 }
@@ -101,17 +99,7 @@ impl Group {
 
     /// How the election for one lease fails over.
     pub(super) fn policy(&self, name: &ObjectName) -> Policy {
-        let rule = AnnounceRule::new(self.node.name.clone(), self.node.standby_prepend, self.main.renew_deadline);
-        let is_control_plane = self.purpose == Purpose::ControlPlane;
-        let is_main_lease = *name == self.main.lease();
-        Policy {
-            // kubeadm needs only the control-plane VIP to create a cluster.
-            rule: if is_control_plane { rule } else { rule.without_bootstrap() },
-            announce_mode: self.node.announce_mode,
-            wants_holdover: if is_main_lease { self.holdover_on_main_lease } else { self.holdover_on_other_leases },
-            compares_sessions: is_control_plane,
-            priority: self.priority.map(|priority| priority.value),
-        }
+        if *name == self.main.lease() { self.main_policy.clone() } else { self.other_policy.clone() }
     }
 }
 

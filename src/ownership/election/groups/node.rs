@@ -9,10 +9,10 @@ use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Peering};
 use crate::ownership::election::OtherNode;
 use crate::ownership::election::fence::Fence;
+use crate::ownership::election::policy::initial_fence;
 use crate::ownership::election::store::SharedStore;
-use crate::ownership::liveness::{AnnounceMode, Liveness};
+use crate::ownership::liveness::Liveness;
 use crate::ownership::peering::{watch_peering, watch_silent_sessions};
-use crate::ownership::session::configured_standby_prepend;
 use crate::ownership::stale_routes;
 use crate::ownership::status_page::status_page_url;
 use crate::settings::Config;
@@ -41,8 +41,6 @@ pub(super) struct NodeContext {
     pub(super) peering: publish::Receiver<Option<Peering>>,
     /// The number of established sessions whose router has missed two KEEPALIVEs.
     pub(super) silent_sessions: publish::Receiver<usize>,
-    /// The AS prepend count of standby routes, if they are enabled.
-    pub(super) standby_prepend: Option<u8>,
     /// How long routers may keep this node's routes after it fails.
     pub(super) stale_bound: publish::Receiver<Duration>,
     /// Whether this node's routers have just the routes that it currently advertises.
@@ -54,7 +52,6 @@ pub(super) struct NodeContext {
     pub(super) page: Option<String>,
     /// The handle on the failure detector.
     pub(super) liveness: Liveness,
-    pub(super) announce_mode: AnnounceMode,
 }
 
 impl NodeContext {
@@ -71,27 +68,19 @@ impl NodeContext {
         let (stale_bound_tx, stale_bound) = publish::channel(initial_bound);
         tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.sessions.clone(), stale_bound_tx));
 
-        let bgp = &config.bgp;
-        let fence = if bgp.is_on {
-            Fence::new(bgp.local_as, bgp.as_path_fence).with_pinned_origin(config.bgp_origin)
-        } else {
-            Fence::default()
-        };
         Self {
             name: config.node_name.clone(),
             instance: instance::for_control_plane(config),
             store,
-            fence,
+            fence: initial_fence(config),
             peering: watch_peering(config, inputs.sessions.clone()),
             is_synced: stale_routes::watch_sync(config, inputs.peers.clone(), &inputs.liveness),
             silent_sessions: watch_silent_sessions(inputs.sessions),
-            standby_prepend: if bgp.standby { Some(configured_standby_prepend(bgp.as_path_fence)) } else { None },
             stale_bound,
             announcer: inputs.announcer,
             outputs,
             page: status_page_url(config),
             liveness: inputs.liveness,
-            announce_mode: AnnounceMode::of(config),
         }
     }
 }
