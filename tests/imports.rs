@@ -125,6 +125,7 @@ const PURE: &[&str] = &[
     "src/ownership/election/grant.rs",
     "src/ownership/election/history.rs",
     "src/ownership/election/holder.rs",
+    "src/ownership/election/own_candidate.rs",
     "src/ownership/election/participant.rs",
     "src/ownership/election/policy.rs",
     "src/ownership/election/presence.rs",

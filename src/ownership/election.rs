@@ -27,6 +27,8 @@ mod lease;
 #[cfg(feature = "daemon")]
 pub(crate) mod names;
 #[cfg(feature = "daemon")]
+pub(crate) mod own_candidate;
+#[cfg(feature = "daemon")]
 pub(crate) mod participant;
 #[cfg(feature = "daemon")]
 pub(crate) mod policy;

@@ -15,11 +15,10 @@ use kube::api::ObjectMeta;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::candidates::{
-    self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, PERIOD, PERIOD_JITTER, REASON, SESSIONS,
-};
+use super::candidates::{self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, REASON, SESSIONS};
 use super::directory::{CandidateReport, Directory, Rivals, WithdrawnTerms};
 use super::lease::moment;
+use super::own_candidate::{self, PERIOD_JITTER};
 use super::record::{INSTANCE, MicroTime, Version};
 use super::store::{LeaseStore, SharedStore};
 use super::{Candidate, OtherCandidates, OtherNode, names};
@@ -426,10 +425,9 @@ impl Writer {
                 candidacy.stored_withdrawn.set(WithdrawnTerms::clone(&terms));
             }
 
-            // The jitter keeps nodes that started together from writing together.
-            let period = PERIOD.mul_f64(rand::random_range(PERIOD_JITTER));
-            let pause = if is_written { period } else { candidacy.config.retry_period };
-            let next_write_at = clock::now() + pause;
+            let retry_period = candidacy.config.retry_period;
+            let jitter = rand::random_range(PERIOD_JITTER);
+            let next_write_at = own_candidate::next_write_at(clock::now(), is_written, retry_period, jitter);
             let contact_changed = async { evidence.wait_for(|evidence| evidence.own != contact).await.is_ok() };
             tokio::select! {
                 Ok(()) = conditions.changed() => {}

@@ -33,9 +33,6 @@ pub const PAGE: &str = "vipcast.io/page";
 
 /// The maximum interval between two writes of a candidate Lease.
 pub const PERIOD: Duration = Duration::from_secs(12);
-/// The range of the factor by which [`PERIOD`] is shortened, so that nodes that started together do not write together.
-#[cfg(feature = "daemon")]
-pub(crate) const PERIOD_JITTER: std::ops::RangeInclusive<f64> = 0.9..=1.0;
 /// A candidate expires after this long without an update, which tolerates one lost write.
 pub const GONE_AFTER: Duration = Duration::from_secs(25);
 

@@ -25,6 +25,14 @@ pub(crate) struct Presence {
     pub(crate) advertised_in: Option<u64>,
 }
 
+impl Presence {
+    /// The last term in which all VIPs were advertised, given the `previous` result. A later session failure does not
+    /// affect a handover.
+    pub(crate) fn announced_term(self, previous: Option<u64>) -> Option<u64> {
+        self.advertised_in.or(previous)
+    }
+}
+
 /// Follows the claims and the announcer's state.
 #[derive(Default)]
 pub(crate) struct PresenceTracker {

@@ -9,8 +9,9 @@ use super::settings::{Settings, node_name};
 use super::{Caller, Context, Identity, Output};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Peering};
-use crate::ownership::election::candidates::{CandidateRecord, PERIOD, PERIOD_JITTER};
+use crate::ownership::election::candidates::CandidateRecord;
 use crate::ownership::election::directory::{CandidateReport, Directory, WithdrawnTerms};
+use crate::ownership::election::own_candidate::{PERIOD_JITTER, next_write_at};
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::election::{Candidate, OtherCandidates};
 use crate::ownership::liveness::Contact;
@@ -100,11 +101,11 @@ impl Candidacy {
         let version = response.map(|lease| lease.map(|lease| lease.version));
         match (&self.writer, version) {
             (WriterState::Reading, Ok(version)) => self.write(context, version),
-            (_, Ok(version)) => {
-                let renew_at = context.now + PERIOD.mul_f64(context.random.random_range(PERIOD_JITTER));
-                self.writer = WriterState::Idle { renew_at, version };
+            (_, result) => {
+                let jitter = context.random.random_range(PERIOD_JITTER);
+                let renew_at = next_write_at(context.now, result.is_ok(), self.retry_period, jitter);
+                self.writer = WriterState::Idle { renew_at, version: result.unwrap_or_default() };
             }
-            (_, Err(_)) => self.writer = WriterState::Idle { renew_at: context.now + self.retry_period, version: None },
         }
         self.deadline = Some(context.now);
     }

@@ -15,6 +15,7 @@ use crate::base::time::{Instant, Until};
 use crate::base::vip::{Condition, Facts, Grant, NodeHealth, Nodes, ObjectName, Peering};
 use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::{Action, Attempt, Event, Input};
+use crate::ownership::election::own_candidate::published_condition;
 use crate::ownership::election::participant::{Observation, Participant};
 use crate::ownership::election::policy::{LeaseKind, Policy, initial_fence};
 use crate::ownership::election::presence::PresenceTracker;
@@ -67,6 +68,7 @@ pub(super) struct Election {
     pub(super) candidacy: Candidacy,
     /// Tracks whether the lease's addresses are announced on this node.
     presence: PresenceTracker,
+    announced_term: Option<u64>,
     /// How long routers keep the routes of a failed node.
     stale_route_time: Duration,
     in_flight: Option<InFlight>,
@@ -106,6 +108,7 @@ impl Election {
             participant,
             candidacy: Candidacy::new(now, identity, purpose, settings),
             presence: PresenceTracker::default(),
+            announced_term: None,
             stale_route_time: fence_bound(Some(config.bgp.hold_time)),
             in_flight: None,
             deliveries: Vec::new(),
@@ -248,9 +251,9 @@ impl Election {
     }
 
     fn poll_candidacy(&mut self, context: &mut Context<'_>, condition: &Condition, heartbeats: &mut Heartbeats) {
-        let drained = drained();
-        let condition = if self.phase == Phase::Running { condition } else { &drained };
-        if self.candidacy.poll(context, condition, heartbeats.evidence.own.as_ref()) {
+        let silent_sessions = 0;
+        let condition = published_condition(condition, silent_sessions, self.phase != Phase::Running);
+        if self.candidacy.poll(context, &condition, heartbeats.evidence.own.as_ref()) {
             let directory = &self.candidacy.directory;
             heartbeats.set_interest(context.now, Client::Candidacy(self.purpose), directory.interest());
             self.role.census = directory.table().census(context.moment());
@@ -259,11 +262,11 @@ impl Election {
     }
 
     fn update_inputs(&mut self, context: &Context<'_>, health: &HealthMonitor, heartbeats: &Heartbeats) {
-        let presence = self.presence.presence(&self.lease);
+        self.announced_term = self.presence.presence(&self.lease).announced_term(self.announced_term);
         let condition = health.condition(self.purpose);
         // A drained leader skips the dwell time.
         let skips_dwell = self.defect == Some(Defect::NoDwell) && condition.health == NodeHealth::Unhealthy;
-        let drained = drained();
+        let drained = Condition { health: NodeHealth::Drained, ..Condition::default() };
         let observation = Observation {
             condition: if skips_dwell { &drained } else { condition },
             is_worker: self.purpose == Purpose::ControlPlane && health.is_worker(),
@@ -274,7 +277,7 @@ impl Election {
             evidence: heartbeats.evidence.clone(),
             stale: self.stale_route_time,
             is_withdrawn: self.are_vips_gone(),
-            announced: presence.advertised_in,
+            announced: self.announced_term,
         };
         self.participant.observe(context.moment(), observation);
     }
@@ -322,10 +325,6 @@ impl Election {
             Leadership::Held { .. } | Leadership::Follower { .. } => None,
         };
     }
-}
-
-fn drained() -> Condition {
-    Condition { health: NodeHealth::Drained, ..Condition::default() }
 }
 
 /// Rewrites an offer that kube-vip has preserved as if kube-vip had made it.

@@ -10,8 +10,9 @@ use super::supervisor::{self, Withdrawals};
 use crate::base::keyed::Map;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::vip::{Condition, NodeHealth, ObjectName};
+use crate::base::vip::{Condition, ObjectName};
 use crate::ownership::election::candidacy::CensusChannels;
+use crate::ownership::election::own_candidate::published_condition;
 use crate::ownership::election::policy::Policy;
 use crate::ownership::election::{Candidacy, CandidateOutputs, OtherCandidates, Releaser, ShutdownCommand};
 use crate::ownership::health::Health;
@@ -111,22 +112,12 @@ async fn publish_condition(
     condition_tx: publish::Sender<Condition>,
 ) {
     loop {
-        // Hold timers expire at different times on different nodes. A session whose router is silent stops counting
-        // before any of them, so that this node does not look better than a leader with the same fault.
-        let mut own_condition = Condition::clone(&condition.get_and_update());
-        let silent_count = *silent_sessions.get_and_update();
-        own_condition.established_sessions = own_condition.established_sessions.saturating_sub(silent_count);
-
-        let report = match *command.get_and_update() {
-            ShutdownCommand::Run => own_condition,
-            // A drained node is never offered the lease.
-            ShutdownCommand::HandOver | ShutdownCommand::Release(_) => Condition {
-                health: NodeHealth::Drained,
-                reason: "vipcast is shutting down".to_owned(),
-                ..Condition::default()
-            },
+        let is_leaving = match *command.get_and_update() {
+            ShutdownCommand::Run => false,
+            ShutdownCommand::HandOver | ShutdownCommand::Release(_) => true,
         };
-        condition_tx.set(report);
+        let silent_count = *silent_sessions.get_and_update();
+        condition_tx.set(published_condition(&condition.get_and_update(), silent_count, is_leaving));
 
         tokio::select! {
             Ok(()) = condition.changed() => {}

@@ -29,10 +29,7 @@ struct Subscriber {
 impl Subscriber {
     fn publish(&self, presence: Presence) {
         self.is_absent.set(presence.is_absent);
-        // Report each term once. A later session failure does not affect the handover.
-        if presence.advertised_in.is_some() {
-            self.announced.set(presence.advertised_in);
-        }
+        self.announced.set(presence.announced_term(*self.announced.get()));
     }
 }
 

@@ -127,3 +127,9 @@ fn a_renewal_counts_no_address_and_a_change_counts_one() {
     assert_eq!(changes.vips, [address(1005)].into());
     assert_eq!(changes.leases, [lease(5)].into());
 }
+
+#[test]
+fn a_term_stays_announced_until_the_next_one_is() {
+    let announced = |advertised_in| Presence { is_absent: false, advertised_in }.announced_term(Some(3));
+    assert_eq!([announced(None), announced(Some(4))], [Some(3), Some(4)]);
+}
