@@ -87,6 +87,7 @@ const PURE: &[&str] = &[
     "src/controller/placement/output",
     "src/controller/placement/output.rs",
     "src/controller/placement/placer.rs",
+    "src/controller/placement/settings.rs",
     "src/controller/readiness.rs",
     "src/controller/reconcile",
     "src/controller/reconcile.rs",

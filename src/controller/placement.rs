@@ -14,6 +14,7 @@ pub(crate) mod output;
 pub(crate) mod placer;
 pub(crate) mod profile;
 pub(crate) mod proxy;
+pub(crate) mod settings;
 mod setup;
 
 pub(super) use setup::Channels;

@@ -14,7 +14,7 @@ use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 
 use super::log::{self, StateLogger};
-use super::placer::{Placer, PlacerInputs};
+use super::placer::{Placer, PlacerInputs, ServicesLease};
 use super::profile::ProfileInputs;
 use super::proxy::{self, Proxy};
 use super::setup::{Channels, PlacementSetup};
@@ -22,14 +22,14 @@ use crate::base::clock::{Timer, now};
 use crate::base::publish::{self, Receiver, Sender};
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Grant, NodeHealth, Nodes, ObjectName, Preference, Tenure};
+use crate::base::vip::{Condition, ObjectName};
 use crate::integrations::kube::WATCH_IDLE_TIMEOUT;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::candidates::GONE_AFTER;
 use crate::ownership::election::groups::{ElectionState, Elections, ElectionsHandle, Leases};
 use crate::ownership::election::store::{LeaseStore, RENEWALS};
 use crate::ownership::election::{Leadership, moment};
-use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::legacy::Census;
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::agent::{Actions, PlacementMode, WatchEvent, WatchScope};
 use crate::ownership::placement::heartbeats::Heartbeats;
@@ -97,26 +97,6 @@ fn has_same_holder(old: &ElectionState, new: &ElectionState) -> bool {
         | (Leadership::Follower { .. }, Leadership::Held { .. }) => false,
     };
     old.holder == new.holder && is_same_leadership
-}
-
-/// The election for the Services lease, whose holder is the coordinator.
-#[derive(Clone, Copy, Debug)]
-struct ServicesLease {
-    holder: Holder,
-    /// The term, if this node holds the lease and is not handing it over.
-    term: Option<u64>,
-}
-
-impl ServicesLease {
-    const UNKNOWN: Self = Self { holder: Holder::Unknown, term: None };
-
-    const fn of(election: &ElectionState) -> Self {
-        let term = match &election.leadership {
-            Leadership::Held { term, successor: None, .. } => Some(*term),
-            Leadership::Held { .. } | Leadership::Follower { .. } => None,
-        };
-        Self { holder: election.holder, term }
-    }
 }
 
 /// The store session for this node's member Lease.
@@ -314,14 +294,14 @@ impl Driver {
             return ServicesLease::UNKNOWN;
         }
         let name = self.setup.settings.lease.lease();
-        self.last_elections.all.get(&name).map_or(ServicesLease::UNKNOWN, ServicesLease::of)
+        let Some(election) = self.last_elections.all.get(&name) else { return ServicesLease::UNKNOWN };
+        ServicesLease::new(&election.leadership, election.holder)
     }
 
     fn poll(&mut self, inventory: &Inventory, lease: ServicesLease) -> Actions {
         let inputs = PlacerInputs {
             inventory,
-            holder: lease.holder,
-            term: lease.term,
+            lease,
             census: *self.census.get(),
             lease_holder: &|lease| match &self.last_elections.all.get(lease)?.leadership {
                 Leadership::Held { .. } => Some(self.setup.settings.node.clone()),
@@ -390,8 +370,9 @@ impl Driver {
 
     /// Passes the claims and grants to the announcer.
     fn publish_facts(&self) {
-        let standby = self.standby_grant();
-        self.setup.channels.facts.update(|facts| self.placer.write_facts(now(), standby, facts));
+        let facts = &self.setup.channels.facts;
+        let standby = self.placer.standby_grant(now(), self.setup.standby, self.condition.get().health, &facts.get());
+        facts.update(|facts| self.placer.write_facts(now(), standby, facts));
     }
 
     /// Publishes what the elections and the writers read.
@@ -435,17 +416,6 @@ impl Driver {
         coordinator.into_iter().chain(services.for_all()).map(|lease| lease.lease()).collect()
     }
 
-    /// The grant for standby routes. They last as long as those of the Services lease would.
-    fn standby_grant(&self) -> Option<Grant> {
-        let prepend = self.placer.agent.standby_prepend(now(), self.setup.standby?);
-        if self.condition.get().health != NodeHealth::Healthy {
-            return None;
-        }
-        let services_grant = self.setup.channels.facts.get().grant(&Nodes::Holder(self.setup.settings.lease.lease()));
-        let Grant::Advertise { until, .. } = services_grant else { return None };
-        Some(Grant::Advertise { until, term: None, tenure: Tenure::Settled, preference: Preference::worst(prepend) })
-    }
-
     /// Decides, once, whether the addresses without a successor stay bound after the process exits.
     fn decide_lingering(&mut self, stage: ShutdownStage) {
         let is_undecided =
@@ -458,26 +428,15 @@ impl Driver {
     /// Reports how far the shutdown has come.
     fn report_shutdown(&self, stage: ShutdownStage) {
         let stays_bound = self.placer.stays_bound();
+        let awaits_connections = self.setup.channels.connections.is_waiting();
         let progress = match stage {
             ShutdownStage::HandOver if self.placer.is_handed_over(now()) => ShutdownProgress::HandedOver,
-            ShutdownStage::Release if self.is_released() => ShutdownProgress::Released,
-            ShutdownStage::Stop if stays_bound && !self.setup.channels.connections.is_waiting() => {
-                ShutdownProgress::Lingering
-            }
+            ShutdownStage::Release if self.placer.is_released(awaits_connections) => ShutdownProgress::Released,
+            ShutdownStage::Stop if stays_bound && !awaits_connections => ShutdownProgress::Lingering,
             ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { stays_bound },
             ShutdownStage::Run | ShutdownStage::HandOver => return,
         };
         self.shutdown_progress.set(progress);
-    }
-
-    /// Whether this node's member Lease is stored as revoked, or the node cannot write it, so that waiting is
-    /// pointless.
-    fn is_released(&self) -> bool {
-        let agent = &self.placer.agent;
-        let membership = agent.membership();
-        let cannot_write = agent.failure().is_some() || self.placer.profile().is_none() || membership.is_taken();
-        let is_revoked = membership.stored_state() == Some(MemberState::Revoked);
-        (is_revoked && !self.setup.channels.connections.is_waiting()) || cannot_write
     }
 }
 

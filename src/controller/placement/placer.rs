@@ -11,25 +11,44 @@ use super::output::{Output, Renderer};
 use super::profile::NamedInterfaces;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Facts, Grant, Leftovers, Nodes, ObjectName, Role, RoleGrant};
+use crate::base::vip::{Facts, Grant, Leftovers, NodeHealth, Nodes, ObjectName, Preference, Role, RoleGrant, Tenure};
 use crate::controller::reconciled::Reconciled;
 use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::legacy::{Census, Holder};
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::placement::agent::{Actions, Agent, AgentInputs, AgentSettings};
 use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::demand::{Demand, Demands};
-use crate::ownership::placement::report::Profile;
+use crate::ownership::placement::report::{MemberState, Profile};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
+
+/// The election for the Services lease, whose holder is the coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ServicesLease {
+    /// The kind of process that holds it.
+    pub(crate) holder: Holder,
+    /// The term, if this node holds the lease and is not handing it over.
+    pub(crate) term: Option<u64>,
+}
+
+impl ServicesLease {
+    pub(crate) const UNKNOWN: Self = Self { holder: Holder::Unknown, term: None };
+
+    pub(crate) const fn new(leadership: &Leadership, holder: Holder) -> Self {
+        let term = match leadership {
+            Leadership::Held { term, successor: None, .. } => Some(*term),
+            Leadership::Held { .. } | Leadership::Follower { .. } => None,
+        };
+        Self { holder, term }
+    }
+}
 
 /// The inputs that are read at each poll. A change of any of them needs [`Placer::set_profile`].
 pub(crate) struct PlacerInputs<'a> {
     pub(crate) inventory: &'a Inventory,
-    /// The kind of process that holds the Services lease.
-    pub(crate) holder: Holder,
-    /// The term of that lease, if this node holds it and is not handing it over.
-    pub(crate) term: Option<u64>,
+    pub(crate) lease: ServicesLease,
     /// Whether an older vipcast is a candidate for that lease.
     pub(crate) census: Census,
     /// The holder of a per-Service lease.
@@ -141,8 +160,8 @@ impl Placer {
             profile: self.profile.as_ref(),
             demands: &self.placed_demands,
             inventory: inputs.inventory,
-            holder: inputs.holder,
-            term: inputs.term,
+            holder: inputs.lease.holder,
+            term: inputs.lease.term,
             census: inputs.census,
             local: &|address| self.local_states.get(address, youngest_demand(address)),
             lease_holder: &|demand| (inputs.lease_holder)(demand.lease.as_ref()?),
@@ -170,6 +189,24 @@ impl Placer {
         };
         renderer.render(&mut self.output);
         true
+    }
+
+    /// The grant for standby routes. They last as long as those of the Services lease would. `configured_prepend` is
+    /// `None` unless they are enabled.
+    pub(crate) fn standby_grant(
+        &self,
+        now: Instant,
+        configured_prepend: Option<u8>,
+        health: NodeHealth,
+        facts: &Facts,
+    ) -> Option<Grant> {
+        let prepend = self.agent.standby_prepend(now, configured_prepend?);
+        if health != NodeHealth::Healthy {
+            return None;
+        }
+        let services_grant = facts.grant(&Nodes::Holder(self.agent.settings().lease.lease()));
+        let Grant::Advertise { until, .. } = services_grant else { return None };
+        Some(Grant::Advertise { until, term: None, tenure: Tenure::Settled, preference: Preference::worst(prepend) })
     }
 
     /// Sets the claims of Services together with their grants, so that the announcer never sees one without the other.
@@ -217,6 +254,15 @@ impl Placer {
         self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
     }
 
+    /// Whether this node's member Lease is stored as revoked, or the node cannot write it, so that waiting is
+    /// pointless. `awaits_connections` is set until the other nodes know this node's open connections.
+    pub(crate) fn is_released(&self, awaits_connections: bool) -> bool {
+        let membership = self.agent.membership();
+        let cannot_write = self.agent.failure().is_some() || self.profile.is_none() || membership.is_taken();
+        let is_revoked = membership.stored_state() == Some(MemberState::Revoked);
+        (is_revoked && !awaits_connections) || cannot_write
+    }
+
     fn has_valid_membership(&self, now: Instant) -> bool {
         self.agent.membership().until().is_some_and(|until| now < until)
     }
@@ -228,5 +274,73 @@ fn replaces_lease(settings: &AgentSettings, lease: &ObjectName) -> bool {
         None => false,
         Some(Strategy::Pack) => lease.parts() == (&settings.lease.namespace, &settings.lease.name),
         Some(Strategy::Spread) => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::base::time::Until;
+    use crate::ownership::placement::storage::StorageLimits;
+    use crate::settings::LeaseConfig;
+
+    const NOW: Instant = Instant::from_boot(Duration::from_secs(100));
+
+    fn placer() -> Placer {
+        let lease = LeaseConfig {
+            name: "lock".to_owned(),
+            namespace: "ns".to_owned(),
+            duration: Duration::from_secs(5),
+            renew_deadline: Duration::from_secs(3),
+            retry_period: Duration::from_secs(1),
+        };
+        Placer::new(AgentSettings {
+            lease,
+            node: "n1".to_owned(),
+            instance: "n1/pa".to_owned(),
+            strategy: Some(Strategy::Spread),
+            fence: None,
+            announce_mode: AnnounceMode::Arp,
+            has_holdover: false,
+            limits: StorageLimits::DEFAULT,
+        })
+    }
+
+    #[test]
+    fn a_holder_that_hands_the_services_lease_over_is_no_coordinator() {
+        let terms = [None, Some("n2".to_owned())].map(|successor| {
+            let leadership = Leadership::Held { until: NOW, term: 7, prepend: 0, successor };
+            ServicesLease::new(&leadership, Holder::Placing).term
+        });
+        assert_eq!(terms, [Some(7), None]);
+    }
+
+    #[test]
+    fn standby_routes_need_good_health_and_end_with_the_grant_of_the_services_lease() {
+        let until = Until::At(NOW + Duration::from_secs(4));
+        let grant = |term, prepend| Grant::Advertise {
+            until,
+            term,
+            tenure: Tenure::Settled,
+            preference: Preference::worst(prepend),
+        };
+        let grants = [(Nodes::Holder(ObjectName::new("ns", "lock")), grant(Some(7), 0))].into();
+        let facts = Facts { grants, ..Facts::default() };
+
+        let placer = placer();
+        assert_eq!(placer.standby_grant(NOW, Some(3), NodeHealth::Healthy, &facts), Some(grant(None, 3)));
+        assert_eq!(placer.standby_grant(NOW, None, NodeHealth::Healthy, &facts), None);
+        assert_eq!(placer.standby_grant(NOW, Some(3), NodeHealth::Drained, &facts), None);
+        assert_eq!(placer.standby_grant(NOW, Some(3), NodeHealth::Healthy, &Facts::default()), None);
+    }
+
+    #[test]
+    fn a_release_is_awaited_only_if_the_node_can_write_its_member_lease() {
+        let mut placer = placer();
+        assert!(placer.is_released(false));
+        placer.set_profile(Some(Profile::default()));
+        assert!(!placer.is_released(false));
     }
 }

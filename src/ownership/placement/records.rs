@@ -459,7 +459,7 @@ impl Records {
 }
 
 /// A Lease that was created, changed or deleted meanwhile is a conflict. Any other rejection is a denial.
-fn classify_error(error: CallError) -> RequestFailure {
+pub(crate) fn classify_error(error: CallError) -> RequestFailure {
     match error {
         // `Doubled` is a conflict of a request that was sent twice, possibly with its own copy.
         CallError::Answer(

@@ -13,7 +13,7 @@ use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Condition, Facts, Grant, NodeHealth, Nodes, ObjectName, Peering};
-use crate::ownership::election::Leadership;
+use crate::controller::placement::placer::ServicesLease;
 use crate::ownership::election::elector::{Action, Attempt, Event, Input};
 use crate::ownership::election::own_candidate::published_condition;
 use crate::ownership::election::participant::{Observation, Participant};
@@ -21,7 +21,7 @@ use crate::ownership::election::policy::{LeaseKind, Policy, initial_fence};
 use crate::ownership::election::presence::PresenceTracker;
 use crate::ownership::election::record::{INSTANCE, OFFER, Record};
 use crate::ownership::election::response;
-use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::legacy::Census;
 use crate::ownership::stale_routes::fence_bound;
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
 use crate::simulation::defect::Defect;
@@ -29,11 +29,9 @@ use crate::simulation::trace::Level;
 use crate::simulation::world::earliest;
 
 /// What placement reads from the election for the Services lease.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Role {
-    pub(super) holder: Holder,
-    /// The term, if this node holds the lease and is not handing it over.
-    pub(super) term: Option<u64>,
+    pub(super) lease: ServicesLease,
     pub(super) census: Census,
 }
 
@@ -114,7 +112,7 @@ impl Election {
             deliveries: Vec::new(),
             is_outdated: true,
             grant: Grant::UNKNOWN,
-            role: Role::default(),
+            role: Role { lease: ServicesLease::UNKNOWN, census: Census::Unknown },
             phase: Phase::Running,
             peering: settings.peering(identity.node),
             is_synced: false,
@@ -319,11 +317,7 @@ impl Election {
         self.grant = grant;
 
         let leadership = self.participant.elector().leadership(now);
-        self.role.holder = self.participant.holder_kind(&leadership);
-        self.role.term = match leadership {
-            Leadership::Held { term, successor: None, .. } => Some(term),
-            Leadership::Held { .. } | Leadership::Follower { .. } => None,
-        };
+        self.role.lease = ServicesLease::new(&leadership, self.participant.holder_kind(&leadership));
     }
 }
 

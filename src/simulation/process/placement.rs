@@ -12,22 +12,21 @@ use super::settings::{INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, no
 use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Grant, NodeHealth, Nodes, Preference, Tenure};
+use crate::base::vip::{Condition, Facts, NodeHealth};
 use crate::controller::placement::placer::{Placer, PlacerInputs};
 use crate::controller::placement::profile::ProfileInputs;
 use crate::controller::placement::proxy::Proxy;
+use crate::controller::placement::settings::PlacementSettings;
 use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::MicroTime;
 use crate::ownership::liveness::Evidence;
 use crate::ownership::placement::agent::{self, AgentSettings, Command, WatchScope};
-use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::membership::{self, OwnLease, RequestFailure};
-use crate::ownership::placement::report::{Attachment, MemberState, OriginSource, Profile, Report, Stored};
+use crate::ownership::placement::records::classify_error;
+use crate::ownership::placement::report::{Attachment, Profile, Report, Stored};
 use crate::ownership::placement::roster::ObservedLease;
-use crate::ownership::placement::storage::{Form, Head, PlanWrite, StorageLimits};
-use crate::ownership::stale_routes::stale_bound;
-use crate::settings::Election;
+use crate::ownership::placement::storage::{Form, Head, PlanWrite};
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
 use crate::simulation::trace::Level;
 
@@ -60,6 +59,9 @@ enum CommandStep {
 pub(super) struct Placement {
     settings: Rc<Settings>,
     pub(super) placer: Placer,
+    static_profile: Profile,
+    /// The prepend count of standby routes, if they are enabled.
+    standby: Option<u8>,
     health: NodeHealth,
     /// Whether the request in flight for this node's member Lease is a read.
     is_reading_member: bool,
@@ -73,21 +75,16 @@ pub(super) struct Placement {
 
 impl Placement {
     pub(super) fn new(now: Instant, identity: Identity, settings: &Rc<Settings>) -> Self {
-        let is_spread = settings.services().election == Election::Each;
-        let mut placer = Placer::new(AgentSettings {
-            lease: settings.lease(Purpose::Services).clone(),
-            node: node_name(identity.node),
-            instance: identity.instance(Purpose::Services),
-            strategy: Some(if is_spread { Strategy::Spread } else { Strategy::Pack }),
-            fence: settings.config.bgp.as_path_fence,
-            announce_mode: settings.announce_mode,
-            has_holdover: settings.config.services_holdover,
-            limits: StorageLimits::DEFAULT,
-        });
+        let config = settings.node_config(identity.node);
+        let PlacementSettings { agent, static_profile, standby } =
+            PlacementSettings::of(&config, settings.services(), settings.lease(Purpose::Services), INTERFACE);
+        let mut placer = Placer::new(AgentSettings { instance: identity.instance(Purpose::Services), ..agent });
         placer.set_services(&Arc::new(settings.reconciled.clone()));
         Self {
             settings: settings.clone(),
             placer,
+            static_profile,
+            standby,
             health: NodeHealth::Unknown,
             is_reading_member: false,
             command: None,
@@ -135,7 +132,7 @@ impl Placement {
                 membership::Response::Read(stored)
             }
             Ok(lease) => membership::Response::Wrote(lease.unwrap().version),
-            Err(error) => membership::Response::Failed(request_failure(error)),
+            Err(error) => membership::Response::Failed(classify_error(error.to_call_error())),
         };
         self.placer.agent.set_evidence(context.now, evidence.clone());
         self.placer.agent.handle_response(context.moment(), response);
@@ -151,7 +148,7 @@ impl Placement {
             }
             (CommandStep::Writing, Ok(_)) => Ok(()),
             (CommandStep::Reading(_) | CommandStep::CheckingLabels, Ok(_)) => Err(RequestFailure::Conflict),
-            (_, Err(error)) => Err(request_failure(error)),
+            (_, Err(error)) => Err(classify_error(error.to_call_error())),
         };
         self.placer.agent.handle_result(context.now, result);
         self.deadline = Some(context.now);
@@ -171,8 +168,7 @@ impl Placement {
 
         let inputs = PlacerInputs {
             inventory: &inventory,
-            holder: node.role.holder,
-            term: node.role.term,
+            lease: node.role.lease,
             census: node.role.census,
             lease_holder: &|_| None,
         };
@@ -199,13 +195,6 @@ impl Placement {
 
     /// What this node publishes about its health and its link. `None` until its health is known.
     fn current_profile(&self, context: &Context<'_>, node: &NodeInputs<'_>, inventory: &Inventory) -> Option<Profile> {
-        let bgp = &self.settings.config.bgp;
-        let mut static_profile = Profile::default();
-        if bgp.is_on {
-            static_profile.asn = Some(self.settings.topology.node_as(context.node));
-            static_profile.origin = Some(OriginSource::Plan);
-            static_profile.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
-        }
         let inputs = ProfileInputs {
             health: node.condition.health,
             sessions: node.condition.established_sessions,
@@ -218,12 +207,11 @@ impl Placement {
             links: &Links::new(),
             named: self.placer.interfaces(),
         };
-        let mut profile = inputs.profile(&static_profile)?;
+        let mut profile = inputs.profile(&self.static_profile)?;
 
-        if self.settings.announce_mode.uses_arp() {
+        if self.placer.agent.settings().announce_mode.uses_arp() {
             let names = vec![INTERFACE.to_owned()];
             let subnets = [(SUBNET.into(), SUBNET_PREFIX)].into();
-            profile.interface = INTERFACE.to_owned();
             profile.links = vec![Attachment { names, has_carrier: context.host.has_carrier, subnets }];
         }
         Some(profile)
@@ -250,28 +238,9 @@ impl Placement {
             return false;
         }
         let previous_facts = facts.clone();
-        self.placer.write_facts(now, self.standby_grant(now, facts), facts);
+        let standby = self.placer.standby_grant(now, self.standby, self.health, facts);
+        self.placer.write_facts(now, standby, facts);
         *facts != previous_facts
-    }
-
-    fn standby_grant(&self, now: Instant, facts: &Facts) -> Option<Grant> {
-        let prepend = self.placer.agent.standby_prepend(now, self.settings.standby_prepend()?);
-        match facts.grant(&Nodes::Holder(self.settings.lease(Purpose::Services).lease())) {
-            Grant::Advertise { until, .. } if self.health == NodeHealth::Healthy => Some(Grant::Advertise {
-                until,
-                term: None,
-                tenure: Tenure::Settled,
-                preference: Preference::worst(prepend),
-            }),
-            _ => None,
-        }
-    }
-
-    /// Whether the member Lease is stored as revoked, or the node cannot write it.
-    pub(super) fn is_released(&self) -> bool {
-        let agent = &self.placer.agent;
-        let cannot_write = agent.failure().is_some() || self.placer.profile().is_none();
-        cannot_write || agent.membership().stored_state() == Some(MemberState::Revoked)
     }
 
     fn send_request(&mut self, context: &mut Context<'_>, request: membership::Request) {
@@ -323,12 +292,4 @@ fn observed_lease(lease: &Lease) -> Option<ObservedLease> {
 fn stored_plan(lease: &Lease) -> Option<Stored<Option<Head>>> {
     let Content::Plan(plan) = &*lease.content else { return None };
     Some(Stored { version: lease.version.clone(), value: Some(Head::whole(plan.clone())) })
-}
-
-fn request_failure(error: ApiError) -> RequestFailure {
-    match error {
-        ApiError::Conflict | ApiError::UncertainConflict => RequestFailure::Conflict,
-        ApiError::Forbidden => RequestFailure::Denied("forbidden".to_owned()),
-        ApiError::Unavailable => RequestFailure::Unavailable("unavailable".to_owned()),
-    }
 }

@@ -10,8 +10,6 @@ use crate::base::keyed::Set;
 use crate::base::vip::{Claim, Nodes, Peering, Vip};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::{HostState, Readiness, ServiceCache, ServiceObject};
-use crate::ownership::liveness::AnnounceMode;
-use crate::ownership::session::configured_standby_prepend;
 use crate::settings::{self, Command, Config, LeaseConfig, RawConfig, ServicesConfig, options};
 use crate::simulation::api::Purpose;
 use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, LeaseStore, Protocol, Timers, Topology};
@@ -26,7 +24,6 @@ const FIRST_VIP: usize = 100;
 pub(in crate::simulation) struct Settings {
     pub(super) topology: Topology,
     pub(super) config: Config,
-    pub(super) announce_mode: AnnounceMode,
     /// The Services, which never change.
     pub(super) reconciled: Reconciled,
 }
@@ -64,7 +61,7 @@ impl Settings {
         let raw = RawConfig::new(flags, []);
         let config = settings::check(&raw, Command::Manager, &settings::HostFacts::elsewhere(&raw)).unwrap().config;
         let reconciled = config.services.clone().map(reconcile).unwrap_or_default();
-        Rc::new(Self { topology: *topology, announce_mode: AnnounceMode::of(&config), config, reconciled })
+        Rc::new(Self { topology: *topology, config, reconciled })
     }
 
     pub(in crate::simulation) fn vip(index: usize) -> Vip {
@@ -94,10 +91,6 @@ impl Settings {
         }
         let router_as = [self.topology.router_as(node)].into();
         Some(Peering { local_as: self.topology.node_as(node), router_as, has_local_router: false })
-    }
-
-    pub(super) fn standby_prepend(&self) -> Option<u8> {
-        self.config.bgp.standby.then(|| configured_standby_prepend(self.config.bgp.as_path_fence))
     }
 
     pub(super) fn services(&self) -> &ServicesConfig {

@@ -110,8 +110,8 @@ impl Process {
             Step::Withdraw => context.host.session.received.is_empty(),
             Step::Unbind => self.announcer.is_idle(context),
             Step::Release => {
-                let has_left =
-                    placement.is_none_or(|placement| placement.placer.stays_bound() || placement.is_released());
+                let has_left = placement
+                    .is_none_or(|placement| placement.placer.stays_bound() || placement.placer.is_released(false));
                 has_left && phases.all(|phase| phase != Phase::Releasing)
             }
         }
