@@ -19,6 +19,7 @@ pub(crate) mod return_path;
 mod routing_table;
 mod schedule;
 mod task;
+pub(crate) mod unbinding;
 
 pub(crate) use arp::{ArpBackend, ArpSettings};
 pub(crate) use backend::{Backend, Directive, Directives};

@@ -16,6 +16,8 @@ pub(crate) mod placement;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 pub(crate) mod session;
 #[cfg(feature = "daemon")]
+pub(crate) mod shutdown_order;
+#[cfg(feature = "daemon")]
 pub(crate) mod stale_routes;
 #[cfg(feature = "daemon")]
 pub(crate) mod status_page;

@@ -182,7 +182,7 @@ impl Program for Process {
         let mut deadline = earliest(self.heartbeats.deadline, self.health.deadline);
         deadline = self.elections.iter().map(Election::deadline).fold(deadline, earliest);
         deadline = earliest(deadline, self.placement.as_ref().and_then(|placement| placement.deadline));
-        deadline = earliest(deadline, self.shutdown.map(|shutdown| shutdown.deadline));
+        deadline = earliest(deadline, self.shutdown.and_then(Shutdown::deadline));
         earliest(deadline, self.announcer.deadline)
     }
 

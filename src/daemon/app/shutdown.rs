@@ -1,14 +1,4 @@
-//! Graceful shutdown, in an order that never attracts traffic to a VIP that is no longer bound:
-//!
-//! 1. Hand the leases and Service addresses over to healthy nodes. This node serves until they do.
-//! 2. Withdraw the remaining routes and close the BGP sessions.
-//! 3. Unbind the VIPs, which no longer attract traffic.
-//! 4. Release the remaining leases, so that the next owner need not wait for them to expire.
-//! 5. Wait for the [`Cleanup`] that no other node depends on.
-//!
-//! Every step but the third has a timeout, so that one that hangs does not prevent the others. Unbinding takes as long
-//! as the kernel needs, because an address without a lifetime would stay forever. With BGP Graceful Restart the routes
-//! and VIPs stay for the next process, and steps 3 and 5 are skipped.
+//! Runs the steps of a graceful shutdown, in the order that [`Step`] gives.
 
 use std::time::Duration;
 
@@ -17,32 +7,24 @@ use tokio::task::AbortHandle;
 
 use super::cleanup::Cleanup;
 use crate::announcer::bgp::restart;
-use crate::announcer::{is_kernel_timeout, return_path};
+use crate::announcer::return_path;
+use crate::announcer::unbinding::{is_foreign, is_unbinding};
 use crate::base::clock::{now, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::vip::{Facts, Leftovers, Vip};
+use crate::base::vip::Facts;
 use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::liveness::Liveness;
 use crate::ownership::placement;
+use crate::ownership::shutdown_order::{CLOSE_TIMEOUT, HANDOVER_TIMEOUT, RELEASE_TIMEOUT, SUCCESSOR_TIMEOUT, Step};
 use crate::protocols::bgp::SpeakerHandle;
 use crate::settings::Config;
 
 /// The Shutdown Communication sent to peers (RFC 9003).
 const SHUTDOWN_MESSAGE: &str = "vipcast is shutting down on this node";
-/// The handover timeout. It leaves part of the pod's 30 s grace period for the remaining steps.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
-/// The timeout for sending withdrawals and closing the sessions. It is short because a router that does not close its
-/// side uses all of it, while the next leader waits for the lease.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long the speaker task may take to exit after its own deadline.
 const SPEAKER_EXIT_MARGIN: Duration = Duration::from_millis(500);
-/// The timeout for releasing the leases. An unreleased lease expires.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for a leader to stop naming this node as its only successor, that is, as the only node that answers
-/// its heartbeats.
-const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the speaker task, which exits on request.
 pub(super) const SPEAKER_TASK: &str = "BGP speaker";
 
@@ -95,33 +77,27 @@ impl Daemon {
     pub(super) async fn shut_down(mut self, tasks: &mut Tasks) {
         // A reload must not add VIPs or peers from here on.
         self.reloader.abort();
-        self.hand_over().await;
 
-        // A drained node must stop attracting traffic, so it does not use Graceful Restart.
-        let graceful_restart = if self.speaker.is_draining() { GracefulRestart::Off } else { self.graceful_restart };
-        let keeps_vips = graceful_restart == GracefulRestart::RoutesAndVips;
-        if keeps_vips {
-            tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
+        let mut keeps_vips = false;
+        let mut next_step = Some(Step::FIRST);
+        while let Some(step) = next_step {
+            match step {
+                Step::HandOver => self.hand_over().await,
+                Step::LeaveSuccession => _ = timeout_at(now() + SUCCESSOR_TIMEOUT, self.liveness.released()).await,
+                Step::CloseSessions => keeps_vips = self.close_sessions(tasks).await,
+                Step::StopPlacement => self.stop_placement().await,
+                Step::Unbind => unbind(&self.facts, &mut self.announcer).await,
+                Step::Release => self.release(keeps_vips).await,
+            }
+            next_step = step.next(keeps_vips);
         }
-        self.close_sessions(tasks, graceful_restart).await;
-        if keeps_vips {
-            // The routers still send traffic here, so the addresses and Node labels stay.
-            self.elections.release(now() + RELEASE_TIMEOUT).await;
-            return;
+        // No other node depends on the cleanup. The Node labels stay if the addresses do.
+        if !keeps_vips {
+            self.cleanup.wait().await;
         }
-
-        self.stop_placement().await;
-
-        // Unbind before releasing, so that the next owner never shares an address with this node.
-        unbind(&self.facts, &mut self.announcer).await;
-
-        let release_placement = self.placement.as_mut().map(placement::ShutdownHandle::release);
-        let release_leases = self.elections.release(now() + RELEASE_TIMEOUT);
-        tokio::join!(release_leases, OptionFuture::from(release_placement));
-        self.cleanup.wait().await;
     }
 
-    /// Offers the leases to healthy nodes, and waits until no leader depends on this node as its only successor.
+    /// Offers the leases to healthy nodes.
     async fn hand_over(&mut self) {
         let move_addresses = self.placement.as_mut().map(placement::ShutdownHandle::hand_over);
         let handover = self.elections.hand_over(OptionFuture::from(move_addresses));
@@ -132,13 +108,17 @@ impl Daemon {
                 "handover timed out; shutting down without a new owner"
             );
         }
-
-        // A leader that loses its only successor stops serving, so give it time to stop relying on this node.
-        timeout_at(now() + SUCCESSOR_TIMEOUT, self.liveness.released()).await;
     }
 
-    /// Stops the speaker, and waits until its task has exited.
-    async fn close_sessions(&mut self, tasks: &mut Tasks, graceful_restart: GracefulRestart) {
+    /// Stops the speaker, and waits until its task has exited. Returns whether the VIPs stay for the next process.
+    async fn close_sessions(&mut self, tasks: &mut Tasks) -> bool {
+        // A drained node must stop attracting traffic, so it does not use Graceful Restart.
+        let graceful_restart = if self.speaker.is_draining() { GracefulRestart::Off } else { self.graceful_restart };
+        let keeps_vips = graceful_restart == GracefulRestart::RoutesAndVips;
+        if keeps_vips {
+            tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
+        }
+
         let deadline = now() + CLOSE_TIMEOUT;
         if graceful_restart == GracefulRestart::Off {
             self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
@@ -152,6 +132,7 @@ impl Daemon {
         if result.is_none() {
             tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions");
         }
+        keeps_vips
     }
 
     /// Stops placement, which may leave addresses without a successor bound for the next process.
@@ -163,6 +144,14 @@ impl Daemon {
             self.elections.keep_services();
             self.placement = None;
         }
+    }
+
+    /// Releases the leases. The membership ends too, unless the addresses stay bound.
+    async fn release(&mut self, keeps_vips: bool) {
+        let placement = if keeps_vips { None } else { self.placement.as_mut() };
+        let release_placement = placement.map(placement::ShutdownHandle::release);
+        let release_leases = self.elections.release(now() + RELEASE_TIMEOUT);
+        tokio::join!(release_leases, OptionFuture::from(release_placement));
     }
 }
 
@@ -194,28 +183,13 @@ async fn unbind(facts: &publish::Sender<Facts>, announcer: &mut publish::Receive
     }
 }
 
-/// Whether the announcer has yet to remove a VIP. It repeats a request that has timed out, but a refusal is final.
-fn is_unbinding(facts: &Facts, state: &AnnouncerState) -> bool {
-    state.bound.iter().any(|vip| {
-        // An address of a previous run stays while its Service may not be listed yet.
-        let may_be_claimed = facts.is_incomplete && facts.claims_of(*vip).next().is_none();
-        let is_refused = state.failures.get(vip).is_some_and(|failure| !is_kernel_timeout(failure));
-        !is_foreign(facts, *vip) && !may_be_claimed && !is_refused
-    })
-}
-
-/// Whether the address stays bound for another process on this node.
-fn is_foreign(facts: &Facts, vip: Vip) -> bool {
-    facts.claims_of(vip).any(|claim| facts.leftovers(claim) == Leftovers::Foreign)
-}
-
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
 
     use super::*;
     use crate::base::observed::BindFailure;
-    use crate::base::vip::{Claim, Grant, Nodes};
+    use crate::base::vip::{Claim, Grant, Leftovers, Nodes, Vip};
 
     fn vip(last: u8) -> Vip {
         Vip::new([192, 0, 2, last].into())

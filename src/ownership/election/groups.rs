@@ -139,9 +139,9 @@ impl ElectionsHandle {
     }
 
     /// Releases the remaining leases, waiting until `deadline` at most.
-    pub(crate) async fn release(self, deadline: Instant) {
-        let control_plane = OptionFuture::from(self.control_plane.map(|releaser| releaser.release(deadline)));
-        let services = OptionFuture::from(self.services.releaser.map(|releaser| releaser.release(deadline)));
+    pub(crate) async fn release(&mut self, deadline: Instant) {
+        let control_plane = OptionFuture::from(self.control_plane.take().map(|releaser| releaser.release(deadline)));
+        let services = OptionFuture::from(self.services.releaser.take().map(|releaser| releaser.release(deadline)));
         tokio::join!(control_plane, services);
     }
 }

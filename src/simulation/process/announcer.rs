@@ -75,11 +75,6 @@ impl Announcer {
         self.directives.announcement(&vip).filter(|announcement| !announcement.tenure.yields())?.term
     }
 
-    pub(super) fn is_idle(&self, context: &Context<'_>) -> bool {
-        let has_grace_period = self.arp.is_some() && !self.state.backend.outstanding.is_empty();
-        self.probing.is_none() && !has_grace_period && !context.is_due(self.deadline)
-    }
-
     /// Returns whether the state has changed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, facts: &Facts) -> bool {
         let now = context.now;

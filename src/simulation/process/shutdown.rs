@@ -1,89 +1,97 @@
-//! The steps after SIGTERM, with the order and the timeouts of the daemon's shutdown.
+//! Runs the shipped steps after SIGTERM, as `daemon::app::shutdown` does. Graceful Restart is off, and no connections
+//! are forwarded.
 
 use std::time::Duration;
 
 use super::election::Phase;
 use super::{Context, Output, Process};
+use crate::announcer::unbinding::is_unbinding;
 use crate::base::time::Instant;
+use crate::ownership::shutdown_order::{CLOSE_TIMEOUT, HANDOVER_TIMEOUT, RELEASE_TIMEOUT, SUCCESSOR_TIMEOUT, Step};
+use crate::simulation::api::Purpose;
 use crate::simulation::defect::Defect;
 use crate::simulation::trace::Level;
+use crate::simulation::world::earliest;
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Step {
-    /// Hands over the control-plane lease and the Services' addresses.
-    MoveAddresses,
-    /// Hands over the Services lease too.
-    HandOver,
-    /// Waits until no leader has this node as its only successor.
-    LeaveSuccession,
-    Withdraw,
-    Unbind,
-    Release,
-}
+const KEEPS_VIPS: bool = false;
+const AWAITS_CONNECTIONS: bool = false;
 
-/// The current step, and when it times out.
 #[derive(Clone, Copy)]
 pub(super) struct Shutdown {
     step: Step,
-    pub(super) deadline: Instant,
+    timeout_at: Option<Instant>,
+    /// Until when the handover of the Services lease waits for the addresses to move. `None` once it has begun.
+    moves_until: Option<Instant>,
+}
+
+impl Shutdown {
+    pub(super) fn deadline(self) -> Option<Instant> {
+        earliest(self.timeout_at, self.moves_until)
+    }
 }
 
 impl Process {
     pub(super) fn terminate(&mut self, context: &mut Context<'_>) {
         match self.settings.topology.defect {
             _ if self.shutdown.is_some() => {}
-            Some(Defect::NoHandover) => self.begin(context, Step::Withdraw),
+            Some(Defect::NoHandover) => self.begin(context, Step::CloseSessions),
             Some(Defect::EarlyRelease) => {
                 self.elections[0].release(context);
-                self.shutdown = Some(Shutdown { step: Step::HandOver, deadline: context.now + Duration::from_secs(3) });
+                let timeout_at = Some(context.now + Duration::from_secs(3));
+                self.shutdown = Some(Shutdown { step: Step::HandOver, timeout_at, moves_until: None });
             }
-            _ => self.begin(context, Step::MoveAddresses),
+            _ => self.begin(context, Step::FIRST),
         }
     }
 
     /// Goes on to the next step for as long as the current one is complete or has timed out.
     pub(super) fn run_shutdown(&mut self, context: &mut Context<'_>) {
-        while let Some(Shutdown { step, deadline }) = self.shutdown
-            && (context.now >= deadline || self.is_complete(context, step))
+        self.hand_over_services_lease(context);
+        while let Some(Shutdown { step, timeout_at, .. }) = self.shutdown
+            && (context.is_due(timeout_at) || self.is_complete(context, step))
         {
-            match step {
-                Step::MoveAddresses => self.begin(context, Step::HandOver),
-                Step::HandOver => self.begin(context, Step::LeaveSuccession),
-                Step::LeaveSuccession => self.begin(context, Step::Withdraw),
-                Step::Withdraw => self.begin(context, Step::Unbind),
-                Step::Unbind => self.begin(context, Step::Release),
-                Step::Release => return context.outputs.push(Output::Exit),
-            }
+            let Some(next) = step.next(KEEPS_VIPS) else { return context.outputs.push(Output::Exit) };
+            self.begin(context, next);
+        }
+    }
+
+    fn hand_over_services_lease(&mut self, context: &Context<'_>) {
+        let (Some(shutdown), Some(placement)) = (&mut self.shutdown, &self.placement) else { return };
+        let Some(moves_until) = shutdown.moves_until else { return };
+        if context.now >= moves_until || placement.placer.is_handed_over(context.now) {
+            shutdown.moves_until = None;
+            self.election(Purpose::Services).hand_over(context);
         }
     }
 
     fn begin(&mut self, context: &mut Context<'_>, step: Step) {
         context.log(Level::Events, format_args!("shutdown: {step:?}"));
         let now = context.now;
-        let timeout_millis = match step {
-            Step::MoveAddresses => {
-                self.elections[0].hand_over(context);
-                5000
-            }
+        let mut moves_until = None;
+        let timeout = match step {
             Step::HandOver => {
-                if let Some(services) = self.elections.get_mut(1) {
-                    services.hand_over(context);
+                self.elections[0].hand_over(context);
+                if self.placement.is_some() {
+                    moves_until = Some(now + self.settings.lease(Purpose::Services).duration);
                 }
-                10_000
+                Some(HANDOVER_TIMEOUT)
             }
-            Step::LeaveSuccession => 2000,
-            Step::Withdraw => {
+            Step::LeaveSuccession => Some(SUCCESSOR_TIMEOUT),
+            Step::CloseSessions => {
                 context.host.session.close(None);
-                1500
+                Some(CLOSE_TIMEOUT)
             }
-            Step::Unbind => {
+            Step::StopPlacement => {
                 if let Some(placement) = &mut self.placement {
                     placement.placer.decide_lingering(now);
                     placement.publish(now, &mut self.facts);
                 }
+                None
+            }
+            Step::Unbind => {
                 self.facts.is_leaving = true;
                 self.announcer.deadline = Some(now);
-                10_000
+                None
             }
             Step::Release => {
                 self.elections[0].release(context);
@@ -93,25 +101,27 @@ impl Process {
                     placement.placer.agent.release();
                     self.elections[1].release(context);
                 }
-                2000
+                Some(RELEASE_TIMEOUT)
             }
         };
-        self.shutdown = Some(Shutdown { step, deadline: now + Duration::from_millis(timeout_millis) });
+        self.shutdown = Some(Shutdown { step, timeout_at: timeout.map(|timeout| now + timeout), moves_until });
         self.invalidate(now);
     }
 
     fn is_complete(&self, context: &Context<'_>, step: Step) -> bool {
-        let placement = self.placement.as_ref();
         let mut phases = self.elections.iter().map(|election| election.phase);
         match step {
-            Step::MoveAddresses => placement.is_none_or(|placement| placement.placer.is_handed_over(context.now)),
             Step::HandOver => phases.all(|phase| phase == Phase::HandedOver),
             Step::LeaveSuccession => !self.heartbeats.evidence.is_sole_successor,
-            Step::Withdraw => context.host.session.received.is_empty(),
-            Step::Unbind => self.announcer.is_idle(context),
+            Step::CloseSessions => context.host.session.received.is_empty(),
+            Step::StopPlacement => true,
+            Step::Unbind => {
+                !context.is_due(self.announcer.deadline) && !is_unbinding(&self.facts, &self.announcer.state)
+            }
             Step::Release => {
-                let has_left = placement
-                    .is_none_or(|placement| placement.placer.stays_bound() || placement.placer.is_released(false));
+                let placer = self.placement.as_ref().map(|placement| &placement.placer);
+                let has_left =
+                    placer.is_none_or(|placer| placer.stays_bound() || placer.is_released(AWAITS_CONNECTIONS));
                 has_left && phases.all(|phase| phase != Phase::Releasing)
             }
         }
