@@ -1,7 +1,7 @@
 //! How long routers may keep this node's routes after it fails, and when they are known to have dropped them. A
 //! successor's routes must beat them until then.
 
-mod sync;
+pub(crate) mod sync;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -21,6 +21,7 @@ mod member;
 mod placement;
 mod settings;
 mod shutdown;
+mod sync;
 
 use std::fmt;
 use std::rc::Rc;
@@ -49,6 +50,7 @@ pub(super) use placement::MemberLease;
 use placement::Placement;
 pub(super) use settings::Settings;
 use shutdown::Shutdown;
+use sync::SyncTracker;
 
 /// Identifies one run of the vipcast process on a node.
 #[derive(Clone, Copy, Debug)]
@@ -163,6 +165,7 @@ struct Process {
     settings: Rc<Settings>,
     heartbeats: Heartbeats,
     health: HealthMonitor,
+    sync: SyncTracker,
     /// The election for the control plane, and that for Services if there are any.
     elections: Vec<Election>,
     placement: Option<Placement>,
@@ -180,6 +183,7 @@ impl Program for Process {
             return self.heartbeats.deadline;
         }
         let mut deadline = earliest(self.heartbeats.deadline, self.health.deadline);
+        deadline = earliest(deadline, self.sync.deadline);
         deadline = self.elections.iter().map(Election::deadline).fold(deadline, earliest);
         deadline = earliest(deadline, self.placement.as_ref().and_then(|placement| placement.deadline));
         deadline = earliest(deadline, self.shutdown.and_then(Shutdown::deadline));
@@ -212,6 +216,7 @@ impl Program for Process {
             self.dispatch(context, input);
         }
         self.run_health(context);
+        self.run_sync(context);
         self.run_elections(context);
         self.run_placement(context);
         self.run_announcer(context);
@@ -227,6 +232,7 @@ impl Process {
             settings: settings.clone(),
             heartbeats: Heartbeats::new(now, identity, settings),
             health: HealthMonitor::new(now, settings),
+            sync: SyncTracker::new(now, settings),
             elections: purposes.map(|purpose| Election::new(now, identity, purpose, settings)).collect(),
             placement: has_services.then(|| Placement::new(now, identity, settings)),
             facts: Facts {
@@ -260,12 +266,6 @@ impl Process {
         if let Some(placement) = &mut self.placement {
             placement.invalidate(now);
         }
-    }
-
-    /// A simpler rule than the daemon's, which also covers sessions that it cannot see.
-    fn is_synced(&self, host: &Host) -> bool {
-        let has_closed_cleanly = self.facts.is_leaving && host.session.received.is_empty();
-        (host.session.is_established || has_closed_cleanly) && !self.heartbeats.evidence.path.is_down()
     }
 
     fn dispatch(&mut self, context: &mut Context<'_>, input: Input) {
@@ -331,8 +331,16 @@ impl Process {
         }
     }
 
+    fn run_sync(&mut self, context: &Context<'_>) {
+        let is_closing = self.shutdown.is_some_and(Shutdown::has_closed_sessions);
+        let is_changed = self.sync.poll(context.now, &context.host.session, &self.heartbeats.evidence, is_closing);
+        if is_changed {
+            self.invalidate(context.now);
+        }
+    }
+
     fn run_elections(&mut self, context: &mut Context<'_>) {
-        let is_synced = self.is_synced(context.host);
+        let is_synced = self.sync.is_synced;
         for election in &mut self.elections {
             if !context.is_due(election.deadline()) {
                 continue;
@@ -354,7 +362,7 @@ impl Process {
     }
 
     fn run_placement(&mut self, context: &mut Context<'_>) {
-        let is_synced = self.is_synced(context.host);
+        let is_synced = self.sync.is_synced;
         let Some(placement) = &mut self.placement else { return };
         if !context.is_due(placement.deadline) {
             return;

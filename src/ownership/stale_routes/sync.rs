@@ -15,7 +15,7 @@ const UNSEEN_SESSION_DELAY: Duration = Duration::from_secs(120);
 
 /// How far this node's packets get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reachability {
+pub(crate) enum Reachability {
     Full,
     /// The node's routers answer, but cannot reach other racks.
     RackOnly,
@@ -23,7 +23,7 @@ pub(super) enum Reachability {
 }
 
 impl Reachability {
-    pub(super) fn of(evidence: &Evidence) -> Self {
+    pub(crate) fn of(evidence: &Evidence) -> Self {
         if evidence.path.is_down() {
             Self::None
         } else if evidence.is_isolated || evidence.own.as_ref().is_some_and(Contact::has_lost_uplink) {
@@ -51,7 +51,7 @@ enum PeerSync {
 
 /// The history of this node's sessions and of its path.
 #[derive(Debug)]
-pub(super) struct RouterSync {
+pub(crate) struct RouterSync {
     /// When the peers have dropped the sessions of a previous process.
     previous_sessions_end: Instant,
     peers: BTreeMap<PeerKey, PeerSync>,
@@ -63,7 +63,7 @@ pub(super) struct RouterSync {
 }
 
 impl RouterSync {
-    pub(super) fn new(now: Instant, hold_time: Duration) -> Self {
+    pub(crate) fn new(now: Instant, hold_time: Duration) -> Self {
         Self {
             previous_sessions_end: now + if hold_time.is_zero() { STALE_ROUTE_LIFETIME } else { hold_time },
             peers: BTreeMap::new(),
@@ -73,7 +73,7 @@ impl RouterSync {
         }
     }
 
-    pub(super) fn update(&mut self, now: Instant, peers: &BTreeMap<PeerKey, PeerStatus>, reachability: Reachability) {
+    pub(crate) fn update(&mut self, now: Instant, peers: &BTreeMap<PeerKey, PeerStatus>, reachability: Reachability) {
         self.peers.retain(|key, _| peers.contains_key(key));
         for (key, status) in peers {
             let state = self.peers.entry(key.clone()).or_insert(PeerSync::Unseen);
@@ -96,7 +96,7 @@ impl RouterSync {
     }
 
     /// From when the node is synced if nothing changes. `None` if that needs a change.
-    pub(super) fn synced_at(&self) -> Option<Instant> {
+    pub(crate) fn synced_at(&self) -> Option<Instant> {
         let has_had_session = self.peers.values().any(|peer| *peer != PeerSync::Unseen);
         if !has_had_session || self.reachability != Reachability::Full {
             return None;

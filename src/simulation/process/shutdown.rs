@@ -28,6 +28,10 @@ impl Shutdown {
     pub(super) fn deadline(self) -> Option<Instant> {
         earliest(self.timeout_at, self.moves_until)
     }
+
+    pub(super) const fn has_closed_sessions(self) -> bool {
+        !matches!(self.step, Step::HandOver | Step::LeaveSuccession)
+    }
 }
 
 impl Process {

@@ -1,0 +1,67 @@
+//! Shows the simulated BGP session to the shipped `RouterSync`, as `stale_routes::watch_sync` does.
+
+use super::settings::Settings;
+use crate::base::peer::BGP_PORT;
+use crate::base::time::Instant;
+use crate::ownership::liveness::Evidence;
+use crate::ownership::stale_routes::sync::{Reachability, RouterSync};
+use crate::protocols::bgp::fsm::StateName;
+use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
+use crate::simulation::host::Session;
+use crate::simulation::scenario::CONTROL_PLANE;
+
+const ROUTER: [u8; 4] = [10, 0, 0, 254];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Observation {
+    is_established: bool,
+    has_routes: bool,
+    reachability: Reachability,
+}
+
+/// Follows whether the router has just the routes that this node advertises.
+pub(super) struct SyncTracker {
+    sync: RouterSync,
+    last_observation: Option<Observation>,
+    pub(super) is_synced: bool,
+    pub(super) deadline: Option<Instant>,
+}
+
+impl SyncTracker {
+    pub(super) fn new(now: Instant, settings: &Settings) -> Self {
+        let sync = RouterSync::new(now, settings.config.bgp.hold_time);
+        Self { sync, last_observation: None, is_synced: false, deadline: None }
+    }
+
+    /// Returns whether [`Self::is_synced`] has changed. `is_closing` is set once the shutdown has closed the session.
+    pub(super) fn poll(&mut self, now: Instant, session: &Session, evidence: &Evidence, is_closing: bool) -> bool {
+        let has_routes = !session.received.is_empty() || (!is_closing && !session.sent.is_empty());
+        // The speaker withdraws its routes before it closes a session, whereas the model closes at once.
+        let was_established = self.last_observation.is_some_and(|last| last.is_established);
+        let is_established = session.is_established || (is_closing && was_established && !has_routes);
+        let observation = Observation { is_established, has_routes, reachability: Reachability::of(evidence) };
+        if self.last_observation.replace(observation) != Some(observation) {
+            let key = PeerKey { host: PeerHost::Address(ROUTER.into()), port: BGP_PORT };
+            self.sync.update(now, &[(key, peer_status(now, observation))].into(), observation.reachability);
+        }
+
+        let was_synced = self.is_synced;
+        let synced_at = self.sync.synced_at();
+        self.is_synced = synced_at.is_some_and(|at| at <= now);
+        self.deadline = if self.is_synced { None } else { synced_at };
+        self.is_synced != was_synced
+    }
+}
+
+fn peer_status(now: Instant, observation: Observation) -> PeerStatus {
+    let has_password = false;
+    let mut status = PeerStatus::unknown(now, has_password);
+    if observation.is_established {
+        status.state = StateName::Established;
+    }
+    if observation.has_routes {
+        // Which routes they are does not matter.
+        status.outstanding.insert(Settings::vip(CONTROL_PLANE).network());
+    }
+    status
+}
