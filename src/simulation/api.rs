@@ -119,6 +119,8 @@ pub(super) enum ApiError {
     /// A conflict after an earlier attempt, which may still be applied.
     UncertainConflict,
     Forbidden,
+    /// An admission webhook has rejected the write.
+    Rejected,
     /// A refused connection or a timeout. A write may still be applied.
     Unavailable,
 }

@@ -56,6 +56,8 @@ pub(super) enum FaultKind {
     WatchStall(usize),
     /// The API denies all requests for candidate Leases.
     CandidatesDenied,
+    /// An admission webhook rejects all writes of the Leases for which the nodes hold an election.
+    ElectionWritesRejected,
     /// The node's own API server restarts, and its requests go to another one.
     LocalApiRestart(usize),
     /// etcd is frozen. It applies the waiting requests when it resumes.

@@ -319,6 +319,9 @@ impl Scenario {
         if self.topology.store == LeaseStore::Members {
             // Members require less skew than a step causes.
             faults.retain(|fault| !matches!(fault.kind, FaultKind::WallClockStep(_)));
+        } else if matches!(self.seed % 30, 10 | 11) {
+            let start = self.time_during(&faults[0]);
+            faults.push(Fault { kind: FaultKind::ElectionWritesRejected, start, duration: self.fault_duration() });
         }
         faults
     }

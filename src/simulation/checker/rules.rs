@@ -370,6 +370,7 @@ impl Rules<'_> {
             | FaultKind::WallClockStep(_)
             | FaultKind::WatchStall(_)
             | FaultKind::CandidatesDenied
+            | FaultKind::ElectionWritesRejected
             | FaultKind::Annotation
             | FaultKind::ApiStall
             | FaultKind::ApiRestart { .. }

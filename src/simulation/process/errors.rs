@@ -18,6 +18,10 @@ impl ApiError {
             Self::Conflict => CallError::Answer(Rejection::Conflict),
             Self::UncertainConflict => CallError::Answer(Rejection::Doubled),
             Self::Forbidden => CallError::Denied("forbidden".to_owned()),
+            Self::Rejected => {
+                let message = "denied by an admission webhook".to_owned();
+                CallError::Answer(Rejection::Other { code: 400, reason: "BadRequest".to_owned(), message })
+            }
             Self::Unavailable => CallError::Failed("unavailable".to_owned()),
         }
     }

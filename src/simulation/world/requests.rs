@@ -110,6 +110,10 @@ impl World {
         if matches!(call.caller, Caller::Candidacy(_)) && self.network.has(FaultKind::CandidatesDenied) {
             return Err(ApiError::Forbidden);
         }
+        let is_election_write = matches!(call.request, Request::Put { name: LeaseName::Election(_), .. });
+        if is_election_write && self.network.has(FaultKind::ElectionWritesRejected) {
+            return Err(ApiError::Rejected);
+        }
         let response = self.store.execute(call.request.clone());
         if let (Request::Put { name, content, .. }, Ok(_)) = (&call.request, &response) {
             let node = call.sender.node;
