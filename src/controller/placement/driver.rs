@@ -78,27 +78,6 @@ impl PlacementSetup {
     }
 }
 
-/// Whether a lease has another holder than before. A renewal does not count.
-fn has_new_holder(elections: &Elections, earlier: &Elections) -> bool {
-    elections.all.changes_since(&earlier.all).any(|change| match (change.old, change.new) {
-        (Some(old), Some(new)) => !has_same_holder(old, new),
-        (old, new) => old.is_some() != new.is_some(),
-    })
-}
-
-fn has_same_holder(old: &ElectionState, new: &ElectionState) -> bool {
-    let is_same_leadership = match (&old.leadership, &new.leadership) {
-        (
-            Leadership::Held { term, successor, .. },
-            Leadership::Held { term: new_term, successor: new_successor, .. },
-        ) => term == new_term && successor == new_successor,
-        (Leadership::Follower { holder, .. }, Leadership::Follower { holder: new_holder, .. }) => holder == new_holder,
-        (Leadership::Held { .. }, Leadership::Follower { .. })
-        | (Leadership::Follower { .. }, Leadership::Held { .. }) => false,
-    };
-    old.holder == new.holder && is_same_leadership
-}
-
 /// The store session for this node's member Lease.
 struct MemberSession {
     store: Box<dyn LeaseStore>,
@@ -438,6 +417,27 @@ impl Driver {
         };
         self.shutdown_progress.set(progress);
     }
+}
+
+/// Whether a lease has another holder than before. A renewal does not count.
+fn has_new_holder(elections: &Elections, earlier: &Elections) -> bool {
+    elections.all.changes_since(&earlier.all).any(|change| match (change.old, change.new) {
+        (Some(old), Some(new)) => !has_same_holder(old, new),
+        (old, new) => old.is_some() != new.is_some(),
+    })
+}
+
+fn has_same_holder(old: &ElectionState, new: &ElectionState) -> bool {
+    let is_same_leadership = match (&old.leadership, &new.leadership) {
+        (
+            Leadership::Held { term, successor, .. },
+            Leadership::Held { term: new_term, successor: new_successor, .. },
+        ) => term == new_term && successor == new_successor,
+        (Leadership::Follower { holder, .. }, Leadership::Follower { holder: new_holder, .. }) => holder == new_holder,
+        (Leadership::Held { .. }, Leadership::Follower { .. })
+        | (Leadership::Follower { .. }, Leadership::Held { .. }) => false,
+    };
+    old.holder == new.holder && is_same_leadership
 }
 
 /// A store session that is either idle or busy with one request.
