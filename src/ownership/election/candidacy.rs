@@ -3,18 +3,18 @@
 //! [`super::candidates`] explains candidate Leases. The writer and the watcher open their own sessions on the lease
 //! store, so they never block the election or wait for it.
 
+mod annotations;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
+use self::annotations::{HEARTBEAT, PEERING, PRIORITY, StoredPriority, WITHDRAWN, decode_for, encode_for};
 use super::candidates::{self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, REASON, SESSIONS};
 use super::directory::{CandidateReport, Directory, Rivals, WithdrawnTerms};
 use super::lease::moment;
@@ -29,13 +29,6 @@ use crate::integrations::kube::{CallError, Rejection, Selector, WatchScope, Watc
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{Client, Contact, Liveness};
 use crate::settings::{LeaseConfig, Priority};
-
-/// The annotation with the candidate's instance ID and peering, as JSON. It is absent without BGP.
-const PEERING: &str = "vipcast.io/peering";
-/// The annotation with the candidate's instance ID and confirmed withdrawals, as JSON. It is absent if there are none.
-const WITHDRAWN: &str = "vipcast.io/withdrawn";
-/// The annotation with a [`StoredPriority`]. It is absent for the default priority without fail-back.
-const PRIORITY: &str = "vipcast.io/priority";
 
 /// What the candidacy for the Services lease shares with Service placement, which needs to know whether any
 /// candidate is too old to take part in it (the *census*).
@@ -322,58 +315,6 @@ pub(crate) struct CandidateOutputs {
     pub(crate) others: publish::Sender<OtherCandidates>,
     /// All recently seen candidates.
     pub(crate) all: publish::Sender<Vec<OtherNode>>,
-}
-
-// The annotations of a candidate Lease that are valid for one process only.
-//
-// An older release preserves annotations that it does not know. Each value therefore includes the instance ID of its
-// writer, and is ignored if the Lease names another instance.
-
-/// The annotation with the candidate's instance ID and heartbeat addresses, as JSON.
-const HEARTBEAT: &str = "vipcast.io/heartbeat";
-
-/// The JSON form of a [`Priority`].
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct StoredPriority {
-    /// The process that it applies to.
-    instance: String,
-    priority: u8,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    failback_seconds: Option<u32>,
-}
-
-impl StoredPriority {
-    /// The annotation's value. `None` for the default priority, which is not stored.
-    fn encode(instance: &str, priority: Priority) -> Option<String> {
-        if priority == Priority::default() {
-            return None;
-        }
-        let failback_seconds = priority.failback.and_then(|delay| delay.as_secs().try_into().ok());
-        let stored = Self { instance: instance.to_owned(), priority: priority.value, failback_seconds };
-        serde_json::to_string(&stored).ok()
-    }
-
-    /// Parses the annotation, unless a process other than `instance` wrote it.
-    fn decode(instance: &str, text: &str) -> Option<Priority> {
-        let stored = serde_json::from_str::<Self>(text).ok()?;
-        if stored.instance != instance {
-            return None;
-        }
-        let failback = stored.failback_seconds.map(|seconds| Duration::from_secs(seconds.into()));
-        Some(Priority { value: stored.priority, failback })
-    }
-}
-
-/// Encodes `value` as the JSON pair `[instance, value]`. Returns `None` if there is no value.
-fn encode_for(instance: &str, value: Option<&impl Serialize>) -> Option<String> {
-    serde_json::to_string(&(instance, value?)).ok()
-}
-
-/// Decodes an annotation, unless a process other than `instance` wrote it.
-fn decode_for<T: DeserializeOwned>(instance: &str, text: Option<&String>) -> Option<T> {
-    let (author, value): (String, T) = serde_json::from_str(text?).ok()?;
-    (author == instance).then_some(value)
 }
 
 impl CandidateOutputs {
