@@ -13,6 +13,9 @@ use crate::base::vip::Peering;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::Config;
 
+/// How often a silent session is checked, because a received message causes no event.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Follows this node's AS numbers. The value is `None` without BGP.
 pub(crate) fn watch_peering(
     config: &Config,
@@ -34,15 +37,6 @@ pub(crate) fn watch_peering(
     receiver
 }
 
-/// Follows the number of established sessions whose router has fallen silent.
-pub(crate) fn watch_silent_sessions(
-    peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
-) -> publish::Receiver<usize> {
-    let (sender, receiver) = publish::channel(0);
-    tokio::spawn(publish_silent_count(peers, sender));
-    receiver
-}
-
 /// This node's AS and those of its routers, which decide whether routers can compare the MED of two nodes.
 fn summarize_peering(default_local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
     // A peer can have a local AS of its own. If the sessions differ in that, the first one stands for the node,
@@ -61,13 +55,17 @@ fn summarize_peering(default_local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus
     peering
 }
 
-// Counts the established BGP sessions whose router has fallen silent.
-//
-// When a router hangs or loses power, the nodes' hold timers expire up to a keepalive interval apart. A node that has
-// not noticed yet must not look like a better leader than one that has.
-
-/// How often a silent session is checked, because a received message causes no event.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Follows the number of established sessions whose router has fallen silent.
+///
+/// When a router hangs or loses power, the nodes' hold timers expire up to a keepalive interval apart. A node that has
+/// not noticed yet must not look like a better leader than one that has.
+pub(crate) fn watch_silent_sessions(
+    peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+) -> publish::Receiver<usize> {
+    let (sender, receiver) = publish::channel(0);
+    tokio::spawn(publish_silent_count(peers, sender));
+    receiver
+}
 
 /// When the router has missed two KEEPALIVEs. No other node's hold timer expires earlier.
 fn silent_at(status: &PeerStatus) -> Option<Instant> {

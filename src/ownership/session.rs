@@ -26,6 +26,7 @@ mod absence;
 mod fence;
 mod flap_damping;
 mod holdover;
+mod instance;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,11 +44,14 @@ pub use fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
 #[cfg(feature = "daemon")]
 pub(crate) use fence::{STALE_ROUTE_LIFETIME, configured_standby_prepend, holdover_prepend};
 use flap_damping::{FlapDamping, Heartbeats};
+pub(crate) use instance::{Relation, is_same_holder, is_same_host};
 
 /// The number of requests per retry period while the lease store fails.
 const RETRIES_PER_PERIOD: u32 = 4;
 /// The fewest retry periods that an owner gets to renew after an outage of the lease store.
 const MIN_RECOVERY_PERIODS: u32 = 2;
+/// How long routers may need to select the successor's route.
+const ROUTE_SELECTION_TIME: Duration = Duration::from_millis(500);
 
 /// In which announce modes an owner keeps serving while the lease store is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -312,83 +316,13 @@ impl Session {
     }
 }
 
-// The end of a planned move. The old owner serves until its successor has confirmed its announcement, and a little
-// longer. The elector learns of that from its Lease, and placement from the plan.
-
-/// How long routers may need to select the successor's route.
-const ROUTE_SELECTION_TIME: Duration = Duration::from_millis(500);
-
 /// When the old owner's grant ends at the latest, if the successor's announcement is confirmed at `confirmed_at`.
+///
+/// In a planned move, the old owner serves until that confirmation, and a little longer. The elector learns of it from
+/// its Lease, and placement from the plan.
 pub(crate) fn overlap_end(confirmed_at: Instant) -> Instant {
     // The withdrawal starts before the grant ends.
     confirmed_at + ROUTE_SELECTION_TIME + WITHDRAW_LEAD
-}
-
-// Tells apart the processes that use one node name, by their instance ID: `node/nonce.host.workload`.
-//
-// The reaction depends on the Lease. An election Lease can be shared by siblings, whereas a member Lease describes one
-// process, so a second one waits until it expires.
-
-/// The parts of an instance ID that outlast the process.
-#[derive(Clone, Copy, Debug)]
-struct Identity<'a> {
-    node: &'a str,
-    /// A hash of the boot ID and the network namespace.
-    host: &'a str,
-    /// A hash of the VIPs or the Service selector.
-    workload: Option<&'a str>,
-}
-
-impl<'a> Identity<'a> {
-    /// `None` for the IDs of earlier releases, which end after the nonce.
-    fn parse(instance: &'a str) -> Option<Self> {
-        let (node, process) = instance.rsplit_once('/')?;
-        let mut parts = process.splitn(3, '.');
-        let _nonce = parts.next();
-        let host = parts.next()?;
-        let workload = parts.next();
-        Some(Self { node, host, workload })
-    }
-}
-
-/// How two processes with the same node name are related.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Relation {
-    /// On the same host, with different VIPs.
-    Sibling,
-    /// On different hosts, or separated by a reboot.
-    OtherHost,
-}
-
-impl Relation {
-    /// `None` for different node names, for the same workload on one host, and for IDs of earlier releases.
-    pub(crate) fn between(first: &str, second: &str) -> Option<Self> {
-        let first = Identity::parse(first)?;
-        let second = Identity::parse(second)?;
-        let is_same_workload = first.workload? == second.workload?;
-
-        if first.node != second.node {
-            None
-        } else if first.host != second.host {
-            Some(Self::OtherHost)
-        } else if is_same_workload {
-            None
-        } else {
-            Some(Self::Sibling)
-        }
-    }
-}
-
-/// Whether two instance IDs name one process or siblings.
-pub(crate) fn is_same_holder(first: &str, second: &str) -> bool {
-    first == second || Relation::between(first, second) == Some(Relation::Sibling)
-}
-
-/// Whether two instance IDs name processes of one node on one running host.
-pub(crate) fn is_same_host(first: &str, second: &str) -> bool {
-    let Some(first) = Identity::parse(first) else { return false };
-    let Some(second) = Identity::parse(second) else { return false };
-    first.node == second.node && first.host == second.host
 }
 
 #[cfg(test)]

@@ -237,13 +237,10 @@ fn owned_claims(facts: &Facts, selects_owner: fn(&Owner) -> bool, vip: Vip) -> i
     claims.filter(|claim| !claim.nodes.is_placed() && !claim.via.is_routes())
 }
 
-// Follows which grants allow this node to advertise, and finds those that run out without a search of all.
-//
-// A *grant* is the permission, for example from a lease, to serve some addresses until a deadline. It is identified by
-// the [`Nodes`] that may serve under it.
-
-/// The grants that allow advertising. One that allows only binding does not count, because no other node could take its
-/// addresses over.
+/// The grants that allow advertising, each identified by the [`Nodes`] that may serve under it. One that allows only
+/// binding does not count, because no other node could take its addresses over.
+///
+/// It finds those that run out without a search of all.
 #[derive(Default)]
 struct ActiveGrants {
     /// When each ends, if ever.

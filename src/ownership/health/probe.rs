@@ -59,9 +59,6 @@ pub(crate) async fn probe(
     }
 }
 
-// Logs when the target of a health check becomes healthy or unhealthy. The target is this node's API server, or a
-// backend of the load balancer.
-
 /// How the last check is logged if it leaves the target unhealthy.
 #[derive(Clone, Copy, Debug)]
 enum FailureKind {
@@ -80,7 +77,8 @@ impl FailureKind {
     }
 }
 
-/// Suppresses repeated log lines while the target stays unhealthy.
+/// Logs when the target becomes healthy or unhealthy, and suppresses repeated lines while it stays unhealthy. The
+/// target is this node's API server, or a backend of the load balancer.
 #[derive(Debug, Default)]
 struct StateLog {
     /// The backend that is checked. `None` for the node's own check.
