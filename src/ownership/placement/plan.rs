@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::report::Epoch;
 use crate::base::keyed::Map;
 use crate::base::vip::FenceAttributes;
+use crate::ownership::election::record::LAST_TERM;
 use crate::wire::bgp::Origin;
 
 /// How many IPv6 addresses fit in the 256 KiB of one Lease's annotations.
@@ -54,6 +55,9 @@ pub(crate) struct Plan {
     pub(crate) epochs: BTreeMap<Node, Epoch>,
     /// Nodes that are shutting down and have no successor for their remaining addresses.
     pub(crate) stranded: BTreeSet<Node>,
+    /// The highest term of an entry that has left the plan. An address that returns continues above it, even if the
+    /// coordinator's clock is behind. A term per address would let the plan grow without bound.
+    pub(crate) removed_term: Option<u64>,
     pub(crate) entries: Map<IpAddr, Entry>,
 }
 
@@ -268,6 +272,9 @@ pub(crate) struct Document {
     /// The nodes that the lines refer to, each with its epoch.
     nodes: Vec<(String, Epoch)>,
     stranded: Vec<String>,
+    /// Older releases ignore it, and leave it out.
+    #[serde(default, rename = "removedTerm", skip_serializing_if = "Option::is_none")]
+    removed_term: Option<u64>,
     #[serde(flatten)]
     lines: Lines,
 }
@@ -281,6 +288,7 @@ impl Document {
             large: plan.is_large,
             nodes: plan.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
             stranded: plan.stranded.iter().map(ToString::to_string).collect(),
+            removed_term: plan.removed_term,
             lines: Lines::of(plan.entries.iter(), plan.epochs.keys()),
         }
     }
@@ -297,6 +305,7 @@ impl Document {
             is_suspended: self.suspended,
             is_large: self.large,
             stranded: self.stranded.into_iter().map(Node::from).collect(),
+            removed_term: self.removed_term.map(|term| term.min(LAST_TERM)),
             entries,
             epochs: nodes.into_iter().collect(),
         })

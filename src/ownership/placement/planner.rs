@@ -279,7 +279,11 @@ impl Planner {
         }
 
         let entries = self.cache.ledger.entries().clone();
-        let mut plan = Plan { barrier: round.barrier, entries, ..round.stored };
+        let removed_addresses = round.visited.iter().filter(|address| !entries.contains_key(*address));
+        let removed_entries = removed_addresses.filter_map(|address| round.stored.entries.get(address));
+        let removed_term = removed_entries.map(|entry| entry.term).chain(round.stored.removed_term).max();
+
+        let mut plan = Plan { barrier: round.barrier, removed_term, entries, ..round.stored };
         self.set_member_fields(&mut plan, round.inputs.roster);
         let deadline = [round.deadline, self.cache.wakeups.first()].into_iter().flatten().min();
         Decision { plan, revoke: round.revoke, unserved: self.cache.unserved.clone(), deadline }

@@ -115,10 +115,13 @@ impl Planner {
             History::Served => false,
             History::Unknown => !may_have_legacy_owner,
         };
+        // The address may have had an owner until this round, or at any earlier time.
+        let released_term = round.stored.entries.get(&address).map(|entry| entry.term);
+        let previous_term = released_term.or(round.stored.removed_term).unwrap_or(NO_PREVIOUS_TERM);
         let phase = Phase::Starting { since: round.revision };
         Entry {
             owner: node,
-            term: round.next_term(NO_PREVIOUS_TERM),
+            term: round.next_term(previous_term),
             fence: round.fences.at_rest(),
             needs_probe: self.uses_arp && is_new,
             phase,

@@ -1,4 +1,4 @@
-//! How many addresses a round evaluates.
+//! How many addresses a round evaluates, and which terms it assigns.
 
 use std::time::Duration;
 
@@ -33,10 +33,14 @@ struct Coordinator {
 impl Coordinator {
     /// One that has placed and settled all addresses.
     fn new(strategy: Strategy) -> Self {
+        Self::with_fence(strategy, Some(3))
+    }
+
+    fn with_fence(strategy: Strategy, fence: Option<u8>) -> Self {
         let [duration, renew_deadline, retry_period] = [5, 4, 1].map(Duration::from_secs);
         let lease = LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let mut this = Self {
-            planner: Planner::new(lease, "n0", strategy, Some(3), false),
+            planner: Planner::new(lease, "n0", strategy, fence, false),
             plan: Plan::default(),
             roster: Roster::default(),
             demands: (0..ADDRESSES).map(|number| (address(number), [demand(number)].into())).collect(),
@@ -144,4 +148,39 @@ fn a_removed_node_is_forgotten() {
     coordinator.roster.remove("n2");
     coordinator.round();
     assert!(!coordinator.planner.established_nodes.contains("n2"));
+}
+
+#[test]
+fn an_address_that_returns_to_the_plan_gets_a_higher_term_although_the_clock_stands_still() {
+    // The address is requested again while its release completes, or after it has left the plan.
+    for has_left_plan in [false, true] {
+        let mut coordinator = Coordinator::with_fence(Strategy::Spread, None);
+        let term = coordinator.plan.entries[&address(7)].term;
+        let demands = coordinator.demands.clone();
+        coordinator.demands.remove(&address(7));
+        coordinator.round();
+        if has_left_plan {
+            coordinator.settle();
+            // The next coordinator knows only the plan.
+            coordinator.planner = Coordinator::with_fence(Strategy::Spread, None).planner;
+        }
+
+        coordinator.demands = demands;
+        coordinator.settle();
+        assert_eq!(coordinator.plan.entries[&address(7)].term, term + 1, "{has_left_plan}");
+    }
+}
+
+#[test]
+fn an_address_whose_owner_fails_while_no_other_node_is_eligible_gets_a_higher_term() {
+    let mut coordinator = Coordinator::with_fence(Strategy::Spread, None);
+    let term = coordinator.plan.entries[&address(7)].term;
+    for node in NODES {
+        coordinator.report(node, |report| report.state = MemberState::Revoked);
+    }
+    coordinator.round();
+    assert_eq!((coordinator.plan.entries.len(), coordinator.plan.removed_term), (0, Some(term)));
+
+    coordinator.settle();
+    assert_eq!(coordinator.plan.entries[&address(7)].term, term + 1);
 }

@@ -140,6 +140,20 @@ fn origins_are_stored_beside_the_lines_that_older_releases_read() {
 }
 
 #[test]
+fn the_term_of_removed_entries_is_an_optional_field_in_both_forms() {
+    let text = WHOLE.replace(r#""addresses""#, r#""removedTerm":1790000009,"addresses""#);
+    let head = Head::decode(&text).unwrap();
+    assert_eq!((head.plan.removed_term, head.encode()), (Some(1_790_000_009), text.clone()));
+
+    let too_high = text.replace("1790000009", &u64::MAX.to_string());
+    assert_eq!(Head::decode(&too_high).unwrap().plan.removed_term, Some(u32::MAX.into()));
+
+    let mut sharded = settled(TINY, 8);
+    sharded.change(|plan| plan.removed_term = Some(7));
+    assert_eq!((sharded.list().form(), sharded.list().plan().unwrap().removed_term), (Form::Sharded, Some(7)));
+}
+
+#[test]
 fn a_damaged_plan_is_rejected_whole() {
     for (good, bad) in [("10.0.0.1 0", "10.0.0.1 2"), ("starting", "sleeping"), ("1790000000", "9790000000")] {
         assert_eq!(Head::decode(&WHOLE.replace(good, bad)), None, "{bad}");
@@ -205,7 +219,12 @@ fn long_name(number: usize) -> Node {
 
 fn longest_plan(addresses: usize) -> Plan {
     let epochs = (0..500).map(|number| (long_name(number), Epoch(1_790_000_000_000))).collect();
-    Plan { epochs, entries: (0..addresses).map(longest_entry).collect(), ..Plan::default() }
+    Plan {
+        epochs,
+        removed_term: Some(u32::MAX.into()),
+        entries: (0..addresses).map(longest_entry).collect(),
+        ..Plan::default()
+    }
 }
 
 #[test]
