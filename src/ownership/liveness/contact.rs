@@ -55,7 +55,7 @@ pub(crate) struct Contact {
     pub(super) uplink: Option<Uplink>,
     /// Whether the process reaches neither its gateway nor another node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_path_lost: bool,
+    pub(crate) is_path_lost: bool,
 }
 
 impl Contact {

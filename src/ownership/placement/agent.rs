@@ -430,7 +430,10 @@ impl Agent {
             self.profile.peering = None;
             return;
         }
-        self.profile.recovered = self.recoveries.update(at.now, profile);
+        if self.shares_path_loss(at.now) {
+            self.profile.suspected.insert(Impairment::Disconnected);
+        }
+        self.profile.recovered = self.recoveries.update(at.now, &self.profile);
         self.profile.reads_shards = true;
         self.update_mode(at, inputs);
 

@@ -315,7 +315,7 @@ impl<'a> Chooser<'a> {
     /// Whether `other` is healthier than `owner`, apart from the faults that they share.
     fn is_healthier_than(&self, other: &Member, owner: &ImpairedOwner<'_>, unit: &[&Demand]) -> bool {
         // Until the grace period ends, reports may have been delayed by an API outage.
-        let shared_faults = recovery::shared(owner.member, other, self.inputs.grace.until());
+        let shared_faults = recovery::shared(owner.member, other, self.inputs.roster, self.inputs.grace.until());
         // An owner without carrier serves nothing, so any node is better that has not just lost its connection too.
         if owner.lacks_carrier && !shared_faults.contains(&Impairment::Disconnected) {
             return true;

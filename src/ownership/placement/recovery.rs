@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::report::{Impairment, Profile};
-use super::roster::Member;
+use super::report::{Impairment, Profile, Report};
+use super::roster::{Member, Roster};
 use crate::base::backoff;
 use crate::base::time::Instant;
 
@@ -161,11 +161,21 @@ pub(super) fn was_recently_disconnected(profile: &Profile) -> bool {
     lists.iter().any(|impairments| impairments.contains(&Impairment::Disconnected))
 }
 
-/// The impairments of `owner` that are no reason to move an address to `other`, because that node suspects them too or
-/// has only just recovered from them.
+/// By how much the reports of one dead path can differ in time between nodes.
+pub(super) fn detection_lag(report: &Report) -> Duration {
+    report.duration() / DETECTION_LAG_DIVISOR
+}
+
+/// The impairments of `owner` that are no reason to move an address to `other`, because that node suspects them too,
+/// has only just recovered from them, or may be unable to report them.
 ///
 /// `grace_until` is the end of the grace period after the last API outage, if there has been one.
-pub(crate) fn shared(owner: &Member, other: &Member, grace_until: Option<Instant>) -> BTreeSet<Impairment> {
+pub(crate) fn shared(
+    owner: &Member,
+    other: &Member,
+    roster: &Roster,
+    grace_until: Option<Instant>,
+) -> BTreeSet<Impairment> {
     let profile = &other.report.profile;
     let mut impairments = profile.suspected.clone();
 
@@ -176,9 +186,13 @@ pub(crate) fn shared(owner: &Member, other: &Member, grace_until: Option<Instant
     if !failed_after_recovery {
         impairments.extend(&profile.recovered);
     }
-    let detection_lag = owner.report.duration() / DETECTION_LAG_DIVISOR;
-    if owner.failed_at.saturating_since(other.recovered_at) < detection_lag {
+    if owner.failed_at.saturating_since(other.recovered_at) < detection_lag(&owner.report) {
         impairments.extend(profile.recovered.get(&Impairment::Disconnected));
+    }
+
+    // The other node's report predates a fault that all nodes may have.
+    if roster.is_path_in_doubt() && !was_recently_disconnected(profile) {
+        impairments.insert(Impairment::Disconnected);
     }
 
     // Announcements fail on an interface without carrier, so the owner's failure to announce has the same cause.

@@ -50,6 +50,11 @@ impl Report {
     pub(crate) const fn duration(&self) -> Duration {
         Duration::from_secs(self.duration_seconds)
     }
+
+    /// Whether neither the node's gateway nor its peers answer, although the gateway used to.
+    pub(crate) fn has_lost_path(&self) -> bool {
+        self.contact.as_ref().is_some_and(|contact| contact.is_path_lost)
+    }
 }
 
 /// One uninterrupted membership of a node. Assignments are valid only for the epoch that they name.

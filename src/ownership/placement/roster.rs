@@ -4,13 +4,14 @@
 //! member that appears only in a list may have failed long ago, and its own timestamp decides whether it can be given
 //! an address.
 //!
-//! A *member* is a node that takes part in placement, and publishes a report in its member Lease.
+//! A *member* is a node that takes part in placement, and publishes a report in its member Lease. A report is only as
+//! recent as its last write, so the roster also follows whether the reports that predate a lost path still hold.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::plan::Node;
-use super::recovery::Fault;
+use super::recovery::{Fault, detection_lag, was_recently_disconnected};
 use super::report::{MemberState, Profile, Report, Stored};
 use crate::base::time::Instant;
 use crate::ownership::election::candidates::GONE_AFTER;
@@ -90,10 +91,18 @@ fn has_additional_fault(profile: &Profile, other: &Profile) -> bool {
     profile != other && !Fault::of_profile(profile).is_subset(&Fault::of_profile(other))
 }
 
+/// Whether the member itself reports that it has been connected throughout. A revocation only repeats its last report.
+fn shows_working_path(report: &Report) -> bool {
+    report.state != MemberState::Revoked && !report.has_lost_path() && !was_recently_disconnected(&report.profile)
+}
+
 /// The members that this node's watch shows, by node name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
     members: BTreeMap<Node, Member>,
+    /// Set from when a member reports a lost path until another shows that its own works. A report shows that only
+    /// after this time, because the fault may have taken longer to detect on its node.
+    path_doubt: Option<Instant>,
 }
 
 impl Roster {
@@ -141,9 +150,23 @@ impl Roster {
             Some(_) | None => now,
         };
 
+        let had_lost_path = previous.is_some_and(|previous| previous.report.has_lost_path());
+        let was_path_in_doubt = self.is_path_in_doubt();
+        if was_running && report.has_lost_path() && !had_lost_path {
+            self.path_doubt = Some(now + detection_lag(&report).min(MAX_DURATION));
+        } else if source == Source::Event && shows_working_path(&report) {
+            self.path_doubt.take_if(|conclusive_from| now >= *conclusive_from);
+        }
+
         let member = Member { report, version, changed_at: now, was_running, steady_since, failed_at, recovered_at };
         self.members.insert(member.report.node.as_str().into(), member);
-        is_changed
+        is_changed || was_path_in_doubt != self.is_path_in_doubt()
+    }
+
+    /// Whether all links may be dead: a member has lost its path, and none has reported a working one since. A member
+    /// that still looks connected may only have stopped, or lost the API, before it could report the same fault.
+    pub(crate) const fn is_path_in_doubt(&self) -> bool {
+        self.path_doubt.is_some()
     }
 
     pub(crate) fn remove(&mut self, node: &str) {

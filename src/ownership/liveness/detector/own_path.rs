@@ -29,7 +29,8 @@ impl Detector {
         let has_new_loss = !reporting_keys.is_subset(&self.peers_without_path);
         self.peers_without_path = reporting_keys;
 
-        let is_idle = self.senders.is_empty() && !self.watchers.values().any(Watcher::is_monitoring);
+        // Heartbeats that were never acknowledged raise no suspicion by themselves.
+        let is_idle = !self.was_acknowledged && !self.watchers.values().any(Watcher::is_monitoring);
         if has_new_loss && is_idle && self.prober.path() == Path::Works {
             self.prober.suspect_path(now);
         }

@@ -21,11 +21,24 @@ impl Agent {
     /// Applies the failure detector's evidence, which may end this node's entitlement.
     pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
         let previous_until = self.membership.until();
+        let has_path_changed = evidence.is_path_lost != self.membership.session().evidence().is_path_lost;
         self.membership.session_mut().set_evidence(now, evidence);
         self.update_absence(now);
-        if previous_until != self.membership.until() {
+        if has_path_changed || previous_until != self.membership.until() {
             self.is_dirty = true;
         }
+    }
+
+    /// Whether this node reaches nobody, while other nodes report the loss of their path. A process that starts while
+    /// all links are dead finds no witness, so its health check cannot blame its own path. With BGP it has no session.
+    pub(super) fn shares_path_loss(&self, now: Instant) -> bool {
+        let evidence = self.membership.session().evidence();
+        if !self.profile.uses_arp() || !evidence.is_path_lost || evidence.has_witness {
+            return false;
+        }
+        // The failure of a single peer also silences the LAN of two nodes, if this one has no gateway.
+        let others = self.roster.alive(now).filter(|(node, _)| !self.is_own_node(node));
+        others.filter(|(_, member)| member.report.has_lost_path()).count() > 1
     }
 
     /// Whether this node has to keep renewing its Lease to find out if the API works. That is so while an owner reports

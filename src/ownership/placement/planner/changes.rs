@@ -53,6 +53,8 @@ pub(super) struct Cache {
     statuses: BTreeMap<Node, OwnerStatus>,
     /// The end of the grace period as the last round saw it.
     grace_until: Option<Instant>,
+    /// Whether all links may have been dead in the last round.
+    is_path_in_doubt: bool,
 }
 
 /// The inputs in which a change affects all addresses.
@@ -143,12 +145,15 @@ impl Planner {
         cache.statuses.clone_from(&round.statuses);
 
         cache.compare_members(inputs, changes);
-        // The grace period decides which faults count as shared when an owner is compared with other members.
+        // These two decide which faults count as shared when an owner is compared with other members.
         let grace_until = inputs.grace.until();
-        if changes.has_changed_members || grace_until != cache.grace_until {
+        let is_path_in_doubt = inputs.roster.is_path_in_doubt();
+        let have_shared_faults_changed = grace_until != cache.grace_until || is_path_in_doubt != cache.is_path_in_doubt;
+        if changes.has_changed_members || have_shared_faults_changed {
             changes.addresses.extend(&cache.member_dependent);
         }
         cache.grace_until = grace_until;
+        cache.is_path_in_doubt = is_path_in_doubt;
 
         changes.addresses.extend(&cache.load_dependent);
         changes.addresses.extend(cache.wakeups.due(inputs.at.now));

@@ -110,6 +110,64 @@ fn nothing_moves_if_all_owners_lose_their_path_and_the_api_stays() {
     }
 }
 
+/// Makes the links of `nodes` drop all frames, until their health checks have found that out.
+fn unplug(cluster: &mut Cluster, nodes: &[usize]) {
+    for &index in nodes {
+        cluster.network.as_mut().unwrap().0.hosts[index].is_unplugged = true;
+    }
+    cluster.run(SECOND * 3 / 5);
+    for &index in nodes {
+        let has_outage = cluster.network.as_ref().unwrap().0.hosts[index].evidence.outage().is_some();
+        cluster.nodes[index].profile.impairments = has_outage.then_some(Impairment::Disconnected).into_iter().collect();
+    }
+}
+
+/// Three nodes, of which the last has no address.
+fn with_idle_node(announce_mode: AnnounceMode) -> Cluster {
+    let cluster = monitored(3, announce_mode, vec![demand(0), demand(1)]);
+    assert_eq!(owners(&cluster), [Some(0), Some(1)]);
+    cluster
+}
+
+fn planned_owners(cluster: &Cluster) -> Vec<&str> {
+    let entries = cluster.plan.as_ref().unwrap().value.entries.values();
+    entries.filter_map(|entry| entry.destination()).map(|node| &**node).collect()
+}
+
+#[test]
+fn a_node_that_cannot_report_that_all_links_are_dead_gets_no_address() {
+    for announce_mode in [AnnounceMode::Arp, AnnounceMode::Bgp] {
+        let mut cluster = with_idle_node(announce_mode);
+        cluster.nodes[2].is_cut_off = true;
+        unplug(&mut cluster, &[0, 1, 2]);
+        for _ in 0..20 {
+            cluster.run(SECOND / 2);
+            assert_eq!(planned_owners(&cluster), ["n0", "n1"], "{announce_mode:?}");
+        }
+    }
+}
+
+#[test]
+fn a_process_that_starts_just_after_all_links_have_died_gets_no_address() {
+    let mut cluster = with_idle_node(AnnounceMode::Arp);
+    cluster.kill(2);
+    cluster.network.as_mut().unwrap().0.hosts[2].is_unplugged = true;
+    cluster.start(2, false);
+    unplug(&mut cluster, &[0, 1, 2]);
+    for _ in 0..40 {
+        cluster.run(SECOND / 2);
+        assert_eq!(planned_owners(&cluster), ["n0", "n1"]);
+    }
+}
+
+#[test]
+fn a_node_whose_path_works_gets_the_addresses_of_two_whose_links_are_dead() {
+    let mut cluster = with_idle_node(AnnounceMode::Arp);
+    unplug(&mut cluster, &[0, 1]);
+    cluster.run(SECOND * 4);
+    assert_eq!(planned_owners(&cluster), ["n2", "n2"]);
+}
+
 #[test]
 fn a_route_is_not_held_over_while_other_nodes_have_the_api() {
     let mut cluster = monitored(3, AnnounceMode::Bgp, (0..3).map(demand).collect());
