@@ -1,5 +1,6 @@
 //! Checks what clients observe against the documentation. It uses no code and no constant of the product.
 
+mod exception;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -11,7 +12,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::fault::{Fault, FaultKind};
-use super::scenario::{CONTROL_PLANE, Protocol, Topology};
+use super::scenario::{CONTROL_PLANE, Protocol, Schedule, Topology};
+pub(super) use exception::Exception;
 use rules::Rules;
 
 /// The state of one address. Each `usize` is the index of a node.
@@ -27,8 +29,15 @@ pub(super) struct Observation {
     pub(super) standbys: Vec<usize>,
     /// The term of the only lease holder.
     pub(super) term: Option<u64>,
-    /// Whether a router prefers a route that the only lease holder's should beat.
-    pub(super) is_misrouted: bool,
+    /// For each router that has one, the route that it prefers although the only lease holder's should beat it.
+    pub(super) wrong_routes: Vec<WrongRoute>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct WrongRoute {
+    pub(super) node: usize,
+    /// Whether the node has withdrawn or replaced the route, and the router has yet to apply that.
+    pub(super) is_replaced: bool,
 }
 
 /// A stored version of the control-plane Lease.
@@ -93,6 +102,12 @@ impl fmt::Display for Violation {
     }
 }
 
+/// A property that does not hold. It is a violation unless an exception applies.
+struct Breach {
+    violation: Violation,
+    exception: Option<Exception>,
+}
+
 /// What has been observed about one address so far.
 #[derive(Default)]
 struct AddressHistory {
@@ -122,8 +137,12 @@ pub(super) struct Checker {
     record: Option<LeaseRecord>,
     /// The nodes that have served a Service.
     service_owners: BTreeSet<usize>,
+    /// When each node's last plan was stored.
+    plan_writes: Vec<Duration>,
     /// The first violation.
     pub(super) violation: Option<Violation>,
+    /// The exceptions without which there would have been a violation.
+    pub(super) exceptions: BTreeSet<Exception>,
 }
 
 impl Checker {
@@ -137,17 +156,23 @@ impl Checker {
             sightings: vec![Duration::ZERO; topology.nodes],
             record: None,
             service_owners: BTreeSet::new(),
+            plan_writes: vec![Duration::ZERO; topology.nodes],
             violation: None,
+            exceptions: BTreeSet::new(),
         }
     }
 
     /// Records a stored write of the control-plane Lease, which was sent at `sent`.
     pub(super) fn note_write(&mut self, sent: Duration, record: LeaseRecord) {
-        if self.violation.is_none() {
-            self.violation = self.check_takeover(&record);
+        if let Some(breach) = self.check_takeover(&record) {
+            self.note_breach(breach);
         }
         self.renewals[record.writer] = self.renewals[record.writer].max(sent);
         self.record = Some(record);
+    }
+
+    pub(super) fn note_plan_write(&mut self, node: usize, now: Duration) {
+        self.plan_writes[node] = now;
     }
 
     pub(super) fn note_sighting(&mut self, node: usize, now: Duration) {
@@ -174,9 +199,20 @@ impl Checker {
 
     /// Records the state of an address from `now` on.
     pub(super) fn observe(&mut self, now: Duration, address: usize, observation: Observation) {
-        if self.violation.is_none() {
-            self.violation =
-                self.check(now, address, &observation).or_else(|| self.check_leader(now, address, &observation));
+        let rules = self.rules(address);
+        let breaches = [
+            check_lease_holders(now, &rules, &observation),
+            self.check_overlap(now, &rules),
+            self.check_outage(now, &rules),
+            self.check_move(now, &rules, &observation),
+            self.check_leadership(now, &rules),
+            self.check_standbys(now, &rules, &observation),
+            self.check_routes(now, &rules, &observation),
+            self.check_term(now, &rules, &observation),
+            self.check_damping(now, &rules, &observation),
+        ];
+        for breach in breaches.into_iter().flatten() {
+            self.note_breach(breach);
         }
 
         let owner = self.owner_in(&observation);
@@ -216,12 +252,24 @@ impl Checker {
         if self.topology.runs_kube_vip(node) { None } else { Some((observation.term?, node)) }
     }
 
-    fn check_takeover(&self, next: &LeaseRecord) -> Option<Violation> {
-        let rules = Rules { topology: &self.topology, faults: &self.faults, address: CONTROL_PLANE };
+    fn rules(&self, address: usize) -> Rules<'_> {
+        Rules { topology: &self.topology, faults: &self.faults, address }
+    }
+
+    fn note_breach(&mut self, breach: Breach) {
+        if let Some(exception) = breach.exception {
+            self.exceptions.insert(exception);
+        } else {
+            self.violation.get_or_insert(breach.violation);
+        }
+    }
+
+    fn check_takeover(&self, next: &LeaseRecord) -> Option<Breach> {
+        let rules = self.rules(CONTROL_PLANE);
         let previous = self.record.as_ref()?;
         let LeaseRecord { writer, stored_at: at, .. } = *next;
         let is_takeover = previous.is_held && previous.writer != writer;
-        if !is_takeover || self.topology.runs_kube_vip(writer) || rules.may_have_lost_record(at) {
+        if !is_takeover || self.topology.runs_kube_vip(writer) {
             return None;
         }
 
@@ -230,99 +278,135 @@ impl Checker {
             return None;
         }
         let description = format!("is claimed by n{writer}, {age:.3?} after a write of n{}", previous.writer);
-        Some(Violation { property: Property::LegitimateTakeover, address: CONTROL_PLANE, at, description })
+        let exception = rules.may_have_lost_record(at).then_some(Exception::LostRecord);
+        Some(breach(Property::LegitimateTakeover, at, &rules, description, exception))
     }
 
-    /// Checks the lease holder's deadline, route and term, and the standbys' deadlines.
-    fn check_leader(&self, now: Duration, address: usize, next: &Observation) -> Option<Violation> {
-        let rules = Rules { topology: &self.topology, faults: &self.faults, address };
-        let history = &self.addresses[address];
-        let violation = |property, description| Some(Violation { property, address, at: now, description });
+    /// Checks how many nodes have responded in the period that ends at `now`.
+    fn check_overlap(&self, now: Duration, rules: &Rules<'_>) -> Option<Breach> {
+        let history = &self.addresses[rules.address];
+        let since = history.duplicated_since?;
+        let responders = &history.current.responders;
+        let (at, exception) = rules.single_responder_deadline(since, responders).missed_at(now)?;
+        let description = format!("is on {responders:?} since {since:.3?}");
+        Some(breach(Property::OneOwner, at, rules, description, exception))
+    }
 
-        for &node in &history.current.lease_holders {
-            let renewed = self.renewals[node];
-            if rules.has_expired(now, node, renewed) {
-                return violation(
-                    Property::LeadershipExpires,
-                    format!("is on n{node}, which renewed at {renewed:.3?}"),
-                );
-            }
-        }
-        if rules.may_have_lost_record(now) || next.lease_holders.iter().any(|node| rules.has_outdated_clock(now, *node))
-        {
+    /// Checks whether a node has served the address in the period that ends at `now`.
+    fn check_outage(&self, now: Duration, rules: &Rules<'_>) -> Option<Breach> {
+        let history = &self.addresses[rules.address];
+        let since = history.unserved_since?;
+        let (at, exception) = rules.recovery_deadline(since, history.owner).missed_at(now)?;
+        let description = format!("is unserved since {since:.3?}");
+        Some(breach(Property::ServedAgain, at, rules, description, exception))
+    }
+
+    fn check_move(&self, now: Duration, rules: &Rules<'_>, next: &Observation) -> Option<Breach> {
+        let from = self.addresses[rules.address].owner?;
+        let to = self.owner_in(next)?;
+        if from == to || rules.justifies_move(from) {
             return None;
         }
-        for &node in &history.current.standbys {
-            let seen = self.sightings[node];
-            if rules.has_standby_expired(now, node, seen) {
-                return violation(Property::StandbyExpires, format!("has the standby n{node}, informed at {seen:.3?}"));
-            }
-        }
-        if next.is_misrouted && !rules.may_have_outdated_fence(now) {
-            return violation(Property::NewestRouteWins, format!("is not routed to {:?}", next.lease_holders));
-        }
 
-        let (term, node) = self.term_in(next)?;
-        let (previous_term, previous_node) = history.term?;
-        let is_reused = term < previous_term || (term == previous_term && node != previous_node);
-        if is_reused && !rules.may_have_lost_term() {
-            return violation(Property::TermsIncrease, format!("has term {term} after {previous_term}"));
-        }
-        if node != previous_node && rules.is_within_dwell_time(now, &history.takeovers) {
-            return violation(Property::MovesAreDamped, format!("moved again after {:.3?}", history.takeovers));
-        }
-        None
+        let exception = if self.topology.schedule == Schedule::Storm {
+            Some(Exception::StormMove)
+        } else if rules.may_resume(to) {
+            Some(Exception::ResumedOwner)
+        } else if self.is_spreading(rules, from, to) {
+            Some(Exception::Spreading)
+        } else {
+            None
+        };
+        Some(breach(Property::NoMoveWithoutCause, now, rules, format!("moved from n{from} to n{to}"), exception))
     }
 
     /// Whether overlapping faults leave all Services to the node `from`, which now hands one over to a node that has
     /// had none. A new cluster does that for 30 s.
-    fn is_spreading(&self, address: usize, from: usize, to: usize) -> bool {
-        let rules = Rules { topology: &self.topology, faults: &self.faults, address };
+    fn is_spreading(&self, rules: &Rules<'_>, from: usize, to: usize) -> bool {
         let mut owners = self.addresses[CONTROL_PLANE + 1..].iter().filter_map(|history| history.owner);
         let gets_all = owners.all(|owner| owner == from || rules.justifies_move(owner));
         let are_links_dead = self.faults.iter().any(|fault| fault.kind == FaultKind::AllLinksDead);
-        let causes_gap = self.addresses[address].unserved_since.is_some() && !are_links_dead;
+        let causes_gap = self.addresses[rules.address].unserved_since.is_some() && !are_links_dead;
         self.topology.spreads_services
-            && address != CONTROL_PLANE
+            && rules.address != CONTROL_PLANE
             && self.faults.len() > 1
             && gets_all
             && !causes_gap
             && !self.service_owners.contains(&to)
     }
 
-    /// Checks the period that ends at `now`, and the change to `next`.
-    fn check(&self, now: Duration, address: usize, next: &Observation) -> Option<Violation> {
-        let rules = Rules { topology: &self.topology, faults: &self.faults, address };
-        let history = &self.addresses[address];
-        let violation = |property, at, description| Some(Violation { property, address, at, description });
-
-        if next.lease_holders.len() > 1 && !rules.allows_lease_holders(now, &next.lease_holders) {
-            return violation(Property::OneOwner, now, format!("has the lease holders {:?}", next.lease_holders));
-        }
-
-        if let Some(since) = history.duplicated_since {
-            let responders = &history.current.responders;
-            let deadline = rules.single_responder_deadline(since, responders);
-            if now > deadline {
-                return violation(Property::OneOwner, deadline, format!("is on {responders:?} since {since:.3?}"));
-            }
-        }
-
-        if let Some(since) = history.unserved_since {
-            let deadline = rules.recovery_deadline(since, history.owner);
-            if now > deadline {
-                return violation(Property::ServedAgain, deadline, format!("is unserved since {since:.3?}"));
-            }
-        }
-
-        if let (Some(from), Some(to)) = (history.owner, self.owner_in(next))
-            && from != to
-            && !rules.justifies_move(from)
-            && !rules.excuses_move(to)
-            && !self.is_spreading(address, from, to)
-        {
-            return violation(Property::NoMoveWithoutCause, now, format!("moved from n{from} to n{to}"));
-        }
-        None
+    /// Checks the deadlines of the nodes that have held the lease until `now`.
+    fn check_leadership(&self, now: Duration, rules: &Rules<'_>) -> Option<Breach> {
+        let holders = self.addresses[rules.address].current.lease_holders.iter().copied();
+        let expired_holders = holders.filter(|node| rules.has_expired(now, self.renewals[*node]));
+        // A holder without an exception comes first.
+        let node = expired_holders.min_by_key(|node| rules.has_outdated_clock(now, *node))?;
+        let description = format!("is on n{node}, which renewed at {:.3?}", self.renewals[node]);
+        let exception = rules.has_outdated_clock(now, node).then_some(Exception::StoppedClock);
+        Some(breach(Property::LeadershipExpires, now, rules, description, exception))
     }
+
+    fn check_standbys(&self, now: Duration, rules: &Rules<'_>, next: &Observation) -> Option<Breach> {
+        let mut standbys = self.addresses[rules.address].current.standbys.iter().copied();
+        let node = standbys.find(|node| rules.has_standby_expired(now, *node, self.sightings[*node]))?;
+        let description = format!("has the standby n{node}, informed at {:.3?}", self.sightings[node]);
+        let exception = rules.outdated_state(now, &next.lease_holders);
+        Some(breach(Property::StandbyExpires, now, rules, description, exception))
+    }
+
+    fn check_routes(&self, now: Duration, rules: &Rules<'_>, next: &Observation) -> Option<Breach> {
+        if next.wrong_routes.is_empty() {
+            return None;
+        }
+
+        let exception = if next.wrong_routes.iter().all(|route| route.is_replaced) {
+            Some(Exception::UnappliedWithdrawal)
+        } else if rules.may_have_outdated_fence(now, &self.plan_writes) {
+            Some(Exception::OutdatedFence)
+        } else {
+            rules.outdated_state(now, &next.lease_holders)
+        };
+        let nodes: Vec<usize> = next.wrong_routes.iter().map(|route| route.node).collect();
+        let description = format!("is routed to {nodes:?} instead of {:?}", next.lease_holders);
+        Some(breach(Property::NewestRouteWins, now, rules, description, exception))
+    }
+
+    fn check_term(&self, now: Duration, rules: &Rules<'_>, next: &Observation) -> Option<Breach> {
+        let (term, node) = self.term_in(next)?;
+        let (previous_term, previous_node) = self.addresses[rules.address].term?;
+        if term > previous_term || (term == previous_term && node == previous_node) {
+            return None;
+        }
+        let exception = rules.outdated_state(now, &next.lease_holders);
+        Some(breach(Property::TermsIncrease, now, rules, format!("has term {term} after {previous_term}"), exception))
+    }
+
+    fn check_damping(&self, now: Duration, rules: &Rules<'_>, next: &Observation) -> Option<Breach> {
+        let history = &self.addresses[rules.address];
+        let (_, node) = self.term_in(next)?;
+        let (_, previous_node) = history.term?;
+        if node == previous_node || !rules.is_within_dwell_time(now, &history.takeovers) {
+            return None;
+        }
+        Some(breach(Property::MovesAreDamped, now, rules, format!("moved again after {:.3?}", history.takeovers), None))
+    }
+}
+
+fn check_lease_holders(now: Duration, rules: &Rules<'_>, next: &Observation) -> Option<Breach> {
+    let holders = &next.lease_holders;
+    if holders.len() <= 1 {
+        return None;
+    }
+    let exception = rules.second_holder(now, holders);
+    Some(breach(Property::OneOwner, now, rules, format!("has the lease holders {holders:?}"), exception))
+}
+
+fn breach(
+    property: Property,
+    at: Duration,
+    rules: &Rules<'_>,
+    description: String,
+    exception: Option<Exception>,
+) -> Breach {
+    Breach { violation: Violation { property, address: rules.address, at, description }, exception }
 }

@@ -1,10 +1,12 @@
 //! The commands of `gobgp-testbed/run simulate`.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
+use super::checker::Exception;
 use super::defect::Defect;
 use super::scenario::Scenario;
 use super::trace::Level;
@@ -16,7 +18,7 @@ const DEFECT_SEEDS: Range<u64> = 0..20_000;
 
 #[derive(PartialEq)]
 enum Verdict {
-    Passed,
+    Passed { seed: u64, exceptions: BTreeSet<Exception> },
     Failed,
 }
 
@@ -58,10 +60,23 @@ fn check_seeds(seeds: Range<u64>) -> Result<(), String> {
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     });
 
-    let count = |kind| verdicts.iter().filter(|verdict| **verdict == kind).count();
-    let [passed, failed] = [Verdict::Passed, Verdict::Failed].map(count);
-    println!("seeds {seeds:?}: {passed} passed, {failed} failed");
+    let failed = verdicts.iter().filter(|verdict| **verdict == Verdict::Failed).count();
+    println!("seeds {seeds:?}: {} passed, {failed} failed", verdicts.len() - failed);
+    print_exceptions(&verdicts);
     if failed == 0 { Ok(()) } else { Err("`gobgp-testbed/run simulate trace N` explains a failure".to_owned()) }
+}
+
+/// Prints how many seeds have passed only because of each exception, and the first of them.
+fn print_exceptions(verdicts: &[Verdict]) {
+    println!("{:<22}{:>7}  first seed", "exception", "seeds");
+    for exception in Exception::ALL {
+        let excused_seeds = verdicts.iter().filter_map(|verdict| match verdict {
+            Verdict::Passed { seed, exceptions } if exceptions.contains(&exception) => Some(*seed),
+            Verdict::Passed { .. } | Verdict::Failed => None,
+        });
+        let first = excused_seeds.clone().min().map_or_else(|| "-".to_owned(), |seed| seed.to_string());
+        println!("{:<22}{:>7}  {first}", format!("{exception:?}"), excused_seeds.count());
+    }
 }
 
 fn check_seed(seed: u64) -> Verdict {
@@ -70,7 +85,7 @@ fn check_seed(seed: u64) -> Verdict {
         return Verdict::Failed;
     };
     if run.violation.is_none() {
-        return Verdict::Passed;
+        return Verdict::Passed { seed, exceptions: run.exceptions };
     }
     print!("{}", summary(seed, &shrink(seed, run, Level::Off)));
     Verdict::Failed

@@ -79,12 +79,18 @@ impl Path {
     }
 }
 
-/// Whether a router forwards to another node than `leader`, although "Coverage" in docs/design/bgp.md rules that out.
-pub(super) fn breaks_fence(topology: &Topology, routes: &[(usize, Route)], next_hops: &[usize], leader: usize) -> bool {
+/// The next hop of each router that does not forward to `leader`, although "Coverage" in docs/design/bgp.md says that
+/// it must.
+pub(super) fn wrong_hops(
+    topology: &Topology,
+    routes: &[(usize, Route)],
+    next_hops: &[usize],
+    leader: usize,
+) -> Vec<usize> {
     let route_of = |node| routes.iter().find(|(from, _)| *from == node).map(|(_, route)| route);
-    let Some(newest) = route_of(leader).filter(|route| !route.is_standby()) else { return false };
-    let mut misled_routers = next_hops.iter().enumerate().filter(|(_, node)| **node != leader);
-    misled_routers.any(|(router, &node)| {
+    let Some(newest) = route_of(leader).filter(|route| !route.is_standby()) else { return Vec::new() };
+    let other_hops = next_hops.iter().copied().enumerate().filter(|(_, node)| *node != leader);
+    let fenced_hops = other_hops.filter(|&(router, node)| {
         let compares_med = topology.fabric != Fabric::LeafSpine && topology.node_as(node) == topology.node_as(leader);
         if route_of(node).is_some_and(Route::is_standby) {
             true
@@ -96,5 +102,6 @@ pub(super) fn breaks_fence(topology: &Topology, routes: &[(usize, Route)], next_
             // A leader with the best attributes may have exhausted the margin. ORIGIN does not reach the failed rack.
             compares_med || newest.preference.prepend > 0 || (router == 0 && newest.preference.origin != Origin::Igp)
         }
-    })
+    });
+    fenced_hops.map(|(_, node)| node).collect()
 }

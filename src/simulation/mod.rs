@@ -25,10 +25,11 @@ mod scenario;
 mod trace;
 mod world;
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use checker::{Property, Violation};
+use checker::{Exception, Property, Violation};
 use defect::Defect;
 use fault::Fault;
 use scenario::{Fabric, Scenario, Topology};
@@ -43,10 +44,21 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 struct Run {
     faults: Vec<Fault>,
     violation: Option<Violation>,
+    /// The exceptions without which the run would have had a violation.
+    exceptions: BTreeSet<Exception>,
     trace: String,
 }
 
 impl Run {
+    fn new(world: World, faults: Vec<Fault>) -> Self {
+        Self {
+            faults,
+            violation: world.checker.violation,
+            exceptions: world.checker.exceptions,
+            trace: world.trace.text,
+        }
+    }
+
     fn property(&self) -> Option<Property> {
         self.violation.as_ref().map(|violation| violation.property)
     }
@@ -68,7 +80,7 @@ fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Dur
     }
     while !world.checker.is_settled() {
         if world.checker.violation.is_some() {
-            return Run { faults: Vec::new(), violation: world.checker.violation, trace: world.trace.text };
+            return Run::new(world, Vec::new());
         }
         world.run_for(CHECK_INTERVAL);
     }
@@ -84,7 +96,7 @@ fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Dur
     while world.checker.violation.is_none() && (world.now.since_boot() < end || !world.checker.is_settled()) {
         world.run_for(CHECK_INTERVAL);
     }
-    Run { faults, violation: world.checker.violation, trace: world.trace.text }
+    Run::new(world, faults)
 }
 
 /// Removes the faults that a run's violation does not need.
@@ -106,6 +118,9 @@ fn summary(seed: u64, run: &Run) -> String {
     let mut text = format!("seed {seed}: {:?}\n", Scenario::new(seed).topology);
     for fault in &run.faults {
         writeln!(text, "  {fault}").unwrap();
+    }
+    for exception in &run.exceptions {
+        writeln!(text, "  excused by {exception:?}").unwrap();
     }
     if let Some(violation) = &run.violation {
         writeln!(text, "  {violation}").unwrap();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Exception;
 use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
 use crate::simulation::scenario::{CONTROL_PLANE, Fabric, LeaseStore, Protocol, Schedule, Topology};
 
@@ -40,6 +41,29 @@ const MAX_FLAP: Duration = Duration::from_millis(300);
 /// The API requests that a failover may take in addition, after one fault and after several.
 const ONE_FAULT_REQUESTS: u32 = 8;
 const SEVERAL_FAULTS_REQUESTS: u32 = 12;
+
+/// When an outage or an overlap must have ended.
+#[derive(Clone, Copy)]
+pub(super) enum Deadline {
+    Strict(Duration),
+    /// An exception moves it from `regular` to `extended`.
+    Extended {
+        regular: Duration,
+        extended: Duration,
+        exception: Exception,
+    },
+}
+
+impl Deadline {
+    /// The deadline that has passed at `now`, and the exception that allows for it.
+    pub(super) fn missed_at(self, now: Duration) -> Option<(Duration, Option<Exception>)> {
+        match self {
+            Self::Strict(at) | Self::Extended { extended: at, .. } if now > at => Some((at, None)),
+            Self::Extended { regular, exception, .. } if now > regular => Some((regular, Some(exception))),
+            Self::Strict(_) | Self::Extended { .. } => None,
+        }
+    }
+}
 
 /// Derives the deadlines and the permitted moves of one address from the faults so far.
 pub(super) struct Rules<'a> {
@@ -125,21 +149,28 @@ impl Rules<'_> {
         now < self.last_fault_end(|kind| kind == FaultKind::Suspend(node)) + self.lease_duration()
     }
 
-    /// Whether a coordinator whose clock has stopped may write the plan from an outdated set of stale routes.
-    pub(super) fn may_have_outdated_fence(&self, now: Duration) -> bool {
-        !self.is_control_plane() && (0..self.topology.nodes).any(|node| self.has_outdated_clock(now, node))
+    /// The exception under which the terms and routes of `holders` may rest on outdated state.
+    pub(super) fn outdated_state(&self, now: Duration, holders: &[usize]) -> Option<Exception> {
+        if holders.iter().any(|node| self.has_outdated_clock(now, *node)) {
+            return Some(Exception::StoppedClock);
+        }
+        self.may_have_lost_record(now).then_some(Exception::LostRecord)
     }
 
-    /// docs/design/placement.md: the plan forgets the term of an ARP address that has no owner. Only a storm leaves
-    /// one without an owner while the clocks differ.
-    pub(super) fn may_have_lost_term(&self) -> bool {
-        self.is_arp() && !self.is_control_plane() && self.topology.schedule == Schedule::Storm
+    /// Whether a coordinator has just resumed with a stopped clock, and has stored a plan from its outdated set of
+    /// stale routes. `plan_writes` has the time of each node's last plan.
+    pub(super) fn may_have_outdated_fence(&self, now: Duration, plan_writes: &[Duration]) -> bool {
+        let is_outdated_coordinator = |fault: &Fault| match fault.kind {
+            FaultKind::Suspend(node) => plan_writes[node] >= fault.end() && self.has_outdated_clock(now, node),
+            _ => false,
+        };
+        !self.is_control_plane() && self.faults.iter().any(is_outdated_coordinator)
     }
 
     /// Whether a leader must have stopped, if it sent its last stored write at `renewed`.
-    pub(super) fn has_expired(&self, now: Duration, node: usize, renewed: Duration) -> bool {
+    pub(super) fn has_expired(&self, now: Duration, renewed: Duration) -> bool {
         let entitlement = self.lease_duration().mul_f64(MAX_ENTITLEMENT * SLOW_SECOND);
-        self.is_lease_known() && now > renewed + entitlement && !self.has_outdated_clock(now, node)
+        self.is_lease_known() && now > renewed + entitlement
     }
 
     /// Whether a standby must have withdrawn, if the last new record reached it at `seen`.
@@ -156,24 +187,28 @@ impl Rules<'_> {
         self.topology.schedule == Schedule::Flapping && last - first < FLAP_WINDOW && now - last < MIN_DWELL
     }
 
-    /// After its Lease is deleted or restored, leaders can overlap for a renew deadline, two retry periods and the
-    /// watch lag.
-    pub(super) fn allows_lease_holders(&self, now: Duration, holders: &[usize]) -> bool {
+    /// The exception under which all of `holders` may rely on a lease.
+    pub(super) fn second_holder(&self, now: Duration, holders: &[usize]) -> Option<Exception> {
+        if holders.iter().filter(|node| !self.has_outdated_clock(now, **node)).count() <= 1 {
+            return Some(Exception::StoppedClock);
+        }
+
+        // A leader notices within a renew deadline, two retry periods and the watch lag.
         let overlap = self.topology.timers.renew_deadline() + self.retry_period() * 2 + self.api_latency();
         let mut losses = self.faults.iter().filter(|fault| self.loses_record(fault.kind)).map(Fault::end);
         let follows_loss = self.is_control_plane() && losses.any(|at| (at..at + overlap).contains(&now));
-        follows_loss || holders.iter().filter(|node| !self.has_outdated_clock(now, **node)).count() <= 1
+        follows_loss.then_some(Exception::ReplacedLease)
     }
 
     /// When all but one of `responders`, which have overlapped from `since`, must have stopped.
-    pub(super) fn single_responder_deadline(&self, since: Duration, responders: &[usize]) -> Duration {
+    pub(super) fn single_responder_deadline(&self, since: Duration, responders: &[usize]) -> Deadline {
         if self.topology.schedule == Schedule::Storm {
-            return self.overlap_deadline_in_storm(since, responders);
+            return Deadline::Strict(self.overlap_deadline_in_storm(since, responders));
         }
         if !self.is_arp() {
             // The old owner withdraws 0.75 s after the API has shown it the successor's confirmation.
             let confirmed_from = since.max(self.last_fault_end(|kind| self.blocks_api(kind)));
-            return confirmed_from + ROUTE_OVERLAP + self.api_latency() * HANDOVER_REQUESTS;
+            return Deadline::Strict(confirmed_from + ROUTE_OVERLAP + self.api_latency() * HANDOVER_REQUESTS);
         }
 
         // Two nodes that are partitioned from each other may both answer until the partition heals.
@@ -183,8 +218,9 @@ impl Rules<'_> {
         });
         let stops_process = |fault: &Fault| matches!(fault.kind, FaultKind::Kill(_) | FaultKind::Pause(_));
         let is_lenient = self.faults.len() > 1 || self.faults.iter().any(stops_process);
-        let deadline = since.max(healed_at) + if is_lenient { LENIENT_ARP_OVERLAP } else { ARP_OVERLAP };
-        responders.iter().filter_map(|node| self.unattended_until(*node)).fold(deadline, Duration::max)
+        let regular = since.max(healed_at) + if is_lenient { LENIENT_ARP_OVERLAP } else { ARP_OVERLAP };
+        let extended = responders.iter().filter_map(|node| self.unattended_until(*node)).fold(regular, Duration::max);
+        Deadline::Extended { regular, extended, exception: Exception::UnattendedHost }
     }
 
     /// docs/design/failover.md: a host whose process is stopped while another node replaces it can answer until the
@@ -215,21 +251,38 @@ impl Rules<'_> {
     }
 
     /// When an address that has been unserved from `since` must be served again. `owner` served it last.
-    pub(super) fn recovery_deadline(&self, since: Duration, owner: Option<usize>) -> Duration {
+    pub(super) fn recovery_deadline(&self, since: Duration, owner: Option<usize>) -> Deadline {
         // The cluster is starting.
-        let Some(owner) = owner else { return since + self.lease_duration() };
-        match self.faults {
-            [] => since + self.handover_gap(),
-            _ if matches!(self.topology.schedule, Schedule::Planned | Schedule::Flapping) => {
-                since + self.handover_gap()
-            }
+        let Some(owner) = owner else { return Deadline::Strict(since + self.lease_duration()) };
+        if self.faults.is_empty() || matches!(self.topology.schedule, Schedule::Planned | Schedule::Flapping) {
+            let extended = since + self.handover_gap();
+            return Deadline::Extended { regular: since, extended, exception: Exception::HandoverGap };
+        }
+
+        let deadline = match self.faults {
             _ if self.topology.schedule == Schedule::Storm => {
                 self.deadline_for_any_faults(since.max(self.last_fault_end(|_| true)))
+            }
+            [fault] if self.is_quick_reboot(fault, owner) => {
+                let regular = self.deadline_for_one_fault(since, owner, fault);
+                let extended = self.lease_expiry(fault);
+                return Deadline::Extended { regular, extended, exception: Exception::QuickReboot };
             }
             [fault] => self.deadline_for_one_fault(since, owner, fault),
             [first, second] if self.is_flap_in_holdover(first, second) => since.max(second.end()) + FLAP_RECOVERY,
             _ => self.deadline_for_any_faults(since),
-        }
+        };
+        Deadline::Strict(deadline)
+    }
+
+    /// A kernel that is back before the takeover answers probes, as after SIGKILL.
+    fn is_quick_reboot(&self, fault: &Fault, owner: usize) -> bool {
+        self.is_arp() && fault.kind == FaultKind::PowerLoss(owner) && fault.duration < EARLY_TAKEOVER
+    }
+
+    /// When a failover that waits for the lease timer is complete.
+    fn lease_expiry(&self, fault: &Fault) -> Duration {
+        fault.start + self.lease_duration() + self.retry_period() + self.api_latency() * ONE_FAULT_REQUESTS
     }
 
     /// Where MED does not decide and the other fences are exhausted, routers use the old owner's route until they have
@@ -245,12 +298,8 @@ impl Rules<'_> {
     fn deadline_for_one_fault(&self, since: Duration, owner: usize, fault: &Fault) -> Duration {
         let request_time = self.api_latency() * ONE_FAULT_REQUESTS;
         let early_takeover = since + EARLY_TAKEOVER + request_time;
-        let lease_expiry = fault.start + self.lease_duration() + self.retry_period() + request_time;
+        let lease_expiry = self.lease_expiry(fault);
         match fault.kind {
-            // A kernel that is back before the takeover answers probes, as after SIGKILL.
-            FaultKind::PowerLoss(node) if node == owner && self.is_arp() && fault.duration < EARLY_TAKEOVER => {
-                lease_expiry
-            }
             FaultKind::PowerLoss(node)
             | FaultKind::CarrierLoss(node)
             | FaultKind::DeadLink(node)
@@ -309,10 +358,6 @@ impl Rules<'_> {
         if self.faults.is_empty() {
             return true;
         }
-        // A storm has too many causes to rule out any move.
-        if self.topology.schedule == Schedule::Storm {
-            return true;
-        }
 
         // A node that is cut off from two others may have lost both successors.
         let is_cut_from = |other: usize| {
@@ -324,23 +369,12 @@ impl Rules<'_> {
         is_cut_from_two || self.faults.iter().any(|fault| self.causes_move(fault, from))
     }
 
-    /// Whether two overlapping faults may move a Service to the node `to` although its owner has no fault of its own.
-    /// See "Recovery from shared faults" and "Takeover during an outage" in docs/design/failover.md.
-    pub(super) fn excuses_move(&self, to: usize) -> bool {
+    /// Whether the node `to` may take a Service back, because it has been replaced while the API was too slow for the
+    /// coordinator to confirm that. See "Takeover during an outage" in docs/design/failover.md.
+    pub(super) fn may_resume(&self, to: usize) -> bool {
         let [first, second] = self.faults else { return false };
-        if self.is_control_plane() || first.end() < second.start {
-            return false;
-        }
-        match (first.kind, second.kind) {
-            // A node that cannot report its dead link looks healthier than the owners.
-            (
-                FaultKind::AllLinksDead,
-                FaultKind::Kill(_) | FaultKind::PowerLoss(_) | FaultKind::Pause(_) | FaultKind::ApiPartition(_),
-            ) => true,
-            // A replaced owner resumes if the coordinator is too slow to confirm its successor.
-            (FaultKind::SlowApi { .. }, kind) => self.is_arp() && kind.broken_link() == Some(to),
-            _ => false,
-        }
+        let is_api_slow = matches!(first.kind, FaultKind::SlowApi { .. }) && second.start <= first.end();
+        self.is_arp() && !self.is_control_plane() && is_api_slow && second.kind.broken_link() == Some(to)
     }
 
     /// Whether this fault alone justifies that the address leaves the node `from`.

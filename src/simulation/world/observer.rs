@@ -2,7 +2,7 @@
 
 use super::World;
 use crate::base::vip::Vip;
-use crate::simulation::checker::Observation;
+use crate::simulation::checker::{Observation, WrongRoute};
 use crate::simulation::fabric;
 use crate::simulation::fault::FaultKind;
 use crate::simulation::host::Route;
@@ -54,9 +54,11 @@ impl World {
             observation.term = self.leased_term(leader, vip);
             let host = &self.nodes[leader].host;
             let is_delivered = host.forwarding.routes.get(&vip) == host.session.sent.get(&vip);
-            let is_converging = next_hops.iter().any(|node| *node != leader && self.is_replacing_route(*node, vip));
-            observation.is_misrouted =
-                is_delivered && !is_converging && fabric::breaks_fence(&self.topology, &routes, &next_hops, leader);
+            if is_delivered {
+                for node in fabric::wrong_hops(&self.topology, &routes, &next_hops, leader) {
+                    observation.wrong_routes.push(WrongRoute { node, is_replaced: self.is_replacing_route(node, vip) });
+                }
+            }
         }
         observation
     }

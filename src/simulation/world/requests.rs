@@ -119,6 +119,9 @@ impl World {
             let node = call.sender.node;
             self.trace.write(Level::Details, self.now, format_args!("api: n{node} wrote {name:?}: {content}"));
             self.notify_watches(name.selector());
+            if *name == LeaseName::Plan {
+                self.checker.note_plan_write(node, self.now.since_boot());
+            }
             if let (LeaseName::Election(Purpose::ControlPlane), Content::Election(record)) = (name, &**content) {
                 let record = LeaseRecord {
                     writer: node,
