@@ -171,6 +171,7 @@ const PURE: &[&str] = &[
     "src/ownership/placement/grace.rs",
     "src/ownership/placement/hints.rs",
     "src/ownership/placement/membership.rs",
+    "src/ownership/placement/plan",
     "src/ownership/placement/plan.rs",
     "src/ownership/placement/planner",
     "src/ownership/placement/planner.rs",

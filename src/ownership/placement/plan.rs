@@ -1,4 +1,4 @@
-//! The plan: the owner of every placed address, and its stored form.
+//! The plan: the owner of every placed address. `document` has its stored form.
 //!
 //! The coordinator writes the plan. It advances an entry to the next [`Phase`] when the owner has acknowledged the
 //! last:
@@ -7,17 +7,16 @@
 //! Starting ─► Settled ─► Offered ─► Moving (new owner) ─► Settled ─► Releasing ─► removed
 //! ```
 
+mod document;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::report::Epoch;
 use crate::base::keyed::Map;
 use crate::base::vip::FenceAttributes;
-use crate::ownership::election::record::LAST_TERM;
-use crate::wire::bgp::Origin;
+pub(super) use document::{Document, Lines};
 
 /// How many IPv6 addresses fit in the 256 KiB of one Lease's annotations.
 pub(crate) const WHOLE_PLAN_ADDRESSES: usize = 2500;
@@ -150,164 +149,5 @@ impl Entry {
             Phase::Starting { .. } | Phase::Settled | Phase::Releasing { .. } => None,
         };
         std::iter::once(&self.owner).chain(other)
-    }
-
-    /// The line in the stored form. It refers to a node by its position.
-    fn encode(&self, address: IpAddr, positions: &NodePositions<'_>) -> String {
-        let Self { owner, term, fence: FenceAttributes { prepend, .. }, needs_probe, phase } = self;
-        let phase = match phase {
-            Phase::Starting { since } => format!(" starting {since}"),
-            Phase::Settled => String::new(),
-            Phase::Offered { since, to } => format!(" offered {since} {}", positions.of(to)),
-            Phase::Moving { since, from } => format!(" moving {since} {}", positions.of(from)),
-            Phase::Releasing { since } => format!(" releasing {since}"),
-        };
-        let probe = if *needs_probe { " probe" } else { "" };
-        format!("{address} {} {term} {prepend}{probe}{phase}", positions.of(owner))
-    }
-
-    /// Parses a line of the stored form. It refers to a node by its position in `nodes`.
-    fn decode(line: &str, origin: Origin, nodes: &[Node]) -> Option<(IpAddr, Self)> {
-        let fields: Vec<&str> = line.split(' ').collect();
-        let [address, owner, term, prepend, rest @ ..] = fields.as_slice() else { return None };
-        let after_probe = rest.strip_prefix(&["probe"]);
-        let phase = match after_probe.unwrap_or(rest) {
-            [] => Phase::Settled,
-            ["starting", since] => Phase::Starting { since: since.parse().ok()? },
-            ["offered", since, to] => Phase::Offered { since: since.parse().ok()?, to: node_at(nodes, to)? },
-            ["moving", since, from] => Phase::Moving { since: since.parse().ok()?, from: node_at(nodes, from)? },
-            ["releasing", since] => Phase::Releasing { since: since.parse().ok()? },
-            _ => return None,
-        };
-
-        let entry = Self {
-            owner: node_at(nodes, owner)?,
-            // A term has to fit in the MED.
-            term: term.parse::<u32>().ok()?.into(),
-            fence: FenceAttributes { prepend: prepend.parse().ok()?, origin },
-            needs_probe: after_probe.is_some(),
-            phase,
-        };
-        Some((address.parse().ok()?, entry))
-    }
-}
-
-// The stored form of a plan: JSON with one line of text per address.
-//
-// The annotations of a Lease are limited to 256 KiB, so the lines are short, and refer to a node by its position in a
-// list: `ADDRESS OWNER TERM PREPEND [probe] [PHASE REVISION [NODE]]`. For example, `192.0.2.1 0 17 3 offered 42 1` is
-// an address that the first node owns in term 17, with 3 prepends, and that revision 42 offers to the second node.
-//
-// Older releases reject a line with more fields, so the ORIGINs are stored beside the lines, one character each.
-
-/// The stored form of some entries.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Lines {
-    /// One line per entry.
-    addresses: Vec<String>,
-    /// The ORIGIN of each line as routers display it: `i`, `e` or `?`. It ends before the last run of `i`.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    origins: String,
-}
-
-impl Lines {
-    /// The lines refer to a node by its position in `nodes`.
-    pub(crate) fn of<'a>(
-        entries: impl Iterator<Item = (&'a IpAddr, &'a Entry)>,
-        nodes: impl Iterator<Item = &'a Node>,
-    ) -> Self {
-        let positions = NodePositions(nodes.zip(0..).collect());
-        let mut addresses = Vec::new();
-        let mut origins = String::new();
-        for (address, entry) in entries {
-            addresses.push(entry.encode(*address, &positions));
-            origins.push(match entry.fence.origin {
-                Origin::Igp => 'i',
-                Origin::Egp => 'e',
-                Origin::Incomplete => '?',
-            });
-        }
-        origins.truncate(origins.trim_end_matches('i').len());
-        Self { addresses, origins }
-    }
-
-    /// `None` if any line is invalid.
-    pub(crate) fn decode<C: FromIterator<(IpAddr, Entry)>>(&self, nodes: &[Node]) -> Option<C> {
-        let mut origins = self.origins.chars();
-        let entries = self.addresses.iter().map(|line| {
-            let origin = match origins.next() {
-                Some('?') => Origin::Incomplete,
-                Some('e') => Origin::Egp,
-                Some(_) | None => Origin::Igp,
-            };
-            Entry::decode(line, origin, nodes)
-        });
-        entries.collect()
-    }
-}
-
-/// The position of each node in a stored list of nodes.
-struct NodePositions<'a>(BTreeMap<&'a Node, usize>);
-
-impl NodePositions<'_> {
-    /// An unlisted node gets a position beyond any list, so that readers reject the line rather than pick another node.
-    fn of(&self, node: &Node) -> usize {
-        self.0.get(node).copied().unwrap_or(usize::MAX)
-    }
-}
-
-/// The node whose position in `nodes` is the decimal number `position`.
-fn node_at(nodes: &[Node], position: &str) -> Option<Node> {
-    let position: usize = position.parse().ok()?;
-    nodes.get(position).cloned()
-}
-
-/// The JSON of a [`Plan`], whose fields explain those of the same name.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Document {
-    revision: u64,
-    barrier: u64,
-    suspended: bool,
-    large: bool,
-    /// The nodes that the lines refer to, each with its epoch.
-    nodes: Vec<(String, Epoch)>,
-    stranded: Vec<String>,
-    /// Older releases ignore it, and leave it out.
-    #[serde(default, rename = "removedTerm", skip_serializing_if = "Option::is_none")]
-    removed_term: Option<u64>,
-    #[serde(flatten)]
-    lines: Lines,
-}
-
-impl Document {
-    pub(crate) fn of(plan: &Plan) -> Self {
-        Self {
-            revision: plan.revision,
-            barrier: plan.barrier,
-            suspended: plan.is_suspended,
-            large: plan.is_large,
-            nodes: plan.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
-            stranded: plan.stranded.iter().map(ToString::to_string).collect(),
-            removed_term: plan.removed_term,
-            lines: Lines::of(plan.entries.iter(), plan.epochs.keys()),
-        }
-    }
-
-    /// `None` if any line is invalid.
-    pub(crate) fn into_plan(self) -> Option<Plan> {
-        let nodes: Vec<(Node, Epoch)> = self.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
-        let names: Vec<Node> = nodes.iter().map(|(name, _)| name.clone()).collect();
-        let entries = self.lines.decode(&names)?;
-
-        Some(Plan {
-            revision: self.revision,
-            barrier: self.barrier,
-            is_suspended: self.suspended,
-            is_large: self.large,
-            stranded: self.stranded.into_iter().map(Node::from).collect(),
-            removed_term: self.removed_term.map(|term| term.min(LAST_TERM)),
-            entries,
-            epochs: nodes.into_iter().collect(),
-        })
     }
 }
