@@ -6,10 +6,12 @@
 //!
 //! - a healthier node, unless that has just had the same fault;
 //! - a preferred node, if the Service asks to fail back;
-//! - a *newcomer*, a node that has only just joined, if the unit was placed recently.
+//! - a *newcomer*, a node that has only just joined, if the unit was placed recently. The first pod of a new DaemonSet
+//!   would otherwise keep every address.
 //!
 //! [`Chooser::choose`] narrows the nodes down in three steps: it finds those that can serve the unit, compares their
-//! faults, and decides whether a move is worth its interruption.
+//! faults, and decides whether a move is worth its interruption. `eligibility` has the rules for one node and one
+//! demand, and [`recovery`] those for shared faults.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
@@ -26,6 +28,9 @@ use super::recovery;
 use super::report::{Impairment, Penalty};
 use super::roster::Member;
 use crate::base::time::Instant;
+
+/// How long a preferred node must have been healthy before an address fails back to it.
+pub(crate) const FAIL_BACK_DELAY: Duration = Duration::from_secs(10);
 
 /// How addresses without a preference are distributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +109,34 @@ struct Rank {
     pack: Reverse<usize>,
     /// With [`Strategy::Pack`], the coordinator wins a tie.
     is_not_coordinator: bool,
+}
+
+/// An owner that is less healthy than another eligible node, or has lost its carrier.
+struct ImpairedOwner<'a> {
+    member: &'a Member,
+    lacks_carrier: bool,
+}
+
+/// A unit that may stay on its node.
+struct CurrentPlacement<'a> {
+    node: &'a Node,
+    hints: UnitHints<'a>,
+    /// The number of its demands.
+    size: usize,
+    /// The nodes that have just joined. `None` unless the unit was placed recently.
+    newcomers: Option<&'a BTreeSet<Node>>,
+}
+
+/// Whether a node justifies moving a unit away from an equally healthy one.
+enum MoveVerdict {
+    Move,
+    Stay,
+    /// The node is a newcomer, and the load decides.
+    ByLoad {
+        evens_out: bool,
+    },
+    /// The unit fails back to the node once that has been healthy for long enough.
+    FailBackAt(Instant),
 }
 
 /// Chooses the nodes for the units of one planning round, and updates the load of the nodes after each choice.
@@ -415,9 +448,6 @@ impl<'a> Chooser<'a> {
     }
 }
 
-// Finds the nodes that can serve a unit, the demands that must be served by one node, and explains why a demand cannot
-// be served. `eligibility` has the rules for one node and one demand.
-
 /// Tests one demand against many nodes.
 struct DemandCheck<'a> {
     chooser: &'a Chooser<'a>,
@@ -452,46 +482,4 @@ impl DemandCheck<'_> {
         let furthest_obstacle = candidates.iter().filter_map(|(node, member)| self.obstacle(node, member)).max();
         explain(self.demand, furthest_obstacle.as_ref())
     }
-}
-
-// Compares the health of nodes as owners of one unit, the demands that must be served by one node.
-//
-// A node's [`Penalty`] sums up the impairments that it reports, and a failure to announce the unit. An impaired owner
-// loses the unit only to a node that does not share its fault; see [`recovery`].
-
-/// An owner that is less healthy than another eligible node, or has lost its carrier.
-struct ImpairedOwner<'a> {
-    member: &'a Member,
-    lacks_carrier: bool,
-}
-
-// Decides whether a unit, the demands that must be served by one node, leaves a node that is as healthy as any other.
-//
-// A move interrupts clients, so only two things justify it. A Service can ask to *fail back* to a node that it
-// prefers. And a unit that was placed recently may go to a *newcomer*, a node that has only just joined, because the
-// first pod of a new DaemonSet would otherwise keep every address.
-
-/// How long a preferred node must have been healthy before an address fails back to it.
-pub(crate) const FAIL_BACK_DELAY: Duration = Duration::from_secs(10);
-
-/// A unit that may stay on its node.
-struct CurrentPlacement<'a> {
-    node: &'a Node,
-    hints: UnitHints<'a>,
-    /// The number of its demands.
-    size: usize,
-    /// The nodes that have just joined. `None` unless the unit was placed recently.
-    newcomers: Option<&'a BTreeSet<Node>>,
-}
-
-/// Whether a node justifies moving a unit away from an equally healthy one.
-enum MoveVerdict {
-    Move,
-    Stay,
-    /// The node is a newcomer, and the load decides.
-    ByLoad {
-        evens_out: bool,
-    },
-    /// The unit fails back to the node once that has been healthy for long enough.
-    FailBackAt(Instant),
 }

@@ -1,6 +1,7 @@
 //! The annotations and advertisements that steer a Service to particular nodes.
 //!
 //! An *advertisement* is an L2Advertisement of MetalLB. It limits the nodes that may announce the addresses of a pool.
+//! Both can select nodes by their labels, with a [`Selector`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,6 +5,10 @@
 //! after observing no change for the whole lease duration; the node's next write then conflicts, and it starts a new
 //! one.
 //!
+//! A read comes before the first write and after every failed one. The Lease may have been written by this process, by
+//! its predecessor on this host, by another process with the same node name, or by a node that has revoked it. That
+//! decides whether the epoch continues.
+//!
 //! The session also *fences* the node, which suspends the entitlement, when its successors stop acknowledging
 //! heartbeats. They may then revoke the epoch early.
 
@@ -28,7 +32,76 @@ const SUSPICION_INTERVALS: u32 = 15;
 
 /// An idle member renews as rarely as a candidate of an election.
 const IDLE_RENEWAL_PERIOD: Duration = candidates::PERIOD;
+/// Limits the lease duration that another process's report can make this one wait for.
+const MAX_FOREIGN_DURATION: Duration = Duration::from_secs(3600);
 const MICROS_PER_MILLI: i64 = 1000;
+
+/// When the next request to the API is due.
+pub(crate) enum NextRequest<T> {
+    Send(T),
+    /// Poll again at this time.
+    At(Instant),
+    /// A request is in flight, or there is nothing to send.
+    Idle,
+}
+
+impl<T> NextRequest<T> {
+    pub(crate) const fn deadline(&self) -> Option<Instant> {
+        match self {
+            Self::At(at) => Some(*at),
+            Self::Send(_) | Self::Idle => None,
+        }
+    }
+
+    /// The request to send now, if any.
+    pub(crate) fn into_due(self) -> Option<T> {
+        match self {
+            Self::Send(request) => Some(request),
+            Self::At(_) | Self::Idle => None,
+        }
+    }
+}
+
+/// A request for this node's member Lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Request {
+    Read,
+    /// Replaces `version`, or creates the Lease.
+    Write {
+        version: Option<Version>,
+        report: Box<Report>,
+    },
+}
+
+/// The outcome of a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Response {
+    /// The Lease, if it exists.
+    Read(Option<OwnLease>),
+    /// The write was stored as this version.
+    Wrote(Version),
+    Failed(RequestFailure),
+}
+
+/// This node's member Lease, as a read returns it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OwnLease {
+    pub(crate) version: Version,
+    /// `None` if it cannot be parsed.
+    pub(crate) report: Option<Box<Report>>,
+    pub(crate) renewed: Option<MicroTime>,
+}
+
+/// Why a request for a placement record failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RequestFailure {
+    /// The record has changed or was deleted.
+    Conflict,
+    /// The API rejects the request, for this reason.
+    Denied(String),
+    /// No API server responded. A write may have been applied.
+    Unavailable(String),
+}
 
 /// What this node wants to publish.
 #[derive(Clone, Copy, Debug)]
@@ -436,80 +509,4 @@ fn with_suspected_disconnection(profile: &Profile) -> Profile {
         profile.suspected.insert(Impairment::Disconnected);
     }
     profile
-}
-
-// Interprets a read of this node's member Lease, which comes before the first write and after every failed one.
-//
-// The Lease may have been written by this process, by its predecessor on this host, by another process with the same
-// node name, or by a node that has revoked it. That decides whether the *epoch*, the uninterrupted membership to which
-// the plan assigns addresses, continues or a new one starts.
-
-/// Limits the lease duration that another process's report can make this one wait for.
-const MAX_FOREIGN_DURATION: Duration = Duration::from_secs(3600);
-
-/// When the next request to the API is due.
-pub(crate) enum NextRequest<T> {
-    Send(T),
-    /// Poll again at this time.
-    At(Instant),
-    /// A request is in flight, or there is nothing to send.
-    Idle,
-}
-
-impl<T> NextRequest<T> {
-    pub(crate) const fn deadline(&self) -> Option<Instant> {
-        match self {
-            Self::At(at) => Some(*at),
-            Self::Send(_) | Self::Idle => None,
-        }
-    }
-
-    /// The request to send now, if any.
-    pub(crate) fn into_due(self) -> Option<T> {
-        match self {
-            Self::Send(request) => Some(request),
-            Self::At(_) | Self::Idle => None,
-        }
-    }
-}
-
-/// A request for this node's member Lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Request {
-    Read,
-    /// Replaces `version`, or creates the Lease.
-    Write {
-        version: Option<Version>,
-        report: Box<Report>,
-    },
-}
-
-/// The outcome of a [`Request`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Response {
-    /// The Lease, if it exists.
-    Read(Option<OwnLease>),
-    /// The write was stored as this version.
-    Wrote(Version),
-    Failed(RequestFailure),
-}
-
-/// This node's member Lease, as a read returns it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct OwnLease {
-    pub(crate) version: Version,
-    /// `None` if it cannot be parsed.
-    pub(crate) report: Option<Box<Report>>,
-    pub(crate) renewed: Option<MicroTime>,
-}
-
-/// Why a request for a placement record failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum RequestFailure {
-    /// The record has changed or was deleted.
-    Conflict,
-    /// The API rejects the request, for this reason.
-    Denied(String),
-    /// No API server responded. A write may have been applied.
-    Unavailable(String),
 }

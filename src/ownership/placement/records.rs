@@ -2,6 +2,10 @@
 //!
 //! Each record is JSON in one annotation, and the Lease's labels decide which nodes' watches show it. This module names
 //! and decodes the Leases, turns them into events for the agent, and carries out its requests.
+//!
+//! One watch shows the Leases of the members, the plan's *head* and its *shards*, which their names tell apart. Each
+//! shard is in one of a fixed set of Leases that are numbered by their *slot*. Every write is a compare-and-swap, and
+//! sets the labels by which other nodes watch the Lease.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -152,35 +156,7 @@ impl Records {
     fn cell_value(&self, cell: Cell) -> String {
         label_value(&format!("{}-cell-{cell}", self.name_prefix))
     }
-}
 
-fn annotation<'a>(lease: &'a Lease, key: &str) -> Option<&'a str> {
-    lease.metadata.annotations.as_ref()?.get(key).map(String::as_str)
-}
-
-fn decode_report(lease: &Lease) -> Option<Report> {
-    serde_json::from_str(annotation(lease, REPORT)?).ok()
-}
-
-fn with_version<T>(lease: &Lease, value: T) -> Stored<T> {
-    Stored { version: resource_version(lease), value }
-}
-
-fn renew_time(lease: &Lease) -> Option<MicroTime> {
-    let time = lease.spec.as_ref()?.renew_time.as_ref()?;
-    Some(MicroTime(time.0.as_microsecond()))
-}
-
-fn resource_version(lease: &Lease) -> Version {
-    Version(lease.metadata.resource_version.clone().unwrap_or_default())
-}
-
-// Watches the Leases of the plan, its shards and the members, and decodes their changes for the agent.
-//
-// One watch shows all three kinds, which their names tell apart. The plan's own Lease is its *head*. A large plan also
-// has *shards*, each in one of a fixed set of Leases that are numbered by their *slot*.
-
-impl Records {
     /// The label selector of a watch. That of a cell also matches what all nodes watch.
     fn selector(&self, scope: WatchScope) -> String {
         let label = scope.label();
@@ -271,24 +247,7 @@ impl Records {
         }
         Some(ObservedLease { report: with_version(lease, report), renewed: renew_time(lease) })
     }
-}
 
-/// The head in the plan's Lease. Its value is `None` if it cannot be parsed.
-fn stored_head(lease: &Lease) -> Stored<Option<Head>> {
-    Stored { version: PlanVersion::of(lease).encode(), value: annotation(lease, PLAN).and_then(Head::decode) }
-}
-
-/// Whether `lease` has this name. The namespace is not compared.
-fn is_named(lease: &Lease, name: &ObjectName) -> bool {
-    let (_, name) = name.parts();
-    lease.metadata.name.as_deref() == Some(name)
-}
-
-// Carries out the agent's requests: reads and writes this node's member Lease, stores the plan, and revokes epochs.
-//
-// Every write is a compare-and-swap, and sets the labels by which other nodes watch the Lease.
-
-impl Records {
     /// Sends a request for this node's member Lease. `stored_lease` holds the Lease as last read or written, so that a
     /// write preserves the metadata that others have added.
     pub(crate) async fn send(
@@ -456,6 +415,38 @@ impl Records {
         lease.spec = Some(LeaseSpec { renew_time: Some(meta::MicroTime(Timestamp::now())), ..LeaseSpec::default() });
         lease
     }
+}
+
+fn annotation<'a>(lease: &'a Lease, key: &str) -> Option<&'a str> {
+    lease.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
+fn decode_report(lease: &Lease) -> Option<Report> {
+    serde_json::from_str(annotation(lease, REPORT)?).ok()
+}
+
+fn with_version<T>(lease: &Lease, value: T) -> Stored<T> {
+    Stored { version: resource_version(lease), value }
+}
+
+fn renew_time(lease: &Lease) -> Option<MicroTime> {
+    let time = lease.spec.as_ref()?.renew_time.as_ref()?;
+    Some(MicroTime(time.0.as_microsecond()))
+}
+
+fn resource_version(lease: &Lease) -> Version {
+    Version(lease.metadata.resource_version.clone().unwrap_or_default())
+}
+
+/// The head in the plan's Lease. Its value is `None` if it cannot be parsed.
+fn stored_head(lease: &Lease) -> Stored<Option<Head>> {
+    Stored { version: PlanVersion::of(lease).encode(), value: annotation(lease, PLAN).and_then(Head::decode) }
+}
+
+/// Whether `lease` has this name. The namespace is not compared.
+fn is_named(lease: &Lease, name: &ObjectName) -> bool {
+    let (_, name) = name.parts();
+    lease.metadata.name.as_deref() == Some(name)
 }
 
 /// A Lease that was created, changed or deleted meanwhile is a conflict. Any other rejection is a denial.
