@@ -1,9 +1,12 @@
-//! The leader's rules for one Lease: when it may rely on the Lease, and when it has to write it.
+//! The leader's rules for one Lease: when it may rely on the Lease, when it has to write it, and whom it names.
 //!
 //! The leader names successors in the Lease, which may replace that record before it expires. Each acknowledged
 //! heartbeat is a successor's *promise* not to do so for a while. A record is *covered* while one of its successors has
 //! promised without interruption since it was sent. If any record that may be stored is not covered, the leader is
 //! *fenced*: it stops relying on the Lease until a later write is confirmed. See "Promises" in docs/design/failover.md.
+//!
+//! The guard also chooses the successors, and the candidates that receive heartbeats. A named successor that stops
+//! acknowledging them can fence the leader, so a candidate has to respond steadily before it is named.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +24,8 @@ const AT_ONCE: Instant = Instant::from_boot(Duration::ZERO);
 /// How many successors an early takeover needs; a gateway or router that answers probes counts as one. Two nodes alone
 /// cannot tell whose link has failed.
 const MIN_OBSERVERS: usize = 2;
+/// The number of candidates that receive heartbeats while successors are lacking.
+const MAX_TARGETS: usize = 4;
 
 /// A write that is or may be the stored record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -34,6 +39,13 @@ impl PossibleRecord {
     fn successors(&self) -> &[Contact] {
         self.group.as_ref().map_or(&[], |group| &group.successors)
     }
+}
+
+/// A candidate with its position among all candidates. A lower rank is better.
+#[derive(Clone, Copy)]
+struct RankedCandidate<'a> {
+    rank: usize,
+    contact: &'a Contact,
 }
 
 /// How a held Lease is protected, for the status.
@@ -315,22 +327,4 @@ impl Guard {
             _ => "successors are about to be named".to_owned(),
         }
     }
-}
-
-// Chooses the successors that a leader names in its Lease, and the candidates to which it sends heartbeats.
-//
-// A named successor that stops acknowledging heartbeats can force the leader to fence itself, so a candidate has to
-// respond steadily before it is named.
-//
-// Each acknowledgement is a *promise* not to take over for a while. A leader without any promise from its successors
-// *fences* itself, that is, it stops relying on its Lease. Its *path* is its own attachment to the network.
-
-/// The number of candidates that receive heartbeats while successors are lacking.
-const MAX_TARGETS: usize = 4;
-
-/// A candidate with its position among all candidates. A lower rank is better.
-#[derive(Clone, Copy)]
-struct RankedCandidate<'a> {
-    rank: usize,
-    contact: &'a Contact,
 }

@@ -3,6 +3,13 @@
 //! Heartbeats must use that network, because on another one they would hide its failure. The path consists of the
 //! addresses for heartbeats, the node's rack, and its *witnesses*: the gateway or routers whose answers to ARP or NDP
 //! show that the node's own link works. See "Paths" in docs/design/failover.md.
+//!
+//! In ARP mode, the path is the node's own address on the interface of the VIPs, and the witness is the default
+//! gateway. The address family never changes, so that losing the address counts as a failure.
+//!
+//! With BGP, heartbeats use two kinds of addresses. An *anchor* attaches the node to the data path, and is normally the
+//! local address of a session. Only routing can reach a *node address*, which is usually on `lo`. All are of one
+//! family, IPv4 if any peer has it, so that all nodes choose alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,6 +28,8 @@ use crate::settings::Config;
 
 /// How often a node without an address looks for one. Changes of the default route cause no event.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of routers that serve as witnesses.
+const MAX_ROUTERS: usize = 2;
 /// The maximum number of node addresses in one family. The others on `lo` are usually anycast addresses.
 const MAX_NODE_ADDRESSES: usize = 2;
 /// A subnet with at most this many host bits connects a single node to its router.
@@ -93,20 +102,6 @@ impl PathFinder {
         }
     }
 }
-
-// The data path with BGP: the addresses for heartbeats, the witnesses and the rack, from the node's sessions.
-//
-// | Term | Meaning |
-// |---|---|
-// | anchor | An address that attaches the node to the data path, normally the local address of a session |
-// | node address | An address that only routing can reach, usually on `lo` |
-// | witness | A router or gateway, whose answers to ARP or NDP show that the node's own link works |
-//
-// Heartbeats use the anchors and the node addresses. All are of one family, IPv4 if any peer has it, so that all nodes
-// choose alike.
-
-/// The maximum number of routers that serve as witnesses.
-const MAX_ROUTERS: usize = 2;
 
 /// The path over the links of the BGP sessions. `default_source` is the source address of the default route.
 fn bgp_path(links: &Links, peers: &PeerStatuses, default_source: Identity, previous: Option<&DataPath>) -> DataPath {
@@ -237,11 +232,6 @@ fn is_point_to_point(network: IpNetwork) -> bool {
     network.prefix() + POINT_TO_POINT_BITS >= host_prefix
 }
 
-// The data path in ARP mode: the node's own address on the interface of the VIPs.
-//
-// The default gateway is the *witness*, whose answers to ARP or NDP show that the link works. The address family never
-// changes, so that losing the address counts as a failure.
-
 /// The path over the interface `name`. `prefers_v6` selects the family, unless the `previous` path had one.
 fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataPath>) -> DataPath {
     let link = links.iter().find(|(_, link)| link.is_named(name));
@@ -293,6 +283,10 @@ mod tests {
     use crate::host::net::Link;
     use crate::protocols::bgp::PeerStatus;
     use crate::protocols::bgp::fsm::StateName;
+
+    const INTERFACE: &str = "eth0";
+    const INTERFACE_INDEX: u32 = 2;
+    const V6_NETWORK: &str = "2001:db8::1/64";
 
     fn ips(addresses: &[&str]) -> Vec<IpAddr> {
         addresses.iter().map(|text| text.parse().unwrap()).collect()
@@ -366,10 +360,6 @@ mod tests {
         let path = bgp_path(&with_node_address, &peers, default_source, None);
         assert_eq!(path.addresses, Ok(ips(&["10.9.0.1"])));
     }
-
-    const INTERFACE: &str = "eth0";
-    const INTERFACE_INDEX: u32 = 2;
-    const V6_NETWORK: &str = "2001:db8::1/64";
 
     /// The path of a node with an IPv4 VIP, whose interface has these addresses.
     fn path_with(networks: &[&str], previous: Option<&DataPath>) -> DataPath {
