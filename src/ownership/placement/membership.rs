@@ -149,6 +149,8 @@ pub(crate) struct Membership {
     session: Session,
     /// A previous process on this host may have left addresses that expire at this time.
     inherited_until: Option<Instant>,
+    /// Whether the previous process's Lease was overdue and still active, which suggests that nobody had the API.
+    has_started_in_outage: bool,
     in_flight: Option<InFlight>,
     /// Since when the API has denied the requests.
     denied_since: Option<Instant>,
@@ -180,6 +182,7 @@ impl Membership {
             stored: StoredLease::Unknown,
             epoch: None,
             inherited_until: None,
+            has_started_in_outage: false,
             in_flight: None,
             denied_since: None,
             earliest_request_at: boot_time,
@@ -227,6 +230,10 @@ impl Membership {
     /// Whether another process with this node's name holds the Lease.
     pub(crate) const fn is_taken(&self) -> bool {
         matches!(self.stored, StoredLease::Taken { .. })
+    }
+
+    pub(super) const fn has_started_in_outage(&self) -> bool {
+        self.has_started_in_outage
     }
 
     /// When the request in flight was sent.
@@ -426,12 +433,14 @@ impl Membership {
 
     /// Continues from the last report of the previous process on this node.
     fn inherit(&mut self, at: Moment, previous: &Report, renewed: Option<MicroTime>) {
+        // A record that is this old and still not revoked suggests an API outage. Its time is this node's own.
+        let age_micros = renewed.map_or(0, |renewed| at.wall.0.abs_diff(renewed.0));
+        let is_overdue = Duration::from_micros(age_micros) > self.config.renew_deadline;
+        self.has_started_in_outage = is_overdue && previous.state == MemberState::Active;
+
         if let Some(group) = &previous.group {
             // Its successors may have taken its addresses, so this process may have to wait before it serves them.
             let was_revoked = previous.state == MemberState::Revoked;
-            // A record that is this old and still not revoked suggests an API outage. Its time is this node's own.
-            let age_micros = renewed.map_or(0, |renewed| at.wall.0.abs_diff(renewed.0));
-            let is_overdue = Duration::from_micros(age_micros) > self.config.renew_deadline;
             self.session.inherit_absence(at.now, group, was_revoked || is_overdue);
         }
         // The process stays in its predecessor's cell, because only those members can tell whether they have replaced

@@ -130,9 +130,21 @@ impl Recoveries {
     /// Makes a lack of connection since startup a later fault, once it has shown that the only other member shares it.
     fn detect_shared_startup_fault(&mut self, now: Instant) {
         let ClusterAtStartup::SoleMemberDisconnected { shared_from } = self.cluster_at_startup else { return };
+        if now >= shared_from {
+            self.share_startup_disconnection();
+        }
+    }
+
+    /// Whether this process has had no connection since it started, and takes that for its own fault.
+    pub(crate) fn has_startup_disconnection(&self) -> bool {
+        self.startup_faults.as_ref().is_some_and(|faults| faults.contains(&Fault::Impaired(Impairment::Disconnected)))
+    }
+
+    /// Makes a lack of connection since startup a later fault, so that its end is reported as a recovery.
+    pub(crate) fn share_startup_disconnection(&mut self) {
         let Some(startup_faults) = &mut self.startup_faults else { return };
         let fault = Fault::Impaired(Impairment::Disconnected);
-        if now >= shared_from && startup_faults.remove(&fault) {
+        if startup_faults.remove(&fault) {
             self.later_faults.insert(fault);
         }
     }

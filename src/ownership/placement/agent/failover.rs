@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
+use super::super::recovery::was_recently_disconnected;
 use super::super::report::{MemberState, Profile};
 use super::super::roster::Member;
 use super::super::succession::{AddressInputs, Interim, TakeoverInputs};
@@ -74,6 +75,10 @@ impl Agent {
             self.recoveries.observe_first_list(now, others.map(|(_, member)| &member.report.profile));
         }
 
+        if self.recoveries.has_startup_disconnection() && self.may_others_be_disconnected(now) {
+            self.recoveries.share_startup_disconnection();
+        }
+
         let is_alone = self.is_alone();
         self.membership.session_mut().hold_over(now, is_alone);
         self.update_absence(now);
@@ -90,6 +95,16 @@ impl Agent {
             self.grace.note_outage(now);
         }
         self.update_cell(now);
+    }
+
+    /// Whether the other nodes may lack a connection too, although the first list has not shown that. A fenced owner
+    /// reports it late, and no node reports it during an API outage.
+    fn may_others_be_disconnected(&self, now: Instant) -> bool {
+        let others = self.roster.alive(now).filter(|(node, _)| !self.is_own_node(node));
+        let profiles: Vec<&Profile> = others.map(|(_, member)| &member.report.profile).collect();
+        // The fault of a single other node may be its own.
+        let are_all_disconnected = profiles.len() > 1 && profiles.into_iter().all(was_recently_disconnected);
+        are_all_disconnected || self.membership.has_started_in_outage()
     }
 
     /// Finds the monitored owners that have failed.

@@ -78,6 +78,33 @@ fn an_owner_gets_time_even_if_an_api_outage_hid_the_fault() {
 }
 
 #[test]
+fn a_process_that_starts_before_the_others_report_the_same_fault_takes_nothing_by_connecting_first() {
+    let mut cluster = three();
+    cluster.kill(2);
+    cluster.start(2, false);
+    set(&mut cluster, &[1, 2], Some(Impairment::Disconnected), SECOND);
+    set(&mut cluster, &[0], Some(Impairment::Disconnected), SECOND * 3);
+    set(&mut cluster, &[2], None, SECOND * 3);
+    set(&mut cluster, &[0, 1], None, SECOND * 20);
+    assert_eq!(owners(&cluster), [Some(0)]);
+}
+
+#[test]
+fn a_process_that_starts_in_an_api_outage_reports_its_first_connection_as_a_recovery() {
+    for (absence, is_reported) in [(STEP, false), (SECOND * 8, true)] {
+        let mut cluster = three();
+        cluster.kill(0);
+        cluster.nodes[1..].iter_mut().for_each(|node| node.is_cut_off = true);
+        cluster.run(absence);
+        cluster.start(0, false);
+        set(&mut cluster, &[0], Some(Impairment::Disconnected), STEP * 5);
+        set(&mut cluster, &[0], None, STEP * 10);
+        let profile = &cluster.agent(0).roster().get("n0").unwrap().report.profile;
+        assert_eq!(profile.recovered.contains(&Impairment::Disconnected), is_reported, "{absence:?}");
+    }
+}
+
+#[test]
 fn a_fault_of_the_owner_alone_moves_its_addresses_at_once() {
     // The successor must answer within the requests of one planned move.
     let moved = |cluster: &mut Cluster, fault| {
