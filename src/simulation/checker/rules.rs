@@ -146,7 +146,8 @@ impl Rules<'_> {
 
     /// Whether the node may still rely on a deadline from before its clock stopped.
     pub(super) fn has_outdated_clock(&self, now: Duration, node: usize) -> bool {
-        now < self.last_fault_end(|kind| kind == FaultKind::Suspend(node)) + self.lease_duration()
+        let mut suspensions = self.faults.iter().filter(|fault| fault.kind == FaultKind::Suspend(node));
+        suspensions.any(|fault| now < fault.end() + self.lease_duration())
     }
 
     /// The exception under which the terms and routes of `holders` may rest on outdated state.
