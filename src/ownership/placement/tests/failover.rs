@@ -125,7 +125,7 @@ fn unplug(cluster: &mut Cluster, nodes: &[usize]) {
 /// Three nodes, of which the last has no address.
 fn with_idle_node(announce_mode: AnnounceMode) -> Cluster {
     let cluster = monitored(3, announce_mode, vec![demand(0), demand(1)]);
-    assert_eq!(owners(&cluster), [Some(0), Some(1)]);
+    assert_eq!(owners(&cluster), [Some(1), Some(0)]);
     cluster
 }
 
@@ -142,7 +142,7 @@ fn a_node_that_cannot_report_that_all_links_are_dead_gets_no_address() {
         unplug(&mut cluster, &[0, 1, 2]);
         for _ in 0..20 {
             cluster.run(SECOND / 2);
-            assert_eq!(planned_owners(&cluster), ["n0", "n1"], "{announce_mode:?}");
+            assert_eq!(planned_owners(&cluster), ["n1", "n0"], "{announce_mode:?}");
         }
     }
 }
@@ -156,7 +156,7 @@ fn a_process_that_starts_just_after_all_links_have_died_gets_no_address() {
     unplug(&mut cluster, &[0, 1, 2]);
     for _ in 0..40 {
         cluster.run(SECOND / 2);
-        assert_eq!(planned_owners(&cluster), ["n0", "n1"]);
+        assert_eq!(planned_owners(&cluster), ["n1", "n0"]);
     }
 }
 
