@@ -45,6 +45,8 @@ done
 mount -t tmpfs run /run
 rm -f /etc/resolv.conf
 touch /etc/resolv.conf
+# containerd would use a network of the host, such as podman's, for the pods.
+rm -rf /etc/cni/net.d
 echo 1 >/proc/sys/net/ipv4/ip_forward
 cp "$dir/hosts" /etc/hosts
 mkdir -p /etc/kubernetes/kubelet.d /var/lib/containerd /var/home
