@@ -42,6 +42,7 @@ use crate::cluster::Cluster;
 use crate::lab::{Net, management_address};
 use crate::parts::api::{Api, NODES};
 use crate::parts::kubeproxy;
+use crate::parts::release::Release;
 use crate::parts::router::Router;
 use crate::parts::service::{ADDRESSES, SERVICES as DEFAULT_SERVICES, Service, ready_on};
 use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
@@ -190,7 +191,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-shards",
         description: "300 addresses keep one owner each while an upgrade from 79f0222 shards the plan, its Leases are \
              deleted, and a rollback joins it again",
-        run: Run::Cluster(shards::shards),
+        run: Run::Cluster(|cluster| shards::shards(cluster, Release::Format3)),
+    },
+    Scenario {
+        name: "80-services-shards-latest",
+        description: "the same from the latest release, with a plan that stays sharded",
+        run: Run::Cluster(|cluster| shards::shards(cluster, Release::Latest)),
     },
     Scenario {
         name: "80-services-pool",

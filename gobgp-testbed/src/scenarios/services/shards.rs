@@ -1,4 +1,4 @@
-//! A placement plan that is too large for one Lease: the upgrade from 79f0222, deleted Leases and the rollback.
+//! A placement plan that is too large for one Lease: an upgrade, deleted Leases and the rollback.
 //!
 //! The plan says which node serves which address. A large one is *sharded*, which means split over several Leases.
 //! 79f0222 is the commit of a release that reads only a whole plan.
@@ -27,9 +27,10 @@ const PLAN_LEASE: &str = "plndr-svcs-lock-placement.plan";
 /// The first of the Leases that hold the parts of a sharded plan.
 const SHARD_LEASE: &str = "plndr-svcs-lock-placement.shard-0";
 
-/// Two nodes are upgraded from a release that cannot shard the plan, and rolled back. Each address keeps one owner.
-pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
-    let previous_release = Release::Format3.program()?;
+/// Two nodes are upgraded from `release`, and rolled back. Each address keeps one owner.
+pub(super) fn shards(cluster: &mut Cluster, release: Release) -> Result<()> {
+    let previous_release = release.program()?;
+    let mixed_form = if release == Release::Format3 { PlanForm::Whole } else { PlanForm::Sharded };
     let api = cluster.api(1)?;
     for number in 0..SERVICE_COUNT {
         arp::service(&api, number)?;
@@ -43,7 +44,7 @@ pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
 
     // The plan is sharded only once every node can read that form.
     restart_with(cluster, &mut n1, 1, &current_release)?;
-    wait_form(&api, PlanForm::Whole)?;
+    wait_form(&api, mixed_form)?;
     restart_with(cluster, &mut n2, 2, &current_release)?;
     wait_form(&api, PlanForm::Sharded)?;
 
@@ -56,9 +57,9 @@ pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
     restart_with(cluster, &mut n1, 1, &current_release)?;
     wait_form(&api, PlanForm::Sharded)?;
 
-    // It is joined again as soon as one node is rolled back.
+    // It is joined again as soon as one node cannot read shards.
     restart_with(cluster, &mut n1, 1, previous_release)?;
-    wait_form(&api, PlanForm::Whole)?;
+    wait_form(&api, mixed_form)?;
     restart_with(cluster, &mut n2, 2, previous_release)
 }
 
