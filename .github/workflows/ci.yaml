@@ -50,7 +50,7 @@ jobs:
       - run: gobgp-testbed/run ${{ matrix.command }}
 
   release:
-    if: startsWith(github.ref, 'refs/tags/v')
+    if: github.event_name == 'push' && startsWith(github.ref, 'refs/tags/v')
     needs: test
     runs-on: ubuntu-latest
     timeout-minutes: 120
