@@ -111,7 +111,10 @@ build_image() {
     local_buildah build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
         --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "TARGET=$rust_target" \
         --build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" "${volumes[@]}" --volume "$target:/src/target" \
-        --tag "localhost/vipcast:$version" "$repo"
+        --tag "localhost/vipcast:$version" --output "$target/image/output" "$repo"
+    # The README takes the program from this option.
+    [ -x "$target/image/output/vipcast" ] || die "--output has not written the image's program"
+    rm -r "$target/image/output"
     local_buildah push "localhost/vipcast:$version" "oci-archive:$archive:vipcast:$version"
 }
 

@@ -42,6 +42,8 @@ run_test() {
     fi
     verbose "scenarios" "$testbed" test "${selection[@]}" "${repeat[@]}" "${names[@]}"
     wait_for_jobs
+    # The lints ran in another process, so their warning is in their log.
+    [ ${#names[@]} -gt 0 ] || unchecked=$(sed -n '/^==> NOT CHECKED/ { s/^==> //; N; p; q }' "$(log_file "job lints")")
     print_summary
 }
 
@@ -127,14 +129,17 @@ run_lint() {
     install_packages "$LINTERS"
     check_formatting
     quiet "clippy" check_lints
-    quiet "the pure core and the demo" "$cargo" check --locked --package vipcast --package gobgp-testbed --no-default-features
+    quiet "the pure core" "$cargo" check --locked --package vipcast --lib --no-default-features
     quiet "exported Rust items" check_exports
     quiet "shellcheck" shellcheck --severity=warning --external-sources --check-sourced \
         gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/*.sh
     quiet "gofmt and go vet" check_go
     # The fuzz targets are outside the workspace. Without --locked, this command updates their lock file.
     quiet "lock file of the fuzz targets" "$cargo" update --locked --workspace --manifest-path bgp-fixtures/fuzz/Cargo.toml
-    [ $# -eq 0 ] || check_dependencies
+    if [ $# -gt 0 ]; then
+        quiet "the demo's part of the testbed" "$cargo" check --locked --package gobgp-testbed --no-default-features
+        check_dependencies
+    fi
     print_summary
 }
 
