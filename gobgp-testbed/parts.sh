@@ -3,7 +3,7 @@
 # Sourced by gobgp-testbed/run, which defines say, die, quiet, $repo, $cargo, $bin and $logs.
 
 readonly RUST_MIN=1.95 GO_MIN=1.26
-readonly METALLB=0.16.2
+readonly METALLB=0.16.2 METALLB_MODULE=go.universe.tf/metallb
 readonly CONDA_PACKAGES=(kubernetes-{server,node,client}"==1.34.3" "kubernetes-helm==3.19.0" "kustomize==5.8.1")
 # The compiler spends much of its time on debug information, which the linker drops, and on garbage collection.
 readonly GO_ENVIRONMENT=(CGO_ENABLED=0 GOGC=400 "GOFLAGS=-trimpath -gcflags=all=-dwarf=false")
@@ -155,6 +155,7 @@ select_kubernetes() {
 # Programs that are missing or too old in Debian and conda-forge. One Go module lets them share compiled dependencies.
 build_programs() {
     local stamp
+    fetch_metallb
     stamp=$(go_stamp contend etcd pause)
     ! up_to_date "$bin/kube-vip" "$stamp" || return 0
     quiet "building kube-vip, GoBGP and etcd (3 to 6 minutes on two cores)" go_build -ldflags '-s -w' -o "$bin/" \
@@ -205,19 +206,26 @@ go_build() {
     env "${GO_ENVIRONMENT[@]}" go build -C "$repo/gobgp-testbed/programs" -buildvcs=false "$@"
 }
 
-# MetalLB's programs, CRDs and Helm chart. It pins its own dependencies, so it is not part of the shared Go module.
-build_metallb() {
-    local module=go.universe.tf/metallb directory name
-    ! up_to_date "$bin/metallb-controller" "$METALLB" || return 0
-    quiet "building MetalLB (2 to 5 minutes on two cores)" \
-        env "${GO_ENVIRONMENT[@]}" GOBIN="$bin" go install -ldflags '-s -w' "$module"/{controller,speaker}"@v$METALLB"
-    for name in controller speaker; do
-        mv "$bin/$name" "$bin/metallb-$name"
-    done
-    directory=$(go mod download -json "$module@v$METALLB" | sed -n 's/.*"Dir": "\(.*\)",/\1/p')
+# MetalLB's CRDs and Helm chart.
+fetch_metallb() {
+    local directory
+    ! up_to_date "$bin/metallb-crds" "$METALLB" || return 0
+    directory=$(go mod download -json "$METALLB_MODULE@v$METALLB" | jq -er .Dir) || die "failed to download MetalLB $METALLB"
     rm -rf "$bin"/metallb-{crds,chart}
     cp -r --no-preserve=mode "$directory/config/crd/bases" "$bin/metallb-crds"
     cp -r --no-preserve=mode "$directory/charts/metallb" "$bin/metallb-chart"
+    mark_built "$bin/metallb-crds" "$METALLB"
+}
+
+# MetalLB's programs. It pins its own dependencies, so it is not part of the shared Go module.
+build_metallb() {
+    local name
+    ! up_to_date "$bin/metallb-controller" "$METALLB" || return 0
+    quiet "building MetalLB (2 to 5 minutes on two cores)" env "${GO_ENVIRONMENT[@]}" GOBIN="$bin" \
+        go install -ldflags '-s -w' "$METALLB_MODULE"/{controller,speaker}"@v$METALLB"
+    for name in controller speaker; do
+        mv "$bin/$name" "$bin/metallb-$name"
+    done
     mark_built "$bin/metallb-controller" "$METALLB"
 }
 

@@ -71,7 +71,7 @@ run_tests_before_scenarios() {
 build_go_programs() {
     build_programs
     select_kubernetes "$1"
-    build_metallb
+    [ "$1" = first ] || build_metallb
 }
 
 run_quick_test() {

@@ -9,13 +9,12 @@ use crate::parts::release::Release;
 pub(super) enum Prerequisite {
     /// QEMU and Debian's kernel.
     Machine,
-    /// MetalLB's programs, CRDs and chart.
+    /// MetalLB's controller and speaker.
     Metallb,
     Release(Release),
 }
 
 const PREREQUISITES: &[(&str, Prerequisite)] = &[
-    ("55-gateway", Prerequisite::Metallb),
     ("71-lan-vlan-on-bond", Prerequisite::Machine),
     ("72-fast-upgrade", Prerequisite::Release(Release::Format2)),
     ("75-fabric-upgrade", Prerequisite::Release(Release::Format3)),
@@ -34,7 +33,7 @@ const PREREQUISITES: &[(&str, Prerequisite)] = &[
     ("82-metallb-vrf", Prerequisite::Machine),
 ];
 
-/// Slow scenarios of the second tier. It also has those that need a virtual machine or a release before the latest.
+/// Slow scenarios of the second tier. It also has those with any prerequisite but the latest release.
 ///
 /// The Lease, fencing, single ownership, tenants, the host's firewall and the documented install commands must keep
 /// their guards in the first tier.
@@ -66,7 +65,6 @@ const SECOND_TIER: &[&str] = &[
     "80-services-graceful-restart",
     "80-services-health",
     "80-services-return-path",
-    "82-metallb-differential",
     "82-metallb-features",
     "82-metallb-weights",
     "83-connections-link",
@@ -113,8 +111,8 @@ impl Tier {
             return Self::Second;
         }
         match Prerequisite::of(name) {
-            None | Some(Prerequisite::Metallb | Prerequisite::Release(Release::Latest)) => Self::First,
-            Some(Prerequisite::Machine | Prerequisite::Release(_)) => Self::Second,
+            None | Some(Prerequisite::Release(Release::Latest)) => Self::First,
+            Some(Prerequisite::Machine | Prerequisite::Metallb | Prerequisite::Release(_)) => Self::Second,
         }
     }
 }
