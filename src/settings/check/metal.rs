@@ -3,10 +3,12 @@
 //! `--metal` has two modes. With `--bgp`, the API supplies this node's BGP peers. Without it, the leader asks the API
 //! to assign the VIP, an Elastic IP (EIP), to its device.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use secrecy::{ExposeSecret as _, SecretString};
-use serde::Deserialize;
+use serde::de::{IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
 use super::enabled;
 use super::reader::{Invalid, Reader, Validated};
@@ -21,11 +23,46 @@ use crate::settings::{LeaseConfig, MetalConfig, MetalDevice, MetalProject};
 const MAX_TOKEN_LENGTH: usize = 1024;
 
 /// The contents of `--provider-config`.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default)]
 struct ProviderFile {
     api_key: Option<String>,
     project_id: Option<String>,
+}
+
+impl<'de> Deserialize<'de> for ProviderFile {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(ProviderFileVisitor)
+    }
+}
+
+/// Reads the file as the Go programs that share it do: the case of a key is ignored, and its last value counts.
+struct ProviderFileVisitor;
+
+impl<'de> Visitor<'de> for ProviderFileVisitor {
+    type Value = ProviderFile;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<ProviderFile, A::Error> {
+        let mut file = ProviderFile::default();
+        while let Some(key) = map.next_key::<String>()? {
+            let field = match key.to_ascii_lowercase().as_str() {
+                "apikey" => &mut file.api_key,
+                "projectid" => &mut file.project_id,
+                _ => {
+                    map.next_value::<IgnoredAny>()?;
+                    continue;
+                }
+            };
+            // Go leaves a field unchanged for `null`.
+            if let Some(value) = map.next_value::<Option<String>>()? {
+                *field = Some(value);
+            }
+        }
+        Ok(file)
+    }
 }
 
 /// Whether Equinix Metal is enabled.

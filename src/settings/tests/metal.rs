@@ -105,6 +105,23 @@ fn token_precedence_is_flag_file_variable() {
 }
 
 #[test]
+fn the_provider_file_is_read_as_go_reads_it() {
+    let flags = [("metal", "true"), ("provider-config", "/p.json"), ("bgppeers", "")];
+    for content in [
+        r#"{"apiKey": "t0ken", "projectID": "ID"}"#,
+        r#"{"APIKey": "t0ken", "ProjectId": "ID"}"#,
+        r#"{"apikey": "t0ken", "projectid": "ID", "loadbalancer": {"apiKey": "nested"}}"#,
+        r#"{"apiKey": "earlier", "APIKEY": "t0ken", "projectId": "earlier", "projectID": "ID"}"#,
+        r#"{"apiKey": "t0ken", "projectID": "ID", "projectId": null}"#,
+    ] {
+        let facts = file("/p.json", &content.replace("\"ID\"", &format!("{PROJECT:?}")));
+        let config = checked(&flags, &[], &facts).unwrap().config;
+        assert_eq!(metal(&config).token.expose_secret(), "t0ken", "{content}");
+        assert_eq!(metal(&config).project, MetalProject::Id(PROJECT.to_owned()), "{content}");
+    }
+}
+
+#[test]
 fn errors_never_show_the_token() {
     let error = |flags: &[(&'static str, &'static str)], vars: &[(&str, &str)], facts: &HostFacts| {
         let flags: Vec<_> = flags.iter().copied().chain([("metal", "true"), ("bgppeers", "")]).collect();
