@@ -113,7 +113,7 @@ build_image() {
         --build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" "${volumes[@]}" --volume "$target:/src/target" \
         --tag "localhost/vipcast:$version" --output "$target/image/output" "$repo"
     # The README takes the program from this option.
-    [ -x "$target/image/output/vipcast" ] || die "--output has not written the image's program"
+    [ -s "$target/image/output/vipcast" ] || die "--output has not written the image's program"
     rm -r "$target/image/output"
     local_buildah push "localhost/vipcast:$version" "oci-archive:$archive:vipcast:$version"
 }
