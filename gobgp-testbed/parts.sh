@@ -141,15 +141,22 @@ disable_services() {
 
 # ---- cached builds -------------------------------------------------------------------------------------------------
 
-# select_kubernetes TIER: provides Kubernetes, Helm and kustomize for the `first` tier or for `all`.
+# select_kubernetes [--all]: chooses the Kubernetes, Helm and kustomize of the first tier, or of both.
 select_kubernetes() {
     [ -z "${KUBEBUILDER_ASSETS:-}" ] || [ -x "$KUBEBUILDER_ASSETS/kube-apiserver" ] ||
         die "$KUBEBUILDER_ASSETS/kube-apiserver is not executable; install it or unset KUBEBUILDER_ASSETS"
-    if [ "$1" = first ] && type -P micromamba >/dev/null; then
-        install_kubernetes
-    else
-        build_kubernetes
+    local origin=source
+    if [ $# -eq 0 ] && type -P micromamba >/dev/null; then
+        origin=conda
     fi
+    export TESTBED_KUBERNETES=$TESTBED_CACHE/kubernetes-$origin/bin
+}
+
+provide_kubernetes() {
+    case $TESTBED_KUBERNETES in
+        */kubernetes-conda/bin) install_kubernetes ;;
+        *) build_kubernetes ;;
+    esac
 }
 
 # Programs that are missing or too old in Debian and conda-forge. One Go module lets them share compiled dependencies.
@@ -166,10 +173,9 @@ build_programs() {
     mark_built "$bin/kube-vip" "$stamp"
 }
 
-# Installs conda-forge's Kubernetes, Helm and kustomize, and selects them.
+# Installs conda-forge's Kubernetes, Helm and kustomize.
 install_kubernetes() {
-    local prefix=$TESTBED_CACHE/kubernetes-conda
-    export TESTBED_KUBERNETES=$prefix/bin
+    local prefix=${TESTBED_KUBERNETES%/bin}
     ! up_to_date "$TESTBED_KUBERNETES/kubectl" "${CONDA_PACKAGES[*]}" || return 0
     rm -rf "$prefix"
     quiet "installing Kubernetes, Helm and kustomize from conda-forge" \
@@ -178,10 +184,9 @@ install_kubernetes() {
     mark_built "$TESTBED_KUBERNETES/kubectl" "${CONDA_PACKAGES[*]}"
 }
 
-# Builds the Kubernetes, Helm and kustomize of programs/go.mod, and selects them.
+# Builds the Kubernetes, Helm and kustomize of programs/go.mod.
 build_kubernetes() {
     local stamp version=k8s.io/component-base/version release minor name
-    export TESTBED_KUBERNETES=$TESTBED_CACHE/kubernetes-source/bin
     stamp=$(go_stamp kubernetes)
     ! up_to_date "$TESTBED_KUBERNETES/kubectl" "$stamp" || return 0
     release=$(awk '$1 == "k8s.io/kubernetes" { print $2 }' "$repo/gobgp-testbed/programs/go.mod")

@@ -19,7 +19,8 @@ run_rehearse() {
     require_rust
     require_go
     install_packages "$REHEARSAL_PACKAGES"
-    select_kubernetes first
+    select_kubernetes
+    provide_kubernetes
     # The packages take their manual page and shell completions from this binary.
     build_testbed
     unlock

@@ -25,7 +25,7 @@ armhf linux/arm/v7 armv7-unknown-linux-gnueabihf arm-linux-gnueabihf
 # native binary.
 run_image() {
     local architecture
-    prepare_prerequisites all
+    prepare_prerequisites --all
     build_testbed
     build_release_binary
     for architecture; do
@@ -163,7 +163,8 @@ run_publish() {
     lock
     require_go
     install_packages "$PUBLISHERS"
-    select_kubernetes first
+    select_kubernetes
+    provide_kubernetes
     publish "$target/release-$(version)" "$image"
 }
 

@@ -12,7 +12,7 @@ readonly QUICK_SCENARIOS=(01-main-job 71-lan-both-families 72-table-bird 43-memb
     82-metallb-mistakes 81-balancer)
 
 run_test() {
-    local tier=first selection=() repeat=() names=()
+    local tier=() repeat=() names=()
     if [ "$*" = --quick ]; then
         run_quick_test
         return
@@ -20,7 +20,7 @@ run_test() {
     while [ $# -gt 0 ]; do
         case $1 in
             --quick) die "test: --quick takes no other arguments" ;;
-            --all) tier=all selection=(--all) ;;
+            --all) tier=(--all) ;;
             # proptest reads the variable. Without it, each test keeps its own number of cases.
             --full) export PROPTEST_CASES=${PROPTEST_CASES:-20000} ;;
             --repeat)
@@ -35,50 +35,54 @@ run_test() {
     done
 
     if [ ${#names[@]} -gt 0 ]; then
-        prepare_scenarios "$tier" "${selection[@]}" "${names[@]}"
+        prepare_prerequisites "${tier[@]}"
+        build_testbed
+        build_prerequisites "${tier[@]}" "${names[@]}"
         unlock
     else
-        run_tests_before_scenarios "$tier" "${selection[@]}"
+        run_tests_before_scenarios "${tier[@]}"
     fi
-    verbose "scenarios" "$testbed" test "${selection[@]}" "${repeat[@]}" "${names[@]}"
+    verbose "scenarios" "$testbed" test "${tier[@]}" "${repeat[@]}" "${names[@]}"
     wait_for_jobs
     # The lints ran in another process, so their warning is in their log.
     [ ${#names[@]} -gt 0 ] || unchecked=$(sed -n '/^==> NOT CHECKED/ { s/^==> //; N; p; q }' "$(log_file "job lints")")
     print_summary
 }
 
-# run_tests_before_scenarios TIER [--all]: also starts the checks that run in the CPU time which the scenarios leave.
+# run_tests_before_scenarios [--all]: also starts the checks that run in the CPU time which the scenarios leave.
 run_tests_before_scenarios() {
-    local tier=$1
     check_prerequisites
     check_formatting
     install_packages "$LINTERS"
-    [ "$tier" = first ] || install_packages "$PACKAGING"
-    # The compilers have long phases on one core, so Go and Rust are built side by side.
-    start_job "building Go programs" build_go_programs "$tier"
-    build_testbed --bins --tests
-    wait_for_jobs
-    select_kubernetes "$tier"
-    build_prerequisites "${@:2}"
+    [ $# -eq 0 ] || install_packages "$PACKAGING"
+    build_tier "$@"
 
     run_unit_tests
-    [ "$tier" = first ] || quiet "release packaging" check_packaging
+    [ $# -eq 0 ] || quiet "release packaging" check_packaging
     unlock
-    start_spare_job "lints" lint "${@:2}"
+    start_spare_job "lints" lint "$@"
     start_spare_job "simulation" simulate defects "0..$SIMULATION_SEEDS"
+}
+
+# build_tier [--all]: builds the tests and every program that they run.
+build_tier() {
+    select_kubernetes "$@"
+    # The compilers have long phases on one core, so Go and Rust are built side by side.
+    start_job "building Go programs" build_go_programs "$@"
+    build_testbed --bins --tests
+    wait_for_jobs
+    build_prerequisites "$@"
 }
 
 build_go_programs() {
     build_programs
-    select_kubernetes "$1"
-    [ "$1" = first ] || build_metallb
+    provide_kubernetes
+    [ $# -eq 0 ] || build_metallb
 }
 
 run_quick_test() {
-    check_prerequisites
+    prepare_prerequisites
     check_formatting
-    build_programs
-    select_kubernetes first
     # This compiles the library and its tests side by side.
     quiet "building the unit tests" "$cargo" test --locked "${everything[@]}" --lib "${DEV_FEATURES[@]}" --no-run
     build_testbed
@@ -91,13 +95,6 @@ run_quick_test() {
     quiet "clippy" check_lints
     wait_for_jobs
     print_summary
-}
-
-# prepare_scenarios TIER [--all] [NAME..]: builds what these scenarios run.
-prepare_scenarios() {
-    prepare_prerequisites "$1"
-    build_testbed
-    build_prerequisites "${@:2}"
 }
 
 # build_prerequisites [--all] [NAME..]: builds the programs that only some scenarios need, if these are among them.
@@ -114,7 +111,7 @@ build_prerequisites() {
     done
 }
 
-# run_unit_tests [TARGETS..]: the tests spend most of their time waiting, so several share a CPU.
+# run_unit_tests [TARGETS..]: some tests wait for timers, so several share a CPU.
 run_unit_tests() {
     RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))} verbose "unit tests" "$cargo" test --locked "${everything[@]}" "$@"
 }
@@ -158,7 +155,7 @@ check_lints() {
 
 check_go() {
     local unformatted
-    unformatted=$(gofmt -l gobgp-testbed/programs)
+    unformatted=$(gofmt -l gobgp-testbed/programs/{etcd,pause})
     [ -z "$unformatted" ] || die "run gofmt -w on $unformatted"
     env "${GO_ENVIRONMENT[@]}" go vet -C gobgp-testbed/programs ./etcd ./pause
 }
