@@ -59,9 +59,11 @@ const MAX_OUTAGE: Duration = Duration::from_secs(6);
 const MAX_OVERLAP: Duration = Duration::from_secs(1);
 const PING_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts kube-vip on a node with the given environment.
+/// Starts kube-vip on a node, and waits until it is a candidate. Before that, SIGTERM can kill it.
 fn start_kube_vip(cluster: &Cluster, number: u8, environment: kubevip::Environment) -> Result<Rc<Process>> {
-    Ok(Rc::new(kubevip::start(cluster.site.node(number)?, &cached("kube-vip")?, environment)?))
+    let process = kubevip::start(cluster.site.node(number)?, &cached("kube-vip")?, environment)?;
+    process.log().wait_line(process.start_offset(), &["Attempting to acquire leader lease"], TIMEOUT)?;
+    Ok(Rc::new(process))
 }
 
 /// The program that a rolling replacement installs.
