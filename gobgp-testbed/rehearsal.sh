@@ -29,7 +29,7 @@ run_rehearse() {
 }
 
 rehearse() (
-    local image release architecture platform rust_target triplet
+    local image release architecture row
     # Stand-in images must not be mistaken for real ones.
     target=$(mktemp -d)
     servers=()
@@ -38,14 +38,15 @@ rehearse() (
     start_registry
     start_release_page
     image=$(image_name "$registry/$GH_REPO")
+    # shellcheck disable=SC2034 # release.sh reads it
+    default_repository=${image%:*}
     release=$target/release
 
     write_stand_in_cargo "$target/cargo"
     mkdir -p "$target/image"
     for architecture in amd64 arm64 armhf; do
-        read -r _ platform rust_target triplet <<<"$(architecture $architecture)"
-        quiet "building a stand-in image for $architecture" \
-            build_stand_in "$platform" "$rust_target" "$triplet" "$target/image/vipcast-$(version)-$architecture.tar" "$(version)"
+        read -r -a row <<<"$(architecture $architecture)"
+        quiet "building the stand-in images for $architecture" build_stand_in "${row[@]}"
     done
     assemble_artifacts "$release" "$image"
     write_checksums "$release"
@@ -93,14 +94,17 @@ start_release_page() {
     servers+=($!)
 }
 
-# write_stand_in_cargo CARGO_HOME: the "binary" that it builds contains the name of its Rust target.
+# write_stand_in_cargo CARGO_HOME: the "binary" that it builds contains the name of its Rust target and the default
+# image. A source file that changes between two builds is an error, because cargo would compile again.
 write_stand_in_cargo() {
     mkdir -p "$1/bin"
     cat >"$1/bin/cargo" <<'CARGO'
 #!/bin/sh
 while [ "${1:?no --target}" != --target ]; do shift; done
 mkdir -p "target/$2/dist"
-echo "$2" >"target/$2/dist/vipcast"
+echo "$2 $VIPCAST_IMAGE" >"target/$2/dist/vipcast"
+[ -e "target/$2/times" ] || stat -c %y src/main.rs >"target/$2/times"
+stat -c %y src/main.rs | cmp - "target/$2/times"
 CARGO
     chmod +x "$1/bin/cargo"
 }
@@ -111,22 +115,37 @@ build_stand_in() {
     HOME=$target/home CARGO_HOME=$target/cargo build_image "$@"
 }
 
-# check_registry IMAGE: each platform gets its own binary, and the chart uses the image.
+# platform_manifest PATH TAG PLATFORM: prints the manifest of one platform of a published image.
+platform_manifest() {
+    local digest
+    digest=$(registry_get "$1/manifests/$2" --header 'Accept: application/vnd.oci.image.index.v1+json' |
+        jq -r --arg wanted "$3" \
+            '.manifests[] | select([.platform | .os, .architecture, .variant // empty] | join("/") == $wanted).digest')
+    [ -n "$digest" ] || die "the image $2 has no manifest for $3"
+    registry_get "$1/manifests/$digest" --header 'Accept: application/vnd.oci.image.manifest.v1+json'
+}
+
+# image_contents PATH MANIFEST: prints an image's layers and its runtime configuration.
+image_contents() {
+    registry_get "$1/blobs/$(jq -r .config.digest <<<"$2")" | jq --sort-keys '{rootfs, config}'
+}
+
+# check_registry IMAGE: each platform gets its own binary, which names IMAGE. The second tag adds only its variable, and
+# the chart uses the first.
 check_registry() {
-    local path=${1#*/} index architecture platform rust_target manifest layer found
+    local path=${1#*/} architecture platform rust_target manifest variant found expected
     path=${path%:*}
-    index=$(registry_get "$path/manifests/$(version)" --header 'Accept: application/vnd.oci.image.index.v1+json')
-    echo "$index"
     for architecture in amd64 arm64 armhf; do
         read -r _ platform rust_target _ <<<"$(architecture $architecture)"
-        manifest=$(jq -r --arg wanted "$platform" \
-            '.manifests[] | select([.platform | .os, .architecture, .variant // empty] | join("/") == $wanted).digest' <<<"$index")
-        [ -n "$manifest" ] || die "the image has no manifest for $platform"
-        layer=$(registry_get "$path/manifests/$manifest" --header 'Accept: application/vnd.oci.image.manifest.v1+json' |
-            jq -r '.layers[0].digest')
-        registry_get "$path/blobs/$layer" | tar -xz -C "$target/home"
+        manifest=$(platform_manifest "$path" "$(version)" "$platform")
+        registry_get "$path/blobs/$(jq -r '.layers[0].digest' <<<"$manifest")" | tar -xz -C "$target/home"
         found=$(<"$target/home/kube-vip")
-        [ "$found" = "$rust_target" ] || die "the image for $platform has the binary for $found"
+        [ "$found" = "$rust_target ${1%:*}" ] || die "the image for $platform has the binary for $found"
+
+        variant=$(platform_manifest "$path" "$(version)-kube-vip" "$platform")
+        found=$(image_contents "$path" "$variant")
+        expected=$(image_contents "$path" "$manifest" | jq --sort-keys '.config.Env += ["password_in_manifest=true"]')
+        [ "$found" = "$expected" ] || die "the kube-vip tag for $platform has $found instead of $expected"
     done
 
     export HELM_REGISTRY_CONFIG=$target/helm.json
@@ -138,5 +157,6 @@ check_registry() {
 check_release_page() {
     diff --recursive "$1" "$target/page/assets"
     jq --exit-status --arg image "$2@sha256:" '(.draft | not) and (.body | contains($image))' "$target/page/release.json"
+    jq --exit-status --arg image "$2-kube-vip@sha256:" '.body | contains($image)' "$target/page/release.json"
     tar -xOf "$1/vipcast-kustomize-$(version).tgz" vipcast/daemonset.yaml | grep -F "image: $2"
 }

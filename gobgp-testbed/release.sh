@@ -20,8 +20,12 @@ amd64 linux/amd64  x86_64-unknown-linux-gnu      x86_64-linux-gnu
 arm64 linux/arm64  aarch64-unknown-linux-gnu     aarch64-linux-gnu
 armhf linux/arm/v7 armv7-unknown-linux-gnueabihf arm-linux-gnueabihf
 "
+# The Containerfile's targets, each of which is published under its own tag.
+readonly IMAGE_TARGETS="vipcast kube-vip"
+# The repository that the built program names in manifests. If it is empty, they name no registry.
+default_repository=
 
-# Builds one archive per architecture for podman, docker and containerd, then runs the image scenarios with the
+# Builds one archive per architecture and target for podman, docker and containerd, then runs the image scenarios with the
 # native binary.
 run_image() {
     local architecture
@@ -59,11 +63,10 @@ build_release_binary() {
 
 # build_image_archive ARCHITECTURE: takes the Debian architecture name.
 build_image_archive() {
-    local row platform rust_target triplet version archive
+    local row platform rust_target triplet archive
     row=$(architecture "$1")
     read -r _ platform rust_target triplet <<<"$row"
-    version=$(version)
-    archive=$target/image/vipcast-$version-$1.tar
+    archive=$target/image/vipcast-$(version)-$1.tar
     install_packages "$BUILDERS"
     mkdir -p "$target/image"
     if [ "$1" != "$(dpkg --print-architecture)" ]; then
@@ -74,7 +77,7 @@ qemu-user-static qemu-${triplet%%-*}-static"
         rustup target list --installed | grep -qx "$rust_target" || quiet "installing the Rust target $rust_target" \
             rustup target add "$rust_target"
     fi
-    quiet "building the image for $1 (7 to 30 minutes on two cores)" build_image "$platform" "$rust_target" "$triplet" "$archive" "$version"
+    quiet "building the image for $1 (7 to 30 minutes on two cores)" build_image "$1" "$platform" "$rust_target" "$triplet"
     say "$archive: $(stat -c %s "$archive") bytes, $(digest "$archive")"
 }
 
@@ -84,9 +87,15 @@ architecture() {
         die "unsupported architecture '$1'; expected amd64, arm64 or armhf"
 }
 
-# Builds the Containerfile with the host toolchain instead of a builder image.
+# image_tag TARGET: prints the tag of one of IMAGE_TARGETS.
+image_tag() {
+    if [ "$1" = vipcast ]; then version; else echo "$(version)-$1"; fi
+}
+
+# build_image ROW..: builds the Containerfile's targets for a row of ARCHITECTURES, with the host toolchain instead of a
+# builder image. Cargo compiles only for the first, because its directory is a volume.
 build_image() {
-    local platform=$1 rust_target=$2 triplet=$3 archive=$4 version=$5 toolchain volumes=() directory linker
+    local architecture=$1 platform=$2 rust_target=$3 triplet=$4 toolchain volumes=() directory linker stage tag archive
     local cargo_home=${CARGO_HOME:-$HOME/.cargo} rustup_home=${RUSTUP_HOME:-$HOME/.rustup}
     toolchain=$(local_buildah from scratch)
     # Follow Debian's layout.
@@ -106,16 +115,21 @@ build_image() {
     volumes+=(--volume "$cargo_home:/root/.cargo")
     # A toolchain that rustup did not install has no such directory.
     [ ! -d "$rustup_home" ] || volumes+=(--volume "$rustup_home:/root/.rustup")
-    rm -f "$archive"
-    # For reproducible images, leave out the build time and host name.
-    local_buildah build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
-        --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "TARGET=$rust_target" \
-        --build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" "${volumes[@]}" --volume "$target:/src/target" \
-        --tag "localhost/vipcast:$version" --output "$target/image/output" "$repo"
-    # The README takes the program from this option.
-    [ -s "$target/image/output/vipcast" ] || die "--output has not written the image's program"
-    rm -r "$target/image/output"
-    local_buildah push "localhost/vipcast:$version" "oci-archive:$archive:vipcast:$version"
+    for stage in $IMAGE_TARGETS; do
+        tag=$(image_tag "$stage")
+        archive=$target/image/vipcast-$tag-$architecture.tar
+        rm -f "$archive"
+        # For reproducible images, leave out the build time and host name.
+        local_buildah build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
+            --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "TARGET=$rust_target" \
+            --build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" --build-arg "VIPCAST_IMAGE=$default_repository" \
+            "${volumes[@]}" --volume "$target:/src/target" --target "$stage" \
+            --tag "localhost/vipcast:$tag" --output "$target/image/output" "$repo"
+        # The README takes the program from this option.
+        [ -s "$target/image/output/vipcast" ] || die "--output has not written the image's program"
+        rm -r "$target/image/output"
+        local_buildah push "localhost/vipcast:$tag" "oci-archive:$archive:vipcast:$tag"
+    done
 }
 
 # Image storage is kept in cargo's target directory.
@@ -132,7 +146,8 @@ digest() {
 }
 
 # run_release [REPOSITORY]: builds all release artifacts in target/release-VERSION: images, Debian packages, the Helm chart,
-# the kustomize base and the list of crates. The chart and the base use the image in REPOSITORY, if one is given.
+# the kustomize base and the list of crates. The chart, the base and generated manifests use the image in REPOSITORY, if
+# one is given.
 run_release() {
     [ $# -le 1 ] || die "release takes at most one image repository, got '$*'"
     local version directory image=
@@ -142,6 +157,7 @@ run_release() {
     [ -z "$(git status --porcelain)" ] || die "the working tree has uncommitted changes; commit them before a release"
     is_tagged || say "warning: HEAD is not tagged v$version"
     grep -q "^## $version\b" docs/CHANGELOG.md || die "docs/CHANGELOG.md has no entry for $version"
+    default_repository=${image%:*}
     run_image amd64 arm64 armhf
     lock
     install_packages "$PACKAGING"
@@ -181,7 +197,7 @@ image_name() {
 
 # assemble_artifacts DIRECTORY IMAGE: fills DIRECTORY with the image archives and the packages. IMAGE can be empty.
 assemble_artifacts() {
-    local directory=$1 version architecture files sources part
+    local directory=$1 version architecture stage files sources part
     version=$(version)
     # For reproducible packages, clamp timestamps to the commit time.
     SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
@@ -189,7 +205,9 @@ assemble_artifacts() {
     rm -rf "$directory"
     mkdir -p "$directory"
     for architecture in amd64 arm64 armhf; do
-        cp "$target/image/vipcast-$version-$architecture.tar" "$directory"
+        for stage in $IMAGE_TARGETS; do
+            cp "$target/image/vipcast-$(image_tag "$stage")-$architecture.tar" "$directory"
+        done
         files=$target/image/$architecture
         mkdir -p "$files"
         extract_image "$directory/vipcast-$version-$architecture.tar" "$files"
@@ -214,10 +232,10 @@ write_checksums() {
     (cd "$1" && sha256sum -- * >SHA256SUMS && cat SHA256SUMS)
 }
 
-# publish DIRECTORY IMAGE: pushes the image and the chart, and attaches all files to the release page. The page comes
+# publish DIRECTORY IMAGE: pushes the images and the chart, and attaches all files to the release page. The page comes
 # last, so it never names something that is missing. Running it again completes an interrupted upload.
 publish() (
-    local directory=$1 image=$2 chart
+    local directory=$1 image=$2 chart stage tag
     chart=$directory/vipcast-chart-$(version).tgz
     [ -f "$directory/SHA256SUMS" ] || die "$directory has no release; run gobgp-testbed/run release ${image%:*}"
     (cd "$directory" && sha256sum --check --quiet SHA256SUMS) || die "files in $directory have changed since the build"
@@ -229,28 +247,32 @@ publish() (
     # Both programs read this file, so the token is not left in the home directory.
     export REGISTRY_AUTH_FILE=$scratch/auth.json HELM_REGISTRY_CONFIG=$scratch/auth.json
     local_buildah login --username "$REGISTRY_USER" --password-stdin "${image%%/*}" <<<"$GH_TOKEN"
-    quiet "pushing the image" push_image "$directory" "$image" "$scratch/digest"
+    for stage in $IMAGE_TARGETS; do
+        tag=$(image_tag "$stage")
+        quiet "pushing the image $tag" push_image "$directory" "${image%:*}" "$tag" "$scratch/$stage.digest"
+    done
     quiet "pushing the chart" "$TESTBED_KUBERNETES/helm" push "$chart" "oci://${image%:*}/charts"
-    release_notes "$image" "$(<"$scratch/digest")" >"$scratch/notes.md"
+    release_notes "$image" "$(<"$scratch/vipcast.digest")" "$(<"$scratch/kube-vip.digest")" >"$scratch/notes.md"
     quiet "writing the release page" write_release_page "$directory" "$scratch/notes.md"
-    say "published $image@$(<"$scratch/digest")"
+    say "published $image@$(<"$scratch/vipcast.digest")"
 )
 
-# push_image DIRECTORY IMAGE DIGEST_FILE: pushes the archives as one multi-architecture image.
+# push_image DIRECTORY REPOSITORY TAG DIGEST_FILE: pushes the archives of one tag as a multi-architecture image.
 push_image() {
-    local list archive
+    local list architecture
     list=$(local_buildah manifest create "localhost/release-$BASHPID")
-    for archive in "$1"/vipcast-*.tar; do
-        local_buildah manifest add "$list" "oci-archive:$archive"
+    for architecture in amd64 arm64 armhf; do
+        local_buildah manifest add "$list" "oci-archive:$1/vipcast-$3-$architecture.tar"
     done
-    local_buildah manifest push --all --rm --digestfile "$3" "$list" "docker://$2"
+    local_buildah manifest push --all --rm --digestfile "$4" "$list" "docker://$2:$3"
 }
 
-# release_notes IMAGE DIGEST
+# release_notes IMAGE DIGEST KUBE_VIP_DIGEST
 release_notes() {
     local version
     version=$(version)
     printf -- '- Image: `%s@%s`\n' "$1" "$2"
+    printf -- '- Image for scripts that generate manifests with passwords: `%s-kube-vip@%s`\n' "$1" "$3"
     printf -- '- Chart: `oci://%s/charts/vipcast`, version %s\n' "${1%:*}" "$version"
     printf -- '- Verify the files below with `sha256sum --check --ignore-missing SHA256SUMS`.\n'
     awk -v version="$version" '$1 == "##" { is_wanted = $2 == version; next } is_wanted' docs/CHANGELOG.md |

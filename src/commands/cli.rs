@@ -43,7 +43,7 @@ pub fn main() -> ExitCode {
         Action::Schema => print(&schema()),
         Action::Run(args) => run_daemon(args).unwrap_or_else(|errors| report_errors(&errors)),
         Action::Check(args, flags) => run_preflight(args_to_check(args), flags),
-        Action::Manifest(request, flags) => print_manifest(&request, flags),
+        Action::Manifest(request, flags) => print_manifest(request, flags),
         Action::Cluster(request) => cluster::run(request),
         Action::Control(request, wait) => run_control(&request, wait),
     }
@@ -105,15 +105,11 @@ fn version() -> String {
 }
 
 /// Generates a manifest. Only YAML goes to stdout; messages go to stderr.
-fn print_manifest(request: &ManifestRequest, flags: Flags) -> ExitCode {
-    let result = environment().and_then(|variables| manifest::generate(request, flags, variables, &file::read));
-    match result {
-        Ok(Manifest { yaml, notes }) => {
-            // A note may have several lines of commands, which `report` would escape.
-            for note in notes {
-                let _ = writeln!(stderr(), "vipcast: {note}");
-            }
-            print(&yaml)
+fn print_manifest(request: ManifestRequest, flags: Flags) -> ExitCode {
+    match generate_manifest(request, flags) {
+        Ok(manifest) => {
+            let _ = stderr().write_all(manifest.comments().as_bytes());
+            print(&manifest.yaml)
         }
         Err(ConfigErrors(errors)) => {
             for error in errors {
@@ -122,6 +118,13 @@ fn print_manifest(request: &ManifestRequest, flags: Flags) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn generate_manifest(request: ManifestRequest, flags: Flags) -> Result<Manifest, ConfigErrors> {
+    #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
+    let password_variable = std::env::var_os(manifest::PASSWORD_VARIABLE).unwrap_or_default();
+    let request = request.with_password_variable(&password_variable.to_string_lossy())?;
+    manifest::generate(&request, flags, environment()?, &file::read)
 }
 
 /// Validates the configuration, starts logging, and runs the daemon until it shuts down.

@@ -9,7 +9,7 @@ pub use crate::commands::cli::args::CheckFlags as CheckForm;
 use crate::commands::cli::args::{self, Action};
 pub use crate::commands::cli::control::{ControlRequest as Ask, Operation as What};
 pub use crate::commands::cli::main;
-pub use crate::commands::cli::manifest::ManifestRequest as Wanted;
+use crate::commands::cli::manifest::{ManifestKind, ManifestRequest};
 use crate::settings::Command;
 use crate::settings::options::Spec;
 
@@ -32,6 +32,30 @@ pub enum Request {
     Manifest(Wanted, Vec<(&'static Spec, String)>),
 }
 
+/// The manifest-specific options.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    /// What to print.
+    pub what: ManifestKind,
+    /// `--inCluster`: a service account instead of a kubeconfig.
+    pub in_cluster: bool,
+    /// `--taint`: run only on control-plane nodes, and tolerate their taints.
+    pub taint: bool,
+    /// `--passwordInManifest`: print secrets too.
+    pub password_in_manifest: bool,
+    /// `--image`.
+    pub image: Option<String>,
+    /// Whether `kubeadm join --config` was given.
+    pub config: bool,
+}
+
+impl Wanted {
+    fn from_internal(request: ManifestRequest) -> Self {
+        let ManifestRequest { what, in_cluster, taint, password_in_manifest, image, config } = request;
+        Self { what, in_cluster, taint, password_in_manifest: password_in_manifest == Some(true), image, config }
+    }
+}
+
 /// Parses a command line that starts with the program name. A second program path is skipped, because old kube-vip
 /// manifests pass `/kube-vip` twice.
 ///
@@ -48,7 +72,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Request, S
         Action::Control(_, Some(_)) => {
             Err("error: `drain --wait` is available only in the vipcast program\n".to_owned())
         }
-        Action::Manifest(request, flags) => Ok(Request::Manifest(request, flags)),
+        Action::Manifest(request, flags) => Ok(Request::Manifest(Wanted::from_internal(request), flags)),
         Action::Cluster(_) => Err("error: `status --cluster` is available only in the vipcast program\n".to_owned()),
     }
 }

@@ -14,7 +14,10 @@ use crate::host::{Host, capture};
 use crate::process::{Log, Process};
 use crate::{paths, wait};
 
-pub use images::{BUSYBOX, busybox_image, import, kubernetes_images, kubernetes_images_with_iptables, vipcast_image};
+pub use images::{
+    BUSYBOX, Terminal, busybox_image, import, kube_vip_image, kubernetes_images, kubernetes_images_with_iptables,
+    run_kube_vip_image, vipcast_image,
+};
 
 /// The name of the directory that stores a node's changes to `/etc`, `/opt` and `/var`.
 const DIRECTORY: &str = "machine";

@@ -10,6 +10,7 @@ mod ordinary;
 mod packages;
 mod rbac;
 mod rollouts;
+mod script;
 mod startup;
 
 use std::fs;
@@ -86,6 +87,12 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         description: "the guides install, upgrade and uninstall the chart, the kustomize base and the Services \
              DaemonSet on a kubeadm cluster",
         run: Run::Site(packages::run),
+    },
+    Scenario {
+        name: "56-script",
+        description: "kube-vip's `docker run | tee` with a BGP password and the VERSION-kube-vip image, with and without \
+             a terminal, followed by kubeadm init",
+        run: Run::Site(script::with_bgp_password),
     },
     Scenario {
         name: "56-join",

@@ -70,7 +70,7 @@ fn validate_readme_manifests(api: &Api, host: &Host) -> Result<Vec<Value>> {
         let (yaml, stderr) = run(host, &args)?;
 
         // The only expected message is the note about where the pods run.
-        let is_expected = stderr.lines().all(|line| line.starts_with("vipcast: note: with BGP these pods run only"));
+        let is_expected = stderr.lines().all(|line| line.starts_with("# vipcast: note: with BGP these pods run only"));
         ensure!(is_expected, "got {stderr}");
         let objects = dry_run(api, &yaml).with_context(|| format!("README's {args:?}"))?;
         if args.contains(&"pod") && args.contains(&"--bgp") {

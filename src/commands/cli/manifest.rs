@@ -37,7 +37,10 @@ use requirements::Requirements;
 use crate::settings::options::{
     ADDRESS, CONTROL_PLANE, LOCAL_PEER, MPBGP_IPV4, MPBGP_IPV6, ROUTER_ID, SOURCE_IP, Spec,
 };
-use crate::settings::{ConfigErrors, Finding, Origin};
+use crate::settings::{ConfigErrors, Finding, Origin, go_bool};
+
+/// The variable for `--passwordInManifest`. The image with the tag `VERSION-kube-vip` sets it.
+pub(super) const PASSWORD_VARIABLE: &str = "password_in_manifest";
 
 /// What to print.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,19 +73,41 @@ pub enum ManifestKind {
 
 /// The manifest-specific options.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ManifestRequest {
+pub(crate) struct ManifestRequest {
     /// What to print.
     pub what: ManifestKind,
     /// `--inCluster`: a service account instead of a kubeconfig.
     pub in_cluster: bool,
     /// `--taint`: run only on control-plane nodes, and tolerate their taints.
     pub taint: bool,
-    /// `--passwordInManifest`: print secrets too.
-    pub password_in_manifest: bool,
+    /// `--passwordInManifest`: print secrets too. `None` if it is not given.
+    pub password_in_manifest: Option<bool>,
     /// `--image`.
     pub image: Option<String>,
     /// Whether `kubeadm join --config` was given. It is accepted for compatibility, and causes only a note.
     pub config: bool,
+}
+
+impl ManifestRequest {
+    /// Applies the value of [`PASSWORD_VARIABLE`]. Unlike other variables, it cannot override `false` on the command
+    /// line, because an image may have set it.
+    ///
+    /// # Errors
+    /// If the value is not a boolean.
+    pub(super) fn with_password_variable(mut self, text: &str) -> Result<Self, ConfigErrors> {
+        if text.is_empty() {
+            return Ok(self);
+        }
+        let Some(is_on) = go_bool(text) else {
+            let subject = format!("{PASSWORD_VARIABLE} (--passwordInManifest)");
+            let text = format!("{text:?} is not a boolean; expected true or false");
+            return Err(ConfigErrors(vec![Finding { subject, text }]));
+        };
+        if self.password_in_manifest != Some(false) {
+            self.password_in_manifest = Some(is_on);
+        }
+        Ok(self)
+    }
 }
 
 /// The generated output.
@@ -92,6 +117,13 @@ pub(super) struct Manifest {
     pub(super) yaml: String,
     /// For the standard error, one sentence or set of commands each.
     pub(super) notes: Vec<String>,
+}
+
+impl Manifest {
+    /// The notes as YAML comments, because `docker run -it` merges the standard error into the manifest.
+    pub(super) fn comments(&self) -> String {
+        self.notes.iter().map(|note| yaml::comment(&format!("vipcast: {note}"))).collect()
+    }
 }
 
 /// Generates the requested YAML.

@@ -7,16 +7,84 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
-use serde_json::json;
+use anyhow::{Context, Result, bail};
+use serde_json::{Value, json};
 
 use super::Node;
 use crate::host::capture;
 use crate::parts::kubelet::libraries;
+use crate::parts::readme::repository_file;
 use crate::paths;
 
 /// The name of [`busybox_image`].
 pub const BUSYBOX: &str = "testbed.invalid/busybox:1";
+
+/// The name of [`vipcast_image`].
+const VIPCAST: &str = "docker.io/library/vipcast:0.1.0";
+/// The name of [`kube_vip_image`].
+const KUBE_VIP_TAG: &str = "docker.io/library/vipcast:0.1.0-kube-vip";
+
+/// Whether a container gets a terminal, as with `docker run -it`. A terminal merges stderr into stdout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Terminal {
+    /// `docker run -it`.
+    Attached,
+    /// `docker run`.
+    None,
+}
+
+/// What an image runs.
+struct ImageConfig {
+    entrypoint: Vec<String>,
+    /// `NAME=VALUE`, apart from `PATH`.
+    env: Vec<String>,
+}
+
+impl ImageConfig {
+    fn program(path: &str) -> Self {
+        Self { entrypoint: vec![path.to_owned()], env: Vec::new() }
+    }
+
+    /// The configuration of one of the Containerfile's targets.
+    fn of_target(target: &str) -> Result<Self> {
+        let text = repository_file("Containerfile")?;
+        let (_, rest) = text.split_once(&format!("FROM scratch AS {target}\n")).context("no such target")?;
+        let mut config = Self { entrypoint: Vec::new(), env: Vec::new() };
+        for line in rest.lines().take_while(|line| !line.is_empty()) {
+            match line.split_once(' ') {
+                Some(("ENTRYPOINT", list)) => config.entrypoint = serde_json::from_str(list)?,
+                Some(("ENV", assignment)) => config.env.push(assignment.to_owned()),
+                Some(("COPY" | "#", _)) => {}
+                _ => bail!("the testbed cannot build {line:?} of the Containerfile"),
+            }
+        }
+        Ok(config)
+    }
+
+    fn to_json(&self) -> Value {
+        let env = [&["PATH=/usr/local/bin".to_owned()], self.env.as_slice()].concat();
+        json!({"Entrypoint": self.entrypoint, "Env": env})
+    }
+}
+
+/// A node's shell command for `docker run --network host --rm IMAGE ARGUMENTS`, where the image is [`kube_vip_image`].
+/// The arguments must not contain single quotes.
+///
+/// # Errors
+/// If the Containerfile cannot be read.
+pub fn run_kube_vip_image(terminal: Terminal, arguments: &str) -> Result<String> {
+    // Unlike Docker, `ctr` replaces the entry point with the arguments. It does apply the image's environment.
+    let entrypoint = ImageConfig::of_target("kube-vip")?.entrypoint.join(" ");
+    // All nodes share the host's cgroups, so the container gets none of its own.
+    let run = "ctr -n k8s.io run --rm --net-host --cgroup=";
+    Ok(match terminal {
+        Terminal::None => format!("{run} {KUBE_VIP_TAG} generator {entrypoint} {arguments}"),
+        // `script` stands in for the operator's terminal.
+        Terminal::Attached => {
+            format!("script -qec '{run} --tty {KUBE_VIP_TAG} generator {entrypoint} {arguments}' /dev/null")
+        }
+    })
+}
 
 /// One of this module's builders, such as [`busybox_image`].
 type ImageBuilder = fn(&Path) -> Result<PathBuf>;
@@ -69,7 +137,7 @@ pub fn kubernetes_images_with_iptables(dir: &Path) -> Result<PathBuf> {
 pub fn busybox_image(dir: &Path) -> Result<PathBuf> {
     let root = dir.join("busybox");
     copy_into(&root, &paths::debian("/bin/busybox", "busybox-static")?, "/busybox")?;
-    pack_image(&root, "/busybox", &[BUSYBOX])
+    pack_image(&root, &ImageConfig::program("/busybox"), &[BUSYBOX])
 }
 
 /// One image with all Kubernetes components, tagged with every name that kubeadm requests.
@@ -97,7 +165,7 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
         copy_into(&root, &program, &target)?;
         symlink(&target, root.join("usr/local/bin").join(name))?;
     }
-    pack_image(&root, "/usr/local/bin/pause", &names)
+    pack_image(&root, &ImageConfig::program("/usr/local/bin/pause"), &names)
 }
 
 /// An image of the vipcast under test, with the name used in the documentation.
@@ -105,14 +173,27 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
 /// # Errors
 /// If a file cannot be written.
 pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
+    containerfile_image(dir, "vipcast", VIPCAST)
+}
+
+/// Its variant `VERSION-kube-vip`, for [`run_kube_vip_image`]. The manifests that it prints name [`vipcast_image`].
+///
+/// # Errors
+/// If a file cannot be written.
+pub fn kube_vip_image(dir: &Path) -> Result<PathBuf> {
+    containerfile_image(dir, "kube-vip", KUBE_VIP_TAG)
+}
+
+/// A target of the Containerfile, with the vipcast under test.
+fn containerfile_image(dir: &Path, target: &str, name: &str) -> Result<PathBuf> {
     let program = paths::vipcast()?;
-    let root = dir.join("vipcast");
+    let root = dir.join(target);
     copy_libraries(&root, &program)?;
     copy_into(&root, &program, "/vipcast")?;
     capture(Command::new("strip").arg(root.join("vipcast")))?;
     // kube-vip's manifests run the program by this name.
     fs::hard_link(root.join("vipcast"), root.join("kube-vip"))?;
-    pack_image(&root, "/kube-vip", &["docker.io/library/vipcast:0.1.0"])
+    pack_image(&root, &ImageConfig::of_target(target)?, &[name])
 }
 
 /// Copies the shared libraries that `program` needs to the same paths below `root`.
@@ -132,7 +213,7 @@ fn copy_into(root: &Path, file: &Path, target: &str) -> Result<()> {
 }
 
 /// Converts a root directory into an image archive in `podman save` format, named after the directory.
-fn pack_image(root: &Path, entrypoint: &str, names: &[&str]) -> Result<PathBuf> {
+fn pack_image(root: &Path, config: &ImageConfig, names: &[&str]) -> Result<PathBuf> {
     let image = root.with_extension("image");
     let archive = root.with_extension("tar");
     fs::create_dir_all(&image)?;
@@ -145,7 +226,7 @@ fn pack_image(root: &Path, entrypoint: &str, names: &[&str]) -> Result<PathBuf> 
     let architecture = capture(Command::new("dpkg").arg("--print-architecture"))?;
     let config = json!({
         "architecture": architecture.trim(), "os": "linux",
-        "config": {"Entrypoint": [entrypoint], "Env": ["PATH=/usr/local/bin"]},
+        "config": config.to_json(),
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
     });
     fs::write(image.join("config.json"), config.to_string())?;

@@ -55,6 +55,7 @@ const SECOND_TIER: &[&str] = &[
     "54-metal-bgp",
     "54-metal-faults",
     "56-kubeadm-members",
+    "56-script",
     "57-routers",
     "60-add-and-remove",
     "60-cluster-of-one",

@@ -3,6 +3,7 @@
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
 use super::super::args;
+use super::image::DEFAULT_IMAGE;
 use super::{ManifestKind, ManifestRequest};
 use crate::settings::go_bool;
 
@@ -120,7 +121,8 @@ fn address_range_arg() -> Arg {
 }
 
 fn image_arg() -> Arg {
-    value_arg(IMAGE, "IMAGE", "container image; the tag defaults to this version [default: vipcast]")
+    let help = format!("container image; the tag defaults to this version [default: {DEFAULT_IMAGE}]");
+    value_arg(IMAGE, "IMAGE", "").help(help)
 }
 
 /// It has no default, because no version is served by all supported releases of Kubernetes.
@@ -130,7 +132,9 @@ fn flow_schema_arg() -> Arg {
 }
 
 fn password_arg() -> Arg {
-    switch_arg(PASSWORD, "include passwords and tokens in the manifest instead of referring to files or a Secret")
+    let help = "include passwords and tokens in the manifest instead of referring to files or a Secret \
+                [env: password_in_manifest]";
+    switch_arg(PASSWORD, help)
 }
 
 /// Interprets the command `name`, whose arguments are in `group`. Also returns the matches of both command levels, in
@@ -161,7 +165,7 @@ pub(in super::super) fn request<'a>(
         what,
         in_cluster: is_set(leaf_matches, IN_CLUSTER),
         taint: is_set(leaf_matches, TAINT),
-        password_in_manifest: is_set(leaf_matches, PASSWORD),
+        password_in_manifest: switch_of(leaf_matches, PASSWORD),
         image: value_of(leaf_matches, IMAGE),
         config: value_of(leaf_matches, CONFIG).is_some(),
     };
@@ -170,7 +174,12 @@ pub(in super::super) fn request<'a>(
 
 /// Whether a switch is on. `false` if the subcommand does not have it.
 fn is_set(matches: &ArgMatches, flag: &str) -> bool {
-    matches!(matches.try_get_one::<bool>(flag), Ok(Some(true)))
+    switch_of(matches, flag) == Some(true)
+}
+
+/// The value of a switch. `None` if it is unset or the subcommand does not have it.
+fn switch_of(matches: &ArgMatches, flag: &str) -> Option<bool> {
+    matches.try_get_one::<bool>(flag).ok()?.copied()
 }
 
 /// The value of a flag. `None` if it is unset or the subcommand does not have it.

@@ -1,7 +1,10 @@
 //! The container image of a manifest. It is vipcast's by default, but `--image` may also name kube-vip's.
 
-/// The default image. It names no registry, because operators use their own.
-const DEFAULT_IMAGE: &str = "vipcast";
+/// The default image. A release build has the repository in which it is published. Other builds name no registry.
+pub(super) const DEFAULT_IMAGE: &str = match option_env!("VIPCAST_IMAGE") {
+    Some(repository) if !repository.is_empty() => repository,
+    Some(_) | None => "vipcast",
+};
 
 /// An image reference with a tag or a digest: `[REGISTRY/]NAME[:TAG][@DIGEST]`.
 pub(super) struct Image(String);
@@ -16,6 +19,11 @@ impl Image {
         Self(format!("{image}:{}", env!("CARGO_PKG_VERSION")))
     }
 
+    /// The variant of the default image whose generator prints secrets, as kube-vip's does.
+    pub(super) fn for_kube_vip_scripts() -> Self {
+        Self(format!("{DEFAULT_IMAGE}:{}-kube-vip", env!("CARGO_PKG_VERSION")))
+    }
+
     pub(super) fn reference(&self) -> &str {
         &self.0
     }
@@ -25,9 +33,10 @@ impl Image {
         Some(tag)
     }
 
-    /// Whether the image is vipcast, which is assumed unless it is named `kube-vip`.
+    /// Whether the image is vipcast, which is assumed unless it is named `kube-vip` and is not the default.
     pub(super) fn is_vipcast(&self) -> bool {
-        self.name_and_tag().split(':').next() != Some("kube-vip")
+        let is_named_kube_vip = self.name_and_tag().split(':').next() == Some("kube-vip");
+        !is_named_kube_vip || self.0 == Self::new(None).0
     }
 
     /// `NAME[:TAG]`. The registry and the digest are removed, because both may contain a colon too.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::files::{dedicated_directory, operator_secret_files};
+use super::image::Image;
 use super::options::Options;
 use super::{ManifestKind, option_error};
 use crate::settings::hooks::Url;
@@ -21,6 +22,8 @@ use crate::settings::{ConfigErrors, with_password_file, without_passwords};
 pub(super) const SECRET_DIRECTORY: &str = "/etc/kubernetes/vipcast";
 /// The name of the Secret and of its volume.
 pub(super) const OBJECT_NAME: &str = "vipcast";
+/// The password file of a `--peerAddress` peer that only the configuration file names.
+const PEER_FILE: &str = "bgp-peer";
 /// The Equinix Metal token file.
 const TOKEN_FILE: &str = "metal-token";
 /// The token file for kube-vip, in `--provider-config` format.
@@ -47,6 +50,8 @@ pub(super) struct Secrets {
     pub files: BTreeMap<String, String>,
     /// The paths of the files that options already name, by file name. A DaemonSet mounts them from the same Secret.
     operator_files: BTreeMap<String, String>,
+    /// The options whose secrets stay in the manifest on request.
+    printed: Vec<String>,
 }
 
 impl Secrets {
@@ -56,7 +61,9 @@ impl Secrets {
     /// If the peer list is invalid, or the image cannot read password files.
     pub fn extract(options: &Options<'_>) -> Result<Self, ConfigErrors> {
         let mut secrets = Self::default();
-        if options.request.password_in_manifest {
+        if options.request.password_in_manifest == Some(true) {
+            let with_secret = OPTIONS.iter().filter(|spec| holds_secret(options, spec));
+            secrets.printed = with_secret.map(|spec| options.raw.name(spec)).collect();
             return Ok(secrets);
         }
 
@@ -68,8 +75,8 @@ impl Secrets {
         if options.is_set_by_flag_or_variable(&BGP_PEERS) {
             secrets.extract_listed_passwords(options)?;
         }
-        // So far the only files are those of BGP passwords, which kube-vip cannot read.
-        if !options.is_vipcast() && !secrets.files.is_empty() {
+        // So far only BGP passwords have been replaced, and kube-vip cannot read those from files.
+        if !options.is_vipcast() && !secrets.substitutions.is_empty() {
             let spec = if options.is_set_by_flag_or_variable(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
             let text = "kube-vip reads passwords only from its environment, which would expose them in the \
                         manifest; remove them and add them manually, or set --passwordInManifest";
@@ -83,10 +90,8 @@ impl Secrets {
 
     /// Omits the secret options other than the BGP password and the hooks.
     fn omit_other_secrets(&mut self, options: &Options<'_>) {
-        // The pod needs its hooks. They are secret only because they may hold credentials.
-        let exempt = [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY];
         for &spec in OPTIONS {
-            if spec.kind == Kind::Secret && !spec.is_one_of(&exempt) && options.has_value(spec) {
+            if is_secret(spec) && !spec.is_one_of(&[&PEER_PASS]) && options.has_value(spec) {
                 self.substitutions.insert(spec.flag, Substitution::Omit);
             }
         }
@@ -135,10 +140,19 @@ impl Secrets {
         path
     }
 
-    /// Replaces `--peerPass` by a password file.
+    /// Replaces `--peerPass` by a password file, if there may be a `--peerAddress` peer to which it applies.
     fn extract_peer_password(&mut self, options: &Options<'_>) {
-        let path = self.add_password_file(options.raw.get(&PEER_ADDRESS).text);
         self.substitutions.insert(PEER_PASS.flag, Substitution::Omit);
+        let path = if options.has_value(&PEER_ADDRESS) {
+            self.add_password_file(options.raw.get(&PEER_ADDRESS).text)
+        } else if options.has_unread_file() || options.first_value(&PEER_ADDRESS).is_some() {
+            // The configuration file can name another peer on each node.
+            self.files.insert(PEER_FILE.to_owned(), "the password of --peerPass".to_owned());
+            format!("{SECRET_DIRECTORY}/{PEER_FILE}")
+        } else {
+            // The validation warns that the option has no effect, and names the one that has.
+            return;
+        };
         self.substitutions.insert(PEER_PASS_FILE.flag, Substitution::Replace(path));
     }
 
@@ -186,8 +200,28 @@ impl Secrets {
         self.files.insert(file.to_owned(), content);
     }
 
-    /// Instructions for creating the files or the Secret. They contain no secrets.
+    /// The notes and warnings for the operator. They contain no secrets.
     pub fn notes(&self, options: &Options<'_>) -> Vec<String> {
+        let mut notes = self.instructions(options);
+        if !self.files.is_empty() {
+            notes.push(format!(
+                "note: a script that cannot store secrets can use the image {} or --passwordInManifest, which put \
+                 them in the manifest",
+                Image::for_kube_vip_scripts().reference()
+            ));
+        }
+        if !self.printed.is_empty() {
+            notes.push(format!(
+                "warning: the manifest holds a secret, from {}; anybody who can read the file or the pod can see it, \
+                 and --passwordInManifest=false keeps it out",
+                self.printed.join(" and ")
+            ));
+        }
+        notes
+    }
+
+    /// Instructions for creating the files or the Secret.
+    fn instructions(&self, options: &Options<'_>) -> Vec<String> {
         if self.files.is_empty() && self.operator_files.is_empty() {
             return Vec::new();
         }
@@ -224,6 +258,27 @@ impl Secrets {
     }
 }
 
+/// Whether the whole value of an option is secret. The pod needs its hooks, which only may hold credentials.
+fn is_secret(spec: &Spec) -> bool {
+    let hooks = [&GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY];
+    spec.kind == Kind::Secret && !spec.is_one_of(&hooks)
+}
+
+/// Whether the flag or variable of an option contains a password or a token.
+fn holds_secret(options: &Options<'_>, spec: &'static Spec) -> bool {
+    let text = options.raw.get(spec).text;
+    if text.is_empty() {
+        false
+    } else if spec.is_one_of(&[&BGP_PEERS]) {
+        // An invalid list may have a password anywhere.
+        !without_passwords(text).is_ok_and(|redacted| redacted.owners.is_empty())
+    } else if spec.is_one_of(&[&GAIN_URL, &LOSS_URL]) {
+        Url::parse(text).is_ok_and(|url| url.has_credentials())
+    } else {
+        is_secret(spec)
+    }
+}
+
 /// Whether a flag or a variable has an Equinix Metal token that the pod may use.
 fn needs_metal_token_file(options: &Options<'_>) -> bool {
     if options.has_value(&METAL_KEY) {
@@ -238,8 +293,7 @@ fn needs_metal_token_file(options: &Options<'_>) -> bool {
 /// A hook's URL is passed on as it is, so it must not contain a login.
 fn reject_url_credentials(options: &Options<'_>) -> Result<(), ConfigErrors> {
     for spec in [&GAIN_URL, &LOSS_URL] {
-        let url = Url::parse(options.raw.get(spec).text);
-        if url.is_ok_and(|url| url.has_credentials()) {
+        if holds_secret(options, spec) {
             let text = "the URL contains credentials, which the manifest would expose; move them to \
                         --hookHeadersFile, or set --passwordInManifest";
             return Err(option_error(spec, text));

@@ -178,13 +178,71 @@ fn notes_give_the_commands_that_store_secrets() {
   install -d -m 0700 vipcast-secrets
   install -m 0600 /dev/stdin vipcast-secrets/bgp-fd77--1    # type the password of fd77::1, Enter, Ctrl-D
   kubectl -n kube-system create secret generic vipcast --from-file=vipcast-secrets && rm -r vipcast-secrets";
-    assert_eq!(printed(&line).notes, [expected]);
+    assert_eq!(printed(&line).notes, [expected, SCRIPT_NOTE]);
     let line = "manifest pod MAIN --peerAddress 10.77.0.4 --peerAS 65004 --peerPass Sesame"
         .replace("MAIN", CONTROL_PLANE_FLAGS);
     let expected = "note: secrets are not in the manifest; write each to its file on every node before the pod starts:
   sudo install -d -m 0700 /etc/kubernetes/vipcast
   sudo install -m 0600 /dev/stdin /etc/kubernetes/vipcast/bgp-10.77.0.4    # type the password of 10.77.0.4, Enter, Ctrl-D";
-    assert_eq!(printed(&line).notes, [expected]);
+    assert_eq!(printed(&line).notes, [expected, SCRIPT_NOTE]);
+}
+
+const SCRIPT_NOTE: &str = concat!(
+    "note: a script that cannot store secrets can use the image vipcast:",
+    env!("CARGO_PKG_VERSION"),
+    "-kube-vip or --passwordInManifest, which put them in the manifest"
+);
+
+#[test]
+fn a_printed_secret_causes_a_warning() {
+    let metal = "--metal --packetProjectID 93125c2a-8b78-4d4f-a3c4-7367d6b7cca8 --packetKey Sesame";
+    for (rest, options) in [
+        ("--bgppeers 10.77.0.1:65001:Sesame:true", Some("--bgppeers (bgp_peers)")),
+        ("--peerAddress 10.77.0.1 --peerAS 65001 --peerPass Sesame", Some("--peerPass (bgp_peerpass)")),
+        (metal, Some("--metalKey (metal_key)")),
+        ("--bgppeers 10.77.0.1:65001::true", None),
+    ] {
+        let Manifest { yaml, notes } =
+            printed(&format!("manifest pod {CONTROL_PLANE_FLAGS} {rest} --passwordInManifest"));
+        let warning = options.map(|options| {
+            format!(
+                "warning: the manifest holds a secret, from {options}; anybody who can read the file or the pod can \
+                 see it, and --passwordInManifest=false keeps it out"
+            )
+        });
+        assert_eq!(yaml.contains("Sesame"), warning.is_some(), "{yaml}");
+        assert_eq!(notes, Vec::from_iter(warning));
+        assert!(!yaml.contains("/etc/kubernetes/vipcast"), "{yaml}");
+    }
+}
+
+#[test]
+fn the_password_variable_yields_to_an_explicit_false() {
+    let setting = |flag: &str, variable: &str| {
+        let line = format!("vipcast manifest pod {flag}");
+        let Ok(Action::Manifest(request, _)) = parse(line.split_whitespace().map(Into::into)) else { panic!("{line}") };
+        let request = request.with_password_variable(variable);
+        request.map(|request| request.password_in_manifest).map_err(|errors| errors.0[0].to_string())
+    };
+    assert_eq!(setting("", ""), Ok(None));
+    assert_eq!(setting("", "1"), Ok(Some(true)));
+    assert_eq!(setting("--passwordInManifest", ""), Ok(Some(true)));
+    assert_eq!(setting("--passwordInManifest", "false"), Ok(Some(false)));
+    assert_eq!(setting("--passwordInManifest=false", "true"), Ok(Some(false)));
+    let error = "password_in_manifest (--passwordInManifest): \"yes\" is not a boolean; expected true or false";
+    assert_eq!(setting("", "yes"), Err(error.to_owned()));
+}
+
+#[test]
+fn notes_can_be_merged_into_the_manifest() {
+    let documents = |text: &str| serde_saphyr::from_multiple::<Value>(text).unwrap();
+    let with_foreign_text = ("", "manifest pod --vip 10.88.0.40 --arp --config-file /a\nkind:\u{85}b");
+    for (_, line) in GOLDEN.iter().chain([&with_foreign_text]) {
+        let manifest = printed(&line.replace("MAIN", CONTROL_PLANE_FLAGS));
+        // A terminal also changes the line endings.
+        let merged = (manifest.comments() + &manifest.yaml).replace('\n', "\r\n");
+        assert_eq!(documents(&merged), documents(&manifest.yaml), "{merged}");
+    }
 }
 
 #[test]

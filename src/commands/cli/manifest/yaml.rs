@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 
+use crate::base::text::escape;
+
 /// Serializes one document with a trailing newline. Ambiguous strings ("off", "6443", "1e3") are quoted, and long ones
 /// are not folded.
 pub(super) fn document(object: &impl Serialize) -> String {
@@ -15,11 +17,25 @@ pub(super) fn document(object: &impl Serialize) -> String {
     text
 }
 
+/// Turns each line into a comment. Characters that end a line or are invalid in YAML are escaped.
+pub(super) fn comment(text: &str) -> String {
+    // Apart from control characters, YAML forbids only these two.
+    let text = text.replace('\u{fffe}', r"\u{fffe}").replace('\u{ffff}', r"\u{ffff}");
+    text.split('\n').map(|line| format!("# {}\n", escape(line))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::document;
+    use super::{comment, document};
+
+    #[test]
+    fn no_character_ends_a_comment() {
+        assert_eq!(comment("a: b\n  c\n"), "# a: b\n#   c\n# \n");
+        let text = "a\rb\u{85}c\u{2028}d\u{1b}e\u{ffff}";
+        assert_eq!(comment(text), "# a\\rb\\u{85}c\\u{2028}d\\u{1b}e\\u{ffff}\n");
+    }
 
     #[test]
     fn ambiguous_scalars_are_quoted() {
