@@ -21,6 +21,7 @@ pub(super) const COMMUNITY: &str = "community";
 pub(super) const MED: &str = "med";
 pub(super) const LOCAL_PREF: &str = "local-pref";
 pub(super) const PREPEND: &str = "prepend";
+pub(super) const MULTIHOP: &str = "multihop";
 pub(super) const TTL_SECURITY: &str = "ttl-security";
 pub(super) const NEXT_HOP: &str = "next-hop";
 pub(super) const FAMILIES: &str = "families";
@@ -55,6 +56,7 @@ pub(super) enum Setting {
     LocalPref(u32),
     Prepend(u8),
     Peers(Arc<BTreeSet<PeerHost>>),
+    Multihop(bool),
     TtlSecurity(u8),
     NextHop { v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr> },
     Families(BTreeSet<Family>),
@@ -157,6 +159,9 @@ pub(super) static KEYS: &[Key] = &[
         .help("fixed LOCAL_PREF for iBGP peers; with leader election, disables LOCAL_PREF fencing"),
     common_key(PREPEND, "0-25", |text| parse_number(text, PREPEND_COUNTS).map(Setting::Prepend))
         .help("number of times to prepend the local AS for eBGP peers"),
+    peer_key(MULTIHOP, "BOOL", |text| parse_switch(text).map(Setting::Multihop))
+        .implied_value("true")
+        .help("allow a peer that is not directly connected; overrides the peer's own setting"),
     peer_key(TTL_SECURITY, "1-254", |text| parse_number(text, TTL_SECURITY_HOPS).map(Setting::TtlSecurity))
         .implied_value("1")
         .help("GTSM (RFC 5082): maximum number of hops to the peer; 1 if no value is given"),
@@ -207,7 +212,8 @@ impl Setting {
             Self::LocalPref(local_pref) => attributes.local_pref = Some(*local_pref),
             Self::Prepend(times) => attributes.prepend = Some(*times),
             Self::Peers(peers) => attributes.peers = Some(peers.clone()),
-            Self::TtlSecurity(_)
+            Self::Multihop(_)
+            | Self::TtlSecurity(_)
             | Self::NextHop { .. }
             | Self::Families(_)
             | Self::RequireFamilies(_)

@@ -17,7 +17,7 @@ use super::expect::{
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::{event, field};
-use crate::lab::{NODE_AS, VIP, VIP6, node_address, node_address6, node_ipv4};
+use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::api::NODES;
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
@@ -43,6 +43,11 @@ pub(super) const ANNOTATIONS: &[Scenario] = &[
         name: "53-annotations-ipv6",
         description: "an IPv6 src-ip with a derived BGP Identifier; the Node is found by its hostname label",
         run: Run::Cluster(ipv6),
+    },
+    Scenario {
+        name: "53-annotations-multihop",
+        description: "without a multihop key, as Equinix Metal writes them, the peer option reaches a router two hops away",
+        run: Run::Cluster(multihop_option),
     },
     Scenario {
         name: "53-annotations-api-late",
@@ -370,4 +375,27 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
 
     cluster.server(NODE)?.restart()?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(NODE), None)])
+}
+
+/// `--multiHop` does not apply to the peers of annotations, and its warning names the option that does.
+fn multihop_option(cluster: &mut Cluster) -> Result<()> {
+    const ROUTER_TTL: u8 = 5;
+    const OPTION: &str = "*;multihop";
+    let (_middle, far_host) = cluster.site.lab.far_host()?;
+    let kind = RouterKind::Gobgpd;
+    let neighbors = vec![Neighbor { multihop: Some(ROUTER_TTL), ..Neighbor::new(node_address(NODE)) }];
+    let router = cluster.site.router_on(&far_host, kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
+    create_node(cluster, NODE_NAME, NODE_NAME)?;
+    let peer_annotations = [
+        ("bgp-peers-0-node-asn", json!(NODE_AS.to_string())),
+        ("bgp-peers-0-src-ip", json!(node_address(NODE).to_string())),
+        ("bgp-peers-0-peer-asn", peer_asn(&router)),
+        ("bgp-peers-0-peer-ip", json!(Net::Far.v4(1).to_string())),
+    ];
+    annotate(cluster, NODE_NAME, &peer_annotations)?;
+
+    let spec = anycast_spec(cluster)?.switch("multiHop").flag("bgpPeerOptions", OPTION);
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
+    vipcast.wait_log(&event("config_warning").mentions(OPTION), TIMEOUT)?;
+    router.wait_best(PREFIX, node_address(NODE), TIMEOUT).map(drop)
 }

@@ -184,7 +184,7 @@ fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
              hold down a failed session",
         ),
         Ok(Reach::OutOfReach) => Check::fail(subject, "is not directly connected, and multihop is off (TTL 1)")
-            .remedy("set --multihop, or the peer's fourth field in --bgppeers to true"),
+            .remedy("set --bgpPeerOptions '*;multihop', or the peer's fourth field in --bgppeers to true"),
         Ok(Reach::Refused) => Check::fail(subject, "connection refused")
             .remedy("configure this node as a neighbour on the router, or correct the port"),
         Ok(Reach::TimedOut) => {

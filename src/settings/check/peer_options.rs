@@ -153,6 +153,7 @@ fn peer_settings<'a>(
         settings.retain(|key, _| ![BFD_RX, BFD_TX, BFD_MULTIPLIER, BFD_STRICT].contains(key));
     }
     // Key order puts `bfd` before the `bfd-*` settings, which can be applied only once BFD is on.
+    // It also puts `multihop` before `ttl-security`, which reports a conflict between them.
     settings.into_values().collect()
 }
 
@@ -242,6 +243,7 @@ fn apply_setting(peer: &mut PeerSettings, setting: Setting, vips: &[Vip]) -> Res
         | Setting::Peers(_)
         | Setting::PasswordFile(_)
         | Setting::Lease(_) => {}
+        Setting::Multihop(is_on) => peer.hops = Hops::multihop(is_on),
         Setting::TtlSecurity(_) if peer.hops == Hops::Multihop => {
             return Err(ApplyError::TtlSecurityWithMultihop);
         }

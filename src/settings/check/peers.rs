@@ -260,7 +260,7 @@ fn parse_single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
     let Some(text) = reader.text(&PEER_ADDRESS) else {
         warn_of_unused_password(reader);
         if multihop == Ok(true) {
-            reader.warn(&MULTIHOP, NO_SINGLE_PEER);
+            reader.warn(&MULTIHOP, format!("{NO_SINGLE_PEER}; for other peers, set --bgpPeerOptions '*;multihop'"));
         }
         return Ok(Vec::new());
     };
@@ -287,7 +287,8 @@ fn parse_single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
 fn warn_of_unused_password(reader: &mut Reader<'_>) {
     for spec in [&PEER_PASS, &PEER_PASS_FILE] {
         if reader.text(spec).is_some() {
-            reader.warn(spec, NO_SINGLE_PEER);
+            reader
+                .warn(spec, format!("{NO_SINGLE_PEER}; for other peers, set --bgpPeerOptions '*;password-file=PATH'"));
         }
     }
 }

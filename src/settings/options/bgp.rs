@@ -109,7 +109,7 @@ options! { BGP_ROWS:
             &["bgp_peer_options"],
             "PEER;KEY=VALUE",
             "per-peer settings as PEER;key=value;…, with * for all peers; community, med, local-pref, prepend, \
-             ttl-security, next-hop, families, require-families, extended-next-hop, connect, description, \
+             multihop, ttl-security, next-hop, families, require-families, extended-next-hop, connect, description, \
              shutdown-text, graceful-shutdown, password-file, bfd, bfd-rx, bfd-tx, bfd-multiplier, bfd-strict",
         )
         .extension()

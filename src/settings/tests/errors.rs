@@ -244,11 +244,13 @@ const QUESTIONABLE: &[Case] = &[
     (&[("vipSubnet", "32,/24")], "--vipSubnet (vip_subnet): \"/24\": BGP always advertises host routes, /32 and /128"),
     (
         &[("peerPass", "GGGG")],
-        "--peerPass (bgp_peerpass): has no effect: it applies to the --peerAddress peer, which is not set",
+        "--peerPass (bgp_peerpass): has no effect: it applies to the --peerAddress peer, which is not set; for other \
+         peers, set --bgpPeerOptions '*;password-file=PATH'",
     ),
     (
         &[("multihop", "true")],
-        "--multihop (bgp_multihop): has no effect: it applies to the --peerAddress peer, which is not set",
+        "--multihop (bgp_multihop): has no effect: it applies to the --peerAddress peer, which is not set; for other \
+         peers, set --bgpPeerOptions '*;multihop'",
     ),
     (
         &[("bgppeers", "10.0.0.1:1:::::t;300000;;")],

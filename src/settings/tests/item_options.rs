@@ -231,7 +231,7 @@ fn all_item_errors_are_reported_at_once() {
     let of_vips = "10.0.0.1;med=1,x;med=1";
     let peers = "--bgpPeerOptions (bgp_peer_options): ";
     let vips = "--vipOptions (vip_options): ";
-    let keys = "community, med, local-pref, prepend, ttl-security, next-hop, families, require-families, \
+    let keys = "community, med, local-pref, prepend, multihop, ttl-security, next-hop, families, require-families, \
                 extended-next-hop, connect, description, shutdown-text, graceful-shutdown, password-file, bfd, bfd-rx, \
                 bfd-tx, bfd-multiplier, bfd-strict";
     assert_eq!(

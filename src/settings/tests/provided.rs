@@ -160,3 +160,22 @@ fn a_vip_can_be_a_host_name() {
     let vips: Vec<String> = known.vips.iter().map(ToString::to_string).collect();
     assert_eq!(vips, ["10.88.0.40/32", "10.88.0.41/32", "fd88::41/128"]);
 }
+
+#[test]
+fn a_peer_option_makes_provided_peers_multihop() {
+    let given = || provided(vec![peer("169.254.255.1", 65530), ProvidedPeer { multihop: true, ..peer("10.0.0.1", 1) }]);
+    let hops = |options: &str| {
+        let config = with(Some(given()), &[("bgpPeerOptions", options)]).unwrap().config;
+        config.bgp.peers.iter().map(|peer| peer.hops).collect::<Vec<_>>()
+    };
+    assert_eq!(hops("*;med=1"), [Hops::Default, Hops::Multihop]);
+    assert_eq!(hops("*;multihop"), [Hops::Multihop, Hops::Multihop]);
+    assert_eq!(hops("*;multihop,10.0.0.1;multihop=false"), [Hops::Multihop, Hops::Default]);
+    assert_eq!(hops("10.0.0.1;ttl-security=2;multihop=false"), [Hops::Default, Hops::Security(2)]);
+    let conflict = error(given(), &[("bgpPeerOptions", "169.254.255.1;ttl-security=2;multihop")]);
+    assert!(conflict.concat().contains("ttl-security and multihop are mutually exclusive"), "{conflict:?}");
+
+    let warning = "--multihop (bgp_multihop): has no effect: it applies to the --peerAddress peer, which is not set; \
+                   for other peers, set --bgpPeerOptions '*;multihop'";
+    assert_eq!(lines(&with(None, &[("multihop", "true")]).unwrap().warnings), [warning]);
+}

@@ -767,3 +767,20 @@ fn the_chart_has_the_shipped_alert_rules() {
         .map(|file| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(file)).unwrap());
     assert!(shipped == copy, "update the copy: cp docs/alerts.yaml docs/chart/");
 }
+
+#[test]
+fn a_password_without_its_peer_gets_no_file() {
+    let line = format!("manifest pod {CONTROL_PLANE_FLAGS} --annotations metal.equinix.com");
+    let Manifest { yaml, notes } = printed(&format!("{line} --peerPass Sesame"));
+    let warning = "warning: --peerPass (bgp_peerpass): has no effect: it applies to the --peerAddress peer, which is not \
+                   set; for other peers, set --bgpPeerOptions '*;password-file=PATH'";
+    assert_eq!(notes, [warning]);
+    assert_eq!(yaml, printed(&line).yaml);
+
+    let yaml = printed(&format!("{line} --bgpPeerOptions *;password-file=/etc/bgp/password")).yaml;
+    assert!(yaml.contains("mountPath: /etc/bgp\n"), "{yaml}");
+
+    // Here the file may name the peer.
+    let yaml = printed("manifest pod --config-file /etc/vipcast/unknown.yaml --peerPass Sesame").yaml;
+    assert!(yaml.contains("value: /etc/kubernetes/vipcast/bgp-peer\n") && !yaml.contains("Sesame"), "{yaml}");
+}
