@@ -66,7 +66,8 @@ pub(super) fn uses_election(reader: &Reader<'_>) -> bool {
     // An Elastic IP needs a leader, even if routing-table mode is on too.
     let is_table_alone = has_table(reader) && !has_bgp(reader) && !metal::is_eip(reader);
     let is_requested = is_on(reader, &LEADER_ELECTION) || members::is_selected(reader);
-    has_arp(reader) || (is_requested && !is_table_alone)
+    // `--arp` sends nothing for Elastic IPs, but implies the election all the same.
+    has_arp(reader) || is_on(reader, &ARP) || (is_requested && !is_table_alone)
 }
 
 /// Whether kube-vip's legacy single-node mode applies, which has no election.

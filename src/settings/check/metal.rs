@@ -85,7 +85,7 @@ pub(super) fn resolve_eip(
         return None;
     }
     if enabled::is_on(reader, &ARP) {
-        reader.warn(&ARP, "has no effect: Equinix Metal routes each Elastic IP to a device without ARP");
+        reader.warn(&ARP, "only enables leader election: Equinix Metal routes each Elastic IP to a device without ARP");
     }
     if enabled::is_on(reader, &STANDBY) {
         reader.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is assigned to one device");

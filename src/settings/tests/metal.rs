@@ -54,7 +54,7 @@ fn old_manifests_combine_metal_with_arp() {
     assert!(!config.bgp.standby);
     let expected = [
         "--bgppeers (bgp_peers): has no effect: with --metal (vip_packet) and without --bgp there are no sessions",
-        "--arp (vip_arp): has no effect: Equinix Metal routes each Elastic IP to a device without ARP",
+        "--arp (vip_arp): only enables leader election: Equinix Metal routes each Elastic IP to a device without ARP",
         "--bgpStandby (bgp_standby): has no effect without --bgp: an Elastic IP is assigned to one device",
     ];
     assert_eq!(lines(&warnings), expected);
@@ -172,4 +172,13 @@ fn annotations_are_another_provider() {
     let expected =
         "--annotations (annotation): \"metal.equinix.com\" conflicts with --metal (vip_packet); set only one of them";
     assert_eq!(lines(&checked(&flags, &[], &facts()).unwrap_err().0), [expected]);
+}
+
+#[test]
+fn arp_implies_the_election_for_an_elastic_ip() {
+    for election in [None, Some(("vip_leaderelection", "false"))] {
+        let variables = [[("vip_arp", "true")].as_slice(), election.as_slice()].concat();
+        let config = checked(&with(&[("bgp", "false")]), &variables, &facts()).unwrap().config;
+        assert!(config.election.is_some() && config.eip.is_some() && config.arp.is_none(), "{election:?}");
+    }
 }

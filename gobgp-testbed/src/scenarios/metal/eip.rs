@@ -29,9 +29,9 @@ const OBSERVATION: Duration = Duration::from_secs(5);
 /// A second reservation of the project, so that vipcast has to select the one that contains the VIP.
 const UNRELATED_BLOCK: (&str, u8) = ("147.75.2.0", 30);
 
-/// Starts vipcast as an old manifest would: BGP off, and ARP on although it has no effect here.
+/// Starts vipcast as an old manifest would: BGP off, and ARP on, which only implies the election.
 fn start(cluster: &mut Cluster, metal: &Metal, number: u8) -> Result<Rc<Process>> {
-    let spec = with_metal_api(cluster.spec(number, &[])?, metal).without("bgp").switch("arp");
+    let spec = with_metal_api(cluster.spec(number, &[])?, metal).without("bgp").without("leaderElection").switch("arp");
     cluster.site.vipcast(number, &spec)
 }
 
