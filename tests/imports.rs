@@ -113,6 +113,7 @@ const PURE: &[&str] = &[
     "src/integrations/provider/annotations",
     "src/integrations/provider/annotations.rs",
     "src/integrations/provider/metal/error.rs",
+    "src/integrations/provider/metal/paging.rs",
     "src/integrations/provider/metal/responses",
     "src/integrations/provider/metal/responses.rs",
     "src/ownership/claims.rs",

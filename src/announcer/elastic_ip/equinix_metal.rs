@@ -1,5 +1,6 @@
 //! Elastic IPs of Equinix Metal, for [`ElasticIpSync`].
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::assignment::Assignee;
@@ -21,29 +22,38 @@ pub(crate) fn start(
     (backend, statuses)
 }
 
-/// The API client and its count of consecutive failures.
+/// A kind of request. Each has its own backoff, because a lookup succeeds before every failed assignment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Request {
+    LookUp,
+    Assign(IpAddr),
+    Unassign,
+}
+
+/// The API client and its counts of consecutive failures.
 #[derive(Debug)]
 struct Equinix {
     metal: Metal,
-    failures: u32,
+    failures: BTreeMap<Request, u32>,
 }
 
 impl Equinix {
     const fn new(config: MetalConfig) -> Self {
-        Self { metal: Metal::new(config), failures: 0 }
+        Self { metal: Metal::new(config), failures: BTreeMap::new() }
     }
 
     /// Counts consecutive failures, and gives an error the retry delay that follows from their number.
-    fn track_failures<T>(&mut self, result: Result<T, MetalError>) -> Result<T, ApiFailure> {
+    fn track_failures<T>(&mut self, request: Request, result: Result<T, MetalError>) -> Result<T, ApiFailure> {
         match result {
             Ok(value) => {
-                self.failures = 0;
+                self.failures.remove(&request);
                 Ok(value)
             }
             Err(MetalError { text, again: retry, .. }) => {
-                self.failures = self.failures.saturating_add(1);
+                let failures = self.failures.entry(request).or_default();
+                *failures = failures.saturating_add(1);
                 let is_delay_requested = matches!(retry, Retry::After(_));
-                Err(ApiFailure { text, retry_delay: retry_delay(retry, self.failures), is_delay_requested })
+                Err(ApiFailure { text, retry_delay: retry_delay(retry, *failures), is_delay_requested })
             }
         }
     }
@@ -68,16 +78,40 @@ impl Equinix {
 impl ElasticIpApi for Equinix {
     async fn look_up(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
         let lookups = self.look_up_assignees(addresses).await;
-        self.track_failures(lookups)
+        self.track_failures(Request::LookUp, lookups)
     }
 
     async fn assign(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
         let result = self.metal.attach(address).await;
-        self.track_failures(result)
+        self.track_failures(Request::Assign(address), result)
     }
 
     async fn unassign(&mut self, id: &str) -> Result<(), ApiFailure> {
         let result = self.metal.detach(id).await;
-        self.track_failures(result)
+        self.track_failures(Request::Unassign, result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{MetalDevice, MetalProject};
+
+    #[test]
+    fn other_requests_do_not_reset_the_backoff_of_an_assignment() {
+        let project = MetalProject::Id("p".to_owned());
+        let device = MetalDevice::Id("d".to_owned());
+        let mut api =
+            Equinix::new(MetalConfig { api: String::new(), token: "t".into(), project, device, authority: None });
+        let [refused, accepted] = [1, 2].map(|last| Request::Assign(IpAddr::from([192, 0, 2, last])));
+
+        let delays = [(); 7].map(|()| {
+            for request in [Request::LookUp, Request::Unassign, accepted] {
+                api.track_failures(request, Ok(())).unwrap();
+            }
+            let error = MetalError::from_status("assign", 422, None, b"", "");
+            api.track_failures::<()>(refused, Err(error)).unwrap_err().retry_delay.as_secs()
+        });
+        assert_eq!(delays, [1, 2, 4, 8, 16, 30, 30]);
     }
 }

@@ -57,7 +57,7 @@ pub struct JsonRequest<'a> {
 pub struct JsonResponse {
     /// The status.
     pub status: u16,
-    /// The delay in the `Retry-After` header.
+    /// The delay in the `Retry-After` header, or else in `X-RateLimit-Reset`.
     pub retry_after: Option<Duration>,
     /// The body.
     pub body: Vec<u8>,
@@ -122,7 +122,8 @@ impl JsonClient {
         if response.is_truncated {
             return Err(JsonError::failed("failed to read the response: length limit exceeded"));
         }
-        let retry_after = response::retry_after(&response.headers);
+        let retry_after =
+            response::retry_after(&response.headers).or_else(|| response::rate_limit_reset(&response.headers));
         Ok(JsonResponse { status: response.status.as_u16(), retry_after, body: response.body })
     }
 }

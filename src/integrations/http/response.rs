@@ -1,4 +1,4 @@
-//! Reads the body of a response up to a size limit, and parses its `Retry-After` header.
+//! Reads the body of a response up to a size limit, and parses the headers that delay a retry.
 
 use std::time::Duration;
 
@@ -61,6 +61,20 @@ pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     Some(retry_at.saturating_sub(now))
 }
 
+/// The time until `X-RateLimit-Reset`, which is a Unix time. Some proxies send a number of seconds instead.
+pub(crate) fn rate_limit_reset(headers: &HeaderMap) -> Option<Duration> {
+    /// No delay is this long, and no Unix time since 2001 is smaller.
+    const MIN_UNIX_TIME: Duration = Duration::from_secs(1_000_000_000);
+
+    let value = headers.get("x-ratelimit-reset")?.to_str().ok()?;
+    let reset = Duration::from_secs(value.trim().parse().ok()?);
+    if reset < MIN_UNIX_TIME {
+        return Some(reset);
+    }
+    let now = parse_date(headers, &DATE).unwrap_or_else(clock::wall);
+    Some(reset.saturating_sub(now))
+}
+
 /// The date in a header, as the time since the Unix epoch.
 fn parse_date(headers: &HeaderMap, name: &HeaderName) -> Option<Duration> {
     let timestamp = DateTimeParser::new().parse_timestamp(headers.get(name)?.as_bytes()).ok()?;
@@ -70,6 +84,17 @@ fn parse_date(headers: &HeaderMap, name: &HeaderName) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rate_limit_reset_is_a_unix_time_or_seconds() {
+        let delay = |value: &str| {
+            let headers = [("date", "Tue, 14 Nov 2023 22:13:20 GMT"), ("x-ratelimit-reset", value)];
+            let headers = headers.into_iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+            rate_limit_reset(&headers.collect()).map(|delay| delay.as_secs())
+        };
+        let values = ["1700000007", "1699999999", "8", "-1", "soon"];
+        assert_eq!(values.map(delay), [Some(7), Some(0), Some(8), None, None]);
+    }
 
     #[test]
     fn retry_after_is_seconds_or_a_date() {

@@ -6,6 +6,8 @@
 mod client;
 mod error;
 #[cfg(feature = "daemon")]
+mod paging;
+#[cfg(feature = "daemon")]
 mod poller;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon calls the API"))]
 mod responses;

@@ -4,28 +4,27 @@
 //! A project *reserves* blocks of addresses. An *assignment* routes one address of a block to one device. Moving an
 //! address means deleting its assignment and creating another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Duration;
 
 use http::StatusCode;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use secrecy::ExposeSecret as _;
 use serde::de::DeserializeOwned;
 
 use super::error::MetalError;
+use super::paging::{PageSize, REQUEST_TIMEOUT};
 use super::responses::{
-    Assignment, AssignmentEntry, Device, Entry, Neighbors, Page, Project, Reservation, ResponseError, find_device,
-    find_project, find_reservation, is_id,
+    Assignment, AssignmentEntry, Device, DeviceEntry, Entry, Neighbors, NodeIdentity, Page, Project, Reservation,
+    ResponseError, find_device, find_project, find_reservation, first_label, is_id,
 };
+use crate::base::clock::now;
+use crate::host::sockopt::local_addresses;
 use crate::integrations::http::json::{JsonClient, JsonError, JsonRequest};
 use crate::settings::{MetalConfig, MetalDevice, MetalProject, Provided};
 
-/// How long one request may take.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The requested page size.
-const PER_PAGE: usize = 250;
-/// Guards against endless pagination. No real project has this many pages.
-const MAX_PAGES: u32 = 200;
+/// Guards against endless pagination. No real list has this many entries.
+const MAX_ENTRIES: usize = 50_000;
 /// The header that the token goes in.
 const TOKEN_HEADER: &str = "x-auth-token";
 
@@ -39,13 +38,14 @@ pub struct Metal {
     project: Option<String>,
     /// This node's device, once it has been looked up.
     device: Option<Device>,
+    page_size: PageSize,
 }
 
 impl Metal {
     /// Creates a client without performing any I/O.
     #[must_use]
     pub const fn new(config: MetalConfig) -> Self {
-        Self { config, client: None, project: None, device: None }
+        Self { config, client: None, project: None, device: None, page_size: PageSize::INITIAL }
     }
 
     /// This node's BGP neighbours.
@@ -77,14 +77,7 @@ impl Metal {
                 let operation = format!("look up the device {id}");
                 self.get::<Device>(&operation, &format!("/devices/{id}")).await?
             }
-            selector @ MetalDevice::Names(_) => {
-                let operation = format!("list the devices of project {project}");
-                let result = self.list_all::<Device>(&operation, &format!("/projects/{project}/devices")).await;
-                let devices = self.clear_cache_on_404(result)?;
-                find_device(&devices, &selector)
-                    .cloned()
-                    .map_err(|reason| MetalError::permanent("find this node's device", &reason.to_string()))?
-            }
+            MetalDevice::Names(names) => self.find_device(&project, &names).await?,
         };
         tracing::info!(
             device = device.id,
@@ -97,6 +90,46 @@ impl Metal {
         Ok(device)
     }
 
+    /// Finds the device of a node with these names.
+    async fn find_device(&mut self, project: &str, names: &[String]) -> Result<Device, MetalError> {
+        // Without its addresses, the node is identified by name alone.
+        let addresses: Vec<IpAddr> = local_addresses().into_iter().flatten().map(|local| local.address).collect();
+        let node = NodeIdentity { names, addresses: &addresses };
+
+        // The filter selects the devices whose host name contains the text.
+        let mut candidates = Vec::new();
+        for label in names.iter().map(|name| first_label(name)).collect::<BTreeSet<_>>() {
+            candidates.extend(self.list_devices(project, &filter("hostname", label)).await?);
+        }
+        candidates.sort_by(|one, other| one.id.cmp(&other.id));
+        candidates.dedup_by(|one, other| one.id == other.id);
+        if let Ok(device) = find_device(&candidates, node) {
+            return Ok(device);
+        }
+
+        // The specification does not say that the filter ignores case. The error also lists the other devices.
+        let devices = self.list_devices(project, "").await?;
+        find_device(&devices, node)
+            .map_err(|reason| MetalError::permanent("find this node's device", &reason.to_string()))
+    }
+
+    async fn list_devices(&mut self, project: &str, query: &str) -> Result<Vec<DeviceEntry>, MetalError> {
+        let operation = format!("list the devices of project {project}");
+        let result = self.list_all(&operation, &format!("/projects/{project}/devices{query}")).await;
+        self.clear_cache_on_404(result)
+    }
+
+    /// The ID of the project with this name.
+    async fn find_project(&mut self, name: &str) -> Result<String, MetalError> {
+        let operation = "list the projects";
+        let mut projects = self.list_all::<Project>(operation, &format!("/projects{}", filter("name", name))).await?;
+        // The error lists the other projects.
+        if projects.is_empty() {
+            projects = self.list_all(operation, "/projects").await?;
+        }
+        find_project(&projects, name).map_err(|reason| MetalError::permanent("find the project", &reason.to_string()))
+    }
+
     /// The ID of the project.
     async fn project(&mut self) -> Result<String, MetalError> {
         if let Some(project) = &self.project {
@@ -104,11 +137,7 @@ impl Metal {
         }
         let project = match self.config.project.clone() {
             MetalProject::Id(id) => id,
-            MetalProject::Name(name) => {
-                let projects = self.list_all::<Project>("list the projects", "/projects").await?;
-                find_project(&projects, &name)
-                    .map_err(|reason| MetalError::permanent("find the project", &reason.to_string()))?
-            }
+            MetalProject::Name(name) => self.find_project(&name).await?,
         };
         self.project = Some(project.clone());
         Ok(project)
@@ -219,10 +248,22 @@ impl Metal {
     /// All pages of a list. Here and below, `operation` describes the request in errors, after "failed to ".
     async fn list_all<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<Vec<T>, MetalError> {
         let separator = if path.contains('?') { '&' } else { '?' };
+        // Page numbers refer to one size, so a new one applies only to the next list.
+        let size = self.page_size;
         let mut entries = Vec::new();
-        for number in 1..=MAX_PAGES {
-            let page_path = format!("{path}{separator}per_page={PER_PAGE}&page={number}");
-            let page: Page<T> = self.get(operation, &page_path).await?;
+        let mut number = 0;
+        while entries.len() < MAX_ENTRIES {
+            number += 1;
+            let page_path = format!("{path}{separator}per_page={}&page={number}", size.get());
+            let sent_at = now();
+            let result = self.get::<Page<T>>(operation, &page_path).await;
+            let entry_count = result.as_ref().map_or(0, |page| page.entries.len());
+            let next_size = size.after_page(entry_count, now() - sent_at);
+            if next_size != size {
+                self.page_size = next_size;
+            }
+
+            let page = result?;
             let is_empty = page.entries.is_empty();
             let meta = page.meta.unwrap_or_default();
             entries.extend(page.entries);
@@ -240,7 +281,7 @@ impl Metal {
             }
             return Ok(entries);
         }
-        Err(MetalError::permanent(operation, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
+        Err(MetalError::permanent(operation, &format!("the list exceeds the limit of {MAX_ENTRIES} entries")))
     }
 
     async fn get<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<T, MetalError> {
@@ -294,6 +335,11 @@ pub(crate) enum LookupError {
     /// An assignment that may be that of the address could not be read.
     #[error(transparent)]
     Unreadable(MetalError),
+}
+
+/// The query that filters a list by this parameter.
+fn filter(parameter: &str, value: &str) -> String {
+    format!("?{parameter}={}", utf8_percent_encode(value, NON_ALPHANUMERIC))
 }
 
 fn display_name(device: &Device) -> String {

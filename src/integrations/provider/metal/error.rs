@@ -10,7 +10,7 @@ const FORBIDDEN: u16 = 403;
 const NOT_FOUND: u16 = 404;
 const TOO_MANY_REQUESTS: u16 = 429;
 
-/// The delay after a 429 response without `Retry-After`.
+/// The delay after a 429 response that names none.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// Caps `Retry-After`, which may be wrong because of clock skew.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);

@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use secrecy::SecretString;
 use serde::Deserialize;
 
-use crate::settings::{MetalDevice, Provided, ProvidedPeer, password_rules};
+use crate::settings::{Provided, ProvidedPeer, password_rules};
 
 /// The maximum number of names listed in a "not found" error.
 const MAX_LISTED: usize = 10;
@@ -28,8 +28,6 @@ pub enum ResponseError {
     NoProject { name: String, available: String },
     #[error("{count} projects are named {name:?}; select one with --metalProjectID")]
     AmbiguousProject { name: String, count: usize },
-    #[error("the project has no device with the ID {0}; correct --metalDevice")]
-    NoDeviceWithId(String),
     #[error(
         "no device in the project is named {names} (found {available}); set --metalDevice (metal_device) to this node's ID"
     )]
@@ -115,13 +113,38 @@ pub struct Project {
     name: Option<String>,
 }
 
-/// An entry of `GET /projects/{id}/devices`.
+/// A server.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub struct Device {
     /// Its ID.
     pub id: String,
     /// Its host name, not normalized.
     pub hostname: Option<String>,
+}
+
+/// An entry of `GET /projects/{id}/devices`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct DeviceEntry {
+    pub id: String,
+    hostname: Option<String>,
+    ip_addresses: Option<Vec<DeviceAddress>>,
+}
+
+/// An address that is assigned to a device.
+#[derive(Clone, Debug, Deserialize)]
+struct DeviceAddress {
+    address: Option<IpAddr>,
+    /// `false` for an Elastic IP.
+    management: Option<bool>,
+}
+
+/// What identifies this node among the devices.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeIdentity<'a> {
+    /// The names of the node and the host, or that of `--metalDevice`.
+    pub names: &'a [String],
+    /// The host's addresses.
+    pub addresses: &'a [IpAddr],
 }
 
 /// Finds a project's ID by name.
@@ -141,62 +164,69 @@ pub fn find_project(projects: &[Project], name: &str) -> Result<String, Response
     }
 }
 
-/// Finds this node's device by ID, by full host name, or else by short host name.
+/// Finds the device that matches this node best.
 ///
 /// # Errors
-/// If no device or several devices match.
-pub fn find_device<'a>(devices: &'a [Device], selector: &MetalDevice) -> Result<&'a Device, ResponseError> {
-    let names = match selector {
-        MetalDevice::Id(id) => {
-            let device = devices.iter().find(|device| device.id.eq_ignore_ascii_case(id));
-            return device.ok_or_else(|| ResponseError::NoDeviceWithId(id.clone()));
-        }
-        MetalDevice::Names(names) => names,
+/// If no device matches, or several match equally well.
+pub fn find_device(devices: &[DeviceEntry], node: NodeIdentity<'_>) -> Result<Device, ResponseError> {
+    let names = node.names.join(" or ");
+    let Some(best) = devices.iter().filter_map(|device| device.match_with(node)).max() else {
+        let available = summarize_names(devices.iter().map(|device| device.hostname.as_deref()));
+        return Err(ResponseError::NoDeviceWithName { names, available });
     };
 
-    // Full names are tried first, so that devices in different domains can share a first label.
-    for form in [NameForm::Full, NameForm::Short] {
-        let matches: Vec<&Device> = devices.iter().filter(|device| has_any_name(device, names, form)).collect();
-        match matches.as_slice() {
-            [] => {}
-            [device] if is_id(&device.id) => return Ok(device),
-            // As for a project, a single match with an unsafe ID also ends here.
-            several => {
-                let ids: Vec<&str> = several.iter().map(|device| device.id.as_str()).collect();
-                return Err(ResponseError::AmbiguousDevice { names: names.join(" or "), ids: ids.join(", ") });
-            }
-        }
-    }
-
-    let available = summarize_names(devices.iter().map(|device| device.hostname.as_deref()));
-    Err(ResponseError::NoDeviceWithName { names: names.join(" or "), available })
-}
-
-/// Which part of a host name is compared.
-#[derive(Clone, Copy)]
-enum NameForm {
-    Full,
-    /// The first label.
-    Short,
-}
-
-impl NameForm {
-    fn of(self, name: &str) -> &str {
-        match self {
-            Self::Full => name,
-            Self::Short => name.split('.').next().unwrap_or_default(),
+    let matches: Vec<&DeviceEntry> = devices.iter().filter(|device| device.match_with(node) == Some(best)).collect();
+    match matches.as_slice() {
+        [device] if is_id(&device.id) => Ok(Device { id: device.id.clone(), hostname: device.hostname.clone() }),
+        // As for a project, a single match with an unsafe ID also ends here.
+        several => {
+            let ids: Vec<&str> = several.iter().map(|device| device.id.as_str()).collect();
+            Err(ResponseError::AmbiguousDevice { names, ids: ids.join(", ") })
         }
     }
 }
 
-fn has_any_name(device: &Device, names: &[String], form: NameForm) -> bool {
-    let hostname = device.hostname.as_deref().unwrap_or_default();
-    names.iter().any(|name| is_same_host(name, hostname, form))
+/// Why a device may be this node, from the weakest evidence to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum DeviceMatch {
+    /// The first labels are equal, and the device or the node has no domain.
+    FirstLabel,
+    FullName,
+    /// The first labels are equal, and the device has one of the node's addresses.
+    Address,
 }
 
-/// Compares host names case-insensitively.
-fn is_same_host(name: &str, hostname: &str, form: NameForm) -> bool {
-    !hostname.is_empty() && form.of(name).eq_ignore_ascii_case(form.of(hostname))
+impl DeviceEntry {
+    /// Compares host names case-insensitively.
+    fn match_with(&self, node: NodeIdentity<'_>) -> Option<DeviceMatch> {
+        let hostname = self.hostname.as_deref().filter(|name| !name.is_empty())?;
+        let label = first_label(hostname);
+        let names: Vec<&String> =
+            node.names.iter().filter(|name| first_label(name).eq_ignore_ascii_case(label)).collect();
+        if names.is_empty() {
+            return None;
+        }
+        if self.has_any_address(node.addresses) {
+            return Some(DeviceMatch::Address);
+        }
+        if names.iter().any(|name| name.eq_ignore_ascii_case(hostname)) {
+            return Some(DeviceMatch::FullName);
+        }
+        // A node name is often the short form of the host name, whose domain then counts.
+        let are_both_qualified = hostname.contains('.') && names.iter().any(|name| name.contains('.'));
+        if are_both_qualified { None } else { Some(DeviceMatch::FirstLabel) }
+    }
+
+    /// An Elastic IP does not count, because a node binds it while it is still assigned to another device.
+    fn has_any_address(&self, addresses: &[IpAddr]) -> bool {
+        let permanent = self.ip_addresses.iter().flatten().filter(|entry| entry.management != Some(false));
+        permanent.filter_map(|entry| entry.address).any(|address| addresses.contains(&address))
+    }
+}
+
+/// A host name without its domain.
+pub fn first_label(name: &str) -> &str {
+    name.split('.').next().unwrap_or_default()
 }
 
 /// `GET /devices/{id}/bgp/neighbors`.

@@ -3,13 +3,13 @@ use std::net::Ipv4Addr;
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::settings::{MetalDevice, Provided, ProvidedPeer};
+use crate::settings::{Provided, ProvidedPeer};
 
 fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {
     serde_json::from_str(text).unwrap()
 }
 
-fn devices() -> Vec<Device> {
+fn devices() -> Vec<DeviceEntry> {
     let text = r#"{"devices": [
         {"id": "aaaaaaaa-0000-4000-8000-000000000001", "hostname": "Node-1.example.com", "state": "active"},
         {"id": "aaaaaaaa-0000-4000-8000-000000000002", "hostname": "node-2"},
@@ -24,8 +24,39 @@ fn devices() -> Vec<Device> {
 }
 
 fn found(names: &[&str]) -> Result<String, ResponseError> {
-    let wanted = MetalDevice::Names(names.iter().map(|name| (*name).to_owned()).collect());
-    find_device(&devices(), &wanted).map(|device| device.id.chars().last().unwrap().to_string())
+    found_among(&devices(), names, &[])
+}
+
+/// The last character of the matching device's ID.
+fn found_among(devices: &[DeviceEntry], names: &[&str], addresses: &[&str]) -> Result<String, ResponseError> {
+    let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+    let addresses: Vec<IpAddr> = addresses.iter().map(|address| address.parse().unwrap()).collect();
+    let device = find_device(devices, NodeIdentity { names: &names, addresses: &addresses })?;
+    Ok(device.id.chars().last().unwrap().to_string())
+}
+
+#[test]
+fn a_device_in_another_domain_matches_only_by_an_address() {
+    let devices: Vec<DeviceEntry> = read(
+        r#"[{"id": "1", "hostname": "n1.production.example", "ip_addresses": [
+                {"address": "10.0.0.1", "management": true}, {"address": "192.0.2.1", "management": false}]},
+            {"id": "2", "hostname": "n2.production.example", "ip_addresses": null},
+            {"id": "3", "hostname": "n2.test.example", "ip_addresses": [{"href": "/ips/a"}, {"address": "10.0.0.3"}]},
+            {"id": "4", "hostname": "renamed", "ip_addresses": [{"address": "10.0.0.4", "management": true}]}]"#,
+    );
+    let found = |names: &[&str], addresses: &[&str]| found_among(&devices, names, addresses).ok();
+    assert_eq!(found(&["n1.test.example"], &["10.0.0.4"]), None);
+    assert_eq!(found(&["n1", "n1.test.example"], &["10.0.0.4"]), None);
+    // The leader has bound the Elastic IP of that device.
+    assert_eq!(found(&["n1.test.example"], &["192.0.2.1"]), None);
+    assert_eq!(found(&["n1", "n1.localdomain"], &["10.0.0.1"]).as_deref(), Some("1"));
+    assert_eq!(found(&["n1"], &[]).as_deref(), Some("1"));
+    assert_eq!(found(&["n2"], &[]), None);
+    assert_eq!(found(&["n2"], &["10.0.0.3"]).as_deref(), Some("3"));
+    assert_eq!(found(&["n2", "n2.production.example"], &[]).as_deref(), Some("2"));
+
+    let error = found_among(&devices, &["n1.test.example"], &[]).unwrap_err().to_string();
+    assert!(error.ends_with("set --metalDevice (metal_device) to this node's ID"), "{error}");
 }
 
 #[test]
@@ -40,8 +71,6 @@ fn a_device_is_found_by_host_name_whole_or_short_in_any_case() {
     let none = "no device in the project is named other or node-11 (found Node-1.example.com, node-2, twin, twin); set \
          --metalDevice (metal_device) to this node's ID";
     assert_eq!(found(&["other", "node-11"]).unwrap_err().to_string(), none);
-    let id = MetalDevice::Id("AAAAAAAA-0000-4000-8000-000000000005".to_owned());
-    assert_eq!(find_device(&devices(), &id).unwrap().id, "aaaaaaaa-0000-4000-8000-000000000005");
 }
 
 #[test]
