@@ -31,6 +31,7 @@ const PURE: &[&str] = &[
     "src/announcer/arp/conflict.rs",
     "src/announcer/desired.rs",
     "src/announcer/elastic_ip/assignment.rs",
+    "src/announcer/elastic_ip/health.rs",
     "src/announcer/operation.rs",
     "src/announcer/reconciler",
     "src/announcer/reconciler.rs",

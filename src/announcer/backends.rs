@@ -8,6 +8,7 @@ use crate::announcer::bgp::Overrides;
 use crate::announcer::elastic_ip::equinix_metal;
 use crate::announcer::reconciler::BindPolicy;
 use crate::announcer::{ArpBackend, Backend, BgpBackend, ElasticIpStatuses, TableBackend};
+use crate::base::provider::ProviderStatuses;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Vip};
@@ -47,6 +48,8 @@ pub(crate) struct Backends<M> {
     pub(crate) routes: publish::Receiver<RouteSet>,
     /// The Elastic IP state, if that backend is enabled.
     pub(crate) moves: Option<publish::Receiver<ElasticIpStatuses>>,
+    /// Whether the provider of Elastic IPs lets this node serve.
+    pub(crate) provider: publish::Receiver<ProviderStatuses>,
 }
 
 /// Starts all enabled backends.
@@ -62,7 +65,10 @@ pub(crate) fn all(
     tokio::spawn(net::remove_abandoned());
 
     let elastic_ip = config.eip.clone().map(|metal| equinix_metal::start(tasks, metal, &config.vips));
-    let (elastic_ip, elastic_ip_statuses) = elastic_ip.unzip();
+    let (elastic_ip, elastic_ip_statuses, provider) = match elastic_ip {
+        Some(handles) => (Some(handles.backend), Some(handles.statuses), handles.provider),
+        None => (None, None, publish::constant(ProviderStatuses::default())),
+    };
 
     // MetalLB's objects can advertise an address by BGP or ARP even if the flags enable neither.
     let reads_metallb = config.metallb_namespace.is_some();
@@ -91,7 +97,7 @@ pub(crate) fn all(
 
     // A VIP uses either all backends that the flags enable, or the one for L2Advertisements.
     let enabled_by_flags = Pair::new(Pair::new(bgp, elastic_ip), Pair::new(arp, table));
-    Ok(Backends { backend: Pair::disjoint(enabled_by_flags, lan), routes, moves: elastic_ip_statuses })
+    Ok(Backends { backend: Pair::disjoint(enabled_by_flags, lan), routes, moves: elastic_ip_statuses, provider })
 }
 
 /// How long a previous leader may still answer for an address. Without an election there is none.

@@ -6,9 +6,11 @@
 //!
 //! The provider reports no changes, so the task works in *rounds*: it looks up the assignments, corrects them as
 //! [`assignment`] decides, and pauses. A change of the desired assignments cancels the round and starts a new one.
+//! A node without addresses runs rounds too, so that [`health`] knows whether it could take over.
 
 pub(crate) mod assignment;
 pub(super) mod equinix_metal;
+mod health;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -16,17 +18,17 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use self::assignment::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
+use self::health::{Holding, Holdings, POLL_INTERVAL, ProviderHealth};
 use crate::announcer::backend::{Backend, Directives};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::observed::BackendStatus;
+use crate::base::provider::ProviderStatuses;
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::Vip;
 
 /// The delay before an assignment is first verified. It doubles after each check.
 const MIN_VERIFY_INTERVAL: Duration = Duration::from_secs(2);
-/// The maximum interval between checks.
-const MAX_VERIFY_INTERVAL: Duration = Duration::from_secs(32);
 /// The delay before a lost address is checked again. It is reassigned only after a lease renewal.
 const RECHECK_DELAY: Duration = Duration::from_millis(500);
 /// The delay after a cancelled request, which may still take effect.
@@ -158,8 +160,9 @@ pub(crate) struct ElasticIpSync<C> {
     maybe_assigned: BTreeSet<Vip>,
     /// The desired assignments at the last reconciliation.
     last_desired: DesiredAssignments,
-    /// Whether the API has responded once. It is tested at startup, so that errors show before a failover.
-    has_responded: bool,
+    health: ProviderHealth,
+    /// Publishes what follows from `health` to the node's health monitor.
+    provider: publish::Sender<ProviderStatuses>,
     /// When the next round is due.
     check_at: Instant,
     /// The end of the delay that the provider requested.
@@ -177,6 +180,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         let (directives, directives_rx) = publish::channel(Directives::default());
 
         let at = now();
+        let health = ProviderHealth::new(vips);
+        let provider = publish::Sender::new(health.statuses(at, &Holdings::new()));
         let sync = Self {
             api,
             directives: directives_rx,
@@ -184,13 +189,19 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             histories: BTreeMap::new(),
             maybe_assigned: BTreeSet::new(),
             last_desired: DesiredAssignments::new(),
-            has_responded: false,
+            health,
+            provider,
             check_at: at,
             retry_after: at,
             verify_interval: MIN_VERIFY_INTERVAL,
             log_throttle: LogThrottle::default(),
         };
         (sync, ElasticIpBackend { directives, statuses: statuses.clone() }, statuses)
+    }
+
+    /// Whether the provider lets this node serve.
+    pub(crate) fn provider_statuses(&self) -> publish::Receiver<ProviderStatuses> {
+        self.provider.subscribe()
     }
 
     /// Runs until the backend is dropped.
@@ -200,7 +211,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     pub(crate) async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
         loop {
-            let deadline = self.step().await;
+            let next_step = self.step().await;
+            let deadline = self.publish_health().into_iter().chain([next_step]).min();
             tokio::select! {
                 changed = self.directives.changed() => if changed.is_err() { return Ok(()) },
                 () = timer.until(deadline) => {}
@@ -209,38 +221,51 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     }
 
     /// Runs a round if one is due, and returns the next deadline.
-    async fn step(&mut self) -> Option<Instant> {
-        let desired = self.read_desired();
+    async fn step(&mut self) -> Instant {
+        let mut desired = self.read_desired();
         // A change, other than a renewal, needs a round at once, and restarts the backoff.
         let has_changed = desired.len() != self.last_desired.len()
             || desired.iter().any(|(vip, assignment)| assignment.differs_from(self.last_desired.get(vip)));
-        if has_changed {
+        let has_work = desired.iter().any(|(vip, assignment)| self.needs_check(vip, *assignment));
+        if has_changed && has_work {
             self.check_at = now();
             self.verify_interval = MIN_VERIFY_INTERVAL;
         }
-        self.last_desired.clone_from(&desired);
-
-        let mut to_check = desired.clone();
-        to_check.retain(|vip, assignment| self.needs_check(vip, *assignment));
-        if self.has_responded && to_check.is_empty() {
-            return None;
+        if !has_work {
+            self.verify_interval = POLL_INTERVAL;
         }
+        self.last_desired.clone_from(&desired);
 
         // Ownership may expire before the next round, and the address must then be released.
         let next_round = self.check_at.max(self.retry_after);
         if now() < next_round {
-            let expiries = to_check.values().filter_map(|assignment| assignment.expiry());
-            return expiries.chain([next_round]).min();
+            return desired.values().filter_map(|assignment| assignment.expiry()).fold(next_round, Instant::min);
         }
 
-        // If no address needs a check, the round only tests the API.
-        let pause = if to_check.is_empty() {
-            self.run_round(desired, RoundKind::ReadOnly).await
-        } else {
-            self.run_round(to_check, RoundKind::Correcting).await
-        };
+        desired.retain(|vip, assignment| self.health.is_control_plane(vip) || self.needs_check(vip, *assignment));
+        let pause = self.run_round(desired).await;
         self.check_at = now() + pause;
-        Some(self.check_at.max(self.retry_after))
+        self.check_at.max(self.retry_after)
+    }
+
+    /// Publishes whether this node can serve. Returns when that may next change without a round.
+    fn publish_health(&mut self) -> Option<Instant> {
+        let at = now();
+        let holdings = self.holdings();
+        self.health.forget_settled(&holdings);
+        self.provider.set(self.health.statuses(at, &holdings));
+        self.health.next_deadline(at)
+    }
+
+    fn holdings(&self) -> Holdings {
+        let statuses = self.state.get();
+        let mut holdings = Holdings::new();
+        for (vip, desired) in &self.last_desired {
+            let Some(term) = desired.term() else { continue };
+            let is_confirmed = statuses.get(vip).is_some_and(|status| status.is_here_in(term));
+            holdings.insert(*vip, if is_confirmed { Holding::Confirmed } else { Holding::Unconfirmed });
+        }
+        holdings
     }
 
     /// The desired assignment of every known address.
@@ -272,20 +297,12 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     }
 
     /// Runs one round for these addresses, and records and logs its errors. Returns the delay before the next one.
-    async fn run_round(&mut self, desired: DesiredAssignments, kind: RoundKind) -> Duration {
+    async fn run_round(&mut self, desired: DesiredAssignments) -> Duration {
         let vips: BTreeSet<Vip> = desired.keys().copied().collect();
         let guard =
             RequestGuard { directives: self.directives.clone(), desired, maybe_assigned: self.maybe_assigned.clone() };
-        let result = match kind {
-            RoundKind::ReadOnly => self.read_all(&vips, guard).await,
-            RoundKind::Correcting => self.correct_all(&vips, guard).await,
-        };
-
-        let pause = match result {
-            Ok(pause) => {
-                self.has_responded = true;
-                pause
-            }
+        let pause = match self.correct_all(&vips, guard).await {
+            Ok(pause) => pause,
             // The cancelled request may still take effect; the next round checks.
             Err(RoundError::Changed) => CANCEL_DELAY,
             Err(RoundError::Failed(ApiFailure { text, retry_delay, is_delay_requested })) => {
@@ -296,6 +313,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 for vip in vips {
                     self.record_failure(vip, &text);
                 }
+                let holdings = self.holdings();
+                self.health.record_failed_round(now(), &text, &holdings);
                 retry_delay
             }
         };
@@ -324,17 +343,6 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         }
     }
 
-    /// Reads the assignments without changing them.
-    async fn read_all(&mut self, vips: &BTreeSet<Vip>, mut guard: RequestGuard) -> Result<Duration, RoundError> {
-        for (vip, lookup) in self.look_up(vips, &mut guard).await? {
-            match lookup {
-                Ok(assignee) => self.set_status(vip, ElasticIpStatus::observed(&assignee, None)),
-                Err(error) => self.record_failure(vip, &error.to_string()),
-            }
-        }
-        Ok(MAX_VERIFY_INTERVAL)
-    }
-
     /// Looks up the assignment of each address.
     async fn look_up(
         &mut self,
@@ -357,11 +365,14 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Corrects the assignments. Returns the delay before the next round.
     async fn correct_all(&mut self, vips: &BTreeSet<Vip>, mut guard: RequestGuard) -> Result<Duration, RoundError> {
         let mut pause = self.verify_interval;
+        let mut lookup_errors = BTreeMap::new();
         for (vip, lookup) in self.look_up(vips, &mut guard).await? {
             let assignee = match lookup {
                 Ok(assignee) => assignee,
                 Err(error) => {
-                    self.record_failure(vip, &error.to_string());
+                    let text = error.to_string();
+                    self.record_failure(vip, &text);
+                    lookup_errors.insert(vip, text);
                     continue;
                 }
             };
@@ -372,12 +383,15 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 // One address's failure must not delay the others.
                 Err(RoundError::Failed(ApiFailure { text, retry_delay, is_delay_requested: false })) => {
                     self.record_failure(vip, &text);
+                    self.health.record_refusal(vip, &text);
                     pause = pause.min(retry_delay);
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.verify_interval = (self.verify_interval * 2).min(MAX_VERIFY_INTERVAL);
+        let holdings = self.holdings();
+        self.health.record_round(now(), &lookup_errors, &holdings);
+        self.verify_interval = (self.verify_interval * 2).min(POLL_INTERVAL);
         Ok(pause)
     }
 
@@ -463,14 +477,6 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         }
         self.state.update(|state| state.entry(vip).or_default().record_unassigned());
     }
-}
-
-/// What a round does with the assignments that it looks up.
-#[derive(Clone, Copy, Debug)]
-enum RoundKind {
-    /// Only records them, to test the API.
-    ReadOnly,
-    Correcting,
 }
 
 /// The provider could not look up an address. The text follows "failed to ".

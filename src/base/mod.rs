@@ -16,6 +16,8 @@ pub(crate) mod memory;
 pub(crate) mod observed;
 pub(crate) mod peer;
 #[cfg(feature = "daemon")]
+pub(crate) mod provider;
+#[cfg(feature = "daemon")]
 pub(crate) mod publish;
 #[cfg(feature = "daemon")]
 pub(crate) mod tasks;

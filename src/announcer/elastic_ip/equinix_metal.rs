@@ -5,21 +5,26 @@ use std::net::IpAddr;
 
 use super::assignment::Assignee;
 use super::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatuses, ElasticIpSync};
+use crate::base::provider::ProviderStatuses;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Vip;
 use crate::integrations::provider::metal::{Assignment, Metal, MetalError, Retry, retry_delay};
 use crate::settings::MetalConfig;
 
-/// Starts the Elastic IP task and returns its backend and state.
-pub(crate) fn start(
-    tasks: &mut Tasks,
-    metal: MetalConfig,
-    vips: &[Vip],
-) -> (ElasticIpBackend, publish::Receiver<ElasticIpStatuses>) {
+/// The handles of a running Elastic IP task.
+pub(crate) struct Handles {
+    pub(crate) backend: ElasticIpBackend,
+    pub(crate) statuses: publish::Receiver<ElasticIpStatuses>,
+    pub(crate) provider: publish::Receiver<ProviderStatuses>,
+}
+
+/// Starts the Elastic IP task for these control-plane VIPs.
+pub(crate) fn start(tasks: &mut Tasks, metal: MetalConfig, vips: &[Vip]) -> Handles {
     let (sync, backend, statuses) = ElasticIpSync::new(Equinix::new(metal), vips);
+    let provider = sync.provider_statuses();
     tasks.spawn("Elastic IP sync", sync.run());
-    (backend, statuses)
+    Handles { backend, statuses, provider }
 }
 
 /// A kind of request. Each has its own backoff, because a lookup succeeds before every failed assignment.

@@ -13,6 +13,7 @@ use crate::announcer::backends::{self, Backends};
 use crate::announcer::bgp::{restart, speaker};
 use crate::announcer::{Announcer, ElasticIpStatuses};
 use crate::base::observed::AnnouncerState;
+use crate::base::provider::ProviderStatuses;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Until;
@@ -34,6 +35,8 @@ pub(super) struct AnnouncerHandles {
     pub(super) state: publish::Receiver<AnnouncerState>,
     /// The state of the Elastic IPs, if they replace BGP.
     pub(super) elastic_ips: Option<publish::Receiver<ElasticIpStatuses>>,
+    /// Whether their provider lets this node serve.
+    pub(super) provider: publish::Receiver<ProviderStatuses>,
     /// Whether no earlier process left a virtual IP bound.
     pub(super) is_clean: bool,
     /// Until when this node has stopped serving because it lost its heartbeats. It may resume, so unbinding does not
@@ -70,7 +73,7 @@ pub(super) async fn start_announcer(
 
     let (speaker, handle) = Speaker::new(speaker::settings(config, router_id))?;
     let (links, host_addresses) = speaker::watch_links(tasks).await;
-    let Backends { backend, routes, moves: elastic_ips } =
+    let Backends { backend, routes, moves: elastic_ips, provider } =
         backends::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;
     let policy = backends::bind_policy(config);
     let (announcer, state) = Announcer::with_policy(addresses, leftover, policy, facts.clone(), backend, removals()?);
@@ -89,6 +92,7 @@ pub(super) async fn start_announcer(
         links,
         state,
         elastic_ips,
+        provider,
         is_clean,
         fenced,
         netlink_failures,

@@ -9,6 +9,7 @@ use crate::announcer::{ElasticIpStatuses, return_path};
 use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
+use crate::base::provider::ProviderStatuses;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Facts;
@@ -38,6 +39,8 @@ pub(super) struct Channels {
     pub(super) announcer: publish::Receiver<AnnouncerState>,
     /// Like `announcer`, but an advertisement wakes nobody.
     bindings: publish::Receiver<AnnouncerState>,
+    /// Whether the provider of Elastic IPs lets this node serve.
+    provider: publish::Receiver<ProviderStatuses>,
     /// The host's network interfaces.
     pub(super) links: publish::Receiver<Links>,
     /// The state of each BGP session.
@@ -97,6 +100,7 @@ impl Channels {
             facts: facts.subscribe(),
             announcer: announcer.state.clone(),
             bindings: announcer.state.clone().filtered(AnnouncerState::bindings_differ),
+            provider: announcer.provider.clone(),
             links,
             peers,
             sessions,
@@ -136,6 +140,7 @@ impl Channels {
 
     pub(super) fn for_health(&self) -> monitor::Subscriptions {
         monitor::Subscriptions {
+            provider: self.provider.clone(),
             facts: self.facts.clone(),
             announcer: self.announcer.clone(),
             links: self.links.clone(),

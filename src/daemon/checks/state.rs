@@ -90,10 +90,19 @@ fn check_health(node: &str, snapshot: &Snapshot) -> Option<Finding> {
     let (state, remedy) = match condition.health {
         NodeHealth::Healthy | NodeHealth::Drained => return None,
         NodeHealth::Unknown | NodeHealth::Starting => return Some(starting(node, &condition.reason)),
+        NodeHealth::Unhealthy | NodeHealth::Disconnected if is_due_to_elastic_ip(snapshot, &condition.reason) => {
+            ("unable to get an Elastic IP", "check the API token, this node's device and the reservation")
+        }
         NodeHealth::Unhealthy => ("unhealthy", "repair the server, or correct --controlPlaneHealthCheckAddress"),
         NodeHealth::Disconnected => ("degraded", "restore this node's links and BGP sessions"),
     };
     Some(Finding::error(NODE_UNHEALTHY, Kind::Node.named(node), format!("is {state}: {}", condition.reason), remedy))
+}
+
+/// Whether the reason for a node's condition is a current failure of an Elastic IP.
+fn is_due_to_elastic_ip(snapshot: &Snapshot, reason: &str) -> bool {
+    let mut failures = snapshot.elastic_ips.iter().flatten().filter_map(|(_, status)| status.failure.as_deref());
+    failures.any(|failure| reason.contains(failure))
 }
 
 fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {

@@ -11,6 +11,7 @@ use super::vip_port::{VipCheck, VipPort};
 use super::{CheckPolicy, CheckResult, ConditionTracker, Coverage, Failure, Health, HealthCheck, Observation, probe};
 use crate::base::clock::{Timer, now};
 use crate::base::observed::AnnouncerState;
+use crate::base::provider::{ProviderStatus, ProviderStatuses};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
@@ -31,6 +32,8 @@ pub(crate) struct Subscriptions {
     pub(crate) facts: publish::Receiver<Facts>,
     /// The addresses that it has bound and announced.
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    /// Whether the provider of Elastic IPs lets it serve.
+    pub(crate) provider: publish::Receiver<ProviderStatuses>,
     pub(crate) links: publish::Receiver<Links>,
     pub(crate) peers: publish::Receiver<PeerStatuses>,
     /// Like `peers`, but a route wakes nobody.
@@ -47,6 +50,8 @@ pub(crate) struct Subscriptions {
 struct MonitorScope {
     /// Selects the claims for those VIPs.
     selects_owner: fn(&Owner) -> bool,
+    /// Selects the state of the provider for them.
+    selects_provider: fn(&ProviderStatuses) -> &ProviderStatus,
     /// What the node needs in order to announce them.
     path: PathTracker,
     /// Whether another node may take over.
@@ -83,6 +88,7 @@ pub(crate) fn watch(
     let has_control_plane = !config.vips.is_empty();
     let scope = MonitorScope {
         selects_owner: Owner::is_control_plane,
+        selects_provider: |statuses| &statuses.control_plane,
         path: required_path(config, interface),
         // Without an election no other node can take over.
         is_elected: config.election.is_some(),
@@ -114,7 +120,13 @@ fn watch_for_services(
     let path = required_path_for_services(config, services, default_interface);
     // If the node also serves the control plane, that monitor does the logging.
     let logs_changes = config.vips.is_empty();
-    let scope = MonitorScope { selects_owner: Owner::is_service, path, is_elected: true, logs_changes };
+    let scope = MonitorScope {
+        selects_owner: Owner::is_service,
+        selects_provider: |statuses| &statuses.services,
+        path,
+        is_elected: true,
+        logs_changes,
+    };
     spawn_monitor(tasks, health, inputs, scope)
 }
 
@@ -205,6 +217,7 @@ struct Monitor {
     inputs: Subscriptions,
     /// Whether the links and BGP sessions that advertise the VIPs work.
     path: PathTracker,
+    selects_provider: fn(&ProviderStatuses) -> &ProviderStatus,
     /// How many of its VIPs the node serves. `None` if no other node could take them over.
     coverage: Option<CoverageTracker>,
     /// Combines and debounces the observations.
@@ -225,6 +238,7 @@ impl Monitor {
             health,
             inputs,
             path: scope.path,
+            selects_provider: scope.selects_provider,
             coverage,
             tracker: ConditionTracker::new(now(), scope.is_elected),
             logs_changes: scope.logs_changes,
@@ -248,6 +262,7 @@ impl Monitor {
                 Ok(()) = self.inputs.links.changed() => self.update_links(),
                 Ok(()) = self.inputs.sessions.changed(), if !tracks_coverage => self.update_peers(),
                 Ok(()) = self.health.changed() => {}
+                Ok(()) = self.inputs.provider.changed() => {}
                 Ok(()) = self.inputs.drained.changed() => {}
                 Some(()) = outage_changed(&mut evidence, outage) => {}
                 Ok(()) = self.inputs.peers.changed(), if tracks_coverage => self.update_peers(),
@@ -271,7 +286,10 @@ impl Monitor {
         let coverage = self.update_coverage(now);
         let health = self.health.get_and_update();
         let is_drained = *self.inputs.drained.get_and_update();
-        let observation = Observation { health: &health, path: self.path.state(), outage, is_drained, coverage };
+        let provider_statuses = self.inputs.provider.get_and_update();
+        let provider = (self.selects_provider)(&provider_statuses);
+        let observation =
+            Observation { health: &health, path: self.path.state(), provider, outage, is_drained, coverage };
         let has_changed = self.tracker.update(now, observation);
         if !has_changed {
             return;

@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use super::{ConnectivityTracker, Coverage, Health, ServingTracker, Sessions, condition};
+use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
 use crate::base::time::{Instant, LogThrottle};
-use crate::base::vip::Condition;
+use crate::base::vip::{Condition, NodeHealth};
 
 /// How long a rate-limited change of reason is delayed.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,6 +27,8 @@ pub(crate) struct Observation<'a> {
     /// The state of the health check.
     pub(crate) health: &'a Health,
     pub(crate) path: &'a PathState,
+    /// Whether the provider of Elastic IPs lets the node serve.
+    pub(crate) provider: &'a ProviderStatus,
     /// Why the failure detector considers the data path dead.
     pub(crate) outage: Option<&'a str>,
     pub(crate) is_drained: bool,
@@ -44,6 +47,18 @@ impl Observation<'_> {
         }
         // A node without BGP needs no session.
         self.path.sessions.clone().unwrap_or(Sessions::Established)
+    }
+
+    /// A bound Elastic IP is served only once it is assigned to this node.
+    fn assigned_coverage(&self) -> Option<Coverage> {
+        match (self.coverage.clone()?, &self.provider.assignments) {
+            // It is too early to report a success, which would end the penalty for an earlier failure.
+            (Coverage::Complete, AssignmentProgress::Incomplete) => None,
+            (Coverage::Complete, AssignmentProgress::SomeRefused(reason)) => Some(Coverage::Partial(reason.clone())),
+            (Coverage::Complete, AssignmentProgress::AllRefused(reason)) => Some(Coverage::Failed(reason.clone())),
+            (Coverage::Complete, AssignmentProgress::Complete) => Some(Coverage::Complete),
+            (other @ (Coverage::Idle | Coverage::Partial(_) | Coverage::Failed(_)), _) => Some(other),
+        }
     }
 }
 
@@ -81,7 +96,7 @@ impl ConditionTracker {
     /// Applies an observation. Returns whether [`Self::condition`] has changed.
     pub(crate) fn update(&mut self, now: Instant, observation: Observation<'_>) -> bool {
         self.connectivity.update(now, &observation.sessions());
-        if let Some(coverage) = observation.coverage {
+        if let Some(coverage) = observation.assigned_coverage() {
             self.serving.update(now, coverage);
         }
 
@@ -91,7 +106,8 @@ impl ConditionTracker {
         let health = if observation.is_drained && !self.is_elected { &disabled_check } else { observation.health };
         let serving = self.serving.status_at(now);
         let connectivity = self.connectivity.connectivity(now);
-        let mut current = condition(health, serving, connectivity, observation.is_drained);
+        let without_provider = condition(health, serving, connectivity, observation.is_drained);
+        let mut current = with_provider_access(without_provider, &observation.provider.access);
         current.established_sessions = observation.path.established_sessions;
 
         let is_published = should_publish(&mut self.reason_throttle, now, &self.published, &current);
@@ -108,6 +124,19 @@ impl ConditionTracker {
         let deadlines = [self.connectivity.next_deadline(now), self.serving.next_deadline(now), self.republish_at];
         deadlines.into_iter().flatten().min()
     }
+}
+
+/// The provider's API takes the place of BGP, so a node without access to it ranks like one without a session.
+fn with_provider_access(condition: Condition, access: &ProviderAccess) -> Condition {
+    if condition.health != NodeHealth::Healthy {
+        return condition;
+    }
+    let (health, reason) = match access {
+        ProviderAccess::Available => return condition,
+        ProviderAccess::Pending => (NodeHealth::Starting, "waiting for the API of the Elastic IPs".to_owned()),
+        ProviderAccess::Unavailable(reason) => (NodeHealth::Disconnected, format!("failed to {reason}")),
+    };
+    Condition { health, reason, ..condition }
 }
 
 /// Whether to publish `condition`. Each change causes an API write, so changes of the reason alone are rate-limited.
@@ -129,7 +158,35 @@ fn should_publish(throttle: &mut LogThrottle, now: Instant, before: &Condition, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::NodeHealth;
+
+    #[test]
+    fn a_node_without_its_elastic_ip_yields_and_stays_penalized() {
+        let mut tracker = ConditionTracker::new(Instant::from_boot(Duration::ZERO), true);
+        let mut health_at = |seconds, access, assignments, coverage| {
+            let observation = Observation {
+                health: &Health::OFF,
+                path: &PathState::default(),
+                provider: &ProviderStatus { access, assignments },
+                outage: None,
+                is_drained: false,
+                coverage: Some(coverage),
+            };
+            tracker.update(Instant::from_boot(Duration::from_secs(seconds)), observation);
+            tracker.condition().health
+        };
+        use AssignmentProgress::{AllRefused, Complete, Incomplete};
+        use ProviderAccess::{Available, Pending, Unavailable};
+
+        assert_eq!(health_at(0, Pending, Incomplete, Coverage::Idle), NodeHealth::Starting);
+        assert_eq!(health_at(1, Unavailable(String::new()), Incomplete, Coverage::Idle), NodeHealth::Disconnected);
+        assert_eq!(health_at(2, Available, Incomplete, Coverage::Complete), NodeHealth::Healthy);
+        assert_eq!(health_at(3, Available, AllRefused(String::new()), Coverage::Complete), NodeHealth::Healthy);
+        assert_eq!(health_at(5, Available, AllRefused(String::new()), Coverage::Complete), NodeHealth::Unhealthy);
+        // The node hands over, and later leads again. Only an assignment ends its penalty.
+        assert_eq!(health_at(6, Available, Incomplete, Coverage::Idle), NodeHealth::Disconnected);
+        assert_eq!(health_at(7, Available, Incomplete, Coverage::Complete), NodeHealth::Disconnected);
+        assert_eq!(health_at(8, Available, Complete, Coverage::Complete), NodeHealth::Healthy);
+    }
 
     #[test]
     fn a_reason_that_changes_with_every_check_is_published_once_a_minute() {

@@ -8,6 +8,7 @@ use rand::RngExt as _;
 use super::Context;
 use super::settings::Settings;
 use crate::base::observed::AnnouncerState;
+use crate::base::provider::ProviderStatus;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Owner};
 use crate::ownership::health::monitor::CoverageTracker;
@@ -107,7 +108,8 @@ impl HealthMonitor {
         let path = self.path(context);
         let outage = evidence.outage();
         let is_drained = context.network.has(FaultKind::Drain(context.node));
-        let observe = |health, coverage| Observation { health, path: &path, outage, is_drained, coverage };
+        let provider = &ProviderStatus::default();
+        let observe = |health, coverage| Observation { health, path: &path, provider, outage, is_drained, coverage };
         let services_health = if self.has_listed_services { Health::OFF } else { Health::UNKNOWN };
         let have_services_changed = self.for_services.update(now, observe(&services_health, None));
         let has_control_plane_changed =

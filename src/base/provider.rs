@@ -1,0 +1,43 @@
+//! Whether a provider's API lets this node attract traffic. The Elastic IP backend reports it, and the node's health
+//! follows it.
+
+/// Whether this node can use the API.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ProviderAccess {
+    /// It can, or it does not need to.
+    #[default]
+    Available,
+    /// The first request is still in progress.
+    Pending,
+    /// It cannot. The text follows "failed to ".
+    Unavailable(String),
+}
+
+/// The progress of the assignments of the control plane's addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum AssignmentProgress {
+    /// The node has the addresses that it needs, or there is no provider.
+    #[default]
+    Complete,
+    /// It has none, or waits for one.
+    Incomplete,
+    /// The provider keeps refusing some of them. The text follows "failed to ".
+    SomeRefused(String),
+    /// The provider keeps refusing, and the node has no address.
+    AllRefused(String),
+}
+
+/// The state of the provider. The default applies without one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ProviderStatus {
+    pub(crate) access: ProviderAccess,
+    pub(crate) assignments: AssignmentProgress,
+}
+
+/// The state for each kind of address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ProviderStatuses {
+    pub(crate) control_plane: ProviderStatus,
+    /// A refused address of one Service does not affect the others, so only the access varies.
+    pub(crate) services: ProviderStatus,
+}
