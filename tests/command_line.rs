@@ -47,6 +47,17 @@ fn output_matches_the_golden_file() {
     }
 }
 
+#[test]
+fn an_offline_check_names_the_provider_file_and_estimates_no_outages() {
+    let arguments =
+        "check --offline --vip 10.88.0.40 --metal --leaderElection --provider-config /nowhere/cloud-sa.json";
+    let output = Command::new(VIPCAST).args(arguments.split(' ')).env_clear().output().unwrap();
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    assert!(stdout.contains("\"/nowhere/cloud-sa.json\" was not read, because of --offline"), "{stdout}");
+    assert!(stdout.lines().last().unwrap().starts_with("preflight passed:"), "{stdout}");
+    assert_eq!(output.status.code(), Some(0));
+}
+
 /// A partial command line, and what bash must offer for its last argument.
 const COMPLETIONS: &[(&str, &str)] = &[
     ("vipcast mana", "manager"),

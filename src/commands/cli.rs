@@ -196,7 +196,8 @@ fn outage_section(config: &Config) -> String {
     if config.metallb_namespace.is_some() && config.vips.is_empty() {
         return String::new();
     }
-    format!("\n{}", describe_outages(config))
+    let outages = describe_outages(config);
+    if outages.is_empty() { outages } else { format!("\n{outages}") }
 }
 
 fn report_errors(errors: &ConfigErrors) -> ExitCode {

@@ -8,6 +8,7 @@ mod document;
 mod health;
 mod host;
 mod lan;
+mod metal;
 mod metallb;
 mod peers;
 mod pool;
@@ -187,6 +188,7 @@ async fn run_all_checks(config: &Config) -> Vec<Check> {
     // The LAN check needs the state of the lease, but the API results are listed last.
     let api = api::run_checks(config).await;
     checks.extend(lan::run_checks(config, api.lease_state).await);
+    checks.extend(metal::run_checks(config).await);
     checks.extend(peers::run_checks(config).await);
     checks.extend(api.checks);
     checks

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use super::args::DaemonArgs;
 use super::{facts, file};
 use crate::integrations::kube::local::parse_kubernetes_addr;
-use crate::settings::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
+use crate::settings::options::{KUBERNETES_ADDRESS, METAL_KEY_FILE, OPTIONS, PROVIDER_CONFIG, Spec, named};
 use crate::settings::{
     Checked, Command, ConfigErrors, Finding, HostFacts, RawConfig, RuntimeInputs, check, intended_variable,
 };
@@ -43,8 +43,10 @@ impl Invocation {
     pub(super) fn read_for_check(&self, offline: bool) -> Result<Checked, ConfigErrors> {
         let inputs = RuntimeInputs::default();
         let raw = file::merge(&self.raw, &inputs)?;
-        let facts = if offline { HostFacts::elsewhere(&raw) } else { facts::read(&raw, &inputs) };
-        self.check(&raw, &facts)
+        if !offline {
+            return self.check(&raw, &facts::read(&raw, &inputs));
+        }
+        self.check(&raw, &HostFacts::elsewhere(&raw)).map(|checked| note_unread_files(&raw, checked))
     }
 
     fn check(&self, raw: &RawConfig, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
@@ -56,6 +58,18 @@ impl Invocation {
 fn warn_of_invalid_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
     if let Err(error) = parse_kubernetes_addr(&checked.config.kubernetes_addr) {
         checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text: error.to_string() });
+    }
+    checked
+}
+
+/// Adds a note for each file of Equinix Metal credentials, which `--offline` replaces by placeholders.
+fn note_unread_files(raw: &RawConfig, mut checked: Checked) -> Checked {
+    for spec in [&PROVIDER_CONFIG, &METAL_KEY_FILE] {
+        let path = raw.get(spec).text;
+        if !path.is_empty() {
+            let text = format!("{path:?} was not read, because of --offline; run check on a node to validate it");
+            checked.notes.push(Finding { subject: raw.name(spec), text });
+        }
     }
     checked
 }

@@ -9,12 +9,15 @@ use super::{outage_table, outages, seconds};
 use crate::base::time::PROMISE_INTERVALS;
 use crate::settings::{Config, Election};
 
-/// The outage table of `vipcast check`.
+/// The outage table of `vipcast check`. Empty if the outages depend on another system, such as a provider.
 pub(crate) fn describe_outages(config: &Config) -> String {
     let mut estimates = outages(config);
+    if estimates.is_empty() {
+        return String::new();
+    }
     let has_routers = !config.bgp.peers.is_empty();
     // Both mechanisms need an election.
-    if governing_lease(config).is_none() || estimates.is_empty() {
+    if governing_lease(config).is_none() {
         return outage_table(&estimates, has_routers);
     }
 
