@@ -108,9 +108,38 @@ impl Metal {
     /// # Errors
     /// If the state cannot be read or written.
     pub fn set_neighbors(&self, node: u8, neighbors: &[Value]) -> Result<()> {
+        self.edit_state(|state| {
+            state.neighbors.insert(device(node), Value::from(neighbors));
+        })
+    }
+
+    /// Renames a node's device.
+    ///
+    /// # Errors
+    /// If the state cannot be read or written.
+    pub fn rename_device(&self, node: u8, hostname: &str) -> Result<()> {
+        self.edit_state(|state| {
+            let devices = state.devices.iter_mut().filter(|entry| entry.text_at("/id") == device(node));
+            for fields in devices.filter_map(Value::as_object_mut) {
+                fields.insert("hostname".to_owned(), hostname.into());
+            }
+        })
+    }
+
+    /// Makes this many other projects visible to the token.
+    ///
+    /// # Errors
+    /// If the state cannot be read or written.
+    pub fn set_other_projects(&self, count: usize) -> Result<()> {
+        let project =
+            |number| json!({"id": format!("eeeeeeee-0000-4000-8000-{number:012}"), "name": format!("team {number}")});
+        self.edit_state(|state| state.other_projects = (0..count).map(project).collect())
+    }
+
+    fn edit_state(&self, edit: impl FnOnce(&mut State)) -> Result<()> {
         let content = fs::read(self.dir.join(STATE_FILE))?;
         let mut state = State::from_json(&serde_json::from_slice(&content)?)?;
-        state.neighbors.insert(device(node), Value::from(neighbors));
+        edit(&mut state);
         self.write(STATE_FILE, &state.to_json())
     }
 

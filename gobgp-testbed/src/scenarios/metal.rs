@@ -3,6 +3,8 @@
 mod bgp;
 mod eip;
 mod faults;
+mod health;
+mod lookups;
 
 use anyhow::Result;
 
@@ -34,6 +36,17 @@ pub(super) const METAL: &[Scenario] = &[
         name: "54-metal-eip-late",
         description: "a slow or frozen former leader never reclaims the Elastic IP; a removed assignment is restored",
         run: Run::Cluster(eip::stale_leaders),
+    },
+    Scenario {
+        name: "54-metal-eip-yields",
+        description: "a leader without a device or with refused assignments yields and backs off; a failure of the API \
+             for all nodes moves nothing",
+        run: Run::Cluster(health::run),
+    },
+    Scenario {
+        name: "54-metal-lookups",
+        description: "check finds the device and the Elastic IP, but no server in another domain; slow lists load",
+        run: Run::Site(lookups::run),
     },
 ];
 

@@ -29,6 +29,10 @@ pub enum Effect {
     Status(u16, &'static str),
     /// Respond with 429 and this `Retry-After` in seconds.
     RateLimit(u64),
+    /// Respond with 429 and an `X-RateLimit-Reset` that is this many seconds ahead.
+    RateLimitReset(u64),
+    /// Delay a list by this time for each entry of the page.
+    DelayPerEntry(Duration),
     /// Process the request after this delay.
     Delay(Duration),
     /// Close the connection without a response.
@@ -52,6 +56,10 @@ impl Fault {
             Effect::RateLimit(seconds) => {
                 json!({"status": TOO_MANY_REQUESTS, "text": "Too many requests", "retry_after": seconds})
             }
+            Effect::RateLimitReset(seconds) => {
+                json!({"status": TOO_MANY_REQUESTS, "text": "Too many requests", "reset_in": seconds})
+            }
+            Effect::DelayPerEntry(delay) => json!({"entry_ms": u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)}),
             Effect::Delay(delay) => json!({"delay_ms": u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)}),
             Effect::Disconnect => json!({"disconnect": true}),
             Effect::Truncate => json!({"truncate": true}),
@@ -65,12 +73,14 @@ impl Fault {
 /// An [`Effect`] as the server reads it from the file. Unlike that type, it owns its text.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Injection {
-    /// [`Effect::Status`] or, with `retry_after` in seconds, [`Effect::RateLimit`].
+    /// [`Effect::Status`] or, with one of the delays in seconds, a rate limit.
     Error {
         status: u16,
         text: String,
         retry_after: Option<u64>,
+        reset_in: Option<u64>,
     },
+    DelayPerEntry(Duration),
     Delay(Duration),
     Disconnect,
     Truncate,
@@ -83,7 +93,10 @@ impl Injection {
         if let Some(status) = fault.u32_at("/effect/status") {
             let text = fault.text_at("/effect/text").to_owned();
             let retry_after = fault.pointer("/effect/retry_after").and_then(Value::as_u64);
-            Ok(Self::Error { status: u16::try_from(status)?, text, retry_after })
+            let reset_in = fault.pointer("/effect/reset_in").and_then(Value::as_u64);
+            Ok(Self::Error { status: u16::try_from(status)?, text, retry_after, reset_in })
+        } else if let Some(millis) = fault.pointer("/effect/entry_ms").and_then(Value::as_u64) {
+            Ok(Self::DelayPerEntry(Duration::from_millis(millis)))
         } else if let Some(millis) = fault.pointer("/effect/delay_ms").and_then(Value::as_u64) {
             Ok(Self::Delay(Duration::from_millis(millis)))
         } else if fault.is_true_at("/effect/disconnect") {

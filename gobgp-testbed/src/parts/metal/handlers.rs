@@ -9,8 +9,8 @@ use super::{BASE_PATH, TOKEN};
 use crate::http_status::{CREATED, NO_CONTENT, NOT_FOUND, OK, UNAUTHORIZED, UNPROCESSABLE_CONTENT};
 use crate::json::Lookup as _;
 
-/// The page size limit. It is smaller than a test project, so that clients must paginate.
-const MAX_PAGE_SIZE: usize = 25;
+/// The page size limit.
+const MAX_PAGE_SIZE: usize = 1000;
 /// The page size if the request names none.
 const DEFAULT_PAGE_SIZE: usize = 10;
 
@@ -52,9 +52,12 @@ pub(super) fn handle(state: &mut State, request: &Request) -> Response {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
     match (request.method.as_str(), segments.as_slice()) {
-        ("GET", ["projects"]) => Response::ok(paginate("projects", vec![state.project.clone()], query)),
+        ("GET", ["projects"]) => {
+            let projects = state.other_projects.iter().chain([&state.project]);
+            Response::ok(paginate("projects", filter(projects, "name", query), query))
+        }
         ("GET", ["projects", id, "devices"]) if has_id(&state.project, id) => {
-            Response::ok(paginate("devices", state.devices.clone(), query))
+            Response::ok(paginate("devices", filter(&state.devices, "hostname", query), query))
         }
         ("GET", ["projects", id, "ips"]) if has_id(&state.project, id) => {
             Response::ok(paginate("ip_addresses", list_blocks(state, query), query))
@@ -103,12 +106,29 @@ fn paginate(key: &str, items: Vec<Value>, query: &str) -> Value {
     json!({key: items, "meta": {"current_page": current_page, "last_page": last_page, "total": total, "next": next}})
 }
 
+/// The items whose field contains the query parameter of the same name. The specification promises a partial match,
+/// but not that case is ignored.
+fn filter<'a>(items: impl IntoIterator<Item = &'a Value>, field: &str, query: &str) -> Vec<Value> {
+    let wanted = query_value(query, field).unwrap_or_default();
+    items.into_iter().filter(|item| item.text_at(&format!("/{field}")).contains(&wanted)).cloned().collect()
+}
+
 /// The value of a numeric query parameter.
 fn query_number(query: &str, name: &str) -> Option<usize> {
-    query.split('&').find_map(|pair| {
-        let value = pair.strip_prefix(name)?.strip_prefix('=')?;
-        value.parse().ok()
-    })
+    query_value(query, name)?.parse().ok()
+}
+
+/// The value of a query parameter, which may have percent-encoded ASCII.
+fn query_value(query: &str, name: &str) -> Option<String> {
+    let encoded = query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+    let mut parts = encoded.split('%');
+    let mut value = parts.next()?.to_owned();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        value.push(char::from(u8::from_str_radix(digits, 16).ok()?));
+        value.push_str(rest);
+    }
+    Some(value)
 }
 
 /// The reserved blocks with their assignments, which are only references unless the query includes them.
@@ -221,7 +241,7 @@ mod tests {
     fn lists_are_paginated() {
         // With the three nodes, there are 63 devices, which fill two pages of 25 and part of a third.
         let mut state = State::from_json(&metal::state(60, &[])).unwrap();
-        let path = format!("/projects/{}/devices?per_page=250&page=3", metal::PROJECT);
+        let path = format!("/projects/{}/devices?per_page=25&page=3", metal::PROJECT);
         let third = request(&mut state, "GET", &path, Value::Null).body;
         assert_eq!(third.get("devices").and_then(Value::as_array).unwrap().len(), 13);
         let meta = json!({"current_page": 3, "last_page": 3, "total": 63, "next": null});

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result};
 use rustls::pki_types::pem::PemObject;
@@ -80,6 +81,9 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, files: &ServerFiles) -> R
         } else {
             files.handle(&request)?
         };
+        if let Some(Injection::DelayPerEntry(delay)) = fault {
+            thread::sleep(delay * u32::try_from(entry_count(&response))?);
+        }
         println!("{client_address} {request_line} {}", response.status);
 
         stream.get_mut().write_all(encode_response(&response, fault.as_ref()).as_bytes())?;
@@ -90,6 +94,12 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, files: &ServerFiles) -> R
         }
     }
     Ok(())
+}
+
+/// The number of entries in a page of a list.
+fn entry_count(response: &Response) -> usize {
+    let fields = response.body.as_object().into_iter().flat_map(|body| body.values());
+    fields.filter_map(Value::as_array).map(Vec::len).sum()
 }
 
 /// Encodes a response as HTTP, with the effect of `fault` on its headers and body.
@@ -111,6 +121,11 @@ fn encode_response(response: &Response, fault: Option<&Injection>) -> String {
     let mut head = format!("HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n");
     if let Some(Injection::Error { retry_after: Some(seconds), .. }) = fault {
         head += &format!("Retry-After: {seconds}\r\n");
+    }
+    if let Some(Injection::Error { reset_in: Some(seconds), .. }) = fault {
+        // The header has whole seconds, so round up.
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() + 1;
+        head += &format!("X-RateLimit-Remaining: 0\r\nX-RateLimit-Reset: {}\r\n", now + seconds);
     }
     format!("{head}Content-Length: {length}\r\n\r\n{body}")
 }

@@ -5,12 +5,14 @@ use serde_json::{Map, Value, json};
 
 use super::{PROJECT, PROJECT_NAME, device};
 use crate::json::Lookup as _;
-use crate::lab::node_numbers;
+use crate::lab::{node_address, node_numbers};
 
-/// The objects of the only project, each in the format of the real API.
+/// The objects of the project, each in the format of the real API.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct State {
     pub project: Value,
+    /// The other projects that the token can list. They are empty.
+    pub other_projects: Vec<Value>,
     /// The project's servers.
     pub devices: Vec<Value>,
     /// The list of BGP neighbors of each device, by its ID.
@@ -30,6 +32,7 @@ impl State {
         let neighbors = state.get("neighbors").and_then(Value::as_object).context("the state has no neighbors")?;
         Ok(Self {
             project: project.clone(),
+            other_projects: state.items_at("/other_projects").to_vec(),
             devices: state.items_at("/devices").to_vec(),
             neighbors: neighbors.clone(),
             blocks: state.items_at("/blocks").to_vec(),
@@ -41,6 +44,7 @@ impl State {
     pub(super) fn to_json(&self) -> Value {
         json!({
             "project": self.project,
+            "other_projects": self.other_projects,
             "devices": self.devices,
             "neighbors": self.neighbors,
             "blocks": self.blocks,
@@ -61,7 +65,9 @@ pub fn state(other_device_count: usize, blocks: &[(&str, u8)]) -> Value {
         devices.push(json!({"id": id, "hostname": format!("other-{number}")}));
     }
     for node in node_numbers() {
-        devices.push(json!({"id": device(node), "hostname": format!("N{node}.example.com")}));
+        let addresses = json!([{"address": node_address(node).to_string(), "management": true}]);
+        devices
+            .push(json!({"id": device(node), "hostname": format!("N{node}.example.com"), "ip_addresses": addresses}));
     }
 
     let mut reservations = Vec::new();
@@ -72,6 +78,7 @@ pub fn state(other_device_count: usize, blocks: &[(&str, u8)]) -> Value {
 
     let state = State {
         project: json!({"id": PROJECT, "name": PROJECT_NAME}),
+        other_projects: Vec::new(),
         devices,
         neighbors: Map::new(),
         blocks: reservations,

@@ -18,9 +18,9 @@ use crate::site::{PREFIX, Site};
 
 const PASSWORD: &str = "md5-of-the-project";
 
-/// With the three nodes, enough devices for three pages of the API's list.
+/// With the three nodes, enough devices for two pages of the API's list.
 const OTHER_DEVICES: usize = 60;
-const DEVICE_PAGES: usize = 3;
+const DEVICE_PAGES: usize = 2;
 /// The router's hop limit for the session, which crosses one other router.
 const MULTIHOP_TTL: u8 = 5;
 /// The time within which vipcast must exit on SIGTERM.

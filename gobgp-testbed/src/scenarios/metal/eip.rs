@@ -30,13 +30,13 @@ const OBSERVATION: Duration = Duration::from_secs(5);
 const UNRELATED_BLOCK: (&str, u8) = ("147.75.2.0", 30);
 
 /// Starts vipcast as an old manifest would: BGP off, and ARP on, which only implies the election.
-fn start(cluster: &mut Cluster, metal: &Metal, number: u8) -> Result<Rc<Process>> {
+pub(super) fn start(cluster: &mut Cluster, metal: &Metal, number: u8) -> Result<Rc<Process>> {
     let spec = with_metal_api(cluster.spec(number, &[])?, metal).without("bgp").without("leaderElection").switch("arp");
     cluster.site.vipcast(number, &spec)
 }
 
 /// Waits until the address is assigned to the node's device and bound there. Returns the assignment's ID.
-fn wait_assigned(cluster: &Cluster, metal: &Metal, node: u8, within: Duration) -> Result<String> {
+pub(super) fn wait_assigned(cluster: &Cluster, metal: &Metal, node: u8, within: Duration) -> Result<String> {
     let host = cluster.site.node(node)?;
     wait::until(&format!("the Elastic IP at n{node}"), within, || {
         let (id, assignee) = metal.assignment(VIP_ADDRESS)?.context("the address is unassigned")?;
@@ -47,14 +47,14 @@ fn wait_assigned(cluster: &Cluster, metal: &Metal, node: u8, within: Duration) -
 }
 
 /// Fails unless the assignment with this ID is current and belongs to `node`.
-fn expect_assigned(metal: &Metal, node: u8, id: &str) -> Result<()> {
+pub(super) fn expect_assigned(metal: &Metal, node: u8, id: &str) -> Result<()> {
     let assignment = metal.assignment(VIP_ADDRESS)?;
     ensure!(assignment == Some((id.to_owned(), node)), "the assignment is {assignment:?} instead of {id} at n{node}");
     Ok(())
 }
 
 /// Returns the node's mutating requests so far, each with its status code.
-fn mutations(metal: &Metal, node: u8) -> Vec<String> {
+pub(super) fn mutations(metal: &Metal, node: u8) -> Vec<String> {
     let client = format!("{} ", node_address(node));
     let requests = metal.requests();
     let from_node = requests.iter().filter_map(|line| line.strip_prefix(&client));

@@ -129,7 +129,7 @@ const INTERRUPTIONS: &[Interruption] = &[
 
 /// Uses Elastic IP mode, which queries the API at startup and so needs no Kubernetes cluster. The election
 /// is on, but its kubeconfig does not exist, so the node never leads.
-fn spec(site: &Site, metal: &Metal) -> VipcastSpec {
+pub(super) fn spec(site: &Site, metal: &Metal) -> VipcastSpec {
     with_metal_api(site.spec(1, &[]), metal)
         .without("bgp")
         .without(NO_ELECTION_SWITCH)
@@ -143,7 +143,9 @@ pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
     let metal = start_api_with_elastic_ip(site, &[])?;
 
     // Run this first, because it would count a delayed request from another case as a retry.
-    expect_retry_after_honored(site, &metal)?;
+    for effect in [Effect::RateLimit(RETRY_AFTER), Effect::RateLimitReset(RETRY_AFTER)] {
+        expect_retry_after_honored(site, &metal, effect)?;
+    }
     for case in FLAG_ERRORS.iter().chain(API_ERRORS) {
         expect_error(site, &metal, case)?;
     }
@@ -212,9 +214,9 @@ fn without_numbers(text: &str) -> String {
     masked.chars().filter(|c| !c.is_ascii_digit() && *c != NUMBER_PLACEHOLDER).collect()
 }
 
-/// After a 429 with `Retry-After`, vipcast sends no request during that time and then recovers.
-fn expect_retry_after_honored(site: &mut Site, metal: &Metal) -> Result<()> {
-    metal.set_faults(&[Fault { times: Some(1), ..Fault::always(LIST_DEVICES, Effect::RateLimit(RETRY_AFTER)) }])?;
+/// After a 429 that names a delay, vipcast sends no request during that time and then recovers.
+fn expect_retry_after_honored(site: &mut Site, metal: &Metal, effect: Effect) -> Result<()> {
+    metal.set_faults(&[Fault { times: Some(1), ..Fault::always(LIST_DEVICES, effect) }])?;
     let earlier_requests = metal.requests().len();
     let vipcast = site.vipcast(1, &spec(site, metal))?;
     vipcast
