@@ -279,7 +279,10 @@ async fn check_excluded_interfaces(namespace: &str, endpoint: &Endpoint) -> Opti
 /// The quoted patterns that are not among MetalLB's defaults.
 fn added_exclusions(configuration: &str) -> Vec<String> {
     let configuration: Value = serde_saphyr::from_str(configuration).unwrap_or_default();
-    let list = configuration.get("announcedInterfacesToExclude").and_then(Value::as_array);
+    // MetalLB decodes the file as Go decodes JSON, which ignores the case of a key.
+    let mut entries = configuration.as_object().into_iter().flatten();
+    let entry = entries.find(|(key, _)| key.eq_ignore_ascii_case("announcedInterfacesToExclude"));
+    let list = entry.and_then(|(_, value)| value.as_array());
     let patterns = list.into_iter().flatten().filter_map(Value::as_str);
     let added = patterns.filter(|pattern| !DEFAULT_EXCLUSIONS.contains(&pattern.trim_matches(['^', '.', '*', '$'])));
     added.map(shortened).collect()

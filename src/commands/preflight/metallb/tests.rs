@@ -226,5 +226,6 @@ fn only_ipvs_needs_strict_arp() {
 #[test]
 fn only_added_interface_exclusions_are_reported() {
     let configuration = "announcedInterfacesToExclude: [^veth.*, ^lo$, ^storage.*, eth2]";
+    assert_eq!(added_exclusions("AnnouncedInterfacesToExclude: [eth3]"), ["\"eth3\""]);
     assert_eq!(added_exclusions(configuration), ["\"^storage.*\"", "\"eth2\""]);
 }
