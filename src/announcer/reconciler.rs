@@ -35,7 +35,7 @@ use super::operation::Operation;
 use super::schedule::{AddressState, directive};
 use crate::base::observed::{AnnouncerState, BackendStatus};
 use crate::base::time::{Instant, UNBIND_LEAD};
-use crate::base::vip::{Claim, DesiredVip, Facts, Leftovers, Lifetimes, Vip};
+use crate::base::vip::{Claim, DesiredVip, Facts, Leftovers, Lifetimes, Tenure, Vip};
 use crate::host::net;
 
 /// When a failed binding is tried again.
@@ -410,6 +410,12 @@ impl Reconciler {
             is_bound: self.state.bound.contains(vip) && !is_being_unbound,
             is_leftover: self.leftover.contains(vip),
         }
+    }
+
+    /// Whether the VIP is granted before the first quorum, even if it has been yielded.
+    fn is_in_initial_holdover(&self, vip: &Vip) -> bool {
+        let desired = self.desired.vips().get(vip);
+        matches!(desired, Some(DesiredVip::Announce(announcement)) if announcement.tenure == Tenure::InitialHoldover)
     }
 
     fn is_claimed(&self, vip: Vip) -> bool {

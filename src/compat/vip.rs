@@ -439,7 +439,7 @@ impl Tenure {
         match internal {
             vip::Tenure::First => Self::First,
             vip::Tenure::Settled => Self::Settled,
-            vip::Tenure::Ending | vip::Tenure::Holdover => Self::Ending,
+            vip::Tenure::Ending | vip::Tenure::Holdover | vip::Tenure::InitialHoldover => Self::Ending,
         }
     }
 }

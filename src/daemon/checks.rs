@@ -21,6 +21,7 @@ use crate::base::tasks::Tasks;
 use crate::daemon::status::snapshot::Sources;
 use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
+use crate::ownership::election::initial_holdover;
 use crate::ownership::health::HealthState;
 use crate::ownership::health::vip_port::{Reachability, VipPort};
 use crate::settings::Config;
@@ -73,6 +74,9 @@ impl Checks {
             let mut findings = state::check_all(&self.config.get(), &snapshot, now());
             if let Some(member) = &sources.member {
                 findings.extend(state::check_members(&snapshot, &member.link_errors()));
+                if initial_holdover::is_enabled(&self.config.get()) {
+                    findings.extend(state::check_initial_holdover(&snapshot, &member.survey().get()));
+                }
             }
             drop(snapshot);
             if let Some(hooks) = &sources.hooks {

@@ -23,6 +23,8 @@ pub(crate) mod history;
 #[cfg(feature = "daemon")]
 mod holder;
 #[cfg(feature = "daemon")]
+pub(crate) mod initial_holdover;
+#[cfg(feature = "daemon")]
 mod lease;
 #[cfg(feature = "daemon")]
 pub(crate) mod names;

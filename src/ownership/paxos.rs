@@ -22,6 +22,8 @@ mod secret;
 mod server;
 #[cfg(feature = "daemon")]
 pub(crate) mod startup;
+#[cfg(feature = "daemon")]
+pub(crate) mod survey;
 
 pub(crate) mod voting;
 

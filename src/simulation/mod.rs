@@ -10,6 +10,8 @@
 //! See "Simulation" in docs/design/testing.md for the properties, the commands and the limits.
 
 mod api;
+#[cfg(test)]
+mod bootstrap;
 mod checker;
 mod clock;
 pub(crate) mod command;

@@ -21,6 +21,7 @@ mod member;
 mod placement;
 mod settings;
 mod shutdown;
+mod survey;
 mod sync;
 
 use std::fmt;
@@ -156,7 +157,7 @@ pub(super) fn start(now: Instant, identity: Identity, settings: &Rc<Settings>, h
     let process = Process::new(now, identity, settings, host);
     match settings.topology.store {
         LeaseStore::Api | LeaseStore::ApiWithKubeVip => Box::new(process),
-        LeaseStore::Members => Box::new(Member::new(now, identity.id, process, host)),
+        LeaseStore::Members => Box::new(Member::new(now, identity, process, host)),
     }
 }
 

@@ -115,6 +115,8 @@ pub(super) struct Topology {
     pub(super) expiry_delay: Duration,
     pub(super) schedule: Schedule,
     pub(super) store: LeaseStore,
+    /// How many members have `--startAsLeader`. They are the first nodes.
+    pub(super) preferred_leaders: usize,
     pub(super) timers: Timers,
     pub(super) has_services: bool,
     pub(super) has_heartbeats: bool,
@@ -142,6 +144,7 @@ impl Topology {
             expiry_delay: Duration::ZERO,
             schedule: Schedule::Round,
             store: LeaseStore::Api,
+            preferred_leaders: 0,
             timers: Timers::Default,
             has_services: true,
             has_heartbeats: true,

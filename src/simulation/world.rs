@@ -155,6 +155,11 @@ impl World {
     }
 
     pub(super) fn run_for(&mut self, duration: Duration) {
+        self.run_watching(duration, |_| {});
+    }
+
+    /// Like [`Self::run_for`], and calls `watch` after every step.
+    pub(super) fn run_watching(&mut self, duration: Duration, mut watch: impl FnMut(&Checker)) {
         let end = self.now + duration;
         let mut steps = 0;
         while let Some(next) = self.next_instant().filter(|next| *next <= end) {
@@ -162,9 +167,11 @@ impl World {
             assert!(steps < MAX_STEPS_PER_INSTANT, "the clock is stuck at {:?}\n{}", self.now, self.trace.text);
             self.now = self.now.max(next);
             self.step();
+            watch(&self.checker);
         }
         self.now = end;
         self.observe();
+        watch(&self.checker);
     }
 
     /// When the next event, kernel timer or process is due.

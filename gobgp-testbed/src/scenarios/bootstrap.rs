@@ -12,6 +12,7 @@ mod rbac;
 mod rollouts;
 mod script;
 mod startup;
+mod static_members;
 
 use std::fs;
 use std::net::IpAddr;
@@ -74,6 +75,12 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         description: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through \
              the load balancer on port 8443",
         run: Run::Site(members::as_documented),
+    },
+    Scenario {
+        name: "56-kubeadm-static-members",
+        description: "kube-vip's procedure in kubeadm's guide: static pods from the image's `sample manifest`, kubeadm \
+             init through the node with startAsLeader, and a join that leaves the VIP there",
+        run: Run::Site(static_members::as_documented),
     },
     Scenario {
         name: "56-ordinary-cluster",

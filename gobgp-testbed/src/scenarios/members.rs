@@ -3,6 +3,7 @@
 //! Without Kubernetes or etcd, the nodes (*members*) hold the lease by a majority vote among themselves.
 
 mod faults;
+mod first_member;
 mod generated;
 mod keys;
 mod membership;
@@ -33,6 +34,12 @@ pub(super) const MEMBERS: &[Scenario] = &[
         description: "member election from `sample config`, `sample manifest` and `manifest pod`: the preferred node \
              leads and fails over",
         run: Run::Site(generated::generated_manifests),
+    },
+    Scenario {
+        name: "43-members-alone",
+        description: "the member with startAsLeader serves alone once the other hosts refuse and the VIP is free, and \
+             keeps its connections while the others join",
+        run: Run::Site(first_member::serves_alone),
     },
     Scenario {
         name: "43-members-five",

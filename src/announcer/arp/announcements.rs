@@ -527,7 +527,7 @@ impl Announcements {
         if announced.role.primary().is_some() {
             return false;
         }
-        let is_held_over = announced.tenure == Tenure::Holdover;
+        let is_held_over = announced.tenure.is_holdover();
         match self.link {
             // In holdover, a send error does not count: the socket still receives, and the announcement is retried.
             LinkState::Up => announced.failure.is_some() && !is_held_over,
@@ -548,8 +548,8 @@ pub(crate) struct SendEffects {
 }
 
 /// Whether an owner keeps its addresses through a short loss of the link. In holdover there may be no successor.
-fn tolerates_flap(tenure: Tenure) -> bool {
-    tenure == Tenure::Holdover
+const fn tolerates_flap(tenure: Tenure) -> bool {
+    tenure.is_holdover()
 }
 
 #[cfg(test)]

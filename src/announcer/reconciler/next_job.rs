@@ -306,6 +306,10 @@ impl Reconciler {
         // In ARP mode the flags decide for all addresses. Otherwise, those that use ARP and NDP alone are probed.
         let uses_arp_without_flag = !self.policy.expires && self.is_to_be_answered(vip);
         let is_probed = self.policy.detects_conflicts || uses_arp_without_flag;
+        // Without a Lease, another host may have taken the address whenever it was not bound here.
+        if self.is_in_initial_holdover(vip) {
+            return is_probed;
+        }
         if !is_probed || self.ever_bound.contains(vip) {
             return false;
         }

@@ -76,7 +76,12 @@ impl Reconciler {
     fn record_outcome(&mut self, now: Instant, operation: Operation, vip: Vip, outcome: Result<bool, JobError>) {
         let mut failure = None;
         match outcome {
-            Ok(is_changed) => self.record_success(operation, vip, is_changed),
+            Ok(is_changed) => {
+                self.record_success(operation, vip, is_changed);
+                if operation == Operation::Unbind {
+                    failure = self.retry_yielded(now, vip);
+                }
+            }
             // A failed check says nothing about the VIP, so it is repeated and not reported.
             Err(_) if operation == Operation::Check => {
                 self.checked.remove(&vip);
@@ -99,7 +104,10 @@ impl Reconciler {
         match operation {
             Operation::Bind | Operation::Share(_) | Operation::Renew => {
                 self.leftover.remove(&vip);
-                self.ever_bound.insert(vip);
+                // The first leader still has to probe for an address that was lost in the initial holdover.
+                if !self.is_in_initial_holdover(&vip) {
+                    self.ever_bound.insert(vip);
+                }
                 self.state.bound.insert(vip);
             }
             Operation::Probe => {
@@ -120,6 +128,18 @@ impl Reconciler {
                 self.state.bound.remove(&vip);
             }
         }
+    }
+
+    /// Treats a VIP that was yielded in the initial holdover like one whose probe was answered. No successor is
+    /// expected, so the other host may give the address up again.
+    fn retry_yielded(&mut self, now: Instant, vip: Vip) -> Option<BindFailure> {
+        if !self.is_in_initial_holdover(&vip) || !self.taken_over.contains(&vip) {
+            return None;
+        }
+        self.taken_over.remove(&vip);
+        self.retry_at = now + RETRY_INTERVAL;
+        let text = format!("keep {vip}: another host has announced the address, or the link has failed");
+        Some(BindFailure { text, is_everywhere: true })
     }
 
     /// Updates the state of a VIP whose bind or unbind has failed, and returns the failure to report.

@@ -486,3 +486,42 @@ fn slow_renewals_do_not_keep_a_new_address_waiting() {
     }
     assert_eq!(jobs, [[ANCHOR], [vip(100)], [ANCHOR]]);
 }
+
+#[test]
+fn an_address_that_is_yielded_in_the_initial_holdover_is_probed_before_each_later_bind() {
+    let leader = |until| advertise(until, Tenure::First);
+    let holdover = |until| Grant::Advertise {
+        until,
+        term: None,
+        tenure: Tenure::InitialHoldover,
+        preference: Preference::default(),
+    };
+    for later_grant in [holdover, leader] {
+        let mut node = Node::new(true, BTreeSet::new());
+        let until = Until::At(node.now + Duration::from_secs(60));
+        node.facts.control_plane = vec![Claim::new(vip(1), lease("a"))].into();
+        node.facts.grants.insert(lease("a"), holdover(until));
+        let probes_first = |node: &mut Node| {
+            node.reconcile();
+            node.start_job();
+            let gives_way = node.job.as_ref().unwrap().bindings[0].gives_way;
+            node.finish_job(|_| Ok(true));
+            node.settle();
+            gives_way
+        };
+        assert!(probes_first(&mut node));
+
+        node.status.contested.insert(vip(1));
+        node.settle();
+        node.status.contested.remove(&vip(1));
+        node.settle();
+        assert!(node.reconciler.state.bound.is_empty());
+        assert!(node.reconciler.state.failures.contains_key(&vip(1)));
+
+        node.now = node.now + RETRY_INTERVAL;
+        node.facts.grants.insert(lease("a"), later_grant(until));
+        assert!(probes_first(&mut node));
+        assert!(node.reconciler.state.bound.contains(&vip(1)));
+        assert!(node.reconciler.state.failures.is_empty());
+    }
+}

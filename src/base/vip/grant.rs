@@ -44,6 +44,19 @@ impl Grant {
         }
     }
 
+    /// When a follower's standby routes expire. Their grant has a deadline but no term.
+    pub(crate) const fn standby_until(self) -> Option<Instant> {
+        match self {
+            Self::Advertise { until: Until::At(until), term: None, .. } if !self.is_initial_holdover() => Some(until),
+            Self::Advertise { .. } | Self::Bind { .. } | Self::Withdraw(_) => None,
+        }
+    }
+
+    /// Whether a member serves before its first quorum.
+    pub(crate) const fn is_initial_holdover(self) -> bool {
+        matches!(self, Self::Advertise { tenure: Tenure::InitialHoldover, .. })
+    }
+
     /// Sets the phase of a leader's grant.
     pub(crate) const fn at(self, tenure: Tenure) -> Self {
         match self {
@@ -90,12 +103,19 @@ pub(crate) enum Tenure {
     Ending,
     /// No Lease protects the address, so it is yielded to any host that announces it. No successor is expected.
     Holdover,
+    /// A holdover before the first Lease. As in a first tenure, a conflicting host keeps the address.
+    InitialHoldover,
 }
 
 impl Tenure {
     /// Whether another host that announces the address takes it over.
     pub(crate) const fn yields(self) -> bool {
-        matches!(self, Self::Ending | Self::Holdover)
+        matches!(self, Self::Ending | Self::Holdover | Self::InitialHoldover)
+    }
+
+    /// Whether no Lease protects the address.
+    pub(crate) const fn is_holdover(self) -> bool {
+        matches!(self, Self::Holdover | Self::InitialHoldover)
     }
 }
 

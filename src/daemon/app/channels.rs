@@ -152,13 +152,14 @@ impl Channels {
         }
     }
 
-    pub(super) fn for_elections(&self) -> groups::Subscriptions {
+    pub(super) fn for_elections(&self, member: Option<&Member>) -> groups::Subscriptions {
         groups::Subscriptions {
             announcer: self.announcer.clone(),
             peers: self.peers.clone(),
             sessions: self.sessions.clone(),
             drained: self.drained.clone(),
             liveness: self.liveness.clone(),
+            survey: member.map(Member::survey),
         }
     }
 

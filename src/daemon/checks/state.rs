@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use crate::base::findings::{Code, Finding, Kind, Severity};
 use crate::base::time::Instant;
-use crate::base::vip::NodeHealth;
+use crate::base::vip::{NodeHealth, Nodes};
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::snapshot::{Snapshot, has_no_api_server};
 use crate::ownership::election::Leadership;
+use crate::ownership::paxos::survey::{Outcome, Survey};
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{CONFLICT_REMEDY, PeerKey, PeerStatus};
 use crate::settings::{Config, LeaseConfig};
@@ -29,6 +30,8 @@ const LEASE_VACANT: Code = Code::new("lease_vacant");
 const LEASE_FAILING: Code = Code::new("lease_failing");
 const LEASE_DURATION: Code = Code::new("lease_duration");
 const DUPLICATE_NODE: Code = Code::new("duplicate_node");
+const INITIAL_HOLDOVER: Code = Code::new("initial_holdover");
+const INITIAL_HOLDOVER_BLOCKED: Code = Code::new("initial_holdover_blocked");
 const BALANCER_PORT: Code = Code::new("balancer_port");
 const BACKEND_DOWN: Code = Code::new("backend_down");
 const HOOK_FAILING: Code = Code::new("hook_failing");
@@ -247,6 +250,40 @@ pub(super) fn check_members(snapshot: &Snapshot, errors: &[String]) -> Option<Fi
     Some(Finding::warning(LEASE_FAILING, Kind::Lease.named(lease), cause, remedy))
 }
 
+/// Reports that `--startAsLeader` is in effect, or each member that prevents it.
+pub(super) fn check_initial_holdover(snapshot: &Snapshot, survey: &Survey) -> Vec<Finding> {
+    let Some(lease) = &snapshot.elections.main else { return Vec::new() };
+    // Members that start together have their quorum by the time that they vote.
+    if survey.has_had_quorum() || snapshot.is_not_voting {
+        return Vec::new();
+    }
+
+    let nodes = Nodes::Holder(lease.clone());
+    let mut claims = snapshot.facts.claims().filter(|claim| claim.nodes == nodes);
+    let is_bound = claims.any(|claim| snapshot.announcer.bound.contains(&claim.vip));
+    if is_bound && snapshot.facts.grant(&nodes).is_initial_holdover() {
+        let cause = "has had no quorum yet, so this node serves the VIP because of --startAsLeader";
+        let remedy = "start the other members; until then the VIP cannot fail over";
+        return vec![Finding::warning(INITIAL_HOLDOVER, Kind::Lease.named(lease), cause, remedy)];
+    }
+
+    let mut findings = Vec::new();
+    for (member, outcome) in survey.outcomes() {
+        let (cause, remedy) = match outcome {
+            Outcome::Refused => continue,
+            Outcome::Greeted(_) => ("is running".to_owned(), "start a majority of the members, or stop this one"),
+            Outcome::Failed(error) => (
+                format!("neither responds nor refuses the connection ({error})"),
+                "boot its host and open the member port in its firewall, or correct --remotePeers",
+            ),
+        };
+        let cause = format!("{cause}, so --startAsLeader does not let this node serve without a quorum");
+        let object = Kind::Other.named(format!("member {member}"));
+        findings.push(Finding::warning(INITIAL_HOLDOVER_BLOCKED, object, cause, remedy));
+    }
+    findings
+}
+
 fn check_balancers(snapshot: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     for balancer in snapshot.balancers.iter() {
@@ -281,6 +318,7 @@ mod tests {
     use crate::base::vip::ObjectName;
     use crate::ownership::election::groups::ElectionState;
     use crate::ownership::health::{Failure, Health};
+    use crate::ownership::paxos::voting::{Greeting, VotingState};
     use crate::protocols::bgp::fsm::StateName;
     use crate::protocols::bgp::{Mismatch, PeerHost};
 
@@ -346,6 +384,23 @@ mod tests {
         let held = Leadership::Held { until: NOW, term: 1, prepend: 0, successor: None };
         assert_eq!(check(held), [(Severity::Warning, LEASE_FAILING)]);
         assert_eq!(check(Leadership::UNKNOWN), []);
+    }
+
+    #[test]
+    fn each_member_that_prevents_the_initial_holdover_is_named_until_the_first_quorum() {
+        let mut snapshot = Snapshot::empty(NOW);
+        snapshot.elections.main = Some(ObjectName::new("kube-system", "lock"));
+        let running = Outcome::Greeted(Greeting { process: 2, state: VotingState::New, leads: false });
+        let mut survey = Survey::default();
+        survey.record_outcomes(NOW, &[running, Outcome::Refused, Outcome::Failed("timed out".to_owned())]);
+
+        let findings = check_initial_holdover(&snapshot, &survey);
+        let objects: Vec<String> = findings.iter().map(|finding| finding.object.to_string()).collect();
+        assert_eq!(objects, ["member n2", "member n4"]);
+        assert_eq!(codes(findings), vec![(Severity::Warning, INITIAL_HOLDOVER_BLOCKED); 2]);
+
+        survey.record_quorum();
+        assert_eq!(check_initial_holdover(&snapshot, &survey), []);
     }
 
     #[test]

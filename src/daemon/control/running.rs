@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{CommandError, Controllable};
 use crate::base::publish;
-use crate::base::time::{Instant, Until};
-use crate::base::vip::Grant;
+use crate::base::time::Instant;
 use crate::daemon::status::document::{NodeStatus, Pool};
 use crate::daemon::status::failover::Failover;
 use crate::daemon::status::features::{Hooks, Priority};
@@ -126,11 +125,11 @@ impl RunningNode {
     }
 }
 
-/// The VIPs for which this node advertises standby routes. A standby's grant has a deadline but no term.
+/// The VIPs for which this node advertises standby routes.
 fn standby_vips(snapshot: &Snapshot) -> Vec<String> {
     let mut addresses = Vec::new();
     for claim in snapshot.claims() {
-        if let Grant::Advertise { term: None, until: Until::At(_), .. } = snapshot.facts.grant(&claim.nodes) {
+        if snapshot.facts.grant(&claim.nodes).standby_until().is_some() {
             addresses.push(claim.vip.address().to_string());
         }
     }

@@ -4,7 +4,7 @@ use super::schedule::Ownership;
 use crate::announcer::desired::DesiredVips;
 use crate::base::keyed::{Map, Set};
 use crate::base::time::{Instant, Until};
-use crate::base::vip::{Announcement, Deadline, DesiredVip, Facts, Owner, Vip};
+use crate::base::vip::{Announcement, Deadline, DesiredVip, Facts, Owner, Tenure, Vip};
 use crate::settings::hooks::Hooks;
 
 /// The owned VIPs. Standby routes and the local binding during bootstrap are not ownership.
@@ -65,8 +65,9 @@ impl OwnedVips {
     fn owned_announcement(&self, vip: Vip) -> Option<&Announcement> {
         let desired = self.desired.vips().get(&vip)?;
         let DesiredVip::Announce(announcement) = desired else { return None };
-        // A leader has a term, and a node without an election has no deadline. A standby has a deadline but no term.
-        let is_owner = announcement.term.is_some() || announcement.deadline == Deadline::Fixed(Until::Forever);
+        // Only a standby has a deadline without leading.
+        let is_leader = announcement.term.is_some() || announcement.tenure == Tenure::InitialHoldover;
+        let is_owner = is_leader || announcement.deadline == Deadline::Fixed(Until::Forever);
         let needs_binding = desired.is_bound();
         let is_serving = self.bound.contains(&vip) || !needs_binding;
         if is_owner && is_serving { Some(announcement) } else { None }

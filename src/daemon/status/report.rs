@@ -246,10 +246,8 @@ impl Report<'_> {
     /// Until when this node advertises standby routes for the lease, if it does.
     fn standby_until(&self, lease: &ObjectName) -> Option<Instant> {
         let grant = self.snapshot.facts.grant(&Nodes::Holder(lease.clone()));
-        // Only the leader's grant has a term.
-        let Grant::Advertise { until, term: None, .. } = grant else { return None };
         // A standby whose grant has expired announces nothing.
-        until.end().filter(|until| self.moment.now < *until)
+        grant.standby_until().filter(|until| self.moment.now < *until)
     }
 
     fn peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
@@ -337,6 +335,7 @@ impl Report<'_> {
             // Without an election, the grant depends only on this node's health.
             (Grant::Withdraw(Leftovers::Keep), _) if claim.nodes.lease().is_none() => reason.clone(),
             (Grant::Withdraw(Leftovers::Keep), _) => NO_HOLDER.to_owned(),
+            (grant, _) if grant.is_initial_holdover() => NO_HOLDER.to_owned(),
             // A grant without a deadline cannot have expired. Of the others, only the leader's has a term.
             (Grant::Advertise { until: Until::Forever, .. }, _) => "announcement pending".to_owned(),
             (Grant::Advertise { term: Some(_), .. }, _) => "the lease was not renewed in time".to_owned(),

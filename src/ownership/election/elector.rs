@@ -84,6 +84,8 @@ pub(crate) struct Elector {
     health: NodeHealth,
     /// Whether this node runs no API server for the VIP's clients.
     is_worker: bool,
+    /// Whether another node may be serving in the initial holdover, before the Lease exists.
+    may_have_incumbent: bool,
     /// The candidates that could receive a handover.
     others: OtherCandidates,
 
@@ -132,6 +134,7 @@ impl Elector {
             shutdown: Shutdown::Running,
             health: NodeHealth::Unknown,
             is_worker: false,
+            may_have_incumbent: false,
             others: OtherCandidates::default(),
             offers: Offers::default(),
             overlap: None,
@@ -196,6 +199,12 @@ impl Elector {
     #[cfg(any(feature = "daemon", test))]
     pub(crate) const fn set_worker(&mut self, is_worker: bool) {
         self.is_worker = is_worker;
+    }
+
+    /// Records whether another node may be serving in the initial holdover. It takes effect with the next input.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn set_may_have_incumbent(&mut self, may_have_incumbent: bool) {
+        self.may_have_incumbent = may_have_incumbent;
     }
 
     /// Sets the fence. Call it before the first input; otherwise no fencing state is recorded and nothing is prepended.

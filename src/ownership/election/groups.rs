@@ -30,6 +30,7 @@ use crate::ownership::election::{OtherNode, Releaser};
 use crate::ownership::health::monitor::Conditions;
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::Liveness;
+use crate::ownership::paxos::survey::Survey;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
 pub(crate) use group::Leases;
@@ -45,6 +46,8 @@ pub(crate) struct Subscriptions {
     /// Whether the node is drained.
     pub(crate) drained: publish::Receiver<bool>,
     pub(crate) liveness: Liveness,
+    /// What the local member has found out about the others. `None` with another lease store.
+    pub(crate) survey: Option<publish::Receiver<Survey>>,
 }
 
 /// The daemon's handle on all elections. Without an election, this node's health decides what it advertises.

@@ -110,7 +110,7 @@ impl LeaseElection {
         self.update_inputs();
         loop {
             let at = moment();
-            self.participant.elector_mut().handle_timeout(at);
+            self.participant.handle_timeout(at);
             let is_released = self.execute_actions(at.now, &mut requests);
             // The detector must know of a self-fencing before the grant changes, because that decides whether
             // unbinding resets connections.
@@ -177,6 +177,7 @@ impl LeaseElection {
         self.update_fence(&rivals);
 
         let api_health = self.failover.api_health.as_mut().map(|health| health.get_and_update());
+        let survey = self.failover.survey.as_mut().map(|survey| survey.get_and_update());
         let observation = Observation {
             condition: &condition,
             is_worker: api_health.as_ref().is_some_and(|health| health.is_worker()),
@@ -188,6 +189,7 @@ impl LeaseElection {
             stale: *self.inputs.stale_bound.get_and_update(),
             is_withdrawn: self.inputs.withdrawal.is_complete(),
             announced: *self.inputs.announced_term.get_and_update(),
+            survey: survey.as_deref(),
         };
         self.participant.observe(moment(), observation);
     }

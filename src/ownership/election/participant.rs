@@ -10,6 +10,7 @@ use super::elector::{Action, Elector, Event, Fault, Input, Loss, Moment};
 use super::fence::Fence;
 use super::history::History;
 use super::holder::HolderTracker;
+use super::initial_holdover::InitialHoldover;
 use super::policy::Policy;
 use super::priority::HealthyCandidate;
 use super::record::UNSERVED;
@@ -21,6 +22,7 @@ use crate::base::time::Instant;
 use crate::base::vip::{Condition, Grant, NodeHealth, Peering, Tenure};
 use crate::ownership::legacy::Holder;
 use crate::ownership::liveness::{Contact, Evidence, Interest};
+use crate::ownership::paxos::survey::Survey;
 use crate::settings::LeaseConfig;
 
 /// Why a leader has lost the lease if it fenced itself.
@@ -47,6 +49,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) is_withdrawn: bool,
     /// The term in which the VIPs are bound and advertised to every established peer.
     pub(crate) announced: Option<u64>,
+    /// What the local member has found out about the others. `None` with another lease store.
+    pub(crate) survey: Option<&'a Survey>,
 }
 
 /// The elector, and the state from which its inputs are derived.
@@ -74,6 +78,10 @@ pub(crate) struct Participant {
     session_comparison: Option<SessionComparison>,
     /// This node's priority, if priorities apply to the lease.
     priority: Option<u8>,
+    /// See [`Policy::initial_holdover`].
+    initial_holdover: Option<InitialHoldover>,
+    /// See [`Policy::expects_incumbent`].
+    expects_incumbent: bool,
 }
 
 impl Participant {
@@ -99,6 +107,8 @@ impl Participant {
             recovery: Recovery::default(),
             session_comparison: None,
             priority: None,
+            initial_holdover: None,
+            expects_incumbent: false,
         }
     }
 
@@ -108,13 +118,15 @@ impl Participant {
         self.rule = policy.rule;
         self.session_comparison = if policy.compares_sessions { Some(SessionComparison::default()) } else { None };
         self.priority = policy.priority;
+        self.initial_holdover = policy.initial_holdover;
+        self.expects_incumbent = policy.expects_incumbent;
     }
 
     pub(crate) const fn elector(&self) -> &Elector {
         &self.elector
     }
 
-    /// For timeouts and shutdown. Inputs and actions go through the participant, which records them.
+    /// For shutdown. Inputs and actions go through the participant, which records them.
     pub(crate) const fn elector_mut(&mut self) -> &mut Elector {
         &mut self.elector
     }
@@ -185,6 +197,7 @@ impl Participant {
     /// Passes the node's state to the elector.
     pub(crate) fn observe(&mut self, at: Moment, observation: Observation<'_>) {
         self.update_recovery(at.now, &observation);
+        self.apply_survey(at.now, &observation);
         let successors = self.possible_successors(&observation);
 
         self.health = observation.condition.health;
@@ -211,6 +224,15 @@ impl Participant {
         let rivals = successors.iter().filter_map(|candidate| observation.rivals.get(&candidate.node));
         let contacts = rivals.filter_map(|rival| rival.contact.clone()).collect();
         self.elector.set_evidence(at, observation.evidence, contacts);
+    }
+
+    /// Updates this node's initial holdover, and whether another node may be in its own.
+    fn apply_survey(&mut self, now: Instant, observation: &Observation<'_>) {
+        let Some(survey) = observation.survey else { return };
+        self.elector.set_may_have_incumbent(self.expects_incumbent && survey.may_have_incumbent());
+        if let Some(holdover) = &mut self.initial_holdover {
+            holdover.observe(now, survey, observation.condition.health, observation.is_withdrawn);
+        }
     }
 
     /// Records which nodes are failing, and gives the elector a grace period if they share this node's fault.
@@ -329,18 +351,43 @@ impl Participant {
         is_expiry && self.elector.protection(now).is_some_and(|protection| protection.is_fenced)
     }
 
-    /// When to call [`Elector::handle_timeout`] next, after a call at `now`.
+    /// Processes the deadlines that have passed at `at`.
+    pub(crate) fn handle_timeout(&mut self, at: Moment) {
+        self.elector.handle_timeout(at);
+        if let Some(holdover) = &mut self.initial_holdover {
+            holdover.handle_timeout(at.now);
+        }
+    }
+
+    /// When to call [`Self::handle_timeout`] next, after a call at `now`.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        self.elector.next_deadline().into_iter().chain(self.elector.failover_deadline(now)).min()
+        let holdover_deadline = self.initial_holdover.as_ref().and_then(|holdover| holdover.deadline(now));
+        [self.elector.next_deadline(), self.elector.failover_deadline(now), holdover_deadline]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// What this node may do with the lease's VIPs.
     pub(crate) fn grant(&mut self, now: Instant) -> Grant {
         let leadership = self.elector.leadership(now);
+        if let Some(grant) = self.initial_grant(&leadership) {
+            return grant;
+        }
         let tenure = self.tenure();
         let lease_grant = self.rule.grant(now, &leadership, self.health, self.access).at(tenure);
         let lease_grant = self.elector.fence().apply(lease_grant);
         self.elector.holdover(now).unwrap_or(lease_grant)
+    }
+
+    /// The grant of the initial holdover, which the first holder of the Lease ends.
+    fn initial_grant(&mut self, leadership: &Leadership) -> Option<Grant> {
+        let holdover = self.initial_holdover.as_mut()?;
+        match leadership {
+            Leadership::Held { .. } | Leadership::Follower { holder: Some(_), .. } => holdover.end(),
+            Leadership::Follower { holder: None, .. } => {}
+        }
+        holdover.grant()
     }
 
     /// Whether this node can confirm that its route is gone, given its current `grant`. `are_vips_gone` is called only

@@ -2,6 +2,7 @@
 
 use super::AnnounceRule;
 use super::fence::Fence;
+use super::initial_holdover::{self, InitialHoldover};
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::session::configured_standby_prepend;
 use crate::settings::{Config, LeaseConfig};
@@ -24,6 +25,10 @@ pub(crate) struct Policy {
     pub(crate) announce_mode: AnnounceMode,
     /// Whether the leader keeps serving while the lease store is down.
     pub(crate) wants_holdover: bool,
+    /// `None` unless this node may serve before the first quorum of the member election.
+    pub(crate) initial_holdover: Option<InitialHoldover>,
+    /// Whether another node may do so.
+    pub(crate) expects_incumbent: bool,
     /// Whether a leader that loses some BGP sessions hands over.
     pub(crate) compares_sessions: bool,
     /// This node's priority, if priorities apply to the lease.
@@ -37,6 +42,7 @@ impl Policy {
         let standby_prepend = if bgp.standby { Some(configured_standby_prepend(bgp.as_path_fence)) } else { None };
         let rule = AnnounceRule::new(config.node_name.clone(), standby_prepend, lease.renew_deadline);
         let is_control_plane = kind == LeaseKind::ControlPlane;
+        let starts_in_holdover = is_control_plane && initial_holdover::is_enabled(config);
         Self {
             // kubeadm needs only the control-plane VIP to create a cluster.
             rule: if is_control_plane { rule } else { rule.without_bootstrap() },
@@ -47,6 +53,8 @@ impl Policy {
                 LeaseKind::Services => config.services_holdover && !config.places_services(),
                 LeaseKind::PerService => config.services_holdover,
             },
+            initial_holdover: if starts_in_holdover { Some(InitialHoldover::new(lease.duration)) } else { None },
+            expects_incumbent: is_control_plane && initial_holdover::is_possible(config),
             compares_sessions: is_control_plane,
             priority: if is_control_plane { Some(config.priority.value) } else { None },
         }

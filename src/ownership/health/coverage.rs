@@ -268,7 +268,9 @@ impl ActiveGrants {
             self.by_end.remove(&(end, nodes.clone()));
         }
 
-        let is_active = matches!(grant, Grant::Advertise { .. }) && grant.is_active(now);
+        // In the initial holdover there is no lease to hand over, and a conflict usually shows that another node leads.
+        let is_assigned = matches!(grant, Grant::Advertise { .. }) && !grant.is_initial_holdover();
+        let is_active = is_assigned && grant.is_active(now);
         if is_active {
             self.ends.insert(nodes.clone(), grant.end());
             if let Some(end) = grant.end() {

@@ -55,20 +55,22 @@ impl Holdover {
     }
 
     /// When the ownership ends, unless it is renewed or extended.
-    fn end(&self) -> Option<Instant> {
+    pub(crate) fn end(&self) -> Option<Instant> {
         let lease_end = self.leased_until?;
         Some(self.extended_until.map_or(lease_end, |extension_end| extension_end.max(lease_end)))
+    }
+
+    /// Whether the ownership has to be extended now, if it is to continue.
+    pub(crate) fn is_about_to_end(&self, now: Instant) -> bool {
+        self.end().is_some_and(|end| now < end && end <= now + EXTENSION_LEAD)
     }
 
     /// Extends the ownership if it is about to end because the store fails. Ownership that has already ended, for
     /// example in a frozen process, is not revived.
     pub(crate) fn extend(&mut self, now: Instant, store: &StoreHealth) {
-        let Some(end) = self.end() else { return };
-        let is_about_to_end = now < end && end <= now + EXTENSION_LEAD;
-
         // A write that waited out the outage succeeds without granting anything, so the extension must continue.
         let depends_on_extension = self.extended_until.is_some() && self.has_expired(now);
-        if is_about_to_end && (store.is_failing(now) || depends_on_extension) {
+        if self.is_about_to_end(now) && (store.is_failing(now) || depends_on_extension) {
             self.extended_until = Some(now + EXTENSION_TIME);
         }
     }

@@ -15,6 +15,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::connection::{Connection, encode, framed, wall_micros};
 use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
 use super::secret::MemberTls;
+use super::survey::Outcome;
 use crate::base::clock::now;
 use crate::base::time::LogThrottle;
 use crate::protocols::dns::Directory;
@@ -119,12 +120,23 @@ impl Link {
         Ok(())
     }
 
+    /// Greets the member for the survey.
+    pub(super) async fn greet(&self) -> Outcome {
+        match self.call(&MemberRequest::Greet).await {
+            Ok(MemberResponse::Greeting(greeting, _wall_micros)) => Outcome::Greeted(greeting),
+            Ok(_) => Outcome::Failed("unexpected response to a greeting".to_owned()),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Outcome::Refused,
+            Err(error) => Outcome::Failed(error.to_string()),
+        }
+    }
+
     /// The error of the last request, if it failed.
     pub(super) fn last_error(&self) -> Option<String> {
         self.diagnostics.last_error()
     }
 
-    /// Tries the member's addresses in turn, and returns the first connection or the last error.
+    /// Tries the member's addresses in turn, and returns the first connection. Failing that, it returns a refusal, which
+    /// shows that the host is up, or else the last error.
     async fn connect(&self) -> Result<Connection> {
         let own_addresses = self.directory.of(&self.own.host);
         // This is the result if the member has no address at all.
@@ -138,10 +150,13 @@ impl Link {
             if let Some(source) = own_addresses.iter().find(|own| own.is_ipv4() == address.is_ipv4()) {
                 bind_source(&socket, *source)?;
             }
-            match timeout(connect_timeout, socket.connect((address, self.member.port).into())).await {
+            let error = match timeout(connect_timeout, socket.connect((address, self.member.port).into())).await {
                 Ok(Ok(stream)) => return self.handshake(stream).await,
-                Ok(Err(error)) => last_error = error,
-                Err(_) => last_error = ErrorKind::TimedOut.into(),
+                Ok(Err(error)) => error,
+                Err(_) => ErrorKind::TimedOut.into(),
+            };
+            if last_error.kind() != ErrorKind::ConnectionRefused {
+                last_error = error;
             }
         }
         Err(last_error)

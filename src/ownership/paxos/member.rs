@@ -1,5 +1,5 @@
-//! The local member of the election: connects its [`Replica`], [`Proposal`]s and [`Startup`] to the clocks and to the
-//! other members.
+//! The local member of the election: connects its [`Replica`], [`Proposal`]s, [`Startup`] and [`Survey`] to the clocks
+//! and to the other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,6 +18,7 @@ use super::proposal::{Action, HostInputs, Proposal, ProposalError, ProposalResul
 use super::replica::{Effect, Replica, Write};
 use super::secret::MemberTls;
 use super::startup::{Startup, Verdict};
+use super::survey::{Round, Survey};
 use super::voting::Greeting;
 use super::{Ballot, Operation, Versioned, server};
 use crate::base::clock::{now, sleep_until};
@@ -58,6 +59,8 @@ struct Inner {
     votes: publish::Sender<bool>,
     /// The values that are known to be chosen. Watches on the lease store follow them.
     learned: publish::Sender<Learned>,
+    /// What this member has found out about the others before its first quorum.
+    survey: publish::Sender<Survey>,
     /// This member creates no register before this time, which lets the preferred leader win.
     head_start_ends: OnceLock<Instant>,
 }
@@ -93,6 +96,7 @@ impl Member {
             replica: Mutex::new(replica),
             votes: publish::Sender::new(false),
             learned: publish::Sender::default(),
+            survey: publish::Sender::default(),
             head_start_ends: OnceLock::new(),
         }));
         Ok((member.clone(), member.run(config, directory, tls, lease_duration)))
@@ -107,7 +111,7 @@ impl Member {
             let listener = server::listen(&own).await;
             let member = self.clone();
             let serve = server::serve(listener, others, directory.clone(), tls, move |request| member.handle(request));
-            tokio::join!(serve, self.maintain_vote(lease_duration));
+            tokio::join!(serve, self.maintain_vote(lease_duration), self.run_survey());
         };
         // Connections read the directory when they need it, so a lookup needs no reaction.
         let resolve_hosts = directory.follow(hosts, || {});
@@ -155,6 +159,11 @@ impl Member {
     /// The chosen values that this member has learned. They may lag.
     pub(crate) fn learned(&self) -> publish::Receiver<Learned> {
         self.0.learned.subscribe()
+    }
+
+    /// What this member has found out about the others before its first quorum.
+    pub(crate) fn survey(&self) -> publish::Receiver<Survey> {
+        self.0.survey.subscribe()
     }
 
     /// Runs `step` under the lock, so that what it publishes cannot interleave with a reset after a clock step.
@@ -303,6 +312,21 @@ impl Member {
             learned.insert(name, (ballot, value));
             true
         });
+        self.0.survey.update(Survey::record_quorum);
+    }
+
+    /// Greets the other members in rounds, until the first quorum.
+    async fn run_survey(&self) {
+        loop {
+            let started_at = now();
+            let own = self.greeting();
+            let greetings = self.0.links.iter().map(|link| async { (link.member.to_string(), link.greet().await) });
+            let round = Round { started_at, own, outcomes: join_all(greetings).await };
+            self.0.survey.update(|survey| survey.record_round(now(), round));
+
+            let Some(next_round) = self.0.survey.get().next_round(now(), rand::random()) else { return };
+            pause_until(next_round).await;
+        }
     }
 
     /// Runs forever. `lease_duration` is the longest lease duration.

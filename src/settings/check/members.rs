@@ -9,7 +9,9 @@ use std::path::PathBuf;
 
 use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, metal};
-use crate::settings::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER};
+use crate::settings::options::{
+    ARP_TAKE, ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER,
+};
 use crate::settings::scalar::{decimal, is_host_name, listed, without_brackets};
 use crate::settings::{MemberConfig, MembersConfig, Origin};
 
@@ -88,6 +90,11 @@ pub(super) fn parse_members(reader: &mut Reader<'_>) -> Validated<MembersConfig>
             &MEMBER_KEY,
             "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
         );
+    }
+    if matches!(starts_as_leader, Ok(true)) && enabled::is_on(reader, &ARP_TAKE) {
+        let text =
+            format!("does not serve before the first quorum, because {} disables the probe", reader.name(&ARP_TAKE));
+        reader.note(&START_AS_LEADER, text);
     }
     Ok(MembersConfig {
         own: own?,

@@ -234,11 +234,11 @@ options! { ELECTION_ROWS:
         START_AS_LEADER = switch(
             "startAsLeader",
             &["vip_startleader"],
-            "prefer this member as leader when all members start together",
+            "prefer this member as the first leader; in ARP mode it serves until the first quorum",
         )
         .subcommand_flags(&[("start", "l")])
         .kube_vip_between("v0.1.1", "v0.3.9")
-        .differs("a preference only; a leader still needs a quorum")
+        .differs("it serves alone only if the other members' hosts refuse the member port and the VIP is unused")
         .kube_vip_keys(&["startAsLeader"])
         .restart_with(reload::ELECTION);
 

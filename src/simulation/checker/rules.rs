@@ -390,7 +390,7 @@ impl Rules<'_> {
             | FaultKind::DeadLink(node)
             | FaultKind::InboundLoss(node)
             | FaultKind::OutboundLoss(node) => node == from && fault.duration >= MIN_PATH_FAULT,
-            FaultKind::ErraticApi(node) | FaultKind::ApiPartition(node) => {
+            FaultKind::ErraticApi(node) | FaultKind::ApiPartition(node) | FaultKind::MemberPortRejected(node) => {
                 node == from && fault.duration >= MIN_API_PARTITION
             }
             FaultKind::LocalApiRestart(node) | FaultKind::SecondSessionLoss(node) => {

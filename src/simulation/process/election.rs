@@ -22,6 +22,7 @@ use crate::ownership::election::presence::PresenceTracker;
 use crate::ownership::election::record::{INSTANCE, OFFER, Record};
 use crate::ownership::election::response;
 use crate::ownership::legacy::Census;
+use crate::ownership::paxos::survey::Survey;
 use crate::ownership::stale_routes::fence_bound;
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
 use crate::simulation::defect::Defect;
@@ -69,6 +70,7 @@ pub(super) struct Election {
     announced_term: Option<u64>,
     /// How long routers keep the routes of a failed node.
     stale_route_time: Duration,
+    survey: Option<Survey>,
     in_flight: Option<InFlight>,
     deliveries: Vec<Delivery>,
     /// Whether the health, the evidence, the candidates or the announcer's state have changed.
@@ -108,6 +110,7 @@ impl Election {
             presence: PresenceTracker::default(),
             announced_term: None,
             stale_route_time: fence_bound(Some(config.bgp.hold_time)),
+            survey: None,
             in_flight: None,
             deliveries: Vec::new(),
             is_outdated: true,
@@ -130,6 +133,13 @@ impl Election {
     pub(super) const fn invalidate(&mut self, now: Instant) {
         self.is_outdated = true;
         self.deadline = Some(now);
+    }
+
+    pub(super) fn set_survey(&mut self, now: Instant, survey: &Survey) {
+        if self.survey.as_ref() != Some(survey) {
+            self.survey = Some(survey.clone());
+            self.invalidate(now);
+        }
     }
 
     pub(super) fn hand_over(&mut self, context: &Context<'_>) {
@@ -202,7 +212,7 @@ impl Election {
                 Delivery::Response(response) => _ = self.participant.handle_response(at, response),
             }
         }
-        self.participant.elector_mut().handle_timeout(at);
+        self.participant.handle_timeout(at);
         self.execute_actions(context);
 
         heartbeats.set_interest(at.now, Client::Elector(self.purpose), self.participant.interest(at.now));
@@ -276,6 +286,7 @@ impl Election {
             stale: self.stale_route_time,
             is_withdrawn: self.are_vips_gone(),
             announced: self.announced_term,
+            survey: self.survey.as_ref(),
         };
         self.participant.observe(context.moment(), observation);
     }

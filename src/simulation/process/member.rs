@@ -1,14 +1,16 @@
 //! The member election. It answers a process's requests with the shipped replica, proposals and startup, as
 //! `paxos::Member` and its lease store do.
 //!
-//! No member is the preferred leader. A watch reads the registers that it knows to exist, and lists no names.
+//! Founders give a preferred leader no head start. A watch reads the registers that it knows to exist, and lists no
+//! names.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::{Caller, Context, Input, Output, Process, Program};
+use super::survey::Surveyor;
+use super::{Caller, Context, Identity, Input, Output, Process, Program};
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
 use crate::ownership::election::record::Version;
@@ -90,19 +92,22 @@ pub(super) struct Member {
     replica: Replica<Lease>,
     /// `None` once it votes.
     startup: Option<RunningStartup>,
+    /// `None` in a cluster without a preferred leader, where the survey decides nothing.
+    surveyor: Option<Surveyor>,
     proposals: Vec<RunningProposal>,
     /// The Leases of which the watch has delivered a chosen value.
     watched: BTreeSet<LeaseName>,
 }
 
 impl Member {
-    pub(super) fn new(now: Instant, id: u64, process: Process, host: &Host) -> Self {
+    pub(super) fn new(now: Instant, identity: Identity, process: Process, host: &Host) -> Self {
         let settings = process.settings.clone();
         let members = settings.topology.nodes;
         let is_hasty = settings.topology.defect == Some(Defect::HastyMember);
         let lease_duration = if is_hasty { Duration::ZERO } else { settings.lease(Purpose::ControlPlane).duration };
-        let is_preferred_leader = false;
-        let replica = Replica::new(members, id, is_preferred_leader, host.addresses.is_empty());
+        let preferred_leaders = settings.topology.preferred_leaders;
+        let is_preferred_leader = identity.node < preferred_leaders;
+        let replica = Replica::new(members, identity.id, is_preferred_leader, host.addresses.is_empty());
         let startup = RunningStartup {
             startup: Startup::new(now, members, lease_duration),
             own: replica.greeting().clone(),
@@ -114,6 +119,7 @@ impl Member {
             inputs: vec![Input::Watch(Selector::Candidates(Purpose::ControlPlane), empty_list())],
             replica,
             startup: Some(startup),
+            surveyor: if preferred_leaders > 0 { Some(Surveyor::new(now, members)) } else { None },
             proposals: Vec::new(),
             watched: BTreeSet::new(),
         };
@@ -148,11 +154,20 @@ impl Member {
         self.startup = Some(running);
     }
 
+    fn run_survey(&mut self, context: &mut Context<'_>) {
+        let Some(surveyor) = &mut self.surveyor else { return };
+        surveyor.poll(context, self.replica.greeting());
+        self.process.election(Purpose::ControlPlane).set_survey(context.now, &surveyor.survey);
+    }
+
     fn handle_request(&mut self, context: &mut Context<'_>, from: usize, id: u64, request: MemberRequest<Lease>) {
         let (response, effect) = self.replica.handle(wall_micros(context), request);
         context.outputs.push(Output::Member(from, Message::Response(id, Some(response))));
         match effect {
             Some(Effect::Publish(chosen)) => {
+                if let Some(surveyor) = &mut self.surveyor {
+                    surveyor.survey.record_quorum();
+                }
                 let lease = chosen.value.value;
                 self.watched.insert(lease.name);
                 self.inputs.push(Input::Watch(lease.name.selector(), WatchEvent::Changed(lease)));
@@ -164,8 +179,17 @@ impl Member {
         }
     }
 
-    fn handle_response(&mut self, context: &mut Context<'_>, id: u64, response: Option<MemberResponse<Lease>>) {
+    fn handle_response(
+        &mut self,
+        context: &mut Context<'_>,
+        from: usize,
+        id: u64,
+        response: Option<MemberResponse<Lease>>,
+    ) {
         let now = context.now;
+        if let Some(surveyor) = &mut self.surveyor {
+            surveyor.handle_response(now, from, id, response.as_ref());
+        }
         if let Some(running) = &mut self.startup
             && running.wait.count_response(now, id)
         {
@@ -267,12 +291,15 @@ impl Program for Member {
         for input in inputs {
             match input {
                 Input::Member(from, Message::Request(id, request)) => self.handle_request(context, from, id, request),
-                Input::Member(_, Message::Response(id, response)) => self.handle_response(context, id, response),
+                Input::Member(from, Message::Response(id, response)) => {
+                    self.handle_response(context, from, id, response)
+                }
                 other => self.inputs.push(other),
             }
         }
         self.run_proposals(context);
         self.run_startup(context);
+        self.run_survey(context);
 
         self.process.step(context, std::mem::take(&mut self.inputs));
         for output in std::mem::take(&mut context.outputs) {
@@ -286,7 +313,8 @@ impl Program for Member {
     fn deadline(&self) -> Option<Instant> {
         let proposals = self.proposals.iter().map(|running| running.wait.deadline().min(running.proposal.deadline()));
         let startup = self.startup.as_ref().map(|running| running.wait.deadline());
-        proposals.chain(startup).chain(self.process.deadline()).min()
+        let survey = self.surveyor.as_ref().and_then(|surveyor| surveyor.deadline);
+        proposals.chain(startup).chain(survey).chain(self.process.deadline()).min()
     }
 
     fn leased_term(&self, now: Instant, vip: Vip) -> Option<u64> {

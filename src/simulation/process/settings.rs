@@ -10,7 +10,7 @@ use crate::base::keyed::Set;
 use crate::base::vip::{Claim, Nodes, Peering, Vip};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::{HostState, Readiness, ServiceCache, ServiceObject};
-use crate::settings::{self, Command, Config, LeaseConfig, RawConfig, ServicesConfig, options};
+use crate::settings::{self, Command, Config, LeaseConfig, LeaseStoreKind, RawConfig, ServicesConfig, options};
 use crate::simulation::api::Purpose;
 use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, LeaseStore, Protocol, Timers, Topology};
 
@@ -76,11 +76,14 @@ impl Settings {
         self.lease(Purpose::ControlPlane).renew_deadline
     }
 
-    /// The configuration with the name and the AS of one node.
+    /// The configuration with the name, the AS and `--startAsLeader` of one node.
     pub(super) fn node_config(&self, node: usize) -> Config {
         let mut config = self.config.clone();
         config.node_name = node_name(node);
         config.bgp.local_as = self.topology.node_as(node);
+        if let LeaseStoreKind::Members(members) = &mut config.lease_store {
+            members.leads = node < self.topology.preferred_leaders;
+        }
         config
     }
 

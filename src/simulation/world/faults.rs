@@ -13,7 +13,7 @@ const CONTROL_PLANE_LEASE: LeaseName = LeaseName::Election(Purpose::ControlPlane
 const WALL_STEP_MICROS: i64 = 20_000_000;
 
 impl World {
-    pub(super) fn inject(&mut self, fault: Fault) {
+    pub(in crate::simulation) fn inject(&mut self, fault: Fault) {
         self.trace.write(Level::Events, self.now, format_args!("FAULT {:?}", fault.kind));
         self.network.faults.push(fault);
         self.checker.add_fault(fault);
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    pub(super) fn heal(&mut self, fault: Fault) {
+    pub(in crate::simulation) fn heal(&mut self, fault: Fault) {
         self.trace.write(Level::Events, self.now, format_args!("HEALED {:?}", fault.kind));
         self.network.faults.retain(|other| *other != fault);
         self.wake_all();
@@ -68,6 +68,12 @@ impl World {
             // The other faults have left nothing to undo.
             _ => {}
         }
+    }
+
+    /// The fault of this kind that is in force.
+    #[cfg(test)]
+    pub(in crate::simulation) fn fault_of(&self, kind: FaultKind) -> Fault {
+        *self.network.faults.iter().find(|fault| fault.kind == kind).unwrap()
     }
 
     fn wake_all(&mut self) {

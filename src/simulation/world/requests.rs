@@ -55,7 +55,10 @@ impl World {
 
     /// Members share the network and the faults of the API's clients.
     pub(super) fn send_to_member(&mut self, from: usize, to: usize, message: Message) {
-        let Some(process) = self.process_id(to) else {
+        let has_firewall = [from, to].into_iter().any(|node| self.network.has(FaultKind::MemberPortRejected(node)));
+        let is_rejected = has_firewall && from != to && matches!(message, Message::Request(..));
+        let listener = if is_rejected { None } else { self.process_id(to) };
+        let Some(process) = listener else {
             // The kernel refuses the connection.
             if let Message::Request(id, _) = message
                 && !self.network.has(FaultKind::PowerLoss(to))

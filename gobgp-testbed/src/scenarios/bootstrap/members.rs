@@ -18,11 +18,11 @@ use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 use crate::{lan, wait};
 
-const PAGE: &str = "docs/without-kubernetes.md";
+pub(super) const PAGE: &str = "docs/without-kubernetes.md";
 /// The addresses of the members in the guide.
 const DOCUMENTED_MEMBERS: [&str; 3] = ["192.168.0.70", "192.168.0.71", "192.168.0.72"];
 /// The port of the guide's load balancer.
-const BALANCER_PORT: u16 = 8443;
+pub(super) const BALANCER_PORT: u16 = 8443;
 /// A shell function that wraps `vipcast`, so that the guide continues if `vipcast check` exits with 2 for warnings.
 const ALLOW_WARNINGS: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; }"#;
 
@@ -57,6 +57,15 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// Replaces the documented member addresses with those of the lab.
+pub(super) fn adapt_members(config: &str) -> String {
+    let mut config = config.to_owned();
+    for (number, documented) in node_numbers().zip(DOCUMENTED_MEMBERS) {
+        config = config.replace(documented, &node_ipv4(number).to_string());
+    }
+    config
+}
+
 /// The start of the `localPeer` line in a member's configuration.
 fn local_peer(number: u8) -> String {
     format!("localPeer: {{id: server{number}, address: {}", node_ipv4(number))
@@ -75,12 +84,7 @@ fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     let shared_directory = site.lab.run.dir().join("copied");
     fs::create_dir_all(&shared_directory)?;
 
-    // Replace the documented member addresses with those of the lab.
-    let mut config = config.clone();
-    for (number, documented) in node_numbers().zip(DOCUMENTED_MEMBERS) {
-        config = config.replace(documented, &node_ipv4(number).to_string());
-    }
-
+    let config = adapt_members(config);
     let directory = shared_directory.display();
     let examples = examples.display();
     let [first, second, third] = machines else { bail!("expected three machines") };

@@ -58,6 +58,7 @@ const SECOND_TIER: &[&str] = &[
     "54-metal-lookups",
     "56-kubeadm-members",
     "56-script",
+    "56-kubeadm-static-members",
     "57-routers",
     "60-add-and-remove",
     "60-cluster-of-one",

@@ -102,3 +102,15 @@ fn only_a_bound_vip_of_a_leader_or_an_anycast_node_is_owned() {
     let routed = Claim { owner: Owner::Service(ObjectName::new("a", "b")), interface: Interface::None, ..claim };
     assert_eq!(of(&routed, leader, &[].into(), &hooks()).unwrap().services, ["a/b"]);
 }
+
+#[test]
+fn the_initial_holdover_is_ownership_and_a_standby_route_is_not() {
+    let is_owned = |tenure| {
+        let nodes = Nodes::Holder(ObjectName::new("a", "lock"));
+        let mut facts = Facts { control_plane: vec![Claim::new(vip(1), nodes.clone())].into(), ..Facts::default() };
+        let grant = Grant::Advertise { until: Until::At(at(5)), term: None, tenure, preference: Preference::default() };
+        facts.grants.insert(nodes, grant);
+        owned(&facts, &[vip(1)].into(), &hooks(), at(0)).contains_key(&vip(1))
+    };
+    assert_eq!([Tenure::InitialHoldover, Tenure::Settled].map(is_owned), [true, false]);
+}

@@ -80,7 +80,7 @@ impl Elector {
         let claim_at = self.claim_at(free_at)?;
         let (at, request) = self.failover.next_claim_request(&self.view, claim_at);
         // The worker's delay comes last, so that it also counts from the end of an outage.
-        Some((at + self.worker_delay(), request))
+        Some((at + self.incumbent_delay() + self.worker_delay(), request))
     }
 
     /// When [`Self::advance`] next has something to do.
@@ -240,6 +240,12 @@ impl Elector {
     /// is merely slow still serves them.
     const fn worker_delay(&self) -> Duration {
         if self.is_worker { self.config.duration } else { Duration::ZERO }
+    }
+
+    /// How long this node leaves the creation of the Lease to a node that already serves its VIPs, so that they stay.
+    const fn incumbent_delay(&self) -> Duration {
+        let is_absent = matches!(self.view, View::Absent { .. });
+        if is_absent && self.may_have_incumbent { self.config.duration } else { Duration::ZERO }
     }
 
     /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period

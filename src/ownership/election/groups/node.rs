@@ -12,6 +12,7 @@ use crate::ownership::election::fence::Fence;
 use crate::ownership::election::policy::initial_fence;
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::liveness::Liveness;
+use crate::ownership::paxos::survey::Survey;
 use crate::ownership::peering::{watch_peering, watch_silent_sessions};
 use crate::ownership::stale_routes;
 use crate::ownership::status_page::status_page_url;
@@ -52,6 +53,8 @@ pub(super) struct NodeContext {
     pub(super) page: Option<String>,
     /// The handle on the failure detector.
     pub(super) liveness: Liveness,
+    /// What the local member has found out about the others. `None` with another lease store.
+    pub(super) survey: Option<publish::Receiver<Survey>>,
 }
 
 impl NodeContext {
@@ -81,6 +84,7 @@ impl NodeContext {
             outputs,
             page: status_page_url(config),
             liveness: inputs.liveness,
+            survey: inputs.survey,
         }
     }
 }

@@ -193,6 +193,7 @@ impl Supervisor {
             is_synced: node.is_synced.clone(),
             withdrawn: self.withdrawals.confirmed.clone(),
             api_health: group.api_health.clone(),
+            survey: node.survey.clone(),
         };
         let (election, releaser) =
             LeaseElection::new(config, &node.name, node.instance.clone(), node.store.clone(), inputs);

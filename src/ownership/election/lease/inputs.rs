@@ -11,6 +11,7 @@ use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
 use crate::ownership::election::fence::Fence;
 use crate::ownership::health::Health;
 use crate::ownership::liveness::Liveness;
+use crate::ownership::paxos::survey::Survey;
 
 /// The election's inputs from the rest of the daemon.
 #[derive(Clone, Debug)]
@@ -44,6 +45,8 @@ pub(crate) struct FailoverInputs {
     pub(crate) withdrawn: publish::Sender<WithdrawnTerms>,
     /// The health check of the local API server, if the lease depends on it.
     pub(crate) api_health: Option<publish::Receiver<Health>>,
+    /// What the local member has found out about the others. `None` with another lease store.
+    pub(crate) survey: Option<publish::Receiver<Survey>>,
 }
 
 impl Default for FailoverInputs {
@@ -55,17 +58,20 @@ impl Default for FailoverInputs {
             is_synced: publish::constant(false),
             withdrawn: publish::Sender::default(),
             api_health: None,
+            survey: None,
         }
     }
 }
 
 impl FailoverInputs {
-    /// Waits for a change of the evidence or the candidates or, if `awaits_check`, for a failed health check.
-    /// Cancel-safe.
+    /// Waits for a change of the evidence, the candidates or the survey or, if `awaits_check`, for a failed health
+    /// check. Cancel-safe.
     pub(super) async fn changed(&mut self, awaits_check: bool) {
         let check = OptionFuture::from(self.api_health.as_mut().map(|health| health.changed()));
+        let survey = OptionFuture::from(self.survey.as_mut().map(|survey| survey.changed()));
         tokio::select! {
             Some(Ok(())) = check, if awaits_check => {}
+            Some(Ok(())) = survey => {}
             Ok(()) = self.liveness.evidence.changed() => {}
             Ok(()) = self.rivals.changed() => {}
             Ok(()) = self.peering.changed() => {}
