@@ -204,6 +204,7 @@ const PURE: &[&str] = &[
     "src/protocols/bgp/lookup.rs",
     "src/protocols/bgp/md5.rs",
     "src/protocols/bgp/next_hops.rs",
+    "src/protocols/bgp/peer/deferral.rs",
     "src/protocols/bgp/route_set.rs",
     "src/protocols/bgp/settings.rs",
     "src/protocols/dhcp/machine.rs",

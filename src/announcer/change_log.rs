@@ -34,7 +34,7 @@ pub(super) fn log_failures(operation: Operation, before: &Map<Vip, BindFailure>,
     }
 }
 
-/// Logs the addresses that a job has added, removed or found.
+/// Logs the addresses that a job has added, retained, removed or found.
 pub(super) fn log_changes(job: &FinishedJob) {
     let mut changed_vips = Vec::new();
     for (vip, outcome) in job.vips.iter().zip(&job.outcomes) {
@@ -60,6 +60,12 @@ fn log_change(operation: Operation, vip: Option<Vip>, count: Option<usize>) {
         }
         // A probe changes nothing.
         Operation::Probe => {}
+        Operation::Retain => tracing::info!(
+            vip,
+            count,
+            event = "address_retained",
+            "address stays bound for up to 10 minutes, because routers may still use the route of a lost session"
+        ),
         Operation::Unbind => tracing::info!(vip, count, event = "address_unbound", "address unbound"),
         Operation::Check => {
             tracing::info!(vip, count, event = "address_leftover", "found an address from a previous run");

@@ -28,7 +28,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn start<B: Binder>(binder: &Arc<B>, prober: Option<Arc<Addresses>>, request: Request) -> Self {
+    pub(super) fn start<B: Binder>(binder: &Arc<B>, kernel: Option<Arc<Addresses>>, request: Request) -> Self {
         let Request { operation, vips, bindings } = request;
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
@@ -37,9 +37,13 @@ impl Job {
                 Operation::Bind => await_kernel::<B>(binder.bind(&bindings)).await,
                 Operation::Share(until) => await_kernel::<B>(binder.bind_shared(&bindings, until)).await,
                 Operation::Renew => await_kernel::<B>(binder.renew(&bindings)).await,
-                Operation::Probe => match prober {
-                    Some(prober) => await_kernel::<Addresses>(prober.probe(&bindings)).await,
+                Operation::Probe => match kernel {
+                    Some(kernel) => await_kernel::<Addresses>(kernel.probe(&bindings)).await,
                     None => Err(BindFailure::local("probe for other hosts: the binder cannot send packets")),
+                },
+                Operation::Retain => match kernel {
+                    Some(kernel) => await_kernel::<Addresses>(kernel.limit_lifetimes(&bindings)).await,
+                    None => Err(BindFailure::local("set a lifetime: the binder has none")),
                 },
                 Operation::Unbind => await_kernel::<B>(binder.unbind(&addresses)).await,
                 // `left` reports which addresses a previous run left bound.

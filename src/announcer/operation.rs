@@ -12,7 +12,7 @@ use crate::host::net::Binding;
 pub(crate) struct Request {
     pub(crate) operation: Operation,
     pub(crate) vips: Vec<Vip>,
-    /// One for each VIP, if the operation binds or renews. A probe has one for each interface of each VIP.
+    /// One for each VIP, if the operation binds, renews or retains. A probe has one for each interface of each VIP.
     pub(crate) bindings: Vec<Binding>,
 }
 
@@ -28,6 +28,8 @@ pub(crate) enum Operation {
     Renew,
     /// Probe their LANs for other hosts, and bind nothing.
     Probe,
+    /// Give them a lifetime, because they stay bound without an owner's grant.
+    Retain,
     /// Remove them.
     Unbind,
     /// Check whether they are present.
@@ -40,6 +42,7 @@ impl fmt::Display for Operation {
         f.write_str(match self {
             Self::Bind | Self::Share(_) | Self::Renew => "bind",
             Self::Probe => "answer for",
+            Self::Retain => "retain",
             Self::Unbind => "unbind",
             Self::Check => "check",
         })

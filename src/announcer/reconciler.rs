@@ -12,12 +12,15 @@
 //! A VIP that the process *answers for* needs nothing from the kernel. It counts as bound once its conflict probe, if it
 //! needs one, has found no other host.
 //!
+//! A BGP address that is no longer wanted may be *retained* before it is unbound; see [`retention`].
+//!
 //! Each input marks the VIPs that it affects, and [`Reconciler::reconcile`] evaluates only those. A renewal marks none.
 
 mod inputs;
 mod next_job;
 mod outcome;
 mod pending;
+mod retention;
 mod round_robin;
 mod shared_lifetime;
 mod verification;
@@ -26,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::pending::{Pending, Queue, Step};
+use self::retention::Retained;
 use self::round_robin::RoundRobin;
 use self::shared_lifetime::Sharing;
 use self::verification::Verification;
@@ -101,6 +105,8 @@ pub(crate) struct Reconciler {
     ever_bound: BTreeSet<Vip>,
     /// The wanted and bound VIPs that have a lifetime of their own.
     expiring: BTreeSet<Vip>,
+    /// How long the addresses in `state.retained` stay.
+    retained: Retained,
     /// When the kernel expires each address.
     lifetimes: Lifetimes,
     /// The VIPs that share the lifetime of the anchor.
@@ -143,6 +149,7 @@ impl Reconciler {
             missing: BTreeSet::new(),
             ever_bound: BTreeSet::new(),
             expiring: BTreeSet::new(),
+            retained: Retained::default(),
             lifetimes: Lifetimes::default(),
             sharing: Sharing::default(),
             verification: Verification::new(now),
@@ -178,6 +185,7 @@ impl Reconciler {
         loop {
             let before = self.directives.clone();
             let mut affected = std::mem::take(&mut self.dirty);
+            affected.extend(self.retained.due(now));
             self.update_desired(now, &mut affected);
             for &vip in &affected {
                 self.presume_bound(vip);
@@ -191,6 +199,7 @@ impl Reconciler {
             affected.extend(status.contested.changed_keys(&self.state.backend.contested));
             self.state.backend = status;
             for &vip in &affected {
+                self.update_retention(now, vip);
                 self.update_step(vip);
                 self.record_takeover(vip);
             }
@@ -205,6 +214,7 @@ impl Reconciler {
     /// Treats an unconfirmed VIP as a leftover once it is no longer wanted, so that it is unbound.
     fn presume_bound(&mut self, vip: Vip) {
         if self.to_be_bound(&vip).is_none() && self.unconfirmed.remove(&vip) {
+            self.forget_retention(vip);
             self.state.bound.insert(vip);
             self.leftover.insert(vip);
         }
@@ -219,7 +229,7 @@ impl Reconciler {
             return;
         }
         // An address that an earlier release has bound is removed first.
-        if !self.state.bound.contains(&vip) && !self.needs_probe(&vip) {
+        if !self.state.bound.contains(&vip) && !self.state.retained.contains(&vip) && !self.needs_probe(&vip) {
             self.answered.insert(vip);
             self.ever_bound.insert(vip);
             self.state.bound.insert(vip);
@@ -289,7 +299,7 @@ impl Reconciler {
     /// Updates what the kernel has to do for a VIP, and forgets what no longer matters.
     fn update_step(&mut self, vip: Vip) {
         let should_be_bound = self.to_be_bound(&vip).is_some();
-        let is_bound = self.state.bound.contains(&vip);
+        let is_bound = self.state.bound.contains(&vip) || self.state.retained.contains(&vip);
         let is_shared = self.sharing.contains(&vip);
         // A member of the shared lifetime is renewed through the anchor.
         if self.policy.expires && should_be_bound && is_bound && !is_shared {
@@ -325,6 +335,9 @@ impl Reconciler {
 
         if self.answered.contains(&vip) {
             return None;
+        }
+        if self.state.retained.contains(&vip) && self.to_be_bound(&vip).is_none() {
+            return self.retained.step(&vip);
         }
         if self.is_to_be_answered(&vip) {
             return Some(if self.state.bound.contains(&vip) { Step::Unbind } else { Step::Probe });
@@ -378,6 +391,7 @@ impl Reconciler {
         timers.extend(self.lifetimes.next(&self.renewable_addresses(), now));
         timers.extend(self.desired.next_end().map(|end| end.saturating_sub(self.unbind_lead())));
         timers.extend(self.sharing.next_overdue(now));
+        timers.extend(self.retained.next_end());
         timers.into_iter().min()
     }
 

@@ -34,8 +34,8 @@ pub(crate) struct Announcer<B, M, R> {
     reconciler: Reconciler,
     /// Performs the kernel requests.
     binder: Arc<B>,
-    /// Probes for the VIPs that are not bound. The released [`Binder`] has no such method.
-    prober: Option<Arc<Addresses>>,
+    /// Performs the requests for which the released [`Binder`] has no method: probes and retention.
+    kernel: Option<Arc<Addresses>>,
     facts: publish::Receiver<Facts>,
     /// All enabled backends, combined into one.
     backend: M,
@@ -64,8 +64,8 @@ impl<M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<Addresses, 
     ) -> (Self, publish::Receiver<AnnouncerState>) {
         let shared_deadline = addresses.shared_deadline();
         let (announcer, state) = Self::build(addresses, leftover, policy, facts, backend, removals);
-        let prober = Some(announcer.binder.clone());
-        (Self { prober, shared_deadline, ..announcer }, state)
+        let kernel = Some(announcer.binder.clone());
+        (Self { kernel, shared_deadline, ..announcer }, state)
     }
 }
 
@@ -99,7 +99,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         let announcer = Self {
             reconciler,
             binder,
-            prober: None,
+            kernel: None,
             facts,
             backend,
             removals,
@@ -176,7 +176,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
             self.anchor_job = Some(Job::start(&self.binder, None, request));
         }
         if let Some(request) = request {
-            self.job = Some(Job::start(&self.binder, self.prober.clone(), request));
+            self.job = Some(Job::start(&self.binder, self.kernel.clone(), request));
         }
         let withdraw_by = if is_withdrawal_overdue { None } else { self.withdraw_by };
         [self.reconciler.deadline(reconciled_at), withdraw_by].into_iter().flatten().min()

@@ -16,6 +16,9 @@ use crate::base::vip::Vip;
 pub(crate) struct AnnouncerState {
     /// The VIPs that are on this node: bound, or answered for by the process instead.
     pub(crate) bound: Set<Vip>,
+    /// The VIPs that this node has given up, and that the kernel still has for traffic from outdated routes. They are
+    /// not in `bound`.
+    pub(crate) retained: Set<Vip>,
     /// The last bind or unbind error of each VIP.
     pub(crate) failures: Map<Vip, BindFailure>,
     /// The advertisement state.
@@ -25,7 +28,17 @@ pub(crate) struct AnnouncerState {
 impl AnnouncerState {
     /// Whether the bound addresses, their failures or the warnings differ.
     pub(crate) fn bindings_differ(&self, other: &Self) -> bool {
-        self.bound != other.bound || self.failures != other.failures || self.backend.warnings != other.backend.warnings
+        self.bound != other.bound
+            || self.retained != other.retained
+            || self.failures != other.failures
+            || self.backend.warnings != other.backend.warnings
+    }
+
+    /// The VIPs whose traffic this node accepts, whether or not it owns them.
+    pub(crate) fn bound_or_retained(&self) -> Set<Vip> {
+        let mut vips = self.bound.clone();
+        vips.extend(self.retained.iter().copied());
+        vips
     }
 }
 

@@ -13,6 +13,7 @@ mod facts;
 mod grant;
 mod lifetimes;
 mod peering;
+mod retention;
 mod role;
 mod via;
 
@@ -29,6 +30,7 @@ pub use grant::{Leftovers, WITHDRAW_LEAD};
 pub(crate) use lifetimes::Lifetimes;
 #[cfg(feature = "daemon")]
 pub(crate) use peering::Peering;
+pub(crate) use retention::{Retention, RetentionPolicy};
 pub(crate) use role::{Assignment, Rank, Role, RoleGrant};
 pub(crate) use via::{Route, Via};
 

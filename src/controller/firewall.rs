@@ -27,7 +27,7 @@ pub(super) async fn run(
     let mut ports = OpenPorts::default();
     let mut filter = PortFilter::default();
     loop {
-        ports.update(&desired.get_and_update(), &announcer.get_and_update().bound);
+        ports.update(&desired.get_and_update(), &announcer.get_and_update().bound_or_retained());
         let has_egress = uses_egress(&reconciled.get());
         let allowed = ports.allowed().clone();
         let rules = Rules { accepts_replies: has_egress && !allowed.is_empty(), allowed };

@@ -65,7 +65,7 @@ impl HostWatch {
             let announcer = self.announcer.get_and_update();
             state.peers = peers.keys().map(|key| key.host.clone()).collect();
             state.reserved = self.reserved_addresses(&state.peers, &last_gateways);
-            state.bound = announcer.bound.clone();
+            state.bound = announcer.bound_or_retained();
             let probes = self.probes.get_and_update();
             state.vacant = probes.vacant.clone();
             let mut reported = self.placements.get_and_update().conflicts.clone();

@@ -1,6 +1,7 @@
 //! How long routers may keep this node's routes after it fails, and when they are known to have dropped them. A
 //! successor's routes must beat them until then.
 
+pub(crate) mod retention;
 pub(crate) mod sync;
 
 use std::collections::BTreeMap;
@@ -48,10 +49,9 @@ pub(crate) fn watch_sync(
         loop {
             let now = now();
             sync.update(now, &peers.get_and_update(), Reachability::of(&evidence.get_and_update()));
-            let synced_at = sync.synced_at();
-            sender.set(synced_at.is_some_and(|at| at <= now));
+            sender.set(sync.is_synced(now));
 
-            let wake_at = synced_at.filter(|at| now < *at);
+            let wake_at = sync.deadline(now);
             // The speaker stops before the process does, and the last value then stays in force.
             tokio::select! {
                 result = peers.changed() => if result.is_err() { return },

@@ -13,6 +13,7 @@ fixes=(
     'api-restart|ServedAgain|src/ownership/placement/membership.rs|is_denied_briefly|false'
     'router-restart|NoMoveWithoutCause|src/ownership/election/recovery.rs|grace_until|None'
     'router-restart-services|NoMoveWithoutCause|src/ownership/placement/recovery.rs|shared|BTreeSet::new()'
+    'graceful-restart|ServedAgain|src/ownership/stale_routes/sync.rs|lost_routes_end|None'
 )
 
 backup=$(mktemp -d)

@@ -79,6 +79,14 @@ pub(super) enum FaultKind {
         last: usize,
         stagger: Duration,
     },
+    /// The BGP daemon of the node's router restarts gracefully. The router refuses connections for `away`. Until the
+    /// fault ends, it forwards as before and passes nothing on.
+    GracefulRestart {
+        node: usize,
+        away: Duration,
+        /// Otherwise the nodes never learn that the restart is over.
+        sends_end_of_rib: bool,
+    },
     /// The node's second router closes its session, and accepts no other.
     SecondSessionLoss(usize),
     Deletion(DeletedLease),

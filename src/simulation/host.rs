@@ -120,6 +120,8 @@ pub(super) struct SessionPath {
     /// Whether TCP works between the node and the router.
     pub(super) is_connected: bool,
     pub(super) router_accepts: bool,
+    /// Whether the router's OPEN sets the Restart State bit.
+    pub(super) is_router_restarting: bool,
     pub(super) speaker: Speaker,
     pub(super) router_timeout: Option<Duration>,
 }
@@ -129,6 +131,8 @@ pub(super) struct SessionPath {
 pub(super) struct Session {
     /// The state at the node's end.
     pub(super) is_established: bool,
+    /// Whether the router has opened the session with the Restart State bit, and has sent no End-of-RIB since.
+    pub(super) is_deferring: bool,
     /// When the speaker next tries to connect. `None` while it is connected or no process runs.
     connect_at: Option<Instant>,
     /// When the router drops the routes of a node that has gone silent.
@@ -218,6 +222,7 @@ impl Session {
         let is_attempt_due = self.connect_at.is_some_and(|at| now >= at);
         if is_attempt_due && path.is_connected && path.router_accepts {
             self.is_established = true;
+            self.is_deferring = path.is_router_restarting;
             self.connect_at = None;
         } else if is_attempt_due || is_overdue {
             self.close(Some(now + Duration::from_millis(random.random_range(RECONNECT_DELAYS))));

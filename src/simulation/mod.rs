@@ -153,7 +153,7 @@ fn a_seed_repeats_exactly() {
 fn the_script_that_disables_fixes_names_functions_that_exist() {
     let fixes = include_str!("disable-fixes.sh").lines().filter(|line| line.contains("|src/"));
     let fixes: Vec<Vec<&str>> = fixes.map(|line| line.split('|').collect()).collect();
-    assert_eq!(fixes.len(), 5);
+    assert_eq!(fixes.len(), 6);
     for fix in fixes {
         let [_, _, file, function, _] = fix[..] else { panic!("{fix:?}") };
         let source = std::fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();

@@ -86,8 +86,21 @@ impl Network {
         self.topology.api_latency
     }
 
+    /// The graceful restart that the node's router is going through.
+    pub(super) fn graceful_restart(&self, node: usize) -> Option<Fault> {
+        self.faults.iter().copied().find(|fault| match fault.kind {
+            FaultKind::GracefulRestart { node: other, .. } => self.topology.shares_router(node, other),
+            _ => false,
+        })
+    }
+
     /// Whether the router's BGP daemon accepts a connection from the node.
     pub(super) fn router_accepts(&self, now: Instant, node: usize) -> bool {
+        if let Some(Fault { kind: FaultKind::GracefulRestart { away, .. }, start, .. }) = self.graceful_restart(node)
+            && now.since_boot() < start + away
+        {
+            return false;
+        }
         self.faults.iter().all(|fault| {
             let FaultKind::RouterRestart { last, stagger } = fault.kind else { return true };
             let turns_before_last = (node + self.topology.nodes - last) % self.topology.nodes;

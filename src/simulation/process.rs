@@ -39,6 +39,7 @@ use super::world::earliest;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Vip};
 use crate::ownership::election::elector::Moment;
+use crate::ownership::stale_routes::retention;
 use announcer::Announcer;
 pub(super) use candidacy::CandidateLease;
 use election::Election;
@@ -337,6 +338,12 @@ impl Process {
         let is_changed = self.sync.poll(context.now, &context.host.session, &self.heartbeats.evidence, is_closing);
         if is_changed {
             self.invalidate(context.now);
+        }
+
+        let policy = self.sync.retention(context.now, &self.health);
+        if retention::is_enabled(&self.settings.config) && policy != self.facts.retention {
+            self.facts.retention = policy;
+            self.announcer.deadline = Some(context.now);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fault::{Fault, FaultKind};
-use super::scenario::{CONTROL_PLANE, Protocol, Topology};
+use super::scenario::{CONTROL_PLANE, Fabric, Protocol, Topology};
 use super::simulate;
 use super::trace::Level;
 
@@ -77,4 +77,15 @@ fn the_only_other_node_takes_nothing_if_it_starts_while_the_router_is_down() {
         let kind = FaultKind::RouterRestart { last: owners[CONTROL_PLANE], stagger: Duration::from_secs(4) };
         vec![absence, Fault { kind, start: start + Duration::from_secs(8), duration: Duration::from_secs(10) }]
     });
+}
+
+#[test]
+fn a_graceful_restart_of_the_leaders_leaf_interrupts_nothing() {
+    for sends_end_of_rib in [true, false] {
+        assert_passes(Topology { fabric: Fabric::LeafSpine, ..Topology::new(Protocol::Bgp, 3) }, |start, owners| {
+            let away = Duration::from_secs(8);
+            let kind = FaultKind::GracefulRestart { node: owners[CONTROL_PLANE], away, sends_end_of_rib };
+            vec![Fault { kind, start, duration: away + Duration::from_secs(15) }]
+        });
+    }
 }

@@ -170,6 +170,10 @@ impl Topology {
         if self.fabric == Fabric::MixedAs && node == 0 { NODE_AS + 1 } else { NODE_AS }
     }
 
+    pub(super) fn shares_router(&self, one: usize, other: usize) -> bool {
+        self.fabric != Fabric::LeafSpine || one % RACKS == other % RACKS
+    }
+
     /// The AS of the node's router.
     pub(super) fn router_as(&self, node: usize) -> u32 {
         match self.fabric {
@@ -202,6 +206,7 @@ impl Scenario {
         let mut scenario = Self { topology, seed, random };
         match seed % 30 {
             6..12 | 18..22 | 25 | 27 => scenario.vary(Schedule::Storm),
+            13 if seed % 60 < 30 => scenario.vary(Schedule::Round),
             14..18 => scenario.vary(Schedule::Round),
             22 | 23 if seed % 120 < 30 => scenario.vary(Schedule::Flapping),
             22 | 23 => scenario.vary(Schedule::Planned),
@@ -253,6 +258,7 @@ impl Scenario {
             (Schedule::Storm, _) => self.storm(start, owners),
             (Schedule::Planned, _) => self.planned_moves(start, owners),
             (Schedule::Flapping, _) => self.flapping_health(start, owners),
+            (Schedule::Round, 13) if self.seed % 60 < 30 => self.graceful_restarts(start, owners),
             (Schedule::Round, 14 | 15) => self.departure(start, owners),
             // Random faults would rarely combine like these. The first combination needs ARP, which even seeds use.
             (Schedule::Round, 24 | 26) => self.flap_in_holdover(start, owners),
@@ -262,6 +268,20 @@ impl Scenario {
         for fault in &mut faults {
             fault.start = start + self.topology.timers.stretch(fault.start - start);
             fault.duration = self.topology.timers.stretch(fault.duration);
+        }
+        faults
+    }
+
+    /// One router restarts gracefully, or two do in turn, as in an upgrade of the switches.
+    fn graceful_restarts(&mut self, mut start: Duration, owners: &[usize]) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        for targets in [owners, &[]].into_iter().take(self.random.random_range(1..=2)) {
+            let away = self.fault_duration();
+            let duration = away + self.random_millis(0..16_000);
+            let sends_end_of_rib = self.random.random_bool(0.5);
+            let kind = FaultKind::GracefulRestart { node: self.victim(targets), away, sends_end_of_rib };
+            faults.push(Fault { kind, start, duration });
+            start += duration + self.random_millis(1000..8000);
         }
         faults
     }

@@ -114,6 +114,8 @@ pub(super) struct World {
     open_calls: BTreeSet<u64>,
     /// For each address, the node that last announced it to the gateway.
     arp_cache: [Option<usize>; ADDRESSES],
+    /// For each address, the node in its own rack to which a restarting leaf keeps forwarding.
+    frozen_hops: [Option<usize>; ADDRESSES],
     /// Whether something has happened that the clients may notice.
     must_observe: bool,
     pub(super) checker: Checker,
@@ -138,6 +140,7 @@ impl World {
             backup: None,
             open_calls: BTreeSet::new(),
             arp_cache: [None; ADDRESSES],
+            frozen_hops: [None; ADDRESSES],
             must_observe: true,
             checker: Checker::new(topology),
             trace: Trace::new(level),
@@ -300,7 +303,9 @@ impl World {
         let host = &mut self.nodes[node].host;
         let mut is_changed = host.expire(host.clock.now(self.now));
         if self.topology.protocol == Protocol::Bgp {
+            let is_router_restarting = self.network.graceful_restart(node).is_some();
             let path = SessionPath {
+                is_router_restarting,
                 is_connected: self.network.connects(node, GATEWAY),
                 router_accepts: self.network.router_accepts(self.now, node),
                 speaker: self.speaker(node),
@@ -308,8 +313,11 @@ impl World {
             };
             let Host { session, forwarding, .. } = &mut self.nodes[node].host;
             is_changed |= session.update(self.now, path, &mut self.random);
-            self.must_observe |=
-                forwarding.update(self.now, &session.received, self.topology.router_delay, &mut self.random);
+            // A restarting router keeps forwarding by its old routes, and so do its peers.
+            if !is_router_restarting {
+                self.must_observe |=
+                    forwarding.update(self.now, &session.received, self.topology.router_delay, &mut self.random);
+            }
         }
         if is_changed {
             self.notify_of_kernel_change(node);

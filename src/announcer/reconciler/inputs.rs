@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Reconciler;
+use super::pending::Step;
 use crate::announcer::operation::Operation;
 use crate::base::vip::{Claim, Facts, Vip};
 
@@ -24,6 +25,9 @@ impl Reconciler {
         // Unclaimed leftovers are kept only until all Services are listed.
         if facts.is_incomplete != self.facts.is_incomplete {
             self.dirty.extend(&self.leftover);
+        }
+        if facts.retention != self.facts.retention || facts.is_leaving != self.facts.is_leaving {
+            self.dirty.extend(&self.state.retained);
         }
         // A shutdown gives up on a VIP that has a failure, so that must be the result of a new attempt.
         if facts.is_leaving && !self.facts.is_leaving {
@@ -73,6 +77,13 @@ impl Reconciler {
             self.verification.request_all();
             return true;
         };
+
+        // A retained address is not restored.
+        if self.state.retained.contains(&vip) && self.retained.step(&vip) != Some(Step::Unbind) {
+            self.retained.end(vip);
+            self.dirty.insert(vip);
+            return true;
+        }
 
         let should_be_bound = match &self.job {
             // The kernel's notification can arrive before the result of the job, which `bound` still lacks.

@@ -61,6 +61,7 @@ impl Reconciler {
                     self.join_shared_lifetime(vip);
                 }
                 Operation::Probe => bindings.extend(self.probes(vip)),
+                Operation::Retain => bindings.extend(self.start_retention(vip)),
                 Operation::Unbind => {
                     // From now on the address counts as unbound.
                     self.dirty.insert(vip);
@@ -120,7 +121,7 @@ impl Reconciler {
         self.most_urgent_job(now, Vec::new(), max_probes).or_else(|| NextJob::new(Operation::Renew, renewals))
     }
 
-    /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, probe, and check for leftovers.
+    /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, probe, retain, and check.
     fn most_urgent_job(&mut self, now: Instant, renewals: Vec<Vip>, max_probes: usize) -> Option<NextJob> {
         let may_retry = now >= self.retry_at;
 
@@ -153,6 +154,11 @@ impl Reconciler {
         }
         let new_vips = self.select_bind_batch(now, Step::Probe, max_probes);
         if let Some(job) = NextJob::new(Operation::Probe, new_vips) {
+            return Some(job);
+        }
+
+        let retained_vips = self.pending.ready(Step::Retain, may_retry).take(BATCH_SIZE).collect();
+        if let Some(job) = NextJob::new(Operation::Retain, retained_vips) {
             return Some(job);
         }
 
@@ -334,6 +340,12 @@ impl Reconciler {
         let secondary = announcement.via.secondary_interfaces().iter().cloned().map(Some);
         let interfaces = [name_of(&announcement.interface)].into_iter().chain(secondary);
         interfaces.map(|interface| Binding { address: vip.address(), interface, until, gives_way: true }).collect()
+    }
+
+    /// Builds the request for the lifetime of a retained address, which stays on its interface.
+    fn start_retention(&mut self, vip: Vip) -> Option<Binding> {
+        let expiry = self.retained.start_lifetime(&vip)?;
+        Some(Binding { address: vip.address(), interface: None, until: Until::At(expiry), gives_way: false })
     }
 
     /// Builds the bind request, and records its lifetime and that the kernel may have the address.

@@ -31,6 +31,11 @@ impl Reconciler {
                 continue;
             }
 
+            if operation == Operation::Retain {
+                self.record_lifetime(vip, outcome.is_ok());
+                continue;
+            }
+
             // A renewal or verification that changed nothing must not make every VIP be evaluated again.
             let is_shared = is_shared(vip);
             let is_refresh = !matches!(operation, Operation::Unbind | Operation::Check) && outcome == Ok(false);
@@ -65,6 +70,14 @@ impl Reconciler {
         if outcome.is_err() {
             self.handle_removal(None);
         }
+    }
+
+    /// An address that has got no lifetime could stay forever, so it is unbound.
+    fn record_lifetime(&mut self, vip: Vip, is_set: bool) {
+        if !is_set {
+            self.retained.end(vip);
+        }
+        self.dirty.insert(vip);
     }
 
     /// Whether this process has bound the VIP, its last job succeeded, and it waits for no other.
@@ -102,7 +115,10 @@ impl Reconciler {
     fn record_success(&mut self, operation: Operation, vip: Vip, is_changed: bool) {
         self.unconfirmed.remove(&vip);
         match operation {
+            // The address was retained while its verification was running.
+            Operation::Bind if self.state.retained.contains(&vip) && self.to_be_bound(&vip).is_none() => {}
             Operation::Bind | Operation::Share(_) | Operation::Renew => {
+                self.forget_retention(vip);
                 self.leftover.remove(&vip);
                 // The first leader still has to probe for an address that was lost in the initial holdover.
                 if !self.is_in_initial_holdover(&vip) {
@@ -110,7 +126,7 @@ impl Reconciler {
                 }
                 self.state.bound.insert(vip);
             }
-            Operation::Probe => {
+            Operation::Probe | Operation::Retain => {
                 self.ever_bound.insert(vip);
             }
             // The check found the address. Unless that was known, a previous run left it.
@@ -122,6 +138,7 @@ impl Reconciler {
             }
             // The address was removed, or the check did not find it.
             Operation::Unbind | Operation::Check => {
+                self.forget_retention(vip);
                 self.leftover.remove(&vip);
                 self.lifetimes.forget(&vip);
                 self.sharing.forget_refusal(&vip);

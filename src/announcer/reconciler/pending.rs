@@ -16,6 +16,8 @@ pub(super) enum Step {
     Share,
     /// Probe for another host before the process answers for it.
     Probe,
+    /// Give it a lifetime, because it is retained.
+    Retain,
     /// Find out whether it is bound.
     Check,
 }

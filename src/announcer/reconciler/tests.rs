@@ -1,5 +1,7 @@
 //! Compares the incremental decisions with those of a full pass, and counts the VIPs that an input affects.
 
+mod retention;
+
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
@@ -92,7 +94,7 @@ impl Node {
             match operation {
                 Operation::Share(_) => self.shared.insert(*vip),
                 Operation::Bind | Operation::Unbind => self.shared.remove(vip),
-                Operation::Renew | Operation::Probe | Operation::Check => false,
+                Operation::Renew | Operation::Probe | Operation::Retain | Operation::Check => false,
             };
         }
         self.reconciler.finish(self.now, FinishedJob { operation, vips, outcomes }, |vip| self.shared.contains(&vip));

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{Assignment, Claim, Deadlines, Grant, GrantKey, Leftovers, Nodes, Role, RoleGrant, Vip};
+use super::{Assignment, Claim, Deadlines, Grant, GrantKey, Leftovers, Nodes, RetentionPolicy, Role, RoleGrant, Vip};
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
 
@@ -65,6 +65,8 @@ pub(crate) struct Facts {
     pub(crate) grants: Map<Nodes, Grant>,
     /// The grants for the addresses that placement assigns. A missing entry means [`Grant::UNKNOWN`].
     pub(crate) roles: Map<Role, RoleGrant>,
+    /// How long addresses stay bound after their routes have ended.
+    pub(crate) retention: RetentionPolicy,
     /// Whether claims are still loading. Until they are complete, addresses from a previous run stay bound.
     pub(crate) is_incomplete: bool,
     /// Whether the process is shutting down, which overrides its grants.

@@ -97,6 +97,7 @@ impl Released for State {
             bound: self.bound.iter().copied().collect(),
             failures: to_keyed_map(&self.failures),
             backend: self.told.to_internal(),
+            ..AnnouncerState::default()
         }
     }
 }

@@ -101,6 +101,8 @@ impl Released for PeerStatus {
             names: PeerNames::default(),
             local_as: None,
             mismatch: None,
+            routes_lost_at: None,
+            is_deferring: false,
             has_password: self.has_password,
             state: self.state,
             since: self.since,

@@ -28,6 +28,7 @@ use crate::ownership::election::groups::{self, ElectionsHandle};
 use crate::ownership::health::monitor::{self, Conditions};
 use crate::ownership::liveness::{self, Liveness};
 use crate::ownership::paxos::Member;
+use crate::ownership::stale_routes::retention;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::Config;
 
@@ -160,6 +161,16 @@ impl Channels {
             drained: self.drained.clone(),
             liveness: self.liveness.clone(),
             survey: member.map(Member::survey),
+        }
+    }
+
+    pub(super) fn for_retention(&self, conditions: &Conditions) -> retention::Subscriptions {
+        retention::Subscriptions {
+            for_control_plane: conditions.for_control_plane.clone(),
+            for_services: conditions.for_services.clone(),
+            peers: self.sessions.clone(),
+            links: self.links.clone(),
+            evidence: self.liveness.evidence.clone(),
         }
     }
 

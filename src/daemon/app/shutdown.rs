@@ -172,7 +172,7 @@ async fn unbind(facts: &publish::Sender<Facts>, announcer: &mut publish::Receive
 
     let facts = facts.get();
     let state = announcer.get();
-    let remaining = state.bound.iter().filter(|vip| !is_foreign(&facts, **vip));
+    let remaining = state.bound.iter().chain(&state.retained).filter(|vip| !is_foreign(&facts, **vip));
     let addresses: Vec<String> = remaining.map(ToString::to_string).collect();
     if !addresses.is_empty() {
         tracing::warn!(

@@ -32,6 +32,7 @@ use crate::ownership::drain::{self, DrainControl, cordon};
 use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::election::store;
 use crate::ownership::health::monitor;
+use crate::ownership::stale_routes::retention;
 use crate::protocols::bgp::SpeakerHandle;
 use crate::settings::Config;
 
@@ -79,6 +80,7 @@ pub(super) async fn start_components(
     let elections = ElectionsHandle::start(tasks, &config, &facts, store, leases, &conditions, election_inputs);
     let placement_setup = controller.placement.take();
     let placement = placement_setup.map(|setup| setup.start(tasks, conditions.for_services.clone(), &elections));
+    retention::watch(&config, channels.for_retention(&conditions), facts.clone());
 
     // Hooks, load balancers and the status only observe the components above.
     let hooks = hooks::start(tasks, &config, facts.subscribe(), announcer.clone());

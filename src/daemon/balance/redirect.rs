@@ -37,7 +37,7 @@ pub(super) async fn sync_redirects(
     let mut redirected_vips = Set::new();
     let mut log_throttle = LogThrottle::default();
     loop {
-        let bound = bound_vips.update(vips.get_and_update(), &announcer.get_and_update().bound);
+        let bound = bound_vips.update(vips.get_and_update(), &announcer.get_and_update().bound_or_retained());
         let mut needs_retry = false;
         if bound != redirected_vips {
             let addresses: BTreeSet<IpAddr> = bound.iter().copied().collect();

@@ -82,7 +82,7 @@ impl Reloader {
     /// The speaker configuration. Bound VIPs are also excluded as source addresses.
     fn speaker_config(&self, next: &Config) -> SpeakerConfig {
         let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
-        let bound: Vec<Vip> = self.targets.announcer.get().bound.iter().copied().collect();
+        let bound: Vec<Vip> = self.targets.announcer.get().bound_or_retained().iter().copied().collect();
         let other_bound: Vec<IpAddr> = vips_not_in(&bound, &next.vips).map(Vip::address).collect();
         for peer in &mut settings.peers {
             peer.avoid_source.extend(&other_bound);
@@ -95,7 +95,8 @@ impl Reloader {
     pub(super) async fn release_removed_vips(&mut self) {
         let announcer = self.targets.announcer.get_and_update();
         // One VIP that is still bound is enough to keep waiting, so the others are checked later.
-        while self.removed_vips.first().is_some_and(|vip| !announcer.bound.contains(vip)) {
+        let bound = announcer.bound_or_retained();
+        while self.removed_vips.first().is_some_and(|vip| !bound.contains(vip)) {
             self.removed_vips.pop_first();
         }
         if !self.removed_vips.is_empty() {

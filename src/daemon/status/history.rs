@@ -125,7 +125,9 @@ fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind, String)> {
     push_lease_events(&mut events, before, after);
 
     // A VIP is bound before it is advertised, and withdrawn before it is unbound.
-    push_address_event(&mut events, "bound", only_in(&after.announcer.bound, &before.announcer.bound));
+    let bound_before = before.announcer.bound_or_retained();
+    let bound_after = after.announcer.bound_or_retained();
+    push_address_event(&mut events, "bound", only_in(&bound_after, &bound_before));
     for (key, peer) in after.peers.iter() {
         push_peer_events(&mut events, key, before.peers.get(key), peer);
     }
@@ -135,7 +137,7 @@ fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind, String)> {
     for (_, text) in address_problems(before, after) {
         events.push((EventKind::Address, text));
     }
-    push_address_event(&mut events, "unbound", only_in(&before.announcer.bound, &after.announcer.bound));
+    push_address_event(&mut events, "unbound", only_in(&bound_before, &bound_after));
     events
 }
 

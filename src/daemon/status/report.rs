@@ -171,7 +171,7 @@ impl Report<'_> {
             persistent: drains.manual.is_some_and(|manual| manual.persistent),
             cordoned: drains.cordoned,
             since: drains.since.map(|since| Since::new(since, &self.moment)),
-            done: drains.is_effective && self.snapshot.announcer.bound.is_empty() && is_withdrawn,
+            done: drains.is_effective && self.snapshot.announcer.bound_or_retained().is_empty() && is_withdrawn,
         }
     }
 
@@ -488,7 +488,10 @@ impl Report<'_> {
         } else {
             self.why_unannounced(vip, desired.as_ref(), claim)
         };
-        let reasons: Vec<String> = why_not.into_iter().chain(self.why_routes_missing(vip, &routes)).collect();
+        let mut reasons: Vec<String> = why_not.into_iter().chain(self.why_routes_missing(vip, &routes)).collect();
+        if desired.is_none() && self.snapshot.announcer.retained.contains(&vip) {
+            reasons.push("retained, because routers may still use this node's route".to_owned());
+        }
 
         let is_desired = desired.is_some() || !routes.is_empty();
         let prefixes = self.prefixes(vip);

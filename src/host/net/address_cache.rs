@@ -255,6 +255,7 @@ impl Record {
             scope: message.header.scope,
             is_node_address: is_node_address(message),
             is_never_source: is_never_source(message),
+            has_lifetime: !message.header.flags.contains(AddressHeaderFlags::Permanent),
             ..AddressEntry::default()
         };
         let is_peer =

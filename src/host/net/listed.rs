@@ -41,6 +41,8 @@ pub(super) struct AddressEntry {
     pub(super) marked_by: MarkedBy,
     /// Whether the address is bound in a way that keeps the kernel from choosing it as a source address.
     pub(super) is_never_source: bool,
+    /// Whether the kernel will remove the address.
+    pub(super) has_lifetime: bool,
     /// Whether the address is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this
     /// identifies a relocated VIP.
     pub(super) is_left_on_loopback: bool,
@@ -55,13 +57,14 @@ impl AddressEntry {
     }
 
     /// Whether a correctly bound address needs no update. Another running vipcast's address is never changed. An
-    /// expiring address is renewed even without a mark, because kernels before 5.18 do not store one.
+    /// expiring address is renewed even without a mark, because kernels before 5.18 do not store one. A
+    /// permanent one must lose the lifetime that it has got while it was retained.
     pub(super) const fn is_up_to_date(&self, expires: bool) -> bool {
         match self.marked_by {
             MarkedBy::OtherProcess => true,
             // The address must get this process's mark.
             MarkedBy::ExitedProcess => false,
-            MarkedBy::ThisProcess | MarkedBy::Nobody => !expires,
+            MarkedBy::ThisProcess | MarkedBy::Nobody => !expires && !self.has_lifetime,
         }
     }
 
@@ -111,6 +114,7 @@ mod tests {
         assert_eq!(is_up_to_date(MarkedBy::OtherProcess), [true, true]);
         assert_eq!(is_up_to_date(MarkedBy::ExitedProcess), [false, false]);
         assert_eq!(is_up_to_date(MarkedBy::Nobody), [true, false]);
+        assert!(!AddressEntry { has_lifetime: true, ..vip(MarkedBy::ThisProcess) }.is_up_to_date(false));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::time::Instant;
+use crate::base::vip::{NodeHealth, Retention};
 use crate::ownership::liveness::{Contact, Evidence};
 use crate::ownership::session::STALE_ROUTE_LIFETIME;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
@@ -12,6 +13,10 @@ use crate::protocols::bgp::{PeerKey, PeerStatus};
 /// How long an update can be delayed on a session that vipcast does not see. TCP retransmits at least this often, and a
 /// router finds a half-open session with its next KEEPALIVE, by default within 80 s.
 const UNSEEN_SESSION_DELAY: Duration = Duration::from_secs(120);
+
+/// How long a restarted router may defer its route selection. It is FRR's default, and older FRR sends no End-of-RIB to
+/// a peer that does not offer Graceful Restart.
+const MAX_DEFERRAL: Duration = Duration::from_secs(360);
 
 /// How far this node's packets get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,18 +40,38 @@ impl Reachability {
 }
 
 /// What one peer has of this node's routes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum PeerSync {
     /// This process has had no session with it. It may serve another rack, or have the routes of a previous process.
+    #[default]
     Unseen,
     Established {
-        has_routes: bool,
         synced_at: Instant,
     },
-    /// The session has ended. Routes that it left may have spread, and a failed router cannot withdraw them.
+    /// The session has ended without routes.
     Closed {
         synced_at: Instant,
     },
+    /// The session has ended with routes. They may have spread, and a failed router cannot withdraw them.
+    Lost {
+        synced_at: Instant,
+    },
+    /// The router is back from such a loss, but has restarted and passes nothing on yet.
+    Deferring {
+        synced_at: Instant,
+    },
+    /// The router is back from such a loss, and passes updates on.
+    Recovered {
+        synced_at: Instant,
+    },
+}
+
+/// The state of one peer, and what its last status showed.
+#[derive(Debug, Default)]
+struct PeerHistory {
+    state: PeerSync,
+    had_routes: bool,
+    routes_lost_at: Option<Instant>,
 }
 
 /// The history of this node's sessions and of its path.
@@ -54,7 +79,7 @@ enum PeerSync {
 pub(crate) struct RouterSync {
     /// When the peers have dropped the sessions of a previous process.
     previous_sessions_end: Instant,
-    peers: BTreeMap<PeerKey, PeerSync>,
+    peers: BTreeMap<PeerKey, PeerHistory>,
     reachability: Reachability,
     /// Since when a session beyond this node's peers has been unable to pass updates on.
     blocked_since: Option<Instant>,
@@ -76,8 +101,7 @@ impl RouterSync {
     pub(crate) fn update(&mut self, now: Instant, peers: &BTreeMap<PeerKey, PeerStatus>, reachability: Reachability) {
         self.peers.retain(|key, _| peers.contains_key(key));
         for (key, status) in peers {
-            let state = self.peers.entry(key.clone()).or_insert(PeerSync::Unseen);
-            *state = state.next(now, key, status);
+            self.peers.entry(key.clone()).or_default().update(now, key, status);
         }
 
         self.reachability = reachability;
@@ -97,33 +121,108 @@ impl RouterSync {
 
     /// From when the node is synced if nothing changes. `None` if that needs a change.
     pub(crate) fn synced_at(&self) -> Option<Instant> {
-        let has_had_session = self.peers.values().any(|peer| *peer != PeerSync::Unseen);
+        let has_had_session = self.peers.values().any(|peer| peer.state != PeerSync::Unseen);
         if !has_had_session || self.reachability != Reachability::Full {
             return None;
         }
-        let peers = self.peers.values().map(|peer| match *peer {
-            PeerSync::Unseen => self.previous_sessions_end,
-            PeerSync::Established { synced_at, .. } | PeerSync::Closed { synced_at } => synced_at,
-        });
+        let peers = self.peers.values().map(|peer| peer.state.synced_at().unwrap_or(self.previous_sessions_end));
         peers.chain([self.retransmitted_at]).max()
+    }
+
+    /// Until when routers may forward by the routes of a session that this process has lost, if nothing changes.
+    fn lost_routes_end(&self) -> Option<Instant> {
+        let ends = self.peers.values().filter_map(|peer| match peer.state {
+            PeerSync::Lost { synced_at } | PeerSync::Deferring { synced_at } | PeerSync::Recovered { synced_at } => {
+                Some(synced_at)
+            }
+            PeerSync::Unseen | PeerSync::Established { .. } | PeerSync::Closed { .. } => None,
+        });
+        ends.max()
+    }
+
+    pub(crate) fn is_synced(&self, now: Instant) -> bool {
+        self.synced_at().is_some_and(|at| at <= now)
+    }
+
+    /// How long a node with this health keeps an address bound after its route has ended.
+    pub(crate) fn retention(&self, now: Instant, health: NodeHealth) -> Retention {
+        let can_serve = match health {
+            NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected => {
+                self.reachability != Reachability::None
+            }
+            NodeHealth::Unknown | NodeHealth::Unhealthy | NodeHealth::Drained => false,
+        };
+        if !can_serve {
+            Retention::Off
+        } else if self.lost_routes_end().is_some_and(|end| now < end) {
+            Retention::UntilSynced
+        } else {
+            Retention::Brief
+        }
+    }
+
+    /// When [`Self::is_synced`] or [`Self::retention`] next changes without an update.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        [self.synced_at(), self.lost_routes_end()].into_iter().flatten().filter(|at| now < *at).min()
+    }
+}
+
+impl PeerHistory {
+    fn update(&mut self, now: Instant, key: &PeerKey, status: &PeerStatus) {
+        // The status may have skipped the loss, and a closing connection outlasts its session.
+        let is_loss_reported = status.routes_lost_at.is_some() && status.routes_lost_at != self.routes_lost_at;
+        let is_loss_seen = self.had_routes && !status.established();
+        if is_loss_reported || is_loss_seen {
+            self.state = PeerSync::Lost { synced_at: now + STALE_ROUTE_LIFETIME };
+        }
+        self.routes_lost_at = status.routes_lost_at;
+        self.had_routes = status.established() && !status.outstanding.is_empty();
+
+        // A daemon on this node may have restarted too, and its router may still hold the old session.
+        let delay = if key.host.is_loopback() { UNSEEN_SESSION_DELAY } else { Duration::ZERO };
+        self.state = if status.established() {
+            self.state.with_session(now, status.is_deferring, delay)
+        } else {
+            self.state.without_session(now)
+        };
     }
 }
 
 impl PeerSync {
-    fn next(self, now: Instant, key: &PeerKey, status: &PeerStatus) -> Self {
-        let has_routes = !status.outstanding.is_empty();
-        match (self, status.established()) {
-            (Self::Established { synced_at, .. }, true) => Self::Established { has_routes, synced_at },
-            // A daemon on this node may have restarted too, and its router may still hold the old session.
-            (Self::Unseen | Self::Closed { .. }, true) if key.host.is_loopback() => {
-                Self::Established { has_routes, synced_at: now + UNSEEN_SESSION_DELAY }
+    const fn synced_at(self) -> Option<Instant> {
+        match self {
+            Self::Unseen => None,
+            Self::Established { synced_at }
+            | Self::Closed { synced_at }
+            | Self::Lost { synced_at }
+            | Self::Deferring { synced_at }
+            | Self::Recovered { synced_at } => Some(synced_at),
+        }
+    }
+
+    /// `delay` is the time that the peer needs to pass the routes of a new session on.
+    fn with_session(self, now: Instant, is_deferring: bool, delay: Duration) -> Self {
+        match self {
+            Self::Unseen | Self::Closed { .. } => Self::Established { synced_at: now + delay },
+            // The lost routes have expired since.
+            Self::Lost { synced_at } if now >= synced_at => Self::Established { synced_at: now + delay },
+            Self::Lost { .. } if is_deferring => Self::Deferring { synced_at: now + MAX_DEFERRAL },
+            Self::Lost { .. } => Self::Recovered { synced_at: now + delay },
+            Self::Deferring { synced_at } if !is_deferring => Self::Recovered { synced_at: synced_at.min(now + delay) },
+            Self::Established { .. } | Self::Deferring { .. } | Self::Recovered { .. } => self,
+        }
+    }
+
+    fn without_session(self, now: Instant) -> Self {
+        match self {
+            // The router has failed again before it has replaced the lost routes.
+            Self::Deferring { synced_at } | Self::Recovered { synced_at } if now < synced_at => {
+                Self::Lost { synced_at: now + STALE_ROUTE_LIFETIME }
             }
-            (Self::Unseen | Self::Closed { .. }, true) => Self::Established { has_routes, synced_at: now },
-            (Self::Established { has_routes: true, .. }, false) => {
-                Self::Closed { synced_at: now + STALE_ROUTE_LIFETIME }
+            Self::Established { synced_at } | Self::Deferring { synced_at } | Self::Recovered { synced_at } => {
+                Self::Closed { synced_at }
             }
-            (Self::Established { has_routes: false, synced_at }, false) => Self::Closed { synced_at },
-            (Self::Unseen | Self::Closed { .. }, false) => self,
+            Self::Unseen | Self::Closed { .. } | Self::Lost { .. } => self,
         }
     }
 }
@@ -140,8 +239,12 @@ mod tests {
         Down,
         Up,
         Advertising,
+        /// Up, with a router that has restarted and sent no End-of-RIB yet.
+        Deferring,
+        /// Up, and the last connection has just ended with routes.
+        JustLost,
     }
-    use Session::{Advertising, Down, Up};
+    use Session::{Advertising, Deferring, Down, JustLost, Up};
 
     const LEAF: &str = "10.0.0.1";
     const SECOND_LEAF: &str = "10.0.0.2";
@@ -162,6 +265,10 @@ mod tests {
             let mut status = PeerStatus::unknown(at(now), false);
             if !matches!(session, Down) {
                 status.state = StateName::Established;
+            }
+            status.is_deferring = matches!(session, Deferring);
+            if matches!(session, JustLost) {
+                status.routes_lost_at = Some(at(now));
             }
             if matches!(session, Advertising) {
                 status.outstanding.insert("10.88.0.40/32".parse().unwrap());
@@ -188,6 +295,53 @@ mod tests {
         assert_eq!(update(sync, 30, &[(LEAF, Advertising)], Reachability::Full), Some(30));
         update(sync, 40, &[(LEAF, Up)], Reachability::Full);
         assert_eq!(update(sync, 41, &[(LEAF, Down)], Reachability::Full), Some(30));
+    }
+
+    #[test]
+    fn routes_that_are_lost_before_the_state_changes_are_no_withdrawal() {
+        let sync = &mut new_sync();
+        update(sync, 1, &[(LEAF, Advertising)], Reachability::Full);
+        update(sync, 20, &[(LEAF, JustLost)], Reachability::Full);
+        assert_eq!(update(sync, 20, &[(LEAF, Down)], Reachability::Full), Some(620));
+    }
+
+    #[test]
+    fn a_restarted_router_is_awaited_only_after_a_loss_of_routes() {
+        let sync = &mut new_sync();
+        assert_eq!(update(sync, 1, &[(LEAF, Deferring)], Reachability::Full), Some(1));
+        update(sync, 2, &[(LEAF, Down)], Reachability::Full);
+        assert_eq!(update(sync, 3, &[(LEAF, Deferring)], Reachability::Full), Some(3));
+
+        update(sync, 4, &[(LEAF, Advertising)], Reachability::Full);
+        update(sync, 20, &[(LEAF, Down)], Reachability::Full);
+        assert_eq!(update(sync, 28, &[(LEAF, Deferring)], Reachability::Full), Some(388));
+        // It fails again, although this session has had no route.
+        assert_eq!(update(sync, 30, &[(LEAF, Down)], Reachability::Full), Some(630));
+        assert_eq!(update(sync, 40, &[(LEAF, Deferring)], Reachability::Full), Some(400));
+        assert_eq!(update(sync, 55, &[(LEAF, Up)], Reachability::Full), Some(55));
+    }
+
+    #[test]
+    fn an_address_is_retained_while_a_lost_route_may_exist_and_the_node_can_serve() {
+        let sync = &mut new_sync();
+        // The second leaf serves another rack.
+        update(sync, 1, &[(LEAF, Advertising), (SECOND_LEAF, Down)], Reachability::Full);
+        assert_eq!(sync.retention(at(1), NodeHealth::Healthy), Retention::Brief);
+
+        update(sync, 20, &[(LEAF, Down), (SECOND_LEAF, Down)], Reachability::RackOnly);
+        assert_eq!(sync.retention(at(21), NodeHealth::Disconnected), Retention::UntilSynced);
+        assert_eq!(sync.deadline(at(21)), Some(at(620)));
+        assert_eq!(sync.retention(at(620), NodeHealth::Disconnected), Retention::Brief);
+        for health in [NodeHealth::Unhealthy, NodeHealth::Drained] {
+            assert_eq!(sync.retention(at(21), health), Retention::Off);
+        }
+        update(sync, 22, &[(LEAF, Down), (SECOND_LEAF, Down)], Reachability::None);
+        assert_eq!(sync.retention(at(22), NodeHealth::Disconnected), Retention::Off);
+
+        update(sync, 28, &[(LEAF, Deferring), (SECOND_LEAF, Down)], Reachability::Full);
+        assert_eq!(sync.retention(at(28), NodeHealth::Healthy), Retention::UntilSynced);
+        update(sync, 43, &[(LEAF, Up), (SECOND_LEAF, Down)], Reachability::Full);
+        assert_eq!(sync.retention(at(43), NodeHealth::Healthy), Retention::Brief);
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod bfd;
 mod conflict;
 mod connecting;
 mod connection;
+mod deferral;
 mod dialer;
 mod exchange;
 mod link;

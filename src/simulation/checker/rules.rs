@@ -260,6 +260,11 @@ impl Rules<'_> {
             return Deadline::Extended { regular: since, extended, exception: Exception::HandoverGap };
         }
 
+        // docs/failover.md: routers that restart gracefully interrupt nothing.
+        if self.faults.iter().all(|fault| matches!(fault.kind, FaultKind::GracefulRestart { .. })) {
+            return Deadline::Strict(since);
+        }
+
         let deadline = match self.faults {
             _ if self.topology.schedule == Schedule::Storm => {
                 self.deadline_for_any_faults(since.max(self.last_fault_end(|_| true)))
@@ -395,6 +400,10 @@ impl Rules<'_> {
             }
             FaultKind::LocalApiRestart(node) | FaultKind::SecondSessionLoss(node) => {
                 node == from && self.is_control_plane()
+            }
+            // The restart of the only router is a fault of all nodes.
+            FaultKind::GracefulRestart { node, .. } => {
+                self.topology.fabric == Fabric::LeafSpine && self.topology.shares_router(node, from)
             }
             FaultKind::Restore | FaultKind::Deletion(DeletedLease::ControlPlane) => self.is_control_plane(),
             FaultKind::Deletion(DeletedLease::Member(node)) => node == from && !self.is_control_plane(),

@@ -133,6 +133,10 @@ impl Announcer {
                 Operation::Bind | Operation::Share(_) | Operation::Renew => {
                     self.bind(context, &bindings[position]).map(|()| !was_bound).map_err(JobError::Refused)
                 }
+                Operation::Retain => {
+                    context.host.bind(context.now, *vip, lifetime(bindings[position].until, context.now));
+                    Ok(true)
+                }
                 Operation::Unbind => Ok(context.host.addresses.remove(vip).is_some()),
                 Operation::Check => Ok(was_bound),
                 Operation::Probe => unreachable!("the simulation has no L2Advertisements"),

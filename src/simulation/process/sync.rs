@@ -1,12 +1,15 @@
-//! Shows the simulated BGP session to the shipped `RouterSync`, as `stale_routes::watch_sync` does.
+//! Shows the simulated BGP session to the shipped `RouterSync`, as `watch_sync` and `retention::watch` do.
 
+use super::health::HealthMonitor;
 use super::settings::Settings;
 use crate::base::peer::BGP_PORT;
 use crate::base::time::Instant;
+use crate::base::vip::RetentionPolicy;
 use crate::ownership::liveness::Evidence;
 use crate::ownership::stale_routes::sync::{Reachability, RouterSync};
 use crate::protocols::bgp::fsm::StateName;
 use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
+use crate::simulation::api::Purpose;
 use crate::simulation::host::Session;
 use crate::simulation::scenario::CONTROL_PLANE;
 
@@ -16,6 +19,7 @@ const ROUTER: [u8; 4] = [10, 0, 0, 254];
 struct Observation {
     is_established: bool,
     has_routes: bool,
+    is_deferring: bool,
     reachability: Reachability,
 }
 
@@ -39,17 +43,25 @@ impl SyncTracker {
         // The speaker withdraws its routes before it closes a session, whereas the model closes at once.
         let was_established = self.last_observation.is_some_and(|last| last.is_established);
         let is_established = session.is_established || (is_closing && was_established && !has_routes);
-        let observation = Observation { is_established, has_routes, reachability: Reachability::of(evidence) };
+        let reachability = Reachability::of(evidence);
+        let observation = Observation { is_established, has_routes, is_deferring: session.is_deferring, reachability };
         if self.last_observation.replace(observation) != Some(observation) {
             let key = PeerKey { host: PeerHost::Address(ROUTER.into()), port: BGP_PORT };
             self.sync.update(now, &[(key, peer_status(now, observation))].into(), observation.reachability);
         }
 
         let was_synced = self.is_synced;
-        let synced_at = self.sync.synced_at();
-        self.is_synced = synced_at.is_some_and(|at| at <= now);
-        self.deadline = if self.is_synced { None } else { synced_at };
+        self.is_synced = self.sync.is_synced(now);
+        self.deadline = self.sync.deadline(now);
         self.is_synced != was_synced
+    }
+
+    pub(super) fn retention(&self, now: Instant, health: &HealthMonitor) -> RetentionPolicy {
+        RetentionPolicy {
+            control_plane: self.sync.retention(now, health.condition(Purpose::ControlPlane).health),
+            services: self.sync.retention(now, health.condition(Purpose::Services).health),
+            subnets: Vec::new(),
+        }
     }
 }
 
@@ -59,6 +71,7 @@ fn peer_status(now: Instant, observation: Observation) -> PeerStatus {
     if observation.is_established {
         status.state = StateName::Established;
     }
+    status.is_deferring = observation.is_deferring;
     if observation.has_routes {
         // Which routes they are does not matter.
         status.outstanding.insert(Settings::vip(CONTROL_PLANE).network());

@@ -37,7 +37,8 @@ impl World {
             FaultKind::Annotation => self.annotate(),
             FaultKind::Restore => self.backup = self.store.get(CONTROL_PLANE_LEASE),
             FaultKind::ApiRestart { .. } => self.restart_all_watches(),
-            FaultKind::RouterRestart { .. } => self.close_all_sessions(),
+            FaultKind::RouterRestart { .. } => self.close_sessions(|_| true),
+            FaultKind::GracefulRestart { node, .. } => self.begin_graceful_restart(node),
             FaultKind::Deletion(lease) => self.delete(match lease {
                 DeletedLease::ControlPlane => CONTROL_PLANE_LEASE,
                 DeletedLease::Services => LeaseName::Election(Purpose::Services),
@@ -65,6 +66,12 @@ impl World {
                 }
             }
             FaultKind::CarrierLoss(node) => self.update_carrier(node),
+            FaultKind::GracefulRestart { node, sends_end_of_rib, .. } => {
+                self.frozen_hops.fill(None);
+                if sends_end_of_rib {
+                    self.send_end_of_rib(node);
+                }
+            }
             // The other faults have left nothing to undo.
             _ => {}
         }
@@ -98,8 +105,25 @@ impl World {
         self.notify_of_kernel_change(node);
     }
 
-    fn close_all_sessions(&mut self) {
+    fn begin_graceful_restart(&mut self, node: usize) {
+        let topology = self.topology;
+        for address in 0..topology.addresses() {
+            self.frozen_hops[address] = self.local_hop(node, address);
+        }
+        self.close_sessions(|index| topology.shares_router(node, index));
+    }
+
+    fn send_end_of_rib(&mut self, node: usize) {
         for index in 0..self.nodes.len() {
+            if self.topology.shares_router(node, index) {
+                self.nodes[index].host.session.is_deferring = false;
+                self.notify_of_kernel_change(index);
+            }
+        }
+    }
+
+    fn close_sessions(&mut self, is_affected: impl Fn(usize) -> bool) {
+        for index in (0..self.nodes.len()).filter(|index| is_affected(*index)) {
             self.nodes[index].host.session.reset(self.now);
             self.notify_of_kernel_change(index);
         }

@@ -36,6 +36,8 @@ impl World {
         // With BGP, kube-proxy accepts a Service's traffic without a bound address.
         let accepts_traffic = |node| address != CONTROL_PLANE || self.network.bound_on[address].contains(&node);
         let serving = match self.topology.protocol {
+            // The clients in the rack of a restarting leaf count too.
+            Protocol::Bgp if self.frozen_hops[address].is_some_and(|node| !accepts_traffic(node)) => None,
             // A client whose cached entry fails sends a new ARP request.
             Protocol::Arp => {
                 let cached = self.arp_cache[address].filter(|node| responders.contains(node));
@@ -63,9 +65,19 @@ impl World {
         observation
     }
 
+    /// The next hop for the address that is connected to the same router as `node`, if the routers use one.
+    pub(super) fn local_hop(&self, node: usize, address: usize) -> Option<usize> {
+        let next_hops = fabric::next_hops(&self.topology, &self.routes(Settings::vip(address)));
+        next_hops.into_iter().find(|hop| self.topology.shares_router(node, *hop))
+    }
+
     /// Whether the node may have confirmed a withdrawal that routers have not applied. They acknowledge an update before
     /// they apply it, and a standby does not wait even for that.
     fn is_replacing_route(&self, node: usize, vip: Vip) -> bool {
+        // A restarting router has acknowledged no withdrawal of the routes that it has kept.
+        if self.network.graceful_restart(node).is_some() {
+            return false;
+        }
         let host = &self.nodes[node].host;
         let applied = host.forwarding.routes.get(&vip);
         let has_standby_routes = self.topology.has_standby && vip == Settings::vip(CONTROL_PLANE);

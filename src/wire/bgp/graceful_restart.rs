@@ -41,6 +41,19 @@ impl Open {
     pub(crate) fn supports_graceful_restart(&self) -> bool {
         self.capabilities.iter().any(|capability| matches!(capability, Capability::Other { code: CODE, .. }))
     }
+
+    /// The Restart State bit. A sender without the capability counts as running.
+    pub(crate) fn restart_state(&self) -> RestartState {
+        for capability in &self.capabilities {
+            if let Capability::Other { code: CODE, value } = capability
+                && let Some(flags) = value.first_chunk()
+                && u16::from_be_bytes(*flags) & RESTARTED != 0
+            {
+                return RestartState::Restarted;
+            }
+        }
+        RestartState::Running
+    }
 }
 
 #[cfg(test)]
@@ -55,6 +68,7 @@ mod tests {
             assert!(!open.supports_graceful_restart());
             open.offer_graceful_restart(Duration::from_secs(seconds), state);
             assert!(open.supports_graceful_restart());
+            assert_eq!(open.restart_state(), state);
             super::super::capability::encode(open.capabilities.last().unwrap())
         };
         let both = [Family::Ipv4Unicast, Family::Ipv6Unicast];

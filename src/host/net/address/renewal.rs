@@ -34,6 +34,29 @@ impl Addresses {
         }
     }
 
+    /// Gives bound addresses a lifetime, whatever their form, until they are bound again. Each result is `false` if
+    /// this process has not bound the address.
+    pub(crate) async fn limit_lifetimes(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
+        let addresses = self.reopened()?;
+        let mut outcomes = Vec::new();
+        for binding in bindings {
+            outcomes.push(addresses.limit_lifetime(binding).await);
+        }
+        Ok(outcomes)
+    }
+
+    async fn limit_lifetime(&self, binding: &Binding) -> Result<bool, Error> {
+        let address = binding.address;
+        let Some(placement) = self.placement(address) else { return Ok(false) };
+        let lifetime = lifetime(binding.until, now()).ok_or(Error::TooLate(address))?;
+
+        let mut request = self.handle.address().add(placement.index, address, placement.length).replace();
+        request.message_mut().header.scope = placement.scope;
+        mark(request.message_mut(), &self.owner, lifetime);
+        request.execute().await.map_err(self.on_rejection("retain", address))?;
+        Ok(true)
+    }
+
     /// Renews addresses that have a lifetime of their own. A renewal adds no address, so its result is `false`.
     async fn renew_each(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         // If one address needs a full bind, all get one.

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::Peer;
 use super::bfd::Bfd;
 use super::connection::Connection;
-use super::exchange::report_routes;
+use super::exchange::copy_routes;
 use super::link::{ConnectedLink, Link};
 use crate::base::clock;
 use crate::base::time::Instant;
@@ -332,10 +332,16 @@ impl Peer {
         self.forget_link(side);
     }
 
-    /// Drops the link, and publishes that the peer no longer holds its routes.
+    /// Drops the link and its routes, and publishes whether they were lost rather than withdrawn.
     fn forget_link(&mut self, side: Side) {
+        let has_routes = self.links[side].adj_out().is_some_and(|adj_out| !adj_out.outstanding().is_empty());
         self.links[side] = Link::None;
-        report_routes(&self.context.status, &self.links);
+        self.context.status.update(|status| {
+            copy_routes(&self.links, status);
+            if has_routes {
+                status.routes_lost_at = Some(clock::now());
+            }
+        });
         self.report_local();
     }
 

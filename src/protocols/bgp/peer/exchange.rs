@@ -5,10 +5,11 @@ use std::net::IpAddr;
 
 use super::Peer;
 use super::connection::{ReadOutcome, WriteOutcome};
+use super::deferral::Deferral;
 use super::link::Link;
 use super::report::{UpdateLog, log_newly_unsendable};
 use super::restart::Restart;
-use super::status::StatusWriter;
+use super::status::{PeerStatus, StatusWriter};
 use super::stop::Shutdown;
 use crate::base::clock;
 use crate::base::time::Instant;
@@ -45,6 +46,8 @@ impl Peer {
             loopback_next_hop,
         }));
         adj_out.set_names(self.settings.names.clone());
+        // This precedes the report of the state, so that no reader sees the session without it.
+        report_deferral(&self.context.status, link.deferral);
         if let Some(restart) = &mut self.restart {
             restart.on_established();
         }
@@ -133,8 +136,25 @@ impl Peer {
             if let (Input::Received(Message::Open(open)), Some(restart)) = (&input, &mut self.restart) {
                 restart.record_peer_open(open, &self.settings);
             }
+            self.track_deferral(now, side, &input);
             self.fsm.handle(now, side, input);
             self.run_actions(now);
+        }
+    }
+
+    /// Follows the peer's restart from its OPEN to its End-of-RIB.
+    fn track_deferral(&mut self, now: Instant, side: Side, input: &Input) {
+        let Link::Connected(link) = &mut self.links[side] else { return };
+        if let Input::Received(Message::Open(open)) = input {
+            link.deferral = Deferral::after_open(now, open);
+        } else if let Input::Received(Message::Update(update)) = input
+            && let SessionState::Established { negotiated, .. } = self.fsm.side(side)
+        {
+            let previous = link.deferral;
+            link.deferral = previous.after_update(now, update, negotiated.families.len());
+            if link.deferral != previous {
+                report_deferral(&self.context.status, link.deferral);
+            }
         }
     }
 
@@ -327,8 +347,16 @@ impl Peer {
     }
 }
 
-/// Publishes the routes of both connections. The peer may hold a connection's routes until it closes.
-pub(super) fn report_routes(status_writer: &StatusWriter, links: &BySide<Link>) {
+fn report_deferral(status_writer: &StatusWriter, deferral: Deferral) {
+    status_writer.update(|status| status.is_deferring = deferral != Deferral::Over);
+}
+
+fn report_routes(status_writer: &StatusWriter, links: &BySide<Link>) {
+    status_writer.update(|status| copy_routes(links, status));
+}
+
+/// Copies the routes of both connections to the status. The peer may hold a connection's routes until it closes.
+pub(super) fn copy_routes(links: &BySide<Link>, status: &mut PeerStatus) {
     let mut adj_outs = links.iter().filter_map(Link::adj_out);
     let first = adj_outs.next();
     let mut outstanding = first.map(AdjOut::outstanding).cloned().unwrap_or_default();
@@ -343,10 +371,8 @@ pub(super) fn report_routes(status_writer: &StatusWriter, links: &BySide<Link>) 
         unsendable.extend(adj_out.unsendable().clone());
     }
 
-    status_writer.update(|status| {
-        status.outstanding = outstanding;
-        status.announced = announced;
-        status.paths = paths;
-        status.unsendable = unsendable;
-    });
+    status.outstanding = outstanding;
+    status.announced = announced;
+    status.paths = paths;
+    status.unsendable = unsendable;
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 use super::connection::Connection;
+use super::deferral::Deferral;
 use crate::base::time::Instant;
 use crate::protocols::bgp::adj_out::AdjOut;
 use crate::protocols::bgp::discovery::{self, PendingLookup};
@@ -39,6 +40,8 @@ pub(super) struct ConnectedLink {
     pub(super) local: SocketAddr,
     /// Present from Established until the connection closes, because the peer holds the routes until then.
     pub(super) adj_out: Option<AdjOut>,
+    /// Whether the peer has restarted and still defers its route selection.
+    pub(super) deferral: Deferral,
     /// When to check which updates the peer has acknowledged.
     pub(super) delivery: DeliveryPoll,
     /// During a graceful close, the deadline for the peer to close its side.
@@ -158,6 +161,7 @@ impl ConnectedLink {
             guard,
             local,
             adj_out: None,
+            deferral: Deferral::Over,
             delivery,
             close_deadline: None,
             is_write_shut_down: false,

@@ -41,6 +41,11 @@ pub(crate) struct PeerStatus {
     /// address may be removed once no peer lists it here: pending advertisements are listed before the next route set
     /// can be published.
     pub(crate) outstanding: Set<IpNetwork>,
+    /// When a connection last ended with outstanding routes. It changes together with `outstanding`, so that a reader
+    /// cannot take their loss for a withdrawal.
+    pub(crate) routes_lost_at: Option<Instant>,
+    /// Whether the peer has restarted, and may not have passed on what it has received since (RFC 4724 §4.1).
+    pub(crate) is_deferring: bool,
     /// The routes advertised to the peer.
     pub(crate) announced: Map<IpNetwork, Advertised>,
     /// The attributes that were last sent for each of those routes.
@@ -88,6 +93,8 @@ impl PeerStatus {
             local: None,
             negotiated: None,
             outstanding: Set::new(),
+            routes_lost_at: None,
+            is_deferring: false,
             announced: Map::new(),
             paths: Map::new(),
             unsendable: Map::new(),

@@ -151,3 +151,24 @@ fn a_route_with_a_deadline_is_never_advertised() {
     expect_closed(&script);
     running.join();
 }
+
+#[test]
+fn the_status_shows_lost_routes_at_once_and_a_restarted_router_with_its_session() {
+    let listener = listen();
+    let peer = settings(&listener);
+    let running = Running::start(vec![peer.clone()], routes(Until::Forever));
+    let script = Script::with_route(&listener);
+    let status = running.wait(&peer, |status| status.announced.contains_key(&vip()));
+    assert_eq!((status.routes_lost_at, status.is_deferring), (None, false));
+
+    drop(script);
+    let status = running.wait(&peer, |status| status.outstanding.is_empty());
+    assert!(status.routes_lost_at.is_some());
+
+    let script = Script::accept(&listener);
+    script.expect(&our_open());
+    script.send(&with_capability(&peer_open(), &RESTARTED));
+    script.send(&KEEPALIVE);
+    let status = running.wait(&peer, |status| status.established_count == 2);
+    assert!(status.is_deferring);
+}

@@ -28,6 +28,8 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
             local: Some(local),
             negotiated: Some(negotiated),
             outstanding: [vip()].into(),
+            routes_lost_at: None,
+            is_deferring: false,
             announced: status.announced.clone(),
             paths: status.paths.clone(),
             unsendable: Map::new(),

@@ -1,0 +1,52 @@
+//! How long an address stays bound after its route has ended.
+//!
+//! Routers keep sending traffic until they have applied the withdrawal, or have learned that the route is gone. A node
+//! that can serve therefore *retains* the address. That is no ownership: nothing is advertised, and no election waits.
+
+use ipnetwork::IpNetwork;
+
+use super::{Claim, Facts, Interface, Owner, Via, Vip};
+
+/// How long addresses are retained, from the shortest to the longest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Retention {
+    /// The node cannot serve, or does not use BGP alone.
+    #[default]
+    Off,
+    /// Routers have acknowledged the withdrawal, and need a moment to apply it.
+    Brief,
+    /// A session has ended with routes, which routers may still use.
+    UntilSynced,
+}
+
+/// The retention that this node's health and sessions call for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RetentionPolicy {
+    pub(crate) control_plane: Retention,
+    pub(crate) services: Retention,
+    /// The node's subnets. The kernel answers ARP and NDP for an address in one of them, so none is retained.
+    pub(crate) subnets: Vec<IpNetwork>,
+}
+
+impl RetentionPolicy {
+    fn of_claim(&self, claim: &Claim) -> Retention {
+        if claim.interface == Interface::None || claim.via != Via::Configured {
+            return Retention::Off;
+        }
+        match claim.owner {
+            Owner::ControlPlane => self.control_plane,
+            Owner::Service(_) => self.services,
+        }
+    }
+}
+
+impl Facts {
+    /// How long this address is retained. One without a claim is not.
+    pub(crate) fn retention_of(&self, vip: Vip) -> Retention {
+        let is_on_link = self.retention.subnets.iter().any(|subnet| subnet.contains(vip.address()));
+        if self.is_leaving || is_on_link {
+            return Retention::Off;
+        }
+        self.claims_of(vip).map(|claim| self.retention.of_claim(claim)).max().unwrap_or_default()
+    }
+}
